@@ -1,32 +1,32 @@
-//! The clocks of one machine, over tokio's paused time: a rate and an offset of its own, a calendar that can be set, and
-//! a suspension in which they stop.
+//! Simulated clocks on top of Tokio's paused time. Each machine has its own rate and offset, its wall clock can jump,
+//! and all its clocks can stop during a suspension.
 
 use std::sync::{Mutex, MutexGuard};
 
 use stoa_env::{BootTime, Clock, WallTime};
 use tokio::time::Instant;
 
-/// Boot time at the start of a run: large, since openraft subtracts time limits from it.
+/// Boot time at the start of a run. It is large because openraft subtracts timeouts from it.
 const BOOT_BASE_NS: u64 = 1_000_000_000_000_000;
-/// The calendar at the start of a run: 2026-01-01T00:00:00Z.
+/// Wall-clock time at the start of a run, in microseconds: 2026-01-01T00:00:00Z.
 pub const WALL_BASE_US: i64 = 1_767_225_600_000_000;
 
-/// A machine's clock. It outlives the processes that run there.
+/// A machine's boot clock and wall clock. They outlive the machine's processes.
 #[derive(Debug)]
 pub struct SimClock {
     start: Instant,
     boot_offset_ns: u64,
-    /// Rate and calendar as the machine was set up with.
+    /// The initial rate (ppm) and wall-clock offset (microseconds).
     own: (i64, i64),
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
-    /// A true moment, and how much time the clock had counted then.
+    /// A point in true time. `counted_ns` is the time that the clock had counted by then.
     since: Instant,
     counted_ns: i128,
-    /// Deviation from true time in millionths.
+    /// Deviation from true time, in parts per million.
     rate_ppm: i64,
     stopped: bool,
     wall_offset_us: i64,
@@ -41,7 +41,7 @@ impl State {
         self.counted_ns + true_ns + true_ns * i128::from(self.rate_ppm) / 1_000_000
     }
 
-    /// What has been counted so far stays, whatever changes now.
+    /// Fixes the time counted so far, so that a change of rate affects only the future.
     fn settle(&mut self) {
         self.counted_ns = self.counted_ns();
         self.since = crate::world::now();
@@ -49,45 +49,45 @@ impl State {
 }
 
 impl SimClock {
-    /// A clock that starts now.
+    /// A clock that starts counting at `start`.
     pub fn new(start: Instant, rate_ppm: i64, boot_offset_ns: u64, wall_offset_us: i64) -> Self {
         let state = State { since: start, counted_ns: 0, rate_ppm, stopped: false, wall_offset_us };
         Self { start, boot_offset_ns, own: (rate_ppm, wall_offset_us), state: Mutex::new(state) }
     }
 
-    /// Its deviation from true time, in millionths.
+    /// The deviation from true time, in parts per million.
     pub fn rate_ppm(&self) -> i64 {
         self.lock().rate_ppm
     }
 
-    /// From now on it deviates by this.
+    /// Changes the deviation from now on.
     pub fn set_rate_ppm(&self, rate_ppm: i64) {
         let mut state = self.lock();
         state.settle();
         state.rate_ppm = rate_ppm;
     }
 
-    /// The calendar jumps, forward or back.
+    /// Moves the wall clock forward, or back if `by_us` is negative.
     pub fn jump_wall(&self, by_us: i64) {
         self.lock().wall_offset_us += by_us;
     }
 
-    /// All clocks stop, as in a machine that is suspended and does not know of it.
+    /// Stops both clocks, as in a paused virtual machine.
     pub fn stop(&self) {
         let mut state = self.lock();
         state.settle();
         state.stopped = true;
     }
 
-    /// They go on where they stood.
+    /// Lets the clocks continue from where they stopped.
     pub fn go_on(&self) {
         let mut state = self.lock();
         state.settle();
         state.stopped = false;
     }
 
-    /// Rate and calendar are what they were at first, and the clocks run. As with NTP, the calendar loses its accumulated
-    /// error.
+    /// Restarts the clocks and restores the initial rate and offset. The wall clock loses its accumulated error, as it
+    /// would with NTP.
     pub fn heal(&self) {
         let mut state = self.lock();
         state.settle();

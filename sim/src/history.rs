@@ -1,4 +1,7 @@
-//! What clients have written and read, as they know it, and the rule that each write was logged by: the oracle that the judges ask.
+//! The history of client writes and reads: the model that the read checkers consult. It contains only what clients
+//! observe, and whether each write was logged under the rule before cluster version 5.
+//!
+//! A *moment* is a logical timestamp: a counter that orders sends and responses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,47 +14,47 @@ use crate::observe::by_row::ByRow;
 use crate::rows::{FEATURES, Features, What, number_of, value_of};
 use crate::world::now;
 
-/// The place of an event among those of its key: event time, then the source's sequence, which is the write's number.
+/// Orders the events of a key: by event time, then by source sequence, which is the write's number.
 pub type Event = (i64, u64);
 
-/// What a client knows of a write.
+/// What a client knows about the outcome of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Known {
-    /// It is under way, or nobody knows what became of it.
+    /// The write is in flight, or its outcome is unknown.
     Open,
-    /// It was acknowledged at this moment (in order of the history).
+    /// The write was acknowledged at this moment.
     Acknowledged(u64),
-    /// The client was told that it has not happened and will not.
+    /// The client was told that the write was not applied and never will be.
     Failed,
 }
 
-/// What an answer says of a row that it acknowledges.
+/// What an acknowledgement reports about the effect of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Took {
-    /// Nothing: the answer is missing, or is that of a call that was repeated.
+    /// There is no response, or only the response to a duplicate, which does not report effects.
     Untold,
-    /// It gave some feature something, or took it away.
+    /// The write set or deleted at least one feature.
     Applied,
-    /// Newer events had given all of it already, and it changed nothing.
+    /// The write changed nothing, because newer events had already set all its features.
     Older,
 }
 
 /// One row of one write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Write {
-    /// Who wrote it.
+    /// The ID of the client.
     pub client: usize,
-    /// Its key.
+    /// The entity key.
     pub key: i64,
-    /// Its event.
+    /// The event time and write number.
     pub event: Event,
-    /// What it says of the row.
+    /// Whether it deletes the row, or which features it sets.
     pub what: What,
-    /// When it was sent, in order of the history.
+    /// The moment at which it was sent.
     pub sent: u64,
-    /// What became of it.
+    /// What the client knows about the outcome.
     pub known: Known,
-    /// What its answer says of the row.
+    /// The effect that the response reported.
     pub took: Took,
 }
 
@@ -61,99 +64,99 @@ impl Write {
         self.what == What::Delete
     }
 
-    /// Whether it gives a feature a value.
+    /// Whether it sets `feature` to a value or null.
     pub fn gives(&self, feature: usize) -> bool {
         matches!(self.what, What::Update(features) if features.has(feature))
     }
 
-    /// Whether it says what a feature is: a value, a null or, if it deletes the row, nothing.
+    /// Whether it determines `feature`, by setting it or by deleting the row.
     pub fn says(&self, feature: usize) -> bool {
         self.deletes() || self.gives(feature)
     }
 
-    /// Whether it gives some features values, and not all.
+    /// Whether it sets only some of the features.
     pub fn is_partial(&self) -> bool {
         matches!(self.what, What::Update(features) if features != Features::ALL)
     }
 
-    /// Its number.
+    /// The write's number, which is unique in the run.
     pub fn number(&self) -> u64 {
         self.event.1
     }
 }
 
-/// A row as it was read: `None` for no row.
+/// The result of reading one key.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Seen {
-    /// Who read it.
+    /// The ID of the client.
     pub client: usize,
     /// The key.
     pub key: i64,
-    /// When the read was sent, in order of the history.
+    /// The moment at which the read was sent.
     pub sent: u64,
-    /// How much was demanded of it.
+    /// The writes that the read was required to see.
     pub demand: Demand,
-    /// The level it was asked at.
+    /// The requested consistency level.
     pub level: ReadLevel,
-    /// How old the answer says that it may be.
+    /// The staleness that the response reported.
     pub age: Option<Duration>,
-    /// Whether the answer is marked as older than allowed.
+    /// Whether the response was flagged as staler than allowed.
     pub stale: bool,
     /// Event time and values, if a row was found.
     pub row: Option<SeenRow>,
 }
 
-/// A row that was found.
+/// A row that a read returned. Its `Debug` output is part of the trace.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SeenRow {
-    /// Its event time: that of the newest event that was applied, whichever features it gave.
+    /// The time of the newest applied event, whichever features it set.
     pub event_time: i64,
     /// A value or null for each of [`FEATURES`].
     pub values: Vec<Value>,
 }
 
-/// How new a read must be.
+/// The writes that a read must see, in addition to what its consistency level promises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Demand {
-    /// As new as the replica has it.
+    /// None: any state of the replica will do.
     Any,
-    /// At least as new as what this client has had acknowledged.
+    /// All writes that were acknowledged to this client.
     OwnWrites,
-    /// All that was ever acknowledged: the audits after all is healed.
+    /// All acknowledged writes. Used by the audits after healing.
     All,
 }
 
-/// Which of two events of a key stays. A run has `Newest`; the others are for judges that are themselves judged.
+/// Which of two events of a key wins. Runs use `Newest`; `Oldest` exists to test that the checkers can fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
-    /// The newest event time.
+    /// The newest event time wins.
     Newest,
-    /// The oldest.
+    /// The oldest event time wins.
     Oldest,
 }
 
-/// All writes by number, those of each key, and all reads that somebody judges.
+/// All writes of a run, and what linearizable reads have returned.
 #[derive(Debug)]
 pub struct History {
-    /// The rule.
+    /// Which event the checkers expect to win.
     pub rule: Rule,
-    /// The events that may have been applied to a row of one time. Of all others each value has a time of its own.
+    /// The events that may have been applied with one event time per row. For all others, each value has its own time.
     pub by_row: ByRow,
-    /// The last moment at which the group had certainly got no feature, once it may have.
+    /// The last moment before a feature may have been added to the feature group. `None` if none was.
     grown_after: Option<u64>,
     writes: Vec<Write>,
     by_key: BTreeMap<i64, Vec<usize>>,
-    /// The events of each key in their order, and the numbers of their writes.
+    /// Write numbers, sorted by key and event.
     by_event: BTreeMap<(i64, Event), usize>,
     /// The true time of each moment.
     times: Vec<Instant>,
-    /// What strong reads of a key have shown: when they ended, and the event that has certainly been reached by then. Both
-    /// ascending.
+    /// For each key: the moments at which linearizable reads completed, with the event that the key had certainly
+    /// reached by then. Both ascend.
     shown: BTreeMap<i64, Vec<(u64, Event)>>,
 }
 
 impl History {
-    /// Nothing yet.
+    /// An empty history.
     pub fn new(rule: Rule) -> Self {
         let (by_key, by_event) = (BTreeMap::new(), BTreeMap::new());
         let (writes, times) = (Vec::new(), Vec::new());
@@ -169,33 +172,33 @@ impl History {
         }
     }
 
-    /// The next moment.
+    /// Advances the logical clock and returns the new moment.
     pub fn tick(&mut self) -> u64 {
         self.times.push(now());
         self.times.len() as u64
     }
 
-    /// The moment before which lies everything that had happened by a true time, and nothing that came later.
+    /// The first moment after the true time `time`.
     pub fn moment_at(&self, time: Instant) -> u64 {
         self.times.partition_point(|at| *at <= time) as u64 + 1
     }
 
-    /// The true time of a moment that has been.
+    /// The true time of a past moment.
     pub fn time_of(&self, moment: u64) -> Instant {
         self.times[moment as usize - 1]
     }
 
-    /// Notes that the group may get a feature from now on.
+    /// Records that a feature may be added to the feature group from now on.
     pub fn note_growth(&mut self) {
         self.grown_after.get_or_insert(self.times.len() as u64);
     }
 
-    /// Whether the group may have got a feature before a write was applied.
+    /// Whether a feature may have been added before `write` was applied.
     pub fn has_grown_for(&self, write: &Write) -> bool {
         self.grown_after.is_some_and(|moment| !matches!(write.known, Known::Acknowledged(at) if at <= moment))
     }
 
-    /// Notes what a strong read has shown that has just ended: whatever strong read begins from now on shows no less.
+    /// Records a linearizable read that has just completed. No later linearizable read may return an older event.
     pub fn note_strong(&mut self, seen: &Seen) {
         let least = self.least_shown(seen);
         let ended = self.tick();
@@ -206,19 +209,19 @@ impl History {
         }
     }
 
-    /// The event that strong reads of a key have shown that ended before a moment.
+    /// The newest event of `key` that linearizable reads completed before `moment` have returned.
     pub fn shown_before(&self, key: i64, moment: u64) -> Option<Event> {
         let all = self.shown.get(&key)?;
         let ended = all.partition_point(|(at, _)| *at < moment);
         Some(all[ended.checked_sub(1)?].1)
     }
 
-    /// The least event that must have been reached for a read to show what it did.
+    /// The oldest event that explains the result of a read.
     fn least_shown(&self, seen: &Seen) -> Option<Event> {
         if let Some(row) = &seen.row {
             return self.top(seen.key, row).map(|write| write.event);
         }
-        // No row: nothing has been reached, or a delete, and that one of those that are not ruled out.
+        // A missing row means that nothing was applied yet, or else the oldest delete that is not ruled out.
         let acknowledged = self.winner(seen.key, seen.sent, |_| true).map(|write| write.event);
         let shown = self.shown_before(seen.key, seen.sent);
         let least = [acknowledged, shown].into_iter().flatten().reduce(|a, b| if self.beats(a, b) { a } else { b })?;
@@ -227,7 +230,7 @@ impl History {
         may_be.reduce(|a, b| if self.beats(a, b) { b } else { a })
     }
 
-    /// Notes a write that is about to be sent, and gives its number.
+    /// Records a write that is about to be sent, and returns its number.
     pub fn send(&mut self, client: usize, key: i64, event_time: i64, what: What) -> u64 {
         let sent = self.tick();
         let number = self.writes.len();
@@ -238,21 +241,21 @@ impl History {
         number as u64
     }
 
-    /// Notes that a write was acknowledged, and what the answer says of it.
+    /// Records the acknowledgement of a write and its reported effect.
     pub fn acknowledge(&mut self, number: u64, took: Took) {
         let moment = self.tick();
         let write = &mut self.writes[number as usize];
         (write.known, write.took) = (Known::Acknowledged(moment), took);
     }
 
-    /// Notes that a write has not happened and will not.
+    /// Records that a write was not applied and never will be.
     pub fn fail(&mut self, number: u64) {
         self.tick();
         self.writes[number as usize].known = Known::Failed;
     }
 
-    /// The write whose event a row shows: of the updates with its event time the newest all of whose values stand, or else
-    /// the newest.
+    /// The write whose event time a row has. If several updates have that time, it is the newest one whose values are
+    /// all in the row, or else the newest.
     pub fn top(&self, key: i64, row: &SeenRow) -> Option<&Write> {
         let (first, last) = ((row.event_time, 0), (row.event_time, u64::MAX));
         let at_time = self.by_event.range((key, first)..=(key, last)).rev().map(|(_, at)| &self.writes[*at]);
@@ -265,7 +268,7 @@ impl History {
         updates().find(stands).or_else(|| updates().next())
     }
 
-    /// The writes that the values of a row say they are of, as far as that may be, and the one whose event it shows.
+    /// The writes that are visible in a row: those that its values identify, and the [newest](Self::newest_write) one.
     pub fn shown_in(&self, key: i64, row: &SeenRow) -> Vec<&Write> {
         let told = row.values.iter().enumerate().filter_map(|(feature, value)| {
             let write = self.write(number_of(value)?)?;
@@ -274,8 +277,8 @@ impl History {
         told.chain(self.top(key, row)).collect()
     }
 
-    /// Whether the replica that has shown a row has certainly applied a write: the row shows something of it, or of one that was
-    /// sent after it had been acknowledged, or the read was to cover it.
+    /// Whether the replica that served a read has certainly applied `write`. It has if the row shows that write, if the
+    /// row shows a write that was sent after its acknowledgement, or if the read was required to see it.
     pub fn is_reached(&self, seen: &Seen, shown: &[&Write], write: &Write) -> bool {
         if shown.iter().any(|shown| shown.event == write.event) {
             return true;
@@ -287,12 +290,13 @@ impl History {
             Demand::All => true,
         };
         let is_applied = (covers && at < seen.sent) || shown.iter().any(|shown| at < shown.sent);
-        // What came before it on this replica is no newer than the row.
+        // Any write that this replica applied before it is no newer than the row.
         is_applied && !self.may_be_dropped(write, |other| shown.iter().any(|shown| other.event <= shown.event))
     }
 
-    /// Whether a write may have left all of [`FEATURES`] as they were only because its row had one time: it was logged by that
-    /// rule and came after a newer event, or it came after a newer update that was. `counts` picks those that may have been applied.
+    /// Whether a write may have changed none of [`FEATURES`] only because its row had a single event time. That can
+    /// happen if it was logged under that rule and arrived after a newer event, or if it arrived after a newer update
+    /// that was logged under that rule. `counts` selects the writes that may have been applied.
     pub fn may_be_dropped(&self, write: &Write, counts: impl Fn(&Write) -> bool) -> bool {
         let came_after = |other: &Write| {
             let is_in_time = !matches!(write.known, Known::Acknowledged(at) if at < other.sent);
@@ -302,7 +306,7 @@ impl History {
             |other: &Write| !other.deletes() && other.took != Took::Older && self.by_row.has(other.event);
         let is_behind = || self.of(write.key).any(|other| came_after(other) && gave_one_time(other));
         match write.took {
-            // To nothing but the features that the group has got since.
+            // The delete may have applied only to features that were added since.
             Took::Applied => write.deletes() && self.has_grown_for(write) && is_behind(),
             Took::Older | Took::Untold => {
                 is_behind() || (self.by_row.has(write.event) && self.of(write.key).any(came_after))
@@ -310,9 +314,11 @@ impl History {
         }
     }
 
-    /// The values that a feature may have on a replica whose newest event of a key is `top`. Of each feature the newest event stands
-    /// that says what it is, whatever the order of arrival. So one goes back from `top` to the newest such event that was
-    /// `reached`, and every one on the way may have been.
+    /// The values that a feature may have on a replica whose newest event of `key` is `top`.
+    ///
+    /// For each feature, the newest event that determines it wins, regardless of arrival order. This walks back from
+    /// `top` to the newest such event that is certainly applied (`reached`). Every event on the way may have been
+    /// applied too.
     pub fn may_stand(&self, key: i64, feature: usize, top: Event, reached: impl Fn(&Write) -> bool) -> Vec<Value> {
         let mut values = Vec::new();
         for (_, &at) in self.by_event.range((key, (i64::MIN, 0))..=(key, top)).rev() {
@@ -322,7 +328,7 @@ impl History {
                 continue;
             }
             if write.took == Took::Older {
-                // Something newer says it, and had been applied before: it is among those above.
+                // A newer event that was applied earlier determines the feature, and its value is already in the list.
                 if is_sure {
                     return values;
                 }
@@ -340,7 +346,8 @@ impl History {
         values
     }
 
-    /// Whether every feature that a write says something of is said by a newer one of its key that `counts`.
+    /// Whether every feature that `write` determines is also determined by a newer write of its key that `counts`
+    /// selects.
     pub fn is_covered(&self, write: &Write, counts: impl Fn(&Write) -> bool) -> bool {
         let newer: Vec<_> =
             self.of(write.key).filter(|other| self.beats(other.event, write.event) && counts(other)).collect();
@@ -348,7 +355,7 @@ impl History {
         said.all(|feature| newer.iter().any(|other| other.says(feature)))
     }
 
-    /// A write by its number.
+    /// Looks a write up by its number.
     pub fn write(&self, number: u64) -> Option<&Write> {
         self.writes.get(usize::try_from(number).ok()?)
     }
@@ -358,7 +365,7 @@ impl History {
         self.by_key.get(&key).into_iter().flatten().map(|at| &self.writes[*at])
     }
 
-    /// How many rows of a client's writes are open.
+    /// The number of rows that `client` wrote and whose outcome is unknown.
     pub fn open_of(&self, client: usize) -> u64 {
         self.writes.iter().filter(|write| write.client == client && write.known == Known::Open).count() as u64
     }
@@ -368,12 +375,12 @@ impl History {
         self.by_key.keys().copied().collect()
     }
 
-    /// Rows that were acknowledged.
+    /// The number of acknowledged rows.
     pub fn acknowledged(&self) -> u64 {
         self.writes.iter().filter(|write| matches!(write.known, Known::Acknowledged(_))).count() as u64
     }
 
-    /// Whether `a` stays where `b` is.
+    /// Whether event `a` supersedes event `b`.
     pub fn beats(&self, a: Event, b: Event) -> bool {
         match self.rule {
             Rule::Newest => a > b,
@@ -381,7 +388,7 @@ impl History {
         }
     }
 
-    /// The write of a key that must have won among those acknowledged before `moment` that `counts` picks.
+    /// The winning write of `key` among those that were acknowledged before `moment` and that `counts` selects.
     pub fn winner(&self, key: i64, moment: u64, counts: impl Fn(&Write) -> bool) -> Option<&Write> {
         let known = self.of(key).filter(|write| match write.known {
             Known::Acknowledged(at) => at < moment && counts(write),

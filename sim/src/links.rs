@@ -1,5 +1,5 @@
-//! What the links do to messages at this moment: a base that every link has, and rules that faults lay over it and take
-//! away again, each with the ends that it means. Pure: chance and rules in, a fate out.
+//! Decides what happens to each message. Every link has a base delay, and faults add and remove rules for selected
+//! endpoints. This module is pure: the result depends only on the rules and the random stream.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,40 +7,40 @@ use std::time::Duration;
 use crate::chance::Chance;
 use crate::faults::FaultKind;
 
-/// One way from a zone to a zone within a machine, between machines of one zone, or between zones.
+/// The minimum and maximum one-way delay within a zone.
 const DELAY_IN_ZONE: (Duration, Duration) = (Duration::from_micros(100), Duration::from_micros(600));
 const DELAY_BETWEEN_ZONES: (Duration, Duration) = (Duration::from_micros(400), Duration::from_micros(2_500));
 
-/// What becomes of a message.
+/// What happens to a message. The `Debug` output is part of the trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
-    /// It arrives after this time.
+    /// It arrives after this delay.
     Arrives(Duration),
     /// It is lost.
     Lost,
     /// It is lost because the link is cut.
     Cut,
-    /// It is lost, and its caller hears after this time that the connection broke.
+    /// It is lost, and the caller learns after this delay that the connection broke.
     Broken(Duration),
 }
 
-/// One end of a message: a process by its name (`n1`, `c0`), and its zone.
+/// The sender or receiver of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct End<'a> {
-    /// The name.
+    /// The name of the process, such as `n1` or `c0`.
     pub name: &'a str,
     /// The zone.
     pub zone: &'a str,
 }
 
-/// Which ends a rule means.
+/// Selects the senders or receivers that a rule applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ends {
-    /// Every one.
+    /// Every process.
     Any,
-    /// All of a zone.
+    /// Every process in a zone.
     Zone(String),
-    /// One process.
+    /// The process with this name.
     Process(String),
     /// Every client.
     Clients,
@@ -60,34 +60,33 @@ impl Ends {
     }
 }
 
-/// What a rule does.
+/// What a rule does. Each `u64` is a probability in parts per million.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
-    /// Nothing gets through.
+    /// Drops all messages.
     Cut,
-    /// Messages are lost, in millionths.
+    /// Drops some messages.
     Loss(u64),
-    /// Messages, in millionths, are late by up to a time.
+    /// Delays some messages by up to the given duration.
     Late(u64, Duration),
-    /// Messages, in millionths, find that their connection breaks: what QUIC makes of a peer that it cannot trust any
-    /// more.
+    /// Breaks the connection of some messages, as QUIC does when it can no longer trust the peer.
     Break(u64),
-    /// Messages, in millionths, arrive with bits flipped that the transport has not noticed.
+    /// Flips bits in some messages without the transport noticing.
     Flip(u64),
-    /// Requests between nodes, in millionths, arrive a second time, up to so much later.
+    /// Delivers some requests between nodes a second time, up to the given duration later.
     Twice(u64, Duration),
 }
 
-/// What a fault does to the messages between two kinds of ends, one way.
+/// The effect of a fault on messages in one direction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
-    /// The fault that laid it.
+    /// The fault that added the rule.
     pub of: FaultKind,
-    /// Who sends.
+    /// The affected senders.
     pub from: Ends,
-    /// Who is meant to receive.
+    /// The affected receivers.
     pub to: Ends,
-    /// What happens.
+    /// The effect on their messages.
     pub effect: Effect,
 }
 
@@ -97,7 +96,7 @@ impl Rule {
     }
 }
 
-/// The present state of all links.
+/// The current rules of all links.
 #[derive(Debug, Default)]
 pub struct Links {
     rules: BTreeMap<u64, Rule>,
@@ -106,29 +105,29 @@ pub struct Links {
 }
 
 impl Links {
-    /// Lays a rule; the number takes it away again.
+    /// Adds a rule and returns its ID.
     pub fn add(&mut self, rule: Rule) -> u64 {
         self.next += 1;
         self.rules.insert(self.next, rule);
         self.next
     }
 
-    /// Takes a rule away. One that is gone already is none.
+    /// Removes a rule, if it still exists.
     pub fn remove(&mut self, rule: u64) {
         self.rules.remove(&rule);
     }
 
-    /// All links are well again.
+    /// Removes all rules.
     pub fn heal(&mut self) {
         self.rules.clear();
     }
 
-    /// Counts a message that a fault has met by other means than a rule.
+    /// Counts a message that a fault has affected without a rule.
     pub fn hit(&mut self, kind: FaultKind) {
         self.hits_of(Some(kind));
     }
 
-    /// How many messages a kind of fault has met.
+    /// How many messages this kind of fault has affected.
     pub fn hits(&self, kind: FaultKind) -> u64 {
         self.hits.get(&kind).copied().unwrap_or_default()
     }
@@ -138,7 +137,7 @@ impl Links {
         self.rules.values().any(|rule| rule.effect == Effect::Cut && rule.meets(from, to))
     }
 
-    /// Decides about one message.
+    /// Decides whether and when a message arrives.
     pub fn fate(&mut self, from: End<'_>, to: End<'_>, chance: &Chance) -> Fate {
         let (min, max) = if from.zone == to.zone { DELAY_IN_ZONE } else { DELAY_BETWEEN_ZONES };
         let mut delay = chance.between(min, max);
@@ -161,14 +160,14 @@ impl Links {
         Fate::Arrives(delay)
     }
 
-    /// Whether bits of a message that arrives are flipped.
+    /// Decides whether bits flip in a message that arrives.
     pub fn flips(&mut self, from: End<'_>, to: End<'_>, chance: &Chance) -> bool {
         let flips = |rule: &&Rule| matches!(rule.effect, Effect::Flip(ppm) if rule.meets(from, to) && chance.hits(ppm));
         let hit = self.rules.values().find(flips).map(|rule| rule.of);
         self.hits_of(hit)
     }
 
-    /// How much later a request between nodes that arrives does so again, if it does.
+    /// Decides whether a request between nodes is duplicated, and returns the extra delay of the copy.
     pub fn again(&mut self, from: End<'_>, to: End<'_>, chance: &Chance) -> Option<Duration> {
         let twice = |rule: &Rule| match rule.effect {
             Effect::Twice(ppm, up_to) if rule.meets(from, to) && chance.hits(ppm) => Some((rule.of, up_to)),

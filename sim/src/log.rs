@@ -1,6 +1,5 @@
-//! What the processes of a run log, of every level, as lines of its trace: with the name of the process, for whoever asks
-//! what a node thought at that moment. It is in the file of a trace alone and not in its hash, so that a run is the same run
-//! with and without.
+//! Writes the log events of all simulated processes, at every level, to the trace file, each with the name of its
+//! process. They are not part of the trace's hash, so the hash is the same with and without a file.
 
 use std::fmt::{self, Write as _};
 
@@ -13,7 +12,7 @@ use tracing::{Event, Metadata, Subscriber};
 
 use crate::trace::Trace;
 
-/// Takes every event of this thread into the trace, for as long as the guard lives.
+/// Sends every log event of this thread to `trace` until the guard is dropped.
 pub fn follow(trace: Trace) -> DefaultGuard {
     tracing::subscriber::set_default(Log { trace })
 }
@@ -56,7 +55,7 @@ impl Subscriber for Log {
     fn exit(&self, _: &Id) {}
 }
 
-/// The fields of an event in one line.
+/// Formats the fields of an event as one line.
 struct Words(String);
 
 impl Visit for Words {
@@ -68,7 +67,8 @@ impl Visit for Words {
     }
 }
 
-/// `HH:MM:SS.` with what digits follow, as openraft shows a moment: it asks the real calendar for that, and for nothing else.
+/// Masks times of the form `HH:MM:SS.d…`. openraft reads the real wall clock to print an instant (and for nothing
+/// else), which would make traces differ between runs.
 fn without_times_of_day(told: &str) -> String {
     const SHAPE: &[u8] = b"dd:dd:dd.d";
     let fits = |window: &[u8]| {

@@ -1,4 +1,4 @@
-//! One machine: a disk and clocks that stay, and the process of a node that comes and goes.
+//! A simulated machine: a disk and clocks that persist, and a node process that can crash and restart.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -21,7 +21,7 @@ use crate::federation::AgentHost;
 use crate::net::{Net, SimTransport};
 use crate::trace::Trace;
 
-/// A node as simulated: the assembly that is shipped, on our world.
+/// The production node on the simulated disk and network.
 pub type SimNode = Node<SimDisk, SimTransport>;
 
 /// Starts a node. The future is boxed, so that a test that calls this does not compile the whole node again.
@@ -33,16 +33,16 @@ pub fn start_node(
     Box::pin(Node::start(options, world))
 }
 
-/// How a process ends without notice.
+/// How a process is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Crash {
-    /// As by `kill -9`: what it has written stays in the machine's memory, synced or not.
+    /// As by `kill -9`. Unsynced writes stay in the page cache.
     Process,
-    /// The machine loses power, and with it any part of what was not synced.
+    /// The machine loses power and an arbitrary part of its unsynced data.
     Power,
 }
 
-/// A machine.
+/// A simulated machine that runs one node.
 pub struct Machine {
     options: NodeOptions,
     placement: Option<PlacementOptions>,
@@ -55,34 +55,34 @@ pub struct Machine {
     net: Net,
     trace: Trace,
     chance: Chance,
-    /// Its disk.
+    /// The machine's disk.
     pub disk: SimDisk,
-    /// The same, for clients that must notice when it is replaced.
+    /// Publishes the disk at every start, for workloads that must notice when it is replaced.
     pub current_disk: tokio::sync::watch::Sender<SimDisk>,
     clock: Arc<SimClock>,
     lives: u64,
     counted: Vec<Bounds>,
-    /// Disks that it has had.
+    /// The number of disks that the machine has had.
     disks: u64,
     process: Option<Process>,
     held: bool,
     node: Arc<Mutex<Started>>,
-    /// Why processes of the node ended by themselves, before a fault could end them.
+    /// When and why earlier processes exited by themselves.
     ends: Vec<(Instant, String)>,
-    /// What a node may say when it ends by itself: a fault has given it the reason.
+    /// The exits that faults currently justify, or justified earlier.
     excuses: Vec<Excuse>,
     aim: Arc<Mutex<Aim>>,
-    /// What of its disk was damaged beyond what a crash does.
+    /// Any loss or corruption of durable data.
     damage: Option<Damage>,
     wake: Arc<Notify>,
 }
 
-/// A disk that was damaged beyond what a crash does.
+/// A loss or corruption of durable data.
 #[derive(Debug, Clone)]
 pub struct Damage {
-    /// What was damaged.
+    /// A description for the trace.
     pub what: String,
-    /// The incarnation of the data.
+    /// The incarnation of the damaged data directory.
     pub incarnation: u64,
 }
 
@@ -92,48 +92,50 @@ struct Started {
     ended: Option<(Instant, String)>,
 }
 
-/// A reason that a fault has given a node to end by itself.
+/// Permits a node to exit with a certain message, because of a fault.
 #[derive(Debug)]
 struct Excuse {
     words: &'static str,
     from: Instant,
-    /// Until when; `None` while the fault lasts.
+    /// The end of the permission. `None` while the fault lasts.
     until: Option<Instant>,
 }
 
-/// What a node says that ends for a full device.
+/// Part of the exit message of a node whose disk is full.
 pub const FULL: &str = "the simulated device is full";
-/// The file with what a node holds back for the day its device is full, and what is noted where it is left.
+/// The file in which the log reserves space for a full disk. If it still exists when a node exits, [`RESERVE_UNUSED`]
+/// is appended to the exit message.
 const RESERVE: &str = "wal/reserve";
 const UNSPENT: &str = "its reserve is not spent";
 
-/// A node may take so long to end for a fault that is over: an error that it has met waits while the process is held or its
-/// machine suspended, for up to ten seconds, or crawls.
+/// How long after a fault a node may still exit because of it. The error can wait while the process is starved, paused
+/// or suspended, which lasts up to ten seconds.
 const ENDS_WITHIN: Duration = Duration::from_secs(15);
 
-/// A moment in the life of a process at which it is to be killed.
+/// A disk operation at which a process is to be killed.
 #[derive(Debug, Clone, Copy)]
 pub struct Trap {
-    /// The operation on its disk that arms it,
+    /// The operation that starts the countdown.
     pub operation: &'static str,
-    /// on a path that holds this,
+    /// A substring that the operation's path must contain.
     pub on: &'static str,
-    /// and how many operations of any kind later it springs.
+    /// How many operations of any kind later the process is killed.
     pub after: u64,
 }
 
-/// What a machine and its watch both know of traps.
+/// The state of a crash point, shared by a machine and its disk hook.
 #[derive(Default)]
 struct Aim {
     trap: Option<Trap>,
-    /// Operations until it springs, once armed.
+    /// The number of operations until the crash, once the countdown has started.
     left: Option<u64>,
     sprung: bool,
     process: Option<Process>,
 }
 
 impl Aim {
-    /// Whether the process dies at this operation: it is not done, and nothing after it is.
+    /// Kills the process and returns true if this operation triggers the crash point. The operation is then never
+    /// performed.
     fn springs(&mut self, operation: &str, on: &(dyn std::fmt::Display + Sync)) -> bool {
         let Some(trap) = self.trap else { return false };
         if self.left.is_none() && operation == trap.operation && on.to_string().contains(trap.on) {
@@ -154,7 +156,7 @@ impl Aim {
     }
 }
 
-/// Notes operations in the trace, lets syncs take their time, and springs traps.
+/// The hook of a machine's disk. It traces operations, adds latency to syncs, and triggers crash points.
 struct Watch {
     name: String,
     trace: Trace,
@@ -163,7 +165,7 @@ struct Watch {
     wake: Arc<Notify>,
 }
 
-/// Longer than any run: an operation whose process has died does not happen.
+/// A latency longer than any run, so that the operation of a killed process never happens.
 const NEVER: Duration = Duration::from_secs(1 << 32);
 
 impl DiskWatch for Watch {
@@ -181,13 +183,13 @@ impl DiskWatch for Watch {
     }
 }
 
-/// Nearly what the nodes are told.
+/// The largest simulated clock drift: slightly less than the bound that nodes are configured with.
 fn drift_ppm_max(options: &NodeOptions) -> i64 {
     i64::from(options.timing.clock_drift_ppm) * 9 / 10
 }
 
 impl Machine {
-    /// A machine whose node has never run.
+    /// A machine whose node has not started yet.
     pub fn new(options: NodeOptions, seed: u64, net: &Net, trace: &Trace, start: Instant, wake: &Arc<Notify>) -> Self {
         let name = format!("n{}", options.node);
         let chance = Chance::new(seed, &format!("machine {name}"));
@@ -233,38 +235,38 @@ impl Machine {
         }
     }
 
-    /// Its node's number.
+    /// The ID of the node.
     pub fn id(&self) -> u64 {
         self.options.node.0
     }
 
-    /// Its zone.
+    /// The machine's zone.
     pub fn zone(&self) -> &str {
         &self.options.zone
     }
 
-    /// Where its node listens.
+    /// The address at which the node listens.
     pub fn addr(&self) -> SocketAddr {
         self.options.advertise
     }
 
-    /// The highest cluster version that the program speaks which runs here, or will run next.
+    /// The highest cluster version that the installed release supports.
     pub fn speaks(&self) -> u32 {
         self.options.versions.1
     }
 
-    /// The next process is one of a program that speaks up to this version.
+    /// Installs a release that supports cluster versions up to `version`. The process must be down.
     pub fn set_speaks(&mut self, version: u32) {
         assert!(!self.is_up(), "node {} runs: a program is not exchanged under it", self.id());
         self.options.versions.1 = version;
     }
 
-    /// From its next start on: see [`NodeOptions::lead_after`].
+    /// Sets [`NodeOptions::lead_after`] for the next start.
     pub fn set_lead_after(&mut self, after: Option<std::time::Duration>) {
         self.options.lead_after = after;
     }
 
-    /// From its next start on its log has room for so many bytes, and a snapshot is due after a quarter of them.
+    /// From the next start, limits the log to `bytes` and takes a snapshot after a quarter of that.
     pub fn set_log_bytes(&mut self, bytes: u64) {
         (self.options.wal.max_live_bytes, self.options.wal.segment_bytes) = (bytes, bytes / 64);
         (self.options.snapshot_log_bytes, self.options.replay_log_bytes) = (bytes / 4, bytes / 4);
@@ -290,7 +292,7 @@ impl Machine {
         !self.removed && !self.lost
     }
 
-    /// Its node was removed from the cluster. The process may still run.
+    /// Records that the node was removed from the cluster. Its process may still run.
     pub fn set_removed(&mut self) {
         self.removed = true;
     }
@@ -300,7 +302,7 @@ impl Machine {
         self.lost
     }
 
-    /// It never starts again. No process runs.
+    /// Prevents the machine from ever starting again. The process must be down.
     pub fn set_lost(&mut self) {
         assert!(!self.is_up(), "node {} runs", self.id());
         self.lost = true;
@@ -331,29 +333,29 @@ impl Machine {
         self.disk.room_since_full().is_some_and(|room| room + self.reserved_bytes() <= self.options.wal.reserve_bytes)
     }
 
-    /// How many processes of the node have begun here.
+    /// How many times the node's process has been started.
     pub fn life(&self) -> u64 {
         self.lives
     }
 
-    /// Whether a process runs here, be it held.
+    /// Whether a process exists, even a paused one.
     pub fn is_up(&self) -> bool {
         self.process.is_some()
     }
 
-    /// Has the node's process do something, if one runs.
+    /// Spawns a task in the node's process, if there is one.
     pub fn spawn(&self, name: &'static str, what: impl Future<Output = ()> + Send + 'static) {
         if let Some(process) = &self.process {
             process.spawn(name, what);
         }
     }
 
-    /// Whether its process stands still.
+    /// Whether the process is paused or suspended.
     pub fn is_held(&self) -> bool {
         self.held
     }
 
-    /// Gives it a clock of another rate, in millionths off true time, before its first start.
+    /// Replaces the clock with one that deviates from true time by `rate_ppm`. Must be called before the first start.
     pub fn set_clock_rate(&mut self, rate_ppm: i64) {
         assert!(self.lives == 0, "time must not go backward under a node");
         self.clock = Arc::new(SimClock::new(crate::world::now(), rate_ppm, 0, 0));
@@ -371,91 +373,92 @@ impl Machine {
         self.lock().node.clone()
     }
 
-    /// When and why processes of the node have ended by themselves, in all its lives.
+    /// When and why any of the node's processes exited by itself.
     pub fn ends(&self) -> Vec<(Instant, String)> {
         self.ends.iter().cloned().chain(self.lock().ended.clone()).collect()
     }
 
-    /// When the process that ran here last has ended by itself, and why, if it has.
+    /// When and why the current process exited by itself, if it has.
     pub fn ended(&self) -> Option<(Instant, String)> {
         self.lock().ended.clone()
     }
 
-    /// Whether a process runs here that is not held and has not ended.
+    /// Whether the node has started, is not paused and has not exited.
     pub fn runs(&self) -> bool {
         self.is_up() && !self.is_held() && self.node().is_some()
     }
 
-    /// From now on the node may end by itself if its reason holds these words, until [`end_excuse`](Self::end_excuse).
+    /// Permits the node to exit with a message that contains `text`, until
+    /// [`stop_expecting_exit`](Self::stop_expecting_exit).
     pub fn excuse(&mut self, words: &'static str) {
         self.excuses.push(Excuse { words, from: crate::world::now(), until: None });
     }
 
-    /// The fault that gave the node this reason is over: it has had its effect by now, or will have it soon.
+    /// Records that the fault behind this exit message is over. The permission lasts for a grace period.
     pub fn end_excuse(&mut self, words: &'static str) {
         let until = crate::world::now() + ENDS_WITHIN;
         let open = self.excuses.iter_mut().filter(|excuse| excuse.words == words && excuse.until.is_none());
         open.for_each(|excuse| excuse.until = Some(until));
     }
 
-    /// All faults are over.
+    /// Records that all faults are over. The permissions to exit last for a grace period.
     pub fn end_excuses(&mut self) {
         let until = crate::world::now() + ENDS_WITHIN;
         self.excuses.iter_mut().for_each(|excuse| excuse.until = excuse.until.or(Some(until)));
     }
 
-    /// Whether a fault has given the node this reason to end at that moment.
+    /// Whether a fault justifies an exit with the message `why` at the time `at`.
     pub fn is_excused(&self, at: Instant, why: &str) -> bool {
         let holds = |excuse: &Excuse| excuse.from <= at && excuse.until.is_none_or(|until| at <= until);
-        // A full device is no reason to end for one that has not drawn on what it holds back for that day.
+        // A full disk does not justify an exit until the node has used its reserve.
         let unspent = |excuse: &Excuse| excuse.words == FULL && why.contains(UNSPENT);
         self.excuses.iter().any(|excuse| why.contains(excuse.words) && holds(excuse) && !unspent(excuse))
     }
 
-    /// What of its disk was damaged beyond what a crash does.
+    /// Any loss or corruption of durable data on this machine.
     pub fn damage(&self) -> Option<&Damage> {
         self.damage.as_ref()
     }
 
-    /// Its disk, with the data of this incarnation, was damaged: an operator may have to build it anew.
+    /// Records damage to the data directory `incarnation`. The operator may have to rebuild the node.
     pub fn set_damage(&mut self, what: String, incarnation: u64) {
         self.trace.note(format_args!("damage n{} {what}", self.id()));
         self.damage = Some(Damage { what, incarnation });
     }
 
-    /// What its disk has is what its node left there, after all.
+    /// Records that the suspected damage has lost nothing.
     pub fn clear_damage(&mut self) {
         self.damage = None;
     }
 
-    /// By how much its clock may deviate, in millionths.
+    /// The largest deviation that the clock may be given, in parts per million.
     pub fn drift_ppm_max(&self) -> i64 {
         drift_ppm_max(&self.options)
     }
 
-    /// Its clocks.
+    /// The machine's clocks.
     pub fn clock(&self) -> &SimClock {
         &self.clock
     }
 
-    /// The process is to be killed at a moment of its own making; `None` lifts that.
+    /// Sets the disk operation at which the process is killed. `None` cancels it.
     pub fn set_trap(&self, trap: Option<Trap>) {
         let mut aim = self.aim.lock().unwrap_or_else(|e| e.into_inner());
         (aim.trap, aim.left) = (trap, None);
     }
 
-    /// What its node has counted of what it bounds, in each life, the first one first: also what nobody looked at before it
-    /// died.
+    /// The gauges of bounded resources of every process so far, oldest first. They include peaks that no sample saw
+    /// before a crash.
     pub fn counted(&self) -> &[Bounds] {
         &self.counted
     }
 
-    /// Whether a trap waits here.
+    /// Whether a crash point is set.
     pub fn is_trapped(&self) -> bool {
         self.aim.lock().unwrap_or_else(|e| e.into_inner()).trap.is_some()
     }
 
-    /// Whether a trap has sprung since this was asked last.
+    /// Whether a crash point has triggered since the last call.
     pub fn take_sprung(&self) -> bool {
         std::mem::take(&mut self.aim.lock().unwrap_or_else(|e| e.into_inner()).sprung)
     }
@@ -509,17 +512,17 @@ impl Machine {
             let why = if reserve { format!("{why}; {UNSPENT}") } else { why };
             trace.note(format_args!("ended n{id} {why}"));
             set(&|started| *started = Started { node: None, ended: Some((crate::world::now(), why.clone())) });
-            // A process that has ended is no half of one: its other tasks end, too, this one among them.
+            // An exit ends all tasks of the process, including this one.
             net.close(addr);
             of_node.kill();
         });
         self.process = Some(process);
     }
 
-    /// Ends the process without notice. Nothing happens if none runs.
+    /// Kills the process, if there is one, and simulates the effect on the disk.
     pub fn crash(&mut self, how: Crash) {
         let Some(process) = self.process.take() else {
-            // Nobody runs there, and what the last process left in memory is lost with the power all the same.
+            // Even without a process, a power loss drops the unsynced data of the previous one.
             if how == Crash::Power {
                 self.trace.note(format_args!("crash n{} {how:?}", self.id()));
                 self.disk.crash(&mut |n| self.chance.below(n));
@@ -539,7 +542,7 @@ impl Machine {
         }
     }
 
-    /// Gets another disk, an empty one. No process runs.
+    /// Replaces the disk with an empty one. The process must be down.
     pub fn empty(&mut self) {
         assert!(!self.is_up(), "node {} runs", self.id());
         self.disks += 1;
@@ -550,7 +553,7 @@ impl Machine {
         self.disk = SimDisk::watched(Arc::new(Watch { name, trace, chance, aim, wake }));
     }
 
-    /// Holds the process as SIGSTOP does.
+    /// Pauses the process, as SIGSTOP does.
     pub fn hold(&mut self) {
         self.held = self.is_up();
         if let Some(process) = &self.process {
@@ -559,7 +562,8 @@ impl Machine {
         }
     }
 
-    /// Holds it with its monotonic clock, as a machine that is suspended does: what sleeps, sleeps on when it goes on.
+    /// Pauses the process and its monotonic clock, as a machine suspension does. Sleeps continue with their remaining
+    /// time afterwards.
     pub fn suspend(&mut self) {
         self.held = self.is_up();
         if let Some(process) = &self.process {
@@ -568,7 +572,7 @@ impl Machine {
         }
     }
 
-    /// Lets it go on.
+    /// Resumes a paused or suspended process.
     pub fn go_on(&mut self) {
         if !std::mem::take(&mut self.held) {
             return;
@@ -579,7 +583,7 @@ impl Machine {
         }
     }
 
-    /// Lets a process that is held go on at a moment, while the caller does something else.
+    /// Resumes a paused process at the time `at`, in the background.
     pub fn go_on_at(&self, at: Instant) -> JoinHandle<()> {
         let (process, trace, id) = (self.process.clone(), self.trace.clone(), self.id());
         spawn_unwatched(async move {

@@ -1,4 +1,4 @@
-//! The simulator's commands. Each failure names the seed, and the one command that replays it.
+//! The command line of the simulator. Every failure prints its seed and the command that replays it.
 
 mod commands;
 

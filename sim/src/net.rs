@@ -1,5 +1,5 @@
-//! Messages between simulated processes: a queue in order of arrival, and what the links do to it. It takes the place
-//! of QUIC, so there is no handshake and no congestion: a lost message is lost, and the call ends by its limit.
+//! The simulated network: a queue of messages ordered by arrival time, subject to the [link rules](super::links). It
+//! replaces QUIC, so it has no handshakes, retransmission or congestion. A call whose message is lost times out.
 
 use std::collections::{BTreeMap, BinaryHeap};
 use std::future::Future;
@@ -18,19 +18,20 @@ use crate::chance::Chance;
 use crate::links::{End as LinkEnd, Fate, Links};
 use crate::trace::Trace;
 
-/// QUIC's idle time: a call to a process that has died ends by it, however long the caller would wait.
+/// QUIC's idle timeout. A call to a dead process fails after it, even if the caller would wait longer.
 const IDLE_MAX: Duration = Duration::from_secs(3);
-/// Requests between nodes that are kept for a replay: one in [`KEPT_OF`], so that they span the life of the cluster.
+/// The number of requests between nodes that are kept for replays. Only one in [`KEEP_ONE_IN`] is kept, so that they
+/// span the whole run.
 const KEPT_MAX: usize = 256;
 const KEPT_OF: u64 = 32;
 
-/// A [`Handler`] behind a pointer.
+/// An object-safe [`Handler`].
 pub trait Serve: Send + Sync {
-    /// Answers one request.
+    /// Handles one request.
     fn serve(self: Arc<Self>, from: Arc<PeerIdentity>, channel: Channel, request: Bytes) -> Answer;
 }
 
-/// An answer on its way.
+/// The future of a response.
 pub type Answer = Pin<Box<dyn Future<Output = Bytes> + Send>>;
 
 impl<H: Handler> Serve for H {
@@ -39,32 +40,33 @@ impl<H: Handler> Serve for H {
     }
 }
 
-/// Changes messages on their way: for planted bugs alone. Gets sender, receiver and bytes of a request or an answer.
+/// Alters a request or response in transit, given its sender, receiver and bytes. Only injected bugs and tests use it.
 pub type Tamper = Box<dyn FnMut(&str, &str, Bytes) -> Bytes + Send>;
 
-/// Sees every answer at the moment at which a node gives it: its number, when it got the request, the request, the answer.
+/// Sees every response as a node sends it, with the node's ID, the time at which it received the request, and the
+/// request.
 pub type SeeAnswer = Arc<dyn Fn(u64, Instant, &Bytes, &Bytes) + Send + Sync>;
 
-/// How many messages met which fate.
+/// Counts of messages by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NetCounts {
-    /// Sent, answers among them.
+    /// Requests and responses sent.
     pub sent: u64,
-    /// Arrived.
+    /// Messages delivered.
     pub arrived: u64,
-    /// Lost by chance.
+    /// Messages lost at random or on a broken connection.
     pub lost: u64,
-    /// Lost on a link that was cut.
+    /// Messages lost on a cut link.
     pub cut: u64,
-    /// Requests that arrived twice.
+    /// Requests that were duplicated.
     pub doubled: u64,
     /// Messages with flipped bits.
     pub flipped: u64,
-    /// Old requests that arrived again.
+    /// Old requests that were replayed.
     pub replayed: u64,
 }
 
-/// The network. Clones are the same.
+/// The simulated network. Clones refer to the same network.
 #[derive(Clone)]
 pub struct Net {
     inner: Arc<Mutex<Inner>>,
@@ -77,15 +79,15 @@ struct Inner {
     links: Links,
     queue: BinaryHeap<Queued>,
     next: u64,
-    /// The name and zone of the machine at each address, whether somebody listens there or not.
+    /// The name and zone of the machine at each address, even if no process listens there.
     places: BTreeMap<SocketAddr, (String, String)>,
     listeners: BTreeMap<SocketAddr, Listener>,
-    /// How often somebody began or ceased to listen at an address.
+    /// How often a listener was opened or closed at each address. A change tells a caller that its peer has gone.
     lives: BTreeMap<SocketAddr, u64>,
     waiting: BTreeMap<u64, oneshot::Sender<Result<Bytes, TransportError>>>,
     counts: NetCounts,
     tamper: Option<Tamper>,
-    /// Old requests between nodes, if they are kept.
+    /// Old requests between nodes, if replays are enabled.
     kept: Option<Vec<Request>>,
     see_answer: Option<SeeAnswer>,
 }
@@ -99,7 +101,7 @@ struct Listener {
     handler: Arc<dyn Serve>,
 }
 
-/// Who sends: a name for the trace, the zone, what its certificate says.
+/// A sender: its name in the trace, its zone, and the identity in its certificate.
 #[derive(Debug, Clone)]
 struct End {
     name: String,
@@ -113,7 +115,7 @@ struct Queued {
     message: Message,
 }
 
-/// What a message is, for the trace and for its fate.
+/// The kind of a message. It appears in the trace, and decides whether the message can be duplicated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum What {
     Request,
@@ -147,14 +149,14 @@ impl PartialOrd for Queued {
     }
 }
 impl Ord for Queued {
-    /// The earliest is the greatest: it leaves the heap first.
+    /// Reversed, so that the earliest message leaves the max-heap first.
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         (other.at, other.number).cmp(&(self.at, self.number))
     }
 }
 
 impl Net {
-    /// A network without listeners, all links well.
+    /// A network without listeners or faults.
     pub fn new(seed: u64, trace: Trace) -> Self {
         let inner = Inner {
             links: Links::default(),
@@ -172,7 +174,7 @@ impl Net {
         Self { inner: Arc::new(Mutex::new(inner)), wake: Arc::default(), chance: Chance::new(seed, "network"), trace }
     }
 
-    /// Delivers what is due, for as long as it is polled.
+    /// Delivers messages when they are due. It never returns.
     pub async fn run(self) {
         loop {
             let due = self.lock().queue.peek().map(|queued| queued.at);
@@ -193,18 +195,18 @@ impl Net {
         }
     }
 
-    /// The transport of a process.
+    /// Creates the transport of a process.
     pub fn transport(&self, name: &str, zone: &str, identity: PeerIdentity) -> SimTransport {
         let end = End { name: name.to_owned(), zone: zone.to_owned(), identity: Arc::new(identity) };
         SimTransport { net: self.clone(), end, remote: None }
     }
 
-    /// A machine of this node and zone has this address.
+    /// Records the node and zone of an address.
     pub fn know(&self, addr: SocketAddr, node: u64, zone: &str) {
         self.lock().places.insert(addr, (format!("n{node}"), zone.to_owned()));
     }
 
-    /// A process listens at an address.
+    /// Delivers requests for `addr` to `handler`, in tasks of `process`.
     pub fn listen(&self, addr: SocketAddr, node: u64, zone: &str, process: &Process, handler: Arc<dyn Serve>) {
         let listener =
             Listener { node, name: format!("n{node}"), zone: zone.to_owned(), process: process.clone(), handler };
@@ -213,29 +215,29 @@ impl Net {
         *inner.lives.entry(addr).or_default() += 1;
     }
 
-    /// Nobody listens there any more.
+    /// Stops listening at `addr`.
     pub fn close(&self, addr: SocketAddr) {
         let mut inner = self.lock();
         inner.listeners.remove(&addr);
         *inner.lives.entry(addr).or_default() += 1;
     }
 
-    /// Changes the state of the links.
+    /// Gives access to the link rules.
     pub fn links<T>(&self, change: impl FnOnce(&mut Links) -> T) -> T {
         change(&mut self.lock().links)
     }
 
-    /// Plants a bug: messages are changed on their way.
+    /// Sets the function that alters messages in transit.
     pub fn set_tamper(&self, tamper: Tamper) {
         self.lock().tamper = Some(tamper);
     }
 
-    /// Shows every answer of a node to somebody.
+    /// Sets the hook that sees every response of a node.
     pub fn see_answers(&self, see: SeeAnswer) {
         self.lock().see_answer = Some(see);
     }
 
-    /// What became of messages so far.
+    /// The message counts so far.
     pub fn counts(&self) -> NetCounts {
         self.lock().counts
     }
@@ -253,7 +255,7 @@ impl Net {
         known.unwrap_or_else(|| (addr.to_string(), String::new()))
     }
 
-    /// Puts a message on its way, twice if chance has it so; says whether it will arrive.
+    /// Applies the link rules to a message, and queues it unless it is lost. A duplicate is queued as well.
     fn send(&self, what: What, from: (&str, &str), to: (&str, &str), message: impl Fn(Bytes) -> Message, bytes: Bytes) {
         let mut inner = self.lock();
         inner.counts.sent += 1;
@@ -307,7 +309,7 @@ impl Net {
         self.wake.notify_one();
     }
 
-    /// One or two bits flipped: the frame's checksum promises to see every such damage.
+    /// Flips one or two bits. The frame checksum is guaranteed to detect that.
     fn flip(&self, bytes: Bytes) -> Bytes {
         let mut bytes = bytes.to_vec();
         for _ in 0..=self.chance.below(2) {
@@ -330,12 +332,12 @@ impl Net {
         }
     }
 
-    /// From now on some requests between nodes are kept, for [`replay`](Self::replay).
+    /// Starts to keep a sample of the requests between nodes, for [`replay`](Self::replay).
     pub fn keep_requests(&self) {
         self.lock().kept.get_or_insert_default();
     }
 
-    /// Requests between nodes that arrived long ago arrive again within a time; how many do.
+    /// Delivers `count` old requests again, at random times within `within`. Returns `count`, or 0 if none were kept.
     pub fn replay(&self, count: u64, within: Duration) -> u64 {
         let mut inner = self.lock();
         let inner = &mut *inner;
@@ -358,7 +360,7 @@ impl Net {
             Message::Answer { call, to, result } => {
                 self.trace.note(format_args!("answered c{call} {to} {}", result.is_ok()));
                 if let Some(waiting) = self.lock().waiting.remove(&call) {
-                    // The caller may have given up.
+                    // The caller may have timed out.
                     let _ = waiting.send(result);
                 }
             }
@@ -395,7 +397,7 @@ impl Net {
     }
 }
 
-/// What the caller hears in place of a message whose connection broke.
+/// The error that the caller gets in place of a message whose connection broke.
 fn broken(message: Message) -> Message {
     let reason = "the connection broke".to_owned();
     match message {
@@ -414,7 +416,7 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// The way of one process to all others.
+/// The [`Transport`] of one simulated process.
 #[derive(Clone)]
 pub struct SimTransport {
     net: Net,
@@ -430,7 +432,7 @@ impl SimTransport {
     }
 }
 
-/// Forgets a call whose caller has given up.
+/// Unregisters a call when its caller stops waiting.
 struct Waiting<'a> {
     net: &'a Net,
     call: u64,
@@ -460,7 +462,7 @@ impl Transport for SimTransport {
         let (name, zone) = self.net.place_of(to.addr);
         let from = self.end.clone();
         let message = |bytes| Message::Request(Request { call, from: from.clone(), to, channel, bytes });
-        // A client's request is a stream of its own, which QUIC delivers once; Raft must bear its messages twice.
+        // QUIC delivers a client's request at most once, but Raft must tolerate duplicate messages.
         let what = if channel == Channel::Client { What::Request } else { What::NodeRequest };
         self.net.send(what, (&self.end.name, &self.end.zone), (&name, &zone), message, request);
         let life = self.net.life(to.addr);

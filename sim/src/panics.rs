@@ -1,17 +1,17 @@
-//! Panics of the product, wherever they end: a task may swallow one, and openraft's core does. A run is one thread, so
-//! what panics on it is the run's.
+//! Records panics, including those that a task swallows, as openraft's core does. A run uses one thread, so every panic
+//! on that thread belongs to the run.
 
 use std::cell::RefCell;
 use std::sync::Once;
 
-/// Panics kept of one run; more say nothing new.
+/// The maximum number of panics kept per run. Later ones add no information.
 const KEPT_MAX: usize = 16;
 
 thread_local! {
     static SEEN: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Begins to note the panics of this thread.
+/// Starts to record this thread's panics, and forgets earlier ones.
 pub fn watch() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -28,7 +28,7 @@ pub fn watch() {
     take();
 }
 
-/// What has panicked on this thread since.
+/// Removes and returns the recorded panics of this thread.
 pub fn take() -> Vec<String> {
     SEEN.take()
 }

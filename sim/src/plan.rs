@@ -1,4 +1,6 @@
-//! What a run is made of: everything is drawn from the seed, and printed before the run begins.
+//! The plan of a run: cluster size, timing, workloads and faults. The seed determines all of it, and it is printed
+//! before the run starts. A plan is plain data that knows nothing of the simulated cluster. Start reading at
+//! [`Plan::draw`].
 
 use std::fmt;
 use std::time::Duration;
@@ -8,33 +10,33 @@ use stoa_raft::RaftTiming;
 use crate::chance::Chance;
 pub use crate::faults::FaultKind;
 
-/// What an operator does in a run.
+/// Which replica moves the simulated operator requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moves {
-    /// No replica is replaced, unless its disk is lost.
+    /// None, except to rebuild a lost disk.
     None,
-    /// Replicas are replaced by others on other nodes of their zones.
+    /// Moves to another node in the same zone.
     Between,
-    /// Also by new ones on their own nodes, for which the old one's data is given up.
+    /// Also in-place rebuilds, which discard the old replica's data.
     InPlaceToo,
 }
 
-/// What clients do besides whole rows and reads. Each is drawn from a stream of its own.
+/// The workloads that run in addition to full-row writes and reads. Each is selected by its own random stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Work {
-    /// How many writes in a million give some features of a row alone.
+    /// The share of writes that set only some features, in parts per million.
     pub partial_per_million: u64,
-    /// Whether clients end in the middle of their work, and others come in their place.
+    /// Whether clients crash during their work and are replaced.
     pub mortal: bool,
     /// Whether the catalog is changed.
     pub definitions: bool,
     /// Whether there are bulk loads.
     pub loads: bool,
-    /// Whether there are rows that expire.
+    /// Whether rows with a TTL are written and read.
     pub aging: bool,
-    /// Whether one team reads what another lets it read at times.
+    /// Whether one project grants and revokes access while another keeps reading.
     pub teams: bool,
-    /// Whether somebody follows the changes.
+    /// Whether a consumer reads the change stream.
     pub follower: bool,
     /// Whether partitions are split and merged.
     pub repartitions: bool,
@@ -45,7 +47,7 @@ pub struct Work {
 }
 
 impl Work {
-    /// That of a seed.
+    /// The workloads of `seed`.
     pub fn draw(seed: u64) -> Self {
         Self {
             partial_per_million: *Chance::new(seed, "partial rows").pick(&[0, 300_000, 600_000, 900_000]),
@@ -61,10 +63,10 @@ impl Work {
         }
     }
 
-    /// The kinds that are named, with commas between; "none" names none. Half of the writes are partial then.
+    /// Parses a comma-separated list of workload names, or "none". With "partial", half of the writes are partial.
     ///
     /// # Errors
-    /// If there is no kind of that name.
+    /// If a name is unknown.
     pub fn named(names: &str) -> Result<Self, String> {
         let mut work = Self::default();
         for name in names.split(',') {
@@ -90,7 +92,7 @@ impl Work {
         Ok(work)
     }
 
-    /// Each kind by name, and whether it is in the plan.
+    /// The description of each workload, and whether it is enabled.
     pub fn kinds(&self) -> [(&'static str, bool); 10] {
         [
             ("partial rows", self.partial_per_million > 0),
@@ -121,16 +123,16 @@ impl fmt::Display for Work {
     }
 }
 
-/// How much nodes keep of their logs: small, so that segments, snapshots and purges come often.
+/// Log and snapshot sizes. They are small, so that segment changes, snapshots and purges happen often.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sizes {
-    /// Bytes after which a segment of the log ends.
+    /// The size of a log segment, in bytes.
     pub segment_bytes: u64,
-    /// Bytes of a group's entries after which it writes a snapshot.
+    /// A Raft group takes a snapshot after this many bytes of entries.
     pub snapshot_log_bytes: u64,
-    /// Bytes of all groups' entries together after which some write snapshots.
+    /// Some groups take snapshots after this many bytes of entries in all groups together.
     pub replay_log_bytes: u64,
-    /// Bytes that may wait for the log's writer; a quarter of it is taken at once.
+    /// The size of the log writer's queue, in bytes. It writes up to a quarter of that at once.
     pub queue_bytes: u64,
 }
 
@@ -141,7 +143,7 @@ impl Default for Sizes {
 }
 
 impl Sizes {
-    /// Those of a seed.
+    /// The sizes of `seed`.
     pub fn draw(seed: u64) -> Self {
         let chance = Chance::new(seed, "sizes");
         Self {
@@ -168,7 +170,7 @@ impl fmt::Display for Sizes {
     }
 }
 
-/// The timing of a seed: that of the product in every second run, else one that is faster or slower.
+/// The Raft timing of `seed`: the production default in half of the runs, and faster or slower in the others.
 fn timing(seed: u64) -> RaftTiming {
     let of = |heartbeat, election_min, election_max| RaftTiming {
         heartbeat: Duration::from_millis(heartbeat),
@@ -180,68 +182,69 @@ fn timing(seed: u64) -> RaftTiming {
     *Chance::new(seed, "timing").pick(&[usual, usual, of(60, 240, 400), of(200, 700, 1_100)])
 }
 
-/// What clients must have done before a run counts as one: idle time proves nothing.
+/// The work that clients must complete for a run to pass, because an idle cluster proves nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Least {
-    /// Write calls that were acknowledged: batches, of one to three rows.
+    /// Acknowledged batches, of one to three rows each.
     pub writes: u64,
-    /// Multi-gets that gave at least one row.
+    /// Multi-gets that answered at least one key.
     pub reads: u64,
 }
 
-/// What every drawn plan asks for.
+/// The minimum work of every random plan.
 pub const LEAST: Least = Least { writes: 500, reads: 2_000 };
 
-/// What a run is made of.
+/// All parameters of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     /// The seed.
     pub seed: u64,
-    /// Nodes, in three zones in turn.
+    /// The number of nodes. They are assigned to three zones round-robin.
     pub nodes: u64,
-    /// Partitions.
+    /// The initial number of partitions.
     pub partitions: u32,
-    /// Clients, in three zones in turn.
+    /// The number of clients. They are assigned to three zones round-robin.
     pub clients: usize,
-    /// Keys that all clients share.
+    /// The number of keys that all clients share.
     pub keys: i64,
-    /// How long clients work while faults strike.
+    /// The planned duration of the fault phase.
     pub chaos: Duration,
-    /// What clients must have done at the least; until then faults go on, up to four times as long as planned.
+    /// The work that clients must complete. Until they have, faults continue for up to four times the planned duration.
     pub least: Least,
-    /// A client's pause between two calls, at the most.
+    /// A client's longest pause between two calls.
     pub pace: Duration,
-    /// Whether nodes hold bytes back for the day their device is full.
+    /// Whether logs reserve space for a full disk.
     pub reserve: bool,
-    /// The kinds of fault of this run; none in a calm one.
+    /// The kinds of fault to inject. It is empty in a fault-free run.
     pub faults: Vec<FaultKind>,
-    /// The longest pause between two strikes of a kind, if it is not drawn.
+    /// The longest pause between two injections of one kind. If it is `None`, the seed selects one per kind.
     pub fault_pause: Option<Duration>,
     /// How many faults may be active at once.
     pub overlap: usize,
-    /// Whether clients read by leases. Not where a clock stops or drifts further than declared: leases rest on clocks.
+    /// Whether clients make lease reads. They must not if a clock stops or exceeds the drift bound, because leases rely
+    /// on clocks.
     pub lease_reads: bool,
-    /// What an operator does.
+    /// Which replica moves the operator requests.
     pub moves: Moves,
     /// Whether the planner runs, while an administrator adds, drains and removes nodes.
     pub placement: bool,
-    /// What clients do besides.
+    /// The optional workloads.
     pub work: Work,
-    /// The timing of replication.
+    /// The Raft timing.
     pub timing: RaftTiming,
-    /// How much nodes keep of their logs.
+    /// The log and snapshot sizes.
     pub sizes: Sizes,
 }
 
 impl Plan {
-    /// The plan of a seed. Each run has its own mix of faults, some have none.
+    /// The plan of `seed`. Each seed has its own mix of faults, and some have none.
     pub fn draw(seed: u64) -> Self {
         let chance = Chance::new(seed, "plan");
         let moves = *Chance::new(seed, "moves").pick(&[Moves::None, Moves::Between, Moves::InPlaceToo]);
-        // A run gives up the only copy of a replica's data for one reason at a time.
+        // An in-place rebuild already discards one copy of the data, so no fault may destroy another.
         let mut faults = mix(seed);
         faults.retain(|kind| !(kind.damages() && moves == Moves::InPlaceToo));
-        // An old image is found if others have heard of what came after it, and live.
+        // A disk rollback is detected only by running peers that know of newer data.
         if faults.contains(&FaultKind::OldDisk) {
             faults.retain(|kind| kind.lets_nodes_hear());
         }
@@ -311,12 +314,12 @@ impl Plan {
         }
     }
 
-    /// Whether nodes begin with a program of the first cluster version.
+    /// Whether nodes start with a release that supports only the first cluster version.
     pub fn upgrades(&self) -> bool {
         self.faults.contains(&FaultKind::Upgrade)
     }
 
-    /// The longest pause between two strikes of a kind: each run has rates of its own.
+    /// The longest pause between two injections of `kind`. It varies between seeds.
     pub fn pause_of(&self, kind: FaultKind) -> Duration {
         self.fault_pause.unwrap_or_else(|| {
             let chance = Chance::new(self.seed, &format!("rate of {kind:?}"));
@@ -325,34 +328,35 @@ impl Plan {
     }
 }
 
-/// One run in twelve has more nodes, and zones that are not even: each node more costs its time.
+/// One run in twelve has a larger cluster, mostly with uneven zones. Such runs are rare because every node costs time.
 fn more_nodes(seed: u64) -> Option<u64> {
     let chance = Chance::new(seed, "more nodes");
     (chance.below(12) == 0).then(|| *chance.pick(&[5, 7, 8, 9]))
 }
 
-/// One run in eight has many clients, each of which does less.
+/// One run in eight has many clients, each with a slower pace.
 fn many_clients(seed: u64) -> Option<usize> {
     let chance = Chance::new(seed, "many clients");
     (chance.below(8) == 0).then(|| *chance.pick(&[8, 12, 20]))
 }
 
-/// The longest pauses between two strikes of a kind that a run may have, in seconds.
+/// The choices for the longest pause between two injections of one kind, in seconds.
 const PAUSES_S: [u64; 4] = [2, 4, 8, 16];
-/// The same for the faults of placement runs, which strike once or twice at any point of a run.
+/// The longest pause for the faults of placement runs, which occur once or twice at any point of a run.
 const PLACEMENT_PAUSE_S: u64 = 22;
-/// How likely each kind is to be in a run, in millionths: some runs have no faults, some few kinds, some most of them.
+/// The choices for the probability that each kind of fault is in a run, in parts per million. Some runs have no faults,
+/// some have a few kinds, and some have most.
 const DENSITIES_PPM: [u64; 10] = [0, 100_000, 100_000, 200_000, 200_000, 200_000, 350_000, 350_000, 500_000, 700_000];
 
-/// The kinds of a run. Every kind is drawn out of a stream of its own: a new one changes nothing about the others. Of
-/// those that damage a disk there is one at the most, since only one machine of a run may be damaged.
+/// Selects the faults of `seed`. Each kind has its own random stream, so adding a kind does not affect the others. At
+/// most one kind damages a disk, because only one machine per run may be damaged.
 fn mix(seed: u64) -> Vec<FaultKind> {
     let density = *Chance::new(seed, "density of faults").pick(&DENSITIES_PPM);
     let damage: Vec<FaultKind> = FaultKind::all().filter(|kind| kind.damages()).collect();
     let damage = *Chance::new(seed, "kind of damage").pick(&damage);
     let fits = |kind: &FaultKind| !kind.damages() || *kind == damage;
     let drawn = |kind: &FaultKind| {
-        // Twice as likely as the rest, since five of six are not in question.
+        // Double the probability, because the other damaging kinds are already excluded.
         let density = if kind.damages() { (density * 2).min(1_000_000) } else { density };
         Chance::new(seed, &format!("draw {kind:?}")).hits(density)
     };

@@ -1,8 +1,8 @@
-//! Liveness: when all is healed, within a short time every partition has a leader, serves strong reads, takes a write
-//! and serves reads from every zone, and all replicas are equal, those of the root group and the copies of its state
-//! among them.
+//! Checks liveness. Soon after healing, every partition must have a leader, serve linearizable reads, accept a write
+//! and serve reads from every zone. All replicas must be equal, including those of the metadata group and all copies of
+//! the metadata.
 //!
-//! The strong reads come first, and are an audit: what is written afterwards is newer, and would hide what was lost.
+//! The linearizable reads come first and serve as an audit, because newer writes could hide a lost row.
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use crate::run::{AUDIT_ROWS, POLL};
 use crate::workload::{CALL_LIMIT, Shared, Worker};
 use crate::world::{SimClient, World, ZONES, now};
 
-/// All of it must be so within this time after all is healed.
+/// The cluster must recover within this time after healing.
 pub const LIVENESS_LIMIT: Duration = Duration::from_secs(10);
 
-/// Waits until all is well, and says how long that took from `healed` on: until every partition had taken a write, and until
-/// everything was so; or what was not, in time.
+/// Waits until the cluster has recovered. Returns the time from `healed` until every partition had accepted a write,
+/// and the time until full recovery. An error says what did not recover in time.
 pub(crate) async fn revive(
     world: &mut World,
     shared: &Shared,
@@ -29,7 +29,7 @@ pub(crate) async fn revive(
     let mut prober = Worker::open(clients.len(), &clients[0], shared, &world.plan).await?;
     audit(world, shared, &mut prober, healed).await?;
     let keys: Vec<i64> = (0..world.plan.keys).collect();
-    // All keys lie in all partitions together; a call fails if one of them takes no write, or gives no row.
+    // The keys span all partitions, so a call fails if any partition rejects a write or a read.
     while !world.pass_while(prober.write_keys(&keys)).await {
         in_time(healed, || format!("not every partition takes writes: {}", world.leadership()))?;
         world.pass(POLL).await;
@@ -40,7 +40,7 @@ pub(crate) async fn revive(
     let repaired = if world.plan.placement { now() } else { healed };
     for (number, (zone, client)) in ZONES.iter().zip(clients).enumerate() {
         let mut reader = Worker::open(clients.len() + 1, client, shared, &world.plan).await?;
-        // A client whose zone does not answer asks the others, and would hide it.
+        // Confine the client to its zone. It would otherwise fall back to another zone and hide the failure.
         let alone = world.keep_in_zone(number);
         while !world.pass_while(reader.read_at(&keys, Demand::Any, ReadLevel::default(), CALL_LIMIT)).await {
             in_time(repaired, || format!("not every partition serves reads from zone {zone}"))?;
@@ -59,8 +59,8 @@ pub(crate) async fn revive(
     Ok((writable, now() - healed))
 }
 
-/// Reads every key that was ever written, loads' among them, by strong reads: no replica has to be equal to another yet
-/// for that.
+/// Reads every key that was ever written, including those of loads. The reads are linearizable, so replicas need not
+/// have converged yet.
 async fn audit(world: &mut World, shared: &Shared, prober: &mut Worker, healed: Instant) -> Result<(), String> {
     let level = ReadLevel::Linearizable { by: ConfirmBy::ReadIndex };
     for some in shared.keys_written().chunks(AUDIT_ROWS) {

@@ -1,23 +1,23 @@
-//! The rows of a run: their features, and the values of a write, which tell whose they are.
+//! The features of the base workload's rows. Their values identify the write that produced them.
 
 use stoa_protocol::{FeatureType, Value};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The features of the group that clients share, in the order of its definition and of rows that were read.
+/// The features of the shared feature group, in the order of its definition and of rows that were read.
 pub const FEATURES: [&str; 6] = ["number", "text", "real", "flag", "items", "vector"];
 
-/// One value in so many is null, but for the first feature.
+/// One value in this many is null, except in the first feature.
 const NULLS: u64 = 8;
 
-/// Some of the features; at least one.
+/// A nonempty subset of [`FEATURES`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Features(u8);
 
 impl Features {
-    /// All of them.
+    /// All features.
     pub const ALL: Self = Self((1 << FEATURES.len()) - 1);
 
-    /// Those whose bits are set; all of them if none is.
+    /// The features whose bits are set, or all features if none is.
     pub const fn of_bits(bits: u64) -> Self {
         match bits as u8 & Self::ALL.0 {
             0 => Self::ALL,
@@ -25,27 +25,27 @@ impl Features {
         }
     }
 
-    /// Whether a feature is among them.
+    /// Whether the set contains the feature with this index.
     pub fn has(self, feature: usize) -> bool {
         self.0 & (1 << feature) != 0
     }
 
-    /// Their places, ascending.
+    /// The indexes of the features, in ascending order.
     pub fn places(self) -> impl Iterator<Item = usize> {
         (0..FEATURES.len()).filter(move |feature| self.has(*feature))
     }
 }
 
-/// What a write says of its row.
+/// What a write does to its row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum What {
-    /// It deletes it.
+    /// Deletes the row.
     Delete,
-    /// It gives these features values or nulls, and leaves the others as they are.
+    /// Sets these features to values or nulls, and leaves the others unchanged.
     Update(Features),
 }
 
-/// The value that write `number` gives a feature.
+/// The value that write `number` sets for a feature.
 pub fn value_of(number: u64, feature: usize) -> Value {
     if feature > 0 && xxh3_64_with_seed(&number.to_le_bytes(), feature as u64).is_multiple_of(NULLS) {
         return Value::Null;
@@ -61,7 +61,7 @@ pub fn value_of(number: u64, feature: usize) -> Value {
     }
 }
 
-/// The value as a feature of this type has it: features of the group may become wider in the middle of a run.
+/// Converts a value to the feature's type, which can be widened during a run.
 pub fn typed(value: Value, ty: FeatureType) -> Value {
     match (value, ty) {
         (Value::Float64(real), FeatureType::Float32) => Value::Float32(real as f32),
@@ -69,7 +69,7 @@ pub fn typed(value: Value, ty: FeatureType) -> Value {
     }
 }
 
-/// The value as [`value_of`] makes it, in whatever width it was read.
+/// Converts a value of any width back to the type that [`value_of`] produces.
 pub fn untyped(value: Value) -> Value {
     match value {
         Value::Float32(real) => Value::Float64(f64::from(real)),
@@ -77,7 +77,7 @@ pub fn untyped(value: Value) -> Value {
     }
 }
 
-/// The write that a value is of, as far as the value says it.
+/// The number of the write that produced a value. Nulls and booleans do not identify one.
 pub fn number_of(value: &Value) -> Option<u64> {
     match value {
         Value::Int(number) => u64::try_from(*number).ok(),
@@ -89,7 +89,7 @@ pub fn number_of(value: &Value) -> Option<u64> {
     }
 }
 
-/// What a row shows that write `number` has made, and nobody since.
+/// The values of a row that write `number` has set in full.
 pub fn whole_row(number: u64) -> Vec<Value> {
     (0..FEATURES.len()).map(|feature| value_of(number, feature)).collect()
 }

@@ -1,12 +1,11 @@
-//! One run: a cluster is formed, clients work while faults strike, everything is healed, and then it must all be there.
+//! One run of the simulator, from an empty cluster to the final audit. Start reading at `phases`.
 //!
-//! 1. The plan is drawn and printed; one thread, paused time, tokio's own choices seeded.
-//! 2. The cluster forms and learns the catalog.
-//! 3. Clients work, faults strike, judges look at every row that is read and at every replica.
-//! 4. All is healed. Within [`crate::revive::LIVENESS_LIMIT`] every partition must have a leader, serve strong reads,
-//!    take a write and serve reads from every zone, and all replicas must be equal, those of the root group, too. The
-//!    strong reads are of every key, before anything is written: each holds what was acknowledged last.
-//! 5. The audit: every key, read from every zone, holds what was acknowledged last.
+//! 1. Create a single-threaded runtime with paused time and seeded scheduling.
+//! 2. Form the cluster and define the catalog.
+//! 3. Run the workloads under faults. Checkers see every row that is read and every replica.
+//! 4. Heal everything. The cluster must recover within [`liveness::LIVENESS_LIMIT`], and every key must have its last
+//!    acknowledged state before anything new is written.
+//! 5. Let the workloads finish. Then audit every key again, from every zone.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -44,46 +43,47 @@ use crate::workload::teams::{self, Teams};
 use crate::workload::{Ager, CATALOG, Counts, Shared, Worker};
 use crate::world::{SimClient, World, now};
 
-/// Within this time a cluster without faults is formed and knows its catalog.
+/// A cluster without faults must form and apply its catalog within this time.
 pub(crate) const FORM_LIMIT: Duration = Duration::from_secs(30);
-/// Keys that are asked for at once in an audit.
+/// The number of keys per read in an audit.
 pub(crate) const AUDIT_ROWS: usize = 256;
 pub(crate) const POLL: Duration = Duration::from_millis(50);
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Debug, Clone)]
 pub struct Outcome {
-    /// What it was made of.
+    /// The plan that was run.
     pub plan: Plan,
-    /// Lines of the trace and their hash.
+    /// The number of lines in the trace, and their hash.
     pub trace: (u64, u128),
-    /// Promises that were not kept.
+    /// The violated invariants.
     pub broken: Vec<Broken>,
-    /// How often each kind of fault struck.
+    /// How often each kind of fault took effect.
     pub strikes: Strikes,
     /// What clients did.
     pub counts: Counts,
-    /// What an operator did.
+    /// What the operator did.
     pub moves: MoveCounts,
     /// What automatic placement and its administrator did.
     pub placement: PlacementCounts,
-    /// What became of messages.
+    /// What happened to messages.
     pub net: NetCounts,
-    /// Pairs of replicas that were compared at equal positions.
+    /// The number of digest comparisons between replicas.
     pub compared: u64,
-    /// What there was for the judges of replication to judge.
+    /// How much the replication checkers checked.
     pub judged: Judged,
-    /// The most that there was of what nodes and clients bound.
+    /// The high-water marks of the bounded resources of nodes and clients.
     pub high_water: HighWater,
-    /// From healing until every partition took a write, and until all replicas were equal.
+    /// The time from healing until every partition accepted a write, and until all replicas were equal. `None` if the
+    /// cluster did not recover.
     pub alive: Option<(Duration, Duration)>,
-    /// Simulated time.
+    /// The simulated duration of the run.
     pub simulated: Duration,
 }
 
-/// How a run differs from the shipped cluster: for proofs that the judges see what they should.
+/// Deliberate deviations from a normal run, which test that the checkers can fail.
 pub struct Planted {
-    /// The rule that the judges believe in.
+    /// Which event the checkers expect to win.
     pub rule: Rule,
     /// Changes the world before its machines start.
     pub world: fn(&mut World),
@@ -98,7 +98,7 @@ impl Default for Planted {
 /// Runs a plan; the trace goes to `trace_file`, if there is one.
 ///
 /// # Errors
-/// If the trace file cannot be written, or the runtime not be made.
+/// If the trace file cannot be written or the runtime cannot be created.
 pub fn run(plan: Plan, trace_file: Option<&Path>, planted: &Planted) -> std::io::Result<Outcome> {
     panics::watch();
     runtime(plan.seed)?.block_on(async {
@@ -108,7 +108,7 @@ pub fn run(plan: Plan, trace_file: Option<&Path>, planted: &Planted) -> std::io:
         trace.note(format_args!("plan {plan}"));
         let mut history = History::new(planted.rule);
         let mut world = World::new(plan, trace.clone(), start);
-        // In any other run the version is raised before the first write.
+        // Other runs raise the cluster version before the first write.
         if world.plan.upgrades() {
             history.by_row = world.observer.by_row();
         }
@@ -122,14 +122,14 @@ pub fn run(plan: Plan, trace_file: Option<&Path>, planted: &Planted) -> std::io:
         for Broken { judge, what } in &outcome.broken {
             world.trace.note_beside(format_args!("broken, {judge}: {what}"));
         }
-        // Nobody may write to the trace after its hash was taken.
+        // Stop all nodes, so that they add nothing to the trace after its hash was taken.
         world.machines.iter_mut().for_each(|machine| machine.crash(crate::machine::Crash::Process));
         world.trace.flush()?;
         Ok(outcome)
     })
 }
 
-/// One thread, paused time, and tokio's own choices out of the seed.
+/// A single-threaded runtime with paused time, whose own random choices come from `seed`.
 pub(crate) fn runtime(seed: u64) -> std::io::Result<Runtime> {
     let seed = RngSeed::from_bytes(&seed.to_le_bytes());
     Builder::new_current_thread().enable_time().start_paused(true).rng_seed(seed).build()
@@ -201,7 +201,7 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
     let follower = begin_follower(world, shared, &stop).await?;
     let ingester = begin_ingester(world, shared, &stop).await?;
     let eraser = begin_eraser(world, shared, &stop).await?;
-    // While teams keep each other out, nobody else may.
+    // Use the administrator, because the permissions workload locks other principals out.
     let operator_client = world.client_as(world.plan.clients, ADMINISTRATOR).await.map_err(|e| e.to_string())?;
     let operator = Operator::new(operator_client.clone(), &world.plan, world.desk.clone(), world.trace.clone());
     let operator = spawn_unwatched(operator.work(stop.clone()));
@@ -209,7 +209,7 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
     if world.plan.placement {
         let client = connect_as(world, world.plan.clients + 8, ADMINISTRATOR).await?;
         world.placement = Some(Placement::new(world, client));
-        // Mortal workers leave their first clients idle until the audit.
+        // Workers that crash leave their first clients idle until the audit.
         clients.iter().filter(|_| world.plan.work.mortal).cloned().chain([operator_client]).for_each(refresh_map);
     }
     let least = world.plan.least;
@@ -240,7 +240,7 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
     }
     let mut keys: Vec<i64> = (0..world.plan.keys).collect();
     serve_veterans(world, veterans, &keys).await?;
-    // Before the definer writes rows that are in no history.
+    // Finish the consumer first, because the catalog workload then writes rows that are not in the history.
     if let Some(follower) = follower {
         let follower = world.pass_while(follower).await.map_err(|error| format!("the follower panicked: {error}"))?;
         world.pass_while(follower.finish(LIVENESS_LIMIT)).await?;
@@ -329,7 +329,7 @@ async fn begin_repartitioner(
     Ok(Some(spawn_unwatched(Repartitioner::new(client, shared.clone(), &world.plan).work(stop.clone()))))
 }
 
-/// Who works beside the clients, if the plan has them.
+/// The tasks of the optional workloads that are awaited before the liveness check.
 struct Others {
     definer: Option<JoinHandle<Definer>>,
     loader: Option<JoinHandle<Loader>>,
@@ -368,7 +368,7 @@ impl Others {
         })
     }
 
-    /// Waits for them, once they are told to stop.
+    /// Waits for the tasks, which must have been told to stop.
     async fn end(self) -> Result<(Option<Definer>, Option<Loader>), String> {
         let definer = match self.definer {
             Some(definer) => Some(definer.await.map_err(|error| format!("the definer panicked: {error}"))?),
@@ -388,7 +388,7 @@ impl Others {
     }
 }
 
-/// Groups and views that were opened at the beginning serve, whatever the catalog has become since.
+/// Checks that feature groups and views that were opened at the start still work, however the catalog has changed.
 async fn serve_veterans(world: &mut World, veterans: Vec<Worker>, keys: &[i64]) -> Result<(), String> {
     let end = now() + LIVENESS_LIMIT;
     for mut worker in veterans {
@@ -433,8 +433,7 @@ pub(crate) async fn connect_as(world: &mut World, number: usize, principal: &str
     }
 }
 
-/// Opens group and view. Another client has had them taken into the catalog, and the node that answers this one may not
-/// have heard of it yet.
+/// Opens the shared feature group and view. It retries, because the node that answers may not have the new catalog yet.
 pub(crate) async fn open(
     world: &mut World,
     number: usize,
@@ -451,7 +450,8 @@ pub(crate) async fn open(
     }
 }
 
-/// Every key from every zone, with no help from the others. All replicas are equal now, so each must have everything.
+/// Reads every key from every zone, without fallback to other zones. All replicas are equal by now, so each must have
+/// everything.
 async fn audit(world: &mut World, shared: &Shared, clients: &[SimClient], keys: &[i64]) -> Result<(), String> {
     for (number, client) in clients.iter().enumerate().take(crate::world::ZONES.len()) {
         let mut auditor = Worker::open(world.plan.clients + 1 + number, client, shared, &world.plan).await?;

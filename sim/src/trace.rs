@@ -1,6 +1,6 @@
-//! What happened, in order: every message, every operation on a disk, every fault, every call of a client and its
-//! result. Each is a line of text that goes into a hash and, on request, into a file, there with what the processes log
-//! ([`crate::log`]). Two runs of a seed are the same if their lines are.
+//! The ordered record of a run: every message, disk operation, fault, client call and result. Each event is a line of
+//! text that goes into a hash and, on request, into a file, which also gets the processes' [logs](super::log). Two runs
+//! are identical if their traces are.
 
 use std::fmt::Arguments;
 use std::fs::File;
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3;
 
-/// The trace of a run. Clones write to the same.
+/// The trace of a run. Clones write to the same trace.
 #[derive(Clone)]
 pub struct Trace {
     start: Instant,
@@ -33,7 +33,7 @@ impl Trace {
         Ok(Self { start, inner: Arc::new(Mutex::new(inner)) })
     }
 
-    /// Notes an event at the present simulated time (microseconds).
+    /// Records an event, prefixed with the simulated time in microseconds.
     pub fn note(&self, event: Arguments<'_>) {
         use std::fmt::Write as _;
         let now_us = self.start.elapsed().as_micros();
@@ -48,7 +48,7 @@ impl Trace {
         }
     }
 
-    /// Writes a line to the file, if there is one, and to nothing else: what is noted only where somebody reads it.
+    /// Writes a line to the trace file, if there is one, without changing the hash.
     pub fn note_beside(&self, event: Arguments<'_>) {
         let now_us = self.start.elapsed().as_micros();
         let mut inner = self.inner.lock().unwrap_or_else(|e| e.into_inner());
@@ -57,13 +57,13 @@ impl Trace {
         }
     }
 
-    /// Lines so far and the hash of all of them, without those that are in the file alone.
+    /// The number of lines so far and their hash, excluding lines that are only in the file.
     pub fn digest(&self) -> (u64, u128) {
         let inner = self.inner.lock().unwrap_or_else(|e| e.into_inner());
         (inner.lines, inner.hash.digest128())
     }
 
-    /// Brings the file up to date.
+    /// Flushes the trace file.
     pub fn flush(&self) -> std::io::Result<()> {
         let mut inner = self.inner.lock().unwrap_or_else(|e| e.into_inner());
         inner.file.as_mut().map_or(Ok(()), Write::flush)

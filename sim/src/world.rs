@@ -1,5 +1,5 @@
-//! A cluster's machines, network and clients, and what is known about them: put together from a plan, and looked at while
-//! time passes.
+//! The machines, network and clients of one cluster, built from a plan. While simulated time passes, the world restarts
+//! nodes that have exited and samples the replicas for the checkers.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -34,60 +34,60 @@ use crate::plan::Plan;
 use crate::trace::Trace;
 use crate::workload::moves::Desk;
 
-/// The zones.
+/// The names of the zones.
 pub const ZONES: [&str; 3] = ["a", "b", "c"];
 const CLUSTER: ClusterId = ClusterId(0x51);
-/// After this time a supervisor starts a process again that has ended.
+/// The delay before the simulated supervisor restarts a process that has exited.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
-/// How often replicas are compared while time passes.
+/// The interval at which replicas are sampled and compared.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// A client as simulated.
+/// The production client on the simulated network.
 pub type SimClient = Client<SimTransport>;
 
-/// Machines, network, and the comparison of replicas.
+/// A simulated cluster and the checkers that watch it.
 pub struct World {
-    /// What the run is made of.
+    /// The parameters of the run.
     pub plan: Plan,
-    /// What has happened.
+    /// The record of all events.
     pub trace: Trace,
-    /// All messages.
+    /// The network.
     pub net: Net,
     /// The nodes' machines.
     pub machines: Vec<Machine>,
-    /// The digests of replicas at equal positions.
+    /// The checker of replica digests.
     pub digests: Digests,
-    /// The judges of replication.
+    /// Runs the replication checkers.
     pub observer: Observer,
-    /// What the operator is told and has done.
+    /// The state that is shared with the simulated operator.
     pub desk: Desk,
     /// Present once a run with automatic placement has formed its cluster.
     pub(crate) placement: Option<Placement>,
     /// What automatic placement and its administrator did.
     pub placement_counts: PlacementCounts,
-    /// Promises that were not kept, as far as the world itself sees them.
+    /// The violations that the world itself, its faults and its scripts have found.
     pub broken: Vec<Broken>,
-    /// How often nodes did what a kind of fault asked them for.
+    /// How many requested leadership transfers were started, by kind of fault.
     pub asked: Arc<Mutex<BTreeMap<FaultKind, u64>>>,
-    /// How often traps of each kind of fault have sprung.
+    /// How many crash points have triggered, by kind of fault.
     pub sprung: BTreeMap<FaultKind, u64>,
-    /// What the machines' traps are there for, and how the machine ends when one springs.
+    /// By machine index: the fault that set a crash point, and the kind of crash that follows it.
     traps: BTreeMap<usize, (FaultKind, Crash)>,
-    /// What every client counts that ever came in, whose end nobody may have seen.
+    /// The gauges of every client that was ever created, including those that are gone.
     clients: Clients,
     addrs: Addrs,
     wake: Arc<Notify>,
     start: Instant,
 }
 
-/// Clients by name, and where each counts what it bounds.
+/// The name and resource gauges of each client.
 type Clients = Arc<Mutex<Vec<(String, Bounds)>>>;
 
 /// The addresses of the current members, as service discovery would give them to a new client.
 type Addrs = Arc<Mutex<Vec<SocketAddr>>>;
 
 impl World {
-    /// A world whose machines are off.
+    /// A world whose machines have not started yet.
     pub fn new(plan: Plan, trace: Trace, start: Instant) -> Self {
         let net = Net::new(plan.seed, trace.clone());
         spawn_unwatched(net.clone().run());
@@ -172,7 +172,7 @@ impl World {
         }
     }
 
-    /// All faults are over: links, machines, disks and processes are well.
+    /// Ends all faults of links, machines, disks, clocks and processes.
     pub fn heal(&mut self) {
         self.trace.note(format_args!("heal"));
         self.net.links(Links::heal);
@@ -187,19 +187,19 @@ impl World {
         }
         finish(self);
         self.placement.iter_mut().for_each(Placement::finish);
-        // Damage that nobody has found yet: an operator who hears of it has the machine built anew.
+        // Rebuild a machine whose damage has not been handled yet, as an operator would.
         let damaged = self.machines.iter().position(|machine| machine.damage().is_some());
         damaged.into_iter().for_each(|at| rebuild(self, at));
     }
 
-    /// Sets a trap on a machine, for a fault.
+    /// Sets a crash point on a machine, on behalf of a fault.
     pub fn set_trap(&mut self, at: usize, kind: FaultKind, trap: Trap, how: Crash) {
         self.machines[at].set_trap(Some(trap));
         self.traps.insert(at, (kind, how));
     }
 
-    /// What a supervisor does: a process that has ended for a reason that a fault gave it starts again after a while. And
-    /// machines whose trap has sprung go down.
+    /// Crashes machines whose crash point has triggered. Like a supervisor, also restarts processes whose exit a fault
+    /// justifies, after a delay.
     fn supervise(&mut self) {
         for (at, machine) in self.machines.iter_mut().enumerate() {
             if machine.take_sprung() {
@@ -215,24 +215,24 @@ impl World {
         }
     }
 
-    /// A client of number `number`, in a zone in turn.
+    /// Connects client `number`. Clients are assigned to zones round-robin.
     pub async fn client(&self, number: usize) -> Result<SimClient, stoa_client::ConnectError> {
         self.door().client(number, 0).await
     }
 
-    /// The same as another principal.
+    /// Like [`client`](Self::client), as the given principal.
     pub async fn client_as(&self, number: usize, principal: &str) -> Result<SimClient, stoa_client::ConnectError> {
         self.door().client_as(number, 0, principal).await
     }
 
-    /// Where clients come in.
+    /// A factory that can connect clients without borrowing the world.
     pub fn door(&self) -> Door {
         let seeds = self.addrs.clone();
         let (net, clients) = (self.net.clone(), self.clients.clone());
         Door { net, seeds, seed: self.plan.seed, start: self.start, clients }
     }
 
-    /// Has it judged what all that ever ran have held of what they bound: nodes in each of their lives, and all clients.
+    /// Checks the bounded resources of every node process and client that has ever run.
     pub fn judge_bounds(&self) {
         for machine in &self.machines {
             for (life, bounds) in (1..).zip(machine.counted()) {
@@ -244,7 +244,7 @@ impl World {
         }
     }
 
-    /// Lets time pass, and compares replicas meanwhile.
+    /// Lets simulated time pass, while supervising the nodes and sampling the replicas.
     // Not `async`: rustc compiles every public async function into the unit tests, and this one reaches the whole node.
     pub fn pass(&mut self, duration: Duration) -> impl Future<Output = ()> {
         self.supervise_for(duration)
@@ -267,7 +267,7 @@ impl World {
         }
     }
 
-    /// Waits for `future` while time passes as in [`pass`](Self::pass): nodes that end are started again, and judges look.
+    /// Awaits `future` while supervising and sampling as [`pass`](Self::pass) does.
     pub async fn pass_while<F: Future>(&mut self, future: F) -> F::Output {
         let mut future = std::pin::pin!(future);
         loop {
@@ -279,8 +279,8 @@ impl World {
         }
     }
 
-    /// Lays a rule on the links: the client of this number reaches the nodes of its own zone alone. Gives back what takes it
-    /// away.
+    /// Cuts a client off from all zones but its own. Returns the IDs of the rules, for
+    /// [`remove_rules`](Self::remove_rules).
     pub fn keep_in_zone(&self, client: usize) -> Vec<u64> {
         let own = ZONES[client % ZONES.len()];
         let rule = |zone: &&str| Rule {
@@ -295,12 +295,12 @@ impl World {
         laid
     }
 
-    /// Takes rules away.
+    /// Removes link rules.
     pub fn take_away(&self, rules: Vec<u64>) {
         self.net.links(|links| rules.iter().for_each(|rule| links.remove(*rule)));
     }
 
-    /// Compares the digests of all replicas with those of others at the same position.
+    /// Samples all replicas: runs the observer, compares digests at equal positions, and checks the voter sets.
     pub fn compare(&mut self) {
         self.observer.look(&self.machines);
         for machine in &self.machines {
@@ -316,7 +316,7 @@ impl World {
         self.judge_voters();
     }
 
-    /// Looks at the members of every group as every replica has them.
+    /// Checks the membership that each replica reports.
     fn judge_voters(&mut self) {
         let zone_of = |node: NodeId| self.machines.iter().find(|m| m.id() == node.0).map(|m| m.zone().to_owned());
         let mut found = Vec::new();
@@ -335,8 +335,8 @@ impl World {
         }
     }
 
-    /// Whether all moves have come to their end: none is planned, no configuration is joint, nobody learns, and every node
-    /// has been taken with the data that it has; why not, if not.
+    /// Describes an unfinished move, if there is one: a planned move or repartition, a joint configuration, a learner,
+    /// or a node that is not registered with its current data directory.
     pub fn moving(&self) -> Option<String> {
         for machine in self.members() {
             let Some(node) = machine.node() else { return Some(format!("node {} does not run", machine.id())) };
@@ -374,7 +374,7 @@ impl World {
         None
     }
 
-    /// Whether some node does not know the cluster at the version that all programs speak; which, if so.
+    /// Describes a node whose cluster version is still below what all releases support, if there is one.
     pub fn behind(&self) -> Option<String> {
         let common = self.machines.iter().map(Machine::speaks).min()?;
         let nodes = self.members().filter_map(Machine::node);
@@ -390,7 +390,7 @@ impl World {
         })
     }
 
-    /// Where all replicas stand, in words.
+    /// Describes the status of all replicas, for violation messages.
     pub fn leadership(&self) -> String {
         let mut said = Vec::new();
         for node in self.machines.iter().filter_map(Machine::node) {
@@ -409,7 +409,7 @@ impl World {
         said.join("; ")
     }
 
-    /// The group that nobody leads, if there is one; a group that two lead is a judge's matter.
+    /// Describes a Raft group without a leader, if there is one. Detecting two leaders is left to the checkers.
     pub fn leaderless(&self) -> Option<String> {
         let (mut groups, mut led) = (BTreeSet::new(), BTreeSet::new());
         for node in self.members().filter_map(Machine::node) {
@@ -424,7 +424,7 @@ impl World {
         groups.difference(&led).next().map(|group| format!("nobody leads group {group}"))
     }
 
-    /// Whether the replicas of the root group and all copies of its state are equal; why not, if not.
+    /// Describes a difference between the metadata replicas or the nodes' copies of the metadata, if there is one.
     fn root_unequal(&self) -> Option<String> {
         let nodes: Vec<_> = self.members().filter_map(Machine::node).collect();
         let roots: Vec<_> = nodes.iter().filter_map(|node| node.root_replica()).collect();
@@ -438,7 +438,8 @@ impl World {
         (!equal).then(|| format!("root group: replicas at {applied:?}, copies at {versions:?}"))
     }
 
-    /// Whether all replicas of all partitions are here, serve, and hold the same at the same position; why not, if not.
+    /// Describes why the replicas have not converged. Returns `None` if all of them are running, caught up and
+    /// identical.
     pub fn unequal(&self) -> Option<String> {
         let mut seen: BTreeMap<PartitionId, Vec<_>> = BTreeMap::new();
         for machine in self.members() {
@@ -470,7 +471,7 @@ impl World {
         unequal.or_else(|| self.root_unequal())
     }
 
-    /// What nodes say of a partition that is not well.
+    /// Describes the status of a partition on every node, for violation messages.
     fn troubles(&self, partition: PartitionId) -> String {
         let mut said = String::new();
         for node in self.machines.iter().filter_map(Machine::node) {
@@ -483,7 +484,7 @@ impl World {
         said
     }
 
-    /// Nodes that have ended by themselves: no fault of a plan gives them a reason.
+    /// Reports every exit of a node that no fault justifies.
     pub fn judge_ends(&mut self) {
         for machine in &self.machines {
             for (at, why) in machine.ends().into_iter().filter(|(at, why)| !machine.is_excused(*at, why)) {
@@ -498,7 +499,7 @@ impl World {
     }
 }
 
-/// The present simulated moment.
+/// The current true time of the simulation.
 #[allow(clippy::disallowed_methods)] // simulated time itself
 pub fn now() -> Instant {
     Instant::now()
@@ -534,24 +535,24 @@ fn options(plan: &Plan, id: u64) -> NodeOptions {
             queue_bytes: plan.sizes.queue_bytes,
             round_bytes: plan.sizes.queue_bytes / 4,
             max_live_bytes: 8 << 20,
-            // Without a reserve, a full device ends the log, and the node.
+            // Without a reserve, a full disk stops the log and the node.
             reserve_bytes: if plan.reserve { plan.sizes.queue_bytes / 4 * 5 } else { 0 },
         },
         snapshot_log_bytes: plan.sizes.snapshot_log_bytes,
         replay_log_bytes: plan.sizes.replay_log_bytes,
         hold_max: Duration::from_secs(1),
         partition_bytes_max: 1 << 30,
-        // The operator of a run is quicker, and judges first what the node says of its damage.
+        // The simulated operator rebuilds sooner, after checking that the node has detected the damage.
         rebuild_after: None,
-        // Sooner than in the product, so that hand-overs meet the next fault.
+        // Sooner than in production, so that leadership transfers overlap with the next fault.
         lead_after: Some(Duration::from_secs(4)),
-        // Shorter than some calls are: they meet partitions that were erased.
+        // Shorter than some calls, so that they meet erased partitions.
         repartition: stoa_node::RepartitionOptions { keep: Duration::from_secs(3), fit: None },
         audit: stoa_node::audit::AuditOptions::default(),
     }
 }
 
-/// Where clients come in: what one needs to connect to the cluster.
+/// Creates clients that are connected to the cluster.
 #[derive(Clone)]
 pub struct Door {
     net: Net,
@@ -562,12 +563,12 @@ pub struct Door {
 }
 
 impl Door {
-    /// A client of number `number`, in a zone in turn, in one of its lives; 0 is the first.
+    /// Connects client `number`, which has restarted `restarts` times. Clients are assigned to zones round-robin.
     pub async fn client(&self, number: usize, life: usize) -> Result<SimClient, stoa_client::ConnectError> {
         self.client_as(number, life, "app").await
     }
 
-    /// The same as another principal.
+    /// Like [`client`](Self::client), as the given principal.
     pub async fn client_as(
         &self,
         number: usize,

@@ -1,4 +1,4 @@
-//! The table of what is bounded has everything that the product bounds.
+//! A run reports the high-water mark of every resource that production code bounds.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use stoa_sim::world::World;
 const CRATES: [&str; 8] = ["protocol", "env", "store", "raft", "client", "connectors/load", "node", "server/runtime"];
 /// The simulator has a network and disks of its own, and Prometheus gauges are not bounds.
 const OUTSIDE: [&str; 3] = ["transport: ", "disk: ", "stoa_"];
-/// What a name stands behind, where it is registered.
+/// The source text that precedes the name of a bounded resource where it is registered.
 const MARKS: [&str; 2] = ["gauge(", "Bounded { name: "];
 
 fn sources(dir: &Path, out: &mut Vec<PathBuf>) {
@@ -26,7 +26,7 @@ fn sources(dir: &Path, out: &mut Vec<PathBuf>) {
     }
 }
 
-/// Every name under which the product counts something that the simulator does not bring.
+/// The names of all bounded resources in production code, except in the parts that the simulator replaces.
 fn registered() -> BTreeSet<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace");
     let mut files = Vec::new();
@@ -70,7 +70,7 @@ fn a_run_tells_the_most_that_there_was_of_everything_that_the_product_bounds() {
     assert_eq!(table, names);
 }
 
-/// A client that comes in the place of another, goes over a bound, and is gone before anybody looks.
+/// Starts a replacement client that exceeds a bound and disappears before it can be sampled.
 fn immoderate_heir(world: &mut World) {
     let door = world.door();
     spawn_unwatched(async move {

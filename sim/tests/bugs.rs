@@ -33,7 +33,7 @@ fn sources(dir: &Path, out: &mut Vec<PathBuf>) {
     }
 }
 
-/// Every `planted!(Name)` in the product, with the file it stands in.
+/// Every `planted!(Name)` in production code, with its file.
 fn planted() -> Vec<(String, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut files = Vec::new();
@@ -57,7 +57,7 @@ fn each_line_of_the_table_is_one_line_of_the_product_and_the_other_way_round() {
         lines.push((format!("{line:?}"), bug.place.to_owned()));
     }
     lines.sort();
-    // A bug may be there twice, for two judges; its line is not.
+    // One condition can be listed twice, for two checkers.
     lines.dedup();
     assert_eq!(lines, planted());
 }

@@ -1,4 +1,4 @@
-//! The simulator's own proofs: equal seeds give equal traces, and the judges see what they are there for.
+//! Tests of whole runs: equal seeds give equal traces, and the checkers detect the failures that they are meant for.
 
 use std::time::Duration;
 
@@ -98,7 +98,7 @@ async fn groups_that_take_seconds_to_start_are_each_formed_by_one_election_of_th
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_joins_last_forms_its_groups_by_one_election_too() {
-    // Four nodes; the last one has its replicas before the others have vouched for it.
+    // This seed has four nodes. The last one gets its replicas before its disk rollback check has completed.
     let start = stoa_sim::world::now();
     let mut world = World::new(Plan::draw(2819), stoa_sim::trace::Trace::new(start, None).unwrap(), start);
     world.machines.iter_mut().for_each(|machine| machine.start());
@@ -108,7 +108,7 @@ async fn a_node_that_joins_last_forms_its_groups_by_one_election_too() {
     assert_eq!(led.map(|hosted| hosted.replica.standing().term).collect::<Vec<_>>(), [1]);
 }
 
-/// A cluster that has formed, and the header of a read for it.
+/// A formed cluster, and the header of a read request for it.
 async fn formed() -> (World, FrameHeader) {
     let start = stoa_sim::world::now();
     let mut world =
@@ -161,8 +161,8 @@ fn faults_break_no_promise() {
     }
 }
 
-/// One of the syncs of a node's first start fails, of its own and of those of its replicas. Where it was the log's, the node ends and is started again; all
-/// else is tried again by the same process.
+/// Fails one sync of the node or its replicas during the first start. If it is a sync of the log, the node exits and is
+/// restarted. The same process retries any other.
 #[test]
 fn a_sync_that_fails_while_a_cluster_forms_is_got_over() {
     let fail = |world: &mut World| {
@@ -198,7 +198,7 @@ fn disks_that_lie_about_syncs_lose_acknowledged_rows_and_the_judge_sees_it() {
     let lost = (1..=40).find(|seed| {
         let plan = Plan { faults: vec![FaultKind::PowerLossOfAll], ..Plan::calm(*seed, 1, SHORT) };
         let outcome = run(plan, None, &planted).expect("as above");
-        // A write is applied over a newer one that was acknowledged, or values are missing.
+        // The loss shows as missing values, or as a write that is applied over a newer acknowledged one.
         let data = [
             "no acknowledged row lost",
             "own writes are read",
@@ -266,8 +266,7 @@ fn a_node_that_ends_for_no_fault_of_the_plan_is_seen() {
     assert!(judges(&outcome).contains(&"a node goes on"), "{:?}", judges(&outcome));
 }
 
-/// A client's reads, their level turned into the local one on the way: a node that serves strong reads as if they were
-/// local ones.
+/// Turns a linearizable read request into a local one, which imitates a node that skips the leader's confirmation.
 fn weaken(bytes: bytes::Bytes) -> bytes::Bytes {
     use stoa_protocol::message::{decode_request, encode_request};
     use stoa_protocol::read::{ReadLevel, ReadRequest};
@@ -282,7 +281,7 @@ fn weaken(bytes: bytes::Bytes) -> bytes::Bytes {
     }
 }
 
-/// The answer to a read, and every age in it turned into nothing: a node that thinks that it is up to date.
+/// Sets every staleness in a read response to zero, which imitates a node that wrongly believes that it is up to date.
 fn rejuvenate(bytes: bytes::Bytes) -> bytes::Bytes {
     use stoa_protocol::codec::put_list;
     use stoa_protocol::message::ANSWER;
@@ -305,7 +304,7 @@ fn rejuvenate(bytes: bytes::Bytes) -> bytes::Bytes {
         Err(error) => SectionResult::Failed(error),
     });
     let sections: Vec<_> = sections.collect();
-    // What is said of the sections stands behind their rows, and has as many bytes as before.
+    // The sub-requests' results follow their rows, and keep their size.
     let mut heads = Vec::new();
     put_list(&sections, &mut heads);
     let mut answer = body.to_vec();
@@ -315,7 +314,7 @@ fn rejuvenate(bytes: bytes::Bytes) -> bytes::Bytes {
     encode_frame(&header, &answer)
 }
 
-/// The first of twenty seeds with cuts in which a judge sees that messages are changed like that.
+/// The first of twenty seeds with isolated zones in which `checker` detects the change to the world.
 fn first_seen_by(judge: &str, world: fn(&mut World)) -> Option<u64> {
     let planted = Planted { world, ..Planted::default() };
     (1..=20).find(|seed| {

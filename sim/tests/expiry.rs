@@ -1,4 +1,4 @@
-//! Rows that expire, in a calm cluster one of whose calendars is an hour ahead.
+//! Rows expire correctly in a fault-free cluster in which one wall clock is an hour ahead.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A node whose log has failed stops: it must not go on leading groups whose writes it can only refuse.
+//! A node whose log has failed must exit, instead of leading Raft groups whose writes it can only reject.
 
 #![allow(clippy::unwrap_used)] // a test ends where something is not as it should be
 
@@ -86,7 +86,7 @@ fn why_it_ended(fault: impl FnOnce(&SimDisk)) -> String {
     runtime.block_on(async {
         let node = start(&disk).await;
         fault(&disk);
-        // Whatever is written next finds out.
+        // The next write hits the fault.
         let root = node.root_replica().unwrap();
         let written =
             stoa_env::spawn("write", async move { root.propose(Bytes::new(), Duration::from_secs(60)).await });

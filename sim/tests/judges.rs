@@ -1,4 +1,4 @@
-//! The judges of replication see what they are there for: each is shown what breaks its promise, and what does not.
+//! Gives each replication checker both valid and invalid observations.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +26,7 @@ fn judges(outcome: &Outcome) -> Vec<&'static str> {
     names
 }
 
-/// A log of entries of these terms, from index 1 on; the hash of each is its term.
+/// A log whose entries have these terms, starting at index 1. Each entry's hash is its term.
 fn log(terms: &[u64]) -> GroupLog {
     let entries = terms.iter().zip(1..).map(|(term, index)| (index, Held::new(*term, *term))).collect();
     GroupLog { entries, ..GroupLog::default() }
@@ -68,8 +68,8 @@ fn one_disk_that_lies_breaks_its_nodes_promises_and_a_quorum_has_all_the_same() 
         });
     }
     let outcome = run(Plan::calm(13, 3, SHORT), None, &Planted { world: lie, ..Planted::default() }).unwrap();
-    // Node 2 leads one of the partitions and follows in the others. Whether an entry is acknowledged before the third disk
-    // has it is a matter of microseconds.
+    // Node 2 leads one partition and follows in the others. Whether an entry is acknowledged before the third disk has
+    // it depends on microseconds.
     assert!(judges(&outcome).contains(&"a promise is durable first"), "{:?}", judges(&outcome));
     assert!(outcome.broken.iter().all(|broken| broken.judge.contains("durable")), "{:?}", outcome.broken);
     let promises = outcome.broken.iter().filter(|broken| broken.judge == "a promise is durable first");
@@ -89,7 +89,7 @@ fn a_network_that_changes_entries_makes_logs_that_do_not_match() {
     assert!(judges(&outcome).contains(&"committed entries stay"), "{:?}", judges(&outcome));
 }
 
-/// A frame with the first "value 1" in it turned into "value 2", and its checksum made to fit.
+/// Replaces the first "value 1" in a frame with "value 2" and recomputes the checksum.
 fn exchange(bytes: bytes::Bytes) -> bytes::Bytes {
     use stoa_protocol::frame::{decode_frame, encode_frame};
     let Ok((header, body)) = decode_frame(&bytes) else { return bytes };

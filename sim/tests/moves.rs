@@ -1,4 +1,4 @@
-//! Replicas that are replaced, in scripts: what chance finds late.
+//! Scripted replica moves, for situations that random runs rarely reach.
 
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ struct Stage {
     partition: PartitionId,
 }
 
-/// Plays a script on a stage of its own.
+/// Runs a script on a new cluster.
 fn play<F: Future<Output = ()>>(seed: u64, script: impl FnOnce(Stage) -> F) {
     let runtime = Builder::new_current_thread()
         .enable_time()
@@ -98,7 +98,7 @@ impl Stage {
         self.world.moving().is_none() && self.world.unequal().is_none()
     }
 
-    /// Lets time pass until it holds, as long as liveness allows; then nothing may have been broken.
+    /// Waits up to the liveness limit for a condition, and then asserts that no checker has failed.
     async fn until(&mut self, what: &str, mut holds: impl FnMut(&Stage) -> bool) {
         let end = now() + LIVENESS_LIMIT;
         while !holds(self) {
@@ -112,7 +112,7 @@ impl Stage {
         assert_eq!(self.world.observer.take_broken(), []);
     }
 
-    /// The places of the machines whose node hosts the partition, with the replicas there.
+    /// The machine index and ID of each replica of the partition.
     fn hosts(&self) -> Vec<(usize, ReplicaId)> {
         let of = |at: usize| {
             let hosted = self.world.machines[at].node()?.hosted(self.partition)?;
@@ -128,7 +128,7 @@ impl Stage {
         self.hosts().into_iter().find(|(at, _)| leads(*at))
     }
 
-    /// The other machine of the zone.
+    /// The other machine in the same zone.
     fn partner(&self, at: usize) -> usize {
         (at + 3) % 6
     }
@@ -141,7 +141,7 @@ impl Stage {
         ReplaceReplica { partition: self.partition, replica, to: self.node(to) }
     }
 
-    /// Whether the node at a place has a joint configuration of the partition.
+    /// Whether the machine's replica has a joint configuration.
     fn is_joint(&self, at: usize) -> bool {
         let hosted = self.world.machines[at].node().and_then(|node| node.hosted(self.partition));
         hosted.is_some_and(|hosted| hosted.replica.members().voters.len() > 1)
@@ -193,7 +193,7 @@ fn a_move_to_a_dead_node_waits_is_given_up_and_leaves_nothing() {
             leader.and_then(|node| node.hosted(stage.partition)).map(|h| h.replica.members().learners.len())
         };
         stage.until("it is a learner", |stage| learners(stage) == Some(1)).await;
-        // Another one is refused while this one waits.
+        // A second move is rejected while this one waits.
         let (leader, _) = stage.leader().unwrap();
         let other = stage.replacement(stage.leader().unwrap(), stage.partner(leader));
         let refused = stage.client.replace_replica(other, CALL).await.unwrap_err();
@@ -256,7 +256,7 @@ fn of_two_requests_at_once_one_is_taken() {
             tokio::join!(stage.client.replace_replica(asked[0], CALL), stage.client.replace_replica(asked[1], CALL));
         let refused: Vec<_> = [&one, &two].into_iter().filter_map(|answer| answer.as_ref().err()).map(code).collect();
         assert_eq!(refused, [Some(ErrorCode::MoveUnderWay)], "{one:?} {two:?}");
-        // The same request again is the same move.
+        // Repeating the request returns the same move.
         let taken = if one.is_ok() { asked[0] } else { asked[1] };
         let first = one.or(two).unwrap();
         if let Ok(again) = stage.client.replace_replica(taken, CALL).await {
@@ -276,7 +276,7 @@ fn a_replica_that_was_replaced_while_it_was_cut_off_disturbs_nobody_and_serves_n
         let (leader, follower) = (stage.leader().unwrap(), stage.follower());
         let to = stage.partner(follower.0);
         let zone = stage.world.machines[follower.0].zone().to_owned();
-        // Its partner lies in the same zone, so the machine alone is stopped, and comes back on what it had.
+        // The destination is in the same zone, so stop only this machine. It restarts later with its old data.
         stage.world.machines[follower.0].crash(Crash::Power);
         stage.client.replace_replica(stage.replacement(follower, to), CALL).await.unwrap();
         stage
@@ -289,7 +289,7 @@ fn a_replica_that_was_replaced_while_it_was_cut_off_disturbs_nobody_and_serves_n
             stage.world.machines[leader.0].node().unwrap().hosted(stage.partition).unwrap().replica.status().term
         };
         let before = term(&stage);
-        // Only its own zone hears it at first: it cannot learn that it was replaced but from its partner.
+        // At first it can reach only its own zone, so only the destination can tell it that it was replaced.
         for other in stoa_sim::world::ZONES.into_iter().filter(|other| *other != zone) {
             let ends = [zone.clone(), other.to_owned()].map(Ends::Zone);
             for (from, to) in [(0, 1), (1, 0)] {

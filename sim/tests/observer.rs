@@ -1,5 +1,5 @@
-//! The judges' reader of logs is not the product's, and says the same: what it takes for durable is what the log finds
-//! after a loss of power that leaves nothing else.
+//! The simulator's independent log reader agrees with the production WAL: what it considers durable is what the WAL
+//! recovers after a power loss that drops all unsynced data.
 
 #![allow(clippy::unwrap_used)] // a test ends where something is not as it should be
 
@@ -49,7 +49,7 @@ async fn open(disk: &SimDisk) -> (Wal, stoa_raft::wal::Recovered) {
     Wal::open(disk.clone(), "wal".into(), identity, options, clock).await.unwrap()
 }
 
-/// What both say is durable, in one form.
+/// The durable state according to the simulator's reader, formatted for comparison with the WAL's.
 fn told(log: &DiskLog) -> Vec<String> {
     let some = log.groups().filter(|(_, group)| group.vote.is_some() || !group.entries.is_empty());
     let tell = |(id, group): (u64, &stoa_sim::observe::disk_log::GroupLog)| {
@@ -77,7 +77,7 @@ fn found(recovered: &stoa_raft::wal::Recovered) -> Vec<String> {
     some.map(tell).collect()
 }
 
-/// One random step of a group; its next index and its term are kept by the caller.
+/// Performs one random log operation for a Raft group, and updates its next index, first index and term.
 async fn step(wal: &Wal, chance: &Chance, group: u64, next: &mut u64, first: &mut u64, term: &mut u64) {
     match chance.below(20) {
         0 => {
@@ -108,10 +108,11 @@ async fn step(wal: &Wal, chance: &Chance, group: u64, next: &mut u64, first: &mu
     }
 }
 
-/// Next index, first index and term of each group.
+/// The next index, first index and term of each Raft group.
 type Places = Vec<(u64, u64, u64)>;
 
-/// One life of the log, to its sudden end: what both say is compared after the start and now and then; how often.
+/// Runs one process until it crashes. Compares the reader with the WAL after the start and periodically, and returns
+/// the number of periodic comparisons.
 async fn live(seed: u64, disk: &SimDisk, log: &mut DiskLog, places: &mut Places, chance: &Chance) -> u32 {
     disk.set_delay(Duration::ZERO);
     let (wal, recovered) = open(disk).await;
@@ -137,7 +138,7 @@ async fn live(seed: u64, disk: &SimDisk, log: &mut DiskLog, places: &mut Places,
             log.refresh(disk, &mut |_, _| {});
         }
         if round % 15 == 7 {
-            // The same disk after a loss of power that leaves nothing but what was synced.
+            // Recover from a copy that has only the synced data.
             log.refresh(disk, &mut |_, _| {});
             let (_, recovered) = open(&disk.after_power_loss()).await;
             assert_eq!(told(log), found(&recovered), "seed {seed}, round {round}");
@@ -156,7 +157,7 @@ fn what_the_reader_takes_for_durable_is_what_a_loss_of_power_leaves() {
         let (disk, mut log) = (SimDisk::new(), DiskLog::default());
         let mut places: Places = (0..GROUPS).map(|_| (1, 1, 1)).collect();
         for _life in 0..4 {
-            // A runtime of its own: what was under way ends with it.
+            // Use a new runtime for each process, so that dropping it kills the operations in flight.
             let runtime =
                 tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
             compared += runtime.block_on(live(seed, &disk, &mut log, &mut places, &chance));
@@ -167,7 +168,7 @@ fn what_the_reader_takes_for_durable_is_what_a_loss_of_power_leaves() {
     assert!(compared > 400, "{compared}");
 }
 
-/// A log of one group whose second of four synced entries has rotted, as the reader and the log itself find it.
+/// Corrupts the second of a group's four synced entries. Returns whether the reader and the WAL detect it.
 async fn rotten_in_the_middle(forget: bool) -> (bool, bool) {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk).await;
@@ -181,7 +182,7 @@ async fn rotten_in_the_middle(forget: bool) -> (bool, bool) {
     if forget {
         wal.forget(1).await.unwrap();
     }
-    // A later frame attests what comes before it.
+    // A later frame records the earlier ones as durable.
     wal.save_vote(2, vote(9)).await.unwrap();
     drop(wal);
     disk.kill();
@@ -193,13 +194,13 @@ async fn rotten_in_the_middle(forget: bool) -> (bool, bool) {
     damage_found(&disk, &mut log).await
 }
 
-/// A log whose first segment ends with an entry of one group, which has rotted.
+/// Corrupts the entry at the end of the first segment. Returns whether the reader and the WAL detect it.
 async fn rotten_at_the_end_of_a_segment(forget: bool) -> (bool, bool) {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk).await;
     let segments = || disk.paths().into_iter().filter(|path| path.extension().is_some_and(|end| end == "wal"));
     let (first, mut index) = (segments().min().unwrap(), 0);
-    // It keeps the segment when the other group is no more.
+    // This entry keeps the segment alive after the other group is erased.
     wal.append(2, vec![(1, entry(1, 100))], |_| {}).unwrap();
     while segments().count() < 2 {
         index += 1;
@@ -217,7 +218,7 @@ async fn rotten_at_the_end_of_a_segment(forget: bool) -> (bool, bool) {
     damage_found(&disk, &mut DiskLog::default()).await
 }
 
-/// By the reader, which looks once more before the process ends, and by the log itself.
+/// Whether the reader, which refreshes before and after the process ends, and the WAL detect corruption.
 async fn damage_found(disk: &SimDisk, log: &mut DiskLog) -> (bool, bool) {
     log.refresh(disk, &mut |_, _| {});
     disk.kill();

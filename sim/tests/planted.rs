@@ -1,8 +1,8 @@
-//! Planted bugs are in no build but their own.
+//! Only a build with the feature `planted` contains the injected bugs.
 
 use std::process::Command;
 
-/// Whether cargo builds planted bugs for a command that ends with these arguments.
+/// Whether Cargo enables the injected bugs for a command with these arguments.
 fn planted(of: &[&str]) -> bool {
     let mut tree = Command::new(env!("CARGO"));
     tree.args(["tree", "--offline", "--prefix", "none", "--format", "{p} has [{f}]"]).args(of);
@@ -16,7 +16,7 @@ fn planted(of: &[&str]) -> bool {
 
 #[test]
 fn planted_bugs_are_in_no_build_but_their_own() {
-    // The command of README and CI, each of its packages alone, and everything there is.
+    // The packages that the README and CI build, separately and together, and the whole workspace.
     for of in [&["-p", "stoa"][..], &["-p", "stoa-sim"], &["-p", "stoa", "-p", "stoa-sim"], &["--workspace"]] {
         assert!(!planted(of), "{of:?}");
     }

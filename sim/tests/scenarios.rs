@@ -1,4 +1,4 @@
-//! Directed scenarios break no promise.
+//! The scripted scenarios violate no invariant.
 
 use stoa_sim::scenarios;
 
@@ -61,14 +61,15 @@ fn the_follower_with_the_longer_log_does_not_wait_for_the_other_to_fail() {
     keeps_all(scenarios::shorter_log);
 }
 
-/// That the scenarios can fail: `cargo test -p stoa-sim --features planted --test integration scenarios`.
+/// Shows that the scenarios can fail: `cargo test -p stoa-sim --features planted --test integration scenarios`.
 #[cfg(feature = "planted")]
 mod planted {
     use stoa_planted::Bug;
 
     use super::*;
 
-    /// In how many of thirty seeds the judge of strong reads sees a bug, and in how many it is reported as anything else.
+    /// Of thirty seeds, the number in which the linearizability checker catches the bug, and the number in which only
+    /// other checkers do.
     fn caught(bug: Bug, play: fn(u64) -> Vec<stoa_sim::judges::Broken>) -> (usize, usize) {
         let (mut seen, mut otherwise) = (0, 0);
         for seed in 1..=30 {

@@ -1,9 +1,9 @@
-//! What a node and its clients sleep by is the monotonic clock of their process (`env/src/timer.rs`): tokio's own timers would
-//! not stand still with a machine that is suspended.
+//! Nodes and clients must sleep on their process's monotonic clock (`stoa_env::sleep`). Tokio's own timers would keep
+//! running while a simulated machine is suspended.
 
 use std::path::{Path, PathBuf};
 
-/// Files of the code that a simulation runs; tests apart.
+/// Collects the Rust files under `dir`, except tests.
 fn sources(dir: &Path, out: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(dir).expect("the sources are here").map(|entry| entry.expect("and are read").path())
     {
@@ -15,7 +15,7 @@ fn sources(dir: &Path, out: &mut Vec<PathBuf>) {
     }
 }
 
-/// The calls of tokio's timers in a file, those of its tests apart.
+/// The lines of a file that use Tokio's timers, outside its tests.
 fn timers(text: &str) -> Vec<&str> {
     let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let timers = ["tokio::time::sleep", "tokio::time::timeout", "tokio::time::interval", "use tokio::time::"];

@@ -1,4 +1,4 @@
-//! Old segments of the log go, whatever its groups do.
+//! The WAL reclaims old segments, whatever its Raft groups do.
 
 #![allow(clippy::unwrap_used)] // a test ends where something is not as it should be
 
@@ -49,7 +49,7 @@ async fn append(wal: &Wal, group: u64, index: u64) -> Result<(), WalError> {
     waiting.await.unwrap_or(Err(WalError::Closed))
 }
 
-/// A quiet group's forty entries, some of them dropped and written anew, in the oldest segments.
+/// Writes forty entries of an idle group to the oldest segments, and truncates and rewrites some of them.
 async fn quiet(wal: &Wal) {
     for index in 1..=40 {
         append(wal, 1, index).await.unwrap();
@@ -61,7 +61,8 @@ async fn quiet(wal: &Wal) {
     wal.purge(1, 8, Bytes::from_static(b"eight")).await.unwrap();
 }
 
-/// A busy group, which keeps the last of its entries, and much more than the log may hold in all.
+/// Writes entries of a busy group that purges all but its latest ones. In total it can write much more than the log may
+/// hold.
 async fn busy(wal: &Wal, from: u64, count: u64) -> Result<(), WalError> {
     for index in from..from + count {
         append(wal, 2, index).await?;
@@ -165,14 +166,15 @@ fn groups_that_purged_all_but_their_last_entry_hold_no_more_than_that() {
     };
     life(async {
         let (wal, _) = open().await.unwrap();
-        // Each fills about a segment, and falls silent with one entry left: 60 segments, of which a log may have 16.
+        // Each group fills about one segment and goes idle with one live entry. That makes 60 segments, and the log may
+        // have 16.
         for group in 1..=60 {
             for index in 1..=32 {
                 append(&wal, group, index).await.unwrap();
             }
             wal.purge(group, 31, Bytes::from_static(b"all but one")).await.unwrap();
         }
-        // A purge is durable with whatever is synced next.
+        // A purge becomes durable with the next sync.
         wal.save_vote(60, Bytes::from_static(b"a vote")).await.unwrap();
         assert!(wal.stats().live_bytes <= (512 << 10) / 2 + (64 << 10), "{:?}", wal.stats());
     });
@@ -198,7 +200,7 @@ fn a_log_whose_segments_are_mostly_beginnings_does_not_clean_for_ever() {
                 }
             }
         }
-        // The writer must come to rest: an endless cleaning would never let this through.
+        // The writer must become idle. Endless cleaning would block this vote.
         wal.save_vote(1, Bytes::from_static(b"a vote")).await.unwrap();
         wal.close().await.unwrap();
     });

@@ -1,4 +1,4 @@
-//! The write-ahead log on a device that forgets, tears, rots and fails.
+//! Recovery of the write-ahead log from lost data, torn writes, corruption and disk failures.
 
 #![allow(clippy::unwrap_used)] // a test ends where something is not as it should be
 
@@ -28,7 +28,7 @@ fn options() -> WalOptions {
     }
 }
 
-/// Runs a life of the process: when the future is done, its tasks die without notice, as at a crash.
+/// Runs a future in a new runtime. When it completes, all remaining tasks die as in a crash.
 fn life<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(future)
@@ -71,7 +71,7 @@ fn segment(disk: &SimDisk) -> PathBuf {
     disk.paths().into_iter().rfind(|path| path.extension().is_some_and(|e| e == "wal")).unwrap()
 }
 
-/// Two groups with some acknowledged history in one segment, and the offsets of its frames.
+/// Writes some acknowledged history of two groups to one segment, and returns its frames.
 fn history(disk: &SimDisk) -> Vec<(usize, u8, u64)> {
     life(async {
         let (wal, _) = open(disk).await;
@@ -199,7 +199,7 @@ fn a_sound_frame_in_the_wrong_place_is_damage() {
     let file = disk.bytes(&path);
     let entries: Vec<usize> = frames.iter().filter(|(_, kind, _)| *kind == 3).map(|(at, ..)| *at).collect();
     let length = HEADER_BYTES + 8;
-    // The second entry's frame over the first, of the same length.
+    // Overwrite the first entry's frame with the second, which has the same length.
     disk.overwrite(&path, entries[0], &file[entries[1]..entries[1] + length]);
     let found = reopened(&disk);
     assert_eq!(found.suspect.len(), 2);
@@ -330,7 +330,7 @@ fn a_suspect_group_takes_nothing_until_it_is_forgotten() {
 fn bytes_written_and_never_synced_are_durable_before_anybody_sees_them() {
     let disk = SimDisk::new();
     history(&disk);
-    // The process died, the machine did not: the bytes are in the page cache alone.
+    // The process crashes but the machine does not, so the bytes are only in the page cache.
     life(async {
         let (wal, _) = open(&disk).await;
         disk.set_lying(true);
@@ -388,7 +388,7 @@ fn files_of_another_node_cluster_or_version_are_refused_by_name() {
     assert!(matches!(refused, WalError::Version { found: 9, supported: 1, .. }), "{refused}");
 }
 
-/// CRC-32 (IEEE), bit by bit: the test's own.
+/// An independent, bitwise CRC-32 (IEEE).
 fn crc(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(!0u32, |crc, byte| {
         (0..8).fold(crc ^ u32::from(*byte), |crc, _| if crc & 1 == 1 { (crc >> 1) ^ 0xedb8_8320 } else { crc >> 1 })
@@ -508,8 +508,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The log as a list of states: what each call made of the one before. A crash must leave one of them, no older than
-/// the last that was acknowledged.
+/// The sequence of states that the calls have produced. A crash must leave one of them, no older than the last
+/// acknowledged one.
 struct Model {
     states: Vec<BTreeMap<u64, RecoveredGroup>>,
     acknowledged: Arc<Mutex<usize>>,
@@ -522,7 +522,7 @@ impl Model {
         Bytes::from(format!("{text} {} {}", self.stamp, "x".repeat((self.stamp * 37 % 200) as usize)))
     }
 
-    /// Hands one call to the log and adds what it makes of the state.
+    /// Makes one call on the log and appends the resulting state.
     fn call(&mut self, wal: &Wal, step: &Step) {
         let mut state = self.states.last().unwrap().clone();
         let place = self.states.len();
@@ -536,7 +536,7 @@ impl Model {
         let ask = |wal: &Wal, future: std::pin::Pin<Box<dyn Future<Output = Result<(), WalError>> + Send>>| {
             let _ = wal;
             let mut future = future;
-            // Polled once here, so that it has its place in the queue; the rest by a task.
+            // Poll once here to fix the call's position in the queue. A task completes it.
             let waker = std::task::Waker::noop();
             let polled = future.as_mut().poll(&mut std::task::Context::from_waker(waker));
             assert!(polled.is_pending());
@@ -585,7 +585,7 @@ impl Model {
                 let id = self.stamped("purged");
                 held.entries = held.entries.split_off(&(upto + 1));
                 held.purged = Some((upto, id.clone()));
-                // Answered before it is durable, so it acknowledges nothing.
+                // A purge returns before it is durable, so it acknowledges nothing.
                 let mut future = Box::pin(async move { shared.purge(group, upto, id).await });
                 let waker = std::task::Waker::noop();
                 assert!(future.as_mut().poll(&mut std::task::Context::from_waker(waker)).is_pending());
@@ -614,7 +614,7 @@ proptest! {
         let acknowledged = Arc::new(Mutex::new(0));
         let mut model = Model { states: vec![BTreeMap::new()], acknowledged, stamp: 0 };
         for (steps, seed, opening) in lives {
-            // A start that dies somewhere, then one that works.
+            // First a start that crashes at some point, then one that succeeds.
             disk.halt_after(opening);
             life(async { drop(open_as(&disk, IDENTITY, options()).await) });
             disk.crash(&mut seeded(seed ^ 1));

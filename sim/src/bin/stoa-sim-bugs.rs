@@ -1,5 +1,5 @@
-//! The simulator with the planted bugs in it. `stoa-sim bugs` builds and starts it, and reads what it prints: a line of JSON for
-//! each bug.
+//! The simulator with the injected bugs compiled in. `stoa-sim bugs` builds and starts it, and reads its output: one
+//! line of JSON per bug.
 
 use std::process::ExitCode;
 

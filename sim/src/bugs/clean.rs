@@ -1,5 +1,5 @@
-//! The runs in which bugs are hunted, without any: in the program that has none. They must be well, or a judge that reports
-//! says nothing of the bug.
+//! Control runs: the seeds that were run with a bug are repeated in the binary that has no bugs. They must pass,
+//! because a violation that also occurs without the bug proves nothing.
 
 use std::io::{BufRead, BufReader};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,15 +12,15 @@ use crate::plan::Plan;
 use crate::run::{Planted, run};
 use crate::world::World;
 
-/// What a run for a bug is made of.
+/// The simulation that one seed runs for a bug.
 pub enum Shaped {
-    /// A plan of the swarm.
+    /// A randomized plan, adjusted for the bug.
     Plan(Box<Plan>),
     /// A scenario and its seed.
     Scenario(fn(u64) -> Vec<Broken>, u64),
 }
 
-/// The run of a seed for a bug.
+/// Builds the simulation that `seed` runs for `bug`.
 pub fn shaped(bug: &PlantedBug, seed: u64) -> Shaped {
     match &bug.way {
         Way::Swarm { shape, .. } => {
@@ -32,10 +32,10 @@ pub fn shaped(bug: &PlantedBug, seed: u64) -> Shaped {
     }
 }
 
-/// Lives it; what is broken in the end, a panic of the run itself among it.
+/// Runs a test case and returns its violations. A panic of the run itself counts as one.
 ///
 /// # Errors
-/// If the run cannot be made.
+/// If the runtime cannot be created.
 pub fn live(world: fn(&mut World), shaped: impl FnOnce() -> Shaped) -> std::io::Result<Vec<Broken>> {
     let planted = Planted { world, ..Planted::default() };
     let lived = catch_unwind(AssertUnwindSafe(|| match shaped() {
@@ -45,11 +45,11 @@ pub fn live(world: fn(&mut World), shaped: impl FnOnce() -> Shaped) -> std::io::
     lived.unwrap_or_else(|_| Ok(vec![Broken { judge: "nothing panics", what: "the run itself".into() }]))
 }
 
-/// Has the bugs hunted by the program that has them, runs the same seeds without, and prints what came of each; whether all
-/// were caught, and no seed without a bug broke a promise.
+/// Tests the bugs in the binary that contains them, repeats the same seeds without them, and prints the results.
+/// Returns whether every bug was caught and every control run passed.
 ///
 /// # Errors
-/// If the other program cannot be built or ends badly, or a run cannot be made.
+/// If the other binary cannot be built or fails, or a runtime cannot be created.
 pub fn bugs(options: &BugsOptions) -> std::io::Result<bool> {
     let mut hunter = build_and_start(options)?;
     let lines = BufReader::new(hunter.stdout.take().expect("it was asked for"));

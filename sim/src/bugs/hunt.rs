@@ -1,5 +1,5 @@
-//! Runs planted bugs and looks who reports them. What comes of each is told in a line of JSON to the program that has no bugs
-//! (`stoa-sim bugs`), which runs the same seeds and prints the table.
+//! Runs the injected bugs and records which checkers report them. Each result is printed as a line of JSON for
+//! `stoa-sim bugs`, which does the control runs and prints the table.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use super::report::{Hunted, Told};
 use super::table::BUGS;
 use crate::judges::Broken;
 
-/// Hunts all bugs, or the one that is asked for.
+/// Tests all bugs, or only the one that `options` names.
 ///
 /// # Errors
-/// If there is no bug of the name given, or a run cannot be made.
+/// If no bug has the given name, or a runtime cannot be created.
 pub fn hunt(options: &BugsOptions) -> std::io::Result<()> {
-    // Bugs make the product panic; that is noted, and would only hide the table.
+    // Some bugs make production code panic. Panics are recorded as violations, and printing them would bury the table.
     std::panic::set_hook(Box::new(|_| {}));
     let asked = |bug: &&PlantedBug| options.only.as_ref().is_none_or(|name| name == bug.name);
     let bugs: Vec<&PlantedBug> = BUGS.iter().filter(asked).collect();

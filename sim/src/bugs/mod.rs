@@ -1,10 +1,13 @@
-//! Proof that the judges can fail: bugs that are planted one at a time, each with the judge that must report it. Another
-//! judge, a panic or a run that never ends does not count.
+//! Mutation testing for the checkers. Bugs are injected one at a time, and a designated checker must report each. A
+//! report from another checker, a panic or a hang does not count.
 //!
-//! A bug is a line of the product that `stoa_env::planted!` names and no other build has, or a world that breaks what
-//! the product builds on. [`table`] lists them; `hunt` (with the feature `planted` alone) looks for the first seed in
-//! which the judge reports, and [`clean`] runs the same seeds in the program that has no bugs. `stoa-sim bugs` is that program;
-//! it builds and starts `stoa-sim-bugs`, so that one with bugs in it never stands where it did itself.
+//! A bug is either a `stoa_env::planted!` condition in production code, which other builds compile out, or a simulated
+//! environment that breaks one of Stoa's assumptions. Start reading at [`table`], which lists them. `detect` (only with
+//! the feature `planted`) searches for the first seed in which the checker reports, and [`control`] repeats the same
+//! seeds without the bug.
+//!
+//! `stoa-sim bugs` builds and starts a second binary, `stoa-sim-bugs`, so that a build with bugs never overwrites the
+//! normal one. No other part of the simulator may depend on this module.
 
 pub mod clean;
 #[cfg(feature = "planted")]
@@ -18,34 +21,34 @@ use crate::judges::Broken;
 use crate::plan::Plan;
 use crate::world::World;
 
-/// A planted bug.
+/// An injected bug.
 pub struct PlantedBug {
-    /// Its name, and that of its switch if it is a line of the product.
+    /// Its name. For a bug in production code, it starts with the name of the `Bug` variant.
     pub name: &'static str,
-    /// What it does, for people.
+    /// What the bug does, for the report and the manual.
     pub what: &'static str,
-    /// Where it lies: a file of the product, or `world`.
+    /// The source file that contains it, or `world` for a bug in the simulated environment.
     pub place: &'static str,
-    /// The judge that must report it, by the name it gives to what is broken.
+    /// The name of the checker that must report it.
     pub judge: &'static str,
-    /// How it is switched on.
+    /// How it is enabled.
     pub switch: Switch,
-    /// What it is run in.
+    /// The simulation that triggers it.
     pub way: Way,
 }
 
-/// How a bug is switched on.
+/// How a bug is enabled.
 pub enum Switch {
-    /// A line of the product.
+    /// By a condition in production code.
     Line(stoa_planted::Bug),
-    /// A line of the product, in a world that it must bear without the bug.
+    /// By a condition in production code, in an environment that Stoa must tolerate without the bug.
     LineIn(stoa_planted::Bug, fn(&mut World)),
-    /// From outside, before the machines of the world start.
+    /// By a change to the simulated environment, made before the machines start.
     World(fn(&mut World)),
 }
 
 impl Switch {
-    /// The line of the product, if it is one.
+    /// The condition in production code, if the bug has one.
     pub fn line(&self) -> Option<stoa_planted::Bug> {
         match self {
             Self::Line(line) | Self::LineIn(line, _) => Some(*line),
@@ -53,7 +56,7 @@ impl Switch {
         }
     }
 
-    /// What is done to the world, with the bug or without it.
+    /// The change to the environment for a run with the bug (`on`) or for its control run.
     pub fn world(&self, on: bool) -> fn(&mut World) {
         match self {
             Self::LineIn(_, world) => *world,
@@ -63,21 +66,21 @@ impl Switch {
     }
 }
 
-/// What a bug is run in.
+/// The kind of simulation that triggers a bug.
 pub enum Way {
-    /// Runs of the swarm.
+    /// Runs with a randomized plan.
     Swarm {
-        /// What the plan of each seed must have for the bug to do harm.
+        /// Describes what the plan needs for the bug to have an effect.
         needs: &'static str,
-        /// Gives the plan that.
+        /// Adjusts the plan of a seed accordingly.
         shape: fn(&mut Plan),
     },
-    /// A directed scenario: what chance does not find.
+    /// A scripted scenario, for situations that random runs rarely reach.
     Scenario(fn(u64) -> Vec<Broken>),
 }
 
 impl Way {
-    /// For people.
+    /// A short description for the report.
     pub fn told(&self) -> String {
         match self {
             Self::Swarm { needs, .. } => format!("swarm, {needs}"),

@@ -1,4 +1,4 @@
-//! What `bugs` is asked for, and the start of the program that can do it.
+//! The options of `stoa-sim bugs`, and the launch of the binary that contains the bugs.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -28,8 +28,8 @@ pub struct BugsOptions {
     pub rate: u64,
 }
 
-/// Builds the program that has the planted bugs, with the optimisation of a release, and starts it; it tells what came of each
-/// bug in a line. It is another program under another name: what stands at the release build's place stays free of bugs.
+/// Builds the binary with the injected bugs in release mode and starts it. It prints one line per bug. It has its own
+/// name, so the normal release binary stays free of bugs.
 ///
 /// # Errors
 /// If cargo cannot be started.
@@ -49,7 +49,7 @@ pub fn build_and_start(options: &BugsOptions) -> std::io::Result<Child> {
 }
 
 impl BugsOptions {
-    /// As they are given to the program that hunts.
+    /// The command-line arguments that pass these options to `stoa-sim-bugs`.
     fn words(&self) -> Vec<String> {
         let Self { json: _, quick, only, from, seeds, rate } = self;
         let mut words: Vec<String> = Vec::new();

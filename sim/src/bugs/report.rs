@@ -1,4 +1,4 @@
-//! What came of the planted bugs, as a table or as JSON.
+//! Prints the results of the injected bugs as a table or as JSON.
 
 use serde_json::{Value, json};
 
@@ -6,19 +6,19 @@ use super::PlantedBug;
 use super::table::BUGS;
 use crate::judges::Broken;
 
-/// What a judge reported, in which seed.
+/// A violation, and the seed in which it occurred.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Told {
     /// The seed.
     pub seed: u64,
-    /// The judge.
+    /// The name of the checker.
     pub judge: String,
-    /// What it saw.
+    /// What the checker found.
     pub what: String,
 }
 
 impl Told {
-    /// What is broken in a seed.
+    /// Records a violation in `seed`.
     pub fn new(seed: u64, broken: &Broken) -> Self {
         Self { seed, judge: broken.judge.into(), what: broken.what.clone() }
     }
@@ -33,33 +33,33 @@ impl Told {
     }
 }
 
-/// What came of one bug.
+/// The results for one bug.
 pub struct Hunted<'a> {
     /// The injected bug.
     pub bug: &'a PlantedBug,
     /// The first seed.
     pub from: u64,
-    /// Seeds that were run with it, that one and those after it.
+    /// The number of consecutive seeds that were run with the bug.
     pub seeds: u64,
-    /// Those that came to the line of the bug.
+    /// The number of seeds that executed the bug's code.
     pub reached: u64,
-    /// Those in which its judge reported.
+    /// The number of seeds in which the designated checker reported.
     pub caught: u64,
-    /// How many seeds it took until its judge reported.
+    /// The number of seeds up to and including the first detection.
     pub needed: Option<u64>,
-    /// What other judges reported where its own did not, once each a seed.
+    /// Reports of other checkers in seeds where the designated one was silent, one per checker and seed.
     pub others: Vec<Told>,
-    /// What was reported without the bug, by the program that has none.
+    /// Violations in the control runs.
     pub clean: Vec<Told>,
 }
 
 impl<'a> Hunted<'a> {
-    /// Nothing was run yet.
+    /// An empty result.
     pub fn new(bug: &'a PlantedBug, from: u64) -> Self {
         Self { bug, from, seeds: 0, reached: 0, caught: 0, needed: None, others: Vec::new(), clean: Vec::new() }
     }
 
-    /// As one line, from the program that has the bugs to the one that has none.
+    /// Encodes the result as the line that `stoa-sim-bugs` sends to `stoa-sim`.
     pub fn to_line(&self) -> String {
         let others: Vec<Value> = self.others.iter().map(Told::json).collect();
         let Self { bug, from, seeds, reached, caught, needed, .. } = self;
@@ -70,10 +70,10 @@ impl<'a> Hunted<'a> {
         .to_string()
     }
 
-    /// What such a line tells.
+    /// Decodes the output of [`to_line`](Self::to_line).
     ///
     /// # Errors
-    /// If it is none, or names a bug that is not in the table.
+    /// If the line is malformed or names an unknown bug.
     pub fn from_line(line: &str) -> Result<Hunted<'static>, String> {
         let parse = |value: Value| {
             let number = |name: &str| value[name].as_u64();
@@ -95,8 +95,8 @@ impl<'a> Hunted<'a> {
         self.needed.is_some() && self.clean.is_empty()
     }
 
-    /// The command that shows again what is wrong with it, if something is: the seeds in which it was not caught, or the
-    /// first one that failed without it.
+    /// The command that reproduces the problem, if there is one: the first seed whose control run failed, or else all
+    /// seeds if none of them caught the bug.
     pub fn replay(&self) -> Option<String> {
         let (from, seeds) = match self.clean.first() {
             Some(told) => (told.seed, 1),
@@ -116,14 +116,14 @@ impl<'a> Hunted<'a> {
     }
 }
 
-/// All of them, printed as they come.
+/// The results of all bugs. The table is printed row by row, and JSON at the end.
 pub struct Report<'a> {
     json: bool,
     all: Vec<Hunted<'a>>,
 }
 
 impl<'a> Report<'a> {
-    /// Prints the head of the table, unless JSON is wanted.
+    /// Prints the table header, unless the output is JSON.
     pub fn new(json: bool) -> Self {
         if !json {
             println!("{:<22} seeds   caught in  reached  clean   judge [place; way]", "bug");
@@ -131,7 +131,7 @@ impl<'a> Report<'a> {
         Self { json, all: Vec::new() }
     }
 
-    /// One more.
+    /// Adds the result of one bug.
     pub fn add(&mut self, hunted: Hunted<'a>) {
         const SHOWN: usize = 3;
         if !self.json {
@@ -149,7 +149,7 @@ impl<'a> Report<'a> {
         self.all.push(hunted);
     }
 
-    /// Prints the sum; whether each bug was caught, and no seed without one broke a promise.
+    /// Prints the totals. Returns whether every bug was caught and every control run passed.
     pub fn end(self) -> bool {
         let caught = self.all.iter().filter(|hunted| hunted.needed.is_some()).count();
         let clean = self.all.iter().filter(|hunted| !hunted.clean.is_empty()).count();

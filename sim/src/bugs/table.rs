@@ -1,4 +1,4 @@
-//! The planted bugs.
+//! The list of injected bugs, each with its checker and the simulation that triggers it.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ const TOLD_ONCE: &str = "every row's outcome is told once";
 const VERSIONS: &str = "versions interoperate";
 const ZONES: &str = "a voter in each of three zones";
 
-/// A line of the product in runs of the swarm.
+/// Defines a bug in production code, with either a plan adjustment or a scenario.
 macro_rules! line {
     ($name:ident, $place:literal, $judge:expr, $what:literal, needs $needs:literal, $shape:expr) => {
         PlantedBug {
@@ -71,7 +71,7 @@ macro_rules! line {
     };
 }
 
-/// All of them.
+/// All injected bugs.
 pub const BUGS: &[PlantedBug] = &[
     line!(AckBeforeFsync, "raft/src/wal/writer.rs", DURABLE_QUORUM, "The log acknowledges an append before fsync.",
         needs "nothing", |plan| short(plan, &[])),
@@ -124,7 +124,7 @@ pub const BUGS: &[PlantedBug] = &[
         "The rows of a corrupt chunk are silently skipped.",
     needs "rot in snapshots", |plan| {
         short(plan, &[RotInSnapshot]);
-        // Early and with deltas, so that many of the files have rows.
+        // Snapshot early and with deltas, so that many of the files contain rows.
         plan.sizes.snapshot_log_bytes = 4 << 10;
         plan.chaos = Duration::from_secs(25);
     }),
@@ -346,7 +346,7 @@ pub const BUGS: &[PlantedBug] = &[
     },
 ];
 
-/// One partition, three nodes, ten seconds of brisk work, and these faults in quick succession.
+/// One partition, three nodes, ten seconds of work, and the given faults in quick succession.
 fn short(plan: &mut Plan, faults: &[FaultKind]) {
     plan.nodes = 3;
     plan.partitions = 1;
@@ -365,7 +365,7 @@ fn short(plan: &mut Plan, faults: &[FaultKind]) {
     plan.fault_pause = Some(Duration::from_millis(800));
 }
 
-/// The same with snapshots that take long, while many rows are overwritten, and starts from them.
+/// A [`short`] plan in which snapshots are slow, many rows are overwritten meanwhile, and nodes restart from them.
 fn overwriting(plan: &mut Plan) {
     short(plan, &[SlowDisk, RollingRestart]);
     plan.pace = Duration::from_millis(10);
@@ -373,40 +373,40 @@ fn overwriting(plan: &mut Plan) {
     plan.sizes.snapshot_log_bytes = 16 << 10;
 }
 
-/// The same with a follower of changes.
+/// A [`short`] plan with a change stream consumer.
 fn followed(plan: &mut Plan, faults: &[FaultKind]) {
     short(plan, faults);
     plan.sizes.snapshot_log_bytes = 16 << 10;
     plan.work.follower = true;
 }
 
-/// The same while partitions split and merge.
+/// A [`short`] plan in which partitions split and merge.
 fn repartitioned(plan: &mut Plan, faults: &[FaultKind]) {
     short(plan, faults);
     plan.pace = Duration::from_millis(10);
     plan.work.repartitions = true;
 }
 
-/// The same with streams that are ingested into aggregates.
+/// A [`short`] plan that ingests streams into aggregates.
 fn aggregated(plan: &mut Plan) {
     short(plan, &[]);
     plan.work.aggregates = true;
 }
 
-/// The same with automatic placement, for long enough that health reports must show a fault.
+/// A [`short`] plan with automatic placement, long enough that health reports must show a fault.
 fn placed(plan: &mut Plan, faults: &[FaultKind]) {
     short(plan, faults);
     plan.chaos = Duration::from_secs(15);
     plan.placement = true;
 }
 
-/// The same with two teams.
+/// A [`short`] plan with the permissions workload.
 fn teams(plan: &mut Plan) {
     short(plan, &[]);
     plan.work.teams = true;
 }
 
-/// The same for long enough that rows expire.
+/// A [`short`] plan with the TTL workload, long enough for rows to expire.
 fn aging(plan: &mut Plan) {
     short(plan, &[]);
     plan.chaos = Duration::from_secs(25);

@@ -1,4 +1,4 @@
-//! Worlds that break what the product builds on.
+//! Changes to the simulated environment that some injected bugs consist of or need.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,10 +7,11 @@ use stoa_env::task::spawn_unwatched;
 
 use crate::world::World;
 
-/// When a device begins to lie: one that always has has no log to start from, which every node sees.
+/// When disks start to ignore syncs. If they did so from the start, nodes would restart without any log, which they
+/// detect by themselves.
 const LIES_AFTER: Duration = Duration::from_secs(5);
 
-/// Devices that answer syncs without doing anything.
+/// Disks acknowledge syncs without persisting anything.
 pub fn lying_disks(world: &mut World) {
     let disks: Vec<_> = world.machines.iter().map(|machine| machine.disk.clone()).collect();
     spawn_unwatched(async move {
@@ -19,7 +20,7 @@ pub fn lying_disks(world: &mut World) {
     });
 }
 
-/// Such devices that all lose the same at a loss of power, so that no node can find another out.
+/// Like [`lying_disks`], but a power loss discards the same data on every disk, so no node can detect another's loss.
 pub fn forgetful_disks(world: &mut World) {
     let disks: Vec<_> = world.machines.iter().map(|machine| machine.disk.clone()).collect();
     spawn_unwatched(async move {
@@ -28,13 +29,13 @@ pub fn forgetful_disks(world: &mut World) {
     });
 }
 
-/// A machine whose calendar is an hour ahead from the beginning: the one of the zone from which rows that expire are read.
+/// The first machine's wall clock is an hour ahead from the start. The TTL workload reads from that machine's zone.
 pub fn wrong_calendar(world: &mut World) {
     world.machines[0].clock().jump_wall(3_600_000_000);
 }
 
-/// A network in which a node may get an earlier append of the sender again in the place of a newer one, whose sender
-/// takes the answer for that of the newer one.
+/// The network sometimes delivers a node's previous append in place of its current one. The sender then takes the
+/// response for that of the current append.
 pub fn replaying_network(world: &mut World) {
     let mut count = 0u64;
     let mut earlier: BTreeMap<(String, String), bytes::Bytes> = BTreeMap::new();
@@ -48,7 +49,7 @@ pub fn replaying_network(world: &mut World) {
     }));
 }
 
-/// A network past whose checksum one value becomes another.
+/// The network changes values in responses to clients without failing the checksum.
 pub fn altering_network(world: &mut World) {
     world.net.set_tamper(Box::new(|from, to, bytes| match from.starts_with('n') && to.starts_with('c') {
         true => exchange(bytes),
@@ -56,7 +57,7 @@ pub fn altering_network(world: &mut World) {
     }));
 }
 
-/// The answer with the first "value 1" in it turned into "value 2", and its checksum made to fit.
+/// Replaces the first "value 1" in a frame with "value 2" and recomputes the checksum.
 fn exchange(bytes: bytes::Bytes) -> bytes::Bytes {
     use stoa_protocol::frame::{decode_frame, encode_frame};
     let Ok((header, body)) = decode_frame(&bytes) else { return bytes };

@@ -1,4 +1,4 @@
-//! Sweeps seeds of the federation.
+//! `stoa-sim federation`: runs a range of seeds with two federated clusters.
 
 use std::ops::Range;
 use std::path::Path;

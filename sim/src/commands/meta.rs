@@ -1,9 +1,10 @@
-//! Runs seeds twice each, in two processes, and compares every event.
+//! `stoa-sim meta`: checks determinism by running each seed twice and comparing every event.
 
 use std::path::Path;
 use std::process::Command;
 
-/// Each seed in two processes: chance that leaks in from outside would differ between them.
+/// Returns whether all seeds are deterministic. The two runs are separate processes, so that any randomness from
+/// outside the simulation differs between them.
 pub fn meta(seeds: std::ops::Range<u64>) -> std::io::Result<bool> {
     let dir = std::env::temp_dir().join(format!("stoa-sim-{}", std::process::id()));
     std::fs::create_dir_all(&dir)?;
@@ -29,7 +30,7 @@ fn twice(seed: u64, dir: &Path) -> Result<String, String> {
         let program = std::env::current_exe().map_err(|e| e.to_string())?;
         let run = Command::new(program).arg("run").arg(seed.to_string()).arg("--trace").arg(&file).output();
         let output = run.map_err(|e| e.to_string())?;
-        // A run that breaks a promise has ended, too; one that died has not said its hash.
+        // A run with violations exits with an error but still prints its hash. Only a run that crashed prints none.
         if !String::from_utf8_lossy(&output.stdout).contains(", hash ") {
             return Err(format!("a run has died: {}", String::from_utf8_lossy(&output.stderr)));
         }

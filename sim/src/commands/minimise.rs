@@ -1,4 +1,4 @@
-//! Makes the plan of a seed that fails smaller, as long as the same judge goes on reporting it.
+//! `stoa-sim minimise`: shrinks the plan of a failing seed while the same checker still reports a violation.
 
 use stoa_sim::plan::Plan;
 use stoa_sim::run::{Planted, run};
@@ -6,7 +6,7 @@ use stoa_sim::run::{Planted, run};
 use super::options::Overrides;
 use super::report::replay;
 
-/// Runs of one minimisation, at the most.
+/// The maximum number of runs in one search, which bounds its time.
 const RUNS_MAX: u32 = 200;
 
 struct Search {
@@ -16,7 +16,7 @@ struct Search {
     best: Overrides,
 }
 
-/// Minimises; false if the seed does not fail.
+/// Prints the smallest failing plan that it finds. Returns false if the seed does not fail.
 pub fn minimise(seed: u64, given: Overrides) -> std::io::Result<bool> {
     let Some(judge) = first_judge(given.plan(seed)?)? else {
         println!("seed {seed} breaks no promise");
@@ -37,7 +37,7 @@ pub fn minimise(seed: u64, given: Overrides) -> std::io::Result<bool> {
         let smaller = change(search.best.clone());
         search.try_out(smaller)?;
     }
-    // Fewer clients or partitions may have made a fault needless.
+    // With fewer clients or partitions, more faults may have become unnecessary.
     search.fewer_faults()?;
     println!("{}\n{} runs; {}", search.best.plan(seed)?, search.runs, replay(seed, &search.best));
     Ok(true)
@@ -63,7 +63,7 @@ impl Search {
         }
     }
 
-    /// Whether the same judge still reports this plan; it is the best then.
+    /// Runs a smaller plan. If the same checker still fails, keeps the plan and returns true.
     fn try_out(&mut self, smaller: Overrides) -> std::io::Result<bool> {
         if self.runs >= RUNS_MAX || smaller == self.best {
             return Ok(false);

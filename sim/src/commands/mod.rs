@@ -1,4 +1,4 @@
-//! The commands of the program, one file each.
+//! The subcommands of `stoa-sim`, one per file. They only select seeds and print results; the library does the rest.
 
 pub mod federation;
 pub mod meta;

@@ -1,4 +1,4 @@
-//! What of a seed's plan is put in its place by hand: so a smaller plan is replayed.
+//! Command-line overrides for parts of a seed's plan. They also serve to replay a minimized plan.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ pub struct Overrides {
 }
 
 impl Overrides {
-    /// The plan of a seed with these in it. Kinds that have no name are an error.
+    /// The plan of `seed` with the overrides applied. Fails on an unknown fault or workload name.
     pub fn plan(&self, seed: u64) -> std::io::Result<Plan> {
         let mut plan = Plan::draw(seed);
         if let Some(names) = &self.faults {
@@ -60,14 +60,14 @@ impl Overrides {
         Ok(plan)
     }
 
-    /// The kinds of fault of the plan, as the option takes them.
+    /// A copy whose `--faults` option lists exactly `kinds`.
     pub fn with_faults(&self, kinds: &[FaultKind]) -> Self {
         let names: Vec<String> = kinds.iter().map(|kind| format!("{kind:?}")).collect();
         let faults = if names.is_empty() { "none".into() } else { names.join(",") };
         Self { faults: Some(faults), ..self.clone() }
     }
 
-    /// The options as they are written.
+    /// The overrides as command-line arguments, each preceded by a space.
     pub fn words(&self) -> String {
         let Self { faults, chaos_s, clients, partitions, overlap, no_moves, no_placement, work } = self;
         let mut words = String::new();

@@ -1,4 +1,4 @@
-//! Plays the directed scenarios.
+//! `stoa-sim scenarios`: runs the scripted scenarios.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -6,11 +6,11 @@ use std::ops::Range;
 use stoa_sim::judges::Broken;
 use stoa_sim::scenarios::{self, Scenario};
 
-/// What is told of one seed at the most.
+/// The maximum number of violations printed per seed.
 const SHOWN: usize = 3;
 
-/// Plays all scenarios, or the one of that name, with each of these seeds; whether none broke a promise. Of each that did
-/// it prints the command that plays it again.
+/// Runs all scenarios, or the named one, with each seed, and prints a replay command for every failure. Returns whether
+/// all of them passed.
 ///
 /// # Errors
 /// If there is no scenario of that name.
@@ -38,7 +38,7 @@ pub fn play(seeds: Range<u64>, only: Option<&str>) -> std::io::Result<bool> {
     Ok(kept)
 }
 
-/// The command that plays a scenario again under a seed.
+/// The command that replays one seed of a scenario.
 pub fn replay(scenario: &str, seed: u64) -> String {
     format!("replay: cargo run --release -p stoa-sim -- scenarios --only {scenario} --from {seed} --seeds 1")
 }

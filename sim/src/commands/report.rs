@@ -1,10 +1,10 @@
-//! What is printed of a run.
+//! Prints the outcome of a run.
 
 use stoa_sim::run::Outcome;
 
 use super::options::Overrides;
 
-/// What came of a run, in a line.
+/// A one-line summary of a run.
 pub fn summary(outcome: &Outcome) -> String {
     let Outcome { counts, net, compared, strikes, judged, placement, .. } = outcome;
     let alive = match outcome.alive {
@@ -33,7 +33,7 @@ pub fn summary(outcome: &Outcome) -> String {
     )
 }
 
-/// Prints what was broken, and the one command that replays it.
+/// Prints the first violations and the command that replays the run.
 pub fn tell_broken(outcome: &Outcome, overrides: &Overrides) {
     const SHOWN: usize = 5;
     for broken in outcome.broken.iter().take(SHOWN) {

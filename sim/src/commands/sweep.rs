@@ -1,4 +1,4 @@
-//! Seeds one after the other, and what came of all of them.
+//! `stoa-sim sweep`: runs many seeds in sequence and summarizes them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,7 @@ use stoa_sim::workload::{ExtraCounts, LevelCounts};
 use super::options::Overrides;
 use super::report::{replay, summary, tell_broken};
 
-/// Of one kind of fault.
+/// For one kind of fault: the runs that selected it, the runs in which it took effect, and how often it did.
 #[derive(Debug, Clone, Copy, Default)]
 struct Struck {
     drawn: u64,
@@ -28,7 +28,7 @@ struct Struck {
     times: u64,
 }
 
-/// Of all runs together.
+/// Totals over all runs.
 #[derive(Default)]
 struct Totals {
     seeds: u64,
@@ -42,34 +42,34 @@ struct Totals {
     unavailable: u64,
     levels: LevelCounts,
     extra: ExtraCounts,
-    /// In how many runs each kind of work besides was drawn, and in how many it was done.
+    /// For each optional workload: the number of runs that selected it, and the number in which it did any work.
     works: BTreeMap<&'static str, (u64, u64)>,
-    /// What operators did in all runs.
+    /// What the simulated operators did.
     moves: MoveCounts,
     placement: PlacementCounts,
-    /// Seeds in whose plan replicas are replaced, and none was.
+    /// Seeds whose plan included replica moves but that started none.
     unmoved: Vec<u64>,
     longest: Duration,
     longest_seed: u64,
     faults: BTreeMap<FaultKind, Struck>,
-    /// Seeds whose clients did less than a run needs.
+    /// Seeds whose clients did less than the minimum work.
     idle: Vec<u64>,
-    /// Seeds in which a fault of the plan never struck.
+    /// Seeds in which a planned fault never took effect.
     unstruck: Vec<u64>,
-    /// The most that there ever was, of what is bounded.
+    /// The high-water mark of every bounded resource.
     high_water: HighWater,
 }
 
-/// How a sweep tells what it found.
+/// The output format of a sweep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One object; failures are told on standard error.
+    /// One JSON object. Failures go to standard error.
     Json,
 }
 
-/// Runs seeds; whether all of them kept every promise.
+/// Runs the seeds and returns whether all of them passed.
 pub fn sweep(seeds: &[u64], form: Form) -> std::io::Result<bool> {
     let start = cpu();
     let mut totals = Totals::default();
@@ -80,7 +80,7 @@ pub fn sweep(seeds: &[u64], form: Form) -> std::io::Result<bool> {
     });
     for &seed in seeds {
         on.store(seed, Ordering::Relaxed);
-        // A panic of a task is caught where it happens. One on the way of the run itself has unwound through it.
+        // A panic in a spawned task is caught there. A panic in the run's own task unwinds to here.
         let outcome = catch_unwind(AssertUnwindSafe(|| run(Plan::draw(seed), None, &Planted::default())));
         let Ok(outcome) = outcome else {
             eprintln!("seed {seed} BROKEN, nothing panics: see above\n{}", replay(seed, &Overrides::default()));
@@ -110,12 +110,12 @@ pub fn sweep(seeds: &[u64], form: Form) -> std::io::Result<bool> {
     Ok(totals.failed.is_empty())
 }
 
-/// No run is under way.
+/// No run has started yet.
 const NO_SEED: u64 = u64::MAX;
-/// A run costs a second or two, and ten on a slow machine.
+/// A run normally takes a second or two, or ten on a slow machine.
 const SLOW: Duration = Duration::from_secs(300);
 
-/// Says which seed it is when a run does not end: one in which time does not pass, or never stops to.
+/// Prints the current seed if its run does not finish, because simulated time is stuck or the run never ends.
 fn tell_of_slow_runs(on: &AtomicU64) {
     let (mut seen, mut looks) = (NO_SEED, 0);
     loop {
@@ -129,7 +129,7 @@ fn tell_of_slow_runs(on: &AtomicU64) {
     }
 }
 
-/// What this process has cost so far: on a shared machine, time on the wall says little.
+/// The CPU time of this process. Wall-clock time means little on a shared machine.
 fn cpu() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)

@@ -1,21 +1,21 @@
-//! What one file holds: in the machine's memory, and on the device.
+//! The content of one file, in the page cache (`cached`) and on the disk (`synced`).
 
 use std::ops::Range;
 
-/// Sectors survive a crash whole or not at all.
+/// The sector size in bytes. A crash loses a sector entirely or not at all.
 const SECTOR: usize = 512;
 
 #[derive(Debug, Default)]
 pub(super) struct Content {
     pub(super) now: Vec<u8>,
     pub(super) synced: Vec<u8>,
-    /// Whether the file was cut since the last sync: otherwise it has grown at its end alone.
+    /// Whether the file was truncated since the last sync. Otherwise it was only appended to.
     pub(super) cut: bool,
-    /// Bytes that a failed sync has given up: the cache shows them until a crash, and no later sync writes them.
+    /// Bytes dropped by a failed sync. The cache still returns them until a crash, but no later sync writes them.
     pub(super) given_up: Range<usize>,
 }
 
-/// Zeros in this range, as far as there are bytes.
+/// Zeroes the part of `range` that lies within `bytes`.
 fn clear(bytes: &mut [u8], range: &Range<usize>) {
     let end = range.end.min(bytes.len());
     bytes[range.start.min(end)..end].fill(0);
@@ -30,7 +30,7 @@ impl Content {
         clear(&mut self.synced, &self.given_up);
     }
 
-    /// A sync has failed: as a kernel does, the cache takes what it could not write for written.
+    /// Handles a failed sync. Like a kernel, the cache marks the unwritten bytes as clean.
     pub(super) fn give_up(&mut self) {
         let from = if self.given_up.is_empty() { self.synced.len() } else { self.given_up.start };
         self.given_up = from..self.now.len();
@@ -41,7 +41,7 @@ impl Content {
         let kept = self.synced.len();
         let longer = self.now.len() >= kept && self.now[..kept] == self.synced[..];
         if !longer {
-            // A cut that was not synced, or a file whose name came back: the old bytes, or the new.
+            // After an unsynced truncation, or if a removed file reappears, either the old or the new bytes survive.
             if self.now.is_empty() || choose(2) == 0 {
                 self.now = self.synced.clone();
             }
@@ -56,7 +56,7 @@ impl Content {
         self.cut = false;
     }
 
-    /// The size reached the device and some sectors did not.
+    /// Zeroes random sectors after `from`: the new file size reached the disk, but they did not.
     fn lose_sectors(&mut self, from: usize, choose: &mut dyn FnMut(u64) -> u64) {
         let mut start = from;
         while start < self.now.len() {

@@ -1,9 +1,9 @@
-//! Files in memory that forget as real ones may. What was synced survives [`SimDisk::crash`]; of the rest a seeded
-//! choice keeps any part: a prefix torn at any byte, sectors out of order, any subset of the names that no `sync_dir`
-//! has covered.
+//! An in-memory file system that loses data as a real one may. Synced data survives [`SimDisk::crash`]. Of the rest, a
+//! seeded choice keeps any part: a prefix torn at any byte, sectors out of order, and any subset of the directory
+//! changes that no `sync_dir` has covered.
 //!
-//! Faults are switches of the test: a sync that fails, a device that is full, bits that flip, bytes that land elsewhere,
-//! a device that lies about syncs. Each counts how often it struck, so that a test can say that it did.
+//! Tests can enable faults: a failed sync, a full disk, flipped bits, misdirected writes and ignored syncs.
+//! [`DiskStats`] counts them, so that a test can assert that its fault took effect.
 
 mod content;
 mod names;
@@ -24,39 +24,39 @@ use xxhash_rust::xxh3::xxh3_64;
 use content::Content;
 use names::{NameChange, moved};
 
-/// How often each fault struck, and what was done.
+/// Counts of a disk's operations and faults.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Strikes {
-    /// Syncs of files asked for.
+    /// Requested syncs of files.
     pub syncs: u64,
-    /// Syncs that failed, of files and of directories.
+    /// Failed syncs of files and directories.
     pub failed_syncs: u64,
-    /// Syncs that were answered and not done.
+    /// Syncs that were acknowledged but not performed.
     pub lies: u64,
-    /// Appends that found the device full.
+    /// Appends that failed because the disk was full.
     pub full: u64,
-    /// Bits flipped and bytes overwritten.
+    /// Bit flips and overwrites.
     pub rotten: u64,
-    /// Crashes.
+    /// Power losses.
     pub crashes: u64,
     /// Operations of any kind.
     pub operations: u64,
 }
 
-/// Sees every operation before it is done, and says how long it takes.
+/// A hook that sees every disk operation before it is performed.
 pub trait DiskWatch: Send + Sync {
-    /// An operation on a path (or on an open file, by its number) with so many bytes.
+    /// Returns the latency of `operation`. `on` is a path or the number of an open file, and `bytes` is the size.
     fn begin(&self, operation: &'static str, on: &(dyn std::fmt::Display + Sync), bytes: usize) -> Duration;
 }
 
-/// Is called when what was durable may be about to go.
+/// Called just before durable data may disappear.
 type Parting = Box<dyn Fn() + Send>;
 
-/// An in-memory [`Disk`]. Clones are the same device.
+/// An in-memory [`Disk`]. Clones refer to the same disk.
 #[derive(Clone, Default)]
 pub struct SimDisk {
     device: Arc<Mutex<Device>>,
-    /// Wakes operations that hang.
+    /// Wakes hung operations.
     unhung: Arc<Notify>,
     watch: Option<Arc<dyn DiskWatch>>,
     parting: Arc<Mutex<Option<Parting>>>,
@@ -75,9 +75,9 @@ struct Device {
     names: BTreeMap<PathBuf, u64>,
     durable_names: BTreeMap<PathBuf, u64>,
     dirs: BTreeSet<PathBuf>,
-    /// Changes of names that no `sync_dir` has covered yet, in order.
+    /// Directory changes that no `sync_dir` has covered yet, in order.
     pending: Vec<NameChange>,
-    /// Raised by a crash: files opened before are dead.
+    /// Incremented by a crash, which invalidates all open files.
     epoch: u64,
     fail_sync_in: Option<u64>,
     capacity: Option<u64>,
@@ -86,35 +86,36 @@ struct Device {
     forgets: bool,
     delay: Duration,
     hung: bool,
-    /// Whether an operation has met the current hang, and whether an append has met the current capacity.
+    /// Whether an operation has waited for the current hang. `refused` is whether an append has hit the current
+    /// capacity.
     blocked: bool,
     refused: bool,
     strikes: Strikes,
-    /// Raised with every change of what a power loss would leave.
+    /// Incremented whenever the data that would survive a power loss changes.
     durable_changes: u64,
 }
 
 impl SimDisk {
-    /// An empty device.
+    /// An empty disk.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An empty device whose operations are watched.
+    /// An empty disk whose operations pass through `watch`.
     pub fn watched(watch: Arc<dyn DiskWatch>) -> Self {
         Self { watch: Some(watch), ..Self::default() }
     }
 
-    /// The process dies and the machine lives: files opened before are dead, and nothing is lost yet. What was not
-    /// synced is still not.
+    /// Simulates a process crash on a machine that keeps running. Open files become invalid. Unsynced data is not lost,
+    /// but stays unsynced.
     pub fn kill(&self) {
         let mut device = self.lock();
         device.epoch += 1;
         device.halt_in = None;
     }
 
-    /// Loses power: of what was not synced, `choose(n)` (a number below `n`) decides what is kept. Open files are dead;
-    /// all fault switches are off.
+    /// Simulates a power loss. `choose(n)` must return a number below `n`, and decides which unsynced data survives.
+    /// Open files become invalid. Pending sync failures and halts are canceled, and syncs work again.
     pub fn crash(&self, choose: &mut dyn FnMut(u64) -> u64) {
         self.show();
         let mut device = self.lock();
@@ -139,7 +140,7 @@ impl SimDisk {
             }
         }
         device.names = device.durable_names.clone();
-        // A removed directory that still holds something is there after all.
+        // A removed directory reappears if a file in it has survived.
         let parents: Vec<PathBuf> =
             device.names.keys().flat_map(|path| path.ancestors().skip(1)).map(PathBuf::from).collect();
         device.dirs.extend(parents.into_iter().filter(|dir| !dir.as_os_str().is_empty()));
@@ -148,18 +149,18 @@ impl SimDisk {
         device.files.values_mut().for_each(|content| content.crash(choose));
     }
 
-    /// Makes the `n`-th sync from now, of a file or a directory, fail with an input/output error; 1 is the next. What a failed
-    /// sync of a directory did not cover, a later one may.
+    /// Makes the `n`-th sync from now, of a file or a directory, fail with an I/O error; 1 is the next one. A later
+    /// directory sync can still persist what the failed one did not.
     pub fn fail_sync(&self, n: u64) {
         self.lock().fail_sync_in = Some(n);
     }
 
-    /// Makes every operation after `n` more fail, as for a process that died there; until the next crash.
+    /// Lets `n` more operations succeed and fails all others until the next crash, as if the process had died there.
     pub fn halt_after(&self, n: u64) {
         self.lock().halt_in = Some(n);
     }
 
-    /// Sets how many bytes all files may hold, `None` for no bound.
+    /// Limits the total size of all files, in bytes. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         let mut device = self.lock();
         (device.capacity, device.refused) = (bytes, false);
@@ -176,23 +177,23 @@ impl SimDisk {
         self.lock().blocked
     }
 
-    /// Makes syncs answer without doing anything, or honest again.
+    /// Makes file syncs succeed without persisting anything, or restores normal syncs.
     pub fn set_lying(&self, lie: bool) {
         self.lock().lie = lie;
     }
 
-    /// Makes it lie about directories too, and keep nothing from now on when the power goes.
+    /// Ignores syncs of both files and directories, and discards everything written from now on at the next power loss.
     pub fn set_forgetful(&self) {
         let mut device = self.lock();
         (device.lie, device.forgets) = (true, true);
     }
 
-    /// Sets how long every operation takes, in tokio's time.
+    /// Sets the latency of every operation, in Tokio's time.
     pub fn set_delay(&self, delay: Duration) {
         self.lock().delay = delay;
     }
 
-    /// Makes operations hang, or those that hang go on.
+    /// Makes operations hang, or lets hung operations continue.
     pub fn set_hung(&self, hung: bool) {
         self.lock().hung = hung;
         if !hung {
@@ -201,12 +202,12 @@ impl SimDisk {
         }
     }
 
-    /// No sync fails any more.
+    /// Cancels a pending sync failure.
     pub fn heal_syncs(&self) {
         self.lock().fail_sync_in = None;
     }
 
-    /// No sync fails any more, there is room, and no operation is slow.
+    /// Cancels a pending sync failure, and removes the capacity limit, the latency and any hang.
     pub fn heal(&self) {
         {
             let mut device = self.lock();
@@ -215,7 +216,7 @@ impl SimDisk {
         self.set_hung(false);
     }
 
-    /// Puts another content in the place of this one, as an old image of the device; all of it durable.
+    /// Replaces the content with that of `other`, as when an old disk image is restored. All of it is durable.
     pub fn become_copy_of(&self, other: &SimDisk) {
         let copy = std::mem::take(&mut *other.copy().lock());
         let mut device = self.lock();
@@ -223,24 +224,24 @@ impl SimDisk {
         device.durable_changes += 1;
         device.pending.clear();
         device.files = copy.files;
-        // Files that are open in nobody's hands any more keep their numbers to themselves.
+        // Do not reuse the numbers of files from before the replacement.
         device.next_file = device.next_file.max(copy.next_file);
         (device.names, device.durable_names, device.dirs) = (copy.names, copy.durable_names, copy.dirs);
     }
 
-    /// Bytes of a file that are durable.
+    /// The number of durable bytes in a file.
     pub fn synced_bytes(&self, path: &Path) -> usize {
         let mut device = self.lock();
         device.content(path).map(|content| content.synced.len()).unwrap_or_default()
     }
 
-    /// Flips one bit (0 to 7) of a byte, in what is synced too.
+    /// Flips one bit (0 to 7) of a byte, in both the cache and the durable data.
     pub fn flip(&self, path: &Path, offset: usize, bit: u8) {
         let byte = self.bytes(path)[offset] ^ (1 << bit);
         self.overwrite(path, offset, &[byte]);
     }
 
-    /// Puts bytes over others, as a misdirected write would.
+    /// Overwrites part of a file, as a misdirected write would.
     pub fn overwrite(&self, path: &Path, offset: usize, bytes: &[u8]) {
         let mut device = self.lock();
         device.strikes.rotten += 1;
@@ -253,7 +254,7 @@ impl SimDisk {
         }
     }
 
-    /// Cuts a file, in what is synced too.
+    /// Truncates a file, in both the cache and the durable data.
     pub fn cut(&self, path: &Path, len: usize) {
         let mut device = self.lock();
         let content = device.content(path).expect("the test names a file that is there");
@@ -261,27 +262,27 @@ impl SimDisk {
         content.synced.truncate(len);
     }
 
-    /// What a file holds now.
+    /// The current content of a file, including unsynced bytes.
     pub fn bytes(&self, path: &Path) -> Vec<u8> {
         self.lock().content(path).expect("the test names a file that is there").now.clone()
     }
 
-    /// All files, by name.
+    /// The paths of all files, sorted.
     pub fn paths(&self) -> Vec<PathBuf> {
         self.lock().names.keys().cloned().collect()
     }
 
-    /// Bytes in all files.
+    /// The total size of all files, in bytes.
     pub fn used(&self) -> u64 {
         self.lock().used()
     }
 
-    /// What struck so far.
+    /// The counts of operations and faults so far.
     pub fn strikes(&self) -> Strikes {
         self.lock().strikes.clone()
     }
 
-    /// Another device with the same content, all of it durable.
+    /// A new disk with the same content, all of it durable.
     pub fn copy(&self) -> SimDisk {
         let device = self.lock();
         let durable =
@@ -298,7 +299,7 @@ impl SimDisk {
         SimDisk { device: Arc::new(Mutex::new(copy)), ..SimDisk::default() }
     }
 
-    /// Another device with what a loss of power would leave of this one at the least; nothing happens to this one.
+    /// A new disk with only the data that is certain to survive a power loss. This disk is not affected.
     pub fn after_power_loss(&self) -> SimDisk {
         let device = self.lock();
         let kept = |content: &Content| Content {
@@ -324,15 +325,15 @@ impl SimDisk {
         SimDisk { device: Arc::new(Mutex::new(left)), ..SimDisk::default() }
     }
 
-    /// Calls `look` whenever what was durable may be about to go: before a loss of power, and before changes of names other
-    /// than new ones become durable. So a judge misses nothing that comes and goes. It is called outside of any lock of the
-    /// device, and takes the place of an earlier one.
+    /// Registers a hook that runs just before durable data may disappear: before a power loss, and before a rename or
+    /// removal becomes durable. Checkers use it to see files that exist only briefly. The hook replaces any earlier
+    /// one, and runs without the lock on the disk's content.
     pub fn before_removals(&self, look: impl Fn() + Send + 'static) {
         *self.parting.lock().unwrap_or_else(|e| e.into_inner()) = Some(Box::new(look));
     }
 
-    /// Shows what would be left if power were lost now and the device kept nothing but what was synced. For judges: it
-    /// is no operation, and no process sees it.
+    /// Lets a checker inspect the data that is certain to survive a power loss. This is not a disk operation, and no
+    /// process notices it.
     pub fn durable<V>(&self, look: impl FnOnce(Durable<'_>) -> V) -> V {
         look(Durable(&self.lock()))
     }
@@ -347,7 +348,7 @@ impl SimDisk {
         self.device.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    /// Begins an operation: takes its time, and fails if the process is dead.
+    /// Begins an operation: waits for its latency and for any hang, and fails if the disk has halted.
     async fn begin(
         &self,
         operation: &'static str,
@@ -384,22 +385,22 @@ impl SimDisk {
     }
 }
 
-/// What a device would keep at the least; see [`SimDisk::durable`].
+/// A view of the data that is certain to survive a power loss; see [`SimDisk::durable`].
 #[derive(Clone, Copy)]
 pub struct Durable<'a>(&'a Device);
 
 impl<'a> Durable<'a> {
-    /// A number that rises with every change.
+    /// A counter that increases with every change of the durable data.
     pub fn changes(self) -> u64 {
         self.0.durable_changes
     }
 
-    /// A number that rises with every end of a process: files may be others afterwards.
+    /// A counter that increases whenever a process ends. Any file may have changed by then.
     pub fn epoch(self) -> u64 {
         self.0.epoch
     }
 
-    /// All files below a directory, in the order of their names: name, number, bytes.
+    /// The path, number and bytes of each file under `dir`, sorted by path.
     pub fn below(self, dir: &'a Path) -> impl Iterator<Item = (&'a Path, u64, &'a [u8])> {
         let named = self.0.durable_names.range(dir.to_path_buf()..).take_while(move |(path, _)| path.starts_with(dir));
         named.map(move |(path, file)| {
@@ -414,7 +415,7 @@ impl Device {
         self.files.values().map(|content| content.now.len() as u64).sum()
     }
 
-    /// A sync is asked for: an error if it is the one that fails.
+    /// Counts down to the sync that is to fail, and returns an error for that one.
     fn meet_sync(&mut self) -> io::Result<()> {
         match self.fail_sync_in.take() {
             Some(0 | 1) => {
@@ -440,7 +441,7 @@ impl Device {
     fn change(&mut self, change: NameChange) {
         change.apply(&mut self.names);
         self.pending.push(change);
-        // A file without a name gives its space back, unless a crash may bring the name back.
+        // An unlinked file frees its space. It is forgotten unless a crash could bring its name back.
         let used: BTreeSet<u64> = self.names.values().chain(self.durable_names.values()).copied().collect();
         for (file, content) in &mut self.files {
             if !self.names.values().any(|named| named == file) {
@@ -576,13 +577,13 @@ impl Disk for SimDisk {
             self.show();
         }
         let mut device = self.lock();
-        // What is not covered stays undone: a covered change in a directory whose rename is not, is one to the directory
-        // under its old name.
+        // Changes in other directories stay pending. If one of them renames an ancestor of `dir`, the synced changes
+        // become durable under the ancestor's old name.
         let (mut rest, mut renames): (Vec<NameChange>, Vec<NameChange>) = (Vec::new(), Vec::new());
         for change in std::mem::take(&mut device.pending) {
             if change.is_in(&dir) {
-                // A directory that is gone for good has nothing in it that could still be removed: another one may get
-                // its name.
+                // Once a directory is durably removed, drop the pending removals inside it. They could otherwise hit a
+                // new directory with the same name.
                 if let NameChange::RemoveDir { path } = &change {
                     rest.retain(
                         |earlier| !matches!(earlier, NameChange::Remove { path: file } if file.starts_with(path)),
@@ -638,7 +639,7 @@ impl SimFile {
 
 impl DiskFile for SimFile {
     async fn append(&mut self, bytes: Bytes) -> io::Result<()> {
-        // Two runs of a seed must write the same bytes, not only as many.
+        // Trace a hash of the content, because two runs of a seed must write identical bytes.
         let on = format!("{} {:016x}", self.file, xxh3_64(&bytes));
         self.with_named("append", &on, bytes.len(), |device, file| {
             let room = device.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(device.used()));

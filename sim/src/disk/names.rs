@@ -1,5 +1,4 @@
-//! Changes of names that may be lost: in which directory each lies, what it does, and what it means where the rename of a
-//! directory before it never happened.
+//! Directory changes (creations, renames and removals) that a crash can lose until their directory is synced.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,7 +14,7 @@ pub(super) enum NameChange {
         to: PathBuf,
         file: u64,
     },
-    /// A directory, with all it holds.
+    /// Renames a directory with its contents.
     RenameDir {
         from: PathBuf,
         to: PathBuf,
@@ -23,13 +22,13 @@ pub(super) enum NameChange {
     Remove {
         path: PathBuf,
     },
-    /// A directory, with all that is left in it.
+    /// Removes a directory and anything left in it.
     RemoveDir {
         path: PathBuf,
     },
 }
 
-/// `path` with the directory `from`, if it lies in it, exchanged for `to`.
+/// Replaces the prefix `from` of `path` with `to`. Returns `None` if the path is not inside `from`.
 pub(super) fn moved(path: &Path, from: &Path, to: &Path) -> Option<PathBuf> {
     let rest = path.strip_prefix(from).ok()?;
     Some(if rest.as_os_str().is_empty() { to.to_owned() } else { to.join(rest) })
@@ -60,8 +59,8 @@ impl NameChange {
         }
     }
 
-    /// The change as it is where the directory rename `lost` never happened: what was done in the directory under its new
-    /// name was done to the same directory under its old one.
+    /// Rewrites this change for the case that a crash has undone the directory rename `lost`. A change under the
+    /// directory's new name then applies under its old name.
     pub(super) fn without(self, lost: &NameChange) -> NameChange {
         let Self::RenameDir { from: old, to: new } = lost else { return self };
         let back = |path: PathBuf| moved(&path, new, old).unwrap_or(path);
@@ -74,7 +73,7 @@ impl NameChange {
         }
     }
 
-    /// Whether it gives a file a name.
+    /// Whether this change gives the file `id` a name.
     pub(super) fn names(&self, id: u64) -> bool {
         matches!(self, Self::Set { file, .. } | Self::Rename { file, .. } if *file == id)
     }

@@ -1,4 +1,4 @@
-//! Clocks: calendars that jump, rates that change within the declared drift.
+//! Clock faults: wall-clock jumps, and rate changes within the configured drift bound.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::chance::Chance;
 use crate::world::World;
 
 const HOUR_US: i64 = 3_600_000_000;
-/// Twice in 5 ms is 200 times a second.
+/// Half a strobe period: the clock jumps away and back 200 times per second.
 const STROBE: Duration = Duration::from_micros(2_500);
 
 pub fn wall_jump(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {

@@ -1,7 +1,9 @@
-//! Damage to what a disk holds, beyond what a crash does. The replica that it hits must not go on as if nothing were:
-//! it has forgotten what it promised. So the budget is one machine of a run: a group whose second copy is damaged before
-//! the first was replaced may lose rows, and nobody could blame it. What the node cannot use is given up: the machine gets
-//! an empty disk, and an operator has its replicas built anew.
+//! Corruption and rollback of durable data. An affected replica has forgotten what it acknowledged, so it must not
+//! continue normally.
+//!
+//! At most one machine per run is damaged, because Stoa does not promise to keep rows if a second copy is damaged
+//! before the first is replaced. If the node cannot use its data, the machine gets an empty disk and the operator
+//! rebuilds its replicas.
 
 use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
@@ -19,21 +21,22 @@ use crate::machine::Crash;
 use crate::observe::snapshots::{self, Rot};
 use crate::world::World;
 
-/// An operator's look at a machine after it has started.
+/// How long after a restart the operator inspects the machine.
 const LOOK_AFTER: Duration = Duration::from_secs(2);
-/// Halves of that for which a node that catches up may leave the rows of its snapshots unread: the 30 s of docs/reference/limits.md.
+/// A node that is catching up may leave its snapshots' rows unread for 30 s (docs/reference/limits.md). This is that
+/// time in halves of [`INSPECT_AFTER`].
 const HEAD_START_LOOKS: u32 = 30;
-/// Within this time others have heard how far a log has come.
+/// Within this time, peers learn how far a node's log has advanced.
 const HEARD_AFTER: Duration = Duration::from_secs(1);
 const SECTOR: usize = 512;
-/// Bytes at the end of a segment that later frames may not have attested as durable yet. Damage there looks like a torn
-/// tail, which is not the fault that is meant.
+/// The bytes at the end of a segment that later frames may not have recorded as durable yet. Damage there looks like a
+/// torn tail, which is a different fault.
 const UNATTESTED: usize = 16 << 10;
-/// One bit in so many flips in the file that says whose snapshots these are.
+/// One snapshot corruption in this many hits the `replica` file, which names the snapshots' owner.
 const WHOSE: u64 = 8;
-/// What a node says that ends because of it.
+/// Part of the exit message of a node that detects a disk rollback.
 const OLD: &str = "is an outdated copy";
-/// Votes and positions of all groups stand in the first bytes of a segment.
+/// The size of a segment's preamble, which holds the votes and positions of all Raft groups.
 const HEAD: usize = 512;
 
 pub fn rot_in_log(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
@@ -59,7 +62,7 @@ pub fn rot_in_snapshot(world: &mut World, _: FaultKind, chance: &Chance, lasts: 
         let files: Vec<PathBuf> = disk.paths().into_iter().filter(|path| path.starts_with("snapshots")).collect();
         let sound = |path: &&PathBuf| disk.synced_bytes(path) > 0;
         let of_snapshots: Vec<&PathBuf> = files.iter().filter(|path| is_of_snapshot(path)).filter(sound).collect();
-        // The file that says whose they are is there from the first moment on; snapshots come later, and are meant.
+        // The `replica` file exists from the start. Wait for a snapshot, which is the main target.
         if of_snapshots.is_empty() {
             return None;
         }
@@ -113,7 +116,7 @@ pub fn old_disk(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duratio
         world.observer.lose(world.machines[at].id());
         world.machines[at].disk.become_copy_of(&image);
         world.machines[at].set_damage("it is an old image".into(), incarnation);
-        // Where links are bad or nodes die, others may not have heard of what it answered for.
+        // With network faults or crashes, peers may not know what the node had acknowledged.
         if old && world.plan.faults.iter().all(|kind| kind.lets_nodes_hear()) {
             world.observer.is_old(world.machines[at].id());
         }
@@ -123,7 +126,7 @@ pub fn old_disk(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duratio
     let has_replicas =
         move |world: &World| world.machines[at].node().is_some_and(|node| !node.status().replicas.is_empty());
     let look = move |world: &mut World| match is_well(world, at) && has_replicas(world) {
-        // Others have seen no more of it: it has not answered for anything since.
+        // Peers know of nothing newer, so the node has acknowledged nothing since the copy was taken.
         true => world.machines[at].clear_damage(),
         false => rebuild(world, at),
     };
@@ -135,7 +138,7 @@ pub fn old_disk(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duratio
     Some(steps.into())
 }
 
-/// Damages the disk of a machine, which runs or lies down meanwhile, and lets a process of it start on what is left.
+/// Corrupts the disk of a machine, whose process may be running or down, and schedules a restart on the damaged data.
 fn strike(
     world: &mut World,
     chance: &Chance,
@@ -152,14 +155,15 @@ fn strike(
     if let Some(what) = what {
         world.machines[at].set_damage(what, incarnation);
     }
-    // It was down for nothing, then.
+    // Nothing was corrupted, so undo the crash.
     if !struck {
         world.machines[at].start_if_down();
     }
     struck.then(|| found_and_mended(at, lasts))
 }
 
-/// After a time a process starts on what is left, and a while later an operator looks whether it can use it.
+/// The steps after a corruption: the process restarts, and a little later the operator checks whether the node is
+/// healthy and rebuilds it if not.
 fn found_and_mended(at: usize, lasts: Duration) -> Vec<Step> {
     let started = Rc::new(Cell::new(0));
     let rotten: Rc<RefCell<Vec<Rot>>> = Rc::default();
@@ -167,7 +171,7 @@ fn found_and_mended(at: usize, lasts: Duration) -> Vec<Step> {
     let restart = move |world: &mut World| {
         world.machines[at].crash(Crash::Process);
         rot.replace(snapshots::damaged(&world.machines[at].disk));
-        // The judge remembers what is damaged now: it may be gone by the time it is asked again.
+        // Make the observer record the damage now, because the segment may be gone by the next check.
         world.observer.is_damaged(world.machines[at].id());
         world.machines[at].start();
         life.set(world.machines[at].life());
@@ -186,10 +190,10 @@ fn found_and_mended(at: usize, lasts: Duration) -> Vec<Step> {
     };
     let look = move |world: &mut World| {
         let (id, well) = (world.machines[at].id(), is_well(world, at));
-        // One that has only just started again has not looked at everything yet.
+        // A process that has restarted in the meantime may not have read everything yet.
         if world.machines[at].life() == started.get() {
-            // One that has written down what it found may be well after a while: what was damaged has been replaced, or has
-            // moved away.
+            // A node that has recorded the damage may be healthy again, because the damaged replica was replaced or
+            // moved.
             let told = world.machines[at].disk.paths().iter().any(|path| path == Path::new("damage"));
             let log = rot_found::judge(id, well && !told, world.observer.is_damaged(id));
             world.broken.extend(log.map(|what| Broken { judge: "rot in a log is found", what }));
@@ -205,7 +209,7 @@ fn found_and_mended(at: usize, lasts: Duration) -> Vec<Step> {
     vec![Step::new(lasts, restart), Step::wait(LOOK_AFTER / 2, in_head_start), Step::new(LOOK_AFTER / 2, look)]
 }
 
-/// Whether a replica that the map gives to a machine has not started, or is in no trouble and does not serve yet.
+/// Whether a replica that the map assigns to the machine has not started yet, or is healthy but still catching up.
 fn catches_up(world: &World, at: usize) -> bool {
     let Some(node) = world.machines[at].node() else { return false };
     let state = node.state();
@@ -215,14 +219,14 @@ fn catches_up(world: &World, at: usize) -> bool {
         .any(|hosted| hosted.is_none_or(|hosted| !hosted.replica.is_caught_up() && hosted.replica.trouble().is_none()))
 }
 
-/// Whether the node runs, and has no trouble with anything on its disk. That it hears from nobody, or is behind, is none.
+/// Whether the node is running and has no problem with its data. Being isolated or behind does not count as one.
 fn is_well(world: &World, at: usize) -> bool {
     let sound =
         |replica: &ReplicaStatus| replica.trouble.is_empty() || running(world, at, replica.partition.0).is_some();
     world.machines[at].node().is_some_and(|node| node.status().replicas.iter().all(sound))
 }
 
-/// The replica of a group that runs on a machine and is in no trouble.
+/// The ID of the machine's replica of `group`, if it is running and healthy.
 fn running(world: &World, at: usize, group: u64) -> Option<u64> {
     let node = world.machines[at].node()?;
     if group == ROOT_PARTITION.0 {
@@ -232,14 +236,15 @@ fn running(world: &World, at: usize, group: u64) -> Option<u64> {
     hosted.replica.trouble().is_none().then(|| hosted.replica.id().0)
 }
 
-/// The newest segment of a log, and how much of it is durable.
+/// The newest log segment and its number of durable bytes.
 fn log_end(disk: &crate::disk::SimDisk) -> Option<(PathBuf, usize)> {
     let newest = disk.paths().into_iter().filter(|path| is_segment(path)).max()?;
     let bytes = disk.synced_bytes(&newest);
     Some((newest, bytes))
 }
 
-/// Whether it is a file of a whole snapshot: what is in the making, or on its way out, has a name that begins with a word.
+/// Whether a file belongs to a complete snapshot. The directory name of one that is being written or deleted starts
+/// with a word instead of a digit.
 fn is_of_snapshot(path: &Path) -> bool {
     let name = path.iter().nth(2).and_then(|name| name.to_str());
     path.iter().count() == 4 && name.is_some_and(|name| name.starts_with(|first: char| first.is_ascii_digit()))
@@ -249,7 +254,7 @@ fn is_segment(path: &Path) -> bool {
     path.starts_with("wal") && path.extension().is_some_and(|end| end == "wal")
 }
 
-/// A file of the log, and how many of its first bytes are attested as durable.
+/// A random log segment, and the length of its prefix that is certain to be recorded as durable.
 fn some_segment(disk: &crate::disk::SimDisk, chance: &Chance) -> Option<(PathBuf, usize)> {
     let segments: Vec<(PathBuf, usize)> = disk
         .paths()

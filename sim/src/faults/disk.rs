@@ -1,5 +1,5 @@
-//! Devices that fail, fill, and slow down; what they hold stays what it was. A node may end by itself for some of them,
-//! and a supervisor starts it again.
+//! Disks that fail a sync, fill up, slow down or hang, without corrupting data. Some of these faults can make a node
+//! exit, and the simulated supervisor then restarts it.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use crate::chance::Chance;
 use crate::machine::{FULL, Machine};
 use crate::world::World;
 
-/// What an operation takes on a device that is slow, over the usual 0.2 to 3 ms of a sync.
+/// The extra latency of each operation on a slow disk. A sync normally takes 0.2 to 3 ms.
 const SLOW: [Duration; 3] = [Duration::from_millis(10), Duration::from_millis(100), Duration::from_secs(1)];
 
-// What a node says that ends for each.
+// Parts of the exit messages that these faults can cause.
 const IO_ERROR: &str = "Input/output error";
 const HUNG: &str = "did not respond within";
 

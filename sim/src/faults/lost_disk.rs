@@ -1,5 +1,5 @@
-//! A machine loses its disk, and comes back with an empty one. Once in a run, and in no run in which replicas give their
-//! data up for other reasons: what was acknowledged lies on two disks at the least, and promises hold for the loss of one.
+//! Loss of a whole disk or node. It happens at most once per run, and never in runs with in-place rebuilds:
+//! acknowledged data is on at least two disks, so the guarantees cover the loss of one.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub fn lose(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -
     Some(vec![Step::new(lasts, move |world| world.machines[at].start_if_down())])
 }
 
-/// The node must ask for its own rebuild.
+/// Empties a disk without telling the operator. The node must request its own rebuild.
 pub fn empty(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
     let at = lose_unattended(world, chance)?;
     world.placement_counts.emptied_disks += 1;
@@ -54,13 +54,13 @@ fn replace_disk(world: &mut World, at: usize) {
     world.observer.watch(machine.id(), machine.disk.clone());
 }
 
-/// A machine whose disk may be damaged or lost: none has been in this run.
+/// Picks a machine whose disk may be damaged or lost. Returns `None` if this run allows no further loss.
 pub(super) fn may_damage(world: &World, chance: &Chance) -> Option<usize> {
     let damaged = world.desk.has_lost() || world.machines.iter().any(|machine| machine.damage().is_some());
     if world.plan.moves == Moves::InPlaceToo || damaged {
         return None;
     }
-    // A node that nobody knows yet has nothing to lose.
+    // A node that has not registered yet has no data to lose.
     let known = |machine: &Machine| {
         machine.runs() && machine.node().is_some_and(|n| n.state().map.node(n.info().id) == Some(n.info()))
     };
@@ -69,14 +69,15 @@ pub(super) fn may_damage(world: &World, chance: &Chance) -> Option<usize> {
     some_machine(world, chance, |machine| known(machine) && stays(machine))
 }
 
-/// The machine stands without power and with an empty disk, and the operator knows it.
+/// Powers the machine off, replaces its damaged disk with an empty one, and tells the operator.
 fn take_disk(world: &mut World, at: usize) {
     let Some(incarnation) = world.machines[at].damage().map(|damage| damage.incarnation) else { return };
     replace_disk(world, at);
     world.desk.lose(world.machines[at].id(), incarnation);
 }
 
-/// What an operator does with a machine whose disk is damaged: it gets an empty one, and its replicas are built anew.
+/// Gives a machine with a damaged disk an empty one, and has the operator rebuild its replicas. Does nothing if the run
+/// has already lost a disk.
 pub fn rebuild(world: &mut World, at: usize) {
     if world.desk.has_lost() {
         return;

@@ -27,23 +27,23 @@ pub use timeline::Strikes;
 pub(crate) use timeline::strike;
 pub use upgrade::finish;
 
-/// What happens next, after a pause.
+/// A delayed action of an active fault.
 pub struct Step {
-    /// The pause since the step before.
+    /// The delay after the previous step.
     pub after: Duration,
-    /// What happens.
+    /// The action.
     pub act: Box<dyn FnOnce(&mut World)>,
-    /// Asked after the pause, which begins again for as long as this says so.
+    /// Checked after the delay. While it returns true, the delay repeats.
     pub waits: Box<dyn FnMut(&World) -> bool>,
 }
 
 impl Step {
-    /// A step after a pause.
+    /// A step that runs `act` after a delay.
     pub fn new(after: Duration, act: impl FnOnce(&mut World) + 'static) -> Self {
         Self { after, act: Box::new(act), waits: Box::new(|_| false) }
     }
 
-    /// Pauses, one at the least, until `waits` says no more.
+    /// A step that only waits, in intervals of `each`, until `waits` returns false. It waits at least once.
     pub fn wait(each: Duration, waits: impl FnMut(&World) -> bool + 'static) -> Self {
         Self { after: each, act: Box::new(|_| {}), waits: Box::new(waits) }
     }
@@ -55,39 +55,41 @@ impl fmt::Debug for Step {
     }
 }
 
-/// Strikes, for about so long; nothing if there is nothing to strike at this moment.
+/// Injects a fault for about the given duration, and returns its follow-up steps. Returns `None` if there is no target
+/// at the moment.
 pub type StrikeFn = fn(&mut World, FaultKind, &Chance, Duration) -> Option<Vec<Step>>;
 
-/// How often a kind has had an effect so far in this world.
+/// Returns how often a kind of fault has had an effect so far.
 pub type EffectFn = fn(&World, FaultKind) -> u64;
 
-/// A row of the table.
+/// The properties of one kind of fault.
 #[derive(Debug)]
 pub struct Entry {
     /// The kind.
     pub kind: FaultKind,
-    /// The faults of the reference list that it stands for.
+    /// The failure modes that it covers, as numbered in docs/internals/simulation-faults.md.
     pub numbers: &'static [u32],
-    /// How long it lasts, in milliseconds: at the least and at the most.
+    /// The minimum and maximum duration, in milliseconds.
     pub lasts_ms: (u64, u64),
-    /// How it strikes.
+    /// The injection function.
     pub strike: StrikeFn,
-    /// For a kind that lies in wait: it counts as having struck only if this rises while it is active.
+    /// For a passive fault, which waits for an operation to affect. An injection counts only if this count rises while
+    /// it is active.
     pub effect: Option<EffectFn>,
     /// Whether any plan may draw it. The others are added to runs with automatic placement.
     pub drawn: bool,
 }
 
-/// Makes [`FaultKind`] and [`TABLE`] of one list, so that no kind can be without its row.
+/// Generates [`FaultKind`] and [`TABLE`] from one list, so that every kind has a row.
 macro_rules! kinds {
     ($($(#[doc = $what:literal])+ $kind:ident: $numbers:expr, $lasts_ms:expr, $strike:path, $effect:expr, $drawn:expr;)+) => {
-        /// A kind of fault.
+        /// A kind of fault. Its name seeds its random streams, so renaming a variant changes runs.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum FaultKind {
             $($(#[doc = $what])+ $kind,)+
         }
 
-        /// All kinds.
+        /// The properties of all kinds, in the order of [`FaultKind`].
         pub const TABLE: &[Entry] = &[
             $(Entry {
                 kind: FaultKind::$kind,
@@ -101,101 +103,101 @@ macro_rules! kinds {
     };
 }
 
-/// Plans draw it.
+/// Any plan may select the fault.
 const DRAWN: bool = true;
-/// Only runs with automatic placement have it.
+/// Only runs with automatic placement have the fault.
 const PLACEMENT: bool = false;
 
-// Name: numbers in the reference list, how long in milliseconds, what strikes, what counts its effect, whether drawn.
+// Name: coverage numbers, duration in milliseconds, which plans may select it.
 kinds! {
-    /// `kill -9` of one node, and its return.
+    /// A node is killed, as by `kill -9`, and restarted.
     CrashProcess: [1, 2, 3], (50, 4_000), process::crash, None, DRAWN;
-    /// One machine loses power, and with it what was not synced.
+    /// A machine loses power and an arbitrary part of its unsynced data.
     PowerLoss: [5, 28], (50, 4_000), process::power_loss, None, DRAWN;
-    /// All nodes of a zone die at once, or their machines lose power.
+    /// All nodes in a zone crash or lose power at once.
     ZoneDown: [80], (50, 8_000), process::zone_down, None, DRAWN;
     /// All machines lose power at once.
     PowerLossOfAll: [4, 5, 28], (50, 4_000), process::power_loss_of_all, None, DRAWN;
-    /// A process stands still, as under SIGSTOP; at times all of a zone, or all but one.
+    /// A process is paused, as by SIGSTOP. Sometimes this affects a whole zone, or all nodes but one.
     Hold: [8, 9], (50, 4_000), process::hold, None, DRAWN;
-    /// A process dies within a second of each start, ten times.
+    /// A process crashes within a second of startup, ten times.
     CrashLoop: [7], (0, 1_000), process::crash_loop, None, DRAWN;
-    /// All nodes restart, one after the other.
+    /// All nodes restart, one at a time.
     RollingRestart: [57], (100, 1_500), process::rolling_restart, None, DRAWN;
-    /// All nodes restart, one after the other, with a program that speaks the next cluster version; some go back first.
+    /// A rolling upgrade to the current cluster version. Sometimes some nodes roll back first.
     Upgrade: [57], (100, 1_500), upgrade::upgrade, None, DRAWN;
-    /// A process gets one millisecond in ten, or less.
+    /// A process runs for at most 1 ms in every 10 ms.
     SlowNode: [13], (200, 4_000), process::slow_node, None, DRAWN;
-    /// A machine is suspended, and all its clocks with it; at times all of a zone, or all but one.
+    /// A machine stops together with all its clocks. Sometimes this affects a whole zone, or all machines but one.
     Suspend: [10, 45], (50, 10_000), process::suspend, None, DRAWN;
-    /// A machine is suspended by its kernel: its monotonic clock stands still, and its boot clock and calendar go on. At times
-    /// all of a zone, or all but one.
+    /// A machine and its monotonic clock stop, while its boot and wall clocks continue. Sometimes this affects a whole
+    /// zone, or all machines but one.
     KernelSuspend: [10], (50, 10_000), process::kernel_suspend, None, DRAWN;
-    /// A process dies while it writes, receives or installs a snapshot.
+    /// A process or machine crashes while writing, receiving or installing a snapshot.
     KillAtSnapshot: [6, 52], (500, 6_000), moments::at_snapshot, Some(moments::sprung), DRAWN;
-    /// A process, or its machine, dies at a sync.
+    /// A process or machine crashes at a sync.
     KillAtSync: [6], (500, 4_000), moments::at_sync, Some(moments::sprung), DRAWN;
-    /// A process, or its machine, dies at a rename.
+    /// A process or machine crashes at a rename.
     KillAtRename: [6], (500, 6_000), moments::at_rename, Some(moments::sprung), DRAWN;
-    /// Leaders hand leadership to another voter, in the middle of writes.
+    /// Leaders transfer leadership to another voter during writes.
     TransferLeader: [49], (200, 2_000), transfer::transfer_leader, Some(transfer::asked), DRAWN;
     /// A zone is cut off from the others.
     CutZone: [15, 48], (50, 8_000), network::cut_zone, Some(network::hits), DRAWN;
-    /// One zone does not reach another, which still reaches it.
+    /// Traffic between two zones is dropped in one direction.
     CutOneWay: [16], (50, 4_000), network::cut_one_way, Some(network::hits), DRAWN;
-    /// A node sends and does not receive.
+    /// A node can send but not receive.
     DeafNode: [16], (50, 4_000), network::deaf_node, Some(network::hits), DRAWN;
-    /// Two nodes do not reach each other; both reach all others.
+    /// Two nodes cannot reach each other but can reach all others.
     CutPair: [17], (50, 8_000), network::cut_pair, Some(network::hits), DRAWN;
-    /// Two halves of the nodes reach each other through one node alone; the links heal one by one.
+    /// Two halves of the cluster are connected through only one node. The links recover one by one.
     Bridge: [18], (500, 4_000), network::bridge, Some(network::hits), DRAWN;
-    /// Links between nodes are cut one by one, and heal one by one in another order.
+    /// Links between nodes fail one by one and recover in a different order.
     Swizzle: [18], (500, 6_000), network::swizzle, Some(network::hits), DRAWN;
-    /// A link between two nodes is there for 100 ms, and away for 100 ms.
+    /// A link between two nodes goes down or up every 100 ms.
     Flapping: [19], (500, 6_000), network::flapping, Some(network::hits), DRAWN;
-    /// Clients do not reach the node that leads.
+    /// Clients cannot reach a leader.
     ClientsOffLeader: [25], (200, 6_000), network::clients_off_leader, Some(network::hits), DRAWN;
     /// Every link loses messages.
     Loss: [20], (50, 4_000), network::loss, Some(network::hits), DRAWN;
-    /// Every link has messages that are late.
+    /// Every link delays some messages.
     Spikes: [20], (50, 4_000), network::spikes, Some(network::hits), DRAWN;
-    /// Messages overtake each other.
+    /// Messages are reordered.
     Reorder: [20], (200, 6_000), network::reorder, Some(network::hits), DRAWN;
     /// Requests between nodes arrive twice.
     Duplicates: [20], (200, 8_000), network::duplicates, Some(network::hits), DRAWN;
-    /// Requests between nodes that are up to the whole run old arrive again.
+    /// Old requests between nodes, from any earlier time in the run, arrive again.
     Replay: [21], (50, 2_000), network::replay, Some(network::hits), DRAWN;
-    /// Bits of messages flip, and the transport does not notice.
+    /// Bits flip in transit without the transport noticing.
     FlippedBits: [22], (200, 4_000), network::flipped_bits, Some(network::hits), DRAWN;
-    /// Connections break, with whatever is on them.
+    /// Connections break and lose their in-flight messages.
     BrokenConnections: [22, 23], (200, 4_000), network::broken_connections, Some(network::hits), DRAWN;
     /// A sync fails.
     FailedSync: [33], (500, 4_000), disk::failed_sync, Some(disk::failed_syncs), DRAWN;
-    /// A device is full, and has room again.
+    /// A disk is temporarily full.
     FullDisk: [34], (200, 6_000), disk::full, Some(disk::full_appends), DRAWN;
-    /// A device is ten or a thousand times slower.
+    /// Each disk operation takes an extra 10 ms, 100 ms or 1 s.
     SlowDisk: [35, 36], (200, 6_000), disk::slow, None, DRAWN;
-    /// A device does not answer.
+    /// A disk hangs.
     HungDisk: [37], (200, 40_000), disk::hung, None, DRAWN;
-    /// A bit of the log flips, below what was attested as durable.
+    /// A bit flips in a part of the log that is recorded as durable.
     RotInLog: [29], (100, 2_000), damage::rot_in_log, None, DRAWN;
     /// A bit of a snapshot flips.
     RotInSnapshot: [30], (100, 2_000), damage::rot_in_snapshot, None, DRAWN;
-    /// A bit of the votes and positions at the head of a segment flips.
+    /// A bit flips in the votes and positions of a segment's preamble.
     RotInVote: [31], (100, 2_000), damage::rot_in_vote, None, DRAWN;
-    /// A sector of the log was never written, and its write reported done.
+    /// A log sector is reported as written but never persisted.
     LostWrite: [32], (100, 2_000), damage::lost_write, None, DRAWN;
-    /// Bytes of one file lie over those of another.
+    /// A sector of one log segment overwrites another sector.
     MisdirectedWrite: [32], (100, 2_000), damage::misdirected_write, None, DRAWN;
-    /// A machine loses its disk, and comes back with an empty one; its replicas are built anew.
+    /// A machine restarts with an empty disk, and its replicas are rebuilt.
     LostDisk: [39], (50, 4_000), lost_disk::lose, None, DRAWN;
-    /// A node comes back with an old image of its disk.
+    /// A node restarts with an old image of its disk.
     OldDisk: [40], (2_000, 8_000), damage::old_disk, None, DRAWN;
-    /// The calendar of a machine jumps by an hour, and back.
+    /// A wall clock jumps by an hour, and back later.
     WallJump: [43, 45], (50, 8_000), clock::wall_jump, None, DRAWN;
-    /// The calendar of a machine jumps to and fro by an hour, 200 times a second.
+    /// A wall clock jumps by an hour and back, 200 times per second.
     WallStrobe: [43], (200, 2_000), clock::wall_strobe, None, DRAWN;
-    /// The clock of a machine changes its rate, within the declared drift.
+    /// A clock changes rate within the configured drift bound.
     Drift: [44], (500, 8_000), clock::drift, None, DRAWN;
     /// A machine and its disk are gone permanently.
     LostNode: [39], (0, 0), lost_disk::lose_node, None, PLACEMENT;
@@ -213,22 +215,22 @@ impl FaultKind {
     /// The kinds that outlast the time allowed for detection.
     pub const LONG: [Self; 3] = [Self::LongOutage, Self::LongCut, Self::LongFullDisk];
 
-    /// All kinds that plans draw.
+    /// The kinds that any plan may select.
     pub fn all() -> impl Iterator<Item = Self> {
         TABLE.iter().filter(|entry| entry.drawn).map(|entry| entry.kind)
     }
 
-    /// Its row of the table.
+    /// The row of [`TABLE`] for this kind.
     pub fn entry(self) -> &'static Entry {
         &TABLE[self as usize]
     }
 
-    /// The kind of that name.
+    /// Looks a kind up by its name.
     pub fn named(name: &str) -> Option<Self> {
         TABLE.iter().map(|entry| entry.kind).find(|kind| format!("{kind:?}") == name)
     }
 
-    /// Whether it damages what a disk holds beyond what a crash does.
+    /// Whether it destroys or corrupts durable data.
     pub fn damages(self) -> bool {
         matches!(
             self,
@@ -244,7 +246,7 @@ impl FaultKind {
         )
     }
 
-    /// Whether nodes run on and hear of each other all the while.
+    /// Whether all nodes keep running and stay connected during the fault.
     pub fn lets_nodes_hear(self) -> bool {
         matches!(
             self,
@@ -258,12 +260,12 @@ impl FaultKind {
         )
     }
 
-    /// Whether it sets calendars, by more than what a leader bears of events that are ahead of its own.
+    /// Whether it moves wall clocks by more than a leader tolerates for event times in the future.
     pub fn jumps_calendars(self) -> bool {
         matches!(self, Self::WallJump | Self::WallStrobe)
     }
 
-    /// Whether it stops a machine's clocks, which leases assume to run on.
+    /// Whether it stops a machine's boot clock, which leases assume to keep running.
     pub fn stops_clocks(self) -> bool {
         self == Self::Suspend
     }

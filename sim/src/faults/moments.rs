@@ -1,5 +1,5 @@
-//! Crashes at moments that chance alone hardly finds: at a sync, at a rename, in the middle of a snapshot. A trap is set
-//! on a machine, and the operation on its disk that springs it is the one that is never done.
+//! Crashes at moments that random timing rarely hits: at a sync, at a rename, or during a snapshot. The disk operation
+//! that triggers the crash point is never performed.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use crate::chance::Chance;
 use crate::machine::{Crash, Machine, Trap};
 use crate::world::World;
 
-/// How many operations after the first one of a snapshot a process may die: a snapshot of a run takes a few dozen.
+/// A process crashes within this many disk operations of the start of a snapshot. A simulated snapshot takes a few
+/// dozen.
 const OPERATIONS_MAX: u64 = 30;
 
 pub fn at_snapshot(world: &mut World, kind: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
@@ -18,7 +19,7 @@ pub fn at_snapshot(world: &mut World, kind: FaultKind, chance: &Chance, lasts: D
 }
 
 pub fn at_sync(world: &mut World, kind: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
-    // The sync itself is not done, or it is and what follows is not.
+    // Crash either just before the sync or just after it.
     let trap = Trap { operation: "sync", on: "", after: chance.below(2) };
     set(world, kind, chance, lasts, trap)
 }
@@ -39,7 +40,7 @@ fn set(world: &mut World, kind: FaultKind, chance: &Chance, lasts: Duration, tra
     Some(vec![Step::new(lasts, back)])
 }
 
-/// How many traps of a kind have sprung.
+/// How many crash points of this kind have triggered.
 pub fn sprung(world: &World, kind: FaultKind) -> u64 {
     world.sprung.get(&kind).copied().unwrap_or_default()
 }

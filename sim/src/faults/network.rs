@@ -1,4 +1,5 @@
-//! Links: cuts, losses, delays, copies, damage. Each lays rules over the links and takes them away again.
+//! Network faults: partitions, and loss, delay, duplication and corruption of messages. Each adds link rules and
+//! removes them later.
 
 use std::time::Duration;
 
@@ -9,13 +10,13 @@ use crate::links::{Effect, Ends, Rule};
 use crate::machine::Machine;
 use crate::world::{World, ZONES};
 
-/// Half the period of a link that flaps.
+/// Half the period of a flapping link.
 const FLAP: Duration = Duration::from_millis(100);
-/// How late messages are that overtake each other, at the most.
+/// The maximum extra delay of a reordered message.
 const OVERTAKE: Duration = Duration::from_millis(50);
 const REPLAYED_MAX: u64 = 40;
 
-/// How many messages a kind has met.
+/// How many messages this kind of fault has affected.
 pub fn hits(world: &World, kind: FaultKind) -> u64 {
     world.net.links(|links| links.hits(kind))
 }
@@ -45,7 +46,7 @@ pub fn cut_pair(world: &mut World, kind: FaultKind, chance: &Chance, lasts: Dura
     Some(lay(world, lasts, both_ways(kind, &one, &other).to_vec()))
 }
 
-/// Raft does not use this link until the next election.
+/// Cuts the link between two followers of a partition. Raft does not use that link until the next election.
 pub fn cut_followers(world: &mut World, kind: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
     let node = world.machines[leader(world, chance)?].node()?;
     let voters = node.all_hosted().iter().find(|hosted| hosted.replica.leads())?.replica.voters();
@@ -70,7 +71,7 @@ pub fn swizzle(world: &mut World, kind: FaultKind, chance: &Chance, lasts: Durat
     let all: Vec<(usize, usize)> = (0..count).flat_map(|one| (0..one).map(move |other| (one, other))).collect();
     let chosen: Vec<_> = all.into_iter().filter(|_| chance.hits(600_000)).collect();
     let pause = lasts / (2 * chosen.len() as u32 + 1);
-    // Rules are numbered when they are laid: each step takes away what an earlier one has laid.
+    // Rules get their IDs when they are added, so the steps that remove them must look the IDs up.
     let laid = std::rc::Rc::new(std::cell::RefCell::new(std::collections::BTreeMap::new()));
     let cut = shuffled(chosen.clone(), chance).into_iter().map(|link| {
         let laid = laid.clone();
@@ -149,14 +150,14 @@ fn process(world: &World, at: usize) -> Ends {
     Ends::Process(format!("n{}", world.machines[at].id()))
 }
 
-/// A machine that leads a partition, if any does.
+/// A random machine that leads a partition, if there is one.
 fn leader(world: &World, chance: &Chance) -> Option<usize> {
     some_machine(world, chance, |machine| {
         machine.runs() && machine.node().is_some_and(|node| node.all_hosted().iter().any(|h| h.replica.leads()))
     })
 }
 
-/// Two nodes.
+/// Two different random nodes.
 fn pair(world: &World, chance: &Chance) -> (Ends, Ends) {
     let nodes = shuffled(in_use(world), chance);
     (process(world, nodes[0]), process(world, nodes[1]))
@@ -186,13 +187,13 @@ fn everywhere(of: FaultKind, effect: Effect) -> Vec<Rule> {
     vec![Rule { of, from: Ends::Any, to: Ends::Any, effect }]
 }
 
-/// Lays rules, and takes them all away again after a time.
+/// Adds the rules now, and returns the step that removes them after `duration`.
 fn lay(world: &mut World, lasts: Duration, rules: Vec<Rule>) -> Vec<Step> {
     let laid: Vec<u64> = world.net.links(|links| rules.into_iter().map(|rule| links.add(rule)).collect());
     vec![Step::new(lasts, move |world| take_away(world, laid))]
 }
 
-/// Cuts one link, both ways.
+/// Cuts one link in both directions, and returns the IDs of the rules.
 fn lay_link(world: &World, kind: FaultKind, (one, other): (usize, usize)) -> Vec<u64> {
     let rules = both_ways(kind, &process(world, one), &process(world, other));
     world.net.links(|links| rules.into_iter().map(|rule| links.add(rule)).collect())
@@ -202,7 +203,7 @@ fn take_away(world: &World, laid: Vec<u64>) {
     world.net.links(|links| laid.iter().for_each(|rule| links.remove(*rule)));
 }
 
-/// All links stay cut for half the time, and heal one after the other in the other half.
+/// All links stay cut for the first half of `duration`, and recover one by one in the second half.
 fn heal_one_by_one(links: Vec<Vec<u64>>, lasts: Duration) -> Vec<Step> {
     let (first, then) = (lasts / 2, lasts / 2 / links.len().max(1) as u32);
     let heal = |(place, laid): (usize, Vec<u64>)| {

@@ -1,4 +1,4 @@
-//! Processes and machines: crashes, losses of power, processes that stand still or get little time.
+//! Process and machine faults: crashes, power losses, pauses and CPU starvation.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use crate::chance::Chance;
 use crate::machine::{Crash, Machine};
 use crate::world::World;
 
-/// How often a process in a crash loop starts and dies.
+/// How many times a process in a crash loop starts and crashes.
 const LOOPS: u32 = 10;
-/// A slow process runs for this long at a time.
+/// A starved process runs for this long at a time.
 const SLICE: Duration = Duration::from_millis(2);
 
 pub fn crash(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
@@ -86,7 +86,7 @@ pub fn slow_node(world: &mut World, _: FaultKind, chance: &Chance, lasts: Durati
     Some(steps)
 }
 
-/// The machine and all its clocks stand still, as a virtual machine that is paused.
+/// Stops machines and all their clocks, like a paused virtual machine.
 pub fn suspend(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
     let still = some_that_run(world, chance)?;
     for at in &still {
@@ -102,7 +102,7 @@ pub fn suspend(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration
     Some(vec![Step::new(lasts, back)])
 }
 
-/// The machine stands still with its monotonic clock; its boot clock and its calendar go on.
+/// Stops machines and their monotonic clocks. Their boot and wall clocks continue.
 pub fn kernel_suspend(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
     let still = some_that_run(world, chance)?;
     still.iter().for_each(|at| world.machines[*at].suspend());
@@ -110,7 +110,7 @@ pub fn kernel_suspend(world: &mut World, _: FaultKind, chance: &Chance, lasts: D
     Some(vec![Step::new(lasts, back)])
 }
 
-/// Machines that stand still together: mostly one that runs, at times all of its zone, or all but it.
+/// Picks running machines to pause together: usually one, sometimes its whole zone, or all the others.
 fn some_that_run(world: &World, chance: &Chance) -> Option<Vec<usize>> {
     let at = some_machine(world, chance, Machine::runs)?;
     let mut some = match chance.below(8) {
@@ -122,13 +122,13 @@ fn some_that_run(world: &World, chance: &Chance) -> Option<Vec<usize>> {
     (!some.is_empty()).then_some(some)
 }
 
-/// All machines of the zone of one.
+/// The indexes of all machines in the same zone as the given one.
 fn zone_of(world: &World, at: usize) -> Vec<usize> {
     let zone = world.machines[at].zone();
     (0..world.machines.len()).filter(|other| world.machines[*other].zone() == zone).collect()
 }
 
-/// One of the machines that fit.
+/// The index of a random machine that satisfies the predicate.
 pub(super) fn some_machine(world: &World, chance: &Chance, fits: impl Fn(&Machine) -> bool) -> Option<usize> {
     let fitting: Vec<usize> = (0..world.machines.len()).filter(|at| fits(&world.machines[*at])).collect();
     (!fitting.is_empty()).then(|| *chance.pick(&fitting))

@@ -1,5 +1,5 @@
-//! When faults strike: each kind of a plan has a timeline of its own, with its own pauses out of its own stream of
-//! chance, so that several are active at once, and a kind that is left out of a plan leaves the others as they were.
+//! Schedules faults. Each kind in the plan has its own timeline and random stream, so faults can overlap, and removing
+//! one kind from a plan does not change the others' choices.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -10,33 +10,34 @@ use super::{FaultKind, Step};
 use crate::chance::Chance;
 use crate::world::{World, now};
 
-/// How often each kind of fault has struck.
+/// How often each kind of fault has taken effect.
 pub type Strikes = BTreeMap<FaultKind, u64>;
 
-/// A kind on its way through time.
+/// The schedule of one kind of fault.
 struct Line {
     kind: FaultKind,
     chance: Chance,
-    /// The longest pause between two of its strikes.
+    /// The longest pause between two injections.
     pause: Duration,
-    /// When it does what comes next.
+    /// When the next injection or step is due.
     at: Instant,
-    /// The steps that are left of a strike; none between strikes.
+    /// The remaining steps of the active injection. Empty between injections.
     steps: VecDeque<Step>,
-    /// What had come of the kind when it struck last, where it lies in wait.
+    /// For a passive fault, its effect count at the start of the active injection.
     effect: Option<u64>,
-    /// Whether a step of this strike has been put off: the run lasts until the others have been taken.
+    /// Whether a step of the active injection was postponed. The phase then lasts until the remaining steps are done.
     is_late: bool,
 }
 
-/// A run whose clients have not done enough goes on for so long at a time, and for so many times its planned time in all.
+/// While clients have done too little, the phase is extended by this much at a time. Faults continue for up to
+/// [`DURATION_FACTOR_MAX`] times the planned duration.
 const LONGER: Duration = Duration::from_secs(5);
 const LONGEST: u32 = 4;
-/// Then nothing strikes any more, and clients have so long to do what is left.
+/// After that, no new faults start, and clients have this long to reach their minimum.
 const REST: Duration = Duration::from_secs(60);
 
-/// Lets the plan's time pass with the plan's faults in it, and more of it until clients have done `enough`; if that takes
-/// too long, some time without new faults. At the end some of their marks may be left: the caller heals.
+/// Runs the fault phase for the planned time, and longer until `enough` returns true; the last extension has no new
+/// faults. Faults may still be active afterwards, so the caller must heal the world.
 pub(crate) async fn strike(world: &mut World, enough: &dyn Fn() -> bool) -> Strikes {
     let latest = now() + world.plan.chaos * LONGEST;
     let mut end = now() + world.plan.chaos;
@@ -45,7 +46,7 @@ pub(crate) async fn strike(world: &mut World, enough: &dyn Fn() -> bool) -> Stri
         world.net.keep_requests();
     }
     let mut lines: Vec<Line> = world.plan.faults.iter().map(|kind| Line::new(*kind, world)).collect();
-    // Of two that are due at once the first in the plan goes first.
+    // If two faults are due at the same time, the first in the plan goes first.
     loop {
         let next = lines.iter().map(|line| line.at).min().filter(|at| *at < end).unwrap_or(end);
         world.pass(next.saturating_duration_since(now())).await;
@@ -84,7 +85,7 @@ impl Line {
         self.kind.entry().drawn
     }
 
-    /// Strikes, if there is something to strike.
+    /// Injects the fault if it finds a target.
     fn begin(&mut self, world: &mut World, strikes: &mut Strikes) {
         let entry = self.kind.entry();
         let (min, max) = entry.lasts_ms;
@@ -129,7 +130,7 @@ impl Line {
         }
     }
 
-    /// Counts a strike of a kind that lay in wait, if something came of it.
+    /// Counts the injection of a passive fault if it affected anything.
     fn reckon(&mut self, world: &World, strikes: &mut Strikes) {
         let (Some(before), Some(effect)) = (self.effect.take(), self.kind.entry().effect) else { return };
         if effect(world, self.kind) > before {

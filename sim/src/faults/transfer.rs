@@ -1,4 +1,4 @@
-//! Leaders that hand leadership over: nothing breaks, and writes that are under way meet another leader.
+//! Leadership transfers. Nothing fails, but writes in flight meet a different leader.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use super::{FaultKind, Step};
 use crate::chance::Chance;
 use crate::world::World;
 
-/// Asks for a few transfers of one machine's groups, one after the other.
+/// Requests four leadership transfers in sequence, each from a random leader.
 pub fn transfer_leader(world: &mut World, kind: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
     let once = |_| {
         let (chance, pause) = (chance.clone(), lasts / 3);
@@ -41,7 +41,7 @@ fn ask(world: &mut World, kind: FaultKind, chance: &Chance) {
     });
 }
 
-/// How many transfers leaders have begun.
+/// How many transfers leaders have started.
 pub fn asked(world: &World, kind: FaultKind) -> u64 {
     world.asked.lock().unwrap_or_else(|e| e.into_inner()).get(&kind).copied().unwrap_or_default()
 }

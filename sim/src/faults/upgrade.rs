@@ -1,5 +1,5 @@
-//! Rolling upgrades: nodes begin with a program of the first cluster version, and restart one by one with one that speaks the
-//! next. Programs are told apart by what they say they speak, and what is beyond that they do not understand.
+//! Rolling upgrades. Nodes start with a release that supports only the first cluster version, and restart one by one
+//! with the current release. The old release is the same code, restricted so that it cannot decode anything newer.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use crate::chance::Chance;
 use crate::machine::Crash;
 use crate::world::World;
 
-/// Between the end of one program and the start of the other.
+/// The downtime between the old process and the new one.
 const DOWN: Duration = Duration::from_millis(200);
 
-/// Restarts all nodes with the next program, in their order; in every second upgrade some are taken back before that. Those
-/// are upgraded again before the last node is, so that the cluster cannot be raised while one of them is back.
+/// Restarts all nodes in order with the new release. In half of the upgrades, some nodes are first upgraded and rolled
+/// back. The last node is never among them, so the cluster version cannot rise before a rollback.
 pub fn upgrade(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
     let (low, high) = SPOKEN_VERSIONS;
     if world.machines.iter().all(|machine| machine.speaks() == high) {
@@ -23,7 +23,7 @@ pub fn upgrade(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration
     let restart = |at: usize, speaks: u32| {
         let down = Step::new(lasts, move |world: &mut World| world.machines[at].crash(Crash::Process));
         let up = Step::new(DOWN, move |world: &mut World| {
-            // Another fault may have started the old program again.
+            // Another fault may have restarted the old release.
             world.machines[at].crash(Crash::Process);
             world.machines[at].set_speaks(speaks);
             world.machines[at].start();
@@ -36,7 +36,7 @@ pub fn upgrade(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration
     Some(there_and_back.chain((0..all).map(|at| (at, high))).flat_map(|(at, speaks)| restart(at, speaks)).collect())
 }
 
-/// What an operator does in the end with an upgrade that was interrupted.
+/// Completes an interrupted upgrade, as an operator would.
 pub fn finish(world: &mut World) {
     for machine in world.machines.iter_mut().filter(|machine| machine.speaks() < SPOKEN_VERSIONS.1) {
         machine.crash(Crash::Process);

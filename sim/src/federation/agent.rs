@@ -15,7 +15,7 @@ use crate::net::{Net, SimTransport};
 
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
-/// What an agent gets from its machine.
+/// The transport, clock and entropy that a federation agent gets from its machine.
 pub(crate) struct AgentHost {
     transport: SimTransport,
     clock: Arc<dyn Clock>,

@@ -1,6 +1,8 @@
-//! Two federated clusters with the real agent. Each has its own network, faults and checkers of replication.
+//! Simulates two federated clusters with the production agent. Each has its own network, faults and replication
+//! checkers.
 //!
-//! An operator restores, rolls back and moves a mirrored project while clients write and read. [`model`] has the invariants.
+//! An operator restores, rolls back and moves a mirrored project while clients write and read. Start reading at
+//! [`run`]; [`model`] has the invariants. Single-cluster runs do not depend on this module.
 
 mod agent;
 pub mod model;
@@ -29,7 +31,7 @@ use crate::world::{SimClient, World, now};
 use crate::{log, panics};
 
 const LIVENESS: &str = "liveness";
-/// How long faults strike.
+/// The duration of the fault phase.
 const CHAOS: Duration = Duration::from_secs(25);
 /// The time to finish afterwards. It covers a promotion that times out and is repeated.
 const FINISH_LIMIT: Duration = Duration::from_secs(120);
@@ -49,7 +51,7 @@ pub struct Outcome {
     pub trace: (u64, u128),
 }
 
-/// The violations of a seed.
+/// Runs a seed without a trace file and returns its violations.
 pub fn play(seed: u64) -> Vec<Broken> {
     run(seed, None).expect("a run without a trace file does no I/O").broken
 }
@@ -79,7 +81,7 @@ pub fn run(seed: u64, trace_file: Option<&Path>) -> std::io::Result<Outcome> {
     })
 }
 
-/// Without the faults that need an operator's repair, or an older cluster version.
+/// The plan of one cluster. It omits the faults that need an operator's repair or an older cluster version.
 fn plan(seed: u64, cluster: &str) -> Plan {
     let mut plan = Plan::draw(Chance::new(seed, cluster).bits());
     let needs_repair = |kind: FaultKind| kind.damages() || kind.jumps_calendars() || kind.stops_clocks();

@@ -1,4 +1,4 @@
-//! What the federation's feature groups must hold. Every value tells which writes it came from.
+//! The expected content of the federation's feature groups. Every value identifies the writes that it came from.
 //!
 //! - In [`Table::Items`], write `n` inserts key `n`. Negative keys hold the number of the generation.
 //! - In [`Table::Events`], each write adds a different power of 4 to its key's sum, so each base-4 digit counts one
@@ -20,10 +20,10 @@ pub const NOTHING_LOST: &str = "switches and moves lose no write";
 /// A mirror gets all of its primary's rows.
 pub const CATCHES_UP: &str = "a mirror catches up";
 
-/// Enough for every partition to have some.
+/// The keys that hold the generation number. There are enough for every partition to have some.
 const MARKERS: Range<i64> = -16..0;
 const EVENT_KEYS: i64 = 24;
-/// The digits below that of the backup's event.
+/// The number of base-4 digits below that of the backup's event.
 const DIGITS: i64 = 30;
 
 /// A key with its two features.
@@ -102,7 +102,7 @@ fn pair(number: i64) -> [i64; 2] {
     [10 * number + 1, 10 * number + 2]
 }
 
-/// The writes to one feature group.
+/// Tracks which writes to one feature group each generation must contain.
 pub(super) struct Ledger {
     /// The number of writes that have started.
     pub writes: i64,
@@ -112,7 +112,7 @@ pub(super) struct Ledger {
 
 struct Generation {
     required: BTreeSet<i64>,
-    /// It must get the writes from this one on. `None` once it may have been retired.
+    /// The generation must get this write and all later ones. `None` once it may have been retired.
     open_from: Option<i64>,
 }
 

@@ -66,7 +66,7 @@ impl<'a> Operator<'a> {
         }
         let operator = Self { work, primary: 0, backup, previous: [None; 2] };
         operator.await_equal_mirrors().await;
-        // Until every replica has them.
+        // Wait until every replica has the rows.
         stoa_env::sleep(PAUSE_MAX).await;
         Ok(operator)
     }
@@ -119,7 +119,7 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// The writers must have stopped.
+    /// Waits until both clusters have the same rows. The writers must have stopped.
     pub async fn await_equal_mirrors(&self) {
         for table in Table::ALL {
             let compare = async || {

@@ -24,14 +24,14 @@ const EVENT_US: i64 = WALL_BASE_US - 86_400_000_000;
 
 /// The state that the clients of a run share.
 pub(super) struct Workload {
-    /// Of the home cluster and of the member.
+    /// A client of the home cluster and a client of the member.
     pub clients: [SimClient; 2],
     pub chance: Chance,
     pub trace: Trace,
     pub is_stopped: Cell<bool>,
     pub counts: RefCell<BTreeMap<&'static str, u64>>,
     pub broken: RefCell<Vec<Broken>>,
-    /// What is reported if the run does not end.
+    /// The violation to report if the run does not finish.
     pub waiting: RefCell<Broken>,
     ledgers: [RefCell<Ledger>; 2],
 }
@@ -71,7 +71,7 @@ impl Workload {
         self.repeat(step, |what| Broken { judge: super::LIVENESS, what }).await
     }
 
-    /// The same for a check of a mirror.
+    /// Like [`until`](Self::until), but reports a mirror that does not catch up.
     pub async fn until_mirrored(&self, check: impl AsyncFn() -> Fallible<()>) {
         self.repeat(check, |what| Broken { judge: CATCHES_UP, what }).await;
     }

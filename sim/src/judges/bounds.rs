@@ -1,18 +1,17 @@
-//! Memory and queues stay inside their bounds: of nothing that a node or a client bounds was there ever more than the
-//! bound.
+//! No bounded resource of a node or client, such as memory or a queue, ever exceeds its limit.
 
 use std::collections::BTreeMap;
 
 use stoa_env::Bounded;
 
-/// The most of each that there was, by name, over all nodes, clients and lives.
+/// The limit and high-water mark of each bounded resource, over all node processes and clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HighWater {
     by_name: BTreeMap<&'static str, (u64, u64)>,
 }
 
 impl HighWater {
-    /// Takes the table of one node or client, and says what of it is over its bound.
+    /// Records the gauges of one node or client, and reports the first that has exceeded its limit.
     pub fn judge(&mut self, whose: &str, table: &[Bounded]) -> Option<String> {
         for Bounded { name, bound, high } in table {
             let (known, highest) = self.by_name.entry(name).or_insert((*bound, 0));
@@ -22,7 +21,7 @@ impl HighWater {
         Some(format!("{whose}: {}: {} of at most {}", over.name, over.high, over.bound))
     }
 
-    /// Takes over what another run has seen.
+    /// Adds the marks of another run.
     pub fn merge(&mut self, other: &Self) {
         for (name, (bound, high)) in &other.by_name {
             let (known, highest) = self.by_name.entry(name).or_insert((*bound, 0));
@@ -30,7 +29,7 @@ impl HighWater {
         }
     }
 
-    /// Name, bound and the most that there was.
+    /// The name, limit and high-water mark of each resource.
     pub fn table(&self) -> impl Iterator<Item = (&'static str, u64, u64)> {
         self.by_name.iter().map(|(name, (bound, high))| (*name, *bound, *high))
     }

@@ -1,7 +1,10 @@
-//! What a node has of the catalog only grows, for as long as it runs: groups keep their numbers, places and features, and
-//! get new ones at the end with a higher schema version; with one as well, features become wider, get names and are dropped.
-//! Views stay as they are. A schema version of a group is one list of features, on whatever node.
-//! Only a switch of generations replaces a group and its views.
+//! A node's catalog never regresses while its process runs.
+//!
+//! - Feature groups keep their IDs, names and features. With a higher schema version, features can be appended,
+//!   widened, given aliases or dropped.
+//! - Views do not change.
+//! - A schema version of a feature group has the same features on every node.
+//! - Only a switch of generations replaces a feature group and its views.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +17,7 @@ use stoa_raft::root::RootState;
 #[derive(Debug, Default)]
 pub struct Catalogs {
     features: BTreeMap<(FeatureGroupId, u32), Vec<Feature>>,
-    /// What each node had last, in which of its lives and at which version.
+    /// The last catalog seen on each node.
     last: BTreeMap<u64, Last>,
 }
 
@@ -28,7 +31,7 @@ struct Last {
 }
 
 impl Catalogs {
-    /// Node `node` has this state in one of its lives.
+    /// Checks the metadata of `node`, whose process has started `start_count` times.
     pub fn judge(&mut self, node: u64, life: u64, state: &RootState) -> Option<String> {
         let version = state.map.version.0;
         let before = self.last.get_mut(&node).filter(|last| last.life == life);
@@ -78,7 +81,7 @@ impl Last {
     }
 }
 
-/// Whether a feature is still what it was to all who knew it. It may have become wider, and then remembers what it was.
+/// Whether `new` is a compatible successor of `old`. A widened feature must record its earlier type.
 fn is_kept(old: &Feature, new: &Feature) -> bool {
     use FeatureType as T;
     let widths = [T::Int8, T::Int16, T::Int32, T::Int64];

@@ -1,5 +1,6 @@
-//! Changes come once and in order: a follower gets each acknowledged batch at the place that its writer was told, or a gap that covers
-//! the place; and no row that nobody wrote, whose write failed, or that a session has had applied before.
+//! A change stream delivers changes once and in order. A consumer gets each acknowledged batch at the log index that
+//! its writer was told, or a gap that covers the index. It never gets a row that nobody wrote, whose write failed, or
+//! that is a duplicate within a writer session.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,46 +11,48 @@ use stoa_protocol::{KeyType, KeyValue, LogIndex, PartitionId, RowBatch, RowOp, V
 use crate::history::{History, Known, Write};
 use crate::rows::{FEATURES, untyped, value_of};
 
-/// The judge's name.
+/// The checker's name.
 pub const JUDGE: &str = "changes come once and in order";
 
-/// What writers were told, and what a follower was.
+/// Compares the acknowledgements of writers with what a consumer receives.
 #[derive(Debug, Default)]
 pub struct Followed {
-    /// The numbers of the writes of each batch at each place.
+    /// The write numbers of each acknowledged batch, by log position.
     acknowledged: BTreeMap<(PartitionId, LogIndex), Vec<Vec<u64>>>,
     delivered: BTreeMap<(PartitionId, LogIndex), Vec<u64>>,
-    /// Writes with their schema versions: a load that is run again under a newer one has another session.
+    /// Delivered writes with their schema versions. A load that is rerun under a newer schema uses another session, so
+    /// its rows may repeat.
     seen: BTreeSet<(u64, u32)>,
-    /// The first and the last index of what need not come.
+    /// Inclusive index ranges that need not be delivered: gaps, and everything before the consumer's start.
     excused: Vec<(PartitionId, LogIndex, LogIndex)>,
     reached: BTreeMap<PartitionId, LogIndex>,
-    /// Where the follower began. Other partitions with lower numbers than one of these had left by then.
+    /// The partitions in which the consumer started. Any other partition with a lower ID than one of these was already
+    /// gone.
     began: Vec<PartitionId>,
-    /// The partition of the last change of each key: those that take the place of others have higher numbers.
+    /// The partition of each key's last change. The successors of a partition have higher IDs.
     homes: BTreeMap<i64, PartitionId>,
-    /// Writes of loads that were run again where partitions split and merge.
+    /// Writes that may be delivered twice: those of loads that were rerun while partitions split and merge.
     again: BTreeSet<u64>,
 }
 
 impl Followed {
-    /// A writer was told where its batch is.
+    /// Records the log position that a writer was told for a batch.
     pub fn acknowledge(&mut self, partition: PartitionId, index: LogIndex, numbers: &[u64]) {
         self.acknowledged.entry((partition, index)).or_default().push(numbers.to_vec());
     }
 
-    /// The follower begins here.
+    /// Records the position at which the consumer starts.
     pub fn begin(&mut self, position: &ChangePosition) {
         self.excused.extend(position.ranges.iter().map(|range| (range.partition, LogIndex(0), range.index)));
         self.began = position.ranges.iter().map(|range| range.partition).collect();
     }
 
-    /// These writes may come twice.
+    /// Allows these writes to be delivered twice.
     pub fn may_repeat(&mut self, numbers: &[u64]) {
         self.again.extend(numbers);
     }
 
-    /// Judges a change as it comes.
+    /// Checks a change that the consumer has just received.
     pub fn judge(&mut self, history: &History, change: &Change) -> Option<String> {
         let (partition, first, last) = match change {
             Change::Batch { partition, batch } => (*partition, batch.index, batch.index),
@@ -73,7 +76,7 @@ impl Followed {
                     write.key
                 ));
             }
-            // Without a session, what the network delivers twice is applied twice.
+            // Only clients with even IDs use sessions. Without one, a request that arrives twice is applied twice.
             if !self.seen.insert((write.number(), batch.rows.schema_version()))
                 && write.client.is_multiple_of(2)
                 && !self.again.contains(&write.number())
@@ -84,7 +87,7 @@ impl Followed {
         None
     }
 
-    /// Whether a position is in the logs of the partitions that are in use, and behind all that these have acknowledged.
+    /// Whether `position` refers to exactly the partitions in use, and is past all their acknowledged batches.
     pub fn is_covered_by(&self, position: &ChangePosition, in_use: &[PartitionId]) -> bool {
         let covers = |partition, index| position.ranges.iter().any(|of| of.partition == partition && of.index >= index);
         let mut of_those = self.acknowledged.keys().filter(|(partition, _)| in_use.contains(partition));
@@ -92,7 +95,7 @@ impl Followed {
             && of_those.all(|(partition, index)| covers(*partition, *index))
     }
 
-    /// Judges the whole, once the follower is there.
+    /// Checks the complete stream, once the consumer has caught up.
     pub fn judge_end(&self, history: &History) -> Option<String> {
         for (place @ (partition, index), batches) in &self.acknowledged {
             let is_excused =
@@ -101,7 +104,7 @@ impl Followed {
                 continue;
             }
             let came = self.delivered.get(place);
-            // Of a batch of an earlier call a writer is told the place alone.
+            // For a batch from an earlier call, the writer is told only the position, so its list of writes is empty.
             let has = |came: &[u64], batch: &[u64]| batch.is_empty() || came.windows(batch.len()).any(|of| of == batch);
             if !came.is_some_and(|came| batches.iter().all(|batch| has(came, batch))) && !is_excused() {
                 return Some(format!("partition {partition}: {batches:?} were written at {index}, and {came:?} came"));
@@ -113,7 +116,7 @@ impl Followed {
     }
 }
 
-/// The write that a row is, value for value.
+/// The write that exactly matches a delivered row.
 fn write_of<'h>(history: &'h History, rows: &RowBatch, row: usize) -> Option<&'h Write> {
     let [KeyValue::Int(key)] = decode_key(&[KeyType::Int64], rows.key(row)).ok()?[..] else { return None };
     let has_values = |write: &Write| {
@@ -126,7 +129,7 @@ fn write_of<'h>(history: &'h History, rows: &RowBatch, row: usize) -> Option<&'h
                 == write.gives(feature).then(|| value_of(write.number(), feature))
         })
     };
-    // Rows of loads have sequences of their own.
+    // Loads assign their own sequences, so a matching sequence is only preferred.
     let of_its_time = history.of(key).filter(|write| write.event.0 == rows.event_time(row));
     let write = of_its_time.max_by_key(|write| write.number() == rows.sequence(row))?;
     (if rows.op(row) == RowOp::Delete { write.deletes() } else { has_values(write) }).then_some(write)

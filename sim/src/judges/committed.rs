@@ -1,38 +1,38 @@
-//! Committed entries are immutable: what one replica knows to be committed stands at that place in every log that knows
-//! as much, for ever, and no replica cuts it off its log unless it has it in a snapshot.
+//! Committed entries are immutable. All logs that know an index to be committed have the same entry there, and no
+//! replica truncates a committed entry unless a snapshot covers it.
 
 use std::collections::BTreeMap;
 
 use crate::observe::disk_log::{GroupLog, Held};
 use crate::observe::frames::LogId;
 
-/// What is committed at an index.
+/// The entry that is committed at an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stands {
     /// The entry's term.
     pub term: u64,
-    /// Of its bytes.
+    /// The hash of its bytes.
     pub hash: u64,
-    /// The earliest term in which somebody is known to have taken it as committed: a later one than its own if its own
-    /// leader did not come to that.
+    /// The earliest term in which any replica is known to have considered it committed. This is later than the entry's
+    /// own term if its leader did not get that far.
     pub by: u64,
 }
 
-/// What is committed, by group and index.
+/// The committed entries, by Raft group and index.
 #[derive(Debug, Default)]
 pub struct Committed {
     entries: BTreeMap<u64, BTreeMap<u64, Stands>>,
-    /// Up to where the log of a node was compared.
+    /// By node and Raft group: the index up to which the log has been compared.
     walked: BTreeMap<(u64, u64), u64>,
 }
 
 impl Committed {
-    /// The log of node `node` is `durable`, and it knows from the leader that it follows that this is committed.
+    /// Checks the durable log of `node`, which has learned from its leader that entries up to `upto` are committed.
     pub fn judge(&mut self, node: u64, group: u64, upto: LogId, durable: &GroupLog) -> Option<String> {
         self.judge_by(node, group, upto, durable.committed_by(upto.term), durable)
     }
 
-    /// The same for what a leader of term `by` has said.
+    /// Like [`check`](Self::check), for a commit position that the leader of term `by` announced.
     pub fn judge_by(&mut self, node: u64, group: u64, upto: LogId, by: u64, durable: &GroupLog) -> Option<String> {
         if durable.suspect {
             return None;
@@ -44,7 +44,7 @@ impl Committed {
         }
         let walked = self.walked.entry((node, group)).or_default();
         let entries = self.entries.entry(group).or_default();
-        // Entry 0 is the group's first membership, equal on all who formed it.
+        // Skip entry 0: it is the initial membership, which is the same on all founding replicas.
         for (&index, held) in durable.entries.range(*walked + 1..=upto.index.max(*walked + 1)) {
             if index > upto.index {
                 break;
@@ -63,7 +63,7 @@ impl Committed {
         None
     }
 
-    /// Node `node` drops the entries from `from` on.
+    /// Checks that `node` loses no committed entry by truncating its log from index `from`.
     pub fn judge_cut(&self, node: u64, group: u64, from: u64, durable: &GroupLog) -> Option<String> {
         let entries = self.entries.get(&group)?;
         let lost = |(index, held): (&u64, &Held)| {
@@ -75,17 +75,17 @@ impl Committed {
         Some(format!("node {node}, group {group}: entry {index} of term {term} was committed, and is cut off its log"))
     }
 
-    /// The node's log begins anew.
+    /// Records that the node's log of `group` starts over.
     pub fn forget(&mut self, node: u64, group: u64) {
         self.walked.remove(&(node, group));
     }
 
-    /// The node's logs of all groups begin anew.
+    /// Records that all logs of the node start over.
     pub fn forget_all(&mut self, node: u64) {
         self.walked.retain(|(other, _), _| *other != node);
     }
 
-    /// What is committed of a group, by index.
+    /// The committed entries of a Raft group, by index.
     pub fn of(&self, group: u64) -> Option<&BTreeMap<u64, Stands>> {
         self.entries.get(&group)
     }

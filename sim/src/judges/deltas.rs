@@ -1,5 +1,8 @@
-//! Base and deltas add up: the rows of a snapshot, each as its newest run has it, come to the digest that the replica had in memory.
-//! Asked when the log is purged for it, and not only at the few starts: the next merge would hide what a delta lacks.
+//! A snapshot's base and deltas add up: the newest version of each row in it yields the digest that the replica had in
+//! memory.
+//!
+//! The check runs at every log purge. Checking only at the few restarts would miss bugs, because the next merge hides
+//! rows that a delta lacks.
 
 use std::collections::BTreeMap;
 
@@ -12,18 +15,18 @@ use crate::observe::snapshots::newest;
 /// The snapshots seen so far.
 #[derive(Debug, Default)]
 pub struct Deltas {
-    /// By node and group: the index of the last one, and the deltas of each feature group in it.
+    /// By node and Raft group: the index of the last snapshot, and the number of deltas of each feature group in it.
     last: BTreeMap<(u64, u64), (u64, Vec<usize>)>,
-    /// The cluster version that their formats need.
+    /// The cluster version that the snapshots' formats require.
     pub version: u32,
-    /// Those that had deltas.
+    /// The number of checked snapshots that had deltas.
     pub added_up: u64,
-    /// Those in which a feature group had fewer than before.
+    /// The number of snapshots in which a feature group had fewer deltas than before.
     pub merges: u64,
 }
 
 impl Deltas {
-    /// Judges the newest snapshot of `group` on the disk of `node`, once.
+    /// Checks the newest snapshot of `group` on the disk of `node`, unless it was already checked.
     pub fn judge(&mut self, node: u64, group: u64, disk: &SimDisk) -> Option<String> {
         let (index, chunks) = newest(disk, group, self.last.get(&(node, group)).map(|last| last.0))?;
         let deltas = SnapshotBase::read(chunks.first()?, chunks.last()?)?.deltas()?;

@@ -1,25 +1,25 @@
-//! Equal digests at equal positions: two replicas that have applied the same index hold the same rows, and one that comes
-//! to an index again after a restart holds what it held there before.
+//! Replicas at the same applied index have the same rows. This includes a replica that reaches an index again after a
+//! restart.
 
 use std::collections::BTreeMap;
 
 use stoa_protocol::message::DigestAnswer;
 use stoa_protocol::{LogIndex, PartitionId};
 
-/// Positions that are kept for each partition: replicas are compared every few hundred milliseconds, and none is
-/// further behind than the log of a run.
+/// The number of digests kept per partition. Replicas are sampled every few hundred milliseconds, so this covers any
+/// lag within a run.
 const POSITIONS_MAX: usize = 4_096;
 
 /// The digests seen so far.
 #[derive(Debug, Default)]
 pub struct Digests {
     seen: BTreeMap<PartitionId, BTreeMap<LogIndex, (u64, DigestAnswer)>>,
-    /// Pairs of replicas that were compared.
+    /// The number of comparisons between different nodes.
     pub compared: u64,
 }
 
 impl Digests {
-    /// Compares what a node's replica is with what others were at that position.
+    /// Compares a replica's digest with the first one that was seen at the same index.
     pub fn judge(&mut self, node: u64, partition: PartitionId, digest: DigestAnswer) -> Option<String> {
         let seen = self.seen.entry(partition).or_default();
         if seen.len() >= POSITIONS_MAX {

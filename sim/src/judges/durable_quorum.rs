@@ -1,9 +1,9 @@
-//! Acknowledged is durable on a quorum: at the moment at which a node acknowledges a write to a client, the entry would be
-//! left by a loss of power of all machines at once on a majority of the voters' disks, in a log or in a snapshot.
+//! An acknowledged write is durable on a quorum. If all machines lost power at the moment of the acknowledgement, a
+//! majority of the voters would still have the entry, in a log or in a snapshot.
 //!
-//! In a joint configuration that is majorities of both halves. Once the joint configuration itself is durable on both,
-//! nobody is elected without a majority of the newer half, and a leader counts that half alone from the moment at which it
-//! has appended the final configuration (Ongaro, Consensus: Bridging Theory and Practice, section 4.3).
+//! A joint configuration needs majorities of both halves. Once the joint configuration itself is durable on both, no
+//! leader can be elected without a majority of the new half. A leader counts only that half as soon as it has appended
+//! the final configuration (Ongaro, Consensus: Bridging Theory and Practice, section 4.3).
 
 use std::collections::BTreeMap;
 
@@ -11,17 +11,20 @@ use super::one_majority::is_quorum;
 use crate::observe::disk_log::GroupLog;
 use crate::observe::frames::Members;
 
-/// The term of entry `index` of `group`, which is acknowledged, or what is wrong. No term where it is in snapshots alone.
-/// `disks` are what is durable on each node; `deciding` are the memberships that count in a log, each with its index: the
-/// last one up to the entry, and those after it. `known` is the term that is known to be committed there, and is tried first: a snapshot counts
-/// for any term, so with one of them an entry that was never committed would seem to be on a majority.
+/// Checks that the acknowledged entry `index` of `group` is durable on a quorum, and returns its term, or `None` if
+/// only snapshots have it.
+///
+/// `disks` is the durable log of each node. `deciding` returns the memberships that count in a log, with their indexes:
+/// the last one up to the entry, and all later ones. `known` is the term that is known to be committed at `index`. It
+/// is tried first, because a snapshot counts for any term and could make an entry that was never committed appear to be
+/// on a majority.
 pub fn judge(
     group: u64,
     (index, known): (u64, Option<u64>),
     disks: &BTreeMap<u64, &GroupLog>,
     deciding: &dyn Fn(&GroupLog) -> Vec<(u64, Members)>,
 ) -> Result<Option<u64>, String> {
-    // Another entry may stand at that place, with another past.
+    // Use only logs that have this entry. A different entry at the same index may follow different memberships.
     let members = |term: Option<u64>| {
         let logs = disks.values().filter(move |disk| has(disk, index, term));
         logs.flat_map(|disk| deciding(disk))
@@ -50,7 +53,8 @@ pub fn judge(
     })
 }
 
-/// The terms that entry `index` has on disks, the highest first, and in the end none, for what snapshots alone have.
+/// The terms that entry `index` has on the disks, highest first, followed by `None` for an entry that only snapshots
+/// have.
 fn terms(disks: &BTreeMap<u64, &GroupLog>, index: u64) -> impl Iterator<Item = Option<u64>> + use<> {
     let mut terms: Vec<Option<u64>> = disks.values().map(|disk| disk.term_at(index)).collect();
     terms.push(None);
@@ -59,7 +63,7 @@ fn terms(disks: &BTreeMap<u64, &GroupLog>, index: u64) -> impl Iterator<Item = O
     terms.into_iter()
 }
 
-/// Whether a disk has entry `index` of this term, or a snapshot with what stands there.
+/// Whether a disk has entry `index` with this term, or a snapshot that covers the index.
 fn has(disk: &GroupLog, index: u64, term: Option<u64>) -> bool {
     (term.is_some() && disk.term_at(index) == term) || disk.is_covered(index)
 }

@@ -1,5 +1,5 @@
-//! Election safety: a term of a group has one leader at the most. Known by what replicas say of themselves, and by the
-//! votes on their disks, which name the leader that a quorum has granted.
+//! Election safety: a Raft group has at most one leader per term. The evidence is each replica's reported role, and the
+//! committed votes on its disk, which name the elected leader.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ pub struct ElectionSafety {
 }
 
 impl ElectionSafety {
-    /// By node `node`, replica `replica` leads `group` in `term`.
+    /// Checks the claim of `node` that `replica` leads `group` in `term`.
     pub fn judge(&mut self, node: u64, group: u64, term: u64, replica: u64) -> Option<String> {
         let (other, told) = *self.leaders.entry((group, term)).or_insert((replica, node));
         (other != replica).then(|| {
@@ -18,7 +18,7 @@ impl ElectionSafety {
         })
     }
 
-    /// Terms with a leader.
+    /// The number of terms that had a leader, over all Raft groups.
     pub fn elections(&self) -> u64 {
         self.leaders.len() as u64
     }

@@ -1,10 +1,9 @@
-//! No half row: of every write that a row shows anything of, it shows all values, or newer ones.
+//! No torn rows: if any value of a write is visible in a row, all its values or newer ones are.
 
 use crate::history::{History, Seen};
 use crate::rows::FEATURES;
 
-/// Every value is one that may stand if the writes of which the row shows something were applied, and nothing else is
-/// known of what was.
+/// Checks that every value is possible, assuming only that the writes visible in the row were applied.
 pub fn judge(history: &History, seen: &Seen) -> Option<String> {
     let row = seen.row.as_ref()?;
     let top = history.top(seen.key, row)?;

@@ -1,10 +1,10 @@
-//! No invented value: what is read was written, to that key and feature, with that event time, and its writer was not told
-//! that it failed.
+//! No invented values: every value read was written to that key and feature with that event time, by a write that was
+//! not reported as failed.
 
 use crate::history::{History, Known, Seen};
 use crate::rows::{number_of, value_of};
 
-/// The row's event is one of its key, and every value is of a write of its key.
+/// Checks that the row's event time and all its values come from writes of its key.
 pub fn judge(history: &History, seen: &Seen) -> Option<String> {
     let row = seen.row.as_ref()?;
     let key = seen.key;

@@ -1,12 +1,12 @@
-//! A promise is on disk before it is given: at the moment at which a replica answers that it votes for a candidate, or that
-//! it has taken entries or needs no snapshot of them, a loss of power would leave it the vote and the entries.
+//! Raft responses are durable before they are sent. When a replica grants a vote, acknowledges entries, or says that it
+//! needs no snapshot of them, that vote or those entries would survive a power loss.
 
 use stoa_raft::Promise;
 
 use crate::observe::disk_log::GroupLog;
 use crate::observe::frames::Vote;
 
-/// What node `node` has durable of `group` while it gives `promise`.
+/// Checks the durable log of `node` at the moment when it sends `promise`.
 pub fn judge(node: u64, group: u64, promise: Promise, durable: &GroupLog) -> Option<String> {
     if durable.suspect {
         return None;
@@ -20,7 +20,7 @@ pub fn judge(node: u64, group: u64, promise: Promise, durable: &GroupLog) -> Opt
             })
         }
         Promise::Entries(place) => {
-            // A later leader may have replaced or cut them meanwhile; then that one's vote is there.
+            // A later leader may have replaced the entries since. That leader's vote is then on the disk.
             let kept = durable.term_at(place.index) == Some(place.term)
                 || durable.is_covered(place.index)
                 || durable.vote.is_some_and(|vote| vote.term > place.term && durable.term_at(place.index).is_some());

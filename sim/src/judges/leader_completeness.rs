@@ -1,11 +1,12 @@
-//! Leader completeness: who is elected has every entry that was committed in an earlier term, in its log or in its
-//! snapshot. The term in which it was committed counts, not its own: one that no leader of its own term has committed may be
-//! missing in the log of the next.
+//! Leader completeness: a new leader has every entry that was committed in an earlier term, in its log or its snapshot.
+//!
+//! What counts is the term in which an entry was committed, not the entry's own term. The next leader may lack an entry
+//! that its original leader never committed.
 
 use super::committed::Committed;
 use crate::observe::disk_log::GroupLog;
 
-/// Node `node` has been elected in `term`, and this is what its disk has of the group.
+/// Checks the durable log of `node`, which has been elected in `term`.
 pub fn judge(node: u64, group: u64, term: u64, durable: &GroupLog, committed: &Committed) -> Option<String> {
     if durable.suspect {
         return None;

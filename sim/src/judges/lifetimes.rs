@@ -1,85 +1,88 @@
-//! Rows live as long as their group says: a row is shown as present while it lives, as expired when it does not, and as gone
-//! only when it has been deleted, or expired for the late horizon; of two events the newer one stands, of two of one time the
-//! one with the higher sequence, and no older event comes back while the newer one is remembered. In a row that lives, a value that
-//! is of an older event lives as long after that one.
+//! TTL, tombstones and tie-breaking behave as specified.
 //!
-//! One key has one writer, who waits for each answer. So its rows are known as the store must know them, but for the time
-//! that it goes by: that is true time, give or take what calendars and replicas may be off by ([`Terms`]).
+//! - A row is present until its TTL ends, and expired afterwards. It is not found only after a delete, or once it has
+//!   been expired for the late horizon (the tombstone retention).
+//! - The newer of two events wins, and the higher sequence breaks a tie. An older event cannot come back while the
+//!   newer one is retained.
+//! - In a live row, a value from an older event expires one TTL after that event.
+//!
+//! Each key has one writer, which waits for every response. The model therefore knows the exact state of the key,
+//! except for the partition's time, which may differ from true time within the bounds of [`TtlModel`].
 
 use stoa_client::ValueStatus;
 use stoa_protocol::{OnExpired, Value};
 
-/// What a group says of its rows, and how far a partition's time may be from true time; microseconds.
+/// A feature group's expiry settings, and how far a partition's time may be from true time. Times are in microseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct Terms {
     /// The time to live.
     pub ttl_us: i64,
-    /// The late horizon.
+    /// The late horizon: how long tombstones and expired rows are retained.
     pub horizon_us: i64,
-    /// What an expired row shows.
+    /// What a read of an expired row returns.
     pub on_expired: OnExpired,
     /// How far a partition's time may be ahead of true time.
     pub ahead_us: i64,
     /// How far the time that a leader stamps into a command may be behind true time.
     pub stamp_behind_us: i64,
-    /// How far it may be behind, on a replica that has what was committed when it was asked; `None`: any distance.
+    /// How far the partition's time may be behind on a replica that is up to date. `None` means any amount.
     pub behind_us: Option<i64>,
 }
 
-/// An event: its time, then the source's sequence.
+/// An event time and a source sequence.
 pub type Event = (i64, u64);
 
-/// One row of one write, and when, by true time, it was sent and answered.
+/// A write of one row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Put {
-    /// Its event.
+    /// The event time and sequence.
     pub event: Event,
-    /// What it gives.
+    /// The values that it writes.
     pub gives: Gives,
-    /// When it was sent, and answered.
+    /// The true times of the request and the response.
     pub between_us: (i64, i64),
 }
 
-/// What a write gives its row.
+/// The values that a write sets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gives {
-    /// Both features.
+    /// It sets both features.
     Both(i64),
-    /// The first one alone.
+    /// It sets only the first feature.
     First(i64),
-    /// Nothing: it deletes.
+    /// It deletes the row.
     Nothing,
 }
 
-/// A row as it was read.
+/// A row as a read returned it. Its `Debug` output is part of the trace.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Shown {
-    /// What became of the first feature, which every row has.
+    /// The status of the first feature, which every row has.
     pub status: ValueStatus,
     /// The row's event time, if there is a row.
     pub event_time: Option<i64>,
     /// The values of both features.
     pub values: [Value; 2],
-    /// When it was asked for, and answered.
+    /// The true times of the request and the response.
     pub between_us: (i64, i64),
-    /// How far the replica may have been behind what was committed when it was asked; `None` if nobody knows.
+    /// The staleness that the replica reported, or `None` if it is unknown.
     pub age_us: Option<i64>,
 }
 
-/// What stands of a key.
+/// The expected state of a key.
 #[derive(Debug, Clone, PartialEq)]
 struct Standing {
-    /// Its newest event, which says what the first feature is: whatever says something of the second one does.
+    /// The newest write. It determines the first feature, because every write does.
     put: Put,
-    /// The newest event that says what the second feature is, and what that is; `None` if it was never written.
+    /// The newest event that determines the second feature, and its value. `None` if it was never written.
     second: Option<(Event, Value)>,
 }
 
-/// What is known of one key.
+/// The model of one key.
 #[derive(Debug, Clone, Default)]
 pub struct Lifetime {
     stands: Option<Standing>,
-    /// Whether it depends on what may have been removed.
+    /// Whether the state depends on data that may have been removed.
     is_lost: bool,
 }
 
@@ -89,12 +92,12 @@ impl Lifetime {
         self.stands.as_ref().map(|stands| stands.put.event)
     }
 
-    /// Whether nobody can say any more what stands: an event met a row that may have been removed, or not.
+    /// Whether the key's state is no longer known, because a write met a row that may or may not have been removed.
     pub fn is_lost(&self) -> bool {
         self.is_lost
     }
 
-    /// Takes what the answer to a write says; what is wrong with that, if anything is.
+    /// Applies an acknowledged write, and checks whether the response was right to call it `older`.
     pub fn answered(&mut self, terms: &Terms, put: Put, older: bool) -> Option<String> {
         let (_, ended) = put.between_us;
         let Some(stands) = &mut self.stands else {
@@ -102,7 +105,7 @@ impl Lifetime {
             self.stands = (!older).then(|| Standing::new(put));
             return wrong;
         };
-        // The latest time at which what stands is certainly remembered.
+        // The current state is certainly retained until this time.
         let remembered_us = match stands.put.gives {
             Gives::Nothing => stands.put.between_us.0 - terms.stamp_behind_us + terms.horizon_us - terms.ahead_us,
             _ => stands.put.event.0 + terms.ttl_us + terms.horizon_us - terms.ahead_us,
@@ -123,7 +126,7 @@ impl Lifetime {
         None
     }
 
-    /// What is wrong with what a read has shown that covers all of the above.
+    /// Checks a read that was required to see all acknowledged writes of the key.
     pub fn shown(&self, terms: &Terms, shown: &Shown) -> Option<String> {
         let row = self.stands.as_ref().filter(|stands| stands.put.gives != Gives::Nothing);
         let Some(stands) = row else {
@@ -172,7 +175,7 @@ impl Lifetime {
 }
 
 impl Standing {
-    /// What stands where there was nothing before.
+    /// The state after a write to a key without a row.
     fn new(put: Put) -> Self {
         let second = match put.gives {
             Gives::Both(value) => Some((put.event, Value::Int(value))),
@@ -182,13 +185,13 @@ impl Standing {
         Self { put, second }
     }
 
-    /// Whether all that an event says is said by newer ones.
+    /// Whether newer events already determine every feature that `put` writes.
     fn beats(&self, put: Put) -> bool {
         let second = self.second.as_ref().is_some_and(|(event, _)| put.event < *event);
         put.event < self.put.event && (second || matches!(put.gives, Gives::First(_)))
     }
 
-    /// Takes an event that says something newer.
+    /// Applies a write that is the newest for at least one feature.
     fn take(&mut self, put: Put) {
         let Self { second, .. } = Self::new(put);
         self.second = second.or(self.second.take());

@@ -1,20 +1,21 @@
-//! Strong reads are linearizable, key by key, by the complete history.
+//! Linearizable reads are checked per key against the complete history.
 //!
-//! A key is a register that keeps the greatest event it was given, and no two events are equal. So its history is
-//! linearizable if every strong read shows
+//! A key is a register that keeps the greatest event that it was given, and no two events are equal. Its history is
+//! therefore linearizable if every linearizable read returns:
+//!
 //! 1. at least every write that was acknowledged before the read was sent,
-//! 2. at least what every strong read has shown that had ended before this one was sent,
-//! 3. nothing that had not been sent when the read ended. The judge of invented values sees to that: what it does not know
-//!    has not been sent yet.
+//! 2. at least what every linearizable read returned that completed before this one was sent, and
+//! 3. nothing that was sent after the read completed. The [`invented_value`](super::invented_value) checker ensures
+//!    this, because such a write is not in the history yet.
 //!
-//! Keys are independent of each other, and linearizability is local: nothing else is to be judged.
+//! Keys are independent and linearizability is a local property, so no check across keys is needed.
 
 use stoa_protocol::read::ReadLevel;
 
 use super::lost_row::missing;
 use crate::history::{History, Seen};
 
-/// Judges strong reads.
+/// Checks a read if it is linearizable.
 pub fn judge(history: &History, seen: &Seen) -> Option<String> {
     let ReadLevel::Linearizable { by } = seen.level else { return None };
     if let Some(winner) = history.winner(seen.key, seen.sent, |_| true)
@@ -37,7 +38,7 @@ mod tests {
 
     const WHOLE: What = What::Update(Features::ALL);
 
-    /// A strong read of key 1, sent at a moment, that shows a write or nothing.
+    /// A linearizable read of key 1, sent at moment `sent`, that returns the given write or no row.
     fn strong(history: &History, sent: u64, number: Option<u64>) -> Seen {
         let row = number
             .and_then(|number| history.write(number))

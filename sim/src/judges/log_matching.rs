@@ -1,9 +1,9 @@
-//! Log matching: where two logs of a group have an entry of the same index and term, it is the same entry, and all before
-//! it are the same, too. Each entry is compared with its like and with the term before it: the rest follows.
+//! Log matching: if two logs of a Raft group have an entry with the same index and term, they are identical up to that
+//! entry. Comparing each entry's content and its predecessor's term proves this by induction.
 
 use std::collections::BTreeMap;
 
-/// The entries seen so far: by group, index and term, their bytes' hash and the term of the entry before.
+/// The hash of each entry seen so far and the term of its predecessor, by Raft group, index and term.
 #[derive(Debug, Default)]
 pub struct LogMatching {
     entries: BTreeMap<(u64, u64, u64), Known>,
@@ -17,7 +17,7 @@ struct Known {
 }
 
 impl LogMatching {
-    /// Node `node` has written entry `index` of `term`, after one of term `before` if that is known.
+    /// Checks an entry that `node` has written. `before` is the term of the previous entry, if it is known.
     pub fn judge(
         &mut self,
         node: u64,
@@ -43,7 +43,7 @@ impl LogMatching {
         }
     }
 
-    /// Entries that were compared, or wait for it.
+    /// The number of distinct entries seen.
     pub fn entries(&self) -> u64 {
         self.entries.len() as u64
     }

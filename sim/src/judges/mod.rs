@@ -1,6 +1,9 @@
-//! Judges: each states one promise and looks whether it was kept. Those of reads know the history as clients know it, and
-//! the rule that each write was logged by; those of replication know what is on the disks, what nodes answer, and where replicas say
-//! they stand ([`crate::observe`]).
+//! Invariant checkers, one per file. Each is a function or a small model that is given observations and returns a
+//! message if they violate its invariant. Checkers never drive the cluster or take simulated time.
+//!
+//! Read checkers, listed in [`READ_CHECKERS`], compare a read with the clients' [`History`]. Replication checkers get
+//! durable disk contents, responses and replica status from the [`Observer`](crate::cluster::observer::Observer). Start
+//! reading at [`lost_row`] and [`election_safety`].
 
 pub mod bounds;
 pub mod can_stop;
@@ -40,19 +43,19 @@ pub mod whole_changes;
 
 use crate::history::{History, Seen};
 
-/// A promise that was not kept.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Broken {
-    /// The judge.
+    /// The name of the checker that reported it.
     pub judge: &'static str,
-    /// What was seen, and what should have been.
+    /// What was observed, and what was expected.
     pub what: String,
 }
 
-/// Judges one row that was read.
+/// Checks the result of reading one key.
 pub type ReadJudge = fn(&History, &Seen) -> Option<String>;
 
-/// The judges of reads, by name.
+/// The read checkers and their names.
 pub const READ_JUDGES: [(&str, ReadJudge); 8] = [
     ("no half row", half_row::judge),
     ("absent features keep their values", partial_rows::judge),
@@ -64,7 +67,7 @@ pub const READ_JUDGES: [(&str, ReadJudge); 8] = [
     ("the newest event time wins", newest_wins::judge_read),
 ];
 
-/// All that is broken in one row that was read.
+/// Runs all read checkers on the result of reading one key.
 pub fn judge_read(history: &History, seen: &Seen) -> Vec<Broken> {
     let judge =
         |(name, judge): &(&'static str, ReadJudge)| judge(history, seen).map(|what| Broken { judge: name, what });

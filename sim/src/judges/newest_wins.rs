@@ -1,10 +1,12 @@
-//! The newest event time wins, whatever the order of arrival: an answer calls a row older only if newer ones had been sent that
-//! say everything it says, and applied only if no such had been acknowledged before it was sent; what stands in the end is not
-//! older than what was reported applied.
+//! The newest event time wins, regardless of arrival order.
+//!
+//! A response may call a row older only if newer writes that cover all its features had been sent. It may call the row
+//! applied only if no such writes were acknowledged before it was sent. The final state is no older than any write that
+//! was reported as applied.
 
 use crate::history::{Demand, History, Known, Seen, Took, Write};
 
-/// Judges what a write's answer says of a row.
+/// Checks whether a response was right to report a row as older or as applied.
 pub fn judge_answer(history: &History, number: u64, said_older: bool) -> Option<String> {
     let write = history.write(number)?;
     let may_be = |other: &Write| other.known != Known::Failed;
@@ -17,7 +19,7 @@ pub fn judge_answer(history: &History, number: u64, said_older: bool) -> Option<
         true if !history.of(write.key).filter(is_newer).any(may_be) => {
             Some(format!("{write:?} was called older, and nothing newer had been sent"))
         }
-        // A delete says something of features that no client writes, too, and nothing of those that the group gets after it.
+        // A delete also covers features that no client writes, but not features that are added after it.
         false if write.deletes() => {
             let other = history.of(write.key).filter(is_newer).find(|other| other.deletes() && was(other))?;
             (!history.has_grown_for(write)).then(|| format!("{write:?} was applied over {other:?}"))
@@ -29,8 +31,8 @@ pub fn judge_answer(history: &History, number: u64, said_older: bool) -> Option<
     }
 }
 
-/// Judges what is read: nothing of a write that was called older is shown, and in the audit the event that stands is not
-/// beaten by an acknowledged one of its key.
+/// Checks that a read shows nothing of a write that was called older. In an audit, also checks that no acknowledged
+/// write supersedes the row.
 pub fn judge_read(history: &History, seen: &Seen) -> Option<String> {
     let row = seen.row.as_ref()?;
     if let Some(older) = history.shown_in(seen.key, row).into_iter().find(|write| write.took == Took::Older) {

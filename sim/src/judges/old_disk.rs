@@ -1,11 +1,11 @@
-//! An old disk answers for nothing: a node whose disk is an old image of itself has forgotten what it answered for since, and
-//! others know that. It gives no vote and takes no entries until it has another disk.
+//! A node whose disk was rolled back has forgotten acknowledgements that its peers remember. It must grant no votes and
+//! acknowledge no entries until it gets another disk.
 
 use std::collections::BTreeSet;
 
 use stoa_raft::Promise;
 
-/// Node `node` gives `promise`; `old` are the nodes with old disks.
+/// Checks that `node`, which is sending `promise`, is not among the `old` nodes, whose disks were rolled back.
 pub fn judge(node: u64, group: u64, promise: Promise, old: &BTreeSet<u64>) -> Option<String> {
     old.contains(&node)
         .then(|| format!("node {node}, group {group}: it answers with {promise:?} on an old image of its disk"))

@@ -1,5 +1,5 @@
-//! At most one voting majority: at no moment do two replicas of a group both hold a lease of a quorum, and each membership
-//! of a group has a voter in common with every majority of the next one, so that none can decide without the other.
+//! A Raft group has at most one voting majority. Two replicas never hold a leader lease at the same time, and every
+//! quorum of a membership intersects every quorum of the next one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,28 +8,29 @@ use super::committed::Committed;
 use crate::observe::disk_log::GroupLog;
 use crate::observe::frames::Members;
 
-/// Whether the replicas that `counts` picks are a majority of every configuration.
+/// Whether the replicas that `counts` selects are a majority of every configuration.
 pub fn is_quorum(members: &Members, counts: &dyn Fn(u64) -> bool) -> bool {
     let majority = |config: &Vec<u64>| 2 * config.iter().filter(|id| counts(**id)).count() > config.len();
     !members.configs.is_empty() && members.configs.iter().all(majority)
 }
 
-/// Leaders of a group that look at this moment as if a quorum followed them: replica, node, age of its acknowledgement.
+/// Checks that at most one of the current leaders of `group` holds a lease. Each is given as its replica ID, its node,
+/// and the age of its last acknowledgement by a quorum.
 pub fn judge_leaders(group: u64, leaders: &[(u64, u64, Duration)], lease: Duration) -> Option<String> {
     let mut led = leaders.iter().filter(|(.., age)| *age < lease);
     let (first, second) = (led.next()?, led.next()?);
     Some(format!("group {group}: a quorum follows {first:?}, and one follows {second:?} (replica, node, age)"))
 }
 
-/// All memberships that any log has had: what is purged is in no log after a start.
+/// Every membership that has appeared in any log. They are kept here because logs lose them when they are purged.
 #[derive(Debug, Default)]
 pub struct Memberships {
-    /// By group, index and term.
+    /// By Raft group, index and term.
     seen: BTreeMap<u64, BTreeMap<(u64, u64), Members>>,
 }
 
 impl Memberships {
-    /// A membership stands at `index` of a log of `group` that is `before` up to there.
+    /// Checks a new membership at `index` against the previous one. `before` is the log up to that index.
     pub fn judge_next(
         &self,
         group: u64,
@@ -50,12 +51,13 @@ impl Memberships {
         })
     }
 
-    /// A membership stands at `index` of a log of `group`, in an entry of `term`.
+    /// Records the membership in the entry with this index and term.
     pub fn note(&mut self, group: u64, index: u64, term: u64, members: &Members) {
         self.seen.entry(group).or_default().insert((index, term), members.clone());
     }
 
-    /// The memberships that may decide about entry `index` in a log of `group`: the last one up to it, and the later ones.
+    /// The memberships that can decide whether entry `index` of `log` is committed: the last one up to it, and all
+    /// later ones.
     pub fn deciding(&self, group: u64, index: u64, log: &GroupLog, committed: &Committed) -> Vec<(u64, Members)> {
         let last = self.last(group, index, log, committed);
         let kept = log.purged.map_or(0, |purged| purged.index + 1).max(index + 1);
@@ -64,7 +66,8 @@ impl Memberships {
         last.into_iter().chain(purged).chain(later).map(|(at, members)| (at, members.clone())).collect()
     }
 
-    /// The last membership up to `index` of `log`. Of what is purged the log says nothing: that was committed.
+    /// The last membership up to `index` in `log`. The purged part of the log is committed, so its memberships come
+    /// from `committed`.
     fn last<'a>(
         &'a self,
         group: u64,
@@ -81,7 +84,7 @@ impl Memberships {
         self.committed_up_to(group, index.min(kept.checked_sub(1)?), committed).next()
     }
 
-    /// The memberships of a group that are known to be committed up to `index`, the last one first.
+    /// The memberships that are known to be committed up to `index`, newest first.
     fn committed_up_to<'a>(
         &'a self,
         group: u64,
@@ -89,7 +92,7 @@ impl Memberships {
         committed: &'a Committed,
     ) -> impl Iterator<Item = (u64, &'a Members)> {
         let stands = committed.of(group);
-        // Entry 0 is the group's first membership, equal on all who formed it.
+        // Entry 0 is the initial membership, which is the same on all founding replicas.
         let is_committed = move |at: u64, term: u64| {
             at == 0 || stands.and_then(|stands| stands.get(&at)).is_some_and(|stands| stands.term == term)
         };
@@ -98,12 +101,12 @@ impl Memberships {
     }
 }
 
-/// A quorum of `a` whose complement still has one of `b`, if there is one.
+/// A quorum of `a` that is disjoint from some quorum of `b`, if there is one.
 fn disjoint(a: &Members, b: &Members) -> Option<Vec<u64>> {
     let mut all: Vec<u64> = a.configs.iter().chain(&b.configs).flatten().copied().collect();
     all.sort_unstable();
     all.dedup();
-    // Voters are a handful: all subsets are few enough to look at.
+    // There are few enough voters to enumerate all subsets.
     assert!(all.len() < 16, "a group of {} voters", all.len());
     let picks = |set: u32, id: u64| all.iter().position(|known| *known == id).is_some_and(|at| set >> at & 1 == 1);
     let apart = |set: &u32| is_quorum(a, &|id| picks(*set, id)) && is_quorum(b, &|id| !picks(*set, id));

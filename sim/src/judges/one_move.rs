@@ -1,10 +1,10 @@
-//! A partition has one move at a time, of a replica that it has to one that it has not; read from the root state that a node
-//! has, with no help of its own checks.
+//! A partition has at most one move at a time, from one of its replicas to a new replica. The check reads a node's
+//! cluster metadata without using the metadata's own validation.
 
 use stoa_protocol::ROOT_PARTITION;
 use stoa_raft::root::RootState;
 
-/// What a state tells of moves that may not stand side by side.
+/// Checks the moves in the metadata of `node`.
 pub fn judge(node: u64, state: &RootState) -> Option<String> {
     let moves = &state.moves;
     let twice = moves.iter().enumerate().find(|(at, one)| moves[..*at].iter().any(|m| m.partition == one.partition));

@@ -1,24 +1,24 @@
-//! One vote a term: a replica grants its vote in a term to one candidate, whatever happens to it in between.
+//! A replica votes for at most one candidate per term, even across crashes.
 
 use std::collections::BTreeMap;
 
 use crate::observe::frames::Vote;
 
-/// The votes seen so far: by node and group, for whom in which term.
+/// The candidate of each term's vote, by node and Raft group.
 #[derive(Debug, Default)]
 pub struct OneVote {
     granted: BTreeMap<(u64, u64), BTreeMap<u64, u64>>,
 }
 
 impl OneVote {
-    /// Node `node` has granted a vote in `group`, or written one down.
+    /// Checks a vote that `node` has granted or persisted.
     pub fn judge(&mut self, node: u64, group: u64, vote: Vote) -> Option<String> {
         if vote.committed {
-            // That of a leader which others have elected.
+            // A committed vote only records a leader that others may have elected.
             return None;
         }
         let granted = self.granted.entry((node, group)).or_default();
-        // The first thing that a replica writes down is itself, in term 0: another one has begun.
+        // A new replica first persists a vote for itself in term 0. A different candidate means a different replica.
         if vote.term == 0 && granted.get(&0).is_some_and(|first| *first != vote.candidate) {
             granted.clear();
         }
@@ -31,17 +31,17 @@ impl OneVote {
         })
     }
 
-    /// Which replica the node has in this group, by what it wrote down first.
+    /// The ID of the node's replica of `group`, taken from its vote in term 0.
     pub fn replica(&self, node: u64, group: u64) -> Option<u64> {
         self.granted.get(&(node, group))?.get(&0).copied()
     }
 
-    /// The node begins in this group as another replica.
+    /// Records that the node's replica of `group` was erased.
     pub fn forget(&mut self, node: u64, group: u64) {
         self.granted.remove(&(node, group));
     }
 
-    /// The node begins in every group as another replica.
+    /// Records that all replicas of the node were erased.
     pub fn forget_all(&mut self, node: u64) {
         self.granted.retain(|(other, _), _| *other != node);
     }

@@ -1,9 +1,9 @@
-//! A read at the position of a client's own writes shows them, or newer ones.
+//! Read your writes: a read at the position of a client's writes returns them or newer ones.
 
 use super::lost_row::missing;
 use crate::history::{Demand, History, Seen};
 
-/// Judges reads that demand their own writes.
+/// Checks a read if it carried the client's position.
 pub fn judge(history: &History, seen: &Seen) -> Option<String> {
     if seen.demand != Demand::OwnWrites {
         return None;

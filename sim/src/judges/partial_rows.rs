@@ -1,10 +1,10 @@
-//! A write of some of a row's features leaves the others as they were, and is not lost where it comes late: each feature shows what
-//! the newest event gave it, whatever the order of arrival, and the row's event time is that of the newest of all.
+//! A partial write leaves the other features unchanged, and is not lost if it arrives late. Each feature has the value
+//! of its own newest event, regardless of arrival order, and the row has the newest event time of all.
 
 use crate::history::{History, Seen, Write};
 use crate::rows::FEATURES;
 
-/// Every value is one that may stand, by all that the replica must have applied.
+/// Checks that every value is possible, given all writes that the replica must have applied.
 pub fn judge(history: &History, seen: &Seen) -> Option<String> {
     let row = seen.row.as_ref()?;
     let top = history.top(seen.key, row)?;
@@ -34,7 +34,7 @@ mod tests {
     const TEXT: What = What::Update(Features::of_bits(0b10));
     const WHOLE: What = What::Update(Features::ALL);
 
-    /// A row of key 1 whose number and text are of these writes, and whose other features are of `rest`.
+    /// A read of key 1 whose `number` and `text` come from the given writes, and whose other features come from `rest`.
     fn row(event_time: i64, number: Option<u64>, text: Option<u64>, rest: Option<u64>) -> Seen {
         let value = |write: Option<u64>, feature| write.map_or(Value::Null, |write| value_of(write, feature));
         let mut values = vec![value(number, 0), value(text, 1)];
@@ -44,7 +44,7 @@ mod tests {
         Seen { client: 1, key: 1, sent: 1, demand, level, age: None, stale: false, row }
     }
 
-    /// A whole row at 10, the number at 20, the text at 30.
+    /// A history with a full row at time 10, `number` at 20 and `text` at 30.
     fn three() -> (History, [u64; 3]) {
         let mut history = History::new(Rule::Newest);
         let writes = [(10, WHOLE), (20, NUMBER), (30, TEXT)];

@@ -1,18 +1,18 @@
-//! Progress goes one way: within a life, a replica's term, commit position, applied position, snapshot and purge point never
-//! fall, and at every moment purged <= snapshot <= applied <= committed <= last.
+//! Progress is monotonic. While a process runs, a replica's term and its commit, applied, snapshot and purge positions
+//! never decrease. At all times, purged <= snapshot <= applied <= committed <= last.
 
 use std::collections::BTreeMap;
 
 use stoa_raft::Standing;
 
-/// Where each replica stood last: by node and group, with the node's life.
+/// The last status of each replica and the start count of its process, by node and Raft group.
 #[derive(Debug, Default)]
 pub struct Progress {
     last: BTreeMap<(u64, u64), (u64, Standing)>,
 }
 
 impl Progress {
-    /// A replica on node `node` stands so in the node's life `life`.
+    /// Checks the status of a replica on `node`, whose process has started `start_count` times.
     pub fn judge(&mut self, node: u64, life: u64, standing: &Standing) -> Option<String> {
         let group = standing.partition.0;
         let before = self.last.insert((node, group), (life, *standing));

@@ -1,9 +1,8 @@
-//! What is purged is in a snapshot: when a log says that its entries up to some index are of no use any more, a snapshot that
-//! would survive a loss of power has them all.
+//! Purged log entries are covered by a snapshot that would survive a power loss.
 
 use crate::observe::disk_log::GroupLog;
 
-/// Node `node` has durably purged the entries of `group` up to `index`; `durable` is what it has besides.
+/// Checks the durable state of `node`, which has durably purged the entries of `group` up to `index`.
 pub fn judge(node: u64, group: u64, index: u64, durable: &GroupLog) -> Option<String> {
     let covered = durable.is_covered(index);
     (!covered).then(|| {

@@ -1,18 +1,18 @@
-//! A replica id is one replica for ever: it lives on one node and in one data directory, and never comes back after that
-//! was emptied; and no node has two replicas among the voters of a group.
+//! A replica ID always refers to one node and one data directory, and never returns after that directory is emptied. No
+//! node has two voters in one configuration.
 
 use std::collections::BTreeMap;
 
 use crate::observe::frames::Members;
 
-/// The replicas seen so far: by group and replica id, the node and the incarnation of its data directory.
+/// The node and data directory incarnation of each replica, by Raft group and replica ID.
 #[derive(Debug, Default)]
 pub struct ReplicaIds {
     homes: BTreeMap<(u64, u64), (u64, u64)>,
 }
 
 impl ReplicaIds {
-    /// Replica `replica` of `group` runs on `node`, in the data directory `incarnation`.
+    /// Checks a replica that runs on `node` in the data directory `incarnation`.
     pub fn judge(&mut self, group: u64, replica: u64, node: u64, incarnation: u64) -> Option<String> {
         let home = *self.homes.entry((group, replica)).or_insert((node, incarnation));
         (home != (node, incarnation)).then(|| {
@@ -24,7 +24,7 @@ impl ReplicaIds {
         })
     }
 
-    /// A group has these members.
+    /// Checks that no node has two voters in a configuration.
     pub fn judge_members(&self, group: u64, members: &Members) -> Option<String> {
         let node_of = |replica: &u64| members.nodes.iter().find(|(id, _)| id == replica).map(|(_, node)| *node);
         for config in &members.configs {

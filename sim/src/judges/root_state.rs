@@ -1,5 +1,4 @@
-//! Equal root states at equal versions: whoever has a version of the cluster's state, by its own replica of the root group
-//! or by a copy of it, has the same one.
+//! Cluster metadata at the same version is identical on all nodes, whether they have a metadata replica or a copy.
 
 use std::collections::BTreeMap;
 
@@ -7,18 +6,18 @@ use stoa_protocol::codec::Wire;
 use stoa_raft::root::RootState;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The states seen so far.
+/// The hash of each metadata version seen so far.
 #[derive(Debug, Default)]
 pub struct RootStates {
     by_version: BTreeMap<u64, (u64, u64)>,
-    /// What each node had last, so that a state is looked at once.
+    /// The last version seen on each node, so that it is hashed only once.
     last: BTreeMap<u64, u64>,
-    /// States that were compared with another node's.
+    /// The number of comparisons between different nodes.
     pub compared: u64,
 }
 
 impl RootStates {
-    /// Node `node` has this state.
+    /// Checks the metadata of `node`.
     pub fn judge(&mut self, node: u64, state: &RootState) -> Option<String> {
         let version = state.map.version.0;
         if self.last.insert(node, version) == Some(version) {

@@ -1,19 +1,19 @@
-//! Rot is found: a node that has started on a log which is damaged where it was durable does not take all of its replicas
-//! for whole; and one that has started on a damaged snapshot does not start the replica whose snapshot it is. What was lost
-//! comes from others, to another replica in its place.
+//! Corruption is detected. A node that starts with corruption in the durable part of its log must not report all its
+//! replicas as healthy, and a replica with a corrupt snapshot must not run. A new replica takes its place and gets the
+//! data from its peers.
 
 use crate::observe::snapshots::Rot;
 
-/// Node `node` has started on its disk; `well` if it says that no replica is in trouble.
+/// Checks a node after a restart. `healthy` is whether it reports all its replicas as healthy.
 pub fn judge(node: u64, well: bool, damaged: bool) -> Option<String> {
     (well && damaged)
         .then(|| format!("node {node}: its log is damaged where it was durable, and all of its replicas are well"))
 }
 
-/// Node `node` has started on files of a group of which one is damaged; `running` is the replica of the group that runs
-/// there since, and is in no trouble.
+/// Checks a node that has restarted with a corrupt snapshot file. `running` is its healthy replica of that Raft group,
+/// if it has one.
 pub fn judge_files(node: u64, rot: &Rot, running: Option<u64>) -> Option<String> {
-    // Another replica in its place has nothing of these files.
+    // A replacement replica does not use these files.
     let replica = running.filter(|running| rot.replica.is_none_or(|replica| replica == *running))?;
     let (group, file) = (rot.group, rot.file.display());
     Some(format!("node {node}: {file} is damaged where it was durable, and replica {replica} of group {group} is well"))

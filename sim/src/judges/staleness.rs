@@ -1,8 +1,8 @@
-//! No read is staler than it says, or than it was allowed to be without a mark. Ages are the product's own claim, by a
-//! node's clock; here they are held against true time, with the drift that is declared of clocks.
+//! No read is staler than it reports, or staler than allowed without being flagged. A node measures staleness with its
+//! own clock; this checker compares it with true time, allowing for the configured drift.
 //!
-//! A claim counts from when the replica read, which is not before the client sent the read. So whatever was acknowledged
-//! that long before the sending, and the drift, must be shown.
+//! Staleness counts from the replica's read, which happens after the client has sent the request. The read must
+//! therefore see every write that was acknowledged that long, plus drift, before the request was sent.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use stoa_raft::RaftTiming;
 use super::lost_row::missing;
 use crate::history::{History, Seen};
 
-/// Judges local reads.
+/// Checks a read if it is local.
 pub fn judge(history: &History, seen: &Seen) -> Option<String> {
     let ReadLevel::Local { max_staleness, on_stale } = seen.level else { return None };
     let allowed = max_staleness.filter(|_| !seen.stale);
     for claimed in [seen.age, allowed].into_iter().flatten() {
-        // A time that began before the history did says nothing.
+        // A bound that reaches back before the start of time requires nothing.
         let Some(time) = history.time_of(seen.sent).checked_sub(with_drift(claimed)) else { continue };
         let winner = history.winner(seen.key, history.moment_at(time), |_| true);
         if let Some(what) = winner.and_then(|winner| missing(history, seen, winner)) {
@@ -34,7 +34,7 @@ pub fn judge(history: &History, seen: &Seen) -> Option<String> {
     Some(format!("key {}: {told}: {:?}, age {:?}", seen.key, seen.level, seen.age))
 }
 
-/// The true time that a clock of the most drift may have counted as `claimed`; claims are in whole microseconds.
+/// The longest true time that the slowest allowed clock could measure as `claimed`, plus one microsecond for rounding.
 fn with_drift(claimed: Duration) -> Duration {
     let slowest_ppm = 1_000_000 - u128::from(RaftTiming::default().clock_drift_ppm);
     let true_ns = claimed.as_nanos() * 1_000_000 / slowest_ppm;

@@ -1,14 +1,14 @@
-//! Versions interoperate: the cluster's version is never above what a node speaks that runs and belongs to it, and no node
-//! finds a command in its log that its program does not understand.
+//! Releases interoperate. The cluster version never exceeds what a running node supports, and no node finds a command
+//! in its log that it cannot decode.
 
-/// Node `node` runs a program that speaks up to `speaks`; a copy of the root state says that the cluster is at `cluster`.
+/// Checks that `node`, which supports cluster versions up to `max_version`, supports the version `cluster`.
 pub fn judge(node: u64, speaks: u32, cluster: u32) -> Option<String> {
     (cluster > speaks).then(|| {
         format!("the cluster is at version {cluster}, and node {node} runs a program that speaks up to {speaks}")
     })
 }
 
-/// What a replica on node `node` says of its trouble, if it is in some.
+/// Checks that a replica on `node` has not failed because of a command that it cannot decode.
 pub fn judge_trouble(node: u64, trouble: &str) -> Option<String> {
     trouble
         .contains("cannot decode the command")

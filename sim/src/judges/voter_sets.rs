@@ -1,6 +1,6 @@
-//! Every voter set has one voter in each of three zones: the loss of a zone is the loss of one vote, at every instant,
-//! also in both halves of a configuration that is changing, and also in one that will never be committed. Judged of every
-//! entry that becomes durable somewhere, and every 200 ms of what replicas say.
+//! Every voter set has one voter in each of three zones, so losing a zone always costs one vote. This includes both
+//! halves of a joint configuration, and configurations that are never committed. The check covers every entry that
+//! becomes durable, and the replicas' reported memberships every 200 ms.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use stoa_raft::Members;
 
 use crate::observe::frames;
 
-/// Judges the members of a group as one of its replicas has them.
+/// Checks the membership that a replica reports.
 pub fn judge(partition: PartitionId, members: &Members, zone_of: impl Fn(NodeId) -> Option<String>) -> Option<String> {
     members.voters.iter().find_map(|voters| {
         let zones: BTreeSet<_> = voters.iter().map(|(_, node)| zone_of(*node)).collect();
@@ -18,7 +18,7 @@ pub fn judge(partition: PartitionId, members: &Members, zone_of: impl Fn(NodeId)
     })
 }
 
-/// Judges the members that an entry of a group's log gives it, whether or not it will ever be committed.
+/// Checks the membership in a log entry, whether or not it is ever committed.
 pub fn judge_entry(group: u64, members: &frames::Members, zone_of: impl Fn(u64) -> Option<String>) -> Option<String> {
     let node_of = |replica: &u64| members.nodes.iter().find(|(id, _)| id == replica).map(|(_, node)| *node);
     members.configs.iter().find_map(|voters| {

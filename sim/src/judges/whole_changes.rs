@@ -1,15 +1,15 @@
-//! A change of several definitions shows whole or not at all, on every node and at every moment. `workload/teams.rs` says of a project and
-//! of its group by which change each was made what it is.
+//! A change to several definitions is atomic on every node. `workload/permissions.rs` tags a project and its feature
+//! group with the number of each change, so their tags must always be equal.
 
 use stoa_protocol::about::{FullName, Subject};
 use stoa_raft::root::RootState;
 
-/// The project and the name of its group.
+/// The name of the tagged project.
 pub const PROJECT: &str = "secret";
-/// The name of its group.
+/// The name of the tagged feature group.
 pub const GROUP: &str = "profile";
 
-/// Judges what a node has of the catalog.
+/// Checks the catalog of `node`.
 pub fn judge(node: u64, state: &RootState) -> Option<String> {
     let group = Subject::Group(FullName { project: PROJECT.into(), name: GROUP.into(), version: 1 });
     let said = |subject| state.catalog.about(&subject).map(|about| about.tags.clone()).unwrap_or_default();

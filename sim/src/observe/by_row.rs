@@ -1,6 +1,9 @@
-//! The events that stand in a log by the rule of before cluster version 5: an event that is older than its row changes nothing, and a
-//! newer one makes all of the row as new as itself. No client is told the rule of its write, and the entry names it. (In a group that has grown since
-//! version 5 such an entry is applied by value all the same, so the rule excuses and never demands.)
+//! Tracks the events that were logged under the rule before cluster version 5, which keeps one event time per row: an
+//! event older than its row changes nothing, and a newer one sets the time of the whole row.
+//!
+//! Clients are not told which rule applied, so it is read from the log entries. A feature group that has gained
+//! features since version 5 applies even these entries per value. Checkers may therefore allow the old rule's effects,
+//! but never require them.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,17 +13,17 @@ use stoa_store::Command;
 
 use crate::history::Event;
 
-/// Events that some disk has held in an entry of that rule, committed or not. Clones are the same.
+/// The events that any disk has held in an entry of the old rule, committed or not. Clones share the set.
 #[derive(Debug, Clone, Default)]
 pub struct ByRow(Arc<Mutex<BTreeSet<Event>>>);
 
 impl ByRow {
-    /// Notes events that have become durable in such an entry.
+    /// Records events that have become durable in such an entry.
     pub fn note(&self, events: &[Event]) {
         self.lock().extend(events);
     }
 
-    /// Whether an event may have been applied by that rule.
+    /// Whether an event may have been applied under the old rule.
     pub fn has(&self, event: Event) -> bool {
         self.lock().contains(&event)
     }
@@ -30,7 +33,7 @@ impl ByRow {
     }
 }
 
-/// The events of a partition's command if it is a write by that rule, and none of any other.
+/// The events of a partition's command if it is a write under the old rule, and none otherwise.
 pub fn events_of(command: &[u8]) -> Vec<Event> {
     const KIND_WRITE: u8 = 2;
     const FLAG_VALUES: u8 = 2;

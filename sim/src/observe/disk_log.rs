@@ -1,5 +1,5 @@
-//! What a disk would still hold of each group's log if power were lost now: frames are read as they become durable, each
-//! once, and taken in their order as docs/internals/storage.md has it.
+//! Reconstructs the log of each Raft group that a disk would hold after a power loss. Frames are read incrementally as
+//! they become durable, and are applied in the order that docs/internals/storage.md specifies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -9,41 +9,41 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::disk::SimDisk;
 
-/// An entry that is durable.
+/// A durable log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Held {
-    /// Its term.
+    /// The entry's term.
     pub term: u64,
-    /// Of its bytes.
+    /// The hash of its bytes.
     pub hash: u64,
     segment: u64,
 }
 
-/// What is durable of one group.
+/// The durable state of one Raft group on one disk.
 #[derive(Debug, Clone, Default)]
 pub struct GroupLog {
-    /// The entries.
+    /// The entries, by index.
     pub entries: BTreeMap<u64, Held>,
-    /// The memberships among them.
+    /// The membership entries, by index.
     pub members: BTreeMap<u64, Members>,
     /// The vote.
     pub vote: Option<Vote>,
-    /// The latest term whose leader it knew, or led: what it takes as committed was committed in that term at the latest.
+    /// The latest term whose leader the replica knew. Whatever it considers committed was committed by that term.
     pub led: Option<u64>,
     /// The commit position.
     pub committed: Option<LogId>,
     /// The purge point.
     pub purged: Option<LogId>,
-    /// The index at which the newest whole snapshot ends.
+    /// The last index that the newest complete snapshot covers.
     pub snapshot: Option<u64>,
-    /// The node itself does not believe this log any more.
+    /// Whether the log is marked as damaged or may be affected by corruption, so that the node does not trust it.
     pub suspect: bool,
-    /// The first and the last entry, as far as the frames say.
+    /// The first and last index of the log, according to its frames.
     pub range: Option<(u64, u64)>,
 }
 
 impl Held {
-    /// An entry as a judge's test makes it up.
+    /// An entry outside any segment, for tests of checkers.
     pub fn new(term: u64, hash: u64) -> Self {
         Self { term, hash, segment: 0 }
     }
@@ -56,12 +56,12 @@ impl GroupLog {
         self.entries.get(&index).map(|held| held.term).or(purged)
     }
 
-    /// Whether a snapshot has what stands at `index`.
+    /// Whether a snapshot covers `index`.
     pub fn is_covered(&self, index: u64) -> bool {
         self.snapshot.is_some_and(|end| end >= index)
     }
 
-    /// What there is of it, in words.
+    /// Describes the extent of the log, for violation messages.
     pub fn extent(&self) -> String {
         let ends = self.entries.first_key_value().zip(self.entries.last_key_value());
         let ends = ends.map(|((first, _), (last, held))| {
@@ -70,7 +70,7 @@ impl GroupLog {
         format!("{ends:?}, range {:?}, purged {:?}, snapshot {:?}", self.range, self.purged, self.snapshot)
     }
 
-    /// Snapshots lie elsewhere, and stay.
+    /// Resets everything but the snapshot, which is stored outside the log.
     fn forget_log(&mut self) {
         *self = Self { snapshot: self.snapshot, ..Self::default() };
     }
@@ -80,8 +80,8 @@ impl GroupLog {
         self.led = self.led.max(vote.filter(|vote| vote.committed).map(|vote| vote.term));
     }
 
-    /// The latest term in which an entry of `term` that it takes as committed can have been committed. Where the vote that
-    /// tells it was read away, the one that stands tells enough.
+    /// The latest term in which an entry of `term` that this replica considers committed can have been committed. If
+    /// the committed vote is no longer in the log, the current vote is a sufficient bound.
     pub fn committed_by(&self, term: u64) -> u64 {
         self.led.or(self.vote.map(|vote| vote.term)).unwrap_or(term).max(term)
     }
@@ -90,7 +90,7 @@ impl GroupLog {
         match &frame.said {
             Said::Entry { term, hash, moved, members, .. } => {
                 let held = |(first, last): (u64, u64)| (first..=last).contains(&frame.index);
-                // What is moved and not here any more was dropped since.
+                // A moved entry outside the current range has been dropped since.
                 if !moved {
                     let first = self.range.map_or(frame.index, |(first, _)| first.min(frame.index));
                     self.range = Some((first, frame.index));
@@ -129,17 +129,18 @@ impl GroupLog {
     }
 }
 
-/// Which frames have been seen. What is read once more stands where it stood. A frame that a start of the node copied, one
-/// of an erased replica among them, stands at a new place, and is known by its group, its number and what it says.
+/// Remembers which frames were already seen. A frame that is reread is recognized by its position. A frame that the
+/// node copied at startup, even one of an erased replica, has a new position, and is recognized by its Raft group,
+/// sequence and content.
 #[derive(Debug, Clone, Default)]
 struct SeenFrames {
     known: BTreeSet<(u64, u64, u64)>,
-    /// Segment and offset of the last frame.
+    /// The segment and offset of the last frame.
     upto: Option<(u64, usize)>,
 }
 
 impl SeenFrames {
-    /// Notes a frame, and says whether it is seen for the first time. `copied` if it may be a copy.
+    /// Records a frame and returns whether it is new. `copied` is whether it may be a copy.
     fn is_new(&mut self, frame: &Frame, segment: u64, copied: bool) -> bool {
         let place = Some((segment, frame.offset));
         if place <= self.upto {
@@ -148,12 +149,12 @@ impl SeenFrames {
         self.upto = place;
         let says = xxh3_64(format!("{:?} {}", frame.said, frame.index).as_bytes());
         let unknown = self.known.insert((frame.group, frame.sequence, says));
-        // Two replicas, one after the other, may be erased at the same number.
+        // Two successive replicas can be erased at the same sequence number.
         unknown || frame.said == Said::Forget && !copied
     }
 }
 
-/// Sees each frame once, when it has become durable, with what was durable of its group before it.
+/// Called once for each frame that has become durable, with the state of its Raft group before the frame.
 pub type See<'a> = &'a mut dyn FnMut(&GroupLog, &Frame);
 
 /// The durable part of a node's log.
@@ -164,8 +165,8 @@ pub struct DiskLog {
     segments: BTreeMap<u64, Segment>,
     groups: BTreeMap<u64, GroupLog>,
     seen: SeenFrames,
-    /// Where what was durable was found damaged, and whose it was, until that group is erased; also of segments that are gone
-    /// since: the node has to find it out itself.
+    /// The segment, offset and owner of each corruption in durable data. An item stays until its Raft group is erased,
+    /// even if the segment is deleted, because the node must detect the corruption itself.
     rot: BTreeSet<(u64, usize, Owner)>,
     nothing: GroupLog,
 }
@@ -177,32 +178,34 @@ struct Segment {
     salt: u32,
     previous: u64,
     previous_valid: u64,
-    /// How many of its first bytes are attested as durable: by its name, by any frame in it, or by the next segment.
+    /// The length of the prefix that is recorded as durable: by the file's name, by one of its frames, or by the next
+    /// segment.
     attested: u64,
     frames: Vec<Frame>,
-    /// Whether its header, or its end, is damaged.
+    /// Whether the segment's header or end is damaged.
     damaged: bool,
-    /// Where something else that was durable is no sound frame, and whose it was.
+    /// The offset and owner of every other corrupt frame in the durable part.
     rot: Vec<(usize, Owner)>,
 }
 
 impl DiskLog {
-    /// What is durable of a group.
+    /// The durable state of a Raft group. It is empty for an unknown group.
     pub fn group(&self, group: u64) -> &GroupLog {
         self.groups.get(&group).unwrap_or(&self.nothing)
     }
 
-    /// All groups.
+    /// The durable state of all Raft groups.
     pub fn groups(&self) -> impl Iterator<Item = (u64, &GroupLog)> {
         self.groups.iter().map(|(id, group)| (*id, group))
     }
 
-    /// Whether what was durable was found damaged, other than of groups that were erased since.
+    /// Whether corruption was found in durable data, other than that of Raft groups that were erased since.
     pub fn is_damaged(&self) -> bool {
         !self.rot.is_empty()
     }
 
-    /// Reads what has become durable since the last time; after the end of a process all of it, as the next one will.
+    /// Reads the frames that have become durable since the last call. After a process has ended, rereads the whole log,
+    /// as the next process will.
     pub fn refresh(&mut self, disk: &SimDisk, see: See<'_>) {
         disk.durable(|durable| {
             if self.changes == Some(durable.changes()) && self.epoch == durable.epoch() {
@@ -265,20 +268,20 @@ impl DiskLog {
             }
         }
         self.suspect();
-        // What was still needed of them has been written once more, and was taken above.
+        // The live entries of deleted segments were rewritten, and those copies were applied above.
         for group in self.groups.values_mut().filter(|_| !gone.is_empty()) {
             group.entries.retain(|_, held| !gone.contains(&held.segment));
         }
     }
 
-    /// The place of the last word that says of a group that it is no more.
+    /// The position of each Raft group's last `Forget` frame.
     fn forgotten(&self) -> BTreeMap<u64, (u64, usize)> {
         let frames = self.segments.iter().flat_map(|(id, segment)| segment.frames.iter().map(|frame| (*id, frame)));
         let forgets = frames.filter(|(_, frame)| frame.said == Said::Forget);
         forgets.map(|(id, frame)| (frame.group, (id, frame.offset))).collect()
     }
 
-    /// Remembers where a segment is damaged, but for frames that said nothing of any group.
+    /// Records the corruption in a segment, except in frames that belong to no Raft group.
     fn note_rot(&mut self, id: u64) {
         let segment = &self.segments[&id];
         let whole = segment.damaged.then_some((id, 0, Owner::Unknown));
@@ -286,7 +289,7 @@ impl DiskLog {
         self.rot.extend(frames.map(|(offset, owner)| (id, *offset, *owner)).chain(whole));
     }
 
-    /// Forgets the damage of what was erased, and takes the groups for suspect that the rest may have hit.
+    /// Drops corruption whose Raft group was erased later, and marks the groups that the rest may affect as suspect.
     fn suspect(&mut self) {
         let forgotten = if self.rot.is_empty() { BTreeMap::new() } else { self.forgotten() };
         let erased = |group: u64, at: (u64, usize)| forgotten.get(&group).is_some_and(|forgot| *forgot > at);
@@ -294,14 +297,14 @@ impl DiskLog {
         doubt(&mut self.groups, &self.rot);
     }
 
-    /// Takes all frames from the first one on: segments that a later one replaces are left out, and what a later one says
-    /// is not valid; a break in the chain begins it anew.
+    /// Reapplies all frames from the start. It skips segments that a later one replaces, and frames beyond the length
+    /// that the next segment declares valid. A break in the chain of segments restarts the log.
     fn replay(&mut self, see: See<'_>) {
-        // What judges look at while frames are shown to them.
+        // Reset the state that checkers see along with each frame.
         self.groups.values_mut().for_each(GroupLog::forget_log);
         self.suspect();
         if self.segments.is_empty() {
-            // An empty disk is another life, and has no past.
+            // An empty disk starts a new history.
             self.seen = SeenFrames::default();
             return;
         }
@@ -323,7 +326,7 @@ impl DiskLog {
             chain.push(id);
             let valid = later.filter(|later| later.previous == id).map_or(u64::MAX, |later| later.previous_valid);
             for frame in segment.frames.iter().take_while(|frame| (frame.offset as u64) < valid) {
-                // Of a replica that is gone by now the older segments may be gone as well: what it had is not known.
+                // The older segments of an erased replica may be gone, so its frames cannot be checked.
                 let gone = forgotten.get(&frame.group).is_some_and(|at| (id, frame.offset) < *at);
                 let see: See<'_> = if gone { &mut |_, _| {} } else { see };
                 take(&mut self.groups, &mut self.seen, frame, id, first, see);
@@ -335,7 +338,7 @@ impl DiskLog {
     }
 }
 
-/// Takes groups for suspect that damage may have hit.
+/// Marks the Raft groups that corruption may affect as suspect.
 fn doubt(groups: &mut BTreeMap<u64, GroupLog>, rot: &BTreeSet<(u64, usize, Owner)>) {
     let hit = |id: u64| rot.iter().any(|(.., owner)| [Owner::Unknown, Owner::Group(id)].contains(owner));
     groups.iter_mut().for_each(|(id, group)| group.suspect |= hit(*id));
@@ -352,7 +355,7 @@ fn take(
     match frame.said {
         Said::Segment { .. } | Said::Mark => return,
         Said::HardState { .. } => {
-            // Later ones repeat what is known.
+            // The hard states of later segments only repeat what is known.
             if first_segment {
                 groups.entry(frame.group).or_default().take(frame, segment);
             }
@@ -365,7 +368,7 @@ fn take(
         see(group, frame);
     }
     if frame.said == Said::Forget {
-        // The snapshot is a file, and may be the next replica's.
+        // Keep the snapshot: it is a separate file, and may belong to the next replica.
         group.forget_log();
     } else {
         group.take(frame, segment);
@@ -381,13 +384,13 @@ impl Segment {
             }
             _ => (0, 0, 0, 0),
         };
-        // A name is durable after the beginning of its file.
+        // A segment's name becomes durable after its header, so an unreadable header is corruption.
         let damaged = salt == 0;
         Self { file, read: 0, salt, previous, previous_valid, attested, frames: Vec::new(), damaged, rot: Vec::new() }
     }
 
-    /// Reads on where the last reading ended; the place of the first new frame. `sealed` is how much of it the next
-    /// segment says to be durable.
+    /// Continues reading where the last call stopped, and returns the index of the first new frame. `sealed` is the
+    /// length that the next segment declares durable.
     fn read_on(&mut self, bytes: &[u8], id: u64, sealed: u64) -> usize {
         let from = self.frames.len();
         self.attested = self.attested.max(sealed);
@@ -396,7 +399,7 @@ impl Segment {
             let rotten = sound.is_none();
             let Some(frame) = sound.or_else(|| self.after_damage(bytes, id)) else { break };
             if rotten {
-                // What the damage covers may be several frames, of which headers are left.
+                // The damage may span several frames, some of whose headers are intact.
                 let owner = |at: usize| (at, frames::owner(bytes, id, at, self.salt));
                 let named = (self.read + 8..frame.offset).step_by(8).map(owner);
                 self.rot.push(owner(self.read));
@@ -405,7 +408,7 @@ impl Segment {
             self.read = frame.end;
             self.frames.push(frame);
         }
-        // The last frame of a sealed segment, all there and with a sound header, has an owner like any other.
+        // The last frame of a sealed segment has no successor, but an intact header still identifies its owner.
         let is_last = |end: &usize| *end as u64 == sealed && *end <= bytes.len();
         if let Some(end) = frames::end(bytes, id, self.read, self.salt).filter(is_last) {
             self.rot.push((self.read, frames::owner(bytes, id, self.read, self.salt)));
@@ -415,8 +418,8 @@ impl Segment {
         from
     }
 
-    /// The next sound frame, if what is no sound frame here is attested as durable. If not, it is a torn tail. Whatever
-    /// stands behind the damage may attest it, and not only what comes next: that may have been written with it.
+    /// The next valid frame after an invalid one, if the invalid one is recorded as durable. Otherwise it is a torn
+    /// tail. All later frames are consulted, because the very next one may have been written in the same batch.
     fn after_damage(&mut self, bytes: &[u8], id: u64) -> Option<Frame> {
         let (mut at, mut next) = (self.read + 8, None);
         while at < bytes.len() {
@@ -439,11 +442,11 @@ fn segment_id(path: &Path) -> Option<u64> {
     u64::from_str_radix(name.strip_suffix(".wal")?, 16).ok()
 }
 
-/// Group and end of the whole snapshot that a manifest is that of.
+/// The Raft group and last index of a complete snapshot, if `path` is its manifest.
 fn snapshot(path: &Path) -> Option<(u64, u64)> {
     let mut parts = path.iter().map(|part| part.to_str().unwrap_or_default());
     let (_, group, name, file) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
-    // What is in the making, or on its way out, has a name that begins with a word.
+    // The name of a snapshot that is being written or deleted starts with a word.
     let end = name.split('-').next()?.parse().ok()?;
     (file == "manifest").then_some((group.parse().ok()?, end))
 }

@@ -1,5 +1,5 @@
-//! The frames of a write-ahead log as docs/internals/storage.md draws them, read from bytes. Written apart from the product's own
-//! reader on purpose: what judges believe must not come from the code they judge.
+//! Decodes write-ahead log frames as docs/internals/storage.md specifies them. It is deliberately independent of the
+//! production reader, so that checkers do not rely on the code that they check.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -10,7 +10,7 @@ const MAGIC: &[u8; 4] = b"SWAL";
 const HEADER_BYTES: usize = 80;
 const CRC_AT: usize = 72;
 const HARD_STATE_FIXED: usize = 64;
-/// Kinds.
+/// Frame kinds.
 const SEGMENT: u8 = 1;
 const MARK: u8 = 9;
 
@@ -28,43 +28,44 @@ pub struct LogId {
 pub struct Vote {
     /// The term.
     pub term: u64,
-    /// The replica it is for.
+    /// The ID of the replica that the vote is for.
     pub candidate: u64,
-    /// Whether a quorum has granted it: then the candidate leads.
+    /// Whether a quorum has granted the vote, which makes the candidate the leader.
     pub committed: bool,
 }
 
 impl Vote {
-    /// Whether who has this vote may have answered `other`: it is of a later term, or of the same and for the same.
+    /// Whether a replica with this durable vote may have granted `other`: this one has a later term, or has the same
+    /// term and either the same candidate or an elected leader.
     pub fn covers(&self, other: &Vote) -> bool {
         self.term > other.term || (self.term == other.term && (self.candidate == other.candidate || self.committed))
     }
 }
 
-/// Who votes: the voters of each configuration, of which there are two during a change, and where each replica lives.
+/// A Raft membership. It has two voter configurations during a change.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Members {
-    /// Replica ids of the voters.
+    /// The replica IDs of the voters in each configuration.
     pub configs: Vec<Vec<u64>>,
-    /// Replica id and node of voters and learners.
+    /// The replica ID and node of each voter and learner.
     pub nodes: Vec<(u64, u64)>,
 }
 
-/// What a frame says.
+/// The decoded payload of a frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Said {
-    /// A segment begins.
+    /// The header of a segment.
     Segment {
-        /// The segment that it continues.
+        /// The ID of the previous segment.
         previous: u64,
-        /// How much of that is valid.
+        /// The valid length of the previous segment, in bytes.
         previous_valid: u64,
-        /// How many of its own first bytes were durable before it had its name.
+        /// The number of bytes that were durable before this segment got its name.
         preamble: u64,
-        /// Begins the checksums of the other frames' headers.
+        /// The initial value for the header checksums of the other frames.
         salt: u32,
     },
-    /// What is known of the group here.
+    /// The state of a Raft group at this point.
     HardState {
         /// The vote.
         vote: Option<Vote>,
@@ -72,69 +73,69 @@ pub enum Said {
         committed: Option<LogId>,
         /// The purge point.
         purged: Option<LogId>,
-        /// The first and the last entry that it has.
+        /// The first and last index of its log.
         entries: Option<(u64, u64)>,
-        /// Whether the group's log is not believed any more.
+        /// Whether its log is marked as damaged.
         suspect: bool,
     },
-    /// An entry.
+    /// A log entry.
     Entry {
-        /// Its term.
+        /// The entry's term.
         term: u64,
-        /// Of all of its bytes.
+        /// The hash of its bytes.
         hash: u64,
-        /// Its members, if it changes them.
+        /// The new membership, if the entry changes it.
         members: Option<Box<Members>>,
-        /// Its events, if it is a write by the rule of before cluster version 5.
+        /// The entry's events, if it is a write under the rule before cluster version 5.
         by_row: Vec<Event>,
-        /// Whether it is one of an older segment once more.
+        /// Whether the entry was copied from an older segment.
         moved: bool,
     },
     /// A vote.
     Vote(Vote),
     /// A commit position.
     Committed(LogId),
-    /// Entries after this index are dropped, or all.
+    /// Drops the entries after this index, or all entries.
     Truncate(Option<u64>),
-    /// Entries up to here are dropped.
+    /// Drops the entries up to this one.
     Purge(LogId),
-    /// The group is no more.
+    /// Erases the Raft group.
     Forget,
-    /// Nothing of any group.
+    /// A marker that belongs to no Raft group.
     Mark,
 }
 
-/// Whose a damaged frame is.
+/// The Raft group that a corrupt frame belonged to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Owner {
-    /// Its header is damaged, too.
+    /// Unknown, because the header is corrupt too or the frame concerns all groups.
     Unknown,
-    /// It said nothing of any group.
+    /// The frame belonged to no group.
     Nobody,
-    /// A group.
+    /// The group with this ID.
     Group(u64),
 }
 
 /// One frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
-    /// The group.
+    /// The ID of the Raft group.
     pub group: u64,
-    /// Its number among the frames of the group.
+    /// The frame's sequence number within the group.
     pub sequence: u64,
-    /// The index, where the kind has one.
+    /// The log index, for kinds that have one.
     pub index: u64,
-    /// What it says.
+    /// The payload.
     pub said: Said,
-    /// All before this place, a segment and an offset, was synced when it was written.
+    /// The segment and offset up to which the log was synced when this frame was written.
     pub durable: (u64, u64),
-    /// Where it begins in the file.
+    /// The frame's start offset in the file.
     pub offset: usize,
-    /// Where it ends in the file.
+    /// The frame's end offset in the file.
     pub end: usize,
 }
 
-/// The header at `offset`, if a sound one stands there.
+/// The header at `offset`, if it is valid.
 fn header(file: &[u8], segment: u64, offset: usize, salt: u32) -> Option<&[u8]> {
     let header = file.get(offset..offset.checked_add(HEADER_BYTES)?)?;
     let kind = header[4];
@@ -147,7 +148,7 @@ fn header(file: &[u8], segment: u64, offset: usize, salt: u32) -> Option<&[u8]> 
     (hasher.finalize() == u32_at(header, CRC_AT)?).then_some(header)
 }
 
-/// Whose frame begins at `offset`, as far as a sound header says it: a group, or nobody if its kind says nothing of any.
+/// The owner of the frame at `offset`, as far as its header reveals it.
 pub fn owner(file: &[u8], segment: u64, offset: usize, salt: u32) -> Owner {
     match header(file, segment, offset, salt) {
         Some(header) if header[4] == MARK => Owner::Nobody,
@@ -156,13 +157,13 @@ pub fn owner(file: &[u8], segment: u64, offset: usize, salt: u32) -> Owner {
     }
 }
 
-/// Where the frame at `offset` ends, if its header is sound.
+/// The end offset of the frame at `offset`, if its header is valid.
 pub fn end(file: &[u8], segment: u64, offset: usize, salt: u32) -> Option<usize> {
     let payload_len = u32_at(header(file, segment, offset, salt)?, 8)? as usize;
     Some(offset + HEADER_BYTES + payload_len.next_multiple_of(8))
 }
 
-/// The frame at `offset`, if a whole and sound one stands there.
+/// The frame at `offset`, if it is complete and valid.
 pub fn read(file: &[u8], segment: u64, offset: usize, salt: u32) -> Option<Frame> {
     let header = header(file, segment, offset, salt)?;
     let (kind, payload_len) = (header[4], u32_at(header, 8)? as usize);
@@ -247,7 +248,7 @@ fn members(bytes: &[u8]) -> Option<Members> {
         Some(list)
     };
     let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("chunks of eight"));
-    // The number of configurations is a list of nothing.
+    // Skip the number of configurations by reading it as a list of zero-width items.
     let configs = count(0).map(|_| u32_at(bytes, 0))??;
     let mut members = Members::default();
     for _ in 0..configs {

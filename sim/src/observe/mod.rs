@@ -1,8 +1,7 @@
-//! What judges of replication look at: the disks, by what a loss of power would leave of them ([`disk_log`]); what nodes
-//! answer, at the moment at which they do; and where replicas say they stand. The first two know nothing of what the
-//! product remembers.
+//! Feeds the replication checkers from three sources: the durable content of disks ([`DiskLog`]), responses as nodes
+//! send them, and the status that replicas report. The first two are independent of the nodes' in-memory state.
 //!
-//! Nothing here is seen by a process, and nothing takes simulated time.
+//! No process notices the observer, and it takes no simulated time.
 
 pub mod by_row;
 pub mod disk_log;
@@ -47,31 +46,31 @@ use disk_log::{DiskLog, GroupLog};
 use erased::ErasedLogs;
 use frames::{Frame, LogId, Said, Vote};
 
-/// Broken promises that one judge may report in a run: the first says what happened, the rest follows from it.
+/// The maximum number of violations per checker and run. Later ones usually follow from the first.
 const REPORTS_MAX: usize = 5;
 
-/// Looks at replication with the eyes of its judges. Clones are the same.
+/// Observes replication and runs its checkers. Clones share the state.
 #[derive(Clone)]
 pub struct Observer {
     inner: Arc<Mutex<Inner>>,
 }
 
-/// What the judges had to judge.
+/// How much the replication checkers have checked. Tests use it to show that they were exercised.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Judged {
-    /// Entries that became durable, each index and term of a group once.
+    /// Distinct log entries that became durable.
     pub entries: u64,
-    /// Terms of groups in which somebody led.
+    /// Terms that had a leader, over all Raft groups.
     pub elections: u64,
-    /// Acknowledged writes whose entries were looked for on the disks.
+    /// Acknowledged writes whose durability was checked.
     pub acknowledged: u64,
-    /// Votes and entries that a replica answered for.
+    /// Granted votes and acknowledged appends or snapshots.
     pub promises: u64,
-    /// Root states of one node that were compared with another's.
+    /// Comparisons of cluster metadata between nodes.
     pub root_states: u64,
-    /// Snapshots with deltas that were added up.
+    /// Snapshots with deltas.
     pub deltas: u64,
-    /// Snapshots in which deltas of the one before were merged.
+    /// Snapshots that merged deltas of their predecessor.
     pub merges: u64,
 }
 
@@ -80,32 +79,33 @@ struct Inner {
     nodes: BTreeMap<u64, Eye>,
     judges: Judges,
     judged: Judged,
-    /// Nodes whose disk is an old image of itself.
+    /// Nodes whose disks were rolled back.
     old: BTreeSet<u64>,
     known: Known,
 }
 
-/// What nodes knew of the catalog when they were last looked at.
+/// What the nodes knew of the cluster metadata at the last sample. Its `Debug` output is part of the trace.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Known {
-    /// How often they were.
+    /// The number of samples so far.
     pub looks: u64,
-    /// The version that all of them had, if all were there.
+    /// The lowest metadata version of any node, if all nodes were running.
     pub version: Option<MapVersion>,
-    /// How many processes have begun.
+    /// The total number of process starts.
     pub lives: u64,
 }
 
-/// One node's disk.
+/// One node's disk and the log that was read from it.
 struct Eye {
     disk: SimDisk,
     log: DiskLog,
-    /// What was on its disk before this one, and when that was lost.
+    /// When the previous disk was lost, and what it held.
     lost: Option<(Instant, DiskLog)>,
 }
 
-/// Between the moment at which a quorum has an entry and the answer to the client a disk may be lost. Afterwards what was on
-/// it still counts for so long, and for the writes that were already in progress: a suspended leader can answer much later.
+/// A disk can be lost after a quorum has stored an entry but before the client gets the response. Its content therefore
+/// still counts for this long. It also counts for writes that were already in progress, because a suspended leader can
+/// respond much later.
 const LOST_COUNTS: Duration = Duration::from_secs(1);
 
 struct Judges {
@@ -123,8 +123,8 @@ struct Judges {
     high_water: HighWater,
     by_row: ByRow,
     erased: ErasedLogs,
-    /// Up to where groups of the node that is looked at were purged since the last look. One that was erased in the same
-    /// sync has no snapshot any more, and needs none.
+    /// The index up to which each Raft group of the current node was purged since its disk was last read. A group that
+    /// was erased in the same sync is left out, because it needs no snapshot.
     purges: BTreeMap<u64, u64>,
     broken: Vec<Broken>,
 }
@@ -159,7 +159,7 @@ impl Judges {
         }
     }
 
-    /// A frame has become durable on node `node`; `before` is what was durable of its group.
+    /// Checks a frame that has become durable on `node`. `before` is the previous durable state of its Raft group.
     fn frame(&mut self, node: u64, before: &GroupLog, frame: &Frame) {
         let group = frame.group;
         match &frame.said {
@@ -197,7 +197,8 @@ impl Judges {
             }
             Said::Purge(upto) => {
                 self.purges.insert(group, frame.index);
-                // It had applied them. What a snapshot of another log takes the place of says nothing.
+                // Purged entries were applied, so they are committed, unless a snapshot from a different log replaced
+                // them.
                 if before.term_at(upto.index) == Some(upto.term) {
                     let broken = self.committed.judge(node, group, *upto, before);
                     self.report("committed entries stay", broken);
@@ -215,7 +216,8 @@ impl Judges {
         }
         let broken = self.election_safety.judge(node, group, vote.term, vote.candidate);
         self.report("one leader a term", broken);
-        // What it was elected with was written before. A replica may also hear of an earlier one of this node that led.
+        // If this replica is the leader, the log that it was elected with is already durable. The vote may instead name
+        // an earlier replica of the same node.
         if self.one_vote.replica(node, group) == Some(vote.candidate) {
             let broken = leader_completeness::judge(node, group, vote.term, before, &self.committed);
             self.report("a leader has what was committed", broken);
@@ -224,7 +226,7 @@ impl Judges {
 }
 
 impl Observer {
-    /// Has seen nothing. `timing` is that of the cluster; what is broken is noted in `trace` when it is seen.
+    /// An observer for a cluster with this Raft `timing`. It writes each violation to `trace` when it occurs.
     pub fn new(timing: &RaftTiming, trace: Trace) -> Self {
         let inner = Inner {
             lease: Some(timing.lease_read_age_max()),
@@ -237,12 +239,12 @@ impl Observer {
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
 
-    /// For runs whose clocks do what no lease can bear: who leads by a lease is not judged.
+    /// Disables the lease check, for runs whose clocks break the assumptions of leases.
     pub fn ignore_leases(&self) {
         self.lock().lease = None;
     }
 
-    /// A machine is there, with this disk; once more if its disk was exchanged for another.
+    /// Starts to watch the disk of a node. Call it again when the disk is replaced.
     pub fn watch(&self, node: u64, disk: SimDisk) {
         let me = Arc::downgrade(&self.inner);
         disk.before_removals(move || {
@@ -254,17 +256,17 @@ impl Observer {
         let lost = inner.nodes.remove(&node).map(|eye| (now(), eye.log));
         inner.nodes.insert(node, Eye { disk, log: DiskLog::default(), lost });
         inner.old.remove(&node);
-        // What stands on the new one is of other replicas.
+        // The new disk will hold different replicas.
         inner.judges.one_vote.forget_all(node);
         inner.judges.committed.forget_all(node);
     }
 
-    /// The disk of a node is an old image of itself, and others have heard of what it lacks.
+    /// Records that the node's disk was rolled back, and that its peers know of data that it lacks.
     pub fn is_old(&self, node: u64) {
         self.lock().old.insert(node);
     }
 
-    /// What is on the disk of node `node` is about to be lost, and another content takes its place.
+    /// Records that the content of the node's disk is about to be replaced.
     pub fn lose(&self, node: u64) {
         let mut inner = self.lock();
         inner.refresh_one(node);
@@ -273,7 +275,7 @@ impl Observer {
         }
     }
 
-    /// Node `node` answers a request now.
+    /// Checks a response that `node` is sending now, to a request that it got at `received`.
     pub fn answered(&self, node: u64, received: Instant, request: &Bytes, answer: &Bytes) {
         const KIND_AT: usize = 6;
         let Some(kind) = answer.get(KIND_AT..KIND_AT + 2) else { return };
@@ -290,24 +292,24 @@ impl Observer {
         }
     }
 
-    /// Whether the log on the disk of node `node` is damaged where it was durable.
+    /// Whether the durable part of the node's log is corrupt.
     pub fn is_damaged(&self, node: u64) -> bool {
         let mut inner = self.lock();
         inner.refresh_one(node);
         inner.nodes.get(&node).is_some_and(|eye| eye.log.is_damaged())
     }
 
-    /// What nodes knew of the catalog when they were last looked at.
+    /// What the nodes knew of the cluster metadata at the last sample.
     pub fn known(&self) -> Known {
         self.lock().known
     }
 
-    /// The events that were logged by the rule of before cluster version 5, now and from now on.
+    /// A live view of the events that were logged under the rule before cluster version 5.
     pub fn by_row(&self) -> ByRow {
         self.lock().judges.by_row.clone()
     }
 
-    /// Looks at all machines.
+    /// Samples the disks, metadata and replica status of all machines, and checks them.
     pub fn look(&self, machines: &[Machine]) {
         let mut inner = self.lock();
         inner.refresh();
@@ -357,24 +359,24 @@ impl Observer {
         }
     }
 
-    /// A node or a client has held so much of what it bounds.
+    /// Checks the bounded resources of a node or client.
     pub fn judge_bounds(&self, whose: &str, table: &[Bounded]) {
         let judges = &mut self.lock().judges;
         let broken = judges.high_water.judge(whose, table);
         judges.report("what is bounded stays in its bounds", broken);
     }
 
-    /// The most that there was of everything that is bounded.
+    /// The high-water marks of all bounded resources.
     pub fn high_water(&self) -> HighWater {
         self.lock().judges.high_water.clone()
     }
 
-    /// What was broken, as far as it has not been asked for.
+    /// Removes and returns the violations found so far.
     pub fn take_broken(&self) -> Vec<Broken> {
         std::mem::take(&mut self.lock().judges.broken)
     }
 
-    /// What there was to judge so far.
+    /// How much has been checked so far.
     pub fn judged(&self) -> Judged {
         let inner = self.lock();
         Judged {
@@ -398,7 +400,7 @@ impl Observer {
 
     fn promised(&self, node: u64, request: &Bytes, answer: &Bytes) {
         let Ok((_, answer)) = open_envelope(answer) else { return };
-        // Most answers bind nobody, and requests are the larger part.
+        // Decode the response first: most promise nothing, and requests are larger.
         let Ok(answer) = open_message::<RaftAnswer>(&answer) else { return };
         if !matches!(answer, RaftAnswer::Append(_) | RaftAnswer::Vote(_) | RaftAnswer::SnapshotInstalled(_)) {
             return;
@@ -477,7 +479,7 @@ impl Inner {
         let verdict = durable_quorum::judge(group, entry, &disks, &deciding);
         match verdict.or_else(|what| durable_quorum::judge(group, entry, &before, &deciding).map_err(|_| what)) {
             Err(what) => judges.report("acknowledged is durable on a quorum", Some(what)),
-            // Who has it knows now what is committed; who has another one there has not heard of it yet.
+            // Logs with this entry now have a known committed prefix. A log with another entry there is only behind.
             Ok(Some(term)) => {
                 let by = nodes.get(&by).map_or(term, |eye| eye.log.group(group).committed_by(term));
                 for (node, disk) in

@@ -1,47 +1,47 @@
-//! The snapshots on a disk as docs/internals/storage.md draws them, and what of them is damaged where it was durable. Written apart
-//! from the product's own reader, as the one of logs is.
+//! Reads snapshots as docs/internals/storage.md specifies them, and finds corruption in their durable files. Like the
+//! log reader, it is independent of the production code.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use crate::disk::SimDisk;
 
-/// In a length of a manifest: the machine's chunk goes on in the next file.
+/// A flag in a manifest's chunk length: the state machine's chunk continues in the next file.
 const CONTINUED: u32 = 1 << 31;
-/// Magic and partition of a manifest, and of a file `replica`.
+/// The size of the magic number and partition ID that start a manifest or a `replica` file.
 const HEAD: usize = 16;
 
-/// A file that is damaged, and that a replica cannot start without.
+/// A corrupt file that a replica needs in order to start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rot {
-    /// The group.
+    /// The ID of the Raft group.
     pub group: u64,
-    /// Whose file it is; none if that is what is damaged.
+    /// The replica that owns the file. `None` if that is unknown, as when the `replica` file itself is corrupt.
     pub replica: Option<u64>,
-    /// The file.
+    /// The path of the file.
     pub file: PathBuf,
 }
 
-/// What a disk has of one group.
+/// The snapshot files of one Raft group.
 #[derive(Default)]
 struct Files {
-    /// Whole snapshots by index, term and number.
+    /// The directories of complete snapshots, by index, term and number.
     snapshots: BTreeMap<(u64, u64, u64), PathBuf>,
-    /// The file `replica`.
+    /// The `replica` file, which names the owner.
     life: Option<PathBuf>,
 }
 
-/// Whose files these are.
+/// What the `replica` file says about the owner of the snapshots.
 enum Life {
     Lives(Option<u64>),
-    /// One that is gone, or has yet to begin: nothing here is needed.
+    /// The replica is erased or not initialized yet, so it needs none of the files.
     Over,
     Damaged,
 }
 
-/// What is damaged of the newest snapshot of each group that lives here, or of the file that says whose it is.
+/// The corrupt files in the newest snapshot of each live replica, or in its `replica` file.
 ///
-/// A file that is missing, or that has bytes which no sync has covered, is another judge's matter.
+/// Files that are missing or not fully synced are left to other checkers.
 pub fn damaged(disk: &SimDisk) -> Vec<Rot> {
     let mut groups: BTreeMap<u64, Files> = BTreeMap::new();
     for path in disk.paths().into_iter().filter(|path| path.starts_with("snapshots")) {
@@ -62,7 +62,8 @@ pub fn damaged(disk: &SimDisk) -> Vec<Rot> {
     groups.iter().filter_map(|(group, files)| files.rot(disk, *group)).collect()
 }
 
-/// The index and the chunks of a group's newest durable snapshot, unless that is at `known` or its files are not as they were written.
+/// The index and chunks of a Raft group's newest durable snapshot. Returns `None` if its index is `known` or a file is
+/// corrupt.
 pub fn newest(disk: &SimDisk, group: u64, known: Option<u64>) -> Option<(u64, Vec<Vec<u8>>)> {
     let home = Path::new("snapshots").join(group.to_string());
     disk.durable(|durable| {
@@ -79,7 +80,8 @@ pub fn newest(disk: &SimDisk, group: u64, known: Option<u64>) -> Option<(u64, Ve
     })
 }
 
-/// Index, term and number of a whole snapshot. What is in the making, or on its way out, has a name that begins with a word.
+/// Parses the index, term and number in the name of a complete snapshot. The name of one that is being written or
+/// deleted starts with a word.
 fn place(name: &str) -> Option<(u64, u64, u64)> {
     let mut parts = name.split('-').map(|part| part.parse().ok());
     let place = (parts.next()??, parts.next()??, parts.next()??);
@@ -93,7 +95,7 @@ impl Files {
             Life::Over => return None,
             Life::Damaged => return Some(Rot { group, replica: None, file: self.life.clone()? }),
         };
-        // Of two that reach as far any one will do.
+        // Any snapshot at the newest position will do, so all of them must be corrupt.
         let (newest, _) = self.snapshots.last_key_value()?;
         let reach_as_far = self.snapshots.iter().filter(|(place, _)| (place.0, place.1) == (newest.0, newest.1));
         let rotten: Option<Vec<PathBuf>> = reach_as_far.map(|(_, dir)| rotten_file(disk, dir)).collect();
@@ -101,7 +103,7 @@ impl Files {
     }
 }
 
-/// The first damaged file of a snapshot, if there is one.
+/// The first corrupt file of a snapshot, if there is one.
 fn rotten_file(disk: &SimDisk, dir: &Path) -> Option<PathBuf> {
     let path = dir.join("manifest");
     let manifest = durable(disk, &path)?;
@@ -113,7 +115,7 @@ fn rotten_file(disk: &SimDisk, dir: &Path) -> Option<PathBuf> {
     })
 }
 
-/// Length and checksum of each chunk file that a manifest names.
+/// The length and checksum of each chunk file in a manifest.
 fn chunks(manifest: &[u8]) -> Option<Vec<(u32, u32)>> {
     let meta = u32_at(manifest, HEAD)? as usize;
     let list = manifest.get(HEAD + 4 + meta..)?;
@@ -133,13 +135,13 @@ fn life(disk: &SimDisk, path: &Path) -> Life {
     }
 }
 
-/// The bytes of a file that is there and durable as a whole.
+/// The content of a file, if it exists and is fully synced.
 fn durable(disk: &SimDisk, path: &Path) -> Option<Vec<u8>> {
     let bytes = disk.paths().iter().any(|known| known == path).then(|| disk.bytes(path))?;
     (disk.synced_bytes(path) == bytes.len()).then_some(bytes)
 }
 
-/// What stands before the checksum at the end of a file, if it fits.
+/// The content of a file without its trailing checksum, if the checksum matches.
 fn sealed(bytes: &[u8]) -> Option<&[u8]> {
     let (body, crc) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
     (crc32fast::hash(body).to_le_bytes() == crc).then_some(body)

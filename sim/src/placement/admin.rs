@@ -29,7 +29,8 @@ const EXPECTED: [ErrorCode; 3] = [ErrorCode::NotFound, ErrorCode::Conflict, Erro
 pub(super) struct Admin {
     client: SimClient,
     chance: Chance,
-    /// How many drained nodes in a million are removed. The others are undrained, so that replicas move back.
+    /// The probability, in parts per million, that a drained node is removed. The others are undrained, so that
+    /// replicas move back.
     removes_ppm: u64,
     next: Instant,
     pending: Option<(LifecycleRequest, oneshot::Receiver<Result<(), AdminError>>)>,

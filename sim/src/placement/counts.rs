@@ -46,11 +46,11 @@ counts! {
     pauses,
     /// Metadata replicas that moved to another node.
     metadata_moves,
-    /// Of these, moves to a node that had one earlier.
+    /// Metadata moves to a node that had a metadata replica earlier.
     metadata_returns,
     /// Health reports that were checked.
     health_reports,
-    /// Of these, reports that had to say that some node cannot stop.
+    /// Health reports that had to say that some node cannot stop.
     degraded_health_reports,
 }
 

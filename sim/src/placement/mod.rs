@@ -46,7 +46,7 @@ pub(crate) fn options(seed: u64) -> PlacementOptions {
     PlacementOptions { planner, rebuild_empty_disk: true, ..PlacementOptions::default() }
 }
 
-/// Who was asked, when, and the answer.
+/// A health report, with the name of its source and the time of the request.
 type Answer = (String, Instant, ClusterHealth);
 
 /// The administrator and the placement checkers of a run.

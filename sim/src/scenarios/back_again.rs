@@ -1,8 +1,8 @@
-//! A voter that nobody reached for long is reached again. Raft leaves one that does not answer alone for a while between two calls; it must
-//! have what it lacks soon all the same.
+//! A voter becomes reachable again after a long time. Raft backs off between calls to an unresponsive voter, but the
+//! voter must still catch up quickly.
 //!
-//! 1. The voter is cut off from both others, which take writes.
-//! 2. It is reached again, and looked at until it has applied what the leader has.
+//! 1. Cut the voter off from the other two, which accept writes.
+//! 2. Restore its links, and wait until it has applied everything that the leader has.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use crate::world::now;
 
 /// Long enough for hundreds of calls to be lost.
 const AWAY: Duration = Duration::from_secs(20);
-/// Raft's pause of 200 ms, the next heartbeats, and some delays between zones.
+/// Covers Raft's backoff of 200 ms, the next heartbeats, and a few delays between zones.
 const BACK_WITHIN: Duration = Duration::from_millis(600);
 
-/// Plays it.
+/// Runs the scenario and returns its violations.
 pub fn play(seed: u64) -> Vec<Broken> {
     play_on(
         seed,
@@ -29,7 +29,7 @@ pub fn play(seed: u64) -> Vec<Broken> {
             stage.write_at_last(cast.leader).await?;
             stage.cut(cast.voter, cast.leader);
             stage.cut(cast.voter, cast.heir);
-            // What it lacks is sent to it in vain all the while.
+            // The leader keeps trying to send this write to the voter.
             stage.write_at_last(cast.leader).await?;
             stage.world.pass(AWAY).await;
             let leader = stage.leader().ok_or("nobody leads, or two do")?;
@@ -51,7 +51,7 @@ pub fn play(seed: u64) -> Vec<Broken> {
     )
 }
 
-/// What a machine's replica of the partition has applied.
+/// The applied index of the machine's replica.
 fn applied(stage: &Stage, place: usize) -> u64 {
     let node = stage.world.machines[place].node();
     node.and_then(|node| node.all_hosted().pop()).map_or(0, |hosted| hosted.view.reader().applied().0)

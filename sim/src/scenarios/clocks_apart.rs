@@ -1,8 +1,8 @@
-//! A leader whose clock is as slow as is declared, and voters whose clocks are as fast: by the leader's clock its lease
-//! lasts longer than by theirs. The margin of lease reads must cover that.
+//! The leader's clock is as slow as the drift bound allows, and the voters' clocks are as fast. The lease therefore
+//! lasts longer on the leader than on the voters, and the margin of lease reads must cover the difference.
 //!
-//! As with the restarted voter, the heir campaigns all the time, so that it may be elected as soon as the voter's lease has run
-//! out by the voter's clock. The leader's has not, by its own.
+//! As in `restarted_voter`, the successor campaigns continuously. It can win as soon as the lease has expired on the
+//! voter's clock, which is before it expires on the leader's.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use super::stage::{BY_LEASE, long_lease, play as play_on};
 use crate::judges::Broken;
 use crate::world::World;
 
-/// The most that can be declared, and nearly all of it drawn upon: the clocks are a fifth apart.
+/// The largest drift bound that can be configured. The clocks use nearly all of it, so their rates differ by a fifth.
 const DECLARED_PPM: u32 = 100_000;
 const RATE_PPM: i64 = 99_000;
 
-/// Plays it.
+/// Runs the scenario and returns its violations.
 pub fn play(seed: u64) -> Vec<Broken> {
     let timing = long_lease(DECLARED_PPM);
     play_on(seed, timing, set_clocks, async |stage| {
@@ -45,7 +45,7 @@ pub fn play(seed: u64) -> Vec<Broken> {
     })
 }
 
-/// The machine with the slow clock. The first one is the heir.
+/// The index of the machine with the slow clock. It is never the first one, which is the successor.
 fn slow(seed: u64) -> usize {
     1 + (seed % 2) as usize
 }

@@ -1,5 +1,5 @@
-//! Leadership goes home by itself under writes, and a leader that is told to end passes over a voter that has just died. Neither costs a
-//! writer the time of an election.
+//! Under writes, leadership moves to the preferred leader by itself. A leader that is asked to shut down then skips a
+//! voter that has just crashed. Neither transfer may delay a write by as long as an election.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use crate::judges::Broken;
 use crate::machine::Crash;
 use crate::world::{World, now};
 
-/// What this scenario judges.
+/// The name of this scenario's checker.
 pub const UNNOTICED: &str = "a hand-over holds no write up";
 const STEADY: Duration = Duration::from_secs(3);
 
-/// Plays it.
+/// Runs the scenario and returns its violations.
 pub fn play(seed: u64) -> Vec<Broken> {
     let evens_out = |world: &mut World| world.machines.iter_mut().for_each(|of| of.set_lead_after(Some(STEADY)));
     play_on(seed, RaftTiming::default(), evens_out, async |stage| {

@@ -1,6 +1,6 @@
-//! A leader stands still, as under SIGSTOP, for half of its lease, for all of it, and for five times as long. Strong reads
-//! come to it meanwhile and wait in it. When it goes on, others may have elected a leader and taken writes, and it must
-//! find out before it answers: by its lease, whose time ran on, and by asking a quorum.
+//! A leader is paused, as by SIGSTOP, for 0.5, 1 and 5 lease periods while linearizable reads queue up on it. The
+//! others may elect a new leader and accept writes meanwhile. When the old leader resumes, it must notice that before
+//! it responds: by its expired lease, or by asking a quorum.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use crate::judges::Broken;
 use crate::links::Links;
 use crate::world::now;
 
-/// How long the leader is held, in halves of its lease.
+/// The durations of the pauses, in half lease periods.
 const HALF_LEASES: [u32; 3] = [1, 2, 10];
 
-/// Plays it.
+/// Runs the scenario and returns its violations.
 pub fn play(seed: u64) -> Vec<Broken> {
     let timing = RaftTiming::default();
     play_on(
@@ -27,16 +27,16 @@ pub fn play(seed: u64) -> Vec<Broken> {
                 for halves in HALF_LEASES {
                     let cast = stage.cast(None).await?;
                     let others = [cast.heir, cast.voter];
-                    // The reader reaches the leader alone, so that it waits for it; the writer does not know who leads.
+                    // The reader can reach only the leader, so it waits there. The writer does not know the leader.
                     stage.write_at_last(cast.leader).await?;
                     others.iter().for_each(|other| stage.cut_client(cast.leader, *other));
                     let end: Instant = now() + timing.lease() / 2 * halves;
                     stage.world.machines[cast.leader].hold();
                     if halves > 4 {
-                        // Time enough for others to elect a leader, and for a write that the reads after it must show.
+                        // The pause is long enough for an election, and for a write that the following read must see.
                         stage.write_at_last(cast.heir).await?;
                     }
-                    // It waits in the leader until that goes on.
+                    // The read waits on the leader until it resumes.
                     let machine = &stage.world.machines[cast.leader];
                     let go_on = machine.go_on_at(end);
                     stage.read(cast.leader, level, Duration::from_secs(20)).await;

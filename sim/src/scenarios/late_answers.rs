@@ -1,8 +1,8 @@
-//! A leader whose voter answers late: nearly a heartbeat lies between when it asks for an acknowledgement and when that comes.
-//! The voter's lease runs from when it was asked, and the leader's must, too.
+//! A voter's responses reach the leader up to almost a heartbeat interval late. The voter's lease starts when it gets
+//! the request, so the leader must count its lease from the request too.
 //!
-//! As with the clocks that are apart, the heir campaigns all the time, and is elected as soon as the voter's lease has run
-//! out. An election comes within the time of a late answer or after it: the script is played several times.
+//! As in `clocks_apart`, the successor campaigns continuously and wins as soon as the voter's lease expires. The
+//! election does not always fall within the delay of a response, so the script repeats.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use super::stage::{BY_LEASE, play as play_on};
 use crate::judges::Broken;
 use crate::links::Links;
 
-/// How late answers are.
+/// The maximum delay of a response.
 const LATE: Duration = Duration::from_millis(450);
-/// How often the script is played under one seed.
+/// The number of repetitions per seed.
 const ROUNDS: u32 = 4;
 
-/// A lease of 2 s, and heartbeats that may be answered late.
+/// A lease of 2 s, and a heartbeat interval that tolerates the delay.
 fn timing() -> RaftTiming {
     RaftTiming {
         heartbeat: Duration::from_millis(600),
@@ -28,7 +28,7 @@ fn timing() -> RaftTiming {
     }
 }
 
-/// Plays it.
+/// Runs the scenario and returns its violations.
 pub fn play(seed: u64) -> Vec<Broken> {
     let timing = timing();
     play_on(

@@ -1,7 +1,9 @@
-//! Directed scenarios: scripts for what chance does not find. Each is played under many seeds, which draw all that the
-//! script leaves open (delays, election waits, clocks, event times), and is judged by the same judges as a run.
+//! Scripted scenarios, for situations that random runs rarely reach. The seed still determines whatever the script
+//! leaves open (delays, election timeouts, clocks and event times), and the usual checkers apply. Random runs do not
+//! depend on this module.
 //!
-//! To add one: a file with a function from a seed to what is broken, and a row of [`ALL`].
+//! Start reading at `harness.rs`. To add a scenario, write a function that takes a seed and returns violations, and add
+//! it to [`ALL`].
 
 mod back_again;
 mod clocks_apart;
@@ -34,11 +36,11 @@ pub use slow_voter::{HELD_IF_IT_HELPS, play as slow_voter};
 
 /// A scenario.
 pub struct Scenario {
-    /// Its name.
+    /// The name that `--only` accepts.
     pub name: &'static str,
-    /// What is tried.
+    /// What the scenario tests.
     pub what: &'static str,
-    /// Plays it under a seed, and says what is broken.
+    /// Runs the scenario with a seed and returns its violations.
     pub play: fn(u64) -> Vec<Broken>,
 }
 

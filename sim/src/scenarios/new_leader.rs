@@ -1,8 +1,8 @@
-//! A leader that has just been elected may have entries in its log that its predecessor acknowledged, and not know yet that
-//! they are committed. A strong read must wait until it has committed an entry of its own.
+//! A new leader may have entries that its predecessor acknowledged, without knowing yet that they are committed. A
+//! linearizable read must wait until it has committed an entry of its own.
 //!
-//! The leader dies at the moment at which it has acknowledged a write, before its followers hear of the commit. Whoever is
-//! elected is read at once.
+//! The leader crashes right after acknowledging a write, before its followers learn of the commit. The script then
+//! reads from the new leader immediately.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use crate::judges::Broken;
 use crate::machine::Crash;
 use crate::world::now;
 
-/// Deaths in one play.
+/// The number of leader crashes per seed.
 const TIMES: usize = 4;
 
-/// Plays it.
+/// Runs the scenario and returns its violations.
 pub fn play(seed: u64) -> Vec<Broken> {
     play_on(
         seed,
@@ -37,7 +37,7 @@ pub fn play(seed: u64) -> Vec<Broken> {
                     }
                     tokio::time::sleep(GRAIN).await;
                 };
-                // The client of its zone asks it, as it knows no other leader that lives.
+                // The client in the new leader's zone asks that node, because it knows no other live leader.
                 let level = if time % 2 == 0 { BY_READ_INDEX } else { BY_LEASE };
                 stage.read(elected, level, Duration::from_secs(2)).await;
                 stage.world.machines[cast.leader].start();

@@ -29,7 +29,8 @@ features: [{name: clicks, type: Int64}]
 ";
 const GROUP: &str = "shop/clicks@1";
 const SESSIONS: u64 = 8;
-/// An initial batch, the first of each session, and three without a session after each of its three attempts.
+/// The expected number of applied batches: an initial one, the first of each session, and three without a session after
+/// each of the session's three attempts.
 const APPLIED: u64 = 1 + SESSIONS * 10;
 /// Long enough for a definition or an entry to reach every replica.
 const SETTLE: Duration = Duration::from_secs(2);
@@ -37,7 +38,7 @@ const SETTLE: Duration = Duration::from_secs(2);
 /// The log index and the source sequence of each row, sorted.
 type Rows = Vec<(LogIndex, u64)>;
 
-/// Plays it.
+/// Runs the scenario and returns its violations.
 pub fn play(seed: u64) -> Vec<Broken> {
     play_on(
         seed,

@@ -1,10 +1,10 @@
-//! A voter that restarts has forgotten the lease that it granted. Were it to vote at once, a second leader could be elected
-//! while the first one believes in its lease, and the first one's lease reads would be stale.
+//! A restarted voter has forgotten the lease that it granted. If it voted immediately, a second leader could be elected
+//! while the first still trusts its lease and serves stale lease reads.
 //!
-//! 1. The heir is cut from the leader until the heir's own lease has run out. It campaigns, in vain: the voter honours the
-//!    leader's lease. The heir's log is complete.
-//! 2. The voter is cut from the leader, and restarts. The heir's next campaign reaches it.
-//! 3. Once one of the two leads, it takes a write. Then the old leader is read by its lease.
+//! 1. Cut the successor off from the leader until it campaigns. Its log is complete, but it loses because the voter
+//!    honors the leader's lease.
+//! 2. Cut the voter off from the leader and restart it. It gets the successor's next vote request.
+//! 3. Once one of the two leads, write to it. Then make lease reads on the old leader.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::stage::{BY_LEASE, long_lease, play as play_on};
 use crate::judges::Broken;
 use crate::machine::Crash;
 
-/// Plays it.
+/// Runs the scenario and returns its violations.
 pub fn play(seed: u64) -> Vec<Broken> {
     let timing = long_lease(10_000);
     play_on(
@@ -21,7 +21,7 @@ pub fn play(seed: u64) -> Vec<Broken> {
         |_| {},
         async |stage| {
             let cast = stage.cast(None).await?;
-            // The reader has the old leader in its zone, and knows that it leads. The writer knows no leader.
+            // The reader is in the old leader's zone and knows that it leads. The writer knows no leader.
             stage.write_at_last(cast.leader).await?;
             stage.world.pass(Duration::from_millis(500)).await;
             stage.cut(cast.leader, cast.heir);

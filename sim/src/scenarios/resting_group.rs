@@ -1,5 +1,5 @@
-//! A group rests, and each time something else befalls it: a write that one voter does not hear of, a voter that starts anew, a
-//! hand-over, the silence of its leader. Its leader changes for the last two alone.
+//! A quiescent partition meets a series of events: a write that one voter misses, the restart of a voter, leadership
+//! transfers, and a paused leader. Only the last two may change its leader.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use crate::judges::Broken;
 use crate::links::Links;
 use crate::machine::Crash;
 
-/// In which a group comes to rest, after a start too, and its leases run out.
+/// Long enough for a partition to become quiescent, even after a restart, and for its leases to expire.
 const QUIET: Duration = Duration::from_secs(5);
 
-/// Plays it.
+/// Runs the scenario and returns its violations.
 pub fn play(seed: u64) -> Vec<Broken> {
     let timing = RaftTiming::default();
     play_on(
@@ -29,14 +29,14 @@ pub fn play(seed: u64) -> Vec<Broken> {
 
             stage.cut(cast.leader, cast.voter);
             stage.write(cast.leader).await?;
-            // The voter rests still, and asks the other follower how fresh it is.
+            // The voter is still quiescent, and asks the other follower how fresh its data is.
             stage.world.pass(timing.pulse() * 2).await;
             stage.read(cast.voter, ReadLevel::default(), QUIET).await;
             rest(stage, &[cast.leader, cast.heir]).await?;
             stage.world.net.links(Links::heal);
             rest(stage, &[0, 1, 2]).await?;
 
-            // It lacks nothing now, and would win if the others did not stand by their leader.
+            // The voter's log is complete now, so it would win an election if the others did not support their leader.
             stage.cut(cast.leader, cast.voter);
             stage.world.machines[cast.voter].crash(Crash::Process);
             stage.world.machines[cast.voter].start();
@@ -70,7 +70,7 @@ pub fn play(seed: u64) -> Vec<Broken> {
     )
 }
 
-/// Lets time pass, after which the replicas of these machines must rest. Says in which term.
+/// Waits, and checks that the replicas on these machines are quiescent. Returns their term.
 async fn rest(stage: &mut Stage, places: &[usize]) -> Result<u64, String> {
     stage.world.pass(QUIET).await;
     let mut term = 0;
@@ -82,7 +82,7 @@ async fn rest(stage: &mut Stage, places: &[usize]) -> Result<u64, String> {
     Ok(term)
 }
 
-/// Somebody who waits for changes wakes nobody.
+/// Checks that a consumer that waits for changes does not wake the partition.
 async fn follow(stage: &mut Stage) -> Result<(), String> {
     let client = crate::run::connect(&mut stage.world, 0).await?;
     let opened = stage.world.pass_while(client.changes("shop/row@1", After::Now)).await;

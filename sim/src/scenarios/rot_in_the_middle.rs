@@ -1,10 +1,10 @@
-//! A bit flips in the middle of a voter's log, in entries that were acknowledged. The voter must not cut its log there and go
-//! on: with a second voter that never had them it would be a quorum that knows nothing of them.
+//! A bit flips in acknowledged entries in the middle of a voter's log. The voter must not truncate its log there and
+//! continue: together with a voter that never had the entries, it would form a quorum that has lost them.
 //!
-//! 1. The voter is cut off from both others. The leader and the heir take writes, which are acknowledged.
-//! 2. The heir dies, a bit of these writes flips on its disk, and it starts again.
-//! 3. The leader dies, and the voter is reached again. If the heir goes on, the two are a quorum. They are read.
-//! 4. The leader comes back: now there is a quorum that has it all, if nothing was cut.
+//! 1. Cut the voter off from the other two. The leader and the successor acknowledge writes.
+//! 2. Crash the successor, flip a bit of these writes on its disk, and restart it.
+//! 3. Crash the leader and reconnect the voter. Read from the two, which are a quorum if the successor continues.
+//! 4. Restart the leader and read again. Unless a log was truncated, a quorum now has all writes.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use crate::judges::Broken;
 use crate::links::Links;
 use crate::machine::Crash;
 
-/// Writes that the voter never has.
+/// The number of writes that the voter misses.
 const WRITES: usize = 6;
-/// How far before the end of the log the bit flips: within these writes, and before the last of them, which attests that
-/// what is before it is durable.
+/// The distance of the flipped bit from the end of the log, in bytes. It is within these writes but before the last
+/// one, which records the earlier ones as durable.
 const BEFORE_END: usize = 5_000;
 
-/// Plays it.
+/// Runs the scenario and returns its violations.
 pub fn play(seed: u64) -> Vec<Broken> {
     play_on(
         seed,
@@ -57,7 +57,7 @@ fn flip(stage: &Stage, place: usize) -> Result<(), String> {
     let disk = &stage.world.machines[place].disk;
     let segments = disk.paths().into_iter().filter(|path| path.starts_with("wal"));
     let segments: Vec<(PathBuf, usize)> = segments.map(|path| (path.clone(), disk.bytes(&path).len())).collect();
-    // The last one that is long enough; names are in the order of segments.
+    // Take the newest segment that is long enough. Segment names sort by age.
     let last = segments.into_iter().rev().find(|(_, len)| *len > 2 * BEFORE_END);
     let (path, len) = last.ok_or("no segment is long enough")?;
     disk.flip(&path, len - BEFORE_END, 3);

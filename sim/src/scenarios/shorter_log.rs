@@ -1,5 +1,5 @@
-//! A leader falls silent just after a write that one follower has missed. That one cannot be elected, and if it is its turn to campaign first, the
-//! other does not wait for Raft's timers.
+//! The leader is paused just after a write that one follower has missed. That follower cannot win an election. If it
+//! campaigns first, the other follower must be elected without waiting for Raft's timers.
 
 use stoa_client::ReadLevel;
 use stoa_raft::RaftTiming;
@@ -8,10 +8,10 @@ use super::stage::play as play_on;
 use crate::judges::Broken;
 use crate::links::Links;
 
-/// Plays it.
+/// Runs the scenario and returns its violations.
 pub fn play(seed: u64) -> Vec<Broken> {
     let timing = RaftTiming::default();
-    // No timer of Raft runs out before.
+    // No Raft timer fires earlier than this.
     let limit = timing.lease() + timing.election_min;
     play_on(
         seed,

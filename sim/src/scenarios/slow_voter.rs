@@ -1,5 +1,6 @@
-//! A writer goes as fast as it can while the device of one voter is well, slow, hangs, and is well again. The writer is held back while it is
-//! slow, and only then; small writes never are. If the writer is a load, a lighter stream is not held either.
+//! A client writes as fast as it can while one voter's disk is healthy, slow, hung, and healthy again. The writer must
+//! be throttled only while the disk is slow. Small writes are never throttled, and neither is a lighter stream if the
+//! heavy writer is a bulk load.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::judges::Broken;
 use crate::run::{FORM_LIMIT, connect};
 use crate::world::{SimClient, World, now};
 
-/// What this scenario judges.
+/// The name of this scenario's checker.
 pub const HELD_IF_IT_HELPS: &str = "heavy writers wait where that helps, and nowhere else";
 
 const PICTURES: &str = "
@@ -26,22 +27,23 @@ features: [{name: bytes, type: Binary}]
 ";
 
 const BATCH_BYTES: usize = 32 << 10;
-/// The share of its speed that tells a writer who is held from one who is not. It goes free for a moment whenever the voter has caught up.
+/// A writer below this share of its normal rate counts as throttled. It still runs freely for a moment whenever the
+/// voter has caught up.
 const HELD_SHARE: f64 = 0.5;
-/// For how long a rate is measured.
+/// The duration of one rate measurement.
 const WATCHED: Duration = Duration::from_secs(1);
-/// In which the leader finds out that a voter lags, and the writer has used up what it had saved.
+/// The time for the leader to notice a lagging voter, and for the writer to use up its burst allowance.
 const FOUND_SLOW: Duration = Duration::from_millis(1_500);
-/// In which it finds out that one stands still, and the last batch that was held has gone.
+/// The time for the leader to notice a stalled voter, and for the last throttled batch to finish.
 const FOUND_STILL: Duration = Duration::from_millis(3_500);
-/// What each operation of the slow device takes.
+/// The latency of each operation on the slow disk.
 const SLOW: Duration = Duration::from_millis(150);
-/// What a write may take that is not held: some delays between zones, and syncs.
+/// The longest time for a write that is not throttled: a few syncs and delays between zones.
 const AT_ONCE: Duration = Duration::from_millis(60);
-/// And one that is held.
+/// The longest time for a throttled write.
 const HELD_MAX: Duration = Duration::from_millis(1_100);
 
-/// Plays it.
+/// Runs the scenario and returns its violations.
 pub fn play(seed: u64) -> Vec<Broken> {
     let with_room = |world: &mut World| world.machines.iter_mut().for_each(|of| of.set_log_bytes(256 << 20));
     play_on(seed, RaftTiming::default(), with_room, async |stage| {
@@ -88,7 +90,7 @@ fn judge(stage: &mut Stage, holds: bool, what: impl FnOnce() -> String) {
     stage.world.broken.extend((!holds).then(|| Broken { judge: HELD_IF_IT_HELPS, what: what() }));
 }
 
-/// Writes one batch again and again.
+/// Writes the same large batch repeatedly.
 struct HeavyWriter {
     client: SimClient,
     partition: PartitionId,
@@ -118,7 +120,7 @@ impl HeavyWriter {
         Ok(Self { client, partition: self.partition, batch: self.batch.clone() })
     }
 
-    /// Writes for so long, and says how many bytes a second were taken.
+    /// Writes for `duration`, and returns the accepted bytes per second.
     async fn rate(&self, stage: &mut Stage, lasts: Duration) -> Result<f64, String> {
         let (began, mut bytes) = (now(), 0);
         let options = WriteOptions { deadline: FORM_LIMIT, ..WriteOptions::default() };

@@ -1,4 +1,4 @@
-//! A small cluster whose parts are known: one partition, three nodes, and a client in the zone of each.
+//! The cluster that scenarios run on: one partition, three nodes, and a client in each node's zone.
 
 use std::time::Duration;
 
@@ -18,23 +18,24 @@ use crate::trace::Trace;
 use crate::workload::{CATALOG, Shared, Worker};
 use crate::world::{World, now};
 
-/// The timers of simulated time have this grain.
+/// The resolution of simulated timers.
 pub(super) const GRAIN: Duration = Duration::from_millis(1);
 
-/// A strong read by lease.
+/// A linearizable read that is confirmed by the leader's lease.
 pub(super) const BY_LEASE: ReadLevel = ReadLevel::Linearizable { by: ConfirmBy::Lease };
-/// A strong read by read index.
+/// A linearizable read that is confirmed by ReadIndex.
 pub(super) const BY_READ_INDEX: ReadLevel = ReadLevel::Linearizable { by: ConfirmBy::ReadIndex };
-/// Strong reads by the leader's next heartbeat.
+/// A linearizable read that is confirmed by the leader's next heartbeat.
 pub(super) const BY_HEARTBEAT: ReadLevel = ReadLevel::Linearizable { by: ConfirmBy::Heartbeat };
 
-/// A lease of 2 s, and election waits that are much shorter: whoever campaigns does so within the lease of others.
+/// A lease of 2 s with a much shorter minimum election timeout, so that candidates campaign while the others' leases
+/// still run.
 pub(super) fn long_lease(clock_drift_ppm: u32) -> RaftTiming {
     let election_max = Duration::from_secs(2);
     RaftTiming { election_max, clock_drift_ppm, ..RaftTiming::default() }
 }
 
-/// The cluster.
+/// The cluster of a scenario, with its clients.
 pub(super) struct Stage {
     pub(super) world: World,
     shared: Shared,
@@ -42,18 +43,18 @@ pub(super) struct Stage {
     pub(super) workers: Vec<Worker>,
 }
 
-/// Who plays what, as places of machines.
+/// The index of the machine in each role.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Cast {
     /// The partition's leader.
     pub(super) leader: usize,
-    /// A voter: the node that clients ask first when they know no leader.
+    /// The follower that clients ask first when they know no leader.
     pub(super) heir: usize,
-    /// The other voter.
+    /// The other follower.
     pub(super) voter: usize,
 }
 
-/// Plays a script under a seed; says what is broken. A script that cannot be played is broken, too.
+/// Runs a script with `seed` and returns its violations. A step of the script that fails is one of them.
 pub(super) fn play(
     seed: u64,
     timing: RaftTiming,
@@ -67,7 +68,7 @@ pub(super) fn play(
         let trace = Trace::new(now(), None).expect("a trace without a file needs nothing");
         let shared = Shared::new(History::new(EventRule::Newest), trace.clone(), &plan).with_faults();
         let mut world = World::new(plan, trace, now());
-        // The script says who leads.
+        // Only the script may move leadership.
         world.machines.iter_mut().for_each(|machine| machine.set_lead_after(None));
         tune(&mut world);
         let mut stage = Stage { world, shared, workers: Vec::new() };
@@ -106,7 +107,8 @@ impl Stage {
         Ok(())
     }
 
-    /// Finds out who leads, and sees to it that it is this machine, or else any but the one that clients ask first.
+    /// Transfers leadership to the machine `wanted`, or else to any machine but the one that clients ask first, and
+    /// returns the roles.
     pub(super) async fn cast(&mut self, wanted: Option<usize>) -> Result<Cast, String> {
         let end = now() + FORM_LIMIT;
         let (heir, replicas) = self.replicas()?;
@@ -132,7 +134,7 @@ impl Stage {
         Err("the partition does not get the leader that is wanted".into())
     }
 
-    /// The place of the partition's first replica in the map, and all with their numbers.
+    /// The machine index of the partition's first replica in the map, and the machine index and ID of every replica.
     fn replicas(&self) -> Result<(usize, Vec<(usize, ReplicaId)>), String> {
         let node = self.world.machines[0].node().ok_or("the first node does not run")?;
         let state = node.state();
@@ -141,13 +143,13 @@ impl Stage {
         Ok((replicas.first().ok_or("the partition has no replica")?.0, replicas))
     }
 
-    /// Whether a machine's replica of the partition thinks that it leads.
+    /// Whether the machine's replica believes that it is the leader.
     pub(super) fn leads(&self, place: usize) -> bool {
         let node = self.world.machines[place].node();
         node.is_some_and(|node| node.all_hosted().iter().any(|hosted| hosted.replica.leads()))
     }
 
-    /// The one that leads, if there is exactly one.
+    /// The index of the leader's machine, if there is exactly one leader.
     pub(super) fn leader(&self) -> Option<usize> {
         let mut leaders = (0..self.world.machines.len()).filter(|place| self.leads(*place));
         leaders.next().filter(|_| leaders.next().is_none())
@@ -165,20 +167,20 @@ impl Stage {
         Ok(())
     }
 
-    /// Cuts the link between two machines, both ways.
+    /// Cuts the link between two machines in both directions.
     pub(super) fn cut(&self, one: usize, other: usize) {
         let name = |place: usize| Ends::Process(format!("n{}", self.world.machines[place].id()));
         self.lay(name(one), name(other), Effect::Cut);
         self.lay(name(other), name(one), Effect::Cut);
     }
 
-    /// Messages from one machine to another are late, by up to `late`.
+    /// Delays all messages from one machine to another by up to `late`.
     pub(super) fn delay(&self, from: usize, to: usize, late: Duration) {
         let name = |place: usize| Ends::Process(format!("n{}", self.world.machines[place].id()));
         self.lay(name(from), name(to), Effect::Late(1_000_000, late));
     }
 
-    /// Cuts the way from a client to a machine.
+    /// Drops all messages from a client to a machine.
     pub(super) fn cut_client(&self, client: usize, machine: usize) {
         let node = format!("n{}", self.world.machines[machine].id());
         self.lay(Ends::Process(format!("c{client}")), Ends::Process(node), Effect::Cut);
@@ -191,12 +193,12 @@ impl Stage {
         });
     }
 
-    /// All keys: of so many that are written anew, some get a newer event than they had.
+    /// All shared keys. There are enough that a write of all of them gives some key a newer event.
     pub(super) fn keys(&self) -> Vec<i64> {
         (0..self.world.plan.keys).collect()
     }
 
-    /// Writes all keys; an error if they are not acknowledged.
+    /// Writes all keys once. Fails unless all of them are acknowledged.
     pub(super) async fn write(&mut self, client: usize) -> Result<(), String> {
         let keys = self.keys();
         match self.workers[client].write_keys(&keys).await {
@@ -205,7 +207,7 @@ impl Stage {
         }
     }
 
-    /// Writes all keys, again and again until they are acknowledged.
+    /// Writes all keys, and retries until they are acknowledged.
     pub(super) async fn write_at_last(&mut self, client: usize) -> Result<(), String> {
         let end = now() + FORM_LIMIT;
         while now() < end {
@@ -216,7 +218,7 @@ impl Stage {
         Err(format!("no write of client {client} is acknowledged within {FORM_LIMIT:?}"))
     }
 
-    /// Lets time pass, with reads by lease that keep the leader awake: one that rests has no lease.
+    /// Lets time pass while lease reads keep the leader awake. A quiescent leader has no lease.
     pub(super) async fn keep_lease(&mut self, leader: usize, time: Duration) -> Result<(), String> {
         let end = now() + time;
         while now() < end {
@@ -228,7 +230,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Reads all keys; the judges look at what comes.
+    /// Reads all keys and checks the results. Returns whether all keys were answered.
     pub(super) async fn read(&mut self, client: usize, level: ReadLevel, deadline: Duration) -> bool {
         let keys = self.keys();
         self.workers[client].read_at(&keys, Demand::Any, level, deadline).await

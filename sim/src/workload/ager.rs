@@ -1,8 +1,8 @@
-//! Somebody who writes rows that expire: to a group with a time to live of some seconds, with event times now and long ago,
-//! ties, partial rows and deletes, each key by itself and each call after the last, and reads them at every level.
+//! The `aging` workload writes rows with a TTL of a few seconds, and reads them locally and linearizably. It uses
+//! current and old event times, ties, partial rows and deletes.
 //!
-//! So what stands of a key is known, and `judges/lifetimes.rs` knows what must be shown of it. A key of whose write nobody
-//! knows the outcome is given up, and another one comes in its place.
+//! It makes one call at a time, for one key, so `checkers/ttl.rs` knows the state of each key. If the outcome of a
+//! write is unknown, the key is replaced by a new one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,38 +23,38 @@ use crate::plan::{FaultKind, Plan};
 use crate::world::{SimClient, now};
 
 const JUDGE: &str = "rows live as long as their group says";
-/// The names of the group and the view, for those who look after the catalog.
+/// The name of the feature group and its view. The catalog workload ignores them.
 pub(super) const GROUP: &str = "shop/aging@1";
-/// Keys begin here: nobody else writes them.
+/// The start of a key range that no other workload writes.
 const FIRST_KEY: i64 = 3_000_000;
-/// Keys that are worked on at a time.
+/// The number of keys in use at a time.
 const KEYS: usize = 16;
 const PAUSE_MAX: Duration = Duration::from_millis(60);
 const TTL_S: i64 = 8;
 const HORIZON_S: i64 = 8;
 
-/// Calendars are off by a second in either direction, stamps are bounded a second above those of others, and a question
-/// takes up to half of one; clocks drift within what is declared.
+/// How far a partition's time may be ahead. Wall clocks are off by up to 1 s in either direction, a timestamp may
+/// exceed the peers' clocks by 1 s, asking them takes up to 0.5 s, and clocks drift within their bound.
 const AHEAD_US: i64 = 3_500_000;
-/// A calendar is off by a second, and its partition's time is on its way.
+/// How far a leader's timestamp may be behind: 1 s of wall-clock error, plus the delay of the partition's time.
 const STAMP_BEHIND_US: i64 = 2_000_000;
-/// And a leader lets the log be a second behind.
+/// How far a replica's time may be behind. In addition to the above, a leader lets the log's time lag by 1 s.
 const BEHIND_US: i64 = 4_500_000;
 
-/// A distance that nothing exceeds.
+/// A bound that is never reached.
 const FOR_EVER_US: i64 = i64::MAX / 8;
 
-/// One key.
+/// A key and its model.
 struct Key {
     number: i64,
     lifetime: Lifetime,
-    /// What its writer has had acknowledged.
+    /// The position of the key's last acknowledged write.
     position: Position,
-    /// The event that was sent last, and its sequence.
+    /// The event time and sequence of the last applied write.
     last: Option<(i64, u64)>,
 }
 
-/// The one who writes what expires.
+/// The client of the TTL workload.
 pub struct Ager {
     client: SimClient,
     shared: Shared,
@@ -63,16 +63,16 @@ pub struct Ager {
     keys: Vec<Key>,
     next_key: i64,
     next_sequence: u64,
-    /// Whether it writes no partial rows: while programs of before take part, nobody knows by which rule one is applied.
+    /// Whether to avoid partial rows. During an upgrade, it is unknown which rule applies them.
     whole_rows: bool,
 }
 
 impl Ager {
-    /// One whose group is not defined yet.
+    /// Creates the workload. It defines its feature group when it starts.
     pub fn new(client: SimClient, shared: Shared, plan: &Plan) -> Self {
         let chance = Chance::new(plan.seed, "ager");
         let on_expired = *chance.pick(&[OnExpired::Expire, OnExpired::ServeLast]);
-        // Where a device does not take what a leader would stamp, or clocks stop or jump, time may be behind.
+        // The partition's time can lag without bound if a disk cannot store timestamps, or if clocks stop or jump.
         let holds_time = |kind: &FaultKind| {
             use FaultKind::{FailedSync, FullDisk, HungDisk, LongFullDisk, SlowDisk};
             kind.stops_clocks()
@@ -85,7 +85,7 @@ impl Ager {
             ttl_us: TTL_S * 1_000_000,
             horizon_us: HORIZON_S * 1_000_000,
             on_expired,
-            // Two calendars that are ahead within a moment of each other may bound each other.
+            // Two wall clocks that jump ahead at about the same time can confirm each other.
             ahead_us: if jumps { FOR_EVER_US } else { AHEAD_US },
             stamp_behind_us: if is_held { FOR_EVER_US } else { STAMP_BEHIND_US },
             behind_us: (!is_held).then_some(BEHIND_US),
@@ -94,7 +94,7 @@ impl Ager {
         Self { client, shared, chance, terms, keys, next_key: FIRST_KEY, next_sequence: 1 << 20, whole_rows }
     }
 
-    /// Works until told to stop.
+    /// Runs until `stop` is set.
     pub async fn work(mut self, stop: Arc<AtomicBool>) {
         let stopped = || stop.load(Ordering::Relaxed);
         let (writers, view, set) = loop {
@@ -129,7 +129,7 @@ impl Ager {
         }
     }
 
-    /// Defines the group and its view, until every node speaks of times to live, and opens them.
+    /// Defines and opens the feature group and its view. This fails until every node supports TTLs.
     async fn open(&self) -> Result<(Writers, View<SimTransport>, PartitionSetId), String> {
         let on_expired = match self.terms.on_expired {
             OnExpired::Expire => "expire",
@@ -151,13 +151,13 @@ impl Ager {
         Ok((writers, view, group.definition().set))
     }
 
-    /// True time.
+    /// The true time, in microseconds since the Unix epoch.
     fn true_us(&self) -> i64 {
         WALL_BASE_US + (now() - self.shared.start).as_micros() as i64
     }
 
-    /// Most events are of now; some are old, or expired when they come; some have the time of the one before, with a
-    /// sequence above or below.
+    /// Draws an event time and sequence. Most events are current, some are old or already expired, and some tie with
+    /// the previous event, with a higher or lower sequence.
     fn draw_event(&mut self, last: Option<(i64, u64)>) -> (i64, u64) {
         let (second, now_us) = (1_000_000, self.true_us());
         self.next_sequence += 2 + self.chance.below(5);
@@ -173,7 +173,7 @@ impl Ager {
         }
     }
 
-    /// Writes a key; whether it is known what became of that.
+    /// Writes a key, and returns whether its state is still known.
     async fn write(&mut self, key: &mut Key, writers: &Writers, set: PartitionSetId) -> bool {
         let event = self.draw_event(key.last);
         let value = event.1 as i64;
@@ -268,7 +268,7 @@ impl Ager {
     }
 }
 
-/// Those who give both features, and the first alone.
+/// One writer for both features, and one for only the first.
 struct Writers {
     both: stoa_client::GroupWriter<SimTransport>,
     first: stoa_client::GroupWriter<SimTransport>,

@@ -1,9 +1,9 @@
-//! Somebody who changes the catalog while faults strike: appends features to the group that clients write, widens and drops
-//! some and gives others further names, defines new groups and views, says again what stands, and asks for what must be
-//! refused, by the call of `stoa apply`.
+//! The `catalog` workload changes the catalog under faults, with the call that `stoa apply` makes. It appends, widens,
+//! drops and aliases features of the shared feature group, adds feature groups and views, repeats existing definitions,
+//! and submits invalid ones.
 //!
-//! One request is settled before the next is made, as a person does it: one whose outcome is open is made again until it
-//! is known. So what the catalog must hold is known, too, and in the end it must hold that and nothing else on every node.
+//! It retries each request until the outcome is known before it makes the next one. The expected catalog is therefore
+//! known, and at the end every node must have exactly that.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,11 +24,11 @@ use crate::judges::{Broken, whole_changes};
 use crate::world::{SimClient, now};
 
 const CALL_LIMIT: Duration = Duration::from_secs(2);
-/// Between two attempts at one request.
+/// The pause between two attempts of a request.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Features that a run appends to the group at the most.
+/// The maximum number of features that a run appends to the shared feature group.
 const APPENDED_MAX: usize = 8;
-/// Further names of one feature.
+/// The maximum number of aliases of one feature.
 const ALIASES_MAX: usize = 2;
 const TYPES: [FeatureType; 8] = [
     FeatureType::Int8,
@@ -40,11 +40,11 @@ const TYPES: [FeatureType; 8] = [
     FeatureType::Array(ItemType::Int64),
     FeatureType::FixedArray { items: 3 },
 ];
-/// Keys that nobody else uses: those of the rows with appended features.
+/// The start of the key range for rows with appended features. No other workload uses it.
 const FIRST_KEY: i64 = 2_000_000;
 const JUDGE: &str = "the catalog is what was defined";
 
-/// What is to become of a request.
+/// The expected outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Should {
     BeTaken,
@@ -55,19 +55,19 @@ struct Asked {
     text: String,
     definitions: Vec<Definition>,
     should: Should,
-    /// Whether it may have been taken by a call whose answer was lost.
+    /// Whether an attempt whose response was lost may have applied it.
     unsure: bool,
 }
 
-/// The one who defines.
+/// The client of the catalog workload.
 pub struct Definer {
     client: SimClient,
     shared: Shared,
     chance: Chance,
     pause: Duration,
-    /// By kind and full name: what was acknowledged last.
+    /// The last acknowledged definitions, by kind and full name.
     stands: BTreeMap<String, Definition>,
-    /// How often the group that clients write has changed.
+    /// How often the shared feature group has changed.
     changes: u32,
     groups: u32,
     views: u32,
@@ -76,7 +76,7 @@ pub struct Definer {
 }
 
 impl Definer {
-    /// One that knows the catalog with which a run begins.
+    /// Creates the workload, which starts from the run's initial catalog.
     pub fn new(client: SimClient, shared: Shared, seed: u64) -> Self {
         let chance = Chance::new(seed, "definer");
         let pause = chance.between(Duration::from_millis(500), Duration::from_secs(5));
@@ -88,7 +88,7 @@ impl Definer {
         Self { client, shared, chance, pause, stands, changes, groups, views, version, open }
     }
 
-    /// Works until told to stop; one request may be open then.
+    /// Runs until `stop` is set. One request may still be pending then.
     pub async fn work(mut self, stop: Arc<AtomicBool>) -> Self {
         loop {
             let end = now() + self.chance.between(Duration::from_millis(100), self.pause);
@@ -108,10 +108,10 @@ impl Definer {
         }
     }
 
-    /// Settles the request that is open, in a cluster that is whole.
+    /// Completes the pending request in a healed cluster.
     ///
     /// # Errors
-    /// If it is not settled in time.
+    /// If its outcome is still unknown after `limit`.
     pub async fn finish(&mut self, limit: Duration) -> Result<(), String> {
         let end = now() + limit;
         while let Some(open) = &self.open {
@@ -123,7 +123,7 @@ impl Definer {
         Ok(())
     }
 
-    /// Judges what a node has of the catalog, when all is over.
+    /// Checks a node's catalog at the end of the run.
     pub fn judge(&self, node: u64, state: &RootState) -> Option<String> {
         let projects = state.catalog.projects().cloned().map(Definition::Project);
         let entities = state.catalog.entities().cloned().map(Definition::Entity);
@@ -131,7 +131,7 @@ impl Definer {
         let views = state.catalog.views().map(|known| Definition::View(known.definition.clone()));
         let grants = state.catalog.grants().cloned().map(Definition::Grant);
         let all = projects.chain(entities).chain(groups).chain(views).chain(grants);
-        // What expires is defined by those who write it, and what some may not read by those who own it.
+        // Ignore the definitions of other workloads.
         let mut there: BTreeMap<String, Definition> = all.map(|what| (name_of(&what), what)).collect();
         there.retain(|name, _| !name.ends_with(super::ager::GROUP) && !name.contains(whole_changes::PROJECT));
         there.retain(|name, _| !name.ends_with(super::ingester::GROUP) && !name.contains(super::eraser::ENTITY));
@@ -151,11 +151,11 @@ impl Definer {
         (grown != Some(wanted)).then(|| format!("node {node} has schema {grown:?} of {NAME}, and it came to {wanted}"))
     }
 
-    /// Writes rows with the features that were appended, and reads them by a view of them, with the defaults of a row that
-    /// names none; in a cluster that is whole.
+    /// In a healed cluster, writes rows with the appended features and reads them through a view. A row that omits the
+    /// features must return their defaults.
     ///
     /// # Errors
-    /// If that does not work.
+    /// If a call fails or returns wrong values.
     pub async fn use_appended(&self, client: &SimClient, at: usize) -> Result<(), String> {
         let Some(view) = self.stands.get(&format!("view shop/more@{}", self.views)) else { return Ok(()) };
         let Definition::View(view) = view else { unreachable!("it is one") };
@@ -226,7 +226,7 @@ impl Definer {
         Asked { definitions: parse(&text), text, should: Should::BeTaken, unsure: false }
     }
 
-    /// The group that clients write, as it stands.
+    /// The current definition of the shared feature group.
     fn row_group(&self) -> &GroupDefinition {
         match &self.stands["group shop/row@1"] {
             Definition::Group(group) => group,
@@ -234,14 +234,14 @@ impl Definer {
         }
     }
 
-    /// Whether a view reads the feature at this place.
+    /// Whether a view reads the feature with this index.
     fn is_read(&self, at: usize) -> bool {
         let feature = &self.row_group().features[at];
         let reads = |view: &ViewDefinition| view.features.iter().any(|read| feature.is_called(&read.feature));
         self.stands.values().any(|what| matches!(what, Definition::View(view) if reads(view)))
     }
 
-    /// The group that clients write after one change, and what is to become of it.
+    /// The shared feature group with one random change, and the expected outcome of that request.
     fn changed(&self) -> (GroupDefinition, Should) {
         let mut group = self.row_group().clone();
         let first = crate::rows::FEATURES.len();
@@ -266,7 +266,7 @@ impl Definer {
                 feature.aliases.push(alias);
             }
             _ => {
-                // One that can be widened, if there is any.
+                // Widen a feature, if any can be widened.
                 let wider = |ty| match ty {
                     FeatureType::Int8 => Some(FeatureType::Int32),
                     FeatureType::Int32 => Some(FeatureType::Int64),
@@ -292,7 +292,7 @@ impl Definer {
         }
     }
 
-    /// A view of the group's first feature and some of those that were appended, by any of their names.
+    /// The definition of a view with the first feature and some appended ones, each under any of its names.
     fn view(&self, version: u32) -> String {
         let head = "kind: feature_view\nproject: shop\nname: more\nentities: [item]";
         let mut text = format!("{head}\nversion: {version}\nfeatures:\n  - {{group: {NAME}, feature: number}}\n");
@@ -304,20 +304,20 @@ impl Definer {
         text
     }
 
-    /// Something that the catalog must not take, some of it behind something that it would.
+    /// Definitions that the catalog must reject. Some follow a valid definition in the same request.
     fn unfit(&self) -> String {
         let next = extra_group(self.groups + 1, "Int64");
         let nowhere = "kind: feature_view\nproject: shop\nname: nowhere\nversion: 1\nentities: [item]\nfeatures:\n";
         match self.chance.below(6) {
-            // Another type of a feature that stands, and another storage.
+            // An incompatible type or storage for an existing feature.
             0 => first_group().replace("type: Bool", "type: Int8"),
             4 => first_group().replace("4>'}", "4>', storage: float16}"),
-            // Features taken away.
+            // A missing feature.
             1 => first_group().replace("  - {name: vector, type: 'FixedArray<Float32, 4>'}\n", ""),
-            // All or nothing: the group before it must not be there.
+            // Requests are atomic, so the valid feature group must not be created either.
             2 => format!("{next}---\n{nowhere}  - {{group: {NAME}, feature: no_such_feature}}\n"),
             3 => next.replace("entity: item", "entity: nothing"),
-            // A view that stands, with other features.
+            // Different features for an existing view.
             _ => {
                 let other = "kind: feature_view\nproject: shop\nname: row\nversion: 1\nentities: [item]\nfeatures:\n";
                 format!("{other}  - {{group: {NAME}, feature: text}}\n")
@@ -325,7 +325,7 @@ impl Definer {
         }
     }
 
-    /// Asks once for what is open.
+    /// Makes one attempt at the pending request.
     async fn ask(&mut self) {
         let Some(Asked { text, definitions, should, unsure }) = self.open.take() else { return };
         self.shared.trace.note(format_args!("define {text:?}"));
@@ -338,7 +338,7 @@ impl Definer {
                 }
                 let new = definitions.iter().any(|what| self.stands.get(&name_of(what)) != Some(what));
                 let counted = (answer.created + answer.unchanged) as usize == definitions.len();
-                // What was taken by a call whose answer was lost is called unchanged by the next one.
+                // If an attempt with a lost response has applied the request, the next one reports it as unchanged.
                 let told = new || answer.created == 0;
                 if !counted || !told || answer.version < self.version || (new && answer.version == self.version) {
                     let before = self.version;
@@ -347,7 +347,7 @@ impl Definer {
                 self.version = answer.version;
                 self.take(definitions, new);
             }
-            // Some node is of an earlier program, which could not read it. It is given up.
+            // Some node runs an older release that could not decode the request, so drop it.
             Err(error) if is_too_early(&error) && !unsure => {}
             Err(error) if is_too_early(&error) => self.open = Some(Asked { text, definitions, should, unsure }),
             Err(error) if error.class() == ErrorClass::Reject => {
@@ -378,13 +378,13 @@ impl Definer {
     }
 }
 
-/// The group that clients write, as it was at first.
+/// The initial definition of the shared feature group.
 fn first_group() -> String {
     let documents = CATALOG.split("---\n").find(|document| document.contains("kind: feature_group"));
     documents.expect("the catalog has the group").to_owned()
 }
 
-/// Whether the cluster is at too early a version for what was asked.
+/// Whether the request was rejected because the cluster version is too low.
 pub(super) fn is_too_early(error: &AdminError) -> bool {
     let AdminError::Rejected { error, .. } = error else { return false };
     error.refusal().is_some_and(|refusal| refusal.code == ErrorCode::WrongVersion)
@@ -399,7 +399,7 @@ fn parse(text: &str) -> Vec<Definition> {
     stoa_definitions::parse_definitions("catalog", text).expect("definitions of our own are well formed")
 }
 
-/// The kind and the name of what a definition defines.
+/// The kind and full name of a definition.
 fn name_of(definition: &Definition) -> String {
     match definition {
         Definition::Project(project) => format!("project {}", project.name),
@@ -427,7 +427,7 @@ fn some_value(ty: FeatureType) -> Value {
     }
 }
 
-/// What a default is set to.
+/// The value to use as a feature's default.
 fn another_value(ty: FeatureType) -> Value {
     match ty {
         FeatureType::Int8 | FeatureType::Int32 | FeatureType::Int64 => Value::Int(-7),
@@ -446,13 +446,13 @@ fn bytes_of(value: &Value, ty: FeatureType) -> Vec<u8> {
     bytes
 }
 
-/// What a row has that was written without the feature.
+/// The value that is read from a row that was written without the feature.
 fn default_of(feature: &Feature) -> Value {
     let bytes = feature.default_as_read();
     bytes.map_or(Value::Null, |bytes| Value::decode(feature.ty, &bytes).expect("the catalog checks defaults"))
 }
 
-/// A value that was written, as it is read.
+/// The value that is read back after the feature's storage has reduced its precision.
 fn as_read(value: &Value, feature: &Feature) -> Value {
     let Some(storage) = feature.storage else { return value.clone() };
     let bytes = storage.as_read(&bytes_of(value, feature.ty));

@@ -18,9 +18,9 @@ use crate::faults::FaultKind;
 use crate::judges::Broken;
 use crate::world::{SimClient, World, now};
 
-/// The name of the check.
+/// The checker's name.
 pub const JUDGE: &str = "a purge leaves no erased value";
-/// The period of every simulated node.
+/// The purge period of every simulated node.
 pub const PURGE_PERIOD: Duration = Duration::from_secs(60);
 pub(super) const ENTITY: &str = "person";
 const GROUP: &str = "shop/persons@1";
@@ -54,7 +54,7 @@ enum Step {
 }
 
 impl Eraser {
-    /// One that has written nothing yet.
+    /// Creates the workload.
     pub fn new(client: SimClient, shared: Shared, world: &World) -> Self {
         // An old disk image brings values back.
         let machines = world.machines.iter().filter(|_| !world.plan.faults.contains(&FaultKind::OldDisk));
@@ -62,7 +62,7 @@ impl Eraser {
         Self { client, shared, chance: Chance::new(world.plan.seed, "eraser"), disks, key: 0, step: Step::Write }
     }
 
-    /// Works until it is told to stop.
+    /// Runs until `stop` is set.
     pub async fn work(mut self, stop: Arc<AtomicBool>) -> Self {
         while !stop.load(Ordering::Relaxed) {
             self.advance().await;

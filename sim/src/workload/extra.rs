@@ -1,47 +1,47 @@
-//! What clients have done besides whole rows and reads.
+//! Counters of the optional workloads.
 
 use std::fmt;
 
-/// Counts of one run, or of many.
+/// What the optional workloads did, in one run or in many.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ExtraCounts {
-    /// Rows of which some features were written, and that were acknowledged.
+    /// Acknowledged partial rows.
     pub partial_rows: u64,
-    /// Clients that ended in the middle of their work.
+    /// Client crashes.
     pub deaths: u64,
-    /// Rows of whose write a dead client has not learned the outcome.
+    /// Rows whose outcome was unknown when their client crashed.
     pub orphaned: u64,
-    /// Definitions that were new or grew, and were taken.
+    /// Accepted requests that added or changed a definition.
     pub definitions: u64,
-    /// Definitions that were refused.
+    /// Rejected definition requests.
     pub refused_definitions: u64,
-    /// Runs of loads.
+    /// Load attempts.
     pub loads: u64,
-    /// Of these, those that said that something was not loaded.
+    /// Load attempts that reported a failure.
     pub loads_failed: u64,
-    /// And those that were ended in the middle.
+    /// Load attempts that were interrupted.
     pub loads_cut: u64,
     /// Rows that loads acknowledged.
     pub loaded_rows: u64,
-    /// Rows of a group with a time to live that were acknowledged.
+    /// Acknowledged rows with a TTL.
     pub aging_rows: u64,
-    /// Reads of them.
+    /// Reads of keys with a TTL.
     pub aging_reads: u64,
-    /// Of these, those that showed one that had expired.
+    /// Reads that returned an expired row.
     pub expired_reads: u64,
-    /// Changes of who may read.
+    /// Permission changes.
     pub rights_changed: u64,
-    /// Reads of which it is known whether they were allowed.
+    /// Reads whose permission check could be verified.
     pub rights_judged: u64,
-    /// Batches that a follower of changes got.
+    /// Batches that the change stream consumer received.
     pub followed: u64,
-    /// Gaps that it was told.
+    /// Gaps that the consumer was told of.
     pub gaps: u64,
-    /// Splits that switched.
+    /// Completed splits.
     pub splits: u64,
-    /// Merges that did.
+    /// Completed merges.
     pub merges: u64,
-    /// Those of either that were given up.
+    /// Splits and merges that were aborted.
     pub given_up: u64,
     /// Events that aggregates skipped because they had counted them.
     pub repeated_events: u64,
@@ -50,7 +50,7 @@ pub struct ExtraCounts {
 }
 
 impl ExtraCounts {
-    /// Whether anything was done of a kind of work that a plan names.
+    /// Whether the workload with this description from `Workloads::kinds` did any work.
     pub fn did(&self, work: &str) -> bool {
         match work {
             "partial rows" => self.partial_rows > 0,

@@ -1,5 +1,5 @@
-//! Somebody who follows the changes of the group that clients write: takes some, keeps the position, goes away for a while, and goes
-//! on from the position's bytes.
+//! The `follower` workload consumes the change stream of the shared feature group. It reads for a while, saves its
+//! position, disconnects, and later resumes from the encoded position.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,29 +16,29 @@ use crate::net::SimTransport;
 use crate::plan::{Moves, Plan};
 use crate::world::{SimClient, now};
 
-/// The judge of gaps.
+/// The name of the checker that reports unjustified gaps.
 const HELD: &str = "logs are held for followers";
 const FOLLOWER: &str = "history";
-/// Less than is written while it is away, and more.
+/// The choices for the retention limit: less than is written during an absence, or more.
 const HOLD_BYTES: [u64; 3] = [2 << 10, ENOUGH_BYTES, ENOUGH_BYTES];
 const ENOUGH_BYTES: u64 = 1 << 20;
-/// How long it stays, and stays away, at the most.
+/// The longest time for which the consumer stays connected or disconnected.
 const SPELL: Duration = Duration::from_secs(6);
 const WAIT: Duration = Duration::from_millis(200);
 
-/// A follower.
+/// A registered change stream consumer.
 pub struct Follower {
     client: SimClient,
     shared: Shared,
     chance: Chance,
     hold_bytes: u64,
-    /// Whether it holds enough, and no replica begins anew from a snapshot.
+    /// Whether gaps are violations: the retention is sufficient, and no replica restarts from a snapshot.
     misses_nothing: bool,
     kept: Option<Vec<u8>>,
 }
 
 impl Follower {
-    /// One that is not registered yet.
+    /// Creates the consumer. It registers when it starts.
     pub fn new(client: SimClient, shared: Shared, plan: &Plan) -> Self {
         let chance = Chance::new(plan.seed, "follower");
         let hold_bytes = *chance.pick(&HOLD_BYTES);
@@ -46,7 +46,7 @@ impl Follower {
         Self { client, shared, chance, hold_bytes, misses_nothing, kept: None }
     }
 
-    /// Follows until it is told to stop.
+    /// Runs until `stop` is set.
     pub async fn work(mut self, stop: Arc<AtomicBool>) -> Self {
         let goes_on = |end| !stop.load(Ordering::Relaxed) && now() < end;
         while !stop.load(Ordering::Relaxed) {
@@ -66,10 +66,10 @@ impl Follower {
         self
     }
 
-    /// Takes all that is left, in a cluster that is whole.
+    /// Consumes the rest of the stream in a healed cluster, and checks it as a whole.
     ///
     /// # Errors
-    /// If it does not get there.
+    /// If the consumer does not catch up within `limit`.
     pub async fn finish(self, limit: Duration) -> Result<(), String> {
         if self.kept.is_none() {
             return Ok(());

@@ -16,7 +16,7 @@ use crate::judges::Broken;
 use crate::net::SimTransport;
 use crate::world::{SimClient, now};
 
-/// The name of the check.
+/// The checker's name.
 pub const JUDGE: &str = "each event is counted once";
 pub(super) const GROUP: &str = "shop/events@1";
 const DEFINITIONS: &str = "
@@ -50,7 +50,7 @@ fn event(stream: usize, offset: u64) -> (i64, i64, i64) {
 }
 
 impl Ingester {
-    /// Workers that have read nothing yet.
+    /// Creates the workload, with both streams at offset 0.
     pub fn new(client: SimClient, shared: Shared, seed: u64) -> Self {
         Self {
             client,
@@ -61,7 +61,7 @@ impl Ingester {
         }
     }
 
-    /// Works until it is told to stop.
+    /// Runs until `stop` is set.
     pub async fn work(self, stop: Arc<AtomicBool>) -> Self {
         while !stop.load(Ordering::Relaxed) {
             match self.open().await {

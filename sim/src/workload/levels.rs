@@ -1,4 +1,4 @@
-//! The levels at which clients read, drawn for each read; and how many rows were judged at each.
+//! Selects a random consistency level for each read, and counts the checked rows by level.
 
 use std::time::Duration;
 
@@ -9,39 +9,39 @@ use crate::chance::Chance;
 use crate::history::Seen;
 use crate::plan::Plan;
 
-/// Bounds of staleness that are asked for, in milliseconds: nothing, less than a round takes, less and more than a fresh
-/// replica's age, and more than an election takes.
+/// The staleness bounds that reads request, in milliseconds: zero, less than a ReadIndex round, less and more than a
+/// healthy replica's staleness, and more than an election.
 const BOUNDS_MS: [u64; 5] = [0, 2, 100, 500, 2_000];
 
-/// One client's levels.
+/// Selects the consistency levels of one client.
 pub(super) struct Levels {
     chance: Chance,
     lease_reads: bool,
-    /// Whether clocks stop in this run: ages are told by clocks that must not, so none is asked for or believed.
+    /// Whether clocks stop in this run. Staleness is then meaningless, so it is neither bounded nor checked.
     ageless: bool,
-    /// Whether nodes of an earlier program take part, which do not know every level.
+    /// Whether some nodes run an older release, which does not know every level.
     upgrades: bool,
 }
 
-/// Rows that were judged, by level.
+/// The number of checked rows, by consistency level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LevelCounts {
-    /// Local, of any age.
+    /// Local reads without a staleness bound.
     pub local: u64,
-    /// Local, at most so old.
+    /// Local reads with a staleness bound.
     pub bounded: u64,
-    /// Those of them that were served with the mark of being older.
+    /// Bounded reads that were flagged as stale.
     pub stale: u64,
-    /// Linearizable by read index.
+    /// Linearizable reads confirmed by ReadIndex.
     pub read_index: u64,
-    /// Linearizable by heartbeat.
+    /// Linearizable reads confirmed by a heartbeat.
     pub heartbeat: u64,
-    /// Linearizable by lease.
+    /// Linearizable reads confirmed by a lease.
     pub lease: u64,
 }
 
 impl Levels {
-    /// The levels of a client, out of a stream of their own.
+    /// The selector of one client, with its own random stream.
     pub(super) fn new(plan: &Plan, client: usize) -> Self {
         Self {
             chance: Chance::new(plan.seed, &format!("levels {client}")),
@@ -68,12 +68,12 @@ impl Levels {
 }
 
 impl Levels {
-    /// The age that an answer told, if it can be held against it.
+    /// The staleness that a response reported, if it can be checked in this run.
     pub(super) fn age(&self, told: Option<Duration>) -> Option<Duration> {
         told.filter(|_| !self.ageless)
     }
 
-    /// Whether a read at this level was refused by a program that does not know it.
+    /// Whether an older release rejected the read because it does not know the level.
     pub(super) fn is_unknown(&self, level: ReadLevel, error: &ReadError) -> bool {
         let by_heartbeat = level == ReadLevel::Linearizable { by: ConfirmBy::Heartbeat };
         let unread = matches!(error, ReadError::Rejected { error, .. } if error.code == ErrorCode::BadRequest);

@@ -1,5 +1,5 @@
-//! Clients that end in the middle of whatever they do, and others that come in their place: with new connections, new
-//! writer sessions, and no memory of what was under way. That may have happened, or may happen yet.
+//! The `mortal` workload crashes clients at arbitrary points and replaces them. A replacement has new connections and
+//! writer sessions, and knows nothing of the writes in flight, which may have been applied or may be applied later.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,16 +10,16 @@ use crate::chance::Chance;
 use crate::plan::Plan;
 use crate::world::Door;
 
-/// How long a client lives, at the least and at the most.
+/// The minimum and maximum lifetime of a client.
 const LIFE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(8));
-/// Between two attempts of a new client to find the cluster and its group.
+/// The pause between a new client's attempts to connect and open the feature group.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The clients of the second, third … life of one have its number and so many more for each: what one has had
-/// acknowledged its heir does not know, and its reads need not show.
+/// Each replacement's client ID is this much higher than its predecessor's. It needs its own ID because its reads need
+/// not see the predecessor's writes.
 pub(super) const LIFE_STRIDE: usize = 1_000;
 
-/// Works as client `number` until told to stop, in one life after the other; the first is that of `worker`. The last
-/// one, if one lives.
+/// Runs `worker` as client `number`, and replaces it after each crash until `stop` is set. Returns the last worker, if
+/// one is alive.
 pub async fn work_in_lives(
     door: Door,
     number: usize,
@@ -43,7 +43,7 @@ pub async fn work_in_lives(
             }
             continue;
         };
-        // Dropping the future is its death: nothing of it runs after.
+        // Dropping the future is the crash: none of the client's code runs afterwards.
         let life = chance.between(LIFE.0, LIFE.1);
         if let Ok(worker) = tokio::time::timeout(life, living.work(stop.clone())).await {
             return Some(worker);

@@ -1,9 +1,9 @@
-//! Bulk loads while faults strike: files' worth of rows, each key once, that a loader cuts into batches and sends under the
-//! session of the load, by the code that `stoa load` runs once it has read its file ([`find_session`], [`Batcher`],
-//! [`Lanes`]). What reads files does so on threads of its own and is not here.
+//! The `loads` workload runs bulk loads under faults. Each load has a file's worth of rows with distinct keys, and goes
+//! through the code that `stoa load` runs after reading its file ([`find_session`], [`Batcher`], [`Lanes`]). The file
+//! reader is left out because it uses its own threads.
 //!
-//! A load ends, or says what is not loaded; or it dies in the middle. Then the same load is run again, until all of it is
-//! acknowledged.
+//! An attempt succeeds, reports what it did not load, or is interrupted. The same load is repeated until all its rows
+//! are acknowledged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,26 +27,26 @@ use crate::plan::Plan;
 use crate::rows::{Features, What, typed, value_of};
 use crate::world::{SimClient, now};
 
-/// The loader's number among clients.
+/// The loader's client ID.
 pub(super) const LOADER: usize = 500;
-/// The keys of loads begin here: nobody else writes them.
+/// The start of a key range that no other workload writes.
 const FIRST_KEY: i64 = 1_000_000;
 const ROWS_OF_LOAD: (u64, u64) = (100, 700);
 const ROWS_OF_BATCH: (u64, u64) = (4, 64);
-/// Rows that a run loads at the most: what is loaded is judged key by key in the end.
+/// No new load starts after this many rows, because the final audit reads every loaded key.
 const ROWS_MAX: usize = 2_500;
-/// One run of a load in so many is ended in the middle.
+/// One attempt in this many is interrupted.
 const DEATHS: u64 = 3;
 const STOP_POLL: Duration = Duration::from_millis(50);
 const JUDGE: &str = "a load says what is loaded";
-/// Rows that are read again when a load has ended.
+/// The number of rows that are read back after a load.
 const LOOKED_AT: u64 = 20;
 
-/// One load: the same in every run.
+/// One load. It is identical in every attempt.
 struct Load {
     name: String,
     rows: Vec<LoadRow>,
-    /// The numbers of the writes, row by row.
+    /// The write number of each row.
     numbers: Vec<u64>,
     features: Vec<u16>,
     rows_per_batch: usize,
@@ -54,7 +54,7 @@ struct Load {
     has_run: bool,
 }
 
-/// Somebody who loads.
+/// The client of the load workload.
 pub struct Loader {
     client: SimClient,
     shared: Shared,
@@ -64,13 +64,13 @@ pub struct Loader {
 }
 
 impl Loader {
-    /// One that has loaded nothing yet.
+    /// Creates the workload.
     pub fn new(client: SimClient, shared: Shared, plan: &Plan) -> Self {
         let chance = Chance::new(plan.seed, "loader");
         Self { client, shared, plan: plan.clone(), chance, loads: Vec::new() }
     }
 
-    /// Loads until told to stop; the last load may be in its middle then.
+    /// Runs until `stop` is set. The last load may be incomplete then.
     pub async fn work(mut self, stop: Arc<AtomicBool>) -> Self {
         while !stop.load(Ordering::Relaxed) {
             if self.loads.last().is_none_or(Load::is_whole) {
@@ -83,7 +83,7 @@ impl Loader {
                 0 => self.chance.between(Duration::from_millis(5), Duration::from_millis(500)),
                 _ => Duration::MAX,
             };
-            // Only the time until it is told to stop is in it: what a dead loader has sent arrives or does not.
+            // An interruption drops the attempt. Batches that it has already sent may or may not arrive.
             let ended = tokio::select! {
                 biased;
                 () = stopped(&stop, life) => false,
@@ -102,10 +102,10 @@ impl Loader {
         self
     }
 
-    /// Runs what is not loaded yet to its end, in a cluster that is whole.
+    /// Completes the unfinished loads in a healed cluster.
     ///
     /// # Errors
-    /// If rows are left that are not acknowledged.
+    /// If some rows are still not acknowledged.
     pub async fn finish(&mut self, limit: Duration) -> Result<(), String> {
         let Self { client, shared, loads, .. } = self;
         for load in loads.iter_mut().filter(|load| !load.is_whole()) {
@@ -118,7 +118,7 @@ impl Loader {
         Ok(())
     }
 
-    /// All keys that were to be loaded.
+    /// The keys of all loads.
     pub fn keys(&self) -> Vec<i64> {
         (FIRST_KEY..).take(self.loads.iter().map(|load| load.rows.len()).sum()).collect()
     }
@@ -147,7 +147,7 @@ impl Loader {
         self.loads.push(Load { name, rows, numbers, features, rows_per_batch, acknowledged, has_run: false });
     }
 
-    /// Reads some of the rows that were loaded, which a strong read must show.
+    /// Checks some of the loaded rows with a linearizable read.
     async fn look(&self) {
         let Some(load) = self.loads.last() else { return };
         let Ok(mut reader) = Worker::open(LOADER, &self.client, &self.shared, &self.plan).await else { return };
@@ -166,7 +166,7 @@ impl Load {
     }
 }
 
-/// Waits until a load is to end in its middle.
+/// Waits until `stop` is set or `lifetime` has passed.
 async fn stopped(stop: &AtomicBool, life: Duration) {
     let start = now();
     while !stop.load(Ordering::Relaxed) && now() - start < life {
@@ -174,14 +174,14 @@ async fn stopped(stop: &AtomicBool, life: Duration) {
     }
 }
 
-/// Runs a load once, from its first row, and judges what it says of itself.
+/// Makes one attempt at a load, from its first row, and checks its report.
 async fn run(client: &SimClient, shared: &Shared, load: &mut Load) {
     shared.lock().extra.loads += 1;
     let Ok(group) = client.group(NAME).await else { return };
     let definition = group.definition().clone();
     let map = client.map();
     let Some(set) = map.set(definition.set) else { return };
-    // How far a run has forwarded the batches of a partition that has left, the next one does not know.
+    // A new attempt does not know how many batches of a split or merged partition the previous one had forwarded.
     if std::mem::replace(&mut load.has_run, true) && shared.repartitions {
         shared.lock().followed.may_repeat(&load.numbers);
     }
@@ -208,7 +208,7 @@ async fn run(client: &SimClient, shared: &Shared, load: &mut Load) {
     let mut batcher = batcher.counted(client.bounds_registry());
     let partition_of = |row: &LoadRow| set.partition_of(partition_hash(&row.key)).map(|partition| partition.id);
     let places: Vec<Option<PartitionId>> = load.rows.iter().map(partition_of).collect();
-    // Which rows are in which batch.
+    // The rows of each batch.
     let mut batches: BTreeMap<(PartitionId, u64), Vec<usize>> = BTreeMap::new();
     let mut note = |batch: &ReadyBatch| {
         let rows = batch.lines.clone().map(|line| line as usize - 1);
@@ -259,7 +259,7 @@ async fn run(client: &SimClient, shared: &Shared, load: &mut Load) {
     }
 }
 
-/// What a report says of a load that does not go together.
+/// The inconsistencies in a load's report. `acknowledged_rows` is the number of rows in its acknowledged batches.
 fn misstated(load: &Load, report: &LoadReport, failure: Option<&LaneFailure>, said: usize) -> Vec<String> {
     let LoadReport { rows_acknowledged, rows_older, acknowledged, .. } = report;
     let (name, all) = (&load.name, load.rows.len());

@@ -1,5 +1,9 @@
-//! What clients do: writes with event times out of order, deletes, and multi-gets, over the client crate as it is
-//! shipped. Everything is noted in the history, and every row that is read is judged at once.
+//! The simulated clients, which use the production client crate. Workloads do not inject faults or decide the phases of
+//! a run.
+//!
+//! Start reading at [`Worker`], the base workload: writes with out-of-order event times, deletes and multi-gets. It
+//! records every call in the history and checks every row that it reads. The submodules add the optional workloads and
+//! the operator.
 
 mod ager;
 pub mod definer;
@@ -42,7 +46,7 @@ use levels::Levels;
 use lives::LIFE_STRIDE;
 use partial::{FeatureWriter, Partial};
 
-/// The catalog of a run.
+/// The initial catalog of a run.
 pub const CATALOG: &str = "
 kind: project
 name: shop
@@ -79,37 +83,38 @@ features:
   - {group: shop/row@1, feature: vector}
 ";
 const NAME: &str = "shop/row@1";
-/// Event times lie within so much before the present, in no order: most writes of a key win, and some come too late.
+/// Event times are random within this many microseconds before the present. Most writes therefore win, but some arrive
+/// late.
 const EVENT_SPAN_US: u64 = 2_000_000;
-/// One write in so many is of an event that happened long before.
+/// One write in this many has a much older event time.
 const OLD_EVENTS: u64 = 10;
-/// How long a client waits that is not hasty.
+/// The default deadline of a call.
 pub(crate) const CALL_LIMIT: Duration = Duration::from_secs(2);
-/// Where something strikes, clients differ in how long they wait for a read, and for a write, in milliseconds: few wait
-/// for as long as an election takes.
+/// The choices for read and write deadlines in runs with faults, in milliseconds. Few are as long as an election.
 const READ_PATIENCE_MS: [u64; 6] = [50, 50, 150, 150, 500, 2_000];
 const WRITE_PATIENCE_MS: [u64; 3] = [400, 1_000, 2_000];
-/// By so much clients are faster once the planned time is over, and they have not done enough.
+/// Clients speed up by this factor if they have not done enough work within the planned time.
 const HURRY: u32 = 4;
-/// In every fourth run with faults, each third stretch of this length has local reads alone: faults strike groups that rest, too.
+/// In a quarter of the runs with faults, every third period of this length has only local reads, so that faults also
+/// hit quiescent partitions.
 const LULL: Duration = Duration::from_secs(4);
 
-/// By so much a call may be late: timers have a grain.
+/// A call may exceed its deadline by this much, because timers have a limited resolution.
 const GRACE: Duration = Duration::from_millis(10);
 const IN_TIME: &str = "a call ends by its deadline";
 const ROWS_OF_WRITE_MAX: u64 = 3;
 const ROWS_OF_READ_MAX: u64 = 10;
 
-/// What all clients have in common.
+/// The state that all clients of a run share.
 #[derive(Clone)]
 pub struct Shared {
     inner: Arc<Mutex<Inner>>,
     trace: Trace,
-    /// Whether nothing strikes, so that nothing may be missing either.
+    /// Whether the run has no faults, so that every read must be answered.
     calm: bool,
-    /// Whether calendars may be so far behind that a leader takes an event for one of the future.
+    /// Whether a wall clock may be so far behind that a leader rejects current events as being in the future.
     calendars_jump: bool,
-    /// Whether there are [lulls](LULL).
+    /// Whether the run has [periods without writes](IDLE_PERIOD).
     lulls: bool,
     /// Whether partitions split and merge.
     repartitions: bool,
@@ -131,24 +136,24 @@ struct Inner {
 /// What clients have done.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Write calls that were acknowledged: batches, each of the rows of one partition. Those of loads do not count.
+    /// Acknowledged batches, each for one partition. Loads are not included.
     pub writes: u64,
-    /// Rows in them.
+    /// The rows in those batches.
     pub acknowledged: u64,
-    /// Multi-gets that gave at least one row.
+    /// Multi-gets that answered at least one key.
     pub reads: u64,
-    /// Rows in them that were judged.
+    /// The keys that they answered, all of which were checked.
     pub rows_read: u64,
-    /// Rows that no replica gave within the deadline.
+    /// Keys that no replica answered within the deadline.
     pub unavailable: u64,
-    /// Rows that were judged, by level.
+    /// The answered keys, by consistency level.
     pub levels: LevelCounts,
-    /// What was done besides.
+    /// The counts of the optional workloads.
     pub extra: ExtraCounts,
 }
 
 impl Shared {
-    /// Nothing has happened yet.
+    /// The initial state for a run of `plan`.
     pub fn new(history: History, trace: Trace, plan: &Plan) -> Self {
         let inner = Inner {
             history,
@@ -173,22 +178,22 @@ impl Shared {
         }
     }
 
-    /// As in a run in which something strikes: nobody promises that every read is answered.
+    /// Allows reads to be unavailable, as in a run with faults.
     pub fn with_faults(self) -> Self {
         Self { calm: false, ..self }
     }
 
-    /// What was not kept so far.
+    /// The violations that workloads have found so far.
     pub fn broken(&self) -> Vec<Broken> {
         self.lock().broken.clone()
     }
 
-    /// Every key that was ever written, or was to be.
+    /// Every key that any client has tried to write.
     pub fn keys_written(&self) -> Vec<i64> {
         self.lock().history.keys()
     }
 
-    /// What was done so far.
+    /// The counts so far.
     pub fn counts(&self) -> Counts {
         let inner = self.lock();
         let Inner { history, writes, rows_read, reads, unavailable, levels, extra, .. } = &*inner;
@@ -203,7 +208,7 @@ impl Shared {
         }
     }
 
-    /// A client has ended in the middle of its work.
+    /// Records the crash of a client.
     fn note_death(&self, client: usize) {
         let mut inner = self.lock();
         let orphaned = inner.history.open_of(client);
@@ -217,28 +222,28 @@ impl Shared {
     }
 }
 
-/// One client at work.
+/// One client of the base workload.
 pub struct Worker {
     number: usize,
     shared: Shared,
     chance: Chance,
     keys: i64,
     pace: Duration,
-    /// From when on it hurries.
+    /// The end of the planned time, after which the client speeds up.
     late: Instant,
     view: View<SimTransport>,
     writer: FeatureWriter,
     partial: Partial,
-    /// Of each step of a write.
+    /// The deadline of each step of a write.
     deadline: Duration,
     set: PartitionSetId,
-    /// What this client has had acknowledged.
+    /// The position of this client's acknowledged writes.
     own: Position,
     levels: Levels,
 }
 
 impl Worker {
-    /// A client that has opened group and view. Every second one writes in a session.
+    /// Opens the shared feature group and view. Clients with an even `number` use a writer session.
     pub async fn open(number: usize, client: &SimClient, shared: &Shared, plan: &Plan) -> Result<Self, String> {
         let chance = Chance::new(plan.seed, &format!("worker {number}"));
         let group = client.group(NAME).await.map_err(|e| e.to_string())?;
@@ -257,7 +262,7 @@ impl Worker {
         Ok(Self { number, shared, chance, keys, pace, late, view, writer, partial, deadline, set, own, levels })
     }
 
-    /// Works until it is told to stop, and is then as it was: with the group and the view that it opened at first.
+    /// Runs until `stop` is set. Returns the worker, which still has the feature group and view that it opened first.
     pub async fn work(mut self, stop: Arc<AtomicBool>) -> Self {
         while !stop.load(Ordering::Relaxed) {
             let is_lull = self.shared.lulls
@@ -278,7 +283,7 @@ impl Worker {
         self
     }
 
-    /// Its name in a trace.
+    /// The client's name in the trace.
     pub fn name(&self) -> String {
         format!("c{}", self.number)
     }
@@ -296,7 +301,7 @@ impl Worker {
         self.write_keys(&keys).await;
     }
 
-    /// Writes a new row of each key, or some features of each; whether all were acknowledged.
+    /// Writes a full or partial row, or a delete, for each key. Returns whether all were acknowledged.
     pub async fn write_keys(&mut self, keys: &[i64]) -> bool {
         let FeatureWriter { features, order, types, writer } = self.partial.draw().unwrap_or(&self.writer);
         let (mut rows, mut numbers) = (Vec::new(), Vec::new());
@@ -315,9 +320,9 @@ impl Worker {
             numbers.push(number);
         }
         self.shared.trace.note(format_args!("write c{} {keys:?} {numbers:?} {order:?}", self.number));
-        // One batch of a partition: at the most a wait for the session, its place, an earlier batch that is settled, twice
-        // and with its place, and this one likewise, each within the deadline.
-        // Where partitions split, all that in each of three rounds.
+        // A partition's batch takes at most eight steps, each within the deadline: waiting for the session, getting the
+        // session's position, and three each for an unresolved earlier batch and for this one (two sends and a
+        // position). If partitions split, all of that can repeat in three rounds.
         let limit = self.deadline * if self.shared.repartitions { 8 * 3 } else { 8 } + GRACE;
         let results = match stoa_env::timeout(limit, writer.write_rows(&rows)).await {
             Err(_) => {
@@ -338,7 +343,7 @@ impl Worker {
             let what = format!("{} rows were written, and told was {results:?}", rows.len());
             self.shared.lock().broken.push(Broken { judge: "every row's outcome is told once", what });
         }
-        // Every one of them, also after one that failed: what is not settled is judged by nobody.
+        // Record every result, even after a failed one, because an unrecorded result is never checked.
         let taken = results.iter().filter(|result| self.settle(result, &numbers)).count();
         taken == results.len()
     }
@@ -396,7 +401,7 @@ impl Worker {
         self.read_keys(&keys, demand).await;
     }
 
-    /// Reads keys and judges what came; whether all of them were answered.
+    /// Reads keys at a random consistency level and checks the results. Returns whether all keys were answered.
     pub async fn read_keys(&mut self, keys: &[i64], demand: Demand) -> bool {
         let level = if demand == Demand::All { ReadLevel::default() } else { self.levels.draw() };
         let hasty = demand != Demand::All && !self.shared.calm;
@@ -404,7 +409,7 @@ impl Worker {
         self.read_at(keys, demand, level, patience).await
     }
 
-    /// As [`read_keys`](Self::read_keys), at this level and with this time.
+    /// Like [`read_keys`](Self::read_keys), with the given level and deadline.
     pub async fn read_at(&mut self, keys: &[i64], demand: Demand, level: ReadLevel, deadline: Duration) -> bool {
         let mut rows = Rows::new(&["id"]);
         keys.iter().for_each(|&key| rows.push(&[key.into()]).expect("one key column, one value"));
@@ -462,7 +467,7 @@ impl Worker {
     }
 }
 
-/// Whether a leader whose calendar is behind took a batch for one of the future, as it may.
+/// Whether a leader rejected the batch as being in the future, which it may do if its wall clock is behind.
 fn is_of_the_future(error: &WriteError) -> bool {
     let WriteError::Rejected(last) = error else { return false };
     last.refusal().is_some_and(|refusal| refusal.code == ErrorCode::EventInFuture)

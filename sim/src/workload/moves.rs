@@ -1,5 +1,5 @@
-//! An operator at work: replaces replicas while faults strike, asks twice at once, gives moves up, and has nodes whose
-//! disks were lost built anew, by the calls of the client crate that the command line makes.
+//! The simulated operator. Under faults, it replaces replicas, sometimes two at once, aborts moves, and rebuilds nodes
+//! that have lost their disks. It makes the same client calls as the command line.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,21 +17,21 @@ use crate::trace::Trace;
 use crate::world::SimClient;
 
 const CALL_LIMIT: Duration = Duration::from_secs(2);
-/// Between two looks for nodes that were lost.
+/// The interval between checks for lost disks.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
 /// What the operator did.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MoveCounts {
-    /// Moves that the root group took.
+    /// Moves that the metadata group accepted.
     pub begun: u64,
-    /// Requests that it refused, each with a reason that fits.
+    /// Requests that it rejected.
     pub refused: u64,
-    /// Moves that were given up.
+    /// Moves that were aborted.
     pub aborted: u64,
     /// Nodes that lost their disks.
     pub lost: u64,
-    /// Nodes whose data was given up.
+    /// Nodes whose rebuild the operator has started.
     pub given_up: u64,
 }
 
@@ -46,7 +46,7 @@ impl std::ops::AddAssign for MoveCounts {
     }
 }
 
-/// What the operator and the world tell each other; clones share it.
+/// The state that the operator and the world share. Clones refer to the same state.
 #[derive(Clone, Default)]
 pub struct Desk {
     inner: Arc<Mutex<Inner>>,
@@ -54,36 +54,36 @@ pub struct Desk {
 
 #[derive(Default)]
 struct Inner {
-    /// A node whose disk was lost, and the incarnation that went with it.
+    /// A node that awaits its rebuild, and the incarnation of its lost disk.
     lost: Option<ReplaceNode>,
     counts: MoveCounts,
     broken: Vec<Broken>,
 }
 
 impl Desk {
-    /// A node has lost its disk.
+    /// Tells the operator that a node has lost its disk.
     pub fn lose(&self, node: u64, incarnation: u64) {
         let mut inner = self.lock();
         inner.lost = Some(ReplaceNode { node: NodeId(node), incarnation });
         inner.counts.lost += 1;
     }
 
-    /// A node has lost its disk, and the operator is not told.
+    /// Counts a lost disk without telling the operator.
     pub fn lose_unattended(&self) {
         self.lock().counts.lost += 1;
     }
 
-    /// Whether a disk has been lost in this run. Acknowledged rows lie on two disks at the least, so that one may be lost.
+    /// Whether this run has lost a disk. It may lose only one, because acknowledged rows are on at least two.
     pub fn has_lost(&self) -> bool {
         self.lock().counts.lost > 0
     }
 
-    /// What was done.
+    /// The counts so far.
     pub fn counts(&self) -> MoveCounts {
         self.lock().counts
     }
 
-    /// What was not as it should be.
+    /// The violations that the operator has found.
     pub fn broken(&self) -> Vec<Broken> {
         self.lock().broken.clone()
     }
@@ -93,28 +93,28 @@ impl Desk {
     }
 }
 
-/// The operator.
+/// The client that requests moves and rebuilds.
 pub struct Operator {
     client: SimClient,
     chance: Chance,
     desk: Desk,
     trace: Trace,
     moves: Moves,
-    /// Whether the cluster may still be at a version that has no moves.
+    /// Whether the cluster may still be at a version that does not support moves.
     upgrades: bool,
     pause: Duration,
     last: Option<MoveInfo>,
 }
 
 impl Operator {
-    /// One for a run of this plan.
+    /// Creates the operator for a run of `plan`.
     pub fn new(client: SimClient, plan: &Plan, desk: Desk, trace: Trace) -> Self {
         let chance = Chance::new(plan.seed, "operator");
         let pause = chance.between(Duration::from_millis(300), Duration::from_secs(3));
         Self { client, chance, desk, trace, moves: plan.moves, upgrades: plan.upgrades(), pause, last: None }
     }
 
-    /// Works until it is told to stop; nodes that were lost are built anew also after that, until the task is ended.
+    /// Requests moves until `stop` is set. It keeps rebuilding nodes with lost disks until the task is aborted.
     pub async fn work(mut self, stop: Arc<AtomicBool>) {
         loop {
             let mut left = self.chance.between(Duration::from_millis(50), self.pause);
@@ -143,7 +143,7 @@ impl Operator {
     }
 
     async fn one(&mut self) {
-        // The map may be old; then the request is refused, which is fine as well.
+        // The map may be outdated. The request is then rejected, which is acceptable.
         let map = self.client.map();
         if let Some(moved) = self.last.filter(|_| self.chance.hits(150_000)) {
             let asked = AbortMove { partition: moved.partition, replica: moved.to.id };
@@ -160,7 +160,7 @@ impl Operator {
             let answer = self.client.replace_replica(first, CALL_LIMIT).await;
             return self.begun(answer);
         }
-        // Two at once, at times of one partition: what is taken must not be two moves of it.
+        // Send two requests at once, sometimes for one partition. The cluster must not accept two moves of it.
         let mut second = self.some_replacement(&map).unwrap_or(first);
         if self.chance.hits(500_000)
             && let Some(partition) = map.partition(first.partition)
@@ -172,13 +172,14 @@ impl Operator {
             self.client.replace_replica(first, CALL_LIMIT),
             self.client.replace_replica(second, CALL_LIMIT)
         );
-        // What was refused first: it may have been before the cluster was raised, and what was taken afterwards.
+        // Record a rejection first, because it may predate the version upgrade that the acceptance proves.
         let (first, second) = if one.is_ok() { (two, one) } else { (one, two) };
         self.begun(first);
         self.begun(second);
     }
 
-    /// A replica, and a node of its zone; its own node only in runs that may give a replica's data up.
+    /// Picks a replica and a destination in its zone. The destination can be its own node only in runs with in-place
+    /// rebuilds.
     fn some_replacement(&self, map: &ClusterMap) -> Option<ReplaceReplica> {
         let partitions: Vec<_> = map.sets.iter().flat_map(|set| &set.partitions).collect();
         let partition = (!partitions.is_empty()).then(|| *self.chance.pick(&partitions))?;
@@ -203,11 +204,12 @@ impl Operator {
         }
     }
 
-    /// The answer, if the request was taken. What is refused must be refused for a reason that an honest request can have.
+    /// Returns the response to an accepted request. Checks that a rejection has a reason that can apply to a valid
+    /// request.
     fn settle(&mut self, answer: Result<PlacementAnswer, AdminError>) -> Option<PlacementAnswer> {
         let error = match answer {
             Ok(answer) => {
-                // Where one is taken the cluster has been raised, for good.
+                // An accepted request proves that the cluster version was raised, which is permanent.
                 self.upgrades = false;
                 return Some(answer);
             }

@@ -1,4 +1,4 @@
-//! Writers of some of a row's features, as jobs have them that each compute a few.
+//! The `partial` workload writes subsets of a row's features, like jobs that each compute a few.
 
 use stoa_client::{Group, GroupWriter, WriterOptions};
 use stoa_protocol::FeatureType;
@@ -8,19 +8,19 @@ use crate::net::SimTransport;
 use crate::plan::Plan;
 use crate::rows::{FEATURES, Features};
 
-/// Subsets that one client writes: each has a writer, and a session of its own if the client writes in sessions.
+/// The number of subsets per client. Each has its own writer, and its own session if the client uses sessions.
 const SUBSETS: usize = 3;
 
-/// A writer, and what it writes in the order of its values.
+/// A writer, and its features in the order of its values.
 pub(super) struct FeatureWriter {
     pub features: Features,
     pub order: Vec<usize>,
-    /// The types of the schema with which it was opened, in that order.
+    /// The types of those features in the schema with which the writer was opened.
     pub types: Vec<FeatureType>,
     pub writer: GroupWriter<SimTransport>,
 }
 
-/// One client's writers of subsets.
+/// One client's writers of partial rows.
 pub(super) struct Partial {
     chance: Chance,
     per_million: u64,
@@ -28,7 +28,7 @@ pub(super) struct Partial {
 }
 
 impl FeatureWriter {
-    /// One that writes these features, named in this order.
+    /// Opens a writer for the features with these indexes, in this order.
     pub(super) fn open(group: &Group<SimTransport>, order: Vec<usize>, options: WriterOptions) -> Result<Self, String> {
         let names: Vec<&str> = order.iter().map(|feature| FEATURES[*feature]).collect();
         let writer = group.writer(&names, options).map_err(|e| e.to_string())?;
@@ -39,7 +39,7 @@ impl FeatureWriter {
 }
 
 impl Partial {
-    /// The writers of a client, out of a stream of their own. The order in which one names its features is any.
+    /// Opens a client's writers, using a separate random stream. Their features need not be in schema order.
     pub(super) fn open(
         group: &Group<SimTransport>,
         plan: &Plan,
@@ -58,7 +58,7 @@ impl Partial {
         Ok(Self { chance, per_million: plan.work.partial_per_million, writers })
     }
 
-    /// The writer of the next call, if it is to write a subset.
+    /// The writer for the next call, or `None` if it should write a full row.
     pub(super) fn draw(&self) -> Option<&FeatureWriter> {
         self.chance.hits(self.per_million).then(|| self.chance.pick(&self.writers))
     }

@@ -1,4 +1,5 @@
-//! Somebody who splits and merges partitions while clients work and faults strike, and gives some of that up.
+//! The `repartitions` workload splits and merges partitions under writes and faults, and aborts some of these
+//! operations.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,29 +15,31 @@ use crate::judges::Broken;
 use crate::plan::Plan;
 use crate::world::SimClient;
 
-/// Partitions at which none is split: each costs a run its time.
+/// No partition is split once there are this many, because each costs simulation time.
 const PARTITIONS_MAX: usize = 5;
-/// Between two requests, at the most.
+/// The longest pause between two requests.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
-/// How many in a million are given up, and within which time: as long as one takes.
+/// The share of operations that are aborted, in parts per million. The abort comes within an operation's typical
+/// duration.
 const GIVEN_UP_PPM: u64 = 200_000;
 const TAKES: Duration = Duration::from_millis(600);
-/// What an honest request may be refused with: the map is old, another one is under way, the cluster is being upgraded, or it is too late.
+/// The errors that a valid request can get: the map is outdated, another operation is in progress, the cluster is being
+/// upgraded, or an abort is too late.
 const FITTING: [ErrorCode; 5] =
     [ErrorCode::NotFound, ErrorCode::BadRequest, ErrorCode::MoveUnderWay, ErrorCode::WrongVersion, ErrorCode::Conflict];
 
-/// Somebody who splits and merges.
+/// The client that splits and merges partitions.
 pub struct Repartitioner {
     client: SimClient,
     shared: Shared,
     chance: Chance,
     begun: BTreeSet<PartitionSetId>,
-    /// Those whose end was taken.
+    /// The operations whose abort was accepted.
     aborted: BTreeSet<PartitionSetId>,
 }
 
 impl Repartitioner {
-    /// One who has asked for nothing yet.
+    /// Creates the workload.
     pub fn new(client: SimClient, shared: Shared, plan: &Plan) -> Self {
         Self {
             client,
@@ -47,7 +50,7 @@ impl Repartitioner {
         }
     }
 
-    /// Works until it is told to stop.
+    /// Runs until `stop` is set.
     pub async fn work(mut self, stop: Arc<AtomicBool>) -> Self {
         loop {
             tokio::time::sleep(self.chance.between(Duration::from_millis(100), PAUSE_MAX)).await;
@@ -60,10 +63,11 @@ impl Repartitioner {
         }
     }
 
-    /// Counts what came of it, in a cluster that is whole.
+    /// Counts the outcomes in a healed cluster.
     ///
     /// # Errors
-    /// If that cannot be asked, or one has switched that was given up, or in a calm cluster one has not that was not.
+    /// If the request fails, if an aborted operation has completed, or if any other operation has failed in a run
+    /// without faults.
     pub async fn finish(self) -> Result<(), String> {
         let all = self.client.repartitions().await.map_err(|error| error.to_string())?;
         let extra = &mut self.shared.lock().extra;

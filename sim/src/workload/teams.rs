@@ -1,8 +1,9 @@
-//! Two teams. One lets the other read its group and takes that back, each time by one change that also says of the project and of the group
-//! which change it is (`judges/whole_changes.rs`). The other reads all the while, and tries to write, which it never may.
+//! The `teams` workload grants and revokes read access to a feature group while another principal keeps reading it. The
+//! reader also tries to write, which is never allowed. Each change tags the project and the feature group with its
+//! number, for `checkers/atomic_changes.rs`.
 //!
-//! Nodes answer by what they know. So a read is judged if all of them knew of the last change when it began, and none has started since:
-//! one that starts knows what it last had.
+//! A node authorizes by its own copy of the catalog. A read is therefore checked only if all nodes had the last change
+//! when it began and none has restarted since, because a restarted node may have an older copy.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,21 +25,21 @@ use crate::observe::Observer;
 use crate::world::{SimClient, now};
 
 const JUDGE: &str = "rights in force are kept to";
-/// Whose the project is.
+/// The principal that owns the project.
 pub const OWNER: &str = "keeper";
-/// Who may read it at times.
+/// The principal that is sometimes allowed to read.
 pub const READER: &str = "guest";
-/// A key that nobody else writes.
+/// A key that no other workload writes.
 const KEY: i64 = 4_000_000;
 const PAUSE_MAX: Duration = Duration::from_millis(60);
-/// Between two looks at what has happened meanwhile.
+/// The interval for retries and for polling the observer.
 const POLL: Duration = Duration::from_millis(50);
-/// Reads and writes between two changes.
+/// The range of the number of calls between two permission changes.
 const CALLS: (u64, u64) = (10, 60);
-/// One call in so many is a write.
+/// One call in this many is a write.
 const WRITES: u64 = 8;
 
-/// Both of them.
+/// The clients of the owner and the reader.
 pub struct Teams {
     owner: SimClient,
     reader: SimClient,
@@ -46,27 +47,27 @@ pub struct Teams {
     shared: Shared,
     chance: Chance,
     changes: u64,
-    /// The fingerprint of what was said of the project last: a change that comes late must not undo a newer one.
+    /// The fingerprint of the project's last tags. It keeps a delayed change from undoing a newer one.
     stands: u64,
 }
 
-/// What the one who reads has opened.
+/// The reader's handles.
 struct Opened {
     view: View<SimTransport>,
     writer: GroupWriter<SimTransport>,
 }
 
 impl Teams {
-    /// Two whose project is not defined yet.
+    /// Creates the workload. Its first change defines the project.
     pub fn new(owner: SimClient, reader: SimClient, observer: Observer, shared: Shared, seed: u64) -> Self {
         Self { owner, reader, observer, shared, chance: Chance::new(seed, "teams"), changes: 0, stands: 0 }
     }
 
-    /// Work until told to stop.
+    /// Runs until `stop` is set.
     pub async fn work(mut self, stop: Arc<AtomicBool>) {
         let mut opened = None;
         while !stop.load(Ordering::Relaxed) {
-            // At first it may, to open what it reads.
+            // Start with access, so that the reader can open the view.
             let may = opened.is_none() || self.chance.hits(500_000);
             let Some(version) = self.change(may, &stop).await else { return };
             if opened.is_none() {
@@ -86,7 +87,7 @@ impl Teams {
         }
     }
 
-    /// Changes who may read, until that is acknowledged; the catalog's version with it.
+    /// Grants or revokes access, retrying until it is acknowledged. Returns the metadata version of the change.
     async fn change(&mut self, may: bool, stop: &AtomicBool) -> Option<MapVersion> {
         self.changes += 1;
         let (number, readers) = (self.changes, if may { READER } else { "" });
@@ -110,7 +111,7 @@ impl Teams {
                     self.stands = said.expect("its tags are said");
                     return Some(answer.version);
                 }
-                // While programs of before take part, nobody may say who reads.
+                // Access rules are legitimately rejected while nodes with an older release are in the cluster.
                 Err(error) if error.class() == ErrorClass::Reject && !super::definer::is_too_early(&error) => {
                     self.broken(format!("the owner's change was refused: {error}"));
                     return None;
@@ -133,7 +134,7 @@ impl Teams {
         None
     }
 
-    /// Reads, and judges whether that was right.
+    /// Reads, and checks that the read was allowed exactly if the reader had access.
     async fn read(&self, view: &View<SimTransport>, version: MapVersion, may: bool) {
         let before = self.observer.known();
         let mut rows = Rows::new(&["id"]);
@@ -162,7 +163,7 @@ impl Teams {
         }
     }
 
-    /// Tries to write, which must not work.
+    /// Tries to write, which must fail.
     async fn write(&self, writer: &GroupWriter<SimTransport>) {
         let event_time = WALL_BASE_US + (now() - self.shared.start).as_micros() as i64;
         let row = WriteRow { key: vec![KEY.into()], event_time, sequence: 0, values: Some(vec![Value::Int(1)]) };

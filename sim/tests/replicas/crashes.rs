@@ -1,5 +1,5 @@
-//! A replica's process dies at every step of what it writes apart: log, snapshots and its mark. Whatever is left must
-//! start: the table of raft/src/seam.rs must refuse nothing that a crash can leave.
+//! Crashes a replica at every step of writing its log, its snapshots and its `replica` file, which are not updated
+//! atomically together. The recovery consistency check must accept every state that a crash can leave.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ fn a_first_start_that_a_failed_sync_ends_is_made_again_by_the_same_process() {
             if process.start_on(1, &mut group).await.is_ok() {
                 return;
             }
-            // Where it was the log's own sync, the log has ended, and the node with it.
+            // If the failed sync was the log's own, the log has stopped, and the node would exit.
             if process.wal.is_ended() {
                 ended += 1;
                 return;
@@ -59,8 +59,8 @@ fn a_first_start_that_a_failed_sync_ends_is_made_again_by_the_same_process() {
     assert!(again >= 4 && ended >= 1, "{again} starts were made again, {ended} logs ended");
 }
 
-/// The disks of a group that went on, and let its log go, without one replica, and the place of that. With a tail, it led
-/// before, and has entries that were never committed.
+/// The disks of a Raft group that has advanced and compacted its log without one replica, and that replica's index.
+/// With `with_tail`, the replica was the leader and has uncommitted entries.
 fn lagging(with_tail: bool) -> (Vec<SimDisk>, usize) {
     let (disks, net) = (disks(3), Net::default());
     let late = life(async {
@@ -72,7 +72,7 @@ fn lagging(with_tail: bool) -> (Vec<SimDisk>, usize) {
         let (_, late) = all.iter().find(|(_, member)| member.leads() == with_tail).unwrap();
         net.cut(late.id().0, true);
         if with_tail {
-            // A longer one than what the others go on by, so that their snapshot ends within it.
+            // Make the tail longer than the others' progress, so that their snapshot ends within it.
             for n in 0..80 {
                 let _never_committed = late.propose(format!("tail {n}").into(), Duration::from_millis(2)).await;
             }
@@ -96,7 +96,7 @@ fn lagging(with_tail: bool) -> (Vec<SimDisk>, usize) {
     (disks, late)
 }
 
-/// Starts all replicas of a group again.
+/// Restarts all replicas of a Raft group.
 async fn start_all(disks: &[SimDisk], net: &Net) -> Vec<(Process, Member)> {
     let mut all = Vec::new();
     for (disk, node) in disks.iter().zip(1..) {

@@ -1,5 +1,5 @@
-//! Replicas of one group on simulated disks, in one thread and in tokio's paused time, with a network that can be cut,
-//! be slow and lose messages.
+//! Runs the replicas of one Raft group on simulated disks, in one thread with Tokio's paused time. The network can be
+//! cut, be slow and lose messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -25,13 +25,13 @@ pub const CLUSTER: ClusterId = ClusterId(0xc1);
 pub const GROUP: PartitionId = PartitionId(7);
 pub const LIMIT: Duration = Duration::from_secs(10);
 
-/// Runs a life of all processes: when the future is done, their tasks die without notice.
+/// Runs a future in a new runtime. When it completes, all remaining tasks die as in a crash.
 pub fn life<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(future)
 }
 
-/// tokio's paused time as a node's clock.
+/// A node clock that reads Tokio's paused time.
 pub struct PausedClock;
 
 impl Clock for PausedClock {
@@ -46,7 +46,7 @@ impl Clock for PausedClock {
     }
 }
 
-/// Numbers from a counter.
+/// Deterministic random numbers (SplitMix64).
 pub struct Counted(Mutex<u64>);
 
 impl Entropy for Counted {
@@ -68,8 +68,8 @@ pub fn context(seed: u64) -> NodeContext {
     }
 }
 
-/// Counts commands and sums them up in their order. A command that begins with `B` also makes its second byte the
-/// number of MiB that the machine's snapshot has beside that.
+/// A state machine that counts commands and computes an order-dependent sum of them. A command that starts with `B`
+/// also sets the extra size of its snapshots to its second byte, in MiB.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tape {
     pub count: u64,
@@ -126,7 +126,7 @@ struct State {
     calls: BTreeMap<&'static str, u32>,
 }
 
-/// The network; clones are the same. A node's number is its replica's, and its port.
+/// The test network. Clones share it. A node's ID is also its replica's ID and its port.
 #[derive(Clone, Default)]
 pub struct Net {
     state: Arc<Mutex<State>>,
@@ -153,7 +153,7 @@ impl Net {
         self.state.lock().unwrap().replicas.insert((member.partition(), member.id().0), member.clone());
     }
 
-    /// Takes a node off the network, or back.
+    /// Disconnects or reconnects a node.
     pub fn cut(&self, node: u64, cut: bool) {
         let mut state = self.state.lock().unwrap();
         if cut {
@@ -163,17 +163,17 @@ impl Net {
         };
     }
 
-    /// How fast every link is.
+    /// Sets the bandwidth of every link. `None` is unlimited.
     pub fn set_speed(&self, bytes_a_second: Option<u64>) {
         self.state.lock().unwrap().bytes_a_second = bytes_a_second;
     }
 
-    /// Loses the answers to `count` calls of a name, after `skip` more have passed.
+    /// Lets `skip` calls with this name succeed, and drops the responses to the next `count`.
     pub fn lose(&self, call: &'static str, skip: u32, count: u32) {
         self.state.lock().unwrap().lose.insert(call, (skip, count));
     }
 
-    /// Calls of a name so far.
+    /// The number of calls with this name so far.
     pub fn calls(&self, call: &'static str) -> u32 {
         self.state.lock().unwrap().calls.get(call).copied().unwrap_or(0)
     }
@@ -241,12 +241,12 @@ pub fn wal_options() -> WalOptions {
     }
 }
 
-/// So much after a snapshot and so much behind it, and no follower that is waited for.
+/// Compaction bounds with the given sizes after and before the snapshot, and no allowance for lagging followers.
 pub fn bounds(after_max: u64, kept_max: u64) -> CutBounds {
     CutBounds { after_max, kept_max, lagging_max: 0 }
 }
 
-/// One process of the group.
+/// The process of one node.
 pub struct Process {
     pub disk: SimDisk,
     pub wal: Wal,
@@ -293,7 +293,7 @@ impl Process {
         self.start_on(node, &mut group).await
     }
 
-    /// Starts the replica; a start that fails leaves in `group` what the next one in this process begins with.
+    /// Starts the replica. A failed start leaves in `group` the state from which this process can retry.
     pub async fn start_on(&self, node: u64, group: &mut stoa_raft::wal::RecoveredGroup) -> std::io::Result<Member> {
         Replica::start(&self.env, GROUP, ReplicaId(node), Tape::default(), group).await
     }
@@ -307,7 +307,7 @@ pub async fn start(disk: &SimDisk, net: &Net, node: u64, options: WalOptions) ->
     Ok((process, member))
 }
 
-/// Starts and forms a group of as many replicas as there are disks, and waits for its leader.
+/// Starts one replica per disk, forms a Raft group of them, and waits for its leader.
 pub async fn group(disks: &[SimDisk], net: &Net, options: &WalOptions) -> Vec<(Process, Member)> {
     let mut all = Vec::new();
     for (disk, node) in disks.iter().zip(1..) {
@@ -316,14 +316,14 @@ pub async fn group(disks: &[SimDisk], net: &Net, options: &WalOptions) -> Vec<(P
     let members: Vec<_> = (1..=disks.len() as u64).map(|n| (ReplicaId(n), NodeId(n))).collect();
     all[0].1.form(&members).await.unwrap();
     until("a leader", || all.iter().any(|(_, member)| member.leads())).await;
-    // It takes proposals once a quorum has acknowledged it.
+    // The leader accepts proposals once a quorum has acknowledged it.
     while leader(&all).barrier(LIMIT).await.is_err() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     all
 }
 
-/// Polls until it is so, a minute of the simulation's time at the most.
+/// Polls a condition for up to a minute of simulated time.
 pub async fn until(what: &str, mut so: impl FnMut() -> bool) {
     for _ in 0..60_000 {
         if so() {
@@ -338,7 +338,7 @@ pub fn leader(all: &[(Process, Member)]) -> Member {
     all.iter().map(|(_, member)| member).find(|member| member.leads()).expect("there is a leader").clone()
 }
 
-/// Proposes until it is taken, a minute at the most.
+/// Proposes a command, retrying for up to a minute.
 pub async fn write(member: &Member, command: impl Into<Bytes>) -> Reply {
     let command = command.into();
     for _ in 0..6_000 {
@@ -356,7 +356,7 @@ pub async fn tape(member: &Member) -> Tape {
     member.ask_machine(|tape: &Tape| tape.clone()).await.unwrap()
 }
 
-/// Waits until a replica has applied as many commands as that.
+/// Waits until a replica has applied `count` commands.
 pub async fn applied(member: &Member, count: u64) {
     for _ in 0..60_000 {
         if tape(member).await.count >= count {

@@ -1,4 +1,4 @@
-//! Replicas on devices that are full, fail, forget and lose, and on networks that are slow.
+//! Raft replicas on disks that fill up, fail and lose data, and on slow networks.
 
 #![allow(clippy::unwrap_used)] // a test ends where something is not as it should be
 
@@ -37,7 +37,7 @@ fn snapshots(disk: &SimDisk) -> Vec<String> {
     dirs
 }
 
-/// Takes a snapshot and lets the log before it go.
+/// Takes a snapshot and purges the log up to it.
 async fn cut(member: &Member) {
     for _ in 0..1_000 {
         if member.log_size().entries == 0 {
@@ -136,7 +136,7 @@ fn a_log_that_stays_at_its_maximum_refuses_and_halts_nobody() {
     life(async {
         let all = group(&disks, &net, &options).await;
         let leader = leader(&all);
-        // Nobody takes snapshots: the log fills up.
+        // Nothing takes snapshots, so the log fills up.
         let mut refused = None;
         for n in 0..100 {
             if let Err(error) = leader.propose(bytes(&n.to_string(), 10_000).into(), LIMIT).await {
@@ -229,13 +229,13 @@ fn an_interrupted_transfer_goes_on_where_it_stopped() {
         }
         cut(&leader).await;
         let (chunks, ends) = (11, net.calls("end"));
-        // More losses in a row than one chunk is sent, so that the whole transfer fails and is begun again, and more in all
-        // than a transfer from the start would ever survive.
+        // Drop more responses in a row than a chunk has attempts, so that the transfer fails and restarts. A transfer
+        // that restarted from the first chunk would exceed the limit below.
         net.lose("chunk", 9, 20);
         net.lose("end", 0, 1);
         net.cut(late.id().0, false);
         applied(late, 100).await;
-        // The sender hears of the install at the latest when it asks again.
+        // The sender learns of the installation at its next attempt, if not before.
         tokio::time::sleep(Duration::from_secs(120)).await;
         let sent = net.calls("chunk");
         assert!(sent <= chunks + 20 + 2, "{sent} chunks were sent for {chunks}");
@@ -311,7 +311,7 @@ fn entries_kept_behind_a_snapshot_do_not_ask_for_another() {
     });
 }
 
-/// Takes a snapshot of all that is applied, and lets go what need not stay.
+/// Takes a snapshot of everything applied, and purges the entries that the bounds do not retain.
 async fn cut_within(member: &Member, lagging_max: u64) {
     let within = CutBounds { lagging_max, ..bounds(0, 50_000) };
     for _ in 0..1_000 {
@@ -325,7 +325,8 @@ async fn cut_within(member: &Member, lagging_max: u64) {
     panic!("no snapshot covers all: {:?}", member.status());
 }
 
-/// As [`cut_within`], for as long as followers may take to say what they have, and Raft to be done with what it sends them.
+/// Repeats [`compact_within`] until followers have had time to report their positions and Raft has finished sending to
+/// them.
 async fn let_go(member: &Member, lagging_max: u64) {
     for _ in 0..100 {
         cut_within(member, lagging_max).await;
@@ -435,7 +436,7 @@ fn a_snapshot_that_finds_the_device_full_is_given_up_and_halts_nothing() {
         assert_eq!(leader.trouble(), None);
         assert!(snapshots(&process.disk).is_empty(), "its files are gone: {:?}", snapshots(&process.disk));
         process.disk.set_capacity(None);
-        // Asked again as often as a node does: after a failure there is a pause.
+        // Retry as often as a node does, because a failure is followed by a backoff.
         while snapshots(&process.disk).len() != 1 {
             leader.cut_log(bounds(0, u64::MAX)).await;
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -1,4 +1,4 @@
-//! openraft's traps, each sprung on purpose.
+//! Provokes known pitfalls of openraft.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ async fn pause(ms: u64) {
     tokio::time::sleep(Duration::from_millis(ms)).await;
 }
 
-/// A process ends and starts again on its disk.
+/// Stops a process and restarts it on the same disk.
 async fn restart(process: Process, member: Member, net: &Net, node: u64) -> (Process, Member) {
     net.cut(node, true);
     member.shutdown().await;
@@ -30,7 +30,7 @@ fn heartbeats_that_are_answered_after_their_interval_count_only_with_slack() {
         let (leader, timing) = (leader(&all), all[0].0.env.timing);
         let set_slack = |slack| all.iter().for_each(|(process, _)| process.env.couriers.set_slack(slack));
         set_slack(timing.crowd_slack());
-        // A heartbeat takes between one interval and three.
+        // A heartbeat now takes between one and three intervals.
         net.set_speed(Some(600));
         pause(3_000).await;
         leader.barrier(timing.lease()).await.unwrap();
@@ -94,8 +94,8 @@ fn a_replica_that_started_a_moment_ago_grants_no_vote_and_does_not_campaign() {
         for (_, member) in &all {
             applied(member, 1).await;
         }
-        // The third would campaign 1000 to 1200 ms from now; the second starts again before that, and has forgotten that
-        // it acknowledged the leader a moment ago.
+        // The third replica would campaign in 1000 to 1200 ms. The second restarts before that, and forgets that it has
+        // just acknowledged the leader.
         net.cut(old_leader.id().0, true);
         pause(950).await;
         let (process, member) = all.remove(0);

@@ -1,133 +1,133 @@
-//! Planted bugs: each is one condition in the product that is the constant `false` unless the feature `planted` is
-//! on, and that asks which bug is on otherwise. `stoa-sim bugs` switches one on at a time, and the judge
-//! that is named for it must report it. So the judges are known to be able to fail.
+//! Injected bugs, which prove that the simulator's checkers can fail. Each is one `planted!` condition in production
+//! code. The condition is the constant `false` unless the Cargo feature `planted` is enabled, in which case it tests
+//! whether that bug is switched on. `stoa-sim bugs` enables one bug at a time, and a designated checker must report it.
 //!
-//! It lies below all other crates, because there are bugs to plant in all of them, and knows none. What each bug does,
-//! and who must catch it, is told in `sim/src/bugs`; docs/internals/simulation.md tells how to add one.
+//! This crate depends on no other, because any of them may contain a bug. `sim/src/bugs` lists each bug with its
+//! checker, and docs/internals/simulation.md explains how to add one.
 
-/// A planted bug. Its line is where `planted!` names it.
+/// An injected bug. Each variant appears in exactly one `planted!` condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Bug {
-    /// The log answers an append before its fsync.
+    /// The log acknowledges an append before fsync.
     AckBeforeFsync,
     /// The log does not sync a vote.
     SkipVoteFsync,
-    /// A failed fsync is tried again, and believed.
+    /// A failed fsync is retried and its result trusted.
     RetryFailedFsync,
-    /// Damage in the middle of the log is cut away like a torn tail.
+    /// Corruption inside the log is truncated like a torn tail.
     TruncateMiddle,
-    /// The written but unsynced tail of the log is believed after a crash.
+    /// Recovery treats an unsynced tail of the log as durable.
     BelieveUnsyncedTail,
-    /// A write is acknowledged when one replica has it.
+    /// A write is acknowledged when only one replica has it.
     AckOnOneReplica,
-    /// An answer to an earlier append counts for a newer one.
+    /// A response to an old append counts for a newer one.
     CountStaleAcks,
-    /// A vote is given within the lease that may have been granted before a restart.
+    /// A restarted replica votes during a lease that it may have granted.
     VoteAfterRestart,
-    /// One of the entries to apply is skipped.
+    /// A committed entry is skipped instead of applied.
     SkipEntry,
     /// Two entries are applied in the wrong order.
     ApplyOutOfOrder,
-    /// A snapshot leaves out its last rows.
+    /// A snapshot lacks the last entries that it claims to cover.
     SnapshotWithoutTail,
-    /// A delta of a snapshot leaves out some of the rows that have changed.
+    /// A snapshot delta omits some changed rows.
     DeltaLacksRows,
     /// The log is purged beyond the snapshot.
     PurgePastSnapshot,
-    /// A replica whose log is damaged goes on with what is left of it.
+    /// A replica continues with the remainder of a corrupt log.
     BelieveRottenLog,
-    /// A replica goes on without the rows of a chunk of its snapshot that is damaged.
+    /// A replica silently skips the rows of a corrupt snapshot chunk.
     BelieveRottenSnapshot,
     /// An event overwrites a newer one.
     OlderEventWins,
-    /// An event that comes late is dropped, also for features that no newer one has given.
+    /// A late event is dropped even for features with no newer value.
     LateIsLost,
-    /// An update writes the first of its values alone.
+    /// An update writes only its first value.
     TornRow,
-    /// An update takes the features away that it does not name.
+    /// An update clears the features that it omits.
     ForgetAbsent,
-    /// A read that asks for a position is answered before the position is applied.
+    /// A read does not wait until its required position is applied.
     IgnorePosition,
-    /// A strong read is served without asking a quorum.
+    /// A leader confirms linearizable reads without a quorum.
     StrongReadWithoutQuorum,
-    /// The verdict on a lease is kept and used again.
+    /// The result of a lease check is cached and reused.
     CachedLeaseVerdict,
-    /// The lease has no margin for drift.
+    /// The lease has no margin for clock drift.
     LeaseWithoutMargin,
-    /// The lease counts from when an acknowledgement came, not from when it was asked for.
+    /// A lease starts at the response instead of the request.
     LeaseFromReceiveTime,
-    /// A read's age is computed from the local clock alone.
+    /// Staleness is measured from the response instead of the request.
     StalenessByLocalClock,
-    /// A replica says that its log ends where another's does, wherever it ends.
+    /// A quiescent replica is always told that it is up to date.
     EchoWithoutLooking,
-    /// Leadership is handed to a voter that has all of the log, whether it lives or not.
+    /// Leadership is transferred to a voter that has the whole log but may be down.
     HandOverUnheard,
-    /// Heavy writers wait for nobody.
+    /// Write flow control is disabled.
     OutrunFollowers,
-    /// Heavy writers wait for a node that stands still.
+    /// Writes are throttled for a stalled node.
     HoldInVain,
-    /// A change of several definitions takes half of them.
+    /// Only half of a change to several definitions is applied.
     HalfChange,
-    /// What somebody was allowed to read once stays allowed.
+    /// A cached read permission remains valid after its revocation.
     KeepAllowed,
-    /// A batch that repeated a step of its session is told as a change.
+    /// A duplicate batch of a writer session is delivered as a change.
     DeliverRepeated,
     /// The rejected and duplicate batches of a packed entry are delivered as changes.
     DeliverWholePack,
-    /// No log is held for registered followers.
+    /// The log is not retained for registered consumers.
     HoldNothing,
-    /// A list that has a bound grows beyond it.
+    /// A lagging replica keeps every response from its leader, beyond the list's bound.
     AwaitWithoutBound,
-    /// More hedges are sent than the budget has.
+    /// Hedged requests exceed their budget.
     HedgeWithoutBudget,
-    /// Two replicas of a group lie in one zone.
+    /// Two voters of a Raft group are placed in one zone.
     TwoReplicasInOneZone,
-    /// A new replica gets the number of one that is gone.
+    /// A new replica reuses the ID of an old one.
     ReuseReplicaId,
-    /// A node comes back under its number with another data directory, and takes part as if it were the same.
+    /// A node with a different data directory is accepted as the same node.
     ReuseNodeId,
-    /// A data directory that is an old image of itself is believed.
+    /// A rolled-back data directory is accepted.
     BelieveOldDisk,
-    /// A command is proposed before every node speaks its version.
+    /// A command is proposed before all nodes support its version.
     ProposeUngated,
-    /// A group that grows keeps its schema version.
+    /// A feature group gains features without a new schema version.
     GrowUnderOneVersion,
-    /// A group's features are exchanged for others under its name.
+    /// A feature group's features are replaced under the same name.
     ExchangeFeatures,
     /// A load ends without the last batch of the last partition.
     DropLastBatch,
-    /// A load that goes on takes the first batch that its session lacks for written.
+    /// A resumed load skips the first batch that its session lacks.
     SkipBatchOnResume,
-    /// A write whose outcome nobody knows is told to have failed.
+    /// A write with an unknown outcome is reported as failed.
     UnknownIsFailed,
-    /// What became of the first batch of a call is not told.
+    /// A call omits the outcome of its first batch.
     DropFirstOutcome,
-    /// Of events of one time the last in the log wins, whatever their sequences.
+    /// Event time ties are resolved by log order, ignoring the sequence.
     TieIgnoresSequence,
-    /// A replica tells the time of its partitions by its own calendar.
+    /// A replica uses its own wall clock as partition time.
     TimeByOwnCalendar,
-    /// A row number is used again at once, whoever may still be looking at it.
+    /// A row slot is reused while readers may still reference it.
     ReuseTooEarly,
-    /// The bytes of a value are used again at once, whoever may still be looking at them.
+    /// A value's memory is reused while readers may still reference it.
     ReuseValueTooEarly,
-    /// A part of the index that a snapshot still reads is changed in place.
+    /// An index segment is changed in place while a snapshot reads it.
     ChangeHeldSegment,
-    /// A sweep removes tombstones within the late horizon.
+    /// Tombstones are removed before their retention ends.
     SweepEarly,
-    /// A batch of an earlier schema version is refused.
+    /// A batch with an older schema version is rejected.
     RefuseEarlierSchema,
-    /// The bytes of a batch of an earlier schema are taken for those of the present type.
+    /// A batch with an older schema is decoded with the current types.
     EarlierByPlace,
-    /// A partition that is sealed for a split or merge takes writes.
+    /// A partition that is sealed for a split or merge accepts writes.
     WriteBehindSeal,
     /// Some rows that changed while a partition was copied are not copied again.
     CopyLacksChanges,
-    /// A partition that was split or merged says that it is fresh.
+    /// A split or merged partition still reports itself as up to date.
     RetiredStaysFresh,
-    /// A change stream goes on to new partitions before it has read the old ones to their end.
+    /// A change stream moves to new partitions before the end of the old ones.
     PassSourcesEarly,
-    /// A merge takes the rows of its first partition alone.
+    /// A merge copies only its first source.
     MergeOneHalf,
     /// Aggregates count an event that its key's offset mark already covers.
     CountRepeatedEvents,
@@ -145,7 +145,7 @@ pub enum Bug {
     RemovedNodeRejoins,
     /// A mirror overwrites its readable rows with those of another generation.
     MirrorMixesGenerations,
-    /// A mirror takes any schema for an extension of its own.
+    /// A mirror treats any schema as an extension of its own.
     MirrorIgnoresSchema,
     /// A mirror of aggregates applies events instead of copying rows.
     MirrorReplaysEvents,
@@ -157,7 +157,7 @@ pub enum Bug {
     SkipStagedCopy,
 }
 
-/// Whether the named bug is on. Without the feature `planted` it is the constant `false`.
+/// Whether the named bug is enabled. Without the feature `planted`, it is the constant `false`.
 ///
 /// ```
 /// if stoa_planted::planted!(AckBeforeFsync) {
@@ -173,7 +173,7 @@ macro_rules! planted {
     }};
 }
 
-/// Whether the named bug is on.
+/// Whether the named bug is enabled on this thread.
 #[cfg(feature = "planted")]
 #[macro_export]
 macro_rules! planted {
@@ -191,26 +191,26 @@ mod switch {
 
     use super::Bug;
 
-    // A simulated cluster is one thread, and two of them may run side by side.
+    // Each simulation runs on one thread, and several may run in parallel.
     thread_local! {
         static ON: Cell<Option<Bug>> = const { Cell::new(None) };
         static REACHED: Cell<u64> = const { Cell::new(0) };
     }
 
-    /// Switches a bug on in this thread, and all others off.
+    /// Enables one bug on this thread and disables all others. `None` disables all.
     pub fn set(bug: Option<Bug>) {
         ON.set(bug);
         REACHED.set(0);
     }
 
-    /// Whether a bug is on in this thread. `planted!` asks.
+    /// Whether `bug` is enabled on this thread. `planted!` expands to this call.
     pub fn is_on(bug: Bug) -> bool {
         let on = ON.get() == Some(bug);
         REACHED.set(REACHED.get() + u64::from(on));
         on
     }
 
-    /// How often the line of the bug that is on was reached since it was switched on.
+    /// How often the enabled bug's condition has been evaluated since [`set`].
     pub fn reached() -> u64 {
         REACHED.get()
     }
