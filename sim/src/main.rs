@@ -10,10 +10,10 @@ use commands::federation::federation;
 use commands::meta::meta;
 use commands::minimise::minimise;
 use commands::options::Overrides;
-use commands::play::play;
 use commands::report::{summary, tell_broken};
+use commands::scenarios::play;
 use commands::sweep::{Form, sweep};
-use stoa_sim::bugs::clean::bugs;
+use stoa_sim::bugs::control::bugs;
 use stoa_sim::bugs::options::BugsOptions;
 use stoa_sim::run::{Planted, run};
 
@@ -134,8 +134,8 @@ fn one(seed: u64, trace: Option<&Path>, overrides: &Overrides) -> std::io::Resul
 #[cfg(test)]
 mod tests {
     use super::*;
-    use commands::play::replay as replay_scenario;
     use commands::report::replay as replay_run;
+    use commands::scenarios::replay as replay_scenario;
 
     fn parsed(told: &str) -> What {
         let words = told.strip_prefix("replay: cargo run --release -p stoa-sim -- ").expect("one command after a word");

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use stoa_client::READS_MAX;
 use stoa_env::task::spawn_unwatched;
+use stoa_sim::cluster::world::World;
 use stoa_sim::plan::{Moves, Plan, Work};
 use stoa_sim::run::{Planted, run};
-use stoa_sim::world::World;
 
 const CRATES: [&str; 8] = ["protocol", "env", "store", "raft", "client", "connectors/load", "node", "server/runtime"];
 /// The simulator has a network and disks of its own, and Prometheus gauges are not bounds.

@@ -8,7 +8,7 @@ use clap::Parser;
 use stoa_sim::bugs::options::BugsOptions;
 use stoa_sim::bugs::report::{Hunted, Told};
 use stoa_sim::bugs::table::BUGS;
-use stoa_sim::judges::Broken;
+use stoa_sim::checkers::Broken;
 
 const CRATES: &[&str] = &[
     "protocol",

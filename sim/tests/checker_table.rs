@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use stoa_sim::judges::READ_JUDGES;
+use stoa_sim::checkers::READ_JUDGES;
 
 pub(crate) struct Checker {
     /// The file that implements it, relative to `sim/src` and without its extension.
@@ -42,193 +42,193 @@ pub(crate) const CHECKERS: &[Checker] = &[
         invariant: "A mirror eventually has the same rows as its primary.",
     },
     Checker {
-        module: "judges/bounds",
+        module: "checkers/bounds",
         name: "what is bounded stays in its bounds",
         invariant: "Every bounded resource stays within its limit, in every node process and client.",
     },
     Checker {
-        module: "judges/can_stop",
+        module: "checkers/can_stop",
         name: "a node reported as safe to stop can stop",
         invariant: "If a report says \"healthy\" or that a node can stop, every group in which the node votes has a \
                     working, mutually connected quorum without it.",
     },
     Checker {
-        module: "judges/catalog_grows",
+        module: "checkers/catalog_monotonicity",
         name: "what a node has of the catalog only grows",
         invariant: "A node's catalog never regresses, and a schema version always has the same features.",
     },
     Checker {
-        module: "judges/changes",
+        module: "checkers/change_stream",
         name: "changes come once and in order",
         invariant: "Each acknowledged batch is delivered at its index or falls in a reported gap. Unapplied batches \
                     are never delivered.",
     },
     Checker {
-        module: "judges/committed",
+        module: "checkers/committed",
         name: "committed entries stay",
         invariant: "No log loses an entry that it knows to be committed.",
     },
     Checker {
-        module: "judges/converges",
+        module: "checkers/placement_convergence",
         name: "placement converges",
         invariant: "After healing, no replica is on a lost or draining node, no move is left, and the cluster is \
                     healthy.",
     },
     Checker {
-        module: "judges/deltas",
+        module: "checkers/deltas",
         name: "base and deltas add up",
         invariant: "A snapshot's rows match the digest of its replica.",
     },
     Checker {
-        module: "judges/digests",
+        module: "checkers/digests",
         name: "equal digests at equal positions",
         invariant: "Replicas at the same log index have the same state.",
     },
     Checker {
-        module: "judges/durable_quorum",
+        module: "checkers/durable_quorum",
         name: "acknowledged is durable on a quorum",
         invariant: "A write is durable on a majority of voters when it is acknowledged.",
     },
     Checker {
-        module: "judges/election_safety",
+        module: "checkers/election_safety",
         name: "one leader a term",
         invariant: "Each term has at most one leader.",
     },
     Checker {
-        module: "judges/half_row",
+        module: "checkers/torn_row",
         name: "no half row",
         invariant: "If any value of a write is visible, all its values or newer ones are.",
     },
     Checker {
-        module: "judges/invented",
+        module: "checkers/invented_value",
         name: "no invented value",
         invariant: "Every value read was written to that key by a write that was not reported as failed.",
     },
     Checker {
-        module: "judges/kept_promises",
+        module: "checkers/durable_promises",
         name: "a promise is durable first",
         invariant: "Votes, appended entries and the entries of a skipped snapshot are durable before the response.",
     },
     Checker {
-        module: "judges/leader_completeness",
+        module: "checkers/leader_completeness",
         name: "a leader has what was committed",
         invariant: "A new leader has every committed entry in its log or snapshot.",
     },
     Checker {
-        module: "judges/lifetimes",
+        module: "checkers/ttl",
         name: "rows live as long as their group says",
         invariant: "TTL, tombstones and sequence tie-breaking behave as specified.",
     },
     Checker {
-        module: "judges/linearizable",
+        module: "checkers/linearizable",
         name: "strong reads are linearizable",
         invariant: "A linearizable read sees everything acknowledged or read linearizably before it started.",
     },
     Checker {
-        module: "judges/log_matching",
+        module: "checkers/log_matching",
         name: "logs match",
         invariant: "Entries with the same index and term have the same content and predecessor.",
     },
     Checker {
-        module: "judges/lost_row",
+        module: "checkers/lost_row",
         name: "no acknowledged row lost",
         invariant: "After healing, each key has its last acknowledged write or one that supersedes it.",
     },
     Checker {
-        module: "judges/newest_wins",
+        module: "checkers/newest_wins",
         name: "the newest event time wins",
         invariant: "The newest event wins, and write responses identify superseded rows correctly.",
     },
     Checker {
-        module: "judges/old_disk",
+        module: "checkers/disk_rollback",
         name: "an old disk answers for nothing",
         invariant: "A rolled-back disk acknowledges no votes or appends.",
     },
     Checker {
-        module: "judges/one_majority",
+        module: "checkers/quorum_intersection",
         name: "one voting majority",
         invariant: "Two leaders never hold a lease at once, and majorities of successive memberships overlap.",
     },
     Checker {
-        module: "judges/one_move",
+        module: "checkers/single_move",
         name: "one move of a partition at a time",
         invariant: "A partition has at most one move in progress.",
     },
     Checker {
-        module: "judges/one_vote",
+        module: "checkers/single_vote",
         name: "one vote a term",
         invariant: "A replica votes at most once per term, even across crashes.",
     },
     Checker {
-        module: "judges/own_writes",
+        module: "checkers/read_your_writes",
         name: "own writes are read",
         invariant: "A read at a write's position sees that write.",
     },
     Checker {
-        module: "judges/partial_rows",
+        module: "checkers/partial_rows",
         name: "absent features keep their values",
         invariant: "Each feature shows its own newest event.",
     },
     Checker {
-        module: "judges/progress",
+        module: "checkers/progress",
         name: "progress goes one way",
         invariant: "purged ≤ snapshot ≤ applied ≤ committed ≤ last, and none decreases while a process runs.",
     },
     Checker {
-        module: "judges/purged",
+        module: "checkers/purged",
         name: "what is purged is in a snapshot",
         invariant: "Purged entries are covered by a durable snapshot.",
     },
     Checker {
-        module: "judges/replica_ids",
+        module: "checkers/replica_ids",
         name: "a replica id is one replica",
         invariant: "A replica ID always refers to one node and one data directory.",
     },
     Checker {
-        module: "judges/root_state",
+        module: "checkers/metadata_agreement",
         name: "equal root states at equal versions",
         invariant: "Cluster metadata at the same version is identical.",
     },
     Checker {
-        module: "judges/rot_found",
+        module: "checkers/corruption_detection",
         name: "rot in a log is found",
         invariant: "A replica with a corrupt log never starts as healthy.",
     },
     Checker {
-        module: "judges/rot_found",
+        module: "checkers/corruption_detection",
         name: "rot in a snapshot is found",
         invariant: "A corrupt snapshot is found at startup, and corrupt rows within 1 s after the hydration delay.",
     },
     Checker {
-        module: "judges/staleness",
+        module: "checkers/staleness",
         name: "no staler than said",
         invariant: "Reported staleness and stale flags are correct within the configured clock drift.",
     },
     Checker {
-        module: "judges/stays_out",
+        module: "checkers/node_removal",
         name: "a removed node stays out",
         invariant: "A removed node never returns to the map. After a restart, it stops its replicas and is not \
                     ready.",
     },
     Checker {
-        module: "judges/versions",
+        module: "checkers/versions",
         name: "versions interoperate",
         invariant: "All running nodes support the cluster version and can decode their logs.",
     },
     Checker {
-        module: "judges/voter_sets",
+        module: "checkers/voter_sets",
         name: "a voter in each of three zones",
         invariant: "Every voter set spans three zones, including both halves of a joint configuration.",
     },
     Checker {
-        module: "judges/whole_changes",
+        module: "checkers/atomic_changes",
         name: "a change is whole",
         invariant: "A change to several definitions is atomic on every node.",
     },
-    Checker { module: "panics", name: "nothing panics", invariant: "No task panics." },
-    Checker { module: "run", name: "liveness", invariant: "Each phase of a run completes in time." },
+    Checker { module: "environment/panics", name: "nothing panics", invariant: "No task panics." },
+    Checker { module: "run/mod", name: "liveness", invariant: "Each phase of a run completes in time." },
     Checker {
-        module: "run",
+        module: "run/mod",
         name: "clients get work done",
         invariant: "Clients complete the minimum work that the plan requires.",
     },
@@ -243,12 +243,12 @@ pub(crate) const CHECKERS: &[Checker] = &[
         invariant: "Only bulk writes are throttled, and only for a voter that is slow but making progress.",
     },
     Checker {
-        module: "scenarios/stage",
+        module: "scenarios/harness",
         name: "a scenario can be played",
         invariant: "A scenario's scripted steps succeed.",
     },
     Checker {
-        module: "workload/definer",
+        module: "workload/catalog",
         name: "the catalog is what was defined",
         invariant: "Every node's final catalog matches the submitted definitions.",
     },
@@ -258,7 +258,7 @@ pub(crate) const CHECKERS: &[Checker] = &[
         invariant: "After a purge, no disk holds a value that was erased.",
     },
     Checker {
-        module: "workload/follower",
+        module: "workload/change_consumer",
         name: "logs are held for followers",
         invariant: "Without faults or moves, a consumer with enough retention sees no gap.",
     },
@@ -290,11 +290,15 @@ pub(crate) const CHECKERS: &[Checker] = &[
         invariant: "Runs without faults have no unavailability.",
     },
     Checker {
-        module: "workload/teams",
+        module: "workload/permissions",
         name: "rights in force are kept to",
         invariant: "Reads are allowed or denied according to the permissions that all nodes know.",
     },
-    Checker { module: "world", name: "a node goes on", invariant: "No process exits unless a fault explains it." },
+    Checker {
+        module: "cluster/world",
+        name: "a node goes on",
+        invariant: "No process exits unless a fault explains it.",
+    },
 ];
 
 const SOURCE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src");

@@ -6,11 +6,11 @@ use stoa_env::{Handler, PeerIdentity};
 use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
 use stoa_protocol::message::{KIND_ERROR, Kind};
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
-use stoa_sim::bugs::worlds::{altering_network, forgetful_disks};
-use stoa_sim::history::Rule;
+use stoa_sim::bugs::environments::{altering_network, forgetful_disks};
+use stoa_sim::cluster::world::World;
+use stoa_sim::model::history::Rule;
 use stoa_sim::plan::{FaultKind, LEAST, Plan};
 use stoa_sim::run::{Outcome, Planted, run};
-use stoa_sim::world::World;
 
 const SHORT: Duration = Duration::from_secs(8);
 
@@ -78,8 +78,8 @@ fn faults_break_no_promise_on_nodes_that_are_crowded_with_groups() {
 
 #[tokio::test(start_paused = true)]
 async fn groups_that_take_seconds_to_start_are_each_formed_by_one_election_of_their_preferred_leader() {
-    let (plan, start) = (Plan::calm(1, 200, SHORT), stoa_sim::world::now());
-    let mut world = World::new(plan, stoa_sim::trace::Trace::new(start, None).unwrap(), start);
+    let (plan, start) = (Plan::calm(1, 200, SHORT), stoa_sim::environment::clock::now());
+    let mut world = World::new(plan, stoa_sim::environment::trace::Trace::new(start, None).unwrap(), start);
     for machine in &mut world.machines {
         machine.disk.set_delay(Duration::from_millis(20));
         machine.start();
@@ -99,8 +99,8 @@ async fn groups_that_take_seconds_to_start_are_each_formed_by_one_election_of_th
 #[tokio::test(start_paused = true)]
 async fn a_node_that_joins_last_forms_its_groups_by_one_election_too() {
     // This seed has four nodes. The last one gets its replicas before its disk rollback check has completed.
-    let start = stoa_sim::world::now();
-    let mut world = World::new(Plan::draw(2819), stoa_sim::trace::Trace::new(start, None).unwrap(), start);
+    let start = stoa_sim::environment::clock::now();
+    let mut world = World::new(Plan::draw(2819), stoa_sim::environment::trace::Trace::new(start, None).unwrap(), start);
     world.machines.iter_mut().for_each(|machine| machine.start());
     world.pass(Duration::from_secs(8)).await;
     let hosted = world.machines[3].node().unwrap().all_hosted();
@@ -110,9 +110,12 @@ async fn a_node_that_joins_last_forms_its_groups_by_one_election_too() {
 
 /// A formed cluster, and the header of a read request for it.
 async fn formed() -> (World, FrameHeader) {
-    let start = stoa_sim::world::now();
-    let mut world =
-        World::new(Plan::calm(1, 1, SHORT), stoa_sim::trace::Trace::new(start, None).expect("no file"), start);
+    let start = stoa_sim::environment::clock::now();
+    let mut world = World::new(
+        Plan::calm(1, 1, SHORT),
+        stoa_sim::environment::trace::Trace::new(start, None).expect("no file"),
+        start,
+    );
     for machine in &mut world.machines {
         machine.start();
     }
@@ -174,7 +177,7 @@ fn a_sync_that_fails_while_a_cluster_forms_is_got_over() {
         let plan = Plan { lease_reads: true, ..Plan::calm(nth, 2, Duration::from_secs(2)) };
         let outcome = run(plan, None, &planted).expect("a run without a trace file needs nothing");
         let unavailable =
-            |broken: &&stoa_sim::judges::Broken| broken.judge == "nothing is unavailable in a calm cluster";
+            |broken: &&stoa_sim::checkers::Broken| broken.judge == "nothing is unavailable in a calm cluster";
         assert_eq!(
             outcome.broken.iter().filter(|broken| !unavailable(broken)).count(),
             0,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use stoa_sim::bugs::worlds::wrong_calendar;
+use stoa_sim::bugs::environments::wrong_calendar;
 use stoa_sim::plan::{Plan, Work};
 use stoa_sim::run::{Planted, run};
 

@@ -13,11 +13,11 @@ use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ClusterId, NodeId};
 use stoa_raft::RaftTiming;
 use stoa_raft::wal::{Wal, WalIdentity, WalOptions};
-use stoa_sim::disk::SimDisk;
-use stoa_sim::machine::{SimNode, start_node};
-use stoa_sim::net::Net;
-use stoa_sim::trace::Trace;
-use stoa_sim::world::now;
+use stoa_sim::cluster::machine::{SimNode, start_node};
+use stoa_sim::environment::clock::now;
+use stoa_sim::environment::disk::SimDisk;
+use stoa_sim::environment::net::Net;
+use stoa_sim::environment::trace::Trace;
 
 struct PausedClock;
 

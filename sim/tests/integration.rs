@@ -6,11 +6,11 @@
 mod bounds;
 mod bugs;
 mod checker_table;
+mod checkers;
 mod cluster;
 mod expiry;
 mod fail_stop;
 mod federation;
-mod judges;
 mod moves;
 mod observer;
 mod placement_runs;

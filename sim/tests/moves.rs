@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use stoa_protocol::message::{AbortMove, ReplaceReplica};
 use stoa_protocol::{ErrorCode, NodeId, PartitionId, ReplicaId};
+use stoa_sim::cluster::machine::Crash;
+use stoa_sim::cluster::world::{SimClient, World};
+use stoa_sim::environment::clock::now;
+use stoa_sim::environment::links::{Effect, Ends, Rule};
+use stoa_sim::environment::trace::Trace;
 use stoa_sim::faults::FaultKind;
-use stoa_sim::links::{Effect, Ends, Rule};
-use stoa_sim::machine::Crash;
 use stoa_sim::plan::{Moves, Plan};
-use stoa_sim::revive::LIVENESS_LIMIT;
+use stoa_sim::run::liveness::LIVENESS_LIMIT;
 use stoa_sim::run::{Outcome, Planted, run};
-use stoa_sim::trace::Trace;
-use stoa_sim::world::{SimClient, World, now};
 use tokio::runtime::{Builder, RngSeed};
 
 const SHORT: Duration = Duration::from_secs(10);
@@ -290,7 +291,7 @@ fn a_replica_that_was_replaced_while_it_was_cut_off_disturbs_nobody_and_serves_n
         };
         let before = term(&stage);
         // At first it can reach only its own zone, so only the destination can tell it that it was replaced.
-        for other in stoa_sim::world::ZONES.into_iter().filter(|other| *other != zone) {
+        for other in stoa_sim::cluster::world::ZONES.into_iter().filter(|other| *other != zone) {
             let ends = [zone.clone(), other.to_owned()].map(Ends::Zone);
             for (from, to) in [(0, 1), (1, 0)] {
                 let (from, to) = (ends[from].clone(), ends[to].clone());

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stoa_raft::wal::{Wal, WalIdentity, WalOptions};
-use stoa_sim::chance::Chance;
-use stoa_sim::clock::SimClock;
-use stoa_sim::disk::SimDisk;
-use stoa_sim::observe::disk_log::DiskLog;
+use stoa_sim::environment::clock::SimClock;
+use stoa_sim::environment::disk::SimDisk;
+use stoa_sim::rng::Chance;
+use stoa_sim::storage::disk_log::DiskLog;
 
 const GROUPS: u64 = 3;
 
@@ -52,7 +52,7 @@ async fn open(disk: &SimDisk) -> (Wal, stoa_raft::wal::Recovered) {
 /// The durable state according to the simulator's reader, formatted for comparison with the WAL's.
 fn told(log: &DiskLog) -> Vec<String> {
     let some = log.groups().filter(|(_, group)| group.vote.is_some() || !group.entries.is_empty());
-    let tell = |(id, group): (u64, &stoa_sim::observe::disk_log::GroupLog)| {
+    let tell = |(id, group): (u64, &stoa_sim::storage::disk_log::GroupLog)| {
         let entries: Vec<_> = group.entries.iter().map(|(index, held)| (*index, held.term)).collect();
         let purged = group.purged.map(|id| (id.term, id.index));
         let committed = group.committed.map(|id| (id.term, id.index));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use stoa_sim::placement::PlacementCounts;
+use stoa_sim::cluster::placement::PlacementCounts;
 use stoa_sim::plan::{FaultKind, Plan, Work};
 use stoa_sim::run::{Outcome, Planted, run};
 

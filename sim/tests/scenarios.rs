@@ -5,7 +5,7 @@ use stoa_sim::scenarios;
 /// Seeds for each scenario.
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=6;
 
-fn keeps_all(play: fn(u64) -> Vec<stoa_sim::judges::Broken>) {
+fn keeps_all(play: fn(u64) -> Vec<stoa_sim::checkers::Broken>) {
     for seed in SEEDS {
         assert_eq!(play(seed), [], "seed {seed}");
     }
@@ -70,7 +70,7 @@ mod planted {
 
     /// Of thirty seeds, the number in which the linearizability checker catches the bug, and the number in which only
     /// other checkers do.
-    fn caught(bug: Bug, play: fn(u64) -> Vec<stoa_sim::judges::Broken>) -> (usize, usize) {
+    fn caught(bug: Bug, play: fn(u64) -> Vec<stoa_sim::checkers::Broken>) -> (usize, usize) {
         let (mut seen, mut otherwise) = (0, 0);
         for seed in 1..=30 {
             stoa_planted::set(Some(bug));

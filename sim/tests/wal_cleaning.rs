@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use stoa_env::RealClock;
 use stoa_raft::wal::{Recovered, Wal, WalError, WalIdentity, WalOptions};
-use stoa_sim::disk::SimDisk;
+use stoa_sim::environment::disk::SimDisk;
 
 const MAX: u64 = 256 << 10;
 

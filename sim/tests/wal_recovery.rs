@@ -13,7 +13,7 @@ use stoa_env::RealClock;
 use stoa_raft::wal::{
     Recovered, RecoveredGroup, SuspicionCause, Wal, WalError, WalErrorClass, WalIdentity, WalOptions,
 };
-use stoa_sim::disk::SimDisk;
+use stoa_sim::environment::disk::SimDisk;
 
 const IDENTITY: WalIdentity = WalIdentity { cluster: 0xc1, node: 1 };
 const HEADER_BYTES: usize = 80;

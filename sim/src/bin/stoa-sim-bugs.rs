@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use stoa_sim::bugs::hunt::hunt;
+use stoa_sim::bugs::detect::hunt;
 use stoa_sim::bugs::options::BugsOptions;
 
 /// Inject bugs and verify that the checkers catch them.

@@ -9,17 +9,17 @@
 //! `stoa-sim bugs` builds and starts a second binary, `stoa-sim-bugs`, so that a build with bugs never overwrites the
 //! normal one. No other part of the simulator may depend on this module.
 
-pub mod clean;
+pub mod control;
 #[cfg(feature = "planted")]
-pub mod hunt;
+pub mod detect;
+pub mod environments;
 pub mod options;
 pub mod report;
 pub mod table;
-pub mod worlds;
 
-use crate::judges::Broken;
+use crate::checkers::Broken;
+use crate::cluster::world::World;
 use crate::plan::Plan;
-use crate::world::World;
 
 /// An injected bug.
 pub struct PlantedBug {

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::PlantedBug;
 use super::table::BUGS;
-use crate::judges::Broken;
+use crate::checkers::Broken;
 
 /// A violation, and the seed in which it occurred.
 #[derive(Debug, Clone, PartialEq, Eq)]

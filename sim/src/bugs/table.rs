@@ -5,10 +5,10 @@ use std::time::Duration;
 use stoa_planted::Bug;
 use stoa_raft::RaftTiming;
 
-use super::worlds::{altering_network, lying_disks, replaying_network, wrong_calendar};
+use super::environments::{altering_network, lying_disks, replaying_network, wrong_calendar};
 use super::{PlantedBug, Switch, Way};
+use crate::checkers::{can_stop, node_removal, placement_convergence};
 use crate::federation::{self, model};
-use crate::judges::{can_stop, converges, stays_out};
 use crate::plan::FaultKind::{
     self, Bridge, CrashProcess, CutPair, CutZone, FailedSync, Hold, LongCut, LongFullDisk, Loss, LostDisk, LostNode,
     OldDisk, PowerLossOfAll, RollingRestart, RotInLog, RotInSnapshot, SlowDisk, SlowNode, Spikes, Upgrade,
@@ -318,15 +318,15 @@ pub const BUGS: &[PlantedBug] = &[
         needs "placement, a disk that stays full", |plan| placed(plan, &[LongFullDisk])),
     line!(IgnoreBrokenLinks, "server/node/src/health/monitor.rs", can_stop::NAME, "Nodes do not report unreachable peers.",
         needs "placement, a long cut between two followers", |plan| placed(plan, &[LongCut])),
-    line!(NeverRepair, "metadata/cluster/src/planner/mod.rs", converges::NAME, "No node is ever declared lost.",
+    line!(NeverRepair, "metadata/cluster/src/planner/mod.rs", placement_convergence::NAME, "No node is ever declared lost.",
         needs "placement, a lost node", |plan| {
         placed(plan, &[LostNode]);
         // Given time, the administrator would drain the lost node.
         plan.chaos = Duration::from_secs(2);
     }),
-    line!(MetadataNeverMoves, "metadata/cluster/src/planner/mod.rs", converges::NAME,
+    line!(MetadataNeverMoves, "metadata/cluster/src/planner/mod.rs", placement_convergence::NAME,
         "Metadata replicas stay on draining and lost nodes.", needs "placement", |plan| placed(plan, &[])),
-    line!(RemovedNodeRejoins, "metadata/cluster/src/lifecycle.rs", stays_out::NAME, "A removal is not remembered.",
+    line!(RemovedNodeRejoins, "metadata/cluster/src/lifecycle.rs", node_removal::NAME, "A removal is not remembered.",
         needs "placement", |plan| placed(plan, &[])),
     PlantedBug {
         name: "LyingDisks",

@@ -4,6 +4,6 @@ pub mod federation;
 pub mod meta;
 pub mod minimise;
 pub mod options;
-pub mod play;
 pub mod report;
+pub mod scenarios;
 pub mod sweep;

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
+use stoa_sim::checkers::bounds::HighWater;
+use stoa_sim::cluster::placement::PlacementCounts;
 use stoa_sim::faults::TABLE;
-use stoa_sim::judges::bounds::HighWater;
-use stoa_sim::placement::PlacementCounts;
 use stoa_sim::plan::{FaultKind, LEAST, Moves, Plan};
 use stoa_sim::run::{Outcome, Planted, run};
-use stoa_sim::workload::moves::MoveCounts;
+use stoa_sim::workload::operator::MoveCounts;
 use stoa_sim::workload::{ExtraCounts, LevelCounts};
 
 use super::options::Overrides;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::process::some_machine;
 use super::{FaultKind, Step};
-use crate::chance::Chance;
-use crate::world::World;
+use crate::cluster::world::World;
+use crate::rng::Chance;
 
 const HOUR_US: i64 = 3_600_000_000;
 /// Half a strobe period: the clock jumps away and back 200 times per second.

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::process::some_machine;
 use super::{FaultKind, Step};
-use crate::chance::Chance;
-use crate::machine::{FULL, Machine};
-use crate::world::World;
+use crate::cluster::machine::{FULL, Machine};
+use crate::cluster::world::World;
+use crate::rng::Chance;
 
 /// The extra latency of each operation on a slow disk. A sync normally takes 0.2 to 3 ms.
 const SLOW: [Duration; 3] = [Duration::from_millis(10), Duration::from_millis(100), Duration::from_secs(1)];

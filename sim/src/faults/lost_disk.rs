@@ -7,10 +7,10 @@ use stoa_protocol::versions::PLACEMENT_VERSION;
 
 use super::process::some_machine;
 use super::{FaultKind, Step};
-use crate::chance::Chance;
-use crate::machine::{Crash, Machine};
+use crate::cluster::machine::{Crash, Machine};
+use crate::cluster::world::World;
 use crate::plan::Moves;
-use crate::world::World;
+use crate::rng::Chance;
 
 pub fn lose(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
     let at = may_damage(world, chance)?;

@@ -6,10 +6,10 @@
 //! coverage, minimising) reads the table.
 
 mod clock;
-mod damage;
+mod corruption;
+mod crash_points;
 mod disk;
 mod lost_disk;
-mod moments;
 mod network;
 mod process;
 mod timeline;
@@ -19,8 +19,8 @@ mod upgrade;
 use std::fmt;
 use std::time::Duration;
 
-use crate::chance::Chance;
-use crate::world::World;
+use crate::cluster::world::World;
+use crate::rng::Chance;
 
 pub use lost_disk::rebuild;
 pub use timeline::Strikes;
@@ -134,11 +134,11 @@ kinds! {
     /// zone, or all machines but one.
     KernelSuspend: [10], (50, 10_000), process::kernel_suspend, None, DRAWN;
     /// A process or machine crashes while writing, receiving or installing a snapshot.
-    KillAtSnapshot: [6, 52], (500, 6_000), moments::at_snapshot, Some(moments::sprung), DRAWN;
+    KillAtSnapshot: [6, 52], (500, 6_000), crash_points::at_snapshot, Some(crash_points::sprung), DRAWN;
     /// A process or machine crashes at a sync.
-    KillAtSync: [6], (500, 4_000), moments::at_sync, Some(moments::sprung), DRAWN;
+    KillAtSync: [6], (500, 4_000), crash_points::at_sync, Some(crash_points::sprung), DRAWN;
     /// A process or machine crashes at a rename.
-    KillAtRename: [6], (500, 6_000), moments::at_rename, Some(moments::sprung), DRAWN;
+    KillAtRename: [6], (500, 6_000), crash_points::at_rename, Some(crash_points::sprung), DRAWN;
     /// Leaders transfer leadership to another voter during writes.
     TransferLeader: [49], (200, 2_000), transfer::transfer_leader, Some(transfer::asked), DRAWN;
     /// A zone is cut off from the others.
@@ -180,19 +180,19 @@ kinds! {
     /// A disk hangs.
     HungDisk: [37], (200, 40_000), disk::hung, None, DRAWN;
     /// A bit flips in a part of the log that is recorded as durable.
-    RotInLog: [29], (100, 2_000), damage::rot_in_log, None, DRAWN;
+    RotInLog: [29], (100, 2_000), corruption::rot_in_log, None, DRAWN;
     /// A bit of a snapshot flips.
-    RotInSnapshot: [30], (100, 2_000), damage::rot_in_snapshot, None, DRAWN;
+    RotInSnapshot: [30], (100, 2_000), corruption::rot_in_snapshot, None, DRAWN;
     /// A bit flips in the votes and positions of a segment's preamble.
-    RotInVote: [31], (100, 2_000), damage::rot_in_vote, None, DRAWN;
+    RotInVote: [31], (100, 2_000), corruption::rot_in_vote, None, DRAWN;
     /// A log sector is reported as written but never persisted.
-    LostWrite: [32], (100, 2_000), damage::lost_write, None, DRAWN;
+    LostWrite: [32], (100, 2_000), corruption::lost_write, None, DRAWN;
     /// A sector of one log segment overwrites another sector.
-    MisdirectedWrite: [32], (100, 2_000), damage::misdirected_write, None, DRAWN;
+    MisdirectedWrite: [32], (100, 2_000), corruption::misdirected_write, None, DRAWN;
     /// A machine restarts with an empty disk, and its replicas are rebuilt.
     LostDisk: [39], (50, 4_000), lost_disk::lose, None, DRAWN;
     /// A node restarts with an old image of its disk.
-    OldDisk: [40], (2_000, 8_000), damage::old_disk, None, DRAWN;
+    OldDisk: [40], (2_000, 8_000), corruption::old_disk, None, DRAWN;
     /// A wall clock jumps by an hour, and back later.
     WallJump: [43, 45], (50, 8_000), clock::wall_jump, None, DRAWN;
     /// A wall clock jumps by an hour and back, 200 times per second.

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use super::process::some_machine;
 use super::{FaultKind, Step};
-use crate::chance::Chance;
-use crate::links::{Effect, Ends, Rule};
-use crate::machine::Machine;
-use crate::world::{World, ZONES};
+use crate::cluster::machine::Machine;
+use crate::cluster::world::{World, ZONES};
+use crate::environment::links::{Effect, Ends, Rule};
+use crate::rng::Chance;
 
 /// Half the period of a flapping link.
 const FLAP: Duration = Duration::from_millis(100);

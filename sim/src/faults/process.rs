@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::{FaultKind, Step};
-use crate::chance::Chance;
-use crate::machine::{Crash, Machine};
-use crate::world::World;
+use crate::cluster::machine::{Crash, Machine};
+use crate::cluster::world::World;
+use crate::rng::Chance;
 
 /// How many times a process in a crash loop starts and crashes.
 const LOOPS: u32 = 10;

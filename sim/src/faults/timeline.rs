@@ -7,8 +7,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{FaultKind, Step};
-use crate::chance::Chance;
-use crate::world::{World, now};
+use crate::cluster::world::World;
+use crate::environment::clock::now;
+use crate::rng::Chance;
 
 /// How often each kind of fault has taken effect.
 pub type Strikes = BTreeMap<FaultKind, u64>;

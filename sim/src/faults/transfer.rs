@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::process::some_machine;
 use super::{FaultKind, Step};
-use crate::chance::Chance;
-use crate::world::World;
+use crate::cluster::world::World;
+use crate::rng::Chance;
 
 /// Requests four leadership transfers in sequence, each from a random leader.
 pub fn transfer_leader(world: &mut World, kind: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
@@ -18,7 +18,7 @@ pub fn transfer_leader(world: &mut World, kind: FaultKind, chance: &Chance, last
 }
 
 fn ask(world: &mut World, kind: FaultKind, chance: &Chance) {
-    let leads = |machine: &crate::machine::Machine| {
+    let leads = |machine: &crate::cluster::machine::Machine| {
         machine.runs() && machine.node().is_some_and(|node| node.all_hosted().iter().any(|h| h.replica.leads()))
     };
     let Some(at) = some_machine(world, chance, leads) else { return };

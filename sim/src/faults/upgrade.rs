@@ -6,9 +6,9 @@ use std::time::Duration;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 
 use super::{FaultKind, Step};
-use crate::chance::Chance;
-use crate::machine::Crash;
-use crate::world::World;
+use crate::cluster::machine::Crash;
+use crate::cluster::world::World;
+use crate::rng::Chance;
 
 /// The downtime between the old process and the new one.
 const DOWN: Duration = Duration::from_millis(200);

@@ -4,7 +4,6 @@
 //! An operator restores, rolls back and moves a mirrored project while clients write and read. Start reading at
 //! [`run`]; [`model`] has the invariants. Single-cluster runs do not depend on this module.
 
-mod agent;
 pub mod model;
 mod operator;
 mod workload;
@@ -16,19 +15,19 @@ use std::time::Duration;
 use stoa_catalog::ADMINISTRATOR;
 use stoa_protocol::ClusterId;
 
-pub(crate) use self::agent::AgentHost;
 use self::model::Table;
 use self::operator::Operator;
 use self::workload::Workload;
-use crate::chance::Chance;
+use crate::checkers::Broken;
+use crate::cluster::machine::Crash;
+use crate::cluster::world::{SimClient, World};
+use crate::environment::clock::now;
+use crate::environment::trace::Trace;
+use crate::environment::{log, panics};
 use crate::faults::{FaultKind, strike};
-use crate::judges::Broken;
-use crate::machine::Crash;
 use crate::plan::{Moves, Plan};
+use crate::rng::Chance;
 use crate::run::{FORM_LIMIT, POLL, connect_as, runtime};
-use crate::trace::Trace;
-use crate::world::{SimClient, World, now};
-use crate::{log, panics};
 
 const LIVENESS: &str = "liveness";
 /// The duration of the fault phase.

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use crate::judges::Broken;
+use crate::checkers::Broken;
 
 /// A response has the rows of one complete generation.
 pub const ONE_GENERATION: &str = "no read mixes generations";

@@ -11,9 +11,9 @@ use stoa_protocol::{FeatureGroupId, MapVersion};
 use super::Fallible;
 use super::model::{NOTHING_LOST, Table};
 use super::workload::{CALL_LIMIT, Workload, write};
-use crate::judges::Broken;
+use crate::checkers::Broken;
+use crate::cluster::world::SimClient;
 use crate::run::FORM_LIMIT;
-use crate::world::SimClient;
 
 const NAMES: [&str; 2] = ["home", "member"];
 const PAUSE_MAX: Duration = Duration::from_millis(1_200);

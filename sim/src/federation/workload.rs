@@ -9,12 +9,12 @@ use stoa_protocol::Value;
 
 use super::Fallible;
 use super::model::{CATCHES_UP, Ledger, Row, Table};
-use crate::chance::Chance;
-use crate::clock::WALL_BASE_US;
-use crate::judges::Broken;
-use crate::net::SimTransport;
-use crate::trace::Trace;
-use crate::world::SimClient;
+use crate::checkers::Broken;
+use crate::cluster::world::SimClient;
+use crate::environment::clock::WALL_BASE_US;
+use crate::environment::net::SimTransport;
+use crate::environment::trace::Trace;
+use crate::rng::Chance;
 
 pub(super) const CALL_LIMIT: Duration = Duration::from_secs(3);
 const WRITE_PAUSE_MAX: Duration = Duration::from_millis(120);

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use stoa_raft::RaftTiming;
 
-use super::stage::{BY_READ_INDEX, GRAIN, Stage, play as play_on};
-use crate::judges::Broken;
-use crate::links::Links;
-use crate::world::now;
+use super::harness::{BY_READ_INDEX, GRAIN, Stage, play as play_on};
+use crate::checkers::Broken;
+use crate::environment::clock::now;
+use crate::environment::links::Links;
 
 /// Long enough for hundreds of calls to be lost.
 const AWAY: Duration = Duration::from_secs(20);

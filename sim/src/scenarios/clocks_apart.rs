@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use stoa_env::Clock;
 
-use super::stage::{BY_LEASE, long_lease, play as play_on};
-use crate::judges::Broken;
-use crate::world::World;
+use super::harness::{BY_LEASE, long_lease, play as play_on};
+use crate::checkers::Broken;
+use crate::cluster::world::World;
 
 /// The largest drift bound that can be configured. The clocks use nearly all of it, so their rates differ by a fifth.
 const DECLARED_PPM: u32 = 100_000;

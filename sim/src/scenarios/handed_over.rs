@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use stoa_raft::RaftTiming;
 
-use super::stage::{BY_READ_INDEX, Stage, play as play_on};
-use crate::judges::Broken;
-use crate::machine::Crash;
-use crate::world::{World, now};
+use super::harness::{BY_READ_INDEX, Stage, play as play_on};
+use crate::checkers::Broken;
+use crate::cluster::machine::Crash;
+use crate::cluster::world::World;
+use crate::environment::clock::now;
 
 /// The name of this scenario's checker.
 pub const UNNOTICED: &str = "a hand-over holds no write up";

@@ -7,10 +7,10 @@ use std::time::Duration;
 use stoa_raft::RaftTiming;
 use tokio::time::Instant;
 
-use super::stage::{BY_HEARTBEAT, BY_LEASE, BY_READ_INDEX, play as play_on};
-use crate::judges::Broken;
-use crate::links::Links;
-use crate::world::now;
+use super::harness::{BY_HEARTBEAT, BY_LEASE, BY_READ_INDEX, play as play_on};
+use crate::checkers::Broken;
+use crate::environment::clock::now;
+use crate::environment::links::Links;
 
 /// The durations of the pauses, in half lease periods.
 const HALF_LEASES: [u32; 3] = [1, 2, 10];

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use stoa_raft::RaftTiming;
 
-use super::stage::{BY_LEASE, play as play_on};
-use crate::judges::Broken;
-use crate::links::Links;
+use super::harness::{BY_LEASE, play as play_on};
+use crate::checkers::Broken;
+use crate::environment::links::Links;
 
 /// The maximum delay of a response.
 const LATE: Duration = Duration::from_millis(450);

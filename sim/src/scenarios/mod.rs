@@ -8,6 +8,7 @@
 mod back_again;
 mod clocks_apart;
 mod handed_over;
+mod harness;
 mod held_leader;
 mod late_answers;
 mod new_leader;
@@ -17,9 +18,8 @@ mod resting_group;
 mod rot_in_the_middle;
 mod shorter_log;
 mod slow_voter;
-mod stage;
 
-use crate::judges::Broken;
+use crate::checkers::Broken;
 
 pub use back_again::play as back_again;
 pub use clocks_apart::play as clocks_apart;

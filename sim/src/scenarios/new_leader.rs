@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use stoa_raft::RaftTiming;
 
-use super::stage::{BY_LEASE, BY_READ_INDEX, GRAIN, play as play_on};
-use crate::judges::Broken;
-use crate::machine::Crash;
-use crate::world::now;
+use super::harness::{BY_LEASE, BY_READ_INDEX, GRAIN, play as play_on};
+use crate::checkers::Broken;
+use crate::cluster::machine::Crash;
+use crate::environment::clock::now;
 
 /// The number of leader crashes per seed.
 const TIMES: usize = 4;

@@ -13,11 +13,12 @@ use stoa_protocol::versions::PACKING_VERSION;
 use stoa_protocol::{ErrorCode, KeyType, LogIndex, PartitionId, RowBatchBuilder, Value};
 use stoa_raft::RaftTiming;
 
-use super::stage::{BY_READ_INDEX, play as play_on};
-use crate::judges::Broken;
-use crate::judges::changes::JUDGE;
+use super::harness::{BY_READ_INDEX, play as play_on};
+use crate::checkers::Broken;
+use crate::checkers::change_stream::JUDGE;
+use crate::cluster::world::SimClient;
+use crate::environment::clock::now;
 use crate::run::{FORM_LIMIT, connect};
-use crate::world::{SimClient, now};
 
 const CLICKS: &str = "
 kind: feature_group

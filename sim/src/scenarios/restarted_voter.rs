@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use super::stage::{BY_LEASE, long_lease, play as play_on};
-use crate::judges::Broken;
-use crate::machine::Crash;
+use super::harness::{BY_LEASE, long_lease, play as play_on};
+use crate::checkers::Broken;
+use crate::cluster::machine::Crash;
 
 /// Runs the scenario and returns its violations.
 pub fn play(seed: u64) -> Vec<Broken> {

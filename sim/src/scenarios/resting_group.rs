@@ -6,10 +6,10 @@ use std::time::Duration;
 use stoa_client::{After, ReadLevel};
 use stoa_raft::RaftTiming;
 
-use super::stage::{BY_HEARTBEAT, BY_LEASE, Stage, play as play_on};
-use crate::judges::Broken;
-use crate::links::Links;
-use crate::machine::Crash;
+use super::harness::{BY_HEARTBEAT, BY_LEASE, Stage, play as play_on};
+use crate::checkers::Broken;
+use crate::cluster::machine::Crash;
+use crate::environment::links::Links;
 
 /// Long enough for a partition to become quiescent, even after a restart, and for its leases to expire.
 const QUIET: Duration = Duration::from_secs(5);

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use stoa_raft::RaftTiming;
 
-use super::stage::{BY_READ_INDEX, Stage, play as play_on};
-use crate::judges::Broken;
-use crate::links::Links;
-use crate::machine::Crash;
+use super::harness::{BY_READ_INDEX, Stage, play as play_on};
+use crate::checkers::Broken;
+use crate::cluster::machine::Crash;
+use crate::environment::links::Links;
 
 /// The number of writes that the voter misses.
 const WRITES: usize = 6;

@@ -4,9 +4,9 @@
 use stoa_client::ReadLevel;
 use stoa_raft::RaftTiming;
 
-use super::stage::play as play_on;
-use crate::judges::Broken;
-use crate::links::Links;
+use super::harness::play as play_on;
+use crate::checkers::Broken;
+use crate::environment::links::Links;
 
 /// Runs the scenario and returns its violations.
 pub fn play(seed: u64) -> Vec<Broken> {

@@ -9,10 +9,11 @@ use stoa_protocol::key::encode_number;
 use stoa_protocol::{KeyType, PartitionId, RowBatch, RowBatchBuilder, Value};
 use stoa_raft::RaftTiming;
 
-use super::stage::{BY_READ_INDEX, Stage, play as play_on};
-use crate::judges::Broken;
+use super::harness::{BY_READ_INDEX, Stage, play as play_on};
+use crate::checkers::Broken;
+use crate::cluster::world::{SimClient, World};
+use crate::environment::clock::now;
 use crate::run::{FORM_LIMIT, connect};
-use crate::world::{SimClient, World, now};
 
 /// The name of this scenario's checker.
 pub const HELD_IF_IT_HELPS: &str = "heavy writers wait where that helps, and nowhere else";

@@ -11,12 +11,12 @@ use stoa_protocol::{NodeId, Value};
 use tokio::sync::watch;
 
 use super::{CALL_LIMIT, Shared};
-use crate::chance::Chance;
-use crate::clock::WALL_BASE_US;
-use crate::disk::SimDisk;
+use crate::checkers::Broken;
+use crate::cluster::world::{SimClient, World};
+use crate::environment::clock::{WALL_BASE_US, now};
+use crate::environment::disk::SimDisk;
 use crate::faults::FaultKind;
-use crate::judges::Broken;
-use crate::world::{SimClient, World, now};
+use crate::rng::Chance;
 
 /// The checker's name.
 pub const JUDGE: &str = "a purge leaves no erased value";

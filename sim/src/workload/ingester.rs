@@ -10,11 +10,11 @@ use stoa_protocol::{Value, Wire};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{CALL_LIMIT, Shared};
-use crate::chance::Chance;
-use crate::clock::WALL_BASE_US;
-use crate::judges::Broken;
-use crate::net::SimTransport;
-use crate::world::{SimClient, now};
+use crate::checkers::Broken;
+use crate::cluster::world::SimClient;
+use crate::environment::clock::{WALL_BASE_US, now};
+use crate::environment::net::SimTransport;
+use crate::rng::Chance;
 
 /// The checker's name.
 pub const JUDGE: &str = "each event is counted once";

@@ -5,9 +5,9 @@ use std::time::Duration;
 use stoa_client::{ConfirmBy, OnStale, ReadError, ReadLevel};
 use stoa_protocol::ErrorCode;
 
-use crate::chance::Chance;
-use crate::history::Seen;
+use crate::model::history::Seen;
 use crate::plan::Plan;
+use crate::rng::Chance;
 
 /// The staleness bounds that reads request, in milliseconds: zero, less than a ReadIndex round, less and more than a
 /// healthy replica's staleness, and more than an election.

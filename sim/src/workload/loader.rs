@@ -19,13 +19,13 @@ use stoa_protocol::key::{encode_key, partition_hash};
 use stoa_protocol::{FeatureType, KeyType, KeyValue, PartitionId};
 
 use super::{NAME, Shared, Worker};
-use crate::chance::Chance;
-use crate::clock::WALL_BASE_US;
-use crate::history::{Demand, Took};
-use crate::judges::Broken;
+use crate::checkers::Broken;
+use crate::cluster::world::SimClient;
+use crate::environment::clock::{WALL_BASE_US, now};
+use crate::model::history::{Demand, Took};
+use crate::model::rows::{Features, What, typed, value_of};
 use crate::plan::Plan;
-use crate::rows::{Features, What, typed, value_of};
-use crate::world::{SimClient, now};
+use crate::rng::Chance;
 
 /// The loader's client ID.
 pub(super) const LOADER: usize = 500;

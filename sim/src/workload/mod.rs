@@ -5,19 +5,19 @@
 //! records every call in the history and checks every row that it reads. The submodules add the optional workloads and
 //! the operator.
 
-mod ager;
-pub mod definer;
+pub mod catalog;
+pub mod change_consumer;
+pub mod client_crashes;
+mod counts;
 pub mod eraser;
-mod extra;
-pub mod follower;
 pub mod ingester;
 mod levels;
-pub mod lives;
 pub mod loader;
-pub mod moves;
+pub mod operator;
 mod partial;
+pub mod permissions;
 pub mod repartitioner;
-pub mod teams;
+mod ttl;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -29,22 +29,22 @@ use stoa_protocol::{ErrorClass, ErrorCode, FeatureType, PartitionSetId, Position
 
 use tokio::time::Instant;
 
-use crate::chance::Chance;
-use crate::clock::WALL_BASE_US;
-use crate::history::{Demand, History, Seen, SeenRow, Took, Write};
-use crate::judges::changes::Followed;
-use crate::judges::{Broken, judge_read, newest_wins};
-use crate::net::SimTransport;
+use crate::checkers::change_stream::Followed;
+use crate::checkers::{Broken, judge_read, newest_wins};
+use crate::cluster::world::SimClient;
+use crate::environment::clock::{WALL_BASE_US, now};
+use crate::environment::net::SimTransport;
+use crate::environment::trace::Trace;
+use crate::model::history::{Demand, History, Seen, SeenRow, Took, Write};
+use crate::model::rows::{FEATURES, What, typed, untyped, value_of};
 use crate::plan::Plan;
-use crate::rows::{FEATURES, What, typed, untyped, value_of};
-use crate::trace::Trace;
-use crate::world::{SimClient, now};
-pub use ager::Ager;
-pub use extra::ExtraCounts;
+use crate::rng::Chance;
+use client_crashes::LIFE_STRIDE;
+pub use counts::ExtraCounts;
 pub use levels::LevelCounts;
 use levels::Levels;
-use lives::LIFE_STRIDE;
 use partial::{FeatureWriter, Partial};
+pub use ttl::Ager;
 
 /// The initial catalog of a run.
 pub const CATALOG: &str = "

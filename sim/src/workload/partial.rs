@@ -3,10 +3,10 @@
 use stoa_client::{Group, GroupWriter, WriterOptions};
 use stoa_protocol::FeatureType;
 
-use crate::chance::Chance;
-use crate::net::SimTransport;
+use crate::environment::net::SimTransport;
+use crate::model::rows::{FEATURES, Features};
 use crate::plan::Plan;
-use crate::rows::{FEATURES, Features};
+use crate::rng::Chance;
 
 /// The number of subsets per client. Each has its own writer, and its own session if the client uses sessions.
 const SUBSETS: usize = 3;

@@ -10,10 +10,10 @@ use stoa_client::AdminError;
 use stoa_protocol::{ErrorCode, PartitionSetId};
 
 use super::{CALL_LIMIT, Shared};
-use crate::chance::Chance;
-use crate::judges::Broken;
+use crate::checkers::Broken;
+use crate::cluster::world::SimClient;
 use crate::plan::Plan;
-use crate::world::SimClient;
+use crate::rng::Chance;
 
 /// No partition is split once there are this many, because each costs simulation time.
 const PARTITIONS_MAX: usize = 5;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use stoa_protocol::{NodeId, ReplicaId};
-use stoa_sim::disk::SimDisk;
+use stoa_sim::environment::disk::SimDisk;
 
 use super::harness::*;
 use super::{cut, disks, snapshots};

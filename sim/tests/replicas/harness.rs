@@ -19,7 +19,7 @@ use stoa_raft::{
     ApplyError, CutBounds, Envelope, Machine, NodeBudget, NodeContext, Peers, RaftCall, RaftTiming, Replica,
     ReplicaEnvironment, Reply, SnapshotChunk, SnapshotEnds, SnapshotPart, Vouched, open_envelope, open_message, seal,
 };
-use stoa_sim::disk::SimDisk;
+use stoa_sim::environment::disk::SimDisk;
 
 pub const CLUSTER: ClusterId = ClusterId(0xc1);
 pub const GROUP: PartitionId = PartitionId(7);

@@ -4,8 +4,8 @@
 
 mod crashes;
 mod harness;
+mod pitfalls;
 mod rate_limit;
-mod traps;
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use stoa_env::Disk;
 use stoa_protocol::ErrorCode;
 use stoa_raft::CutBounds;
 use stoa_raft::wal::WalOptions;
-use stoa_sim::disk::SimDisk;
+use stoa_sim::environment::disk::SimDisk;
 
 fn disks(count: usize) -> Vec<SimDisk> {
     (0..count).map(|_| SimDisk::new()).collect()

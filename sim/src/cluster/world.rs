@@ -1,0 +1,584 @@
+//! The machines, network and clients of one cluster, built from a plan. While simulated time passes, the world restarts
+//! nodes that have exited and samples the replicas for the checkers.
+
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use stoa_client::Client;
+use stoa_env::task::spawn_unwatched;
+use stoa_env::{Bounds, Clock, PeerIdentity};
+use stoa_node::{NodeOptions, RootMember};
+use stoa_protocol::message::Caller;
+use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::{ClusterId, NodeId, PartitionId, ROOT_PARTITION};
+use stoa_raft::root::RootState;
+use stoa_raft::wal::WalOptions;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::checkers::Broken;
+use crate::checkers::digests::Digests;
+use crate::checkers::voter_sets;
+use crate::cluster::machine::{Crash, Machine, Trap};
+use crate::cluster::observer::Observer;
+use crate::cluster::placement::{self, Placement, PlacementCounts};
+use crate::environment::clock::{SimClock, now};
+use crate::environment::links::{Effect, Ends, Links, Rule};
+use crate::environment::net::{Net, SimTransport};
+use crate::environment::trace::Trace;
+use crate::faults::{FaultKind, finish, rebuild};
+use crate::plan::Plan;
+use crate::rng::Chance;
+use crate::workload::operator::Desk;
+
+/// The names of the zones.
+pub const ZONES: [&str; 3] = ["a", "b", "c"];
+const CLUSTER: ClusterId = ClusterId(0x51);
+/// The delay before the simulated supervisor restarts a process that has exited.
+const RESTART_AFTER: Duration = Duration::from_secs(1);
+/// The interval at which replicas are sampled and compared.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// The production client on the simulated network.
+pub type SimClient = Client<SimTransport>;
+
+/// A simulated cluster and the checkers that watch it.
+pub struct World {
+    /// The parameters of the run.
+    pub plan: Plan,
+    /// The record of all events.
+    pub trace: Trace,
+    /// The network.
+    pub net: Net,
+    /// The nodes' machines.
+    pub machines: Vec<Machine>,
+    /// The checker of replica digests.
+    pub digests: Digests,
+    /// Runs the replication checkers.
+    pub observer: Observer,
+    /// The state that is shared with the simulated operator.
+    pub desk: Desk,
+    /// Present once a run with automatic placement has formed its cluster.
+    pub(crate) placement: Option<Placement>,
+    /// What automatic placement and its administrator did.
+    pub placement_counts: PlacementCounts,
+    /// The violations that the world itself, its faults and its scripts have found.
+    pub broken: Vec<Broken>,
+    /// How many requested leadership transfers were started, by kind of fault.
+    pub asked: Arc<Mutex<BTreeMap<FaultKind, u64>>>,
+    /// How many crash points have triggered, by kind of fault.
+    pub sprung: BTreeMap<FaultKind, u64>,
+    /// By machine index: the fault that set a crash point, and the kind of crash that follows it.
+    traps: BTreeMap<usize, (FaultKind, Crash)>,
+    /// The gauges of every client that was ever created, including those that are gone.
+    clients: Clients,
+    addrs: Addrs,
+    wake: Arc<Notify>,
+    start: Instant,
+}
+
+/// The name and resource gauges of each client.
+type Clients = Arc<Mutex<Vec<(String, Bounds)>>>;
+
+/// The addresses of the current members, as service discovery would give them to a new client.
+type Addrs = Arc<Mutex<Vec<SocketAddr>>>;
+
+impl World {
+    /// A world whose machines have not started yet.
+    pub fn new(plan: Plan, trace: Trace, start: Instant) -> Self {
+        let net = Net::new(plan.seed, trace.clone());
+        spawn_unwatched(net.clone().run());
+        let observer = Observer::new(&plan.timing, trace.clone());
+        if plan.faults.iter().any(|kind| kind.stops_clocks()) {
+            observer.ignore_leases();
+        }
+        let judges = observer.clone();
+        net.see_answers(Arc::new(move |node, at, request, answer| judges.answered(node, at, request, answer)));
+        let mut world = Self {
+            placement: None,
+            placement_counts: PlacementCounts { runs: plan.placement.into(), ..PlacementCounts::default() },
+            plan,
+            trace,
+            net,
+            machines: Vec::new(),
+            digests: Digests::default(),
+            observer,
+            desk: Desk::default(),
+            broken: Vec::new(),
+            asked: Arc::default(),
+            sprung: BTreeMap::new(),
+            traps: BTreeMap::new(),
+            clients: Clients::default(),
+            addrs: Addrs::default(),
+            wake: Arc::default(),
+            start,
+        };
+        world.machines = (1..=world.plan.nodes).map(|id| world.new_machine(id)).collect();
+        world.publish_addrs();
+        world
+    }
+
+    fn new_machine(&self, id: u64) -> Machine {
+        let Self { plan, net, trace, start, wake, .. } = self;
+        let mut machine = Machine::new(options(plan, id), plan.seed, net, trace, *start, wake);
+        machine.set_placement(plan.placement.then(|| placement::options(plan.seed)));
+        self.observer.watch(id, machine.disk.clone());
+        machine
+    }
+
+    fn publish_addrs(&self) {
+        *self.addrs.lock().unwrap_or_else(|e| e.into_inner()) = self.members().map(Machine::addr).collect();
+    }
+
+    /// Starts a new node in a zone, with an ID above all others.
+    pub fn add_machine(&mut self, in_zone: &str) {
+        let last = self.machines.last().map_or(0, Machine::id);
+        let id = (last + 1..=last + 3).find(|id| zone(*id) == in_zone).expect("zones take turns");
+        let mut machine = self.new_machine(id);
+        machine.set_speaks(SPOKEN_VERSIONS.1);
+        machine.set_seeds(self.seeds_for(id));
+        machine.start();
+        self.machines.push(machine);
+        self.placement_counts.joins += 1;
+    }
+
+    /// The `root` list for a node with an empty disk. It stays the initial list while two other nodes on it are
+    /// members, so that one may still be lost. After that it has the oldest other member of each zone that has one.
+    pub fn seeds_for(&self, id: u64) -> Vec<RootMember> {
+        let others = || self.members().map(Machine::id).filter(|other| *other != id);
+        let outdated = others().filter(|other| *other <= 3).count() < 2;
+        let seed = |initial| others().find(|other| outdated && zone(*other) == zone(initial)).unwrap_or(initial);
+        (1..=3).map(seed).map(root_member).collect()
+    }
+
+    /// The machines whose nodes are neither removed nor lost.
+    pub fn members(&self) -> impl Iterator<Item = &Machine> {
+        self.machines.iter().filter(|machine| machine.is_member())
+    }
+
+    /// The newest metadata on any running node.
+    pub fn newest_metadata(&self) -> Option<Arc<RootState>> {
+        self.machines.iter().filter_map(Machine::node).map(|node| node.state()).max_by_key(|state| state.map.version)
+    }
+
+    /// Records a violation, unless this checker has reported one already.
+    pub(crate) fn report(&mut self, judge: &'static str, what: Option<String>) {
+        if let Some(what) = what.filter(|_| self.broken.iter().all(|broken| broken.judge != judge)) {
+            self.trace.note(format_args!("broken, {judge}: {what}"));
+            self.broken.push(Broken { judge, what });
+        }
+    }
+
+    /// Ends all faults of links, machines, disks, clocks and processes.
+    pub fn heal(&mut self) {
+        self.trace.note(format_args!("heal"));
+        self.net.links(Links::heal);
+        self.supervise();
+        for machine in &mut self.machines {
+            machine.set_trap(None);
+            machine.disk.heal();
+            machine.clock().heal();
+            machine.end_excuses();
+            machine.go_on();
+            machine.start_if_down();
+        }
+        finish(self);
+        self.placement.iter_mut().for_each(Placement::finish);
+        // Rebuild a machine whose damage has not been handled yet, as an operator would.
+        let damaged = self.machines.iter().position(|machine| machine.damage().is_some());
+        damaged.into_iter().for_each(|at| rebuild(self, at));
+    }
+
+    /// Sets a crash point on a machine, on behalf of a fault.
+    pub fn set_trap(&mut self, at: usize, kind: FaultKind, trap: Trap, how: Crash) {
+        self.machines[at].set_trap(Some(trap));
+        self.traps.insert(at, (kind, how));
+    }
+
+    /// Crashes machines whose crash point has triggered. Like a supervisor, also restarts processes whose exit a fault
+    /// justifies, after a delay.
+    fn supervise(&mut self) {
+        for (at, machine) in self.machines.iter_mut().enumerate() {
+            if machine.take_sprung() {
+                let (kind, how) = self.traps.get(&at).copied().expect("a trap was set for a fault");
+                *self.sprung.entry(kind).or_default() += 1;
+                machine.crash(how);
+            }
+            let Some((since, why)) = machine.ended() else { continue };
+            if machine.is_excused(since, &why) && now() >= since + RESTART_AFTER {
+                machine.crash(Crash::Process);
+                machine.start();
+            }
+        }
+    }
+
+    /// Connects client `number`. Clients are assigned to zones round-robin.
+    pub async fn client(&self, number: usize) -> Result<SimClient, stoa_client::ConnectError> {
+        self.door().client(number, 0).await
+    }
+
+    /// Like [`client`](Self::client), as the given principal.
+    pub async fn client_as(&self, number: usize, principal: &str) -> Result<SimClient, stoa_client::ConnectError> {
+        self.door().client_as(number, 0, principal).await
+    }
+
+    /// A factory that can connect clients without borrowing the world.
+    pub fn door(&self) -> Door {
+        let seeds = self.addrs.clone();
+        let (net, clients) = (self.net.clone(), self.clients.clone());
+        Door { net, seeds, seed: self.plan.seed, start: self.start, clients }
+    }
+
+    /// Checks the bounded resources of every node process and client that has ever run.
+    pub fn judge_bounds(&self) {
+        for machine in &self.machines {
+            for (life, bounds) in (1..).zip(machine.counted()) {
+                self.observer.judge_bounds(&format!("node {} in life {life}", machine.id()), &bounds.table());
+            }
+        }
+        for (whose, bounds) in self.clients.lock().unwrap_or_else(|e| e.into_inner()).iter() {
+            self.observer.judge_bounds(whose, &bounds.table());
+        }
+    }
+
+    /// Lets simulated time pass, while supervising the nodes and sampling the replicas.
+    // Not `async`: rustc compiles every public async function into the unit tests, and this one reaches the whole node.
+    pub fn pass(&mut self, duration: Duration) -> impl Future<Output = ()> {
+        self.supervise_for(duration)
+    }
+
+    async fn supervise_for(&mut self, duration: Duration) {
+        let end = now() + duration;
+        while now() < end {
+            tokio::select! {
+                biased;
+                () = self.wake.notified() => {}
+                () = tokio::time::sleep(LOOK_EVERY.min(end - now())) => self.compare(),
+            }
+            self.supervise();
+            if let Some(mut placement) = self.placement.take() {
+                placement.tick(self);
+                self.placement = Some(placement);
+                self.publish_addrs();
+            }
+        }
+    }
+
+    /// Awaits `future` while supervising and sampling as [`pass`](Self::pass) does.
+    pub async fn pass_while<F: Future>(&mut self, future: F) -> F::Output {
+        let mut future = std::pin::pin!(future);
+        loop {
+            tokio::select! {
+                biased;
+                output = &mut future => return output,
+                () = self.pass(LOOK_EVERY) => {}
+            }
+        }
+    }
+
+    /// Cuts a client off from all zones but its own. Returns the IDs of the rules, for
+    /// [`remove_rules`](Self::remove_rules).
+    pub fn keep_in_zone(&self, client: usize) -> Vec<u64> {
+        let own = ZONES[client % ZONES.len()];
+        let rule = |zone: &&str| Rule {
+            of: FaultKind::CutZone,
+            from: Ends::Process(format!("c{client}")),
+            to: Ends::Zone((*zone).into()),
+            effect: Effect::Cut,
+        };
+        let rules: Vec<Rule> = ZONES.iter().filter(|zone| **zone != own).map(rule).collect();
+        let mut laid = Vec::new();
+        self.net.links(|links| laid = rules.into_iter().map(|rule| links.add(rule)).collect());
+        laid
+    }
+
+    /// Removes link rules.
+    pub fn take_away(&self, rules: Vec<u64>) {
+        self.net.links(|links| rules.iter().for_each(|rule| links.remove(*rule)));
+    }
+
+    /// Samples all replicas: runs the observer, compares digests at equal positions, and checks the voter sets.
+    pub fn compare(&mut self) {
+        self.observer.look(&self.machines);
+        for machine in &self.machines {
+            let Some(node) = machine.node() else { continue };
+            for hosted in node.all_hosted() {
+                let partition = hosted.replica.partition();
+                let judged = self.digests.judge(machine.id(), partition, hosted.view.digest());
+                if let Some(what) = judged {
+                    self.broken.push(Broken { judge: "equal digests at equal positions", what });
+                }
+            }
+        }
+        self.judge_voters();
+    }
+
+    /// Checks the membership that each replica reports.
+    fn judge_voters(&mut self) {
+        let zone_of = |node: NodeId| self.machines.iter().find(|m| m.id() == node.0).map(|m| m.zone().to_owned());
+        let mut found = Vec::new();
+        for node in self.machines.iter().filter_map(Machine::node) {
+            let groups = node.all_hosted().into_iter().map(|h| (h.replica.partition(), h.replica.members()));
+            let root = node.root_replica().map(|root| (ROOT_PARTITION, root.members()));
+            for (partition, members) in groups.chain(root) {
+                found.extend(voter_sets::judge(partition, &members, zone_of));
+            }
+        }
+        for what in found {
+            let broken = Broken { judge: "a voter in each of three zones", what };
+            if !self.broken.contains(&broken) {
+                self.broken.push(broken);
+            }
+        }
+    }
+
+    /// Describes an unfinished move, if there is one: a planned move or repartition, a joint configuration, a learner,
+    /// or a node that is not registered with its current data directory.
+    pub fn moving(&self) -> Option<String> {
+        for machine in self.members() {
+            let Some(node) = machine.node() else { return Some(format!("node {} does not run", machine.id())) };
+            let state = node.state();
+            if let Some(moved) = state.moves.first() {
+                let hosts = self.machines.iter().filter_map(|machine| {
+                    let hosted = machine.node()?.hosted(moved.partition)?;
+                    let (replica, members) = (hosted.replica.id(), hosted.replica.members());
+                    Some(format!(
+                        "node {}: replica {replica}, leads {}, {members:?}",
+                        machine.id(),
+                        hosted.replica.leads()
+                    ))
+                });
+                let hosts: Vec<_> = hosts.collect();
+                return Some(format!("node {} knows of {moved:?}; {}", machine.id(), hosts.join("; ")));
+            }
+            if let Some(repartition) = state.unended().find(|of| !of.has_switched()) {
+                return Some(format!("node {} knows of {repartition:?}", machine.id()));
+            }
+            if state.map.node(node.info().id) != Some(node.info()) {
+                return Some(format!("node {} is known with other data", machine.id()));
+            }
+            let groups = node.all_hosted().into_iter().map(|h| (h.replica.partition(), h.replica.members()));
+            let root = node.root_replica().map(|root| (ROOT_PARTITION, root.members()));
+            if state.map.root.iter().any(|replica| replica.node == node.info().id) && root.is_none() {
+                return Some(format!("node {} has no replica of the root group", machine.id()));
+            }
+            for (partition, members) in groups.chain(root) {
+                if members.voters.len() != 1 || !members.learners.is_empty() {
+                    return Some(format!("group {partition} as node {} has it: {members:?}", machine.id()));
+                }
+            }
+        }
+        None
+    }
+
+    /// Describes a node whose cluster version is still below what all releases support, if there is one.
+    pub fn behind(&self) -> Option<String> {
+        let common = self.machines.iter().map(Machine::speaks).min()?;
+        let nodes = self.members().filter_map(Machine::node);
+        let mut behind = nodes.filter(|node| node.state().cluster_version < common);
+        behind.next().map(|node| {
+            let state = node.state();
+            format!(
+                "node {} knows the cluster at version {}: {:?}",
+                node.info().id,
+                state.cluster_version,
+                state.versions
+            )
+        })
+    }
+
+    /// Describes the status of all replicas, for violation messages.
+    pub fn leadership(&self) -> String {
+        let mut said = Vec::new();
+        for node in self.machines.iter().filter_map(Machine::node) {
+            let of = |standing, members, trouble: Option<_>| {
+                format!("node {}: {standing:?} {members:?} {}", node.info().id, trouble.unwrap_or_default())
+            };
+            let partitions = node.all_hosted();
+            said.extend(partitions.iter().map(|h| of(h.replica.standing(), h.replica.members(), h.replica.trouble())));
+            let status = node.status();
+            let out = status.replicas.iter().filter(|replica| !replica.trouble.is_empty());
+            said.extend(
+                out.map(|replica| format!("node {}, group {}: {}", node.info().id, replica.partition, replica.trouble)),
+            );
+            said.extend(node.root_replica().map(|root| of(root.standing(), root.members(), root.trouble())));
+        }
+        said.join("; ")
+    }
+
+    /// Describes a Raft group without a leader, if there is one. Detecting two leaders is left to the checkers.
+    pub fn leaderless(&self) -> Option<String> {
+        let (mut groups, mut led) = (BTreeSet::new(), BTreeSet::new());
+        for node in self.members().filter_map(Machine::node) {
+            let hosted = node.all_hosted();
+            let partitions = hosted.iter().map(|hosted| hosted.replica.standing());
+            let root = node.root_replica().map(|root| root.standing());
+            for standing in partitions.chain(root) {
+                groups.insert(standing.partition);
+                led.extend(standing.leads.then_some(standing.partition));
+            }
+        }
+        groups.difference(&led).next().map(|group| format!("nobody leads group {group}"))
+    }
+
+    /// Describes a difference between the metadata replicas or the nodes' copies of the metadata, if there is one.
+    fn root_unequal(&self) -> Option<String> {
+        let nodes: Vec<_> = self.members().filter_map(Machine::node).collect();
+        let roots: Vec<_> = nodes.iter().filter_map(|node| node.root_replica()).collect();
+        if let Some(why) = roots.iter().find_map(|root| root.trouble()) {
+            return Some(format!("a replica of the root group is in trouble: {why}"));
+        }
+        let applied: Vec<_> = roots.iter().map(|root| root.standing().applied).collect();
+        let versions: Vec<_> = nodes.iter().map(|node| node.map_version()).collect();
+        let equal = applied.windows(2).all(|pair| pair[0] == pair[1])
+            && nodes.windows(2).all(|pair| pair[0].state() == pair[1].state());
+        (!equal).then(|| format!("root group: replicas at {applied:?}, copies at {versions:?}"))
+    }
+
+    /// Describes why the replicas have not converged. Returns `None` if all of them are running, caught up and
+    /// identical.
+    pub fn unequal(&self) -> Option<String> {
+        let mut seen: BTreeMap<PartitionId, Vec<_>> = BTreeMap::new();
+        for machine in self.members() {
+            let Some(node) = machine.node() else { return Some(format!("node {} does not run", machine.id())) };
+            if let Some(replica) = node.status().replicas.into_iter().find(|r| !r.trouble.is_empty()) {
+                return Some(format!("node {}, partition {}: {}", machine.id(), replica.partition, replica.trouble));
+            }
+            for hosted in node.all_hosted() {
+                if let Some(why) = hosted.replica.trouble() {
+                    return Some(format!("node {}: {why}", machine.id()));
+                }
+                if !hosted.replica.is_caught_up() {
+                    let status = hosted.replica.status();
+                    return Some(format!("node {} is catching up: {status:?}", machine.id()));
+                }
+                seen.entry(hosted.replica.partition()).or_default().push(hosted.view.digest());
+            }
+        }
+        let state = self.members().next()?.node()?.state();
+        let mapped: BTreeSet<_> = state.map.sets.iter().flat_map(|set| &set.partitions).map(|of| of.id).collect();
+        if mapped.is_empty() || !seen.keys().eq(&mapped) {
+            return Some(format!("partitions {:?} are hosted, and the map has {mapped:?}", seen.keys()));
+        }
+        let unequal = seen.into_iter().find_map(|(partition, digests)| {
+            let equal = digests.len() == ZONES.len() && digests.iter().all(|d| *d == digests[0]);
+            let applied: Vec<_> = digests.iter().map(|digest| digest.applied).collect();
+            (!equal).then(|| format!("partition {partition}: replicas at {applied:?}{}", self.troubles(partition)))
+        });
+        unequal.or_else(|| self.root_unequal())
+    }
+
+    /// Describes the status of a partition on every node, for violation messages.
+    fn troubles(&self, partition: PartitionId) -> String {
+        let mut said = String::new();
+        for node in self.machines.iter().filter_map(Machine::node) {
+            let of_it = |replica: &&stoa_protocol::message::ReplicaStatus| replica.partition == partition;
+            if let Some(status) = node.status().replicas.iter().find(of_it) {
+                let (node, trouble) = (node.info().id, &status.trouble);
+                said.push_str(&format!("; node {node}: at {} {trouble}", status.applied));
+            }
+        }
+        said
+    }
+
+    /// Reports every exit of a node that no fault justifies.
+    pub fn judge_ends(&mut self) {
+        for machine in &self.machines {
+            for (at, why) in machine.ends().into_iter().filter(|(at, why)| !machine.is_excused(*at, why)) {
+                let after = at - self.start;
+                let what = format!("node {} has ended by itself after {after:?}: {why}", machine.id());
+                let broken = Broken { judge: "a node goes on", what };
+                if !self.broken.contains(&broken) {
+                    self.broken.push(broken);
+                }
+            }
+        }
+    }
+}
+
+fn addr(id: u64) -> SocketAddr {
+    SocketAddr::from(([10, 0, (id >> 8) as u8, id as u8], 7000))
+}
+
+/// The zone of a node.
+pub fn zone(id: u64) -> String {
+    ZONES[(id as usize - 1) % ZONES.len()].to_owned()
+}
+
+fn root_member(id: u64) -> RootMember {
+    RootMember { node: NodeId(id), zone: zone(id), addr: Some(addr(id)) }
+}
+
+fn options(plan: &Plan, id: u64) -> NodeOptions {
+    NodeOptions {
+        cluster: CLUSTER,
+        node: NodeId(id),
+        zone: zone(id),
+        pool: stoa_protocol::map::SHARED_POOL.to_owned(),
+        advertise: addr(id),
+        root: (1..=3).map(root_member).collect(),
+        partitions: plan.partitions,
+        nodes_expected: plan.nodes as u32,
+        versions: (SPOKEN_VERSIONS.0, if plan.upgrades() { SPOKEN_VERSIONS.0 } else { SPOKEN_VERSIONS.1 }),
+        timing: plan.timing,
+        wal: WalOptions {
+            segment_bytes: plan.sizes.segment_bytes,
+            queue_bytes: plan.sizes.queue_bytes,
+            round_bytes: plan.sizes.queue_bytes / 4,
+            max_live_bytes: 8 << 20,
+            // Without a reserve, a full disk stops the log and the node.
+            reserve_bytes: if plan.reserve { plan.sizes.queue_bytes / 4 * 5 } else { 0 },
+        },
+        snapshot_log_bytes: plan.sizes.snapshot_log_bytes,
+        replay_log_bytes: plan.sizes.replay_log_bytes,
+        hold_max: Duration::from_secs(1),
+        partition_bytes_max: 1 << 30,
+        // The simulated operator rebuilds sooner, after checking that the node has detected the damage.
+        rebuild_after: None,
+        // Sooner than in production, so that leadership transfers overlap with the next fault.
+        lead_after: Some(Duration::from_secs(4)),
+        // Shorter than some calls, so that they meet erased partitions.
+        repartition: stoa_node::RepartitionOptions { keep: Duration::from_secs(3), fit: None },
+        audit: stoa_node::audit::AuditOptions::default(),
+    }
+}
+
+/// Creates clients that are connected to the cluster.
+#[derive(Clone)]
+pub struct Door {
+    net: Net,
+    seeds: Addrs,
+    seed: u64,
+    start: Instant,
+    clients: Clients,
+}
+
+impl Door {
+    /// Connects client `number`, which has restarted `restarts` times. Clients are assigned to zones round-robin.
+    pub async fn client(&self, number: usize, life: usize) -> Result<SimClient, stoa_client::ConnectError> {
+        self.client_as(number, life, "app").await
+    }
+
+    /// Like [`client`](Self::client), as the given principal.
+    pub async fn client_as(
+        &self,
+        number: usize,
+        life: usize,
+        principal: &str,
+    ) -> Result<SimClient, stoa_client::ConnectError> {
+        let zone = ZONES[number % ZONES.len()];
+        let identity = PeerIdentity::Client(principal.into());
+        let transport = self.net.transport(&format!("c{number}"), zone, identity);
+        let caller = Caller { project: "shop".into(), principal: String::new() };
+        let clock: Arc<dyn Clock> = Arc::new(SimClock::new(self.start, 0, number as u64, 0));
+        let purpose = if life == 0 { format!("client {number}") } else { format!("client {number} life {life}") };
+        let entropy = Arc::new(Chance::new(self.seed, &purpose));
+        let bounds = Bounds::default();
+        self.clients.lock().unwrap_or_else(|e| e.into_inner()).push((purpose, bounds.clone()));
+        let seeds = self.seeds.lock().unwrap_or_else(|e| e.into_inner()).clone();
+        Client::counted(transport, seeds, zone, caller, clock, entropy, bounds).await
+    }
+}
