@@ -21,6 +21,9 @@ use crate::environment::net::{Net, SimTransport};
 use crate::environment::trace::Trace;
 use crate::rng::Chance;
 
+/// The purge period of every simulated node.
+pub const PURGE_PERIOD: Duration = Duration::from_secs(60);
+
 /// The production node on the simulated disk and network.
 pub type SimNode = Node<SimDisk, SimTransport>;
 
@@ -495,7 +498,7 @@ impl Machine {
             let why: String = match start_node(options, world).await {
                 Ok(node) => {
                     trace.note(format_args!("serves n{id}"));
-                    node.set_purge_period(crate::workload::eraser::PURGE_PERIOD);
+                    node.set_purge_period(PURGE_PERIOD);
                     if let Some(placement) = placement {
                         node.start_placement(placement);
                     }

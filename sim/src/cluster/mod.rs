@@ -4,5 +4,7 @@
 mod agent;
 pub mod machine;
 pub mod observer;
+pub mod operator_state;
 pub mod placement;
+pub(crate) mod repair;
 pub mod world;

@@ -24,15 +24,15 @@ use crate::checkers::digests::Digests;
 use crate::checkers::voter_sets;
 use crate::cluster::machine::{Crash, Machine, Trap};
 use crate::cluster::observer::Observer;
+use crate::cluster::operator_state::Desk;
 use crate::cluster::placement::{self, Placement, PlacementCounts};
+use crate::cluster::repair::{finish_upgrade, rebuild};
 use crate::environment::clock::{SimClock, now};
 use crate::environment::links::{Effect, Ends, Links, Rule};
 use crate::environment::net::{Net, SimTransport};
 use crate::environment::trace::Trace;
-use crate::faults::{FaultKind, finish, rebuild};
-use crate::plan::Plan;
+use crate::plan::{FaultKind, Plan};
 use crate::rng::Chance;
-use crate::workload::operator::Desk;
 
 /// The names of the zones.
 pub const ZONES: [&str; 3] = ["a", "b", "c"];
@@ -185,7 +185,7 @@ impl World {
             machine.go_on();
             machine.start_if_down();
         }
-        finish(self);
+        finish_upgrade(self);
         self.placement.iter_mut().for_each(Placement::finish);
         // Rebuild a machine whose damage has not been handled yet, as an operator would.
         let damaged = self.machines.iter().position(|machine| machine.damage().is_some());

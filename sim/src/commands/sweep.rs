@@ -10,11 +10,10 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 use stoa_sim::checkers::bounds::HighWater;
+use stoa_sim::cluster::operator_state::MoveCounts;
 use stoa_sim::cluster::placement::PlacementCounts;
-use stoa_sim::faults::TABLE;
-use stoa_sim::plan::{FaultKind, LEAST, Moves, Plan};
+use stoa_sim::plan::{FaultKind, LEAST, Moves, Plan, TABLE};
 use stoa_sim::run::{Outcome, Planted, run};
-use stoa_sim::workload::operator::MoveCounts;
 use stoa_sim::workload::{ExtraCounts, LevelCounts};
 
 use super::options::Overrides;
@@ -191,7 +190,7 @@ impl Totals {
     }
 
     fn json(&self) -> Value {
-        let fault = |entry: &stoa_sim::faults::Entry| {
+        let fault = |entry: &stoa_sim::plan::Entry| {
             let Struck { drawn, runs, times } = self.faults.get(&entry.kind).copied().unwrap_or_default();
             let told = json!({ "numbers": entry.numbers, "drawn": drawn, "runs": runs, "strikes": times });
             (format!("{:?}", entry.kind), told)

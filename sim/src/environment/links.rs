@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::faults::FaultKind;
+use crate::plan::FaultKind;
 use crate::rng::Chance;
 
 /// The minimum and maximum one-way delay within a zone.

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use super::Step;
 use super::process::some_machine;
-use super::{FaultKind, Step};
 use crate::cluster::world::World;
+use crate::plan::FaultKind;
 use crate::rng::Chance;
 
 const HOUR_US: i64 = 3_600_000_000;

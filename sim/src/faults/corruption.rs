@@ -13,11 +13,13 @@ use std::time::Duration;
 use stoa_protocol::message::ReplicaStatus;
 use stoa_protocol::{PartitionId, ROOT_PARTITION};
 
-use super::lost_disk::{may_damage, rebuild};
-use super::{FaultKind, Step};
+use super::Step;
+use super::lost_disk::may_damage;
 use crate::checkers::{Broken, corruption_detection};
 use crate::cluster::machine::Crash;
+use crate::cluster::repair::rebuild;
 use crate::cluster::world::World;
+use crate::plan::FaultKind;
 use crate::rng::Chance;
 use crate::storage::snapshots::{self, Rot};
 

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
+use super::Step;
 use super::process::some_machine;
-use super::{FaultKind, Step};
 use crate::cluster::machine::{Crash, Machine, Trap};
 use crate::cluster::world::World;
+use crate::plan::FaultKind;
 use crate::rng::Chance;
 
 /// A process crashes within this many disk operations of the start of a snapshot. A simulated snapshot takes a few

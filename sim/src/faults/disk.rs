@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
+use super::Step;
 use super::process::some_machine;
-use super::{FaultKind, Step};
 use crate::cluster::machine::{FULL, Machine};
 use crate::cluster::world::World;
+use crate::plan::FaultKind;
 use crate::rng::Chance;
 
 /// The extra latency of each operation on a slow disk. A sync normally takes 0.2 to 3 ms.

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use stoa_protocol::versions::PLACEMENT_VERSION;
 
+use super::Step;
 use super::process::some_machine;
-use super::{FaultKind, Step};
-use crate::cluster::machine::{Crash, Machine};
+use crate::cluster::machine::Machine;
+use crate::cluster::repair::{replace_disk, take_disk};
 use crate::cluster::world::World;
-use crate::plan::Moves;
+use crate::plan::{FaultKind, Moves};
 use crate::rng::Chance;
 
 pub fn lose(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
@@ -45,15 +46,6 @@ fn lose_unattended(world: &mut World, chance: &Chance) -> Option<usize> {
     Some(at)
 }
 
-fn replace_disk(world: &mut World, at: usize) {
-    let seeds = world.seeds_for(world.machines[at].id());
-    let machine = &mut world.machines[at];
-    machine.crash(Crash::Power);
-    machine.empty();
-    machine.set_seeds(seeds);
-    world.observer.watch(machine.id(), machine.disk.clone());
-}
-
 /// Picks a machine whose disk may be damaged or lost. Returns `None` if this run allows no further loss.
 pub(super) fn may_damage(world: &World, chance: &Chance) -> Option<usize> {
     let damaged = world.desk.has_lost() || world.machines.iter().any(|machine| machine.damage().is_some());
@@ -67,21 +59,4 @@ pub(super) fn may_damage(world: &World, chance: &Chance) -> Option<usize> {
     // With an empty disk, a removed node would be allowed to rejoin.
     let stays = |machine: &Machine| world.placement.as_ref().is_none_or(|of| !of.may_remove(machine.id()));
     some_machine(world, chance, |machine| known(machine) && stays(machine))
-}
-
-/// Powers the machine off, replaces its damaged disk with an empty one, and tells the operator.
-fn take_disk(world: &mut World, at: usize) {
-    let Some(incarnation) = world.machines[at].damage().map(|damage| damage.incarnation) else { return };
-    replace_disk(world, at);
-    world.desk.lose(world.machines[at].id(), incarnation);
-}
-
-/// Gives a machine with a damaged disk an empty one, and has the operator rebuild its replicas. Does nothing if the run
-/// has already lost a disk.
-pub fn rebuild(world: &mut World, at: usize) {
-    if world.desk.has_lost() {
-        return;
-    }
-    take_disk(world, at);
-    world.machines[at].start_if_down();
 }

@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use super::Step;
 use super::process::some_machine;
-use super::{FaultKind, Step};
 use crate::cluster::machine::Machine;
 use crate::cluster::world::{World, ZONES};
 use crate::environment::links::{Effect, Ends, Rule};
+use crate::plan::FaultKind;
 use crate::rng::Chance;
 
 /// Half the period of a flapping link.

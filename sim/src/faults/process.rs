@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use super::{FaultKind, Step};
+use super::Step;
 use crate::cluster::machine::{Crash, Machine};
 use crate::cluster::world::World;
+use crate::plan::FaultKind;
 use crate::rng::Chance;
 
 /// How many times a process in a crash loop starts and crashes.

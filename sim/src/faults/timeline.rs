@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{FaultKind, Step};
+use super::{Step, injector};
 use crate::cluster::world::World;
 use crate::environment::clock::now;
+use crate::plan::FaultKind;
 use crate::rng::Chance;
 
 /// How often each kind of fault has taken effect.
@@ -92,8 +93,9 @@ impl Line {
         let (min, max) = entry.lasts_ms;
         let lasts = self.chance.between(Duration::from_millis(min), Duration::from_millis(max));
         world.trace.note(format_args!("fault {:?} for {lasts:?}", self.kind));
-        self.effect = entry.effect.map(|effect| effect(world, self.kind));
-        match (entry.strike)(world, self.kind, &self.chance, lasts) {
+        let (inject, effect) = injector(self.kind);
+        self.effect = effect.map(|effect| effect(world, self.kind));
+        match inject(world, self.kind, &self.chance, lasts) {
             Some(steps) => {
                 if self.effect.is_none() {
                     *strikes.entry(self.kind).or_default() += 1;
@@ -133,7 +135,7 @@ impl Line {
 
     /// Counts the injection of a passive fault if it affected anything.
     fn reckon(&mut self, world: &World, strikes: &mut Strikes) {
-        let (Some(before), Some(effect)) = (self.effect.take(), self.kind.entry().effect) else { return };
+        let (Some(before), Some(effect)) = (self.effect.take(), injector(self.kind).1) else { return };
         if effect(world, self.kind) > before {
             *strikes.entry(self.kind).or_default() += 1;
         }

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use super::Step;
 use super::process::some_machine;
-use super::{FaultKind, Step};
 use crate::cluster::world::World;
+use crate::plan::FaultKind;
 use crate::rng::Chance;
 
 /// Requests four leadership transfers in sequence, each from a random leader.

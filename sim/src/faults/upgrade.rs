@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 
-use super::{FaultKind, Step};
+use super::Step;
 use crate::cluster::machine::Crash;
 use crate::cluster::world::World;
+use crate::plan::FaultKind;
 use crate::rng::Chance;
 
 /// The downtime between the old process and the new one.
@@ -34,13 +35,4 @@ pub fn upgrade(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration
     let tried = if chance.hits(500_000) { 1 + chance.below(all as u64 - 1) as usize } else { 0 };
     let there_and_back = (0..tried).map(|at| (at, high)).chain((0..tried).map(|at| (at, low)));
     Some(there_and_back.chain((0..all).map(|at| (at, high))).flat_map(|(at, speaks)| restart(at, speaks)).collect())
-}
-
-/// Completes an interrupted upgrade, as an operator would.
-pub fn finish(world: &mut World) {
-    for machine in world.machines.iter_mut().filter(|machine| machine.speaks() < SPOKEN_VERSIONS.1) {
-        machine.crash(Crash::Process);
-        machine.set_speaks(SPOKEN_VERSIONS.1);
-        machine.start();
-    }
 }

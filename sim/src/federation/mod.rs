@@ -24,8 +24,8 @@ use crate::cluster::world::{SimClient, World};
 use crate::environment::clock::now;
 use crate::environment::trace::Trace;
 use crate::environment::{log, panics};
-use crate::faults::{FaultKind, strike};
-use crate::plan::{Moves, Plan};
+use crate::faults::strike;
+use crate::plan::{FaultKind, Moves, Plan};
 use crate::rng::Chance;
 use crate::run::{FORM_LIMIT, POLL, connect_as, runtime};
 

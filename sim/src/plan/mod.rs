@@ -2,13 +2,15 @@
 //! before the run starts. A plan is plain data that knows nothing of the simulated cluster. Start reading at
 //! [`Plan::draw`].
 
+mod fault_kind;
+
 use std::fmt;
 use std::time::Duration;
 
 use stoa_raft::RaftTiming;
 
-pub use crate::faults::FaultKind;
 use crate::rng::Chance;
+pub use fault_kind::{Entry, FaultKind, TABLE};
 
 /// Which replica moves the simulated operator requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -13,9 +13,8 @@ use crate::environment::clock::now;
 use crate::environment::links::{Effect, Ends, Rule};
 use crate::environment::panics;
 use crate::environment::trace::Trace;
-use crate::faults::FaultKind;
 use crate::model::history::{Demand, History, Rule as EventRule};
-use crate::plan::Plan;
+use crate::plan::{FaultKind, Plan};
 use crate::run::{FORM_LIMIT, connect, open, runtime};
 use crate::workload::{CATALOG, Shared, Worker};
 

@@ -12,16 +12,15 @@ use tokio::sync::watch;
 
 use super::{CALL_LIMIT, Shared};
 use crate::checkers::Broken;
+use crate::cluster::machine::PURGE_PERIOD;
 use crate::cluster::world::{SimClient, World};
 use crate::environment::clock::{WALL_BASE_US, now};
 use crate::environment::disk::SimDisk;
-use crate::faults::FaultKind;
+use crate::plan::FaultKind;
 use crate::rng::Chance;
 
 /// The checker's name.
 pub const JUDGE: &str = "a purge leaves no erased value";
-/// The purge period of every simulated node.
-pub const PURGE_PERIOD: Duration = Duration::from_secs(60);
 pub(super) const ENTITY: &str = "person";
 const GROUP: &str = "shop/persons@1";
 const DEFINITIONS: &str = "

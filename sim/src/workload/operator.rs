@@ -1,16 +1,17 @@
 //! The simulated operator. Under faults, it replaces replicas, sometimes two at once, aborts moves, and rebuilds nodes
 //! that have lost their disks. It makes the same client calls as the command line.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use stoa_client::AdminError;
 use stoa_protocol::map::PartitionInfo;
-use stoa_protocol::message::{AbortMove, MoveInfo, PlacementAnswer, ReplaceNode, ReplaceReplica};
+use stoa_protocol::message::{AbortMove, MoveInfo, PlacementAnswer, ReplaceReplica};
 use stoa_protocol::{ClusterMap, ErrorCode, NodeId};
 
 use crate::checkers::Broken;
+use crate::cluster::operator_state::Desk;
 use crate::cluster::world::SimClient;
 use crate::environment::trace::Trace;
 use crate::plan::{Moves, Plan};
@@ -19,79 +20,6 @@ use crate::rng::Chance;
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 /// The interval between checks for lost disks.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
-
-/// What the operator did.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct MoveCounts {
-    /// Moves that the metadata group accepted.
-    pub begun: u64,
-    /// Requests that it rejected.
-    pub refused: u64,
-    /// Moves that were aborted.
-    pub aborted: u64,
-    /// Nodes that lost their disks.
-    pub lost: u64,
-    /// Nodes whose rebuild the operator has started.
-    pub given_up: u64,
-}
-
-impl std::ops::AddAssign for MoveCounts {
-    fn add_assign(&mut self, more: Self) {
-        let Self { begun, refused, aborted, lost, given_up } = more;
-        self.begun += begun;
-        self.refused += refused;
-        self.aborted += aborted;
-        self.lost += lost;
-        self.given_up += given_up;
-    }
-}
-
-/// The state that the operator and the world share. Clones refer to the same state.
-#[derive(Clone, Default)]
-pub struct Desk {
-    inner: Arc<Mutex<Inner>>,
-}
-
-#[derive(Default)]
-struct Inner {
-    /// A node that awaits its rebuild, and the incarnation of its lost disk.
-    lost: Option<ReplaceNode>,
-    counts: MoveCounts,
-    broken: Vec<Broken>,
-}
-
-impl Desk {
-    /// Tells the operator that a node has lost its disk.
-    pub fn lose(&self, node: u64, incarnation: u64) {
-        let mut inner = self.lock();
-        inner.lost = Some(ReplaceNode { node: NodeId(node), incarnation });
-        inner.counts.lost += 1;
-    }
-
-    /// Counts a lost disk without telling the operator.
-    pub fn lose_unattended(&self) {
-        self.lock().counts.lost += 1;
-    }
-
-    /// Whether this run has lost a disk. It may lose only one, because acknowledged rows are on at least two.
-    pub fn has_lost(&self) -> bool {
-        self.lock().counts.lost > 0
-    }
-
-    /// The counts so far.
-    pub fn counts(&self) -> MoveCounts {
-        self.lock().counts
-    }
-
-    /// The violations that the operator has found.
-    pub fn broken(&self) -> Vec<Broken> {
-        self.lock().broken.clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(|e| e.into_inner())
-    }
-}
 
 /// The client that requests moves and rebuilds.
 pub struct Operator {
