@@ -10,23 +10,23 @@ use commands::federation::federation;
 use commands::meta::meta;
 use commands::minimise::minimise;
 use commands::options::Overrides;
-use commands::report::{summary, tell_broken};
-use commands::scenarios::play;
-use commands::sweep::{Form, sweep};
+use commands::report::{print_violations, summary};
+use commands::scenarios::run_scenarios;
+use commands::sweep::{Format, sweep};
 use stoa_sim::bugs::control::bugs;
 use stoa_sim::bugs::options::BugsOptions;
-use stoa_sim::run::{Planted, run};
+use stoa_sim::run::{RunHooks, run};
 
 /// Deterministic, single-threaded simulation of a whole cluster.
 #[derive(Debug, Parser)]
 #[command(name = "stoa-sim", version)]
 struct Sim {
     #[command(subcommand)]
-    what: What,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Command {
     /// Runs one seed.
     Run {
         /// The seed.
@@ -100,17 +100,17 @@ enum What {
 static HEAP: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let result = match Sim::parse().what {
-        What::Run { seed, trace, overrides } => one(seed, trace.as_deref(), &overrides),
-        What::Meta { seeds, from } => meta(from..from.saturating_add(seeds)),
-        What::Sweep { count, from, list, json } => {
+    let result = match Sim::parse().command {
+        Command::Run { seed, trace, overrides } => run_seed(seed, trace.as_deref(), &overrides),
+        Command::Meta { seeds, from } => meta(from..from.saturating_add(seeds)),
+        Command::Sweep { count, from, list, json } => {
             let seeds = if list.is_empty() { (from..from.saturating_add(count)).collect() } else { list };
-            sweep(&seeds, if json { Form::Json } else { Form::Text })
+            sweep(&seeds, if json { Format::Json } else { Format::Text })
         }
-        What::Minimise { seed, overrides } => minimise(seed, overrides),
-        What::Scenarios { seeds, from, only } => play(from..from.saturating_add(seeds), only.as_deref()),
-        What::Federation { seeds, from, trace } => federation(from..from.saturating_add(seeds), trace.as_deref()),
-        What::Bugs(options) => bugs(&options),
+        Command::Minimise { seed, overrides } => minimise(seed, overrides),
+        Command::Scenarios { seeds, from, only } => run_scenarios(from..from.saturating_add(seeds), only.as_deref()),
+        Command::Federation { seeds, from, trace } => federation(from..from.saturating_add(seeds), trace.as_deref()),
+        Command::Bugs(options) => bugs(&options),
     };
     match result {
         Ok(true) => ExitCode::SUCCESS,
@@ -122,13 +122,13 @@ fn main() -> ExitCode {
     }
 }
 
-fn one(seed: u64, trace: Option<&Path>, overrides: &Overrides) -> std::io::Result<bool> {
+fn run_seed(seed: u64, trace: Option<&Path>, overrides: &Overrides) -> std::io::Result<bool> {
     let plan = overrides.plan(seed)?;
     println!("{plan}");
-    let outcome = run(plan, trace, &Planted::default())?;
+    let outcome = run(plan, trace, &RunHooks::default())?;
     println!("{}", summary(&outcome));
-    tell_broken(&outcome, overrides);
-    Ok(outcome.broken.is_empty())
+    print_violations(&outcome, overrides);
+    Ok(outcome.violations.is_empty())
 }
 
 #[cfg(test)]
@@ -137,17 +137,18 @@ mod tests {
     use commands::report::replay as replay_run;
     use commands::scenarios::replay as replay_scenario;
 
-    fn parsed(told: &str) -> What {
-        let words = told.strip_prefix("replay: cargo run --release -p stoa-sim -- ").expect("one command after a word");
-        Sim::try_parse_from(std::iter::once("stoa-sim").chain(words.split(' '))).expect("it is understood").what
+    fn parsed(printed: &str) -> Command {
+        let args =
+            printed.strip_prefix("replay: cargo run --release -p stoa-sim -- ").expect("one command after a word");
+        Sim::try_parse_from(std::iter::once("stoa-sim").chain(args.split(' '))).expect("it is understood").command
     }
 
     #[test]
-    fn the_command_that_is_told_of_what_failed_plays_it_again() {
+    fn printed_replay_commands_parse_back_to_the_same_run() {
         let overrides = Overrides { clients: Some(2), no_moves: true, ..Overrides::default() };
         assert!(matches!(parsed(&replay_run(7, &overrides)),
-            What::Run { seed: 7, overrides: again, trace: Some(_) } if again == overrides));
+            Command::Run { seed: 7, overrides: again, trace: Some(_) } if again == overrides));
         assert!(matches!(parsed(&replay_scenario("held_leader", 9)),
-            What::Scenarios { seeds: 1, from: 9, only: Some(name) } if name == "held_leader"));
+            Command::Scenarios { seeds: 1, from: 9, only: Some(name) } if name == "held_leader"));
     }
 }

@@ -9,11 +9,11 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A stream of random numbers (SplitMix64). Clones share the state.
 #[derive(Debug, Clone)]
-pub struct Chance {
+pub struct Rng {
     state: Arc<Mutex<u64>>,
 }
 
-impl Chance {
+impl Rng {
     /// The stream for `purpose` under `seed`. The purpose is hashed into the state, so rewording it changes the run of
     /// every seed.
     pub fn new(seed: u64, purpose: &str) -> Self {
@@ -36,7 +36,7 @@ impl Chance {
     }
 
     /// Returns true with a probability of `per_million` parts per million.
-    pub fn hits(&self, per_million: u64) -> bool {
+    pub fn bernoulli_ppm(&self, per_million: u64) -> bool {
         self.below(1_000_000) < per_million
     }
 
@@ -47,12 +47,12 @@ impl Chance {
     }
 
     /// A random element. Panics if the slice is empty.
-    pub fn pick<'a, T>(&self, of: &'a [T]) -> &'a T {
-        &of[self.below(of.len() as u64) as usize]
+    pub fn pick<'a, T>(&self, items: &'a [T]) -> &'a T {
+        &items[self.below(items.len() as u64) as usize]
     }
 }
 
-impl Entropy for Chance {
+impl Entropy for Rng {
     fn next_u64(&self) -> u64 {
         self.bits()
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use stoa_client::READS_MAX;
 use stoa_env::task::spawn_unwatched;
 use stoa_sim::cluster::world::World;
-use stoa_sim::plan::{Moves, Plan, Work};
-use stoa_sim::run::{Planted, run};
+use stoa_sim::plan::{Moves, Plan, Workloads};
+use stoa_sim::run::{RunHooks, run};
 
 const CRATES: [&str; 8] = ["protocol", "env", "store", "raft", "client", "connectors/load", "node", "server/runtime"];
 /// The simulator has a network and disks of its own, and Prometheus gauges are not bounds.
@@ -44,13 +44,13 @@ fn registered() -> BTreeSet<String> {
 }
 
 #[test]
-fn a_run_tells_the_most_that_there_was_of_everything_that_the_product_bounds() {
+fn a_run_reports_a_high_water_mark_for_every_bounded_resource() {
     let names = registered();
     assert!(names.contains("proposals of a group") && names.contains("log: groups"), "names are found: {names:?}");
     let plan = Plan {
         moves: Moves::Between,
         nodes: 6,
-        work: Work {
+        work: Workloads {
             aggregates: false,
             erasures: false,
             partial_per_million: 300_000,
@@ -62,29 +62,30 @@ fn a_run_tells_the_most_that_there_was_of_everything_that_the_product_bounds() {
             follower: true,
             repartitions: true,
         },
-        ..Plan::calm(1, 2, Duration::from_secs(8))
+        ..Plan::fault_free(1, 2, Duration::from_secs(8))
     };
-    let outcome = run(plan, None, &Planted::default()).expect("a run without a trace file needs nothing");
-    assert_eq!(outcome.broken, []);
+    let outcome = run(plan, None, &RunHooks::default()).expect("a run without a trace file needs nothing");
+    assert_eq!(outcome.violations, []);
     let table: BTreeSet<String> = outcome.high_water.table().map(|(name, ..)| name.to_owned()).collect();
     assert_eq!(table, names);
 }
 
 /// Starts a replacement client that exceeds a bound and disappears before it can be sampled.
-fn immoderate_heir(world: &mut World) {
-    let door = world.door();
+fn client_that_exceeds_a_bound(world: &mut World) {
+    let client_factory = world.client_factory();
     spawn_unwatched(async move {
         tokio::time::sleep(Duration::from_secs(4)).await;
-        let client = door.client(1, 7).await.expect("the cluster has been formed");
+        let client = client_factory.client(1, 7).await.expect("the cluster has been formed");
         drop(client.bounds_registry().node_gauge("client: reads under way", READS_MAX).hold(READS_MAX + 1));
     });
 }
 
 #[test]
-fn a_client_that_came_in_the_place_of_another_and_is_gone_has_been_judged_too() {
-    let planted = Planted { world: immoderate_heir, ..Planted::default() };
-    let outcome = run(Plan::calm(1, 1, Duration::from_secs(6)), None, &planted).expect("as above");
-    let told: Vec<_> = outcome.broken.iter().map(|broken| (broken.judge, broken.what.as_str())).collect();
+fn the_bounds_of_a_short_lived_replacement_client_are_checked() {
+    let hooks = RunHooks { world: client_that_exceeds_a_bound, ..RunHooks::default() };
+    let outcome = run(Plan::fault_free(1, 1, Duration::from_secs(6)), None, &hooks).expect("as above");
+    let reported: Vec<_> =
+        outcome.violations.iter().map(|violation| (violation.checker, violation.message.as_str())).collect();
     let wanted = "client 1 life 7: client: reads under way: 16385 of at most 16384";
-    assert_eq!(told, [("what is bounded stays in its bounds", wanted)]);
+    assert_eq!(reported, [("what is bounded stays in its bounds", wanted)]);
 }

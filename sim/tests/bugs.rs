@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 use stoa_sim::bugs::options::BugsOptions;
-use stoa_sim::bugs::report::{Hunted, Told};
+use stoa_sim::bugs::report::{BugResult, SeedViolation};
 use stoa_sim::bugs::table::BUGS;
-use stoa_sim::checkers::Broken;
+use stoa_sim::checkers::Violation;
 
 const CRATES: &[&str] = &[
     "protocol",
@@ -34,7 +34,7 @@ fn sources(dir: &Path, out: &mut Vec<PathBuf>) {
 }
 
 /// Every `planted!(Name)` in production code, with its file.
-fn planted() -> Vec<(String, String)> {
+fn injected_conditions() -> Vec<(String, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut files = Vec::new();
     CRATES.iter().for_each(|name| sources(&root.join(name).join("src"), &mut files));
@@ -50,50 +50,51 @@ fn planted() -> Vec<(String, String)> {
 }
 
 #[test]
-fn each_line_of_the_table_is_one_line_of_the_product_and_the_other_way_round() {
+fn the_table_matches_the_conditions_in_production_code() {
     let mut lines = Vec::new();
-    for (bug, line) in BUGS.iter().filter_map(|bug| Some((bug, bug.switch.line()?))) {
+    for (bug, line) in BUGS.iter().filter_map(|bug| Some((bug, bug.switch.code_bug()?))) {
         assert!(bug.name.starts_with(&format!("{line:?}")), "{}", bug.name);
         lines.push((format!("{line:?}"), bug.place.to_owned()));
     }
     lines.sort();
     // One condition can be listed twice, for two checkers.
     lines.dedup();
-    assert_eq!(lines, planted());
+    assert_eq!(lines, injected_conditions());
 }
 
 #[derive(Parser)]
-struct Asked {
+struct Arguments {
     #[command(flatten)]
     options: BugsOptions,
 }
 
-fn replayed(hunted: &Hunted<'_>) -> Option<(String, u64, u64)> {
-    let command = hunted.replay()?;
-    let words = command.strip_prefix("cargo run --release -p stoa-sim -- ").expect("as all others are told");
-    let BugsOptions { only, from, seeds, .. } = Asked::try_parse_from(words.split(' ')).expect("it is one").options;
+fn replayed(result: &BugResult<'_>) -> Option<(String, u64, u64)> {
+    let command = result.replay()?;
+    let args = command.strip_prefix("cargo run --release -p stoa-sim -- ").expect("as all others are told");
+    let BugsOptions { only, from, seeds, .. } = Arguments::try_parse_from(args.split(' ')).expect("it is one").options;
     Some((only.expect("one bug is named"), from, seeds))
 }
 
 #[test]
-fn a_bug_that_is_not_caught_or_not_needed_comes_with_the_command_that_shows_it_again() {
+fn a_missed_bug_or_failed_control_run_has_a_replay_command() {
     let name = BUGS[0].name.to_owned();
-    let mut hunted = Hunted { seeds: 40, ..Hunted::new(&BUGS[0], 3) };
-    assert_eq!(replayed(&hunted), Some((name.clone(), 3, 40)), "it was not caught");
-    hunted.needed = Some(2);
-    assert_eq!(replayed(&hunted), None);
-    hunted.clean.push(Told::new(17, &Broken { judge: "any", what: "thing".into() }));
-    assert_eq!(replayed(&hunted), Some((name, 17, 1)), "it was not needed");
+    let mut result = BugResult { seeds: 40, ..BugResult::new(&BUGS[0], 3) };
+    assert_eq!(replayed(&result), Some((name.clone(), 3, 40)), "it was not caught");
+    result.seeds_needed = Some(2);
+    assert_eq!(replayed(&result), None);
+    result.control_violations.push(SeedViolation::new(17, &Violation { checker: "any", message: "thing".into() }));
+    assert_eq!(replayed(&result), Some((name, 17, 1)), "it was not needed");
 }
 
 #[test]
-fn what_one_program_tells_the_other_is_what_was_seen() {
-    let others = vec![Told { seed: 4, judge: "any".into(), what: "a\nthing".into() }];
-    let hunted = Hunted { seeds: 9, reached: 8, caught: 7, needed: Some(2), others, ..Hunted::new(&BUGS[1], 3) };
-    let line = hunted.to_line();
+fn a_bug_result_survives_encoding_as_a_line() {
+    let others = vec![SeedViolation { seed: 4, checker: "any".into(), message: "a\nthing".into() }];
+    let result =
+        BugResult { seeds: 9, reached: 8, caught: 7, seeds_needed: Some(2), others, ..BugResult::new(&BUGS[1], 3) };
+    let line = result.to_line();
     assert!(!line.contains('\n'));
-    let again = Hunted::from_line(&line).unwrap();
+    let again = BugResult::from_line(&line).unwrap();
     assert_eq!((again.bug.name, again.from, again.to_line()), (BUGS[1].name, 3, line));
-    assert!(Hunted::from_line("{\"name\": \"NoSuchBug\"}").is_err());
-    assert!(Hunted::from_line("thread main panicked").is_err());
+    assert!(BugResult::from_line("{\"name\": \"NoSuchBug\"}").is_err());
+    assert!(BugResult::from_line("thread main panicked").is_err());
 }

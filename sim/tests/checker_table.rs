@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use stoa_sim::checkers::READ_JUDGES;
+use stoa_sim::checkers::READ_CHECKERS;
 
 pub(crate) struct Checker {
     /// The file that implements it, relative to `sim/src` and without its extension.
@@ -316,8 +316,8 @@ fn source(path: &Path) -> String {
 fn table_lists_each_reported_name_once() {
     let source = source(Path::new(SOURCE_DIR));
     let after = |marker: &str| source.split(marker).skip(1).map(str::trim_start).collect::<Vec<_>>();
-    let mut reported = BTreeSet::from(READ_JUDGES.map(|(name, _)| name));
-    for argument in [after("judge: "), after(".report(")].concat() {
+    let mut reported = BTreeSet::from(READ_CHECKERS.map(|(name, _)| name));
+    for argument in [after("checker: "), after(".report(")].concat() {
         // The name is a string literal or a constant.
         let constant = argument.split(',').next().unwrap().rsplit("::").next().unwrap();
         let values =

@@ -8,19 +8,19 @@ use stoa_raft::{LogPlace, Promise};
 use stoa_sim::checkers::committed::Committed;
 use stoa_sim::checkers::election_safety::ElectionSafety;
 use stoa_sim::checkers::log_matching::LogMatching;
-use stoa_sim::checkers::single_vote::OneVote;
+use stoa_sim::checkers::single_vote::SingleVote;
 use stoa_sim::checkers::{durable_promises, durable_quorum, leader_completeness};
 use stoa_sim::cluster::world::World;
 use stoa_sim::plan::Plan;
-use stoa_sim::run::{Outcome, Planted, run};
-use stoa_sim::storage::disk_log::{GroupLog, Held};
+use stoa_sim::run::{Outcome, RunHooks, run};
+use stoa_sim::storage::disk_log::{DurableEntry, GroupLog};
 use stoa_sim::storage::frames::{LogId, Members, Vote};
 
 const SHORT: Duration = Duration::from_secs(8);
 const GROUP: u64 = 3;
 
-fn judges(outcome: &Outcome) -> Vec<&'static str> {
-    let mut names: Vec<_> = outcome.broken.iter().map(|broken| broken.judge).collect();
+fn failed_checkers(outcome: &Outcome) -> Vec<&'static str> {
+    let mut names: Vec<_> = outcome.violations.iter().map(|violation| violation.checker).collect();
     names.sort_unstable();
     names.dedup();
     names
@@ -28,7 +28,7 @@ fn judges(outcome: &Outcome) -> Vec<&'static str> {
 
 /// A log whose entries have these terms, starting at index 1. Each entry's hash is its term.
 fn log(terms: &[u64]) -> GroupLog {
-    let entries = terms.iter().zip(1..).map(|(term, index)| (index, Held::new(*term, *term))).collect();
+    let entries = terms.iter().zip(1..).map(|(term, index)| (index, DurableEntry::new(*term, *term))).collect();
     GroupLog { entries, ..GroupLog::default() }
 }
 
@@ -37,12 +37,15 @@ fn vote(term: u64, candidate: u64) -> Vote {
 }
 
 #[test]
-fn a_calm_cluster_gives_every_judge_something_to_judge() {
-    let outcome = run(Plan::calm(11, 2, SHORT), None, &Planted::default()).unwrap();
-    assert_eq!(outcome.broken, []);
-    let judged = outcome.judged;
-    assert!(judged.entries > 100 && judged.acknowledged > 100 && judged.promises > 200, "{judged:?}");
-    assert!(judged.elections >= 3 && judged.root_states > 1, "{judged:?}");
+fn a_fault_free_run_exercises_the_replication_checkers() {
+    let outcome = run(Plan::fault_free(11, 2, SHORT), None, &RunHooks::default()).unwrap();
+    assert_eq!(outcome.violations, []);
+    let check_counts = outcome.check_counts;
+    assert!(
+        check_counts.entries > 100 && check_counts.acknowledged > 100 && check_counts.promises > 200,
+        "{check_counts:?}"
+    );
+    assert!(check_counts.elections >= 3 && check_counts.metadata > 1, "{check_counts:?}");
 }
 
 #[test]
@@ -54,12 +57,12 @@ fn disks_that_lie_about_syncs_are_seen_without_any_loss_of_power() {
             disks.iter().for_each(|disk| disk.set_lying(true));
         });
     }
-    let outcome = run(Plan::calm(12, 1, SHORT), None, &Planted { world: lie, ..Planted::default() }).unwrap();
-    assert_eq!(judges(&outcome), ["a promise is durable first", "acknowledged is durable on a quorum"]);
+    let outcome = run(Plan::fault_free(12, 1, SHORT), None, &RunHooks { world: lie, ..RunHooks::default() }).unwrap();
+    assert_eq!(failed_checkers(&outcome), ["a promise is durable first", "acknowledged is durable on a quorum"]);
 }
 
 #[test]
-fn one_disk_that_lies_breaks_its_nodes_promises_and_a_quorum_has_all_the_same() {
+fn one_disk_that_ignores_syncs_causes_only_durability_violations() {
     fn lie(world: &mut World) {
         let disk = world.machines[1].disk.clone();
         stoa_env::task::spawn_unwatched(async move {
@@ -67,30 +70,35 @@ fn one_disk_that_lies_breaks_its_nodes_promises_and_a_quorum_has_all_the_same() 
             disk.set_lying(true);
         });
     }
-    let outcome = run(Plan::calm(13, 3, SHORT), None, &Planted { world: lie, ..Planted::default() }).unwrap();
+    let outcome = run(Plan::fault_free(13, 3, SHORT), None, &RunHooks { world: lie, ..RunHooks::default() }).unwrap();
     // Node 2 leads one partition and follows in the others. Whether an entry is acknowledged before the third disk has
     // it depends on microseconds.
-    assert!(judges(&outcome).contains(&"a promise is durable first"), "{:?}", judges(&outcome));
-    assert!(outcome.broken.iter().all(|broken| broken.judge.contains("durable")), "{:?}", outcome.broken);
-    let promises = outcome.broken.iter().filter(|broken| broken.judge == "a promise is durable first");
-    assert!(promises.into_iter().all(|broken| broken.what.contains("node 2,")), "{:?}", outcome.broken);
+    assert!(failed_checkers(&outcome).contains(&"a promise is durable first"), "{:?}", failed_checkers(&outcome));
+    assert!(
+        outcome.violations.iter().all(|violation| violation.checker.contains("durable")),
+        "{:?}",
+        outcome.violations
+    );
+    let promises = outcome.violations.iter().filter(|violation| violation.checker == "a promise is durable first");
+    assert!(promises.into_iter().all(|violation| violation.message.contains("node 2,")), "{:?}", outcome.violations);
 }
 
 #[test]
 fn a_network_that_changes_entries_makes_logs_that_do_not_match() {
     fn tamper(world: &mut World) {
         world.net.set_tamper(Box::new(|from, to, bytes| match from.starts_with('n') && to == "n2" {
-            true => exchange(bytes),
+            true => alter_value(bytes),
             false => bytes,
         }));
     }
-    let outcome = run(Plan::calm(14, 1, SHORT), None, &Planted { world: tamper, ..Planted::default() }).unwrap();
-    assert!(judges(&outcome).contains(&"logs match"), "{:?}", judges(&outcome));
-    assert!(judges(&outcome).contains(&"committed entries stay"), "{:?}", judges(&outcome));
+    let outcome =
+        run(Plan::fault_free(14, 1, SHORT), None, &RunHooks { world: tamper, ..RunHooks::default() }).unwrap();
+    assert!(failed_checkers(&outcome).contains(&"logs match"), "{:?}", failed_checkers(&outcome));
+    assert!(failed_checkers(&outcome).contains(&"committed entries stay"), "{:?}", failed_checkers(&outcome));
 }
 
 /// Replaces the first "value 1" in a frame with "value 2" and recomputes the checksum.
-fn exchange(bytes: bytes::Bytes) -> bytes::Bytes {
+fn alter_value(bytes: bytes::Bytes) -> bytes::Bytes {
     use stoa_protocol::frame::{decode_frame, encode_frame};
     let Ok((header, body)) = decode_frame(&bytes) else { return bytes };
     let mut body = body.to_vec();
@@ -101,28 +109,28 @@ fn exchange(bytes: bytes::Bytes) -> bytes::Bytes {
 
 #[test]
 fn a_second_leader_of_a_term_is_seen() {
-    let mut judge = ElectionSafety::default();
-    assert_eq!(judge.judge(1, GROUP, 4, 7), None);
-    assert_eq!(judge.judge(2, GROUP, 4, 7), None, "another node tells the same");
-    assert_eq!(judge.judge(2, GROUP, 5, 8), None, "another term");
-    assert_eq!(judge.judge(2, GROUP + 1, 4, 8), None, "another group");
-    assert!(judge.judge(3, GROUP, 4, 8).is_some());
+    let mut checker = ElectionSafety::default();
+    assert_eq!(checker.check(1, GROUP, 4, 7), None);
+    assert_eq!(checker.check(2, GROUP, 4, 7), None, "another node tells the same");
+    assert_eq!(checker.check(2, GROUP, 5, 8), None, "another term");
+    assert_eq!(checker.check(2, GROUP + 1, 4, 8), None, "another group");
+    assert!(checker.check(3, GROUP, 4, 8).is_some());
 }
 
 #[test]
 fn a_second_vote_in_a_term_is_seen() {
-    let mut judge = OneVote::default();
-    assert_eq!(judge.judge(1, GROUP, vote(4, 7)), None);
-    assert_eq!(judge.judge(1, GROUP, vote(4, 7)), None, "the same again");
-    assert_eq!(judge.judge(2, GROUP, vote(4, 8)), None, "another node's");
+    let mut checker = SingleVote::default();
+    assert_eq!(checker.check(1, GROUP, vote(4, 7)), None);
+    assert_eq!(checker.check(1, GROUP, vote(4, 7)), None, "the same again");
+    assert_eq!(checker.check(2, GROUP, vote(4, 8)), None, "another node's");
     let elected = Vote { committed: true, ..vote(4, 8) };
-    assert_eq!(judge.judge(1, GROUP, elected), None, "whom others have elected");
-    assert!(judge.judge(1, GROUP, vote(4, 8)).is_some());
+    assert_eq!(checker.check(1, GROUP, elected), None, "whom others have elected");
+    assert!(checker.check(1, GROUP, vote(4, 8)).is_some());
 }
 
 #[test]
 fn a_promise_that_is_not_on_disk_is_seen() {
-    let promised = |log: &GroupLog, promise| durable_promises::judge(1, GROUP, promise, log).is_some();
+    let promised = |log: &GroupLog, promise| durable_promises::check(1, GROUP, promise, log).is_some();
     let granted = Promise::Vote { term: 4, candidate: ReplicaId(7) };
     let with = |vote| GroupLog { vote: Some(vote), ..GroupLog::default() };
     assert!(promised(&GroupLog::default(), granted), "no vote at all");
@@ -140,45 +148,45 @@ fn a_promise_that_is_not_on_disk_is_seen() {
 
 #[test]
 fn logs_that_differ_in_an_entry_or_before_it_are_seen() {
-    let mut judge = LogMatching::default();
-    assert_eq!(judge.judge(1, GROUP, (5, 2), 0xa, Some(1)), None);
-    assert_eq!(judge.judge(2, GROUP, (5, 2), 0xa, Some(1)), None);
-    assert_eq!(judge.judge(2, GROUP, (5, 3), 0xb, Some(2)), None, "another term may have another entry");
-    assert_eq!(judge.judge(3, GROUP, (5, 2), 0xa, None), None, "nothing is known of what was before");
-    assert!(judge.judge(3, GROUP, (5, 2), 0xb, Some(1)).is_some(), "another entry");
-    assert!(judge.judge(3, GROUP, (5, 2), 0xa, Some(2)).is_some(), "after another one");
+    let mut checker = LogMatching::default();
+    assert_eq!(checker.check(1, GROUP, (5, 2), 0xa, Some(1)), None);
+    assert_eq!(checker.check(2, GROUP, (5, 2), 0xa, Some(1)), None);
+    assert_eq!(checker.check(2, GROUP, (5, 3), 0xb, Some(2)), None, "another term may have another entry");
+    assert_eq!(checker.check(3, GROUP, (5, 2), 0xa, None), None, "nothing is known of what was before");
+    assert!(checker.check(3, GROUP, (5, 2), 0xb, Some(1)).is_some(), "another entry");
+    assert!(checker.check(3, GROUP, (5, 2), 0xa, Some(2)).is_some(), "after another one");
 }
 
 #[test]
 fn a_committed_entry_that_changes_or_is_cut_off_is_seen() {
-    let mut judge = Committed::default();
+    let mut checker = Committed::default();
     let upto = |term, index| LogId { term, index };
-    assert_eq!(judge.judge(1, GROUP, upto(1, 2), &log(&[1, 1, 1])), None);
-    assert_eq!(judge.judge(2, GROUP, upto(1, 2), &log(&[1, 1])), None);
-    assert_eq!(judge.judge(2, GROUP, upto(2, 3), &log(&[1, 1, 2])), None, "the third was not committed");
-    assert!(judge.judge(1, GROUP, upto(1, 3), &log(&[1, 1, 1])).is_some(), "and now it is, as another");
-    assert!(judge.judge(3, GROUP, upto(2, 2), &log(&[1, 1])).is_some(), "a position that the log contradicts");
+    assert_eq!(checker.check(1, GROUP, upto(1, 2), &log(&[1, 1, 1])), None);
+    assert_eq!(checker.check(2, GROUP, upto(1, 2), &log(&[1, 1])), None);
+    assert_eq!(checker.check(2, GROUP, upto(2, 3), &log(&[1, 1, 2])), None, "the third was not committed");
+    assert!(checker.check(1, GROUP, upto(1, 3), &log(&[1, 1, 1])).is_some(), "and now it is, as another");
+    assert!(checker.check(3, GROUP, upto(2, 2), &log(&[1, 1])).is_some(), "a position that the log contradicts");
 
-    assert_eq!(judge.judge_cut(1, GROUP, 3, &log(&[1, 1, 1])), None, "what never was committed");
-    assert!(judge.judge_cut(1, GROUP, 2, &log(&[1, 1, 1])).is_some());
+    assert_eq!(checker.check_truncation(1, GROUP, 3, &log(&[1, 1, 1])), None, "what never was committed");
+    assert!(checker.check_truncation(1, GROUP, 2, &log(&[1, 1, 1])).is_some());
     let covered = GroupLog { snapshot: Some(2), ..log(&[1, 1, 1]) };
-    assert_eq!(judge.judge_cut(1, GROUP, 2, &covered), None, "it is in a snapshot");
+    assert_eq!(checker.check_truncation(1, GROUP, 2, &covered), None, "it is in a snapshot");
     let suspect = GroupLog { suspect: true, ..log(&[3, 3]) };
-    assert_eq!(judge.judge(3, GROUP, upto(3, 2), &suspect), None, "the node has found out itself");
+    assert_eq!(checker.check(3, GROUP, upto(3, 2), &suspect), None, "the node has found out itself");
 }
 
 #[test]
 fn a_leader_without_what_was_committed_is_seen() {
     let mut committed = Committed::default();
-    assert_eq!(committed.judge(1, GROUP, LogId { term: 2, index: 3 }, &log(&[1, 1, 2])), None);
-    let lacks = |term, log: &GroupLog| leader_completeness::judge(2, GROUP, term, log, &committed).is_some();
+    assert_eq!(committed.check(1, GROUP, LogId { term: 2, index: 3 }, &log(&[1, 1, 2])), None);
+    let lacks = |term, log: &GroupLog| leader_completeness::check(2, GROUP, term, log, &committed).is_some();
     assert!(!lacks(3, &log(&[1, 1, 2])));
     assert!(lacks(3, &log(&[1, 1])));
     assert!(lacks(3, &log(&[1, 1, 1])), "another entry in its place");
     assert!(!lacks(2, &log(&[1, 1])), "of its own term it may still lack it");
     let mut later = Committed::default();
-    assert_eq!(later.judge(1, GROUP, LogId { term: 4, index: 4 }, &log(&[1, 1, 2, 4])), None);
-    let lacks_later = |term, log: &GroupLog| leader_completeness::judge(2, GROUP, term, log, &later).is_some();
+    assert_eq!(later.check(1, GROUP, LogId { term: 4, index: 4 }, &log(&[1, 1, 2, 4])), None);
+    let lacks_later = |term, log: &GroupLog| leader_completeness::check(2, GROUP, term, log, &later).is_some();
     assert!(!lacks_later(3, &log(&[1, 1])), "committed by the leader of term 4 alone, with an entry of its own");
     assert!(lacks_later(5, &log(&[1, 1])));
     assert!(!lacks(3, &GroupLog { snapshot: Some(3), ..GroupLog::default() }));
@@ -187,20 +195,20 @@ fn a_leader_without_what_was_committed_is_seen() {
 #[test]
 fn an_acknowledged_entry_on_one_disk_alone_is_seen() {
     let members = Members { configs: vec![vec![1, 2, 3]], nodes: vec![(1, 11), (2, 12), (3, 13), (4, 14)] };
-    let judge = |logs: [&GroupLog; 4]| {
+    let check = |logs: [&GroupLog; 4]| {
         let disks: BTreeMap<u64, &GroupLog> = (11..).zip(logs).collect();
-        durable_quorum::judge(GROUP, (2, None), &disks, &|_| vec![(1, members.clone())])
+        durable_quorum::check(GROUP, (2, None), &disks, &|_| vec![(1, members.clone())])
     };
     let (has, lacks, other) = (log(&[1, 2]), log(&[1]), log(&[1, 1]));
     let covered = GroupLog { snapshot: Some(9), ..GroupLog::default() };
-    assert_eq!(judge([&has, &lacks, &has, &lacks]), Ok(Some(2)));
-    assert_eq!(judge([&has, &covered, &other, &lacks]), Ok(Some(2)));
-    assert_eq!(judge([&covered, &covered, &lacks, &lacks]), Ok(None));
-    assert!(judge([&has, &lacks, &lacks, &lacks]).is_err());
-    assert!(judge([&has, &other, &lacks, &lacks]).is_err(), "two entries of different terms are no two copies");
-    assert!(judge([&has, &lacks, &lacks, &has]).is_err(), "the fourth is no voter");
+    assert_eq!(check([&has, &lacks, &has, &lacks]), Ok(Some(2)));
+    assert_eq!(check([&has, &covered, &other, &lacks]), Ok(Some(2)));
+    assert_eq!(check([&covered, &covered, &lacks, &lacks]), Ok(None));
+    assert!(check([&has, &lacks, &lacks, &lacks]).is_err());
+    assert!(check([&has, &other, &lacks, &lacks]).is_err(), "two entries of different terms are no two copies");
+    assert!(check([&has, &lacks, &lacks, &has]).is_err(), "the fourth is no voter");
     assert!(
-        durable_quorum::judge(GROUP, (2, None), &(11..).zip([&has]).collect(), &|_| vec![]).is_err(),
+        durable_quorum::check(GROUP, (2, None), &(11..).zip([&has]).collect(), &|_| vec![]).is_err(),
         "nobody votes"
     );
 }

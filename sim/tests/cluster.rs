@@ -8,28 +8,28 @@ use stoa_protocol::message::{KIND_ERROR, Kind};
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_sim::bugs::environments::{altering_network, forgetful_disks};
 use stoa_sim::cluster::world::World;
-use stoa_sim::model::history::Rule;
-use stoa_sim::plan::{FaultKind, LEAST, Plan};
-use stoa_sim::run::{Outcome, Planted, run};
+use stoa_sim::model::history::ConflictRule;
+use stoa_sim::plan::{FaultKind, MINIMUM_WORK, Plan};
+use stoa_sim::run::{Outcome, RunHooks, run};
 
 const SHORT: Duration = Duration::from_secs(8);
 
-fn go(plan: Plan) -> Outcome {
-    run(plan, None, &Planted::default()).expect("a run without a trace file needs nothing")
+fn run_plan(plan: Plan) -> Outcome {
+    run(plan, None, &RunHooks::default()).expect("a run without a trace file needs nothing")
 }
 
-fn judges(outcome: &Outcome) -> Vec<&'static str> {
-    let mut names: Vec<_> = outcome.broken.iter().map(|broken| broken.judge).collect();
+fn failed_checkers(outcome: &Outcome) -> Vec<&'static str> {
+    let mut names: Vec<_> = outcome.violations.iter().map(|violation| violation.checker).collect();
     names.sort_unstable();
     names.dedup();
     names
 }
 
 #[test]
-fn a_calm_cluster_of_one_partition_ends_with_equal_replicas_and_every_row() {
-    let outcome = go(Plan::calm(1, 1, SHORT));
-    assert_eq!(outcome.broken, []);
-    assert!(outcome.alive.is_some() && outcome.compared > 30, "{outcome:?}");
+fn a_fault_free_run_ends_with_equal_replicas_and_every_row() {
+    let outcome = run_plan(Plan::fault_free(1, 1, SHORT));
+    assert_eq!(outcome.violations, []);
+    assert!(outcome.recovery_times.is_some() && outcome.compared > 30, "{outcome:?}");
     assert!(outcome.counts.acknowledged > 200 && outcome.counts.rows_read > 500, "{:?}", outcome.counts);
 }
 
@@ -39,22 +39,25 @@ fn snapshots_have_deltas_that_are_merged_and_nodes_start_from_them() {
         faults: vec![FaultKind::CrashProcess],
         pace: Duration::from_millis(30),
         fault_pause: Some(Duration::from_secs(2)),
-        ..Plan::calm(1, 1, SHORT)
+        ..Plan::fault_free(1, 1, SHORT)
     };
     plan.sizes.snapshot_log_bytes = 4 << 10;
-    let outcome = go(plan);
-    assert_eq!(outcome.broken, []);
-    assert!(!outcome.strikes.is_empty() && outcome.judged.deltas > 5 && outcome.judged.merges > 2, "{outcome:?}");
+    let outcome = run_plan(plan);
+    assert_eq!(outcome.violations, []);
+    assert!(
+        !outcome.fault_counts.is_empty() && outcome.check_counts.deltas > 5 && outcome.check_counts.merges > 2,
+        "{outcome:?}"
+    );
 }
 
 #[test]
 fn the_same_seed_gives_the_same_trace_and_another_one_another() {
-    let traces: Vec<_> = [7, 7, 8].into_iter().map(|seed| go(Plan::calm(seed, 2, SHORT)).trace).collect();
+    let traces: Vec<_> = [7, 7, 8].into_iter().map(|seed| run_plan(Plan::fault_free(seed, 2, SHORT)).trace).collect();
     assert_eq!(traces[0], traces[1]);
     assert_ne!(traces[0], traces[2]);
     let faults: Vec<_> = FaultKind::all().collect();
     let faulty = || {
-        go(Plan {
+        run_plan(Plan {
             chaos: SHORT,
             faults: faults.clone(),
             overlap: 3,
@@ -64,21 +67,21 @@ fn the_same_seed_gives_the_same_trace_and_another_one_another() {
         })
     };
     let (first, second) = (faulty(), faulty());
-    assert!(!first.strikes.is_empty());
+    assert!(!first.fault_counts.is_empty());
     assert_eq!(first.trace, second.trace);
 }
 
 #[test]
-fn faults_break_no_promise_on_nodes_that_are_crowded_with_groups() {
+fn faults_violate_no_invariant_on_nodes_with_many_partitions() {
     let faults = FaultKind::all().collect();
-    let outcome = go(Plan { faults, overlap: 2, keys: 400, ..Plan::calm(1, 150, Duration::from_secs(8)) });
-    assert_eq!(outcome.broken, []);
-    assert!(!outcome.strikes.is_empty() && outcome.alive.is_some(), "{outcome:?}");
+    let outcome = run_plan(Plan { faults, overlap: 2, keys: 400, ..Plan::fault_free(1, 150, Duration::from_secs(8)) });
+    assert_eq!(outcome.violations, []);
+    assert!(!outcome.fault_counts.is_empty() && outcome.recovery_times.is_some(), "{outcome:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn groups_that_take_seconds_to_start_are_each_formed_by_one_election_of_their_preferred_leader() {
-    let (plan, start) = (Plan::calm(1, 200, SHORT), stoa_sim::environment::clock::now());
+    let (plan, start) = (Plan::fault_free(1, 200, SHORT), stoa_sim::environment::clock::now());
     let mut world = World::new(plan, stoa_sim::environment::trace::Trace::new(start, None).unwrap(), start);
     for machine in &mut world.machines {
         machine.disk.set_delay(Duration::from_millis(20));
@@ -112,7 +115,7 @@ async fn a_node_that_joins_last_forms_its_groups_by_one_election_too() {
 async fn formed() -> (World, FrameHeader) {
     let start = stoa_sim::environment::clock::now();
     let mut world = World::new(
-        Plan::calm(1, 1, SHORT),
+        Plan::fault_free(1, 1, SHORT),
         stoa_sim::environment::trace::Trace::new(start, None).expect("no file"),
         start,
     );
@@ -150,9 +153,9 @@ async fn a_read_whose_time_has_passed_in_the_queue_is_not_even_decoded() {
 }
 
 #[test]
-fn faults_break_no_promise() {
+fn faults_violate_no_invariant() {
     for seed in 1..=4 {
-        let outcome = go(Plan {
+        let outcome = run_plan(Plan {
             overlap: 3,
             lease_reads: false,
             faults: FaultKind::all().collect(),
@@ -160,47 +163,48 @@ fn faults_break_no_promise() {
             placement: false,
             ..Plan::draw(seed)
         });
-        assert_eq!(outcome.broken, [], "seed {seed}");
+        assert_eq!(outcome.violations, [], "seed {seed}");
     }
 }
 
 /// Fails one sync of the node or its replicas during the first start. If it is a sync of the log, the node exits and is
 /// restarted. The same process retries any other.
 #[test]
-fn a_sync_that_fails_while_a_cluster_forms_is_got_over() {
+fn a_cluster_forms_despite_a_failed_sync() {
     let fail = |world: &mut World| {
-        world.machines[0].excuse("Input/output error");
+        world.machines[0].expect_exit("Input/output error");
         world.machines[0].disk.fail_sync(world.plan.seed);
     };
     for nth in [4, 8, 12, 16, 20, 24].into_iter().chain(36..=44) {
-        let planted = Planted { world: fail, ..Planted::default() };
-        let plan = Plan { lease_reads: true, ..Plan::calm(nth, 2, Duration::from_secs(2)) };
-        let outcome = run(plan, None, &planted).expect("a run without a trace file needs nothing");
-        let unavailable =
-            |broken: &&stoa_sim::checkers::Broken| broken.judge == "nothing is unavailable in a calm cluster";
+        let hooks = RunHooks { world: fail, ..RunHooks::default() };
+        let plan = Plan { lease_reads: true, ..Plan::fault_free(nth, 2, Duration::from_secs(2)) };
+        let outcome = run(plan, None, &hooks).expect("a run without a trace file needs nothing");
+        let unavailable = |violation: &&stoa_sim::checkers::Violation| {
+            violation.checker == "nothing is unavailable in a calm cluster"
+        };
         assert_eq!(
-            outcome.broken.iter().filter(|broken| !unavailable(broken)).count(),
+            outcome.violations.iter().filter(|violation| !unavailable(violation)).count(),
             0,
             "{nth}: {:?}",
-            outcome.broken
+            outcome.violations
         );
     }
 }
 
 #[test]
-fn judges_that_believe_in_the_oldest_event_see_the_newest_win() {
-    let planted = Planted { rule: Rule::Oldest, ..Planted::default() };
-    let outcome = run(Plan::calm(3, 1, SHORT), None, &planted).expect("as above");
-    assert!(judges(&outcome).contains(&"the newest event time wins"), "{:?}", judges(&outcome));
-    assert!(judges(&outcome).contains(&"no acknowledged row lost"), "{:?}", judges(&outcome));
+fn checkers_that_expect_the_oldest_event_to_win_report_violations() {
+    let hooks = RunHooks { rule: ConflictRule::Oldest, ..RunHooks::default() };
+    let outcome = run(Plan::fault_free(3, 1, SHORT), None, &hooks).expect("as above");
+    assert!(failed_checkers(&outcome).contains(&"the newest event time wins"), "{:?}", failed_checkers(&outcome));
+    assert!(failed_checkers(&outcome).contains(&"no acknowledged row lost"), "{:?}", failed_checkers(&outcome));
 }
 
 #[test]
-fn disks_that_lie_about_syncs_lose_acknowledged_rows_and_the_judge_sees_it() {
-    let planted = Planted { world: forgetful_disks, ..Planted::default() };
+fn rows_lost_by_disks_that_ignore_syncs_are_reported() {
+    let hooks = RunHooks { world: forgetful_disks, ..RunHooks::default() };
     let lost = (1..=40).find(|seed| {
-        let plan = Plan { faults: vec![FaultKind::PowerLossOfAll], ..Plan::calm(*seed, 1, SHORT) };
-        let outcome = run(plan, None, &planted).expect("as above");
+        let plan = Plan { faults: vec![FaultKind::PowerLossOfAll], ..Plan::fault_free(*seed, 1, SHORT) };
+        let outcome = run(plan, None, &hooks).expect("as above");
         // The loss shows as missing values, or as a write that is applied over a newer acknowledged one.
         let data = [
             "no acknowledged row lost",
@@ -209,21 +213,21 @@ fn disks_that_lie_about_syncs_lose_acknowledged_rows_and_the_judge_sees_it() {
             "absent features keep their values",
             "strong reads are linearizable",
         ];
-        judges(&outcome).iter().any(|judge| data.contains(judge))
+        failed_checkers(&outcome).iter().any(|checker| data.contains(checker))
     });
     assert!(lost.is_some(), "forty runs with power losses on lying disks, and no judge misses a row");
 }
 
 #[test]
 fn a_network_that_exchanges_values_is_seen() {
-    let planted = Planted { world: altering_network, ..Planted::default() };
-    let outcome = run(Plan::calm(5, 1, SHORT), None, &planted).expect("as above");
-    assert!(judges(&outcome).contains(&"no half row"), "{:?}", judges(&outcome));
+    let hooks = RunHooks { world: altering_network, ..RunHooks::default() };
+    let outcome = run(Plan::fault_free(5, 1, SHORT), None, &hooks).expect("as above");
+    assert!(failed_checkers(&outcome).contains(&"no half row"), "{:?}", failed_checkers(&outcome));
 }
 
 #[test]
-fn a_panic_in_the_product_breaks_a_promise() {
-    fn faint(world: &mut World) {
+fn a_panic_in_a_task_is_a_violation() {
+    fn spawn_panicking_task(world: &mut World) {
         world.net.set_tamper(Box::new({
             let mut armed = true;
             move |_, _, bytes| {
@@ -234,13 +238,13 @@ fn a_panic_in_the_product_breaks_a_promise() {
             }
         }));
     }
-    let planted = Planted { world: faint, ..Planted::default() };
-    let outcome = run(Plan::calm(6, 1, SHORT), None, &planted).expect("as above");
-    assert_eq!(judges(&outcome), ["nothing panics"]);
+    let hooks = RunHooks { world: spawn_panicking_task, ..RunHooks::default() };
+    let outcome = run(Plan::fault_free(6, 1, SHORT), None, &hooks).expect("as above");
+    assert_eq!(failed_checkers(&outcome), ["nothing panics"]);
 }
 
 #[test]
-fn a_cluster_whose_nodes_cannot_speak_to_each_other_any_more_breaks_every_promise_of_life() {
+fn a_cluster_whose_nodes_cannot_communicate_fails_every_liveness_check() {
     fn mute(world: &mut World) {
         let mut left = 2_000u32;
         world.net.set_tamper(Box::new(move |from, to, bytes| {
@@ -251,26 +255,26 @@ fn a_cluster_whose_nodes_cannot_speak_to_each_other_any_more_breaks_every_promis
             if left > 0 { bytes } else { bytes::Bytes::from_static(b"no frame of ours") }
         }));
     }
-    let planted = Planted { world: mute, ..Planted::default() };
-    let plan = Plan { least: LEAST, ..Plan::calm(10, 1, SHORT) };
-    let judges = judges(&run(plan, None, &planted).expect("as above"));
-    for judge in ["liveness", "clients get work done", "nothing is unavailable in a calm cluster"] {
-        assert!(judges.contains(&judge), "{judge}: {judges:?}");
+    let hooks = RunHooks { world: mute, ..RunHooks::default() };
+    let plan = Plan { minimum_work: MINIMUM_WORK, ..Plan::fault_free(10, 1, SHORT) };
+    let failed = failed_checkers(&run(plan, None, &hooks).expect("as above"));
+    for checker in ["liveness", "clients get work done", "nothing is unavailable in a calm cluster"] {
+        assert!(failed.contains(&checker), "{checker}: {failed:?}");
     }
 }
 
 #[test]
-fn a_node_that_ends_for_no_fault_of_the_plan_is_seen() {
+fn an_exit_that_no_fault_justifies_is_reported() {
     fn fail(world: &mut World) {
         world.machines[0].disk.fail_sync(200);
     }
-    let planted = Planted { world: fail, ..Planted::default() };
-    let outcome = run(Plan::calm(11, 1, SHORT), None, &planted).expect("as above");
-    assert!(judges(&outcome).contains(&"a node goes on"), "{:?}", judges(&outcome));
+    let hooks = RunHooks { world: fail, ..RunHooks::default() };
+    let outcome = run(Plan::fault_free(11, 1, SHORT), None, &hooks).expect("as above");
+    assert!(failed_checkers(&outcome).contains(&"a node goes on"), "{:?}", failed_checkers(&outcome));
 }
 
 /// Turns a linearizable read request into a local one, which imitates a node that skips the leader's confirmation.
-fn weaken(bytes: bytes::Bytes) -> bytes::Bytes {
+fn downgrade_to_local(bytes: bytes::Bytes) -> bytes::Bytes {
     use stoa_protocol::message::{decode_request, encode_request};
     use stoa_protocol::read::{ReadLevel, ReadRequest};
     let Ok((header, body)) = decode_frame(&bytes) else { return bytes };
@@ -285,7 +289,7 @@ fn weaken(bytes: bytes::Bytes) -> bytes::Bytes {
 }
 
 /// Sets every staleness in a read response to zero, which imitates a node that wrongly believes that it is up to date.
-fn rejuvenate(bytes: bytes::Bytes) -> bytes::Bytes {
+fn zero_staleness(bytes: bytes::Bytes) -> bytes::Bytes {
     use stoa_protocol::codec::put_list;
     use stoa_protocol::message::ANSWER;
     use stoa_protocol::read::{Reach, SectionHead, SectionResult};
@@ -297,11 +301,11 @@ fn rejuvenate(bytes: bytes::Bytes) -> bytes::Bytes {
     let sections = parse_answer(body.clone()).expect("a node's answer").into_iter().map(|section| match section {
         Ok(rows) => {
             let head = SectionHead { age: Some(Duration::ZERO), stale: false, ..rows.head };
-            let young = rows.reaches().filter_map(|reach| Reach::new(reach.partition(), reach.applied(), head.age));
+            let fresh = rows.reaches().filter_map(|reach| Reach::new(reach.partition(), reach.applied(), head.age));
             if rows.reaches().len() == 0 {
                 SectionResult::Rows(head)
             } else {
-                SectionResult::Mixed(head, young.collect())
+                SectionResult::Mixed(head, fresh.collect())
             }
         }
         Err(error) => SectionResult::Failed(error),
@@ -318,20 +322,22 @@ fn rejuvenate(bytes: bytes::Bytes) -> bytes::Bytes {
 }
 
 /// The first of twenty seeds with isolated zones in which `checker` detects the change to the world.
-fn first_seen_by(judge: &str, world: fn(&mut World)) -> Option<u64> {
-    let planted = Planted { world, ..Planted::default() };
+fn first_seed_detected_by(checker: &str, world: fn(&mut World)) -> Option<u64> {
+    let hooks = RunHooks { world, ..RunHooks::default() };
     (1..=20).find(|seed| {
-        let plan = Plan { faults: vec![FaultKind::CutZone], ..Plan::calm(*seed, 1, SHORT) };
-        judges(&run(plan, None, &planted).expect("as above")).contains(&judge)
+        let plan = Plan { faults: vec![FaultKind::CutZone], ..Plan::fault_free(*seed, 1, SHORT) };
+        failed_checkers(&run(plan, None, &hooks).expect("as above")).contains(&checker)
     })
 }
 
 #[test]
 fn strong_reads_that_are_served_as_local_ones_are_seen() {
     fn tamper(world: &mut World) {
-        world.net.set_tamper(Box::new(|from, _, bytes| if from.starts_with('c') { weaken(bytes) } else { bytes }));
+        world.net.set_tamper(Box::new(
+            |from, _, bytes| if from.starts_with('c') { downgrade_to_local(bytes) } else { bytes },
+        ));
     }
-    let seen = first_seen_by("strong reads are linearizable", tamper);
+    let seen = first_seed_detected_by("strong reads are linearizable", tamper);
     assert!(seen.is_some(), "twenty runs with cuts, and no judge misses a row");
 }
 
@@ -339,16 +345,18 @@ fn strong_reads_that_are_served_as_local_ones_are_seen() {
 fn replicas_that_think_they_are_up_to_date_are_seen() {
     fn tamper(world: &mut World) {
         let own = |from: &str, to: &str| from.starts_with('n') && to.starts_with('c');
-        world.net.set_tamper(Box::new(move |from, to, bytes| if own(from, to) { rejuvenate(bytes) } else { bytes }));
+        world
+            .net
+            .set_tamper(Box::new(move |from, to, bytes| if own(from, to) { zero_staleness(bytes) } else { bytes }));
     }
-    let seen = first_seen_by("no staler than said", tamper);
+    let seen = first_seed_detected_by("no staler than said", tamper);
     assert!(seen.is_some(), "twenty runs with cuts, and no judge misses a row");
 }
 
 #[test]
-fn every_level_is_read_in_a_calm_cluster_and_nothing_is_refused() {
-    let counts = go(Plan::calm(9, 2, SHORT)).counts.levels;
+fn a_fault_free_run_reads_at_every_consistency_level() {
+    let counts = run_plan(Plan::fault_free(9, 2, SHORT)).counts.levels;
     let all = [counts.local, counts.bounded, counts.read_index, counts.heartbeat, counts.lease];
     assert!(all.iter().all(|rows| *rows > 50), "{counts}");
-    assert_eq!(go(Plan { lease_reads: false, ..Plan::calm(9, 2, SHORT) }).counts.levels.lease, 0);
+    assert_eq!(run_plan(Plan { lease_reads: false, ..Plan::fault_free(9, 2, SHORT) }).counts.levels.lease, 0);
 }

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use stoa_sim::bugs::environments::wrong_calendar;
-use stoa_sim::plan::{Plan, Work};
-use stoa_sim::run::{Planted, run};
+use stoa_sim::bugs::environments::wrong_wall_clock;
+use stoa_sim::plan::{Plan, Workloads};
+use stoa_sim::run::{RunHooks, run};
 
 #[test]
-fn rows_live_as_long_as_their_group_says_whatever_one_calendar_says() {
-    let planted = Planted { world: wrong_calendar, ..Planted::default() };
-    let work = Work { aging: true, ..Work::default() };
-    let plan = Plan { work, ..Plan::calm(1, 1, Duration::from_secs(25)) };
-    let outcome = run(plan, None, &planted).expect("a run without a trace file needs nothing");
-    assert_eq!(outcome.broken, []);
+fn rows_expire_on_time_although_one_wall_clock_is_wrong() {
+    let hooks = RunHooks { world: wrong_wall_clock, ..RunHooks::default() };
+    let work = Workloads { aging: true, ..Workloads::default() };
+    let plan = Plan { work, ..Plan::fault_free(1, 1, Duration::from_secs(25)) };
+    let outcome = run(plan, None, &hooks).expect("a run without a trace file needs nothing");
+    assert_eq!(outcome.violations, []);
     let extra = outcome.counts.extra;
-    assert!(extra.aging_rows > 50 && extra.aging_reads > 100 && extra.expired_reads > 10, "{extra}");
+    assert!(extra.ttl_rows > 50 && extra.ttl_reads > 100 && extra.expired_reads > 10, "{extra}");
 }

@@ -80,7 +80,7 @@ async fn start(disk: &SimDisk) -> Arc<SimNode> {
     panic!("the root group has no leader");
 }
 
-fn why_it_ended(fault: impl FnOnce(&SimDisk)) -> String {
+fn exit_reason(fault: impl FnOnce(&SimDisk)) -> String {
     let disk = SimDisk::new();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(async {
@@ -90,26 +90,26 @@ fn why_it_ended(fault: impl FnOnce(&SimDisk)) -> String {
         let root = node.root_replica().unwrap();
         let written =
             stoa_env::spawn("write", async move { root.propose(Bytes::new(), Duration::from_secs(60)).await });
-        let why = tokio::time::timeout(Duration::from_secs(60), node.wait_fatal()).await.expect("the node must end");
+        let reason = tokio::time::timeout(Duration::from_secs(60), node.wait_fatal()).await.expect("the node must end");
         assert!(!matches!(written.await, Ok(Some(Ok(_)))), "nothing is acknowledged that is not durable");
-        why
+        reason
     })
 }
 
 #[test]
-fn a_node_ends_when_a_sync_of_its_log_fails() {
-    let why = why_it_ended(|disk| disk.fail_sync(1));
-    assert!(why.contains("syncing a segment") && why.contains("restart the node"), "{why}");
+fn a_node_exits_when_a_sync_of_its_log_fails() {
+    let reason = exit_reason(|disk| disk.fail_sync(1));
+    assert!(reason.contains("syncing a segment") && reason.contains("restart the node"), "{reason}");
 }
 
 #[test]
-fn a_node_ends_when_its_device_does_not_answer_any_more() {
-    let why = why_it_ended(|disk| disk.set_delay(Duration::from_secs(3_600)));
-    assert!(why.contains("did not respond within 30s"), "{why}");
+fn a_node_exits_when_its_disk_hangs() {
+    let reason = exit_reason(|disk| disk.set_delay(Duration::from_secs(3_600)));
+    assert!(reason.contains("did not respond within 30s"), "{reason}");
 }
 
 #[test]
-fn a_node_whose_device_does_not_answer_at_its_start_does_not_wait_for_ever() {
+fn opening_the_log_times_out_on_a_hung_disk() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(async {
         let disk = SimDisk::new();

@@ -1,12 +1,12 @@
 //! A few seeds of the federation. `stoa-sim federation` runs more.
 
-use stoa_sim::federation::{CALM_EVERY, run};
+use stoa_sim::federation::{FAULT_FREE_EVERY, run};
 
 #[test]
 fn mirrors_follow_restores_rollbacks_and_moves_with_and_without_faults() {
-    let outcomes = Vec::from_iter((1..=CALM_EVERY).map(|seed| run(seed, None).unwrap()));
+    let outcomes = Vec::from_iter((1..=FAULT_FREE_EVERY).map(|seed| run(seed, None).unwrap()));
     for (seed, outcome) in (1..).zip(&outcomes) {
-        assert_eq!(outcome.broken, [], "seed {seed}");
+        assert_eq!(outcome.violations, [], "seed {seed}");
     }
     for kind in ["faults", "writes", "reads", "restores", "rollbacks", "moves", "splits"] {
         assert!(outcomes.iter().any(|outcome| outcome.counts.get(kind) > Some(&0)), "there were no {kind}");

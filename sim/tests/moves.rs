@@ -7,25 +7,25 @@ use stoa_protocol::{ErrorCode, NodeId, PartitionId, ReplicaId};
 use stoa_sim::cluster::machine::Crash;
 use stoa_sim::cluster::world::{SimClient, World};
 use stoa_sim::environment::clock::now;
-use stoa_sim::environment::links::{Effect, Ends, Rule};
+use stoa_sim::environment::links::{Effect, Rule, Selector};
 use stoa_sim::environment::trace::Trace;
 use stoa_sim::plan::{FaultKind, Moves, Plan};
 use stoa_sim::run::liveness::LIVENESS_LIMIT;
-use stoa_sim::run::{Outcome, Planted, run};
+use stoa_sim::run::{Outcome, RunHooks, run};
 use tokio::runtime::{Builder, RngSeed};
 
 const SHORT: Duration = Duration::from_secs(10);
 const CALL: Duration = Duration::from_secs(5);
-const MOMENT: Duration = Duration::from_millis(1);
+const POLL: Duration = Duration::from_millis(1);
 
-fn go(plan: Plan) -> Outcome {
-    run(plan, None, &Planted::default()).expect("a run without a trace file needs nothing")
+fn run_plan(plan: Plan) -> Outcome {
+    run(plan, None, &RunHooks::default()).expect("a run without a trace file needs nothing")
 }
 
 #[test]
-fn replicas_move_in_a_calm_cluster_and_nothing_is_missed() {
-    let outcome = go(Plan { nodes: 6, moves: Moves::InPlaceToo, ..Plan::calm(11, 3, SHORT) });
-    assert_eq!(outcome.broken, []);
+fn replicas_move_in_a_fault_free_run_without_violations() {
+    let outcome = run_plan(Plan { nodes: 6, moves: Moves::InPlaceToo, ..Plan::fault_free(11, 3, SHORT) });
+    assert_eq!(outcome.violations, []);
     assert!(outcome.moves.begun >= 3, "{:?}", outcome.moves);
 }
 
@@ -35,16 +35,22 @@ fn replicas_move_while_everything_crashes() {
     let mut begun = 0;
     for seed in 1..=4 {
         let moves = if seed % 2 == 0 { Moves::Between } else { Moves::InPlaceToo };
-        let outcome =
-            go(Plan { nodes: 6, faults: faults.clone(), moves, chaos: SHORT, placement: false, ..Plan::draw(seed) });
-        assert_eq!(outcome.broken, [], "seed {seed}");
+        let outcome = run_plan(Plan {
+            nodes: 6,
+            faults: faults.clone(),
+            moves,
+            chaos: SHORT,
+            placement: false,
+            ..Plan::draw(seed)
+        });
+        assert_eq!(outcome.violations, [], "seed {seed}");
         begun += outcome.moves.begun;
     }
     assert!(begun >= 4, "{begun}");
 }
 
 #[test]
-fn a_machine_that_loses_its_disk_is_built_anew_in_time() {
+fn a_machine_that_loses_its_disk_is_rebuilt_in_time() {
     for seed in 1..=4 {
         let plan = Plan {
             faults: vec![FaultKind::LostDisk],
@@ -53,22 +59,22 @@ fn a_machine_that_loses_its_disk_is_built_anew_in_time() {
             placement: false,
             ..Plan::draw(seed)
         };
-        let outcome = go(plan);
-        assert_eq!(outcome.broken, [], "seed {seed}");
+        let outcome = run_plan(plan);
+        assert_eq!(outcome.violations, [], "seed {seed}");
         let moves = outcome.moves;
-        assert!(moves.lost == 1 && moves.given_up == 1 && outcome.alive.is_some(), "seed {seed}: {moves:?}");
+        assert!(moves.lost == 1 && moves.rebuilds == 1 && outcome.recovery_times.is_some(), "seed {seed}: {moves:?}");
     }
 }
 
 /// A formed cluster of six nodes and one partition, without faults, and an administrator's client.
-struct Stage {
+struct TestCluster {
     world: World,
     client: SimClient,
     partition: PartitionId,
 }
 
 /// Runs a script on a new cluster.
-fn play<F: Future<Output = ()>>(seed: u64, script: impl FnOnce(Stage) -> F) {
+fn run_script<F: Future<Output = ()>>(seed: u64, script: impl FnOnce(TestCluster) -> F) {
     let runtime = Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
@@ -76,7 +82,7 @@ fn play<F: Future<Output = ()>>(seed: u64, script: impl FnOnce(Stage) -> F) {
         .build()
         .expect("a runtime without I/O needs nothing");
     runtime.block_on(async {
-        let plan = Plan { nodes: 6, ..Plan::calm(seed, 1, SHORT) };
+        let plan = Plan { nodes: 6, ..Plan::fault_free(seed, 1, SHORT) };
         let trace = Trace::new(now(), None).expect("a trace without a file needs nothing");
         let mut world = World::new(plan, trace, now());
         world.machines.iter_mut().for_each(|machine| machine.start());
@@ -87,54 +93,54 @@ fn play<F: Future<Output = ()>>(seed: u64, script: impl FnOnce(Stage) -> F) {
             }
         };
         let partition = client.map().sets[0].partitions[0].id;
-        let mut stage = Stage { world, client, partition };
-        stage.until("the partition is whole", Stage::is_whole).await;
-        script(stage).await;
+        let mut cluster = TestCluster { world, client, partition };
+        cluster.until("the partition is whole", TestCluster::is_converged).await;
+        script(cluster).await;
     });
 }
 
-impl Stage {
-    fn is_whole(&self) -> bool {
-        self.world.moving().is_none() && self.world.unequal().is_none()
+impl TestCluster {
+    fn is_converged(&self) -> bool {
+        self.world.unfinished_move().is_none() && self.world.unconverged_replica().is_none()
     }
 
     /// Waits up to the liveness limit for a condition, and then asserts that no checker has failed.
-    async fn until(&mut self, what: &str, mut holds: impl FnMut(&Stage) -> bool) {
+    async fn until(&mut self, description: &str, mut condition: impl FnMut(&TestCluster) -> bool) {
         let end = now() + LIVENESS_LIMIT;
-        while !holds(self) {
-            let why = (self.world.moving(), self.world.unequal());
-            assert!(now() < end, "{what}: not within {LIVENESS_LIMIT:?}: {why:?}");
-            tokio::time::sleep(MOMENT).await;
+        while !condition(self) {
+            let reason = (self.world.unfinished_move(), self.world.unconverged_replica());
+            assert!(now() < end, "{description}: not within {LIVENESS_LIMIT:?}: {reason:?}");
+            tokio::time::sleep(POLL).await;
         }
         self.world.compare();
-        self.world.judge_ends();
-        assert_eq!(self.world.broken, []);
-        assert_eq!(self.world.observer.take_broken(), []);
+        self.world.check_exits();
+        assert_eq!(self.world.violations, []);
+        assert_eq!(self.world.observer.take_violations(), []);
     }
 
     /// The machine index and ID of each replica of the partition.
     fn hosts(&self) -> Vec<(usize, ReplicaId)> {
-        let of = |at: usize| {
-            let hosted = self.world.machines[at].node()?.hosted(self.partition)?;
-            Some((at, hosted.replica.id()))
+        let replica_on = |index: usize| {
+            let hosted = self.world.machines[index].node()?.hosted(self.partition)?;
+            Some((index, hosted.replica.id()))
         };
-        (0..self.world.machines.len()).filter_map(of).collect()
+        (0..self.world.machines.len()).filter_map(replica_on).collect()
     }
 
     fn leader(&self) -> Option<(usize, ReplicaId)> {
-        let leads = |at: usize| {
-            self.world.machines[at].node().and_then(|n| n.hosted(self.partition)).is_some_and(|h| h.replica.leads())
+        let leads = |index: usize| {
+            self.world.machines[index].node().and_then(|n| n.hosted(self.partition)).is_some_and(|h| h.replica.leads())
         };
-        self.hosts().into_iter().find(|(at, _)| leads(*at))
+        self.hosts().into_iter().find(|(index, _)| leads(*index))
     }
 
     /// The other machine in the same zone.
-    fn partner(&self, at: usize) -> usize {
-        (at + 3) % 6
+    fn partner(&self, index: usize) -> usize {
+        (index + 3) % 6
     }
 
-    fn node(&self, at: usize) -> NodeId {
-        NodeId(self.world.machines[at].id())
+    fn node(&self, index: usize) -> NodeId {
+        NodeId(self.world.machines[index].id())
     }
 
     fn replacement(&self, (_, replica): (usize, ReplicaId), to: usize) -> ReplaceReplica {
@@ -142,8 +148,8 @@ impl Stage {
     }
 
     /// Whether the machine's replica has a joint configuration.
-    fn is_joint(&self, at: usize) -> bool {
-        let hosted = self.world.machines[at].node().and_then(|node| node.hosted(self.partition));
+    fn is_joint(&self, index: usize) -> bool {
+        let hosted = self.world.machines[index].node().and_then(|node| node.hosted(self.partition));
         hosted.is_some_and(|hosted| hosted.replica.members().voters.len() > 1)
     }
 
@@ -155,55 +161,55 @@ impl Stage {
 
 #[test]
 fn a_leader_that_dies_between_joint_and_final_leaves_no_joint_configuration() {
-    for (seed, how) in [(1, Crash::Process), (2, Crash::Power), (3, Crash::Process), (4, Crash::Power)] {
-        play(seed, async |mut stage| {
-            let (leader, follower) = (stage.leader().unwrap(), stage.follower());
-            let to = stage.partner(follower.0);
-            stage.client.replace_replica(stage.replacement(follower, to), CALL).await.unwrap();
-            stage.until("the leader's configuration is joint", |stage| stage.is_joint(leader.0)).await;
-            stage.world.machines[leader.0].crash(how);
-            stage
-                .until("another leader has done the rest", |stage| {
-                    let joint = (0..6).any(|at| stage.is_joint(at));
-                    let placed = stage.hosts().iter().any(|(at, _)| *at == to);
+    for (seed, crash_kind) in [(1, Crash::Process), (2, Crash::Power), (3, Crash::Process), (4, Crash::Power)] {
+        run_script(seed, async |mut cluster| {
+            let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
+            let to = cluster.partner(follower.0);
+            cluster.client.replace_replica(cluster.replacement(follower, to), CALL).await.unwrap();
+            cluster.until("the leader's configuration is joint", |cluster| cluster.is_joint(leader.0)).await;
+            cluster.world.machines[leader.0].crash(crash_kind);
+            cluster
+                .until("another leader has done the rest", |cluster| {
+                    let joint = (0..6).any(|index| cluster.is_joint(index));
+                    let placed = cluster.hosts().iter().any(|(index, _)| *index == to);
                     !joint
                         && placed
-                        && stage.leader().is_some_and(|now| {
-                            now != leader && stage.world.machines[now.0].node().unwrap().state().moves.is_empty()
+                        && cluster.leader().is_some_and(|now| {
+                            now != leader && cluster.world.machines[now.0].node().unwrap().state().moves.is_empty()
                         })
                 })
                 .await;
-            stage.world.heal();
-            stage.until("all is whole again", Stage::is_whole).await;
-            assert!(stage.hosts().iter().all(|(at, _)| *at != follower.0));
+            cluster.world.heal();
+            cluster.until("all is whole again", TestCluster::is_converged).await;
+            assert!(cluster.hosts().iter().all(|(index, _)| *index != follower.0));
         });
     }
 }
 
 #[test]
-fn a_move_to_a_dead_node_waits_is_given_up_and_leaves_nothing() {
-    play(5, async |mut stage| {
-        let follower = stage.follower();
-        let to = stage.partner(follower.0);
-        stage.world.machines[to].crash(Crash::Process);
-        let asked = stage.replacement(follower, to);
-        let moved = stage.client.replace_replica(asked, CALL).await.unwrap().moves[0];
-        let learners = |stage: &Stage| {
-            let leader = stage.leader().map(|(at, _)| stage.world.machines[at].node().unwrap());
-            leader.and_then(|node| node.hosted(stage.partition)).map(|h| h.replica.members().learners.len())
+fn a_move_to_a_dead_node_waits_and_can_be_aborted_cleanly() {
+    run_script(5, async |mut cluster| {
+        let follower = cluster.follower();
+        let to = cluster.partner(follower.0);
+        cluster.world.machines[to].crash(Crash::Process);
+        let request = cluster.replacement(follower, to);
+        let moved = cluster.client.replace_replica(request, CALL).await.unwrap().moves[0];
+        let learners = |cluster: &TestCluster| {
+            let leader = cluster.leader().map(|(index, _)| cluster.world.machines[index].node().unwrap());
+            leader.and_then(|node| node.hosted(cluster.partition)).map(|h| h.replica.members().learners.len())
         };
-        stage.until("it is a learner", |stage| learners(stage) == Some(1)).await;
+        cluster.until("it is a learner", |cluster| learners(cluster) == Some(1)).await;
         // A second move is rejected while this one waits.
-        let (leader, _) = stage.leader().unwrap();
-        let other = stage.replacement(stage.leader().unwrap(), stage.partner(leader));
-        let refused = stage.client.replace_replica(other, CALL).await.unwrap_err();
+        let (leader, _) = cluster.leader().unwrap();
+        let other = cluster.replacement(cluster.leader().unwrap(), cluster.partner(leader));
+        let refused = cluster.client.replace_replica(other, CALL).await.unwrap_err();
         assert_eq!(code(&refused), Some(ErrorCode::MoveUnderWay));
-        let abort = AbortMove { partition: stage.partition, replica: moved.to.id };
-        stage.client.abort_move(abort, CALL).await.unwrap();
-        stage.until("nobody learns", |stage| learners(stage) == Some(0)).await;
-        stage.world.heal();
-        stage.until("all is as it was", Stage::is_whole).await;
-        assert!(stage.hosts().contains(&follower));
+        let abort = AbortMove { partition: cluster.partition, replica: moved.to.id };
+        cluster.client.abort_move(abort, CALL).await.unwrap();
+        cluster.until("nobody learns", |cluster| learners(cluster) == Some(0)).await;
+        cluster.world.heal();
+        cluster.until("all is as it was", TestCluster::is_converged).await;
+        assert!(cluster.hosts().contains(&follower));
     });
 }
 
@@ -216,106 +222,110 @@ fn code(error: &stoa_client::AdminError) -> Option<ErrorCode> {
 
 #[test]
 fn a_new_voter_that_dies_while_the_voters_change_holds_nothing_up() {
-    play(6, async |mut stage| {
-        let (leader, follower) = (stage.leader().unwrap(), stage.follower());
-        let to = stage.partner(follower.0);
-        stage.client.replace_replica(stage.replacement(follower, to), CALL).await.unwrap();
-        stage.until("the configuration is joint", |stage| stage.is_joint(leader.0)).await;
-        stage.world.machines[to].crash(Crash::Power);
-        stage
-            .until("the change is done without it", |stage| {
-                !stage.is_joint(leader.0) && stage.world.machines[leader.0].node().unwrap().state().moves.is_empty()
+    run_script(6, async |mut cluster| {
+        let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
+        let to = cluster.partner(follower.0);
+        cluster.client.replace_replica(cluster.replacement(follower, to), CALL).await.unwrap();
+        cluster.until("the configuration is joint", |cluster| cluster.is_joint(leader.0)).await;
+        cluster.world.machines[to].crash(Crash::Power);
+        cluster
+            .until("the change is done without it", |cluster| {
+                !cluster.is_joint(leader.0) && cluster.world.machines[leader.0].node().unwrap().state().moves.is_empty()
             })
             .await;
-        stage.world.heal();
-        stage.until("all is whole again", Stage::is_whole).await;
-        assert!(stage.hosts().iter().any(|(at, _)| *at == to));
+        cluster.world.heal();
+        cluster.until("all is whole again", TestCluster::is_converged).await;
+        assert!(cluster.hosts().iter().any(|(index, _)| *index == to));
     });
 }
 
 #[test]
 fn the_leaders_own_replica_is_replaced_on_another_node_and_on_its_own() {
     for (seed, in_place) in [(7, false), (8, true)] {
-        play(seed, async |mut stage| {
-            let leader = stage.leader().unwrap();
-            let to = if in_place { leader.0 } else { stage.partner(leader.0) };
-            stage.client.replace_replica(stage.replacement(leader, to), CALL).await.unwrap();
-            stage.until("it has another replica", |stage| stage.is_whole() && !stage.hosts().contains(&leader)).await;
-            assert!(stage.hosts().iter().any(|(at, _)| *at == to));
-            assert!(stage.leader().is_some());
+        run_script(seed, async |mut cluster| {
+            let leader = cluster.leader().unwrap();
+            let to = if in_place { leader.0 } else { cluster.partner(leader.0) };
+            cluster.client.replace_replica(cluster.replacement(leader, to), CALL).await.unwrap();
+            cluster
+                .until("it has another replica", |cluster| cluster.is_converged() && !cluster.hosts().contains(&leader))
+                .await;
+            assert!(cluster.hosts().iter().any(|(index, _)| *index == to));
+            assert!(cluster.leader().is_some());
         });
     }
 }
 
 #[test]
 fn of_two_requests_at_once_one_is_taken() {
-    play(9, async |mut stage| {
-        let hosts = stage.hosts();
-        let asked: Vec<_> = hosts.iter().map(|host| stage.replacement(*host, stage.partner(host.0))).collect();
-        let (one, two) =
-            tokio::join!(stage.client.replace_replica(asked[0], CALL), stage.client.replace_replica(asked[1], CALL));
+    run_script(9, async |mut cluster| {
+        let hosts = cluster.hosts();
+        let request: Vec<_> = hosts.iter().map(|host| cluster.replacement(*host, cluster.partner(host.0))).collect();
+        let (one, two) = tokio::join!(
+            cluster.client.replace_replica(request[0], CALL),
+            cluster.client.replace_replica(request[1], CALL)
+        );
         let refused: Vec<_> = [&one, &two].into_iter().filter_map(|answer| answer.as_ref().err()).map(code).collect();
         assert_eq!(refused, [Some(ErrorCode::MoveUnderWay)], "{one:?} {two:?}");
         // Repeating the request returns the same move.
-        let taken = if one.is_ok() { asked[0] } else { asked[1] };
+        let taken = if one.is_ok() { request[0] } else { request[1] };
         let first = one.or(two).unwrap();
-        if let Ok(again) = stage.client.replace_replica(taken, CALL).await {
+        if let Ok(again) = cluster.client.replace_replica(taken, CALL).await {
             assert_eq!(again.moves[0].to, first.moves[0].to);
         }
-        stage.until("all is whole again", Stage::is_whole).await;
-        let wrong_zone = stage.hosts()[0];
-        let asked = stage.replacement(wrong_zone, (wrong_zone.0 + 1) % 6);
-        let refused = stage.client.replace_replica(asked, CALL).await.unwrap_err();
+        cluster.until("all is whole again", TestCluster::is_converged).await;
+        let wrong_zone = cluster.hosts()[0];
+        let request = cluster.replacement(wrong_zone, (wrong_zone.0 + 1) % 6);
+        let refused = cluster.client.replace_replica(request, CALL).await.unwrap_err();
         assert_eq!(code(&refused), Some(ErrorCode::WrongZone));
     });
 }
 
 #[test]
 fn a_replica_that_was_replaced_while_it_was_cut_off_disturbs_nobody_and_serves_nothing_after_a_restart() {
-    play(10, async |mut stage| {
-        let (leader, follower) = (stage.leader().unwrap(), stage.follower());
-        let to = stage.partner(follower.0);
-        let zone = stage.world.machines[follower.0].zone().to_owned();
+    run_script(10, async |mut cluster| {
+        let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
+        let to = cluster.partner(follower.0);
+        let zone = cluster.world.machines[follower.0].zone().to_owned();
         // The destination is in the same zone, so stop only this machine. It restarts later with its old data.
-        stage.world.machines[follower.0].crash(Crash::Power);
-        stage.client.replace_replica(stage.replacement(follower, to), CALL).await.unwrap();
-        stage
-            .until("it is replaced", |stage| {
-                stage.world.machines[leader.0].node().unwrap().state().moves.is_empty()
-                    && stage.hosts().iter().any(|(at, _)| *at == to)
+        cluster.world.machines[follower.0].crash(Crash::Power);
+        cluster.client.replace_replica(cluster.replacement(follower, to), CALL).await.unwrap();
+        cluster
+            .until("it is replaced", |cluster| {
+                cluster.world.machines[leader.0].node().unwrap().state().moves.is_empty()
+                    && cluster.hosts().iter().any(|(index, _)| *index == to)
             })
             .await;
-        let term = |stage: &Stage| {
-            stage.world.machines[leader.0].node().unwrap().hosted(stage.partition).unwrap().replica.status().term
+        let term = |cluster: &TestCluster| {
+            cluster.world.machines[leader.0].node().unwrap().hosted(cluster.partition).unwrap().replica.status().term
         };
-        let before = term(&stage);
+        let before = term(&cluster);
         // At first it can reach only its own zone, so only the destination can tell it that it was replaced.
         for other in stoa_sim::cluster::world::ZONES.into_iter().filter(|other| *other != zone) {
-            let ends = [zone.clone(), other.to_owned()].map(Ends::Zone);
+            let ends = [zone.clone(), other.to_owned()].map(Selector::Zone);
             for (from, to) in [(0, 1), (1, 0)] {
                 let (from, to) = (ends[from].clone(), ends[to].clone());
-                let rule = Rule { of: FaultKind::CutZone, from, to, effect: Effect::Cut };
-                stage.world.net.links(|links| links.add(rule));
+                let rule = Rule { fault: FaultKind::CutZone, from, to, effect: Effect::Cut };
+                cluster.world.net.links(|links| links.add(rule));
             }
         }
-        stage.world.machines[follower.0].start_if_down();
+        cluster.world.machines[follower.0].start_if_down();
         let end = now() + Duration::from_secs(5);
         while now() < end {
-            let node = stage.world.machines[follower.0].node();
-            if let Some(hosted) = node.and_then(|node| node.hosted(stage.partition)) {
+            let node = cluster.world.machines[follower.0].node();
+            if let Some(hosted) = node.and_then(|node| node.hosted(cluster.partition)) {
                 assert!(!hosted.replica.is_caught_up(), "it serves, and is no member");
                 assert!(!hosted.replica.leads());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        stage.world.heal();
-        stage
-            .until("it has learnt of it and gone", |stage| {
-                stage.is_whole() && stage.hosts().iter().all(|(at, _)| *at != follower.0)
+        cluster.world.heal();
+        cluster
+            .until("it has learnt of it and gone", |cluster| {
+                cluster.is_converged() && cluster.hosts().iter().all(|(index, _)| *index != follower.0)
             })
             .await;
-        assert_eq!(term(&stage), before, "nobody campaigned in its favour");
-        let left = stage.world.machines[leader.0].node().unwrap();
-        assert!(left.hosted(stage.partition).unwrap().replica.leads());
+        assert_eq!(term(&cluster), before, "nobody campaigned in its favour");
+        let left = cluster.world.machines[leader.0].node().unwrap();
+        assert!(left.hosted(cluster.partition).unwrap().replica.leads());
     });
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use stoa_raft::wal::{Wal, WalIdentity, WalOptions};
 use stoa_sim::environment::clock::SimClock;
 use stoa_sim::environment::disk::SimDisk;
-use stoa_sim::rng::Chance;
+use stoa_sim::rng::Rng;
 use stoa_sim::storage::disk_log::DiskLog;
 
 const GROUPS: u64 = 3;
@@ -50,10 +50,10 @@ async fn open(disk: &SimDisk) -> (Wal, stoa_raft::wal::Recovered) {
 }
 
 /// The durable state according to the simulator's reader, formatted for comparison with the WAL's.
-fn told(log: &DiskLog) -> Vec<String> {
+fn reader_state(log: &DiskLog) -> Vec<String> {
     let some = log.groups().filter(|(_, group)| group.vote.is_some() || !group.entries.is_empty());
-    let tell = |(id, group): (u64, &stoa_sim::storage::disk_log::GroupLog)| {
-        let entries: Vec<_> = group.entries.iter().map(|(index, held)| (*index, held.term)).collect();
+    let describe = |(id, group): (u64, &stoa_sim::storage::disk_log::GroupLog)| {
+        let entries: Vec<_> = group.entries.iter().map(|(index, entry)| (*index, entry.term)).collect();
         let purged = group.purged.map(|id| (id.term, id.index));
         let committed = group.committed.map(|id| (id.term, id.index));
         format!(
@@ -61,47 +61,47 @@ fn told(log: &DiskLog) -> Vec<String> {
             group.vote.map(|vote| vote.term)
         )
     };
-    some.map(tell).collect()
+    some.map(describe).collect()
 }
 
-fn found(recovered: &stoa_raft::wal::Recovered) -> Vec<String> {
+fn wal_state(recovered: &stoa_raft::wal::Recovered) -> Vec<String> {
     let number = |bytes: &Bytes, at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().unwrap());
     let some = recovered.groups.iter().filter(|(_, group)| group.vote.is_some() || !group.entries.is_empty());
-    let tell = |(id, group): (&u64, &stoa_raft::wal::RecoveredGroup)| {
+    let describe = |(id, group): (&u64, &stoa_raft::wal::RecoveredGroup)| {
         let entries: Vec<_> = group.entries.iter().map(|(index, bytes)| (*index, number(bytes, 1))).collect();
         let purged = group.purged.as_ref().map(|(_, id)| (number(id, 0), number(id, 8)));
         let committed = group.committed.as_ref().map(|id| (number(id, 0), number(id, 8)));
         let vote = group.vote.as_ref().map(|vote| number(vote, 1));
         format!("{id}: {entries:?} vote {vote:?} purged {purged:?} committed {committed:?}")
     };
-    some.map(tell).collect()
+    some.map(describe).collect()
 }
 
 /// Performs one random log operation for a Raft group, and updates its next index, first index and term.
-async fn step(wal: &Wal, chance: &Chance, group: u64, next: &mut u64, first: &mut u64, term: &mut u64) {
-    match chance.below(20) {
+async fn step(wal: &Wal, rng: &Rng, group: u64, next: &mut u64, first: &mut u64, term: &mut u64) {
+    match rng.below(20) {
         0 => {
             *term += 1;
             wal.save_vote(group, vote(*term)).await.unwrap();
         }
         1 if *next > *first => {
-            let keep = *first + chance.below(*next - *first);
+            let keep = *first + rng.below(*next - *first);
             wal.truncate_after(group, Some(keep)).await.unwrap();
             *next = keep + 1;
         }
         2 if *next > *first + 3 => {
-            let upto = *first + chance.below(*next - *first - 1);
+            let upto = *first + rng.below(*next - *first - 1);
             wal.purge(group, upto, log_id(*term, upto)).await.unwrap();
             *first = upto + 1;
         }
         3 => wal.save_committed(group, log_id(*term, next.saturating_sub(1))).unwrap(),
-        4 if chance.hits(100_000) => {
+        4 if rng.bernoulli_ppm(100_000) => {
             wal.forget(group).await.unwrap();
             (*next, *first, *term) = (1, 1, *term + 1);
         }
         _ => {
-            let count = 1 + chance.below(3);
-            let entries = (*next..*next + count).map(|index| (index, entry(*term, chance.below(400)))).collect();
+            let count = 1 + rng.below(3);
+            let entries = (*next..*next + count).map(|index| (index, entry(*term, rng.below(400)))).collect();
             *next += count;
             wal.append(group, entries, |_| {}).unwrap();
         }
@@ -113,11 +113,11 @@ type Places = Vec<(u64, u64, u64)>;
 
 /// Runs one process until it crashes. Compares the reader with the WAL after the start and periodically, and returns
 /// the number of periodic comparisons.
-async fn live(seed: u64, disk: &SimDisk, log: &mut DiskLog, places: &mut Places, chance: &Chance) -> u32 {
+async fn run_process(seed: u64, disk: &SimDisk, log: &mut DiskLog, places: &mut Places, rng: &Rng) -> u32 {
     disk.set_delay(Duration::ZERO);
     let (wal, recovered) = open(disk).await;
     log.refresh(disk, &mut |_, _| {});
-    assert_eq!(told(log), found(&recovered), "seed {seed}: after a start");
+    assert_eq!(reader_state(log), wal_state(&recovered), "seed {seed}: after a start");
     for (id, (next, first, _)) in (1..).zip(&mut *places) {
         let known = recovered.groups.get(&id);
         let purged = known.and_then(|group| group.purged.as_ref()).map_or(0, |(upto, _)| *upto);
@@ -128,20 +128,20 @@ async fn live(seed: u64, disk: &SimDisk, log: &mut DiskLog, places: &mut Places,
     disk.set_delay(Duration::from_micros(300));
     let mut compared = 0;
     for round in 0..150 {
-        let group = chance.below(GROUPS);
+        let group = rng.below(GROUPS);
         let (next, first, term) = &mut places[group as usize];
-        step(&wal, chance, group + 1, next, first, term).await;
-        if chance.hits(300_000) {
-            tokio::time::sleep(chance.between(Duration::ZERO, Duration::from_millis(3))).await;
+        step(&wal, rng, group + 1, next, first, term).await;
+        if rng.bernoulli_ppm(300_000) {
+            tokio::time::sleep(rng.between(Duration::ZERO, Duration::from_millis(3))).await;
         }
-        if chance.hits(200_000) {
+        if rng.bernoulli_ppm(200_000) {
             log.refresh(disk, &mut |_, _| {});
         }
         if round % 15 == 7 {
             // Recover from a copy that has only the synced data.
             log.refresh(disk, &mut |_, _| {});
             let (_, recovered) = open(&disk.after_power_loss()).await;
-            assert_eq!(told(log), found(&recovered), "seed {seed}, round {round}");
+            assert_eq!(reader_state(log), wal_state(&recovered), "seed {seed}, round {round}");
             assert!(recovered.suspect.is_empty() && recovered.unattributed.is_none(), "seed {seed}, round {round}");
             compared += 1;
         }
@@ -150,26 +150,26 @@ async fn live(seed: u64, disk: &SimDisk, log: &mut DiskLog, places: &mut Places,
 }
 
 #[test]
-fn what_the_reader_takes_for_durable_is_what_a_loss_of_power_leaves() {
+fn the_reader_agrees_with_recovery_after_a_power_loss() {
     let mut compared = 0;
     for seed in 0..12 {
-        let chance = Chance::new(seed, "reader");
+        let rng = Rng::new(seed, "reader");
         let (disk, mut log) = (SimDisk::new(), DiskLog::default());
         let mut places: Places = (0..GROUPS).map(|_| (1, 1, 1)).collect();
-        for _life in 0..4 {
+        for _start in 0..4 {
             // Use a new runtime for each process, so that dropping it kills the operations in flight.
             let runtime =
                 tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-            compared += runtime.block_on(live(seed, &disk, &mut log, &mut places, &chance));
+            compared += runtime.block_on(run_process(seed, &disk, &mut log, &mut places, &rng));
             drop(runtime);
-            disk.crash(&mut |n| chance.below(n));
+            disk.crash(&mut |n| rng.below(n));
         }
     }
     assert!(compared > 400, "{compared}");
 }
 
 /// Corrupts the second of a group's four synced entries. Returns whether the reader and the WAL detect it.
-async fn rotten_in_the_middle(forget: bool) -> (bool, bool) {
+async fn corrupt_in_the_middle(forget: bool) -> (bool, bool) {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk).await;
     let mut places = Vec::new();
@@ -195,7 +195,7 @@ async fn rotten_in_the_middle(forget: bool) -> (bool, bool) {
 }
 
 /// Corrupts the entry at the end of the first segment. Returns whether the reader and the WAL detect it.
-async fn rotten_at_the_end_of_a_segment(forget: bool) -> (bool, bool) {
+async fn corrupt_at_the_end_of_a_segment(forget: bool) -> (bool, bool) {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk).await;
     let segments = || disk.paths().into_iter().filter(|path| path.extension().is_some_and(|end| end == "wal"));
@@ -228,13 +228,13 @@ async fn damage_found(disk: &SimDisk, log: &mut DiskLog) -> (bool, bool) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rot_between_sound_frames_is_seen_and_not_counted_once_its_group_is_no_more() {
-    assert_eq!(rotten_in_the_middle(false).await, (true, true));
-    assert_eq!(rotten_in_the_middle(true).await, (false, false));
+async fn corruption_between_valid_frames_counts_until_its_group_is_erased() {
+    assert_eq!(corrupt_in_the_middle(false).await, (true, true));
+    assert_eq!(corrupt_in_the_middle(true).await, (false, false));
 }
 
 #[tokio::test(start_paused = true)]
-async fn rot_in_the_last_frame_of_a_segment_is_that_of_its_group() {
-    assert_eq!(rotten_at_the_end_of_a_segment(false).await, (true, true));
-    assert_eq!(rotten_at_the_end_of_a_segment(true).await, (false, false));
+async fn corruption_in_the_last_frame_of_a_segment_is_attributed_to_its_group() {
+    assert_eq!(corrupt_at_the_end_of_a_segment(false).await, (true, true));
+    assert_eq!(corrupt_at_the_end_of_a_segment(true).await, (false, false));
 }

@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use stoa_sim::cluster::placement::PlacementCounts;
-use stoa_sim::plan::{FaultKind, Plan, Work};
-use stoa_sim::run::{Outcome, Planted, run};
+use stoa_sim::plan::{FaultKind, Plan, Workloads};
+use stoa_sim::run::{Outcome, RunHooks, run};
 
-fn go(seed: u64, faults: &[FaultKind], seconds: u64) -> Outcome {
+fn run_seed(seed: u64, faults: &[FaultKind], seconds: u64) -> Outcome {
     let plan = Plan {
         placement: true,
         faults: faults.to_vec(),
         fault_pause: Some(Duration::from_millis(500)),
-        work: Work::default(),
+        work: Workloads::default(),
         pace: Duration::from_millis(300),
-        ..Plan::calm(seed, 1, Duration::from_secs(seconds))
+        ..Plan::fault_free(seed, 1, Duration::from_secs(seconds))
     };
-    let outcome = run(plan, None, &Planted::default()).expect("no trace file is written");
-    assert_eq!(outcome.broken, [], "seed {seed}, {faults:?}");
+    let outcome = run(plan, None, &RunHooks::default()).expect("no trace file is written");
+    assert_eq!(outcome.violations, [], "seed {seed}, {faults:?}");
     outcome
 }
 
@@ -24,7 +24,7 @@ fn go(seed: u64, faults: &[FaultKind], seconds: u64) -> Outcome {
 fn reach(faults: &[FaultKind], seconds: u64, enough: fn(&PlacementCounts) -> bool) {
     let mut total = PlacementCounts::default();
     let reached = (1..=10).any(|seed| {
-        total += go(seed, faults, seconds).placement;
+        total += run_seed(seed, faults, seconds).placement;
         enough(&total)
     });
     assert!(reached, "{faults:?}: {total}");
@@ -50,6 +50,6 @@ fn health_is_checked_under_each_long_fault() {
 
 #[test]
 fn runs_with_the_planner_are_deterministic() {
-    let trace = || go(1, &[FaultKind::CrashProcess], 8).trace;
+    let trace = || run_seed(1, &[FaultKind::CrashProcess], 8).trace;
     assert_eq!(trace(), trace());
 }

@@ -3,9 +3,9 @@
 use std::process::Command;
 
 /// Whether Cargo enables the injected bugs for a command with these arguments.
-fn planted(of: &[&str]) -> bool {
+fn has_injected_bugs(args: &[&str]) -> bool {
     let mut tree = Command::new(env!("CARGO"));
-    tree.args(["tree", "--offline", "--prefix", "none", "--format", "{p} has [{f}]"]).args(of);
+    tree.args(["tree", "--offline", "--prefix", "none", "--format", "{p} has [{f}]"]).args(args);
     let tree = tree.output().expect("cargo built this test");
     assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
     let tree = String::from_utf8(tree.stdout).expect("names of crates and features are text");
@@ -15,10 +15,10 @@ fn planted(of: &[&str]) -> bool {
 }
 
 #[test]
-fn planted_bugs_are_in_no_build_but_their_own() {
+fn injected_bugs_are_compiled_only_with_their_feature() {
     // The packages that the README and CI build, separately and together, and the whole workspace.
-    for of in [&["-p", "stoa"][..], &["-p", "stoa-sim"], &["-p", "stoa", "-p", "stoa-sim"], &["--workspace"]] {
-        assert!(!planted(of), "{of:?}");
+    for args in [&["-p", "stoa"][..], &["-p", "stoa-sim"], &["-p", "stoa", "-p", "stoa-sim"], &["--workspace"]] {
+        assert!(!has_injected_bugs(args), "{args:?}");
     }
-    assert!(planted(&["-p", "stoa-sim", "--features", "planted"]), "this test can fail");
+    assert!(has_injected_bugs(&["-p", "stoa-sim", "--features", "planted"]), "this test can fail");
 }

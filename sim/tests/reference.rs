@@ -16,9 +16,9 @@ fn tables() -> String {
     }
     page += "\n## Injected bugs\n\n| Bug | Effect | Caught by |\n|---|---|---|\n";
     for bug in BUGS {
-        let checker = CHECKERS.iter().find(|checker| checker.name == bug.judge);
-        let checker = checker.unwrap_or_else(|| panic!("{} names the unknown checker {:?}", bug.name, bug.judge));
-        page += &format!("| `{}` | {} | `{}` |\n", bug.name, bug.what, checker.module);
+        let checker = CHECKERS.iter().find(|checker| checker.name == bug.checker);
+        let checker = checker.unwrap_or_else(|| panic!("{} names the unknown checker {:?}", bug.name, bug.checker));
+        page += &format!("| `{}` | {} | `{}` |\n", bug.name, bug.description, checker.module);
     }
     page
 }

@@ -5,80 +5,80 @@ use stoa_sim::scenarios;
 /// Seeds for each scenario.
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=6;
 
-fn keeps_all(play: fn(u64) -> Vec<stoa_sim::checkers::Broken>) {
+fn assert_passes(scenario: fn(u64) -> Vec<stoa_sim::checkers::Violation>) {
     for seed in SEEDS {
-        assert_eq!(play(seed), [], "seed {seed}");
+        assert_eq!(scenario(seed), [], "seed {seed}");
     }
 }
 
 #[test]
 fn a_voter_that_restarts_grants_no_vote_within_a_lease_that_it_has_forgotten() {
-    keeps_all(scenarios::restarted_voter);
+    assert_passes(scenarios::restarted_voter);
 }
 
 #[test]
 fn clocks_that_are_a_fifth_apart_make_no_lease_read_stale() {
-    keeps_all(scenarios::clocks_apart);
+    assert_passes(scenarios::clocks_apart);
 }
 
 #[test]
-fn strong_reads_that_waited_in_a_held_leader_are_not_answered_from_the_past() {
-    keeps_all(scenarios::held_leader);
+fn linearizable_reads_that_waited_on_a_paused_leader_are_not_stale() {
+    assert_passes(scenarios::held_leader);
 }
 
 #[test]
 fn a_lease_runs_from_when_it_was_asked_for_and_not_from_when_the_answer_came() {
-    keeps_all(scenarios::late_answers);
+    assert_passes(scenarios::late_answers);
 }
 
 #[test]
 fn a_new_leader_is_not_read_before_it_knows_what_is_committed() {
-    keeps_all(scenarios::new_leader);
+    assert_passes(scenarios::new_leader);
 }
 
 #[test]
-fn a_group_that_rests_keeps_a_leader_that_lives_and_replaces_one_that_is_silent() {
-    keeps_all(scenarios::resting_group);
+fn a_quiescent_partition_keeps_a_live_leader_and_replaces_a_silent_one() {
+    assert_passes(scenarios::resting_group);
 }
 
 #[test]
-fn leadership_is_handed_over_without_holding_a_write_up() {
-    keeps_all(scenarios::handed_over);
+fn a_leadership_transfer_does_not_stall_writes() {
+    assert_passes(scenarios::handed_over);
 }
 
 #[test]
 fn a_heavy_writer_waits_for_a_voter_that_is_slow_and_not_for_one_that_stands_still() {
-    keeps_all(scenarios::slow_voter);
+    assert_passes(scenarios::slow_voter);
 }
 
 #[test]
 fn packed_batches_keep_their_outcomes_and_are_streamed_once() {
-    keeps_all(scenarios::packed_writes);
+    assert_passes(scenarios::packed_writes);
 }
 
 #[test]
 fn the_follower_with_the_longer_log_does_not_wait_for_the_other_to_fail() {
-    keeps_all(scenarios::shorter_log);
+    assert_passes(scenarios::shorter_log);
 }
 
 /// Shows that the scenarios can fail: `cargo test -p stoa-sim --features planted --test integration scenarios`.
 #[cfg(feature = "planted")]
-mod planted {
+mod injected_bugs {
     use stoa_planted::Bug;
 
     use super::*;
 
     /// Of thirty seeds, the number in which the linearizability checker catches the bug, and the number in which only
     /// other checkers do.
-    fn caught(bug: Bug, play: fn(u64) -> Vec<stoa_sim::checkers::Broken>) -> (usize, usize) {
+    fn caught(bug: Bug, scenario: fn(u64) -> Vec<stoa_sim::checkers::Violation>) -> (usize, usize) {
         let (mut seen, mut otherwise) = (0, 0);
         for seed in 1..=30 {
             stoa_planted::set(Some(bug));
-            let broken = play(seed);
+            let violations = scenario(seed);
             stoa_planted::set(None);
-            let strong = broken.iter().any(|broken| broken.judge == "strong reads are linearizable");
+            let strong = violations.iter().any(|violation| violation.checker == "strong reads are linearizable");
             seen += usize::from(strong);
-            otherwise += usize::from(!strong && !broken.is_empty());
+            otherwise += usize::from(!strong && !violations.is_empty());
         }
         println!("{bug:?}: caught in {seen} of 30 seeds, reported as something else alone in {otherwise}");
         (seen, otherwise)
@@ -100,7 +100,7 @@ mod planted {
     }
 
     #[test]
-    fn a_verdict_that_is_kept_is_seen() {
+    fn a_cached_lease_check_is_detected() {
         assert!(caught(Bug::CachedLeaseVerdict, scenarios::held_leader).0 >= 20);
     }
 

@@ -23,7 +23,7 @@ fn options() -> WalOptions {
     }
 }
 
-fn life<T>(future: impl Future<Output = T>) -> T {
+fn run_process<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(future)
 }
@@ -40,17 +40,17 @@ fn payload(group: u64, index: u64) -> Bytes {
 }
 
 async fn append(wal: &Wal, group: u64, index: u64) -> Result<(), WalError> {
-    let room = wal.admit(900)?;
+    let reservation = wal.admit(900)?;
     let (done, waiting) = tokio::sync::oneshot::channel();
     wal.append(group, vec![(index, payload(group, index))], move |result| {
-        drop(room);
+        drop(reservation);
         let _crashed = done.send(result);
     })?;
     waiting.await.unwrap_or(Err(WalError::Closed))
 }
 
 /// Writes forty entries of an idle group to the oldest segments, and truncates and rewrites some of them.
-async fn quiet(wal: &Wal) {
+async fn write_idle_group(wal: &Wal) {
     for index in 1..=40 {
         append(wal, 1, index).await.unwrap();
     }
@@ -63,7 +63,7 @@ async fn quiet(wal: &Wal) {
 
 /// Writes entries of a busy group that purges all but its latest ones. In total it can write much more than the log may
 /// hold.
-async fn busy(wal: &Wal, from: u64, count: u64) -> Result<(), WalError> {
+async fn write_busy_group(wal: &Wal, from: u64, count: u64) -> Result<(), WalError> {
     for index in from..from + count {
         append(wal, 2, index).await?;
         if index % 20 == 0 {
@@ -75,28 +75,28 @@ async fn busy(wal: &Wal, from: u64, count: u64) -> Result<(), WalError> {
 
 fn check(found: &Recovered) {
     assert!(found.suspect.is_empty(), "{:?}", found.suspect);
-    let quiet = &found.groups[&1];
-    assert_eq!(quiet.purged.as_ref().unwrap().0, 8);
-    assert_eq!(quiet.entries.keys().copied().collect::<Vec<_>>(), (9..=40).collect::<Vec<_>>());
-    assert!(quiet.entries.iter().all(|(index, bytes)| *bytes == payload(1, *index)));
+    let idle = &found.groups[&1];
+    assert_eq!(idle.purged.as_ref().unwrap().0, 8);
+    assert_eq!(idle.entries.keys().copied().collect::<Vec<_>>(), (9..=40).collect::<Vec<_>>());
+    assert!(idle.entries.iter().all(|(index, bytes)| *bytes == payload(1, *index)));
 }
 
 #[test]
-fn a_quiet_group_that_never_purges_does_not_stop_the_others() {
+fn an_idle_group_that_never_purges_does_not_stop_the_others() {
     let disk = SimDisk::new();
-    life(async {
+    run_process(async {
         let (wal, _) = open(&disk).await.unwrap();
-        quiet(&wal).await;
+        write_idle_group(&wal).await;
         let mut worst = 0;
         for round in 0..100 {
-            busy(&wal, round * 40 + 1, 40).await.unwrap();
+            write_busy_group(&wal, round * 40 + 1, 40).await.unwrap();
             worst = worst.max(wal.stats().live_bytes);
         }
         assert!(worst <= MAX / 2 + (16 << 10), "live bytes rose to {worst}");
         assert!(wal.stats().segments_cleaned > 10, "{:?}", wal.stats());
     });
     disk.crash(&mut |_| 0);
-    let found = life(async { open(&disk).await.unwrap().1 });
+    let found = run_process(async { open(&disk).await.unwrap().1 });
     check(&found);
     assert_eq!(found.groups[&2].entries.keys().next_back(), Some(&4_000));
 }
@@ -104,10 +104,10 @@ fn a_quiet_group_that_never_purges_does_not_stop_the_others() {
 #[test]
 fn a_crash_at_any_step_of_cleaning_loses_nothing() {
     let disk = SimDisk::new();
-    life(async {
+    run_process(async {
         let (wal, _) = open(&disk).await.unwrap();
-        quiet(&wal).await;
-        busy(&wal, 1, 60).await.unwrap();
+        write_idle_group(&wal).await;
+        write_busy_group(&wal, 1, 60).await.unwrap();
         assert_eq!(wal.stats().segments_cleaned, 0, "not yet pressed");
     });
     let mut cleaned = 0;
@@ -118,32 +118,32 @@ fn a_crash_at_any_step_of_cleaning_loses_nothing() {
             state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
             (state >> 33) % n
         };
-        life(async {
+        run_process(async {
             let (wal, found) = open(&disk).await.unwrap();
             check(&found);
             disk.halt_after(steps);
-            let _halted = busy(&wal, 61, 400).await;
+            let _halted = write_busy_group(&wal, 61, 400).await;
             cleaned += wal.stats().segments_cleaned;
         });
         disk.crash(&mut choose);
         for _ in 0..2 {
-            check(&life(async { open(&disk).await.unwrap().1 }));
+            check(&run_process(async { open(&disk).await.unwrap().1 }));
         }
     }
     assert!(cleaned > 20, "{cleaned} segments were cleaned in all");
 }
 
 #[test]
-fn rot_in_a_segment_that_is_to_be_cleaned_keeps_it_for_the_next_start_to_judge() {
+fn a_corrupt_segment_is_not_cleaned_so_that_recovery_detects_it() {
     let disk = SimDisk::new();
-    life(async {
+    run_process(async {
         let (wal, _) = open(&disk).await.unwrap();
-        quiet(&wal).await;
+        write_idle_group(&wal).await;
         let oldest = disk.paths()[0].clone();
         disk.flip(&oldest, 5_000, 1);
         let mut refused = None;
         for round in 0..20 {
-            if let Err(error) = busy(&wal, round * 40 + 1, 40).await {
+            if let Err(error) = write_busy_group(&wal, round * 40 + 1, 40).await {
                 refused = Some(error);
                 break;
             }
@@ -152,7 +152,7 @@ fn rot_in_a_segment_that_is_to_be_cleaned_keeps_it_for_the_next_start_to_judge()
         assert!(disk.paths().contains(&oldest), "the witness is still there");
         assert!(!wal.is_ended(), "groups go on with what asks for no room");
     });
-    let found = life(async { open(&disk).await.unwrap().1 });
+    let found = run_process(async { open(&disk).await.unwrap().1 });
     assert!(found.suspect.contains_key(&1), "{:?}", found.suspect);
 }
 
@@ -164,7 +164,7 @@ fn groups_that_purged_all_but_their_last_entry_hold_no_more_than_that() {
         let identity = WalIdentity { cluster: 0xc1, node: 1 };
         Wal::open(disk.clone(), PathBuf::from("wal"), identity, options.clone(), Arc::new(RealClock))
     };
-    life(async {
+    run_process(async {
         let (wal, _) = open().await.unwrap();
         // Each group fills about one segment and goes idle with one live entry. That makes 60 segments, and the log may
         // have 16.
@@ -179,7 +179,7 @@ fn groups_that_purged_all_but_their_last_entry_hold_no_more_than_that() {
         assert!(wal.stats().live_bytes <= (512 << 10) / 2 + (64 << 10), "{:?}", wal.stats());
     });
     disk.crash(&mut |_| 0);
-    let found = life(async { open().await.unwrap().1 });
+    let found = run_process(async { open().await.unwrap().1 });
     for group in 1..=60 {
         let entries = &found.groups[&group].entries;
         assert_eq!(entries.keys().copied().collect::<Vec<_>>(), [32]);
@@ -188,9 +188,9 @@ fn groups_that_purged_all_but_their_last_entry_hold_no_more_than_that() {
 }
 
 #[test]
-fn a_log_whose_segments_are_mostly_beginnings_does_not_clean_for_ever() {
+fn cleaning_terminates_when_segments_are_mostly_preambles() {
     let disk = SimDisk::new();
-    life(async {
+    run_process(async {
         let (wal, _) = open(&disk).await.unwrap();
         for group in 1..=60 {
             for index in 1..=8 {

@@ -29,7 +29,7 @@ fn options() -> WalOptions {
 }
 
 /// Runs a future in a new runtime. When it completes, all remaining tasks die as in a crash.
-fn life<T>(future: impl Future<Output = T>) -> T {
+fn run_process<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(future)
 }
@@ -43,7 +43,7 @@ async fn open(disk: &SimDisk) -> (Wal, Recovered) {
 }
 
 fn reopened(disk: &SimDisk) -> Recovered {
-    life(async { open(disk).await.1 })
+    run_process(async { open(disk).await.1 })
 }
 
 fn bytes(text: &str) -> Bytes {
@@ -73,7 +73,7 @@ fn segment(disk: &SimDisk) -> PathBuf {
 
 /// Writes some acknowledged history of two groups to one segment, and returns its frames.
 fn history(disk: &SimDisk) -> Vec<(usize, u8, u64)> {
-    life(async {
+    run_process(async {
         let (wal, _) = open(disk).await;
         wal.save_vote(1, bytes("vote 1")).await.unwrap();
         append(&wal, 1, &[(1, "one"), (2, "two")]).await.unwrap();
@@ -118,7 +118,7 @@ fn a_log_torn_at_any_byte_of_its_last_frames_loses_those_and_nothing_else() {
     let (last, _, _) = frames[frames.len() - 1];
     for cut in last..disk.bytes(&path).len() {
         let disk = disk.copy();
-        disk.cut(&path, cut);
+        disk.truncate(&path, cut);
         let found = reopened(&disk);
         assert!(found.suspect.is_empty(), "cut at {cut}: {:?}", found.suspect);
         assert_eq!(entries(&found.groups[&2]), [(1, "uno".into())], "cut at {cut}");
@@ -132,22 +132,22 @@ fn a_bit_flipped_anywhere_below_the_durable_position_makes_suspects_and_loses_no
     let disk = SimDisk::new();
     let frames = history(&disk);
     let path = segment(&disk);
-    let whole = reopened(&disk.copy());
+    let complete = reopened(&disk.copy());
     let (last, _, _) = frames[frames.len() - 1];
     for offset in 0..last {
         let disk = disk.copy();
         disk.flip(&path, offset, (offset % 8) as u8);
-        let rotten = disk.bytes(&path);
+        let corrupt = disk.bytes(&path);
         let found = reopened(&disk);
         let (start, kind, group) = *frames.iter().rfind(|(start, _, _)| *start <= offset).unwrap();
         let attributed = kind > 1 && offset >= start + HEADER_BYTES;
         let expected: Vec<u64> = if attributed { vec![group] } else { vec![1, 2] };
         assert_eq!(found.suspect.keys().copied().collect::<Vec<_>>(), expected, "offset {offset}");
         for (group, state) in &found.groups {
-            assert_eq!(state, &whole.groups[group], "offset {offset}");
+            assert_eq!(state, &complete.groups[group], "offset {offset}");
         }
         assert_eq!(found.unattributed.is_some(), !attributed, "offset {offset}");
-        assert_eq!(disk.bytes(&path), rotten, "suspect files are left alone");
+        assert_eq!(disk.bytes(&path), corrupt, "suspect files are left alone");
         let again = reopened(&disk);
         assert_eq!(again.suspect.len(), found.suspect.len(), "offset {offset}: still suspect at the next start");
         assert_eq!(again.groups, found.groups);
@@ -155,7 +155,7 @@ fn a_bit_flipped_anywhere_below_the_durable_position_makes_suspects_and_loses_no
 }
 
 #[test]
-fn a_bit_flipped_above_the_durable_position_is_cut() {
+fn a_bit_flipped_above_the_durable_position_is_truncated() {
     let disk = SimDisk::new();
     let frames = history(&disk);
     let path = segment(&disk);
@@ -166,7 +166,7 @@ fn a_bit_flipped_above_the_durable_position_is_cut() {
         let found = reopened(&disk);
         assert!(found.suspect.is_empty(), "offset {offset}");
         assert_eq!(entries(&found.groups[&2]), [(1, "uno".into())]);
-        life(async {
+        run_process(async {
             let (wal, _) = open(&disk).await;
             append(&wal, 2, &[(2, "again")]).await.unwrap();
         });
@@ -179,7 +179,7 @@ fn a_bit_flipped_above_the_durable_position_is_cut() {
 fn after_an_orderly_close_every_byte_but_the_mark_is_attested() {
     let disk = SimDisk::new();
     history(&disk);
-    life(async { open(&disk).await.0.close().await.unwrap() });
+    run_process(async { open(&disk).await.0.close().await.unwrap() });
     let path = segment(&disk);
     let frames = frames(&disk.bytes(&path));
     let (mark, kind, _) = frames[frames.len() - 1];
@@ -192,7 +192,7 @@ fn after_an_orderly_close_every_byte_but_the_mark_is_attested() {
 }
 
 #[test]
-fn a_sound_frame_in_the_wrong_place_is_damage() {
+fn a_valid_frame_at_the_wrong_offset_is_damage() {
     let disk = SimDisk::new();
     let frames = history(&disk);
     let path = segment(&disk);
@@ -210,7 +210,7 @@ fn a_sound_frame_in_the_wrong_place_is_damage() {
 #[test]
 fn a_durable_file_that_is_cut_short_or_gone_makes_suspects() {
     let disk = SimDisk::new();
-    life(async {
+    run_process(async {
         let (wal, _) = open(&disk).await;
         for index in 1..=100 {
             append(&wal, 1, &[(index, "an entry of some length to fill the segments")]).await.unwrap();
@@ -220,21 +220,21 @@ fn a_durable_file_that_is_cut_short_or_gone_makes_suspects() {
     assert!(paths.len() >= 3);
     for path in &paths[..paths.len() - 1] {
         let short = disk.copy();
-        short.cut(path, short.bytes(path).len() - 8);
+        short.truncate(path, short.bytes(path).len() - 8);
         assert!(reopened(&short).suspect.contains_key(&1), "{}", path.display());
         let zeroed = disk.copy();
         zeroed.overwrite(path, 0, &vec![0; zeroed.bytes(path).len()]);
         assert!(reopened(&zeroed).suspect.contains_key(&1), "{}", path.display());
     }
     let gone = disk.copy();
-    life(async { stoa_env::Disk::remove(&gone, &paths[0]).await.unwrap() });
+    run_process(async { stoa_env::Disk::remove(&gone, &paths[0]).await.unwrap() });
     assert!(reopened(&gone).suspect.contains_key(&1));
 }
 
 #[test]
 fn a_failed_sync_ends_the_log_for_good() {
     let disk = SimDisk::new();
-    life(async {
+    run_process(async {
         let (wal, _) = open(&disk).await;
         append(&wal, 1, &[(1, "one")]).await.unwrap();
         disk.fail_sync(1);
@@ -245,7 +245,7 @@ fn a_failed_sync_ends_the_log_for_good() {
         assert!(matches!(wal.reserve_check(), Err(WalError::Failed { .. })));
         assert!(wal.is_ended());
     });
-    assert_eq!(disk.strikes().failed_syncs, 1);
+    assert_eq!(disk.stats().failed_syncs, 1);
     disk.crash(&mut nothing);
     assert_eq!(entries(&reopened(&disk).groups[&1]), [(1, "one".into())]);
 }
@@ -255,7 +255,7 @@ fn a_vote_is_durable_when_its_call_returns() {
     let disk = SimDisk::new();
     for term in 0..5 {
         let vote = bytes(&format!("term {term}"));
-        life(async { open(&disk).await.0.save_vote(7, vote.clone()).await.unwrap() });
+        run_process(async { open(&disk).await.0.save_vote(7, vote.clone()).await.unwrap() });
         disk.crash(&mut nothing);
         assert_eq!(reopened(&disk).groups[&7].vote, Some(vote));
     }
@@ -264,7 +264,7 @@ fn a_vote_is_durable_when_its_call_returns() {
 #[test]
 fn truncation_purge_and_roll_are_remembered_and_old_segments_go() {
     let disk = SimDisk::new();
-    life(async {
+    run_process(async {
         let (wal, _) = open(&disk).await;
         wal.save_vote(2, bytes("idle group's vote")).await.unwrap();
         for index in 1..=200 {
@@ -290,9 +290,9 @@ fn truncation_purge_and_roll_are_remembered_and_old_segments_go() {
 }
 
 #[test]
-fn a_forgotten_group_stays_forgotten_and_may_begin_anew() {
+fn a_forgotten_group_stays_forgotten_and_can_start_over() {
     let disk = SimDisk::new();
-    life(async {
+    run_process(async {
         let (wal, _) = open(&disk).await;
         append(&wal, 1, &[(1, "old"), (2, "old")]).await.unwrap();
         append(&wal, 2, &[(1, "kept")]).await.unwrap();
@@ -300,7 +300,7 @@ fn a_forgotten_group_stays_forgotten_and_may_begin_anew() {
     });
     disk.crash(&mut nothing);
     assert!(!reopened(&disk).groups.contains_key(&1));
-    life(async { append(&open(&disk).await.0, 1, &[(9, "new")]).await.unwrap() });
+    run_process(async { append(&open(&disk).await.0, 1, &[(9, "new")]).await.unwrap() });
     disk.crash(&mut nothing);
     assert_eq!(entries(&reopened(&disk).groups[&1]), [(9, "new".into())]);
 }
@@ -311,7 +311,7 @@ fn a_suspect_group_takes_nothing_until_it_is_forgotten() {
     let frames = history(&disk);
     let (at, ..) = frames.iter().find(|(_, kind, group)| *kind == 3 && *group == 1).unwrap();
     disk.flip(&segment(&disk), at + HEADER_BYTES, 0);
-    life(async {
+    run_process(async {
         let (wal, found) = open(&disk).await;
         assert_eq!(found.suspect.keys().collect::<Vec<_>>(), [&1]);
         assert!(matches!(wal.save_vote(1, bytes("v")).await, Err(WalError::Suspect { group: 1 })));
@@ -331,7 +331,7 @@ fn bytes_written_and_never_synced_are_durable_before_anybody_sees_them() {
     let disk = SimDisk::new();
     history(&disk);
     // The process crashes but the machine does not, so the bytes are only in the page cache.
-    life(async {
+    run_process(async {
         let (wal, _) = open(&disk).await;
         disk.set_lying(true);
         append(&wal, 1, &[(4, "in the page cache")]).await.unwrap();
@@ -348,20 +348,20 @@ fn a_crash_at_any_step_of_opening_changes_nothing_and_files_do_not_pile_up() {
     let disk = SimDisk::new();
     let frames = history(&disk);
     let path = segment(&disk);
-    disk.cut(&path, frames[frames.len() - 1].0 + 20);
-    let whole = reopened(&disk.copy());
+    disk.truncate(&path, frames[frames.len() - 1].0 + 20);
+    let complete = reopened(&disk.copy());
     let mut choice = seeded(7);
     for steps in 0..40 {
         for _ in 0..3 {
             disk.halt_after(steps);
-            life(async { drop(open_as(&disk, IDENTITY, options()).await) });
+            run_process(async { drop(open_as(&disk, IDENTITY, options()).await) });
             disk.crash(&mut choice);
         }
-        assert_eq!(reopened(&disk.copy()), whole, "{steps} steps");
+        assert_eq!(reopened(&disk.copy()), complete, "{steps} steps");
         assert!(disk.paths().len() <= 3, "{:?}", disk.paths());
     }
     for _ in 0..20 {
-        assert_eq!(reopened(&disk), whole);
+        assert_eq!(reopened(&disk), complete);
     }
     assert_eq!(disk.paths().len(), 1);
 }
@@ -371,7 +371,7 @@ fn files_of_another_node_cluster_or_version_are_refused_by_name() {
     let disk = SimDisk::new();
     history(&disk);
     let other = WalIdentity { cluster: 0xc2, node: 5 };
-    let refused = life(open_as(&disk, other, options())).unwrap_err();
+    let refused = run_process(open_as(&disk, other, options())).unwrap_err();
     let text = refused.to_string();
     assert!(text.contains("node 1 of cluster") && text.contains("node 5 of cluster"), "{text}");
 
@@ -384,7 +384,7 @@ fn files_of_another_node_cluster_or_version_are_refused_by_name() {
     let crc = self::crc(&file[..72]);
     file[72..76].copy_from_slice(&crc.to_le_bytes());
     disk.overwrite(&path, 0, &file);
-    let refused = life(open_as(&disk, IDENTITY, options())).unwrap_err();
+    let refused = run_process(open_as(&disk, IDENTITY, options())).unwrap_err();
     assert!(matches!(refused, WalError::Version { found: 9, supported: 1, .. }), "{refused}");
 }
 
@@ -396,16 +396,16 @@ fn crc(bytes: &[u8]) -> u32 {
 }
 
 #[test]
-fn a_full_queue_admits_no_entries_and_takes_all_that_asks_nobody() {
+fn a_full_queue_admits_no_entries_but_accepts_writes_that_need_no_admission() {
     let disk = SimDisk::new();
-    life(async {
+    run_process(async {
         let small = WalOptions { queue_bytes: 4 << 10, round_bytes: 1 << 10, ..options() };
         let (wal, _) = open_as(&disk, IDENTITY, small).await.unwrap();
         let mut refused = None;
         for index in 1..100 {
             match wal.admit(500) {
-                Ok(room) => {
-                    let done = move |result: Result<(), WalError>| drop((result.unwrap(), room));
+                Ok(reservation) => {
+                    let done = move |result: Result<(), WalError>| drop((result.unwrap(), reservation));
                     wal.append(1, vec![(index, Bytes::from(vec![7; 500]))], done).unwrap();
                 }
                 Err(error) => {
@@ -429,12 +429,12 @@ fn a_full_queue_admits_no_entries_and_takes_all_that_asks_nobody() {
 fn on_a_full_device_accepted_entries_and_votes_go_through_and_space_brings_entries_back() {
     let disk = SimDisk::new();
     let sizes = WalOptions { reserve_bytes: 16 << 10, queue_bytes: 8 << 10, round_bytes: 4 << 10, ..options() };
-    life(async {
+    run_process(async {
         let (wal, _) = open_as(&disk, IDENTITY, sizes.clone()).await.unwrap();
         append(&wal, 1, &[(1, "one")]).await.unwrap();
         disk.set_capacity(Some(disk.used() + 50));
         append(&wal, 1, &[(2, "accepted before anybody knew")]).await.unwrap();
-        assert_eq!(disk.strikes().full, 1);
+        assert_eq!(disk.stats().full, 1);
         assert!(matches!(wal.reserve_check(), Err(WalError::Full { .. })));
         assert!(matches!(wal.admit(1), Err(WalError::Full { .. })));
         append(&wal, 1, &[(3, "admitted before, or nobody's to refuse")]).await.unwrap();
@@ -447,7 +447,7 @@ fn on_a_full_device_accepted_entries_and_votes_go_through_and_space_brings_entri
         append(&wal, 1, &[(4, "four")]).await.unwrap();
     });
     disk.crash(&mut nothing);
-    let (_, found) = life(open_as(&disk, IDENTITY, sizes)).unwrap();
+    let (_, found) = run_process(open_as(&disk, IDENTITY, sizes)).unwrap();
     assert_eq!(found.groups[&1].entries.keys().copied().collect::<Vec<_>>(), [1, 2, 3, 4]);
     assert_eq!(found.groups[&1].vote, Some(bytes("a vote in the reserve")));
 }
@@ -456,7 +456,7 @@ fn on_a_full_device_accepted_entries_and_votes_go_through_and_space_brings_entri
 fn acknowledgements_come_in_the_order_of_the_calls() {
     let disk = SimDisk::new();
     let order = Arc::new(Mutex::new(Vec::new()));
-    life(async {
+    run_process(async {
         let (wal, _) = open(&disk).await;
         for index in 1..=50u64 {
             let order = order.clone();
@@ -492,7 +492,7 @@ enum Step {
     Truncate { group: u64, back: u64 },
     Purge { group: u64, part: u64 },
     Forget { group: u64 },
-    Let { polls: u64 },
+    Yield { polls: u64 },
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -504,7 +504,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (group.clone(), 0..4u64).prop_map(|(group, back)| Step::Truncate { group, back }),
         2 => (group.clone(), 0..5u64).prop_map(|(group, part)| Step::Purge { group, part }),
         1 => group.prop_map(|group| Step::Forget { group }),
-        5 => (1..4u64).prop_map(|polls| Step::Let { polls }),
+        5 => (1..4u64).prop_map(|polls| Step::Yield { polls }),
     ]
 }
 
@@ -545,11 +545,12 @@ impl Model {
         let shared = wal.clone();
         match *step {
             Step::Append { group, count } => {
-                let held = state.entry(group).or_default();
-                let last = held.entries.keys().next_back().copied().max(held.purged.as_ref().map(|p| p.0));
+                let group_state = state.entry(group).or_default();
+                let last =
+                    group_state.entries.keys().next_back().copied().max(group_state.purged.as_ref().map(|p| p.0));
                 let first = last.map_or(1, |last| last + 1);
                 let new: Vec<_> = (first..first + count).map(|index| (index, self.stamped("entry"))).collect();
-                held.entries.extend(new.clone());
+                group_state.entries.extend(new.clone());
                 let acknowledged = self.acknowledged.clone();
                 wal.append(group, new, move |result| {
                     if result.is_ok() {
@@ -570,21 +571,22 @@ impl Model {
                 wal.save_committed(group, committed).unwrap();
             }
             Step::Truncate { group, back } => {
-                let held = state.entry(group).or_default();
-                let keep = held.entries.keys().rev().nth(back as usize).copied();
+                let group_state = state.entry(group).or_default();
+                let keep = group_state.entries.keys().rev().nth(back as usize).copied();
                 match keep {
-                    Some(keep) => drop(held.entries.split_off(&(keep + 1))),
-                    None => held.entries.clear(),
+                    Some(keep) => drop(group_state.entries.split_off(&(keep + 1))),
+                    None => group_state.entries.clear(),
                 }
                 ask(wal, Box::pin(async move { shared.truncate_after(group, keep).await }));
             }
             Step::Purge { group, part } => {
-                let held = state.entry(group).or_default();
-                let known = held.entries.keys().nth(part as usize).or(held.entries.keys().next_back()).copied();
-                let upto = known.or(held.purged.as_ref().map(|p| p.0 + 2)).unwrap_or(3);
+                let group_state = state.entry(group).or_default();
+                let known =
+                    group_state.entries.keys().nth(part as usize).or(group_state.entries.keys().next_back()).copied();
+                let upto = known.or(group_state.purged.as_ref().map(|p| p.0 + 2)).unwrap_or(3);
                 let id = self.stamped("purged");
-                held.entries = held.entries.split_off(&(upto + 1));
-                held.purged = Some((upto, id.clone()));
+                group_state.entries = group_state.entries.split_off(&(upto + 1));
+                group_state.purged = Some((upto, id.clone()));
                 // A purge returns before it is durable, so it acknowledges nothing.
                 let mut future = Box::pin(async move { shared.purge(group, upto, id).await });
                 let waker = std::task::Waker::noop();
@@ -595,7 +597,7 @@ impl Model {
                 state.remove(&group);
                 ask(wal, Box::pin(async move { shared.forget(group).await }));
             }
-            Step::Let { .. } => return,
+            Step::Yield { .. } => return,
         }
         self.states.push(state);
     }
@@ -608,17 +610,17 @@ proptest! {
 
     #[test]
     fn after_any_crash_the_log_is_one_of_the_states_it_went_through_and_none_older_than_acknowledged(
-        lives in proptest::collection::vec((proptest::collection::vec(step(), 1..40), any::<u64>(), 0..60u64), 1..6)
+        processes in proptest::collection::vec((proptest::collection::vec(step(), 1..40), any::<u64>(), 0..60u64), 1..6)
     ) {
         let disk = SimDisk::new();
         let acknowledged = Arc::new(Mutex::new(0));
         let mut model = Model { states: vec![BTreeMap::new()], acknowledged, stamp: 0 };
-        for (steps, seed, opening) in lives {
+        for (steps, seed, opening) in processes {
             // First a start that crashes at some point, then one that succeeds.
             disk.halt_after(opening);
-            life(async { drop(open_as(&disk, IDENTITY, options()).await) });
+            run_process(async { drop(open_as(&disk, IDENTITY, options()).await) });
             disk.crash(&mut seeded(seed ^ 1));
-            life(async {
+            run_process(async {
                 let (wal, found) = open(&disk).await;
                 prop_assert!(found.suspect.is_empty(), "{:?}", found.suspect);
                 let known = *model.acknowledged.lock().unwrap();
@@ -631,7 +633,7 @@ proptest! {
                 model.acknowledged = Arc::new(Mutex::new(0));
                 for step in &steps {
                     match step {
-                        Step::Let { polls } => for _ in 0..*polls { tokio::task::yield_now().await },
+                        Step::Yield { polls } => for _ in 0..*polls { tokio::task::yield_now().await },
                         other => model.call(&wal, other),
                     }
                 }

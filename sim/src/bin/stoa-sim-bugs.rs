@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use stoa_sim::bugs::detect::hunt;
+use stoa_sim::bugs::detect::detect;
 use stoa_sim::bugs::options::BugsOptions;
 
 /// Inject bugs and verify that the checkers catch them.
@@ -19,7 +19,7 @@ struct Bugs {
 static HEAP: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    match hunt(&Bugs::parse().options) {
+    match detect(&Bugs::parse().options) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("stoa-sim bugs: {error}");

@@ -5,30 +5,30 @@ use std::io::{BufRead, BufReader};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::options::{BugsOptions, build_and_start};
-use super::report::{Hunted, Report, Told};
-use super::{PlantedBug, Way};
-use crate::checkers::Broken;
+use super::report::{BugResult, Report, SeedViolation};
+use super::{InjectedBug, Trigger};
+use crate::checkers::Violation;
 use crate::cluster::world::World;
 use crate::plan::Plan;
-use crate::run::{Planted, run};
+use crate::run::{RunHooks, run};
 
 /// The simulation that one seed runs for a bug.
-pub enum Shaped {
+pub enum TestCase {
     /// A randomized plan, adjusted for the bug.
     Plan(Box<Plan>),
     /// A scenario and its seed.
-    Scenario(fn(u64) -> Vec<Broken>, u64),
+    Scenario(fn(u64) -> Vec<Violation>, u64),
 }
 
 /// Builds the simulation that `seed` runs for `bug`.
-pub fn shaped(bug: &PlantedBug, seed: u64) -> Shaped {
-    match &bug.way {
-        Way::Swarm { shape, .. } => {
+pub fn test_case(bug: &InjectedBug, seed: u64) -> TestCase {
+    match &bug.trigger {
+        Trigger::RandomPlan { adjust, .. } => {
             let mut plan = Plan::draw(seed);
-            shape(&mut plan);
-            Shaped::Plan(Box::new(plan))
+            adjust(&mut plan);
+            TestCase::Plan(Box::new(plan))
         }
-        Way::Scenario(scenario) => Shaped::Scenario(*scenario, seed),
+        Trigger::Scenario(scenario) => TestCase::Scenario(*scenario, seed),
     }
 }
 
@@ -36,13 +36,13 @@ pub fn shaped(bug: &PlantedBug, seed: u64) -> Shaped {
 ///
 /// # Errors
 /// If the runtime cannot be created.
-pub fn live(world: fn(&mut World), shaped: impl FnOnce() -> Shaped) -> std::io::Result<Vec<Broken>> {
-    let planted = Planted { world, ..Planted::default() };
-    let lived = catch_unwind(AssertUnwindSafe(|| match shaped() {
-        Shaped::Plan(plan) => Ok(run(*plan, None, &planted)?.broken),
-        Shaped::Scenario(scenario, seed) => Ok(scenario(seed)),
+pub fn run_case(world: fn(&mut World), test_case: impl FnOnce() -> TestCase) -> std::io::Result<Vec<Violation>> {
+    let hooks = RunHooks { world, ..RunHooks::default() };
+    let result = catch_unwind(AssertUnwindSafe(|| match test_case() {
+        TestCase::Plan(plan) => Ok(run(*plan, None, &hooks)?.violations),
+        TestCase::Scenario(scenario, seed) => Ok(scenario(seed)),
     }));
-    lived.unwrap_or_else(|_| Ok(vec![Broken { judge: "nothing panics", what: "the run itself".into() }]))
+    result.unwrap_or_else(|_| Ok(vec![Violation { checker: "nothing panics", message: "the run itself".into() }]))
 }
 
 /// Tests the bugs in the binary that contains them, repeats the same seeds without them, and prints the results.
@@ -51,19 +51,19 @@ pub fn live(world: fn(&mut World), shaped: impl FnOnce() -> Shaped) -> std::io::
 /// # Errors
 /// If the other binary cannot be built or fails, or a runtime cannot be created.
 pub fn bugs(options: &BugsOptions) -> std::io::Result<bool> {
-    let mut hunter = build_and_start(options)?;
-    let lines = BufReader::new(hunter.stdout.take().expect("it was asked for"));
+    let mut child = build_and_start(options)?;
+    let lines = BufReader::new(child.stdout.take().expect("it was asked for"));
     let mut report = Report::new(options.json);
     for line in lines.lines() {
-        let mut hunted = Hunted::from_line(&line?).map_err(std::io::Error::other)?;
-        let bug = hunted.bug;
-        for seed in hunted.from..hunted.from + hunted.seeds {
-            let broken = live(bug.switch.world(false), || shaped(bug, seed))?;
-            hunted.clean.extend(broken.iter().map(|broken| Told::new(seed, broken)));
+        let mut result = BugResult::from_line(&line?).map_err(std::io::Error::other)?;
+        let bug = result.bug;
+        for seed in result.from..result.from + result.seeds {
+            let violations = run_case(bug.switch.world(false), || test_case(bug, seed))?;
+            result.control_violations.extend(violations.iter().map(|violation| SeedViolation::new(seed, violation)));
         }
-        report.add(hunted);
+        report.add(result);
     }
-    let status = hunter.wait()?;
+    let status = child.wait()?;
     if !status.success() {
         return Err(std::io::Error::other(format!("the program with the bugs ended with {status}")));
     }

@@ -30,7 +30,7 @@ pub fn forgetful_disks(world: &mut World) {
 }
 
 /// The first machine's wall clock is an hour ahead from the start. The TTL workload reads from that machine's zone.
-pub fn wrong_calendar(world: &mut World) {
+pub fn wrong_wall_clock(world: &mut World) {
     world.machines[0].clock().jump_wall(3_600_000_000);
 }
 
@@ -52,13 +52,13 @@ pub fn replaying_network(world: &mut World) {
 /// The network changes values in responses to clients without failing the checksum.
 pub fn altering_network(world: &mut World) {
     world.net.set_tamper(Box::new(|from, to, bytes| match from.starts_with('n') && to.starts_with('c') {
-        true => exchange(bytes),
+        true => alter_value(bytes),
         false => bytes,
     }));
 }
 
 /// Replaces the first "value 1" in a frame with "value 2" and recomputes the checksum.
-fn exchange(bytes: bytes::Bytes) -> bytes::Bytes {
+fn alter_value(bytes: bytes::Bytes) -> bytes::Bytes {
     use stoa_protocol::frame::{decode_frame, encode_frame};
     let Ok((header, body)) = decode_frame(&bytes) else { return bytes };
     let mut body = body.to_vec();

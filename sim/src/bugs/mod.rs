@@ -17,41 +17,41 @@ pub mod options;
 pub mod report;
 pub mod table;
 
-use crate::checkers::Broken;
+use crate::checkers::Violation;
 use crate::cluster::world::World;
 use crate::plan::Plan;
 
 /// An injected bug.
-pub struct PlantedBug {
+pub struct InjectedBug {
     /// Its name. For a bug in production code, it starts with the name of the `Bug` variant.
     pub name: &'static str,
     /// What the bug does, for the report and the manual.
-    pub what: &'static str,
+    pub description: &'static str,
     /// The source file that contains it, or `world` for a bug in the simulated environment.
     pub place: &'static str,
     /// The name of the checker that must report it.
-    pub judge: &'static str,
+    pub checker: &'static str,
     /// How it is enabled.
     pub switch: Switch,
     /// The simulation that triggers it.
-    pub way: Way,
+    pub trigger: Trigger,
 }
 
 /// How a bug is enabled.
 pub enum Switch {
     /// By a condition in production code.
-    Line(stoa_planted::Bug),
+    Code(stoa_planted::Bug),
     /// By a condition in production code, in an environment that Stoa must tolerate without the bug.
-    LineIn(stoa_planted::Bug, fn(&mut World)),
+    CodeAndWorld(stoa_planted::Bug, fn(&mut World)),
     /// By a change to the simulated environment, made before the machines start.
     World(fn(&mut World)),
 }
 
 impl Switch {
     /// The condition in production code, if the bug has one.
-    pub fn line(&self) -> Option<stoa_planted::Bug> {
+    pub fn code_bug(&self) -> Option<stoa_planted::Bug> {
         match self {
-            Self::Line(line) | Self::LineIn(line, _) => Some(*line),
+            Self::Code(code_bug) | Self::CodeAndWorld(code_bug, _) => Some(*code_bug),
             Self::World(_) => None,
         }
     }
@@ -59,31 +59,31 @@ impl Switch {
     /// The change to the environment for a run with the bug (`on`) or for its control run.
     pub fn world(&self, on: bool) -> fn(&mut World) {
         match self {
-            Self::LineIn(_, world) => *world,
+            Self::CodeAndWorld(_, world) => *world,
             Self::World(world) if on => *world,
-            Self::Line(_) | Self::World(_) => |_| {},
+            Self::Code(_) | Self::World(_) => |_| {},
         }
     }
 }
 
 /// The kind of simulation that triggers a bug.
-pub enum Way {
+pub enum Trigger {
     /// Runs with a randomized plan.
-    Swarm {
+    RandomPlan {
         /// Describes what the plan needs for the bug to have an effect.
         needs: &'static str,
         /// Adjusts the plan of a seed accordingly.
-        shape: fn(&mut Plan),
+        adjust: fn(&mut Plan),
     },
     /// A scripted scenario, for situations that random runs rarely reach.
-    Scenario(fn(u64) -> Vec<Broken>),
+    Scenario(fn(u64) -> Vec<Violation>),
 }
 
-impl Way {
+impl Trigger {
     /// A short description for the report.
-    pub fn told(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
-            Self::Swarm { needs, .. } => format!("swarm, {needs}"),
+            Self::RandomPlan { needs, .. } => format!("swarm, {needs}"),
             Self::Scenario(_) => "scenario".into(),
         }
     }

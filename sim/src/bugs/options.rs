@@ -44,20 +44,20 @@ pub fn build_and_start(options: &BugsOptions) -> std::io::Result<Child> {
         }
     }
     command.args(["run", "--quiet", "--release", "--features", "planted", "--bin", "stoa-sim-bugs", "--manifest-path"]);
-    command.arg(manifest).arg("--").args(options.words()).stdout(Stdio::piped());
+    command.arg(manifest).arg("--").args(options.args()).stdout(Stdio::piped());
     command.spawn()
 }
 
 impl BugsOptions {
     /// The command-line arguments that pass these options to `stoa-sim-bugs`.
-    fn words(&self) -> Vec<String> {
+    fn args(&self) -> Vec<String> {
         let Self { json: _, quick, only, from, seeds, rate } = self;
-        let mut words: Vec<String> = Vec::new();
-        words.extend(quick.then(|| "--quick".into()));
-        words.extend(only.iter().flat_map(|name| ["--only".into(), name.clone()]));
+        let mut args: Vec<String> = Vec::new();
+        args.extend(quick.then(|| "--quick".into()));
+        args.extend(only.iter().flat_map(|name| ["--only".into(), name.clone()]));
         for (name, value) in [("--from", from), ("--seeds", seeds), ("--rate", rate)] {
-            words.extend([name.into(), value.to_string()]);
+            args.extend([name.into(), value.to_string()]);
         }
-        words
+        args
     }
 }

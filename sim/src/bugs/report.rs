@@ -2,41 +2,41 @@
 
 use serde_json::{Value, json};
 
-use super::PlantedBug;
+use super::InjectedBug;
 use super::table::BUGS;
-use crate::checkers::Broken;
+use crate::checkers::Violation;
 
 /// A violation, and the seed in which it occurred.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Told {
+pub struct SeedViolation {
     /// The seed.
     pub seed: u64,
     /// The name of the checker.
-    pub judge: String,
+    pub checker: String,
     /// What the checker found.
-    pub what: String,
+    pub message: String,
 }
 
-impl Told {
+impl SeedViolation {
     /// Records a violation in `seed`.
-    pub fn new(seed: u64, broken: &Broken) -> Self {
-        Self { seed, judge: broken.judge.into(), what: broken.what.clone() }
+    pub fn new(seed: u64, violation: &Violation) -> Self {
+        Self { seed, checker: violation.checker.into(), message: violation.message.clone() }
     }
 
     fn json(&self) -> Value {
-        json!({ "seed": self.seed, "judge": self.judge, "what": self.what })
+        json!({ "seed": self.seed, "judge": self.checker, "what": self.message })
     }
 
     fn parse(value: &Value) -> Option<Self> {
         let text = |name: &str| Some(value[name].as_str()?.to_owned());
-        Some(Self { seed: value["seed"].as_u64()?, judge: text("judge")?, what: text("what")? })
+        Some(Self { seed: value["seed"].as_u64()?, checker: text("judge")?, message: text("what")? })
     }
 }
 
 /// The results for one bug.
-pub struct Hunted<'a> {
+pub struct BugResult<'a> {
     /// The injected bug.
-    pub bug: &'a PlantedBug,
+    pub bug: &'a InjectedBug,
     /// The first seed.
     pub from: u64,
     /// The number of consecutive seeds that were run with the bug.
@@ -46,25 +46,34 @@ pub struct Hunted<'a> {
     /// The number of seeds in which the designated checker reported.
     pub caught: u64,
     /// The number of seeds up to and including the first detection.
-    pub needed: Option<u64>,
+    pub seeds_needed: Option<u64>,
     /// Reports of other checkers in seeds where the designated one was silent, one per checker and seed.
-    pub others: Vec<Told>,
+    pub others: Vec<SeedViolation>,
     /// Violations in the control runs.
-    pub clean: Vec<Told>,
+    pub control_violations: Vec<SeedViolation>,
 }
 
-impl<'a> Hunted<'a> {
+impl<'a> BugResult<'a> {
     /// An empty result.
-    pub fn new(bug: &'a PlantedBug, from: u64) -> Self {
-        Self { bug, from, seeds: 0, reached: 0, caught: 0, needed: None, others: Vec::new(), clean: Vec::new() }
+    pub fn new(bug: &'a InjectedBug, from: u64) -> Self {
+        Self {
+            bug,
+            from,
+            seeds: 0,
+            reached: 0,
+            caught: 0,
+            seeds_needed: None,
+            others: Vec::new(),
+            control_violations: Vec::new(),
+        }
     }
 
     /// Encodes the result as the line that `stoa-sim-bugs` sends to `stoa-sim`.
     pub fn to_line(&self) -> String {
-        let others: Vec<Value> = self.others.iter().map(Told::json).collect();
-        let Self { bug, from, seeds, reached, caught, needed, .. } = self;
+        let others: Vec<Value> = self.others.iter().map(SeedViolation::json).collect();
+        let Self { bug, from, seeds, reached, caught, seeds_needed, .. } = self;
         json!({
-            "name": bug.name, "from": from, "seeds": seeds, "reached": reached, "caught": caught, "needed": needed,
+            "name": bug.name, "from": from, "seeds": seeds, "reached": reached, "caught": caught, "needed": seeds_needed,
             "others": others,
         })
         .to_string()
@@ -74,33 +83,33 @@ impl<'a> Hunted<'a> {
     ///
     /// # Errors
     /// If the line is malformed or names an unknown bug.
-    pub fn from_line(line: &str) -> Result<Hunted<'static>, String> {
+    pub fn from_line(line: &str) -> Result<BugResult<'static>, String> {
         let parse = |value: Value| {
             let number = |name: &str| value[name].as_u64();
             let bug = BUGS.iter().find(|bug| value["name"] == bug.name)?;
-            Some(Hunted {
+            Some(BugResult {
                 seeds: number("seeds")?,
                 reached: number("reached")?,
                 caught: number("caught")?,
-                needed: number("needed"),
-                others: value["others"].as_array()?.iter().filter_map(Told::parse).collect(),
-                ..Hunted::new(bug, number("from")?)
+                seeds_needed: number("needed"),
+                others: value["others"].as_array()?.iter().filter_map(SeedViolation::parse).collect(),
+                ..BugResult::new(bug, number("from")?)
             })
         };
         let value = serde_json::from_str(line).map_err(|error| format!("{error}: {line}"))?;
         parse(value).ok_or_else(|| format!("it tells of no bug: {line}"))
     }
 
-    fn is_proof(&self) -> bool {
-        self.needed.is_some() && self.clean.is_empty()
+    fn has_passed(&self) -> bool {
+        self.seeds_needed.is_some() && self.control_violations.is_empty()
     }
 
     /// The command that reproduces the problem, if there is one: the first seed whose control run failed, or else all
     /// seeds if none of them caught the bug.
     pub fn replay(&self) -> Option<String> {
-        let (from, seeds) = match self.clean.first() {
-            Some(told) => (told.seed, 1),
-            None if self.needed.is_none() => (self.from, self.seeds),
+        let (from, seeds) = match self.control_violations.first() {
+            Some(failure) => (failure.seed, 1),
+            None if self.seeds_needed.is_none() => (self.from, self.seeds),
             None => return None,
         };
         let name = self.bug.name;
@@ -108,18 +117,18 @@ impl<'a> Hunted<'a> {
     }
 
     fn line(&self) -> String {
-        let needed = self.needed.map_or("never".into(), |needed| needed.to_string());
+        let seeds_needed = self.seeds_needed.map_or("never".into(), |seeds_needed| seeds_needed.to_string());
         let Self { bug, seeds, reached, caught, .. } = self;
-        let counts = format!("{needed:>5}  {caught:>3} of {seeds:>3}  {reached:>3}");
-        let clean = if self.clean.is_empty() { "passes" } else { "FAILS" };
-        format!("{:<22} {counts}  {clean}  {} [{}; {}]", bug.name, bug.judge, bug.place, bug.way.told())
+        let counts = format!("{seeds_needed:>5}  {caught:>3} of {seeds:>3}  {reached:>3}");
+        let control = if self.control_violations.is_empty() { "passes" } else { "FAILS" };
+        format!("{:<22} {counts}  {control}  {} [{}; {}]", bug.name, bug.checker, bug.place, bug.trigger.describe())
     }
 }
 
 /// The results of all bugs. The table is printed row by row, and JSON at the end.
 pub struct Report<'a> {
     json: bool,
-    all: Vec<Hunted<'a>>,
+    all: Vec<BugResult<'a>>,
 }
 
 impl<'a> Report<'a> {
@@ -132,55 +141,60 @@ impl<'a> Report<'a> {
     }
 
     /// Adds the result of one bug.
-    pub fn add(&mut self, hunted: Hunted<'a>) {
+    pub fn add(&mut self, result: BugResult<'a>) {
         const SHOWN: usize = 3;
         if !self.json {
-            println!("{}", hunted.line());
-            if hunted.needed.is_none() {
-                for Told { seed, judge, what } in hunted.others.iter().take(SHOWN) {
-                    println!("  seed {seed}, another judge, {judge}: {what}");
+            println!("{}", result.line());
+            if result.seeds_needed.is_none() {
+                for SeedViolation { seed, checker, message } in result.others.iter().take(SHOWN) {
+                    println!("  seed {seed}, another judge, {checker}: {message}");
                 }
             }
-            for Told { seed, judge, what } in hunted.clean.iter().take(SHOWN) {
-                println!("  seed {seed} WITHOUT THE BUG, {judge}: {what}");
+            for SeedViolation { seed, checker, message } in result.control_violations.iter().take(SHOWN) {
+                println!("  seed {seed} WITHOUT THE BUG, {checker}: {message}");
             }
-            hunted.replay().iter().for_each(|command| println!("  replay: {command}"));
+            result.replay().iter().for_each(|command| println!("  replay: {command}"));
         }
-        self.all.push(hunted);
+        self.all.push(result);
     }
 
     /// Prints the totals. Returns whether every bug was caught and every control run passed.
     pub fn end(self) -> bool {
-        let caught = self.all.iter().filter(|hunted| hunted.needed.is_some()).count();
-        let clean = self.all.iter().filter(|hunted| !hunted.clean.is_empty()).count();
+        let caught = self.all.iter().filter(|result| result.seeds_needed.is_some()).count();
+        let control_failures = self.all.iter().filter(|result| !result.control_violations.is_empty()).count();
         if self.json {
-            let bugs: Vec<_> = self.all.iter().map(Hunted::json).collect();
-            let sum = json!({ "planted": self.all.len(), "caught": caught, "clean_failed": clean, "bugs": bugs });
+            let bugs: Vec<_> = self.all.iter().map(BugResult::json).collect();
+            let sum =
+                json!({ "planted": self.all.len(), "caught": caught, "clean_failed": control_failures, "bugs": bugs });
             println!("{sum:#}");
         } else {
-            println!("{} planted, {caught} caught; the same seeds without the bug fail for {clean}", self.all.len());
+            println!(
+                "{} planted, {caught} caught; the same seeds without the bug fail for {control_failures}",
+                self.all.len()
+            );
         }
-        self.all.iter().all(Hunted::is_proof)
+        self.all.iter().all(BugResult::has_passed)
     }
 }
 
-impl Hunted<'_> {
+impl BugResult<'_> {
     fn json(&self) -> serde_json::Value {
-        let PlantedBug { name, what, place, judge, way, .. } = self.bug;
-        let told = |of: &[Told]| -> Vec<Value> { of.iter().map(Told::json).collect() };
+        let InjectedBug { name, description, place, checker, trigger, .. } = self.bug;
+        let to_json =
+            |violations: &[SeedViolation]| -> Vec<Value> { violations.iter().map(SeedViolation::json).collect() };
         json!({
             "name": name,
-            "what": what,
+            "what": description,
             "place": place,
-            "judge": judge,
-            "way": way.told(),
-            "caught": self.needed.is_some(),
-            "seeds_needed": self.needed,
+            "judge": checker,
+            "way": trigger.describe(),
+            "caught": self.seeds_needed.is_some(),
+            "seeds_needed": self.seeds_needed,
             "seeds_run": self.seeds,
             "seeds_caught": self.caught,
             "seeds_reached": self.reached,
-            "others": if self.needed.is_some() { Vec::new() } else { told(&self.others) },
-            "clean": told(&self.clean),
+            "others": if self.seeds_needed.is_some() { Vec::new() } else { to_json(&self.others) },
+            "clean": to_json(&self.control_violations),
             "replay": self.replay(),
         })
     }

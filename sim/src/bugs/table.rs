@@ -5,15 +5,15 @@ use std::time::Duration;
 use stoa_planted::Bug;
 use stoa_raft::RaftTiming;
 
-use super::environments::{altering_network, lying_disks, replaying_network, wrong_calendar};
-use super::{PlantedBug, Switch, Way};
+use super::environments::{altering_network, lying_disks, replaying_network, wrong_wall_clock};
+use super::{InjectedBug, Switch, Trigger};
 use crate::checkers::{can_stop, node_removal, placement_convergence};
 use crate::federation::{self, model};
 use crate::plan::FaultKind::{
     self, Bridge, CrashProcess, CutPair, CutZone, FailedSync, Hold, LongCut, LongFullDisk, Loss, LostDisk, LostNode,
     OldDisk, PowerLossOfAll, RollingRestart, RotInLog, RotInSnapshot, SlowDisk, SlowNode, Spikes, Upgrade,
 };
-use crate::plan::{Least, Moves, Plan, Sizes, Work};
+use crate::plan::{MinimumWork, Moves, Plan, Sizes, Workloads};
 use crate::scenarios;
 use crate::workload::ingester;
 
@@ -26,101 +26,104 @@ const DELTAS: &str = "base and deltas add up";
 const DIGESTS: &str = "equal digests at equal positions";
 const DURABLE_FIRST: &str = "a promise is durable first";
 const DURABLE_QUORUM: &str = "acknowledged is durable on a quorum";
-const HALF_CHANGE: &str = "a change is whole";
-const HALF_ROW: &str = "no half row";
-const HELD: &str = "logs are held for followers";
+const ATOMIC_CHANGE: &str = "a change is whole";
+const TORN_ROW: &str = "no half row";
+const LOG_RETAINED: &str = "logs are held for followers";
 const INVENTED: &str = "no invented value";
-const LIFETIMES: &str = "rows live as long as their group says";
+const TTL: &str = "rows live as long as their group says";
 const LINEARIZABLE: &str = "strong reads are linearizable";
 const LOADS: &str = "a load says what is loaded";
 const LOST_ROW: &str = "no acknowledged row lost";
 const NEWEST: &str = "the newest event time wins";
-const OLD_DISK: &str = "an old disk answers for nothing";
+const DISK_ROLLBACK: &str = "an old disk answers for nothing";
 const OWN_WRITES: &str = "own writes are read";
 const PURGED: &str = "what is purged is in a snapshot";
 const REPLICA_ID: &str = "a replica id is one replica";
-const RIGHTS: &str = "rights in force are kept to";
-const ROT_IN_LOG: &str = "rot in a log is found";
+const PERMISSIONS: &str = "rights in force are kept to";
+const LOG_CORRUPTION: &str = "rot in a log is found";
 const STALENESS: &str = "no staler than said";
-const TAKEN: &str = "what fits is taken";
-const TOLD_ONCE: &str = "every row's outcome is told once";
+const VALID_REQUESTS: &str = "what fits is taken";
+const REPORTED_ONCE: &str = "every row's outcome is told once";
 const VERSIONS: &str = "versions interoperate";
 const ZONES: &str = "a voter in each of three zones";
 
 /// Defines a bug in production code, with either a plan adjustment or a scenario.
-macro_rules! line {
-    ($name:ident, $place:literal, $judge:expr, $what:literal, needs $needs:literal, $shape:expr) => {
-        PlantedBug {
+macro_rules! bug {
+    ($name:ident, $place:literal, $checker:expr, $description:literal, needs $needs:literal, $adjust:expr) => {
+        InjectedBug {
             name: stringify!($name),
-            what: $what,
+            description: $description,
             place: $place,
-            judge: $judge,
-            switch: Switch::Line(Bug::$name),
-            way: Way::Swarm { needs: $needs, shape: $shape },
+            checker: $checker,
+            switch: Switch::Code(Bug::$name),
+            trigger: Trigger::RandomPlan { needs: $needs, adjust: $adjust },
         }
     };
-    ($name:ident, $place:literal, $judge:expr, $what:literal, scenario $scenario:expr) => {
-        PlantedBug {
+    ($name:ident, $place:literal, $checker:expr, $description:literal, scenario $scenario:expr) => {
+        InjectedBug {
             name: stringify!($name),
-            what: $what,
+            description: $description,
             place: $place,
-            judge: $judge,
-            switch: Switch::Line(Bug::$name),
-            way: Way::Scenario($scenario),
+            checker: $checker,
+            switch: Switch::Code(Bug::$name),
+            trigger: Trigger::Scenario($scenario),
         }
     };
 }
 
 /// All injected bugs.
-pub const BUGS: &[PlantedBug] = &[
-    line!(AckBeforeFsync, "raft/src/wal/writer.rs", DURABLE_QUORUM, "The log acknowledges an append before fsync.",
+pub const BUGS: &[InjectedBug] = &[
+    bug!(AckBeforeFsync, "raft/src/wal/writer.rs", DURABLE_QUORUM, "The log acknowledges an append before fsync.",
         needs "nothing", |plan| short(plan, &[])),
-    PlantedBug {
+    InjectedBug {
         name: "AckBeforeFsyncLost",
-        what: "The same bug, as observed by clients.",
+        description: "The same bug, as observed by clients.",
         place: "raft/src/wal/writer.rs",
-        judge: LOST_ROW,
-        switch: Switch::Line(Bug::AckBeforeFsync),
-        way: Way::Swarm { needs: "power losses of all machines", shape: |plan| short(plan, &[PowerLossOfAll]) },
+        checker: LOST_ROW,
+        switch: Switch::Code(Bug::AckBeforeFsync),
+        trigger: Trigger::RandomPlan {
+            needs: "power losses of all machines",
+            adjust: |plan| short(plan, &[PowerLossOfAll]),
+        },
     },
-    line!(AckOnOneReplica, "raft/src/network.rs", DURABLE_QUORUM, "A lost append counts as acknowledged.",
+    bug!(AckOnOneReplica, "raft/src/network.rs", DURABLE_QUORUM, "A lost append counts as acknowledged.",
         needs "cut zones, loss", |plan| short(plan, &[CutZone, Loss])),
-    line!(SkipVoteFsync, "raft/src/wal/writer.rs", DURABLE_FIRST, "The log acknowledges a vote before fsync.",
+    bug!(SkipVoteFsync, "raft/src/wal/writer.rs", DURABLE_FIRST, "The log acknowledges a vote before fsync.",
         needs "crashes", |plan| short(plan, &[CrashProcess])),
-    line!(RetryFailedFsync, "raft/src/wal/writer.rs", DURABLE_QUORUM,
+    bug!(RetryFailedFsync, "raft/src/wal/writer.rs", DURABLE_QUORUM,
         "A failed fsync is retried and its result trusted.",
         needs "syncs that fail", |plan| short(plan, &[FailedSync])),
-    line!(TruncateMiddle, "raft/src/wal/recovery.rs", LINEARIZABLE,
+    bug!(TruncateMiddle, "raft/src/wal/recovery.rs", LINEARIZABLE,
         "Corruption inside the log is truncated like a torn tail.",
         scenario scenarios::rot_in_the_middle),
-    line!(BelieveRottenLog, "raft/src/wal/replay.rs", ROT_IN_LOG,
+    bug!(BelieveRottenLog, "raft/src/wal/replay.rs", LOG_CORRUPTION,
         "A replica continues with the remainder of a corrupt log.",
         needs "rot in logs", |plan| short(plan, &[RotInLog])),
-    line!(BelieveUnsyncedTail, "raft/src/wal/writer.rs", DURABLE_QUORUM,
+    bug!(BelieveUnsyncedTail, "raft/src/wal/writer.rs", DURABLE_QUORUM,
         "Recovery treats an unsynced tail as durable.",
         needs "crashes", |plan| short(plan, &[CrashProcess])),
-    PlantedBug {
+    InjectedBug {
         name: "CountStaleAcks",
-        what: "A response to an old append counts for a newer one.",
+        description: "A response to an old append counts for a newer one.",
         place: "raft/src/peers.rs",
-        judge: DURABLE_QUORUM,
-        switch: Switch::LineIn(Bug::CountStaleAcks, replaying_network),
-        way: Way::Swarm { needs: "a network that replays", shape: |plan| short(plan, &[]) },
+        checker: DURABLE_QUORUM,
+        switch: Switch::CodeAndWorld(Bug::CountStaleAcks, replaying_network),
+        trigger: Trigger::RandomPlan { needs: "a network that replays", adjust: |plan| short(plan, &[]) },
     },
-    line!(VoteAfterRestart, "raft/src/replica.rs", LINEARIZABLE,
+    bug!(VoteAfterRestart, "raft/src/replica.rs", LINEARIZABLE,
         "A restarted replica votes during a lease it may have granted.",
         scenario scenarios::restarted_voter),
-    line!(SkipEntry, "raft/src/state_machine.rs", DIGESTS, "Followers occasionally skip an entry.",
+    bug!(SkipEntry, "raft/src/state_machine.rs", DIGESTS, "Followers occasionally skip an entry.",
         needs "nothing", |plan| short(plan, &[])),
-    line!(SnapshotWithoutTail, "raft/src/state_machine.rs", DIGESTS, "A snapshot claims two entries that it lacks.",
+    bug!(SnapshotWithoutTail, "raft/src/state_machine.rs", DIGESTS, "A snapshot claims two entries that it lacks.",
         needs "crashes", |plan| short(plan, &[CrashProcess])),
-    line!(DeltaLacksRows, "store/src/eras.rs", DELTAS, "A delta omits changed rows.",
-        needs "brisk clients", overwriting),
-    line!(PurgePastSnapshot, "raft/src/log.rs", PURGED, "The log is purged beyond its snapshot.",
+    bug!(DeltaLacksRows, "store/src/eras.rs", DELTAS, "A delta omits changed rows.",
+        needs "brisk clients", with_slow_snapshots),
+    bug!(PurgePastSnapshot, "raft/src/log.rs", PURGED, "The log is purged beyond its snapshot.",
         needs "nothing", |plan| short(plan, &[])),
-    line!(ApplyOutOfOrder, "raft/src/state_machine.rs", DIGESTS, "Followers swap two entries.",
+    bug!(ApplyOutOfOrder, "raft/src/state_machine.rs", DIGESTS, "Followers swap two entries.",
         needs "followers that lag", |plan| short(plan, &[Hold])),
-    line!(BelieveRottenSnapshot, "store/src/cold/mod.rs", DIGESTS,
+    bug!(BelieveRottenSnapshot, "store/src/cold/mod.rs", DIGESTS,
         "The rows of a corrupt chunk are silently skipped.",
     needs "rot in snapshots", |plan| {
         short(plan, &[RotInSnapshot]);
@@ -128,221 +131,221 @@ pub const BUGS: &[PlantedBug] = &[
         plan.sizes.snapshot_log_bytes = 4 << 10;
         plan.chaos = Duration::from_secs(25);
     }),
-    line!(OlderEventWins, "store/src/group_writer/apply.rs", NEWEST, "An event overwrites a newer one.",
+    bug!(OlderEventWins, "store/src/group_writer/apply.rs", NEWEST, "An event overwrites a newer one.",
         needs "nothing", |plan| short(plan, &[])),
-    line!(LateIsLost, "store/src/group_writer/apply.rs", NEWEST,
+    bug!(LateIsLost, "store/src/group_writer/apply.rs", NEWEST,
         "A late event is dropped even for features with no newer value.",
     needs "partial rows", |plan| {
         short(plan, &[]);
         plan.work.partial_per_million = 300_000;
     }),
-    line!(TieIgnoresSequence, "store/src/group_writer/apply.rs", LIFETIMES,
+    bug!(TieIgnoresSequence, "store/src/group_writer/apply.rs", TTL,
         "Event time ties are resolved by log order alone.",
-        needs "rows that expire", aging),
-    line!(ReuseTooEarly, "store/src/group_writer.rs", DELTAS,
+        needs "rows that expire", with_ttl),
+    bug!(ReuseTooEarly, "store/src/group_writer.rs", DELTAS,
         "A row slot is reused while a snapshot references it.",
-        needs "slow devices, restarts, brisk clients", overwriting),
-    line!(ReuseValueTooEarly, "store/src/space.rs", DELTAS,
+        needs "slow devices, restarts, brisk clients", with_slow_snapshots),
+    bug!(ReuseValueTooEarly, "store/src/space.rs", DELTAS,
         "A value's memory is reused while a snapshot references it.",
-        needs "slow devices, restarts, brisk clients", overwriting),
-    line!(ChangeHeldSegment, "store/src/index/writer.rs", DELTAS,
+        needs "slow devices, restarts, brisk clients", with_slow_snapshots),
+    bug!(ChangeHeldSegment, "store/src/index/writer.rs", DELTAS,
         "An index segment changes while a snapshot reads it.",
-        needs "slow devices, restarts, brisk clients", overwriting),
-    line!(SweepEarly, "store/src/group.rs", LIFETIMES, "Tombstones are removed before their retention ends.",
-        needs "rows that expire", aging),
-    PlantedBug {
+        needs "slow devices, restarts, brisk clients", with_slow_snapshots),
+    bug!(SweepEarly, "store/src/group.rs", TTL, "Tombstones are removed before their retention ends.",
+        needs "rows that expire", with_ttl),
+    InjectedBug {
         name: "TimeByOwnCalendar",
-        what: "A replica uses its own wall clock as partition time.",
+        description: "A replica uses its own wall clock as partition time.",
         place: "server/node/src/read/reads.rs",
-        judge: LIFETIMES,
-        switch: Switch::LineIn(Bug::TimeByOwnCalendar, wrong_calendar),
-        way: Way::Swarm { needs: "rows that expire, a calendar an hour ahead", shape: aging },
+        checker: TTL,
+        switch: Switch::CodeAndWorld(Bug::TimeByOwnCalendar, wrong_wall_clock),
+        trigger: Trigger::RandomPlan { needs: "rows that expire, a calendar an hour ahead", adjust: with_ttl },
     },
-    line!(TornRow, "store/src/group_writer/apply.rs", HALF_ROW, "An update writes only its first value.",
+    bug!(TornRow, "store/src/group_writer/apply.rs", TORN_ROW, "An update writes only its first value.",
         needs "nothing", |plan| short(plan, &[])),
-    line!(ForgetAbsent, "store/src/group_writer/apply.rs", ABSENT, "An update clears the features that it omits.",
+    bug!(ForgetAbsent, "store/src/group_writer/apply.rs", ABSENT, "An update clears the features that it omits.",
     needs "partial rows", |plan| {
         short(plan, &[]);
         plan.work.partial_per_million = 300_000;
     }),
-    line!(IgnorePosition, "store/src/reader.rs", OWN_WRITES,
+    bug!(IgnorePosition, "store/src/reader.rs", OWN_WRITES,
         "A read does not wait for its position.",
         needs "followers that lag", |plan| short(plan, &[Loss, Hold])),
-    line!(StrongReadWithoutQuorum, "raft/src/replica.rs", LINEARIZABLE, "A leader confirms reads without a quorum.",
+    bug!(StrongReadWithoutQuorum, "raft/src/replica.rs", LINEARIZABLE, "A leader confirms reads without a quorum.",
         scenario scenarios::held_leader),
-    line!(CachedLeaseVerdict, "raft/src/replica.rs", LINEARIZABLE,
+    bug!(CachedLeaseVerdict, "raft/src/replica.rs", LINEARIZABLE,
         "A lease check is cached for as long as the replica leads.",
         scenario scenarios::held_leader),
-    line!(LeaseWithoutMargin, "raft/src/options.rs", LINEARIZABLE, "Lease reads ignore clock drift.",
+    bug!(LeaseWithoutMargin, "raft/src/options.rs", LINEARIZABLE, "Lease reads ignore clock drift.",
         scenario scenarios::clocks_apart),
-    line!(LeaseFromReceiveTime, "raft/src/replica.rs", LINEARIZABLE,
+    bug!(LeaseFromReceiveTime, "raft/src/replica.rs", LINEARIZABLE,
         "A lease starts at the response instead of the request.",
         scenario scenarios::late_answers),
-    line!(StalenessByLocalClock, "server/node/src/read/rounds.rs", STALENESS,
+    bug!(StalenessByLocalClock, "server/node/src/read/rounds.rs", STALENESS,
         "Staleness is measured from the response instead of the request.",
         needs "messages that are late", |plan| short(plan, &[Spikes])),
-    line!(EchoWithoutLooking, "raft/src/quiet.rs", STALENESS,
+    bug!(EchoWithoutLooking, "raft/src/quiet.rs", STALENESS,
         "A quiescent replica is always told that it is up to date.",
         scenario scenarios::resting_group),
-    line!(HandOverUnheard, "raft/src/succession.rs", scenarios::UNNOTICED,
+    bug!(HandOverUnheard, "raft/src/succession.rs", scenarios::TRANSFER_LATENCY,
         "Leadership is transferred to a voter that may be down.",
         scenario scenarios::handed_over),
-    line!(OutrunFollowers, "server/node/src/write/pace.rs", scenarios::HELD_IF_IT_HELPS, "Write flow control is disabled.",
+    bug!(OutrunFollowers, "server/node/src/write/pace.rs", scenarios::THROTTLING, "Write flow control is disabled.",
         scenario scenarios::slow_voter),
-    line!(HoldInVain, "server/node/src/write/lag.rs", scenarios::HELD_IF_IT_HELPS, "Writes are throttled for a stalled node.",
+    bug!(HoldInVain, "server/node/src/write/lag.rs", scenarios::THROTTLING, "Writes are throttled for a stalled node.",
         scenario scenarios::slow_voter),
-    line!(AwaitWithoutBound, "server/node/src/read/freshness.rs", BOUNDS,
+    bug!(AwaitWithoutBound, "server/node/src/read/freshness.rs", BOUNDS,
         "A lagging replica keeps every response from its leader.",
         needs "slow devices", |plan| short(plan, &[SlowDisk])),
-    line!(HedgeWithoutBudget, "client/src/budget.rs", BOUNDS, "Hedged requests exceed their budget.",
+    bug!(HedgeWithoutBudget, "client/src/budget.rs", BOUNDS, "Hedged requests exceed their budget.",
     needs "slow nodes, links that are cut, brisk clients", |plan| {
         short(plan, &[SlowNode, Bridge, CutPair]);
         plan.pace = Duration::from_millis(10);
     }),
-    line!(UnknownIsFailed, "client/src/writer.rs", INVENTED, "A write with an unknown outcome is reported as failed.",
+    bug!(UnknownIsFailed, "client/src/writer.rs", INVENTED, "A write with an unknown outcome is reported as failed.",
         needs "cut zones, loss", |plan| short(plan, &[CutZone, Loss])),
-    line!(DropFirstOutcome, "client/src/group_writer.rs", TOLD_ONCE,
+    bug!(DropFirstOutcome, "client/src/group_writer.rs", REPORTED_ONCE,
         "A call omits the outcome of its first batch.", needs "nothing", |plan| short(plan, &[])),
-    line!(RefuseEarlierSchema, "store/src/partition.rs", TAKEN,
+    bug!(RefuseEarlierSchema, "store/src/partition.rs", VALID_REQUESTS,
         "A batch with an older schema is rejected.",
     needs "catalog changes", |plan| {
         short(plan, &[]);
         plan.work.definitions = true;
     }),
-    line!(EarlierByPlace, "store/src/group_writer/apply.rs", INVENTED,
+    bug!(EarlierByPlace, "store/src/group_writer/apply.rs", INVENTED,
         "A batch with an older schema is decoded with the current types.",
     needs "catalog changes", |plan| {
         short(plan, &[]);
         plan.work.definitions = true;
     }),
-    line!(TwoReplicasInOneZone, "server/node/src/replicas/hosting.rs", ZONES, "Two voters are placed in one zone.",
+    bug!(TwoReplicasInOneZone, "server/node/src/replicas/hosting.rs", ZONES, "Two voters are placed in one zone.",
     needs "six nodes", |plan| {
         short(plan, &[]);
         plan.nodes = 6;
     }),
-    line!(ReuseReplicaId, "metadata/cluster/src/moves.rs", REPLICA_ID, "A new replica reuses an old ID.",
+    bug!(ReuseReplicaId, "metadata/cluster/src/moves.rs", REPLICA_ID, "A new replica reuses an old ID.",
     needs "six nodes, moves", |plan| {
         short(plan, &[]);
         plan.nodes = 6;
         plan.moves = Moves::Between;
         plan.chaos = Duration::from_secs(25);
     }),
-    line!(ReuseNodeId, "server/node/src/replicas/hosting.rs", REPLICA_ID,
+    bug!(ReuseNodeId, "server/node/src/replicas/hosting.rs", REPLICA_ID,
         "A node with a different data directory is accepted as the same node.",
         needs "a lost disk", |plan| short(plan, &[LostDisk])),
-    line!(GrowUnderOneVersion, "metadata/catalog/src/define.rs", CATALOG_GROWS,
+    bug!(GrowUnderOneVersion, "metadata/catalog/src/define.rs", CATALOG_GROWS,
         "A feature group gains features without a new schema version.",
     needs "catalog changes", |plan| {
         short(plan, &[]);
         plan.work.definitions = true;
     }),
-    line!(ExchangeFeatures, "metadata/catalog/src/define.rs", CATALOG,
+    bug!(ExchangeFeatures, "metadata/catalog/src/define.rs", CATALOG,
         "A feature group's features are replaced under the same name.",
     needs "catalog changes", |plan| {
         short(plan, &[]);
         plan.work.definitions = true;
     }),
-    line!(HalfChange, "metadata/catalog/src/change.rs", HALF_CHANGE,
+    bug!(HalfChange, "metadata/catalog/src/change.rs", ATOMIC_CHANGE,
         "Only half of a change to several definitions is applied.",
-        needs "teams", teams),
-    line!(KeepAllowed, "server/node/src/auth/gate/passes.rs", RIGHTS, "A cached permission remains valid after revocation.",
-        needs "teams", teams),
-    line!(DeliverRepeated, "raft/src/verdicts.rs", CHANGES, "A duplicate session batch is delivered as a change.",
-        needs "a follower, lost answers", |plan| followed(plan, &[Loss, Hold, SlowDisk])),
-    line!(DeliverWholePack, "raft/src/verdicts.rs", CHANGES, "Rejected batches of a packed entry are delivered.",
+        needs "teams", with_permissions),
+    bug!(KeepAllowed, "server/node/src/auth/gate/passes.rs", PERMISSIONS, "A cached permission remains valid after revocation.",
+        needs "teams", with_permissions),
+    bug!(DeliverRepeated, "raft/src/verdicts.rs", CHANGES, "A duplicate session batch is delivered as a change.",
+        needs "a follower, lost answers", |plan| with_change_consumer(plan, &[Loss, Hold, SlowDisk])),
+    bug!(DeliverWholePack, "raft/src/verdicts.rs", CHANGES, "Rejected batches of a packed entry are delivered.",
         scenario scenarios::packed_writes),
-    line!(HoldNothing, "server/node/src/changes/followers.rs", HELD, "The log is not retained for registered consumers.",
-        needs "a follower", |plan| followed(plan, &[])),
-    line!(WriteBehindSeal, "store/src/transfer.rs", LINEARIZABLE, "A sealed partition accepts writes.",
-        needs "splits and merges", |plan| repartitioned(plan, &[])),
-    line!(CopyLacksChanges, "store/src/snapshot/export.rs", LINEARIZABLE,
+    bug!(HoldNothing, "server/node/src/changes/followers.rs", LOG_RETAINED, "The log is not retained for registered consumers.",
+        needs "a follower", |plan| with_change_consumer(plan, &[])),
+    bug!(WriteBehindSeal, "store/src/transfer.rs", LINEARIZABLE, "A sealed partition accepts writes.",
+        needs "splits and merges", |plan| with_repartitions(plan, &[])),
+    bug!(CopyLacksChanges, "store/src/snapshot/export.rs", LINEARIZABLE,
         "Rows that change during a copy are not transferred.",
-        needs "splits and merges", |plan| repartitioned(plan, &[])),
-    line!(MergeOneHalf, "server/node/src/placement/repartition/copy.rs", LINEARIZABLE, "A merge copies only its first source.",
-        needs "splits and merges", |plan| repartitioned(plan, &[])),
-    line!(MirrorMixesGenerations, "connectors/federation/src/mirror/generation.rs", model::ONE_GENERATION,
+        needs "splits and merges", |plan| with_repartitions(plan, &[])),
+    bug!(MergeOneHalf, "server/node/src/placement/repartition/copy.rs", LINEARIZABLE, "A merge copies only its first source.",
+        needs "splits and merges", |plan| with_repartitions(plan, &[])),
+    bug!(MirrorMixesGenerations, "connectors/federation/src/mirror/generation.rs", model::ONE_GENERATION,
         "A mirror overwrites its readable rows with those of another generation.",
-        scenario federation::play),
-    line!(MirrorIgnoresSchema, "metadata/catalog/src/federation/replacement.rs", model::OWN_NAME,
+        scenario federation::run_scenario),
+    bug!(MirrorIgnoresSchema, "metadata/catalog/src/federation/replacement.rs", model::OWN_NAME,
         "A mirror applies rows by position to a different schema.",
-        scenario federation::play),
-    line!(MirrorReplaysEvents, "connectors/federation/src/mirror/stream.rs", model::COUNTED_ONCE,
+        scenario federation::run_scenario),
+    bug!(MirrorReplaysEvents, "connectors/federation/src/mirror/stream.rs", model::COUNTED_ONCE,
         "A mirror of aggregates applies events instead of copying rows.",
-        scenario federation::play),
-    line!(MirrorSkipsBacklog, "connectors/federation/src/mirror/stream.rs", model::CATCHES_UP,
+        scenario federation::run_scenario),
+    bug!(MirrorSkipsBacklog, "connectors/federation/src/mirror/stream.rs", model::CATCHES_UP,
         "A mirror resumes at the present instead of its checkpoint.",
-        scenario federation::play),
-    line!(PromoteWithoutDrain, "connectors/federation/src/mirror/stream.rs", model::NOTHING_LOST,
+        scenario federation::run_scenario),
+    bug!(PromoteWithoutDrain, "connectors/federation/src/mirror/stream.rs", model::NOTHING_LOST,
         "A promotion does not wait for the old primary's last writes.",
-        scenario federation::play),
-    line!(SkipStagedCopy, "server/node/src/generations/writes.rs", model::NOTHING_LOST,
+        scenario federation::run_scenario),
+    bug!(SkipStagedCopy, "server/node/src/generations/writes.rs", model::NOTHING_LOST,
         "Writes are not copied to a staged generation.",
-        scenario federation::play),
-    line!(CountRepeatedEvents, "store/src/group_writer/apply/events.rs", ingester::JUDGE,
+        scenario federation::run_scenario),
+    bug!(CountRepeatedEvents, "store/src/group_writer/apply/events.rs", ingester::CHECKER,
         "Aggregates count an event that is sent again.",
-        needs "aggregates", aggregated),
-    line!(OneMarkForAllStreams, "store/src/group_writer/apply/events.rs", ingester::JUDGE,
+        needs "aggregates", with_aggregates),
+    bug!(OneMarkForAllStreams, "store/src/group_writer/apply/events.rs", ingester::CHECKER,
         "Aggregates skip the events of a stream that is behind another.",
-        needs "aggregates", aggregated),
-    line!(RetiredStaysFresh, "server/node/src/lib.rs", STALENESS,
+        needs "aggregates", with_aggregates),
+    bug!(RetiredStaysFresh, "server/node/src/lib.rs", STALENESS,
         "A split or merged partition still reports itself as up to date.",
-        needs "splits and merges, a node with an old map", |plan| repartitioned(plan, &[CutPair, Loss])),
-    line!(PassSourcesEarly, "client/src/changes.rs", CHANGES,
+        needs "splits and merges, a node with an old map", |plan| with_repartitions(plan, &[CutPair, Loss])),
+    bug!(PassSourcesEarly, "client/src/changes.rs", CHANGES,
         "A change stream leaves source partitions before their end.",
         needs "splits and merges, a follower", |plan| {
-        repartitioned(plan, &[]);
+        with_repartitions(plan, &[]);
         plan.work.follower = true;
     }),
-    line!(DropLastBatch, "connectors/load/src/batcher.rs", LOADS, "A load omits its last batch.",
+    bug!(DropLastBatch, "connectors/load/src/batcher.rs", LOADS, "A load omits its last batch.",
     needs "loads", |plan| {
         short(plan, &[]);
         plan.work.loads = true;
     }),
-    line!(SkipBatchOnResume, "connectors/load/src/steps.rs", LOST_ROW,
+    bug!(SkipBatchOnResume, "connectors/load/src/steps.rs", LOST_ROW,
         "A resumed load skips a batch.",
     needs "loads", |plan| {
         short(plan, &[]);
         plan.work.loads = true;
     }),
-    line!(BelieveOldDisk, "server/node/src/startup/witness.rs", OLD_DISK,
+    bug!(BelieveOldDisk, "server/node/src/startup/witness.rs", DISK_ROLLBACK,
         "A rolled-back data directory is accepted.",
         needs "old images of disks", |plan| short(plan, &[OldDisk])),
-    line!(ProposeUngated, "server/node/src/startup/bootstrap.rs", VERSIONS,
+    bug!(ProposeUngated, "server/node/src/startup/bootstrap.rs", VERSIONS,
         "A command is proposed before all nodes support its version.",
         needs "six nodes, moves, an upgrade", |plan| {
         short(plan, &[Upgrade]);
         plan.nodes = 6;
         plan.moves = Moves::Between;
     }),
-    line!(AnyNodeCanStop, "metadata/cluster/src/health.rs", can_stop::NAME, "Every node is reported as safe to stop.",
-        needs "placement, a disk that stays full", |plan| placed(plan, &[LongFullDisk])),
-    line!(IgnoreBrokenLinks, "server/node/src/health/monitor.rs", can_stop::NAME, "Nodes do not report unreachable peers.",
-        needs "placement, a long cut between two followers", |plan| placed(plan, &[LongCut])),
-    line!(NeverRepair, "metadata/cluster/src/planner/mod.rs", placement_convergence::NAME, "No node is ever declared lost.",
+    bug!(AnyNodeCanStop, "metadata/cluster/src/health.rs", can_stop::NAME, "Every node is reported as safe to stop.",
+        needs "placement, a disk that stays full", |plan| with_placement(plan, &[LongFullDisk])),
+    bug!(IgnoreBrokenLinks, "server/node/src/health/monitor.rs", can_stop::NAME, "Nodes do not report unreachable peers.",
+        needs "placement, a long cut between two followers", |plan| with_placement(plan, &[LongCut])),
+    bug!(NeverRepair, "metadata/cluster/src/planner/mod.rs", placement_convergence::NAME, "No node is ever declared lost.",
         needs "placement, a lost node", |plan| {
-        placed(plan, &[LostNode]);
+        with_placement(plan, &[LostNode]);
         // Given time, the administrator would drain the lost node.
         plan.chaos = Duration::from_secs(2);
     }),
-    line!(MetadataNeverMoves, "metadata/cluster/src/planner/mod.rs", placement_convergence::NAME,
-        "Metadata replicas stay on draining and lost nodes.", needs "placement", |plan| placed(plan, &[])),
-    line!(RemovedNodeRejoins, "metadata/cluster/src/lifecycle.rs", node_removal::NAME, "A removal is not remembered.",
-        needs "placement", |plan| placed(plan, &[])),
-    PlantedBug {
+    bug!(MetadataNeverMoves, "metadata/cluster/src/planner/mod.rs", placement_convergence::NAME,
+        "Metadata replicas stay on draining and lost nodes.", needs "placement", |plan| with_placement(plan, &[])),
+    bug!(RemovedNodeRejoins, "metadata/cluster/src/lifecycle.rs", node_removal::NAME, "A removal is not remembered.",
+        needs "placement", |plan| with_placement(plan, &[])),
+    InjectedBug {
         name: "LyingDisks",
-        what: "Disks acknowledge syncs without persisting data.",
+        description: "Disks acknowledge syncs without persisting data.",
         place: "world",
-        judge: DURABLE_QUORUM,
+        checker: DURABLE_QUORUM,
         switch: Switch::World(lying_disks),
-        way: Way::Swarm { needs: "nothing", shape: |plan| short(plan, &[]) },
+        trigger: Trigger::RandomPlan { needs: "nothing", adjust: |plan| short(plan, &[]) },
     },
-    PlantedBug {
+    InjectedBug {
         name: "AlteringNetwork",
-        what: "Values change in transit without failing the checksum.",
+        description: "Values change in transit without failing the checksum.",
         place: "world",
-        judge: HALF_ROW,
+        checker: TORN_ROW,
         switch: Switch::World(altering_network),
-        way: Way::Swarm { needs: "nothing", shape: |plan| short(plan, &[]) },
+        trigger: Trigger::RandomPlan { needs: "nothing", adjust: |plan| short(plan, &[]) },
     },
 ];
 
@@ -353,20 +356,20 @@ fn short(plan: &mut Plan, faults: &[FaultKind]) {
     plan.clients = 3;
     plan.keys = 40;
     plan.chaos = Duration::from_secs(10);
-    plan.least = Least::default();
+    plan.minimum_work = MinimumWork::default();
     plan.pace = Duration::from_millis(60);
     plan.faults = faults.to_vec();
     plan.overlap = 1;
     plan.moves = Moves::None;
     plan.placement = false;
-    plan.work = Work::default();
+    plan.work = Workloads::default();
     plan.timing = RaftTiming::default();
     plan.sizes = Sizes::default();
     plan.fault_pause = Some(Duration::from_millis(800));
 }
 
 /// A [`short`] plan in which snapshots are slow, many rows are overwritten meanwhile, and nodes restart from them.
-fn overwriting(plan: &mut Plan) {
+fn with_slow_snapshots(plan: &mut Plan) {
     short(plan, &[SlowDisk, RollingRestart]);
     plan.pace = Duration::from_millis(10);
     plan.overlap = 2;
@@ -374,40 +377,40 @@ fn overwriting(plan: &mut Plan) {
 }
 
 /// A [`short`] plan with a change stream consumer.
-fn followed(plan: &mut Plan, faults: &[FaultKind]) {
+fn with_change_consumer(plan: &mut Plan, faults: &[FaultKind]) {
     short(plan, faults);
     plan.sizes.snapshot_log_bytes = 16 << 10;
     plan.work.follower = true;
 }
 
 /// A [`short`] plan in which partitions split and merge.
-fn repartitioned(plan: &mut Plan, faults: &[FaultKind]) {
+fn with_repartitions(plan: &mut Plan, faults: &[FaultKind]) {
     short(plan, faults);
     plan.pace = Duration::from_millis(10);
     plan.work.repartitions = true;
 }
 
 /// A [`short`] plan that ingests streams into aggregates.
-fn aggregated(plan: &mut Plan) {
+fn with_aggregates(plan: &mut Plan) {
     short(plan, &[]);
     plan.work.aggregates = true;
 }
 
 /// A [`short`] plan with automatic placement, long enough that health reports must show a fault.
-fn placed(plan: &mut Plan, faults: &[FaultKind]) {
+fn with_placement(plan: &mut Plan, faults: &[FaultKind]) {
     short(plan, faults);
     plan.chaos = Duration::from_secs(15);
     plan.placement = true;
 }
 
 /// A [`short`] plan with the permissions workload.
-fn teams(plan: &mut Plan) {
+fn with_permissions(plan: &mut Plan) {
     short(plan, &[]);
     plan.work.teams = true;
 }
 
 /// A [`short`] plan with the TTL workload, long enough for rows to expire.
-fn aging(plan: &mut Plan) {
+fn with_ttl(plan: &mut Plan) {
     short(plan, &[]);
     plan.chaos = Duration::from_secs(25);
     plan.work.aging = true;

@@ -10,10 +10,10 @@ pub const PROJECT: &str = "secret";
 pub const GROUP: &str = "profile";
 
 /// Checks the catalog of `node`.
-pub fn judge(node: u64, state: &RootState) -> Option<String> {
+pub fn check(node: u64, state: &RootState) -> Option<String> {
     let group = Subject::Group(FullName { project: PROJECT.into(), name: GROUP.into(), version: 1 });
-    let said = |subject| state.catalog.about(&subject).map(|about| about.tags.clone()).unwrap_or_default();
-    let (project, group) = (said(Subject::Project(PROJECT.into())), said(group));
+    let tags = |subject| state.catalog.about(&subject).map(|about| about.tags.clone()).unwrap_or_default();
+    let (project, group) = (tags(Subject::Project(PROJECT.into())), tags(group));
     let version = state.map.version;
     (project != group).then(|| format!("node {node}, version {version}: project {project:?}, and its group {group:?}"))
 }
@@ -29,14 +29,14 @@ mod tests {
     fn half_of_a_change_is_seen() {
         let mut state = RootState::new(stoa_protocol::ClusterId(1));
         let group = Subject::Group(FullName { project: PROJECT.into(), name: GROUP.into(), version: 1 });
-        for (subject, tag, whole) in [
+        for (subject, tag, is_atomic) in [
             (Subject::Project(PROJECT.into()), "change_1", false),
             (group.clone(), "change_1", true),
             (group, "change_2", false),
         ] {
             let about = About { tags: vec![tag.into()], ..About::nothing(subject) };
             state.catalog.take(Change::Put(Item::About(about.into())));
-            assert_eq!(judge(1, &state).is_none(), whole, "{tag}");
+            assert_eq!(check(1, &state).is_none(), is_atomic, "{tag}");
         }
     }
 }

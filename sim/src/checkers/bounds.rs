@@ -12,13 +12,13 @@ pub struct HighWater {
 
 impl HighWater {
     /// Records the gauges of one node or client, and reports the first that has exceeded its limit.
-    pub fn judge(&mut self, whose: &str, table: &[Bounded]) -> Option<String> {
+    pub fn check(&mut self, owner: &str, table: &[Bounded]) -> Option<String> {
         for Bounded { name, bound, high } in table {
             let (known, highest) = self.by_name.entry(name).or_insert((*bound, 0));
             (*known, *highest) = ((*known).max(*bound), (*highest).max(*high));
         }
         let over = table.iter().find(|bounded| bounded.high > bounded.bound)?;
-        Some(format!("{whose}: {}: {} of at most {}", over.name, over.high, over.bound))
+        Some(format!("{owner}: {}: {} of at most {}", over.name, over.high, over.bound))
     }
 
     /// Adds the marks of another run.
@@ -40,14 +40,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_over_its_bound_is_named_and_the_highest_of_all_is_kept() {
-        let mut water = HighWater::default();
+    fn an_exceeded_bound_is_reported_and_the_high_water_mark_is_kept() {
+        let mut marks = HighWater::default();
         let of = |high| [Bounded { name: "proposals", bound: 8, high }];
-        assert_eq!(water.judge("node 1", &of(8)), None);
-        assert_eq!(water.judge("node 2", &of(3)), None);
-        assert!(water.judge("node 3", &of(9)).unwrap().contains("node 3: proposals: 9 of at most 8"));
+        assert_eq!(marks.check("node 1", &of(8)), None);
+        assert_eq!(marks.check("node 2", &of(3)), None);
+        assert!(marks.check("node 3", &of(9)).unwrap().contains("node 3: proposals: 9 of at most 8"));
         let mut all = HighWater::default();
-        all.merge(&water);
+        all.merge(&marks);
         assert_eq!(all.table().collect::<Vec<_>>(), [("proposals", 8, 9)]);
     }
 }

@@ -54,7 +54,7 @@ impl CanStop {
         for (&(group, impairment), since) in self.impairments.iter().filter(|(_, since)| is_old(**since)) {
             for set in &self.sets[&group] {
                 for voter in set.iter().filter(|voter| is_old(self.voters[&(group, **voter)])) {
-                    let is_other = |node| node != voter.1 && set.iter().any(|(_, of)| *of == node);
+                    let is_other = |node| node != voter.1 && set.iter().any(|(_, member)| *member == node);
                     let breaks_quorum = match impairment {
                         Impairment::Voter(other, _) => other != *voter && set.contains(&other),
                         Impairment::Link(from, to) => is_other(from) && is_other(to),
@@ -70,9 +70,9 @@ impl CanStop {
     }
 
     /// Checks a report that was requested at `asked` and has just arrived.
-    pub fn judge(&self, asked: Instant, healthy: bool, stoppable: &[NodeId]) -> Option<String> {
-        let (node, why) = self.needed(asked).into_iter().find(|(node, _)| healthy || stoppable.contains(node))?;
-        Some(format!("reports that node {node} can stop (healthy: {healthy}), but {why}"))
+    pub fn check(&self, asked: Instant, healthy: bool, stoppable: &[NodeId]) -> Option<String> {
+        let (node, reason) = self.needed(asked).into_iter().find(|(node, _)| healthy || stoppable.contains(node))?;
+        Some(format!("reports that node {node} can stop (healthy: {healthy}), but {reason}"))
     }
 }
 
@@ -93,8 +93,8 @@ mod tests {
             checker.observe(sets.clone(), vec![(GROUP, impairment)], at);
         }
         let needed: Vec<_> =
-            (1..=5).filter(|n| checker.judge(start + lasted, false, &[NodeId(*n)]).is_some()).collect();
-        assert_eq!(checker.judge(start + lasted, true, &[]).is_some(), !needed.is_empty());
+            (1..=5).filter(|n| checker.check(start + lasted, false, &[NodeId(*n)]).is_some()).collect();
+        assert_eq!(checker.check(start + lasted, true, &[]).is_some(), !needed.is_empty());
         needed
     }
 

@@ -23,7 +23,7 @@ pub struct Catalogs {
 
 #[derive(Debug)]
 struct Last {
-    life: u64,
+    start_count: u64,
     version: u64,
     groups: Vec<FeatureGroup>,
     views: Vec<FeatureView>,
@@ -32,36 +32,37 @@ struct Last {
 
 impl Catalogs {
     /// Checks the metadata of `node`, whose process has started `start_count` times.
-    pub fn judge(&mut self, node: u64, life: u64, state: &RootState) -> Option<String> {
+    pub fn check(&mut self, node: u64, start_count: u64, state: &RootState) -> Option<String> {
         let version = state.map.version.0;
-        let before = self.last.get_mut(&node).filter(|last| last.life == life);
+        let before = self.last.get_mut(&node).filter(|last| last.start_count == start_count);
         if before.as_ref().is_some_and(|last| last.version == version) {
             return None;
         }
         let groups: Vec<FeatureGroup> = state.catalog.groups().map(|known| known.group.clone()).collect();
         let views: Vec<FeatureView> = state.catalog.views().map(|known| known.view.clone()).collect();
-        let switches = Vec::from_iter(state.catalog.all_generations().flat_map(|of| &of.switches).copied());
-        let mut broken = before.and_then(|last| {
+        let switches =
+            Vec::from_iter(state.catalog.all_generations().flat_map(|generations| &generations.switches).copied());
+        let mut violation = before.and_then(|last| {
             for switch in switches.iter().filter(|switch| !last.switches.contains(switch)) {
                 last.groups.retain(|group| group.id != switch.from);
                 last.views.retain(|view| view.features.iter().all(|feature| feature.group != switch.from));
             }
-            last.shrunk(version, &groups, &views)
+            last.regression(version, &groups, &views)
         });
         for group in &groups {
             let known = self.features.entry((group.id, group.schema_version)).or_insert_with(|| group.features.clone());
             if *known != group.features {
                 let (name, schema) = (group.full_name(), group.schema_version);
-                broken.get_or_insert(format!("schema {schema} of {name} has other features than elsewhere"));
+                violation.get_or_insert(format!("schema {schema} of {name} has other features than elsewhere"));
             }
         }
-        self.last.insert(node, Last { life, version, groups, views, switches });
-        broken.map(|what| format!("node {node}, version {version}: {what}"))
+        self.last.insert(node, Last { start_count, version, groups, views, switches });
+        violation.map(|message| format!("node {node}, version {version}: {message}"))
     }
 }
 
 impl Last {
-    fn shrunk(&self, version: u64, groups: &[FeatureGroup], views: &[FeatureView]) -> Option<String> {
+    fn regression(&self, version: u64, groups: &[FeatureGroup], views: &[FeatureView]) -> Option<String> {
         if version < self.version {
             return Some(format!("it had version {} already", self.version));
         }
@@ -131,15 +132,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_away_or_exchanged_is_seen_and_what_is_appended_is_not() {
+    fn removed_or_swapped_features_are_reported_and_appended_ones_are_not() {
         let mut catalogs = Catalogs::default();
-        assert_eq!(catalogs.judge(1, 1, &state(&["a"], 1)), None);
-        assert_eq!(catalogs.judge(1, 1, &state(&["a", "b"], 2)), None);
-        assert!(catalogs.judge(1, 1, &state(&["b", "a", "c"], 3)).is_some(), "exchanged");
-        assert!(catalogs.judge(1, 1, &state(&["a", "b"], 2)).is_some(), "back to an earlier version");
-        assert!(catalogs.judge(2, 1, &state(&["a", "c"], 2)).is_some(), "another schema of the same version");
-        assert_eq!(catalogs.judge(3, 1, &state(&["a", "b"], 2)), None);
-        assert_eq!(catalogs.judge(3, 2, &state(&["a"], 1)), None, "another life, which has to catch up");
+        assert_eq!(catalogs.check(1, 1, &state(&["a"], 1)), None);
+        assert_eq!(catalogs.check(1, 1, &state(&["a", "b"], 2)), None);
+        assert!(catalogs.check(1, 1, &state(&["b", "a", "c"], 3)).is_some(), "exchanged");
+        assert!(catalogs.check(1, 1, &state(&["a", "b"], 2)).is_some(), "back to an earlier version");
+        assert!(catalogs.check(2, 1, &state(&["a", "c"], 2)).is_some(), "another schema of the same version");
+        assert_eq!(catalogs.check(3, 1, &state(&["a", "b"], 2)), None);
+        assert_eq!(catalogs.check(3, 2, &state(&["a"], 1)), None, "another life, which has to catch up");
         let changed = |schema_version, change: &dyn Fn(&mut Feature)| {
             let mut state = state(&["a", "b"], schema_version);
             let mut known = state.catalog.group(FeatureGroupId(1)).unwrap().clone();
@@ -148,22 +149,22 @@ mod tests {
             put(&mut state, known);
             state
         };
-        assert_eq!(catalogs.judge(4, 1, &changed(4, &|b| b.aliases.push("bb".into()))), None);
+        assert_eq!(catalogs.check(4, 1, &changed(4, &|b| b.aliases.push("bb".into()))), None);
         let wide = |b: &mut Feature| {
             b.aliases.push("bb".into());
             b.ty = FeatureType::Int64;
             b.earlier.push(EarlierType { until: 5, ty: FeatureType::Int32 });
         };
-        assert_eq!(catalogs.judge(4, 1, &changed(5, &wide)), None);
-        assert!(catalogs.judge(4, 1, &changed(6, &|_| {})).is_some(), "narrow again, and one name less");
-        assert_eq!(catalogs.judge(4, 2, &changed(7, &|b| b.dropped = true)), None);
-        assert!(catalogs.judge(4, 2, &changed(8, &|_| {})).is_some(), "back from the dropped");
+        assert_eq!(catalogs.check(4, 1, &changed(5, &wide)), None);
+        assert!(catalogs.check(4, 1, &changed(6, &|_| {})).is_some(), "narrow again, and one name less");
+        assert_eq!(catalogs.check(4, 2, &changed(7, &|b| b.dropped = true)), None);
+        assert!(catalogs.check(4, 2, &changed(8, &|_| {})).is_some(), "back from the dropped");
         let vector =
             |storage| move |b: &mut Feature| (b.ty, b.storage) = (FeatureType::FixedArray { items: 2 }, storage);
-        assert_eq!(catalogs.judge(5, 1, &changed(9, &vector(Some(Storage::Float16)))), None);
-        assert!(catalogs.judge(5, 1, &changed(10, &vector(Some(Storage::Int8Scaled)))).is_some(), "kept otherwise");
+        assert_eq!(catalogs.check(5, 1, &changed(9, &vector(Some(Storage::Float16)))), None);
+        assert!(catalogs.check(5, 1, &changed(10, &vector(Some(Storage::Int8Scaled)))).is_some(), "kept otherwise");
         let mut gone = state(&[], 5);
         gone.catalog = Catalog::default();
-        assert!(catalogs.judge(3, 2, &gone).is_some());
+        assert!(catalogs.check(3, 2, &gone).is_some());
     }
 }

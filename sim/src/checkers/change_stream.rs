@@ -8,15 +8,15 @@ use stoa_client::{Change, ChangePosition};
 use stoa_protocol::key::decode_key;
 use stoa_protocol::{KeyType, KeyValue, LogIndex, PartitionId, RowBatch, RowOp, Value};
 
-use crate::model::history::{History, Known, Write};
+use crate::model::history::{History, Write, WriteStatus};
 use crate::model::rows::{FEATURES, untyped, value_of};
 
 /// The checker's name.
-pub const JUDGE: &str = "changes come once and in order";
+pub const CHECKER: &str = "changes come once and in order";
 
 /// Compares the acknowledgements of writers with what a consumer receives.
 #[derive(Debug, Default)]
-pub struct Followed {
+pub struct ChangeStream {
     /// The write numbers of each acknowledged batch, by log position.
     acknowledged: BTreeMap<(PartitionId, LogIndex), Vec<Vec<u64>>>,
     delivered: BTreeMap<(PartitionId, LogIndex), Vec<u64>>,
@@ -24,18 +24,18 @@ pub struct Followed {
     /// its rows may repeat.
     seen: BTreeSet<(u64, u32)>,
     /// Inclusive index ranges that need not be delivered: gaps, and everything before the consumer's start.
-    excused: Vec<(PartitionId, LogIndex, LogIndex)>,
+    optional_ranges: Vec<(PartitionId, LogIndex, LogIndex)>,
     reached: BTreeMap<PartitionId, LogIndex>,
     /// The partitions in which the consumer started. Any other partition with a lower ID than one of these was already
     /// gone.
-    began: Vec<PartitionId>,
+    first_partitions: Vec<PartitionId>,
     /// The partition of each key's last change. The successors of a partition have higher IDs.
-    homes: BTreeMap<i64, PartitionId>,
+    last_partitions: BTreeMap<i64, PartitionId>,
     /// Writes that may be delivered twice: those of loads that were rerun while partitions split and merge.
-    again: BTreeSet<u64>,
+    may_repeat: BTreeSet<u64>,
 }
 
-impl Followed {
+impl ChangeStream {
     /// Records the log position that a writer was told for a batch.
     pub fn acknowledge(&mut self, partition: PartitionId, index: LogIndex, numbers: &[u64]) {
         self.acknowledged.entry((partition, index)).or_default().push(numbers.to_vec());
@@ -43,17 +43,17 @@ impl Followed {
 
     /// Records the position at which the consumer starts.
     pub fn begin(&mut self, position: &ChangePosition) {
-        self.excused.extend(position.ranges.iter().map(|range| (range.partition, LogIndex(0), range.index)));
-        self.began = position.ranges.iter().map(|range| range.partition).collect();
+        self.optional_ranges.extend(position.ranges.iter().map(|range| (range.partition, LogIndex(0), range.index)));
+        self.first_partitions = position.ranges.iter().map(|range| range.partition).collect();
     }
 
     /// Allows these writes to be delivered twice.
     pub fn may_repeat(&mut self, numbers: &[u64]) {
-        self.again.extend(numbers);
+        self.may_repeat.extend(numbers);
     }
 
     /// Checks a change that the consumer has just received.
-    pub fn judge(&mut self, history: &History, change: &Change) -> Option<String> {
+    pub fn check(&mut self, history: &History, change: &Change) -> Option<String> {
         let (partition, first, last) = match change {
             Change::Batch { partition, batch } => (*partition, batch.index, batch.index),
             Change::Gap { partition, first, last } => (*partition, *first, *last),
@@ -62,7 +62,7 @@ impl Followed {
             return Some(format!("partition {partition}: {first} comes after {before}"));
         }
         let Change::Batch { batch, .. } = change else {
-            self.excused.push((partition, first, last));
+            self.optional_ranges.push((partition, first, last));
             return None;
         };
         for row in 0..batch.rows.rows() {
@@ -70,7 +70,8 @@ impl Followed {
                 return Some(format!("partition {partition}: nobody wrote row {row} of entry {first}"));
             };
             self.delivered.entry((partition, first)).or_default().push(write.number());
-            if let Some(later) = self.homes.insert(write.key, partition).filter(|before| *before > partition) {
+            if let Some(later) = self.last_partitions.insert(write.key, partition).filter(|before| *before > partition)
+            {
                 return Some(format!(
                     "partition {partition}: entry {first} comes after a change of key {} in partition {later}",
                     write.key
@@ -79,7 +80,7 @@ impl Followed {
             // Only clients with even IDs use sessions. Without one, a request that arrives twice is applied twice.
             if !self.seen.insert((write.number(), batch.rows.schema_version()))
                 && write.client.is_multiple_of(2)
-                && !self.again.contains(&write.number())
+                && !self.may_repeat.contains(&write.number())
             {
                 return Some(format!("partition {partition}: entry {first} brings {write:?} again"));
             }
@@ -89,29 +90,41 @@ impl Followed {
 
     /// Whether `position` refers to exactly the partitions in use, and is past all their acknowledged batches.
     pub fn is_covered_by(&self, position: &ChangePosition, in_use: &[PartitionId]) -> bool {
-        let covers = |partition, index| position.ranges.iter().any(|of| of.partition == partition && of.index >= index);
-        let mut of_those = self.acknowledged.keys().filter(|(partition, _)| in_use.contains(partition));
-        position.ranges.iter().map(|of| &of.partition).eq(in_use)
-            && of_those.all(|(partition, index)| covers(*partition, *index))
+        let covers =
+            |partition, index| position.ranges.iter().any(|range| range.partition == partition && range.index >= index);
+        let mut relevant = self.acknowledged.keys().filter(|(partition, _)| in_use.contains(partition));
+        position.ranges.iter().map(|range| &range.partition).eq(in_use)
+            && relevant.all(|(partition, index)| covers(*partition, *index))
     }
 
     /// Checks the complete stream, once the consumer has caught up.
-    pub fn judge_end(&self, history: &History) -> Option<String> {
+    pub fn check_end(&self, history: &History) -> Option<String> {
         for (place @ (partition, index), batches) in &self.acknowledged {
-            let is_excused =
-                || self.excused.iter().any(|(of, first, last)| of == partition && (first..=last).contains(&index));
-            if !self.began.contains(partition) && self.began.iter().any(|began| began > partition) {
+            let is_optional = || {
+                self.optional_ranges.iter().any(|(optional_partition, first, last)| {
+                    optional_partition == partition && (first..=last).contains(&index)
+                })
+            };
+            if !self.first_partitions.contains(partition) && self.first_partitions.iter().any(|began| began > partition)
+            {
                 continue;
             }
-            let came = self.delivered.get(place);
+            let received = self.delivered.get(place);
             // For a batch from an earlier call, the writer is told only the position, so its list of writes is empty.
-            let has = |came: &[u64], batch: &[u64]| batch.is_empty() || came.windows(batch.len()).any(|of| of == batch);
-            if !came.is_some_and(|came| batches.iter().all(|batch| has(came, batch))) && !is_excused() {
-                return Some(format!("partition {partition}: {batches:?} were written at {index}, and {came:?} came"));
+            let has = |received: &[u64], batch: &[u64]| {
+                batch.is_empty() || received.windows(batch.len()).any(|window| window == batch)
+            };
+            if !received.is_some_and(|received| batches.iter().all(|batch| has(received, batch))) && !is_optional() {
+                return Some(format!(
+                    "partition {partition}: {batches:?} were written at {index}, and {received:?} came"
+                ));
             }
         }
-        let failed =
-            self.seen.iter().filter_map(|(number, _)| history.write(*number)).find(|of| of.known == Known::Failed);
+        let failed = self
+            .seen
+            .iter()
+            .filter_map(|(number, _)| history.write(*number))
+            .find(|write| write.status == WriteStatus::Failed);
         failed.map(|write| format!("{write:?} came, and its writer was told that it had failed"))
     }
 }
@@ -126,11 +139,11 @@ fn write_of<'h>(history: &'h History, rows: &RowBatch, row: usize) -> Option<&'h
                 rows.value(at, row).map_or(Ok(Value::Null), |bytes| Value::decode(rows.columns()[at].ty, bytes))
             };
             column.and_then(|at| value(at).ok()).map(untyped)
-                == write.gives(feature).then(|| value_of(write.number(), feature))
+                == write.sets(feature).then(|| value_of(write.number(), feature))
         })
     };
     // Loads assign their own sequences, so a matching sequence is only preferred.
-    let of_its_time = history.of(key).filter(|write| write.event.0 == rows.event_time(row));
-    let write = of_its_time.max_by_key(|write| write.number() == rows.sequence(row))?;
+    let at_event_time = history.writes_of(key).filter(|write| write.event.0 == rows.event_time(row));
+    let write = at_event_time.max_by_key(|write| write.number() == rows.sequence(row))?;
     (if rows.op(row) == RowOp::Delete { write.deletes() } else { has_values(write) }).then_some(write)
 }

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::storage::disk_log::{GroupLog, Held};
+use crate::storage::disk_log::{DurableEntry, GroupLog};
 use crate::storage::frames::LogId;
 
 /// The entry that is committed at an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stands {
+pub struct CommittedEntry {
     /// The entry's term.
     pub term: u64,
     /// The hash of its bytes.
@@ -21,19 +21,19 @@ pub struct Stands {
 /// The committed entries, by Raft group and index.
 #[derive(Debug, Default)]
 pub struct Committed {
-    entries: BTreeMap<u64, BTreeMap<u64, Stands>>,
+    entries: BTreeMap<u64, BTreeMap<u64, CommittedEntry>>,
     /// By node and Raft group: the index up to which the log has been compared.
-    walked: BTreeMap<(u64, u64), u64>,
+    compared_upto: BTreeMap<(u64, u64), u64>,
 }
 
 impl Committed {
     /// Checks the durable log of `node`, which has learned from its leader that entries up to `upto` are committed.
-    pub fn judge(&mut self, node: u64, group: u64, upto: LogId, durable: &GroupLog) -> Option<String> {
-        self.judge_by(node, group, upto, durable.committed_by(upto.term), durable)
+    pub fn check(&mut self, node: u64, group: u64, upto: LogId, durable: &GroupLog) -> Option<String> {
+        self.check_by(node, group, upto, durable.committed_by(upto.term), durable)
     }
 
     /// Like [`check`](Self::check), for a commit position that the leader of term `by` announced.
-    pub fn judge_by(&mut self, node: u64, group: u64, upto: LogId, by: u64, durable: &GroupLog) -> Option<String> {
+    pub fn check_by(&mut self, node: u64, group: u64, upto: LogId, by: u64, durable: &GroupLog) -> Option<String> {
         if durable.suspect {
             return None;
         }
@@ -42,34 +42,35 @@ impl Committed {
                 "node {node}, group {group}: {upto:?} is committed, and its entry there is of term {term}"
             ));
         }
-        let walked = self.walked.entry((node, group)).or_default();
+        let compared_upto = self.compared_upto.entry((node, group)).or_default();
         let entries = self.entries.entry(group).or_default();
         // Skip entry 0: it is the initial membership, which is the same on all founding replicas.
-        for (&index, held) in durable.entries.range(*walked + 1..=upto.index.max(*walked + 1)) {
+        for (&index, entry) in durable.entries.range(*compared_upto + 1..=upto.index.max(*compared_upto + 1)) {
             if index > upto.index {
                 break;
             }
-            let stands = entries.entry(index).or_insert(Stands { term: held.term, hash: held.hash, by });
-            if (stands.term, stands.hash) != (held.term, held.hash) {
+            let committed_entry =
+                entries.entry(index).or_insert(CommittedEntry { term: entry.term, hash: entry.hash, by });
+            if (committed_entry.term, committed_entry.hash) != (entry.term, entry.hash) {
                 return Some(format!(
                     "group {group}: entry {index} of term {} was committed, and node {node} knows one of term {} as \
                      committed",
-                    stands.term, held.term
+                    committed_entry.term, entry.term
                 ));
             }
-            stands.by = stands.by.min(by);
+            committed_entry.by = committed_entry.by.min(by);
         }
-        *walked = upto.index.max(*walked);
+        *compared_upto = upto.index.max(*compared_upto);
         None
     }
 
     /// Checks that `node` loses no committed entry by truncating its log from index `from`.
-    pub fn judge_cut(&self, node: u64, group: u64, from: u64, durable: &GroupLog) -> Option<String> {
+    pub fn check_truncation(&self, node: u64, group: u64, from: u64, durable: &GroupLog) -> Option<String> {
         let entries = self.entries.get(&group)?;
-        let lost = |(index, held): (&u64, &Held)| {
+        let lost = |(index, entry): (&u64, &DurableEntry)| {
             let committed = entries.get(index)?;
-            ((committed.term, committed.hash) == (held.term, held.hash) && !durable.is_covered(*index))
-                .then_some((*index, held.term))
+            ((committed.term, committed.hash) == (entry.term, entry.hash) && !durable.is_covered(*index))
+                .then_some((*index, entry.term))
         };
         let (index, term) = durable.entries.range(from..).find_map(lost)?;
         Some(format!("node {node}, group {group}: entry {index} of term {term} was committed, and is cut off its log"))
@@ -77,16 +78,16 @@ impl Committed {
 
     /// Records that the node's log of `group` starts over.
     pub fn forget(&mut self, node: u64, group: u64) {
-        self.walked.remove(&(node, group));
+        self.compared_upto.remove(&(node, group));
     }
 
     /// Records that all logs of the node start over.
     pub fn forget_all(&mut self, node: u64) {
-        self.walked.retain(|(other, _), _| *other != node);
+        self.compared_upto.retain(|(other, _), _| *other != node);
     }
 
     /// The committed entries of a Raft group, by index.
-    pub fn of(&self, group: u64) -> Option<&BTreeMap<u64, Stands>> {
+    pub fn entries_of(&self, group: u64) -> Option<&BTreeMap<u64, CommittedEntry>> {
         self.entries.get(&group)
     }
 }

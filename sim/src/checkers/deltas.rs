@@ -27,7 +27,7 @@ pub struct Deltas {
 
 impl Deltas {
     /// Checks the newest snapshot of `group` on the disk of `node`, unless it was already checked.
-    pub fn judge(&mut self, node: u64, group: u64, disk: &SimDisk) -> Option<String> {
+    pub fn check(&mut self, node: u64, group: u64, disk: &SimDisk) -> Option<String> {
         let (index, chunks) = newest(disk, group, self.last.get(&(node, group)).map(|last| last.0))?;
         let deltas = SnapshotBase::read(chunks.first()?, chunks.last()?)?.deltas()?;
         self.version = WRITES_VERSION;

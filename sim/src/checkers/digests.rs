@@ -20,7 +20,7 @@ pub struct Digests {
 
 impl Digests {
     /// Compares a replica's digest with the first one that was seen at the same index.
-    pub fn judge(&mut self, node: u64, partition: PartitionId, digest: DigestAnswer) -> Option<String> {
+    pub fn check(&mut self, node: u64, partition: PartitionId, digest: DigestAnswer) -> Option<String> {
         let seen = self.seen.entry(partition).or_default();
         if seen.len() >= POSITIONS_MAX {
             seen.pop_first();

@@ -7,7 +7,7 @@ use crate::storage::disk_log::GroupLog;
 use crate::storage::frames::Vote;
 
 /// Checks the durable log of `node` at the moment when it sends `promise`.
-pub fn judge(node: u64, group: u64, promise: Promise, durable: &GroupLog) -> Option<String> {
+pub fn check(node: u64, group: u64, promise: Promise, durable: &GroupLog) -> Option<String> {
     if durable.suspect {
         return None;
     }

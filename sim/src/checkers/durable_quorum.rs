@@ -18,7 +18,7 @@ use crate::storage::frames::Members;
 /// the last one up to the entry, and all later ones. `known` is the term that is known to be committed at `index`. It
 /// is tried first, because a snapshot counts for any term and could make an entry that was never committed appear to be
 /// on a majority.
-pub fn judge(
+pub fn check(
     group: u64,
     (index, known): (u64, Option<u64>),
     disks: &BTreeMap<u64, &GroupLog>,
@@ -41,14 +41,14 @@ pub fn judge(
         })
     };
     known.map(Some).into_iter().chain(terms(disks, index)).find(|term| decides(*term)).ok_or_else(|| {
-        let held: Vec<_> = disks
+        let disk_states: Vec<_> = disks
             .iter()
             .map(|(node, disk)| format!("node {node}: term {:?}, snapshot to {:?}", disk.term_at(index), disk.snapshot))
             .collect();
         let members: Vec<_> = terms(disks, index).map(|term| (term, members(term).collect::<Vec<_>>())).collect();
         format!(
             "group {group}: entry {index} is acknowledged, and on the disks is {}; members by term {members:?}",
-            held.join("; ")
+            disk_states.join("; ")
         )
     })
 }
@@ -77,32 +77,35 @@ fn holds(disks: &BTreeMap<u64, &GroupLog>, index: u64, term: Option<u64>, member
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::disk_log::Held;
+    use crate::storage::disk_log::DurableEntry;
 
     fn log(upto: u64) -> GroupLog {
-        GroupLog { entries: (1..=upto).map(|index| (index, Held::new(1, index))).collect(), ..GroupLog::default() }
+        GroupLog {
+            entries: (1..=upto).map(|index| (index, DurableEntry::new(1, index))).collect(),
+            ..GroupLog::default()
+        }
     }
 
-    fn verdict(upto: [u64; 4], configs: &[&[u64]]) -> bool {
+    fn outcome(upto: [u64; 4], configs: &[&[u64]]) -> bool {
         let logs = upto.map(log);
         let disks = (1..).zip(&logs).collect();
         let configs = configs.iter().map(|config| config.to_vec()).collect();
         let members = Members { configs, nodes: (1..=4).map(|id| (id, id)).collect() };
-        judge(7, (9, None), &disks, &|_| vec![(5, members.clone())]).is_ok()
+        check(7, (9, None), &disks, &|_| vec![(5, members.clone())]).is_ok()
     }
 
     #[test]
     fn a_snapshot_gives_no_majority_to_a_later_entry_in_the_place_of_a_committed_one() {
         let (mut logs, nodes) = ([log(9), log(0), log(9)], (1..=3).map(|id| (id, id)).collect());
         logs[1].snapshot = Some(9);
-        logs[2].entries.insert(9, Held::new(2, 9));
+        logs[2].entries.insert(9, DurableEntry::new(2, 9));
         let members = Members { configs: vec![vec![1, 2, 3]], nodes };
-        let verdict =
-            |logs: &[GroupLog]| judge(7, (9, Some(1)), &(1..).zip(logs).collect(), &|_| vec![(5, members.clone())]);
-        assert_eq!(verdict(&logs), Ok(Some(1)));
+        let outcome =
+            |logs: &[GroupLog]| check(7, (9, Some(1)), &(1..).zip(logs).collect(), &|_| vec![(5, members.clone())]);
+        assert_eq!(outcome(&logs), Ok(Some(1)));
         logs[1] = logs[2].clone();
         assert_eq!(
-            verdict(&logs),
+            outcome(&logs),
             Ok(Some(2)),
             "two logs are a majority, and the judge of committed entries hears of it"
         );
@@ -110,12 +113,12 @@ mod tests {
 
     #[test]
     fn a_majority_of_both_halves_or_of_the_newer_one_once_the_joint_configuration_is_durable() {
-        assert!(verdict([9, 9, 0, 0], &[&[1, 2, 3]]));
-        assert!(!verdict([9, 8, 8, 9], &[&[1, 2, 3]]));
+        assert!(outcome([9, 9, 0, 0], &[&[1, 2, 3]]));
+        assert!(!outcome([9, 8, 8, 9], &[&[1, 2, 3]]));
         let joint: &[&[u64]] = &[&[1, 2, 3], &[1, 2, 4]];
-        assert!(verdict([9, 9, 0, 0], joint));
-        assert!(verdict([9, 5, 0, 9], joint));
-        assert!(!verdict([9, 4, 0, 9], joint), "the joint configuration is on one disk of the older half");
-        assert!(!verdict([9, 5, 9, 5], joint), "the older half does not decide alone");
+        assert!(outcome([9, 9, 0, 0], joint));
+        assert!(outcome([9, 5, 0, 9], joint));
+        assert!(!outcome([9, 4, 0, 9], joint), "the joint configuration is on one disk of the older half");
+        assert!(!outcome([9, 5, 9, 5], joint), "the older half does not decide alone");
     }
 }

@@ -11,10 +11,12 @@ pub struct ElectionSafety {
 
 impl ElectionSafety {
     /// Checks the claim of `node` that `replica` leads `group` in `term`.
-    pub fn judge(&mut self, node: u64, group: u64, term: u64, replica: u64) -> Option<String> {
-        let (other, told) = *self.leaders.entry((group, term)).or_insert((replica, node));
+    pub fn check(&mut self, node: u64, group: u64, term: u64, replica: u64) -> Option<String> {
+        let (other, other_node) = *self.leaders.entry((group, term)).or_insert((replica, node));
         (other != replica).then(|| {
-            format!("group {group}, term {term}: replica {other} leads, by node {told}, and {replica}, by node {node}")
+            format!(
+                "group {group}, term {term}: replica {other} leads, by node {other_node}, and {replica}, by node {node}"
+            )
         })
     }
 

@@ -13,19 +13,19 @@
 use stoa_protocol::read::ReadLevel;
 
 use super::lost_row::missing;
-use crate::model::history::{History, Seen};
+use crate::model::history::{History, SeenRead};
 
 /// Checks a read if it is linearizable.
-pub fn judge(history: &History, seen: &Seen) -> Option<String> {
+pub fn check(history: &History, seen: &SeenRead) -> Option<String> {
     let ReadLevel::Linearizable { by } = seen.level else { return None };
     if let Some(winner) = history.winner(seen.key, seen.sent, |_| true)
-        && let Some(what) = missing(history, seen, winner)
+        && let Some(message) = missing(history, seen, winner)
     {
-        return Some(format!("by {by:?}, {what}"));
+        return Some(format!("by {by:?}, {message}"));
     }
-    let shown = history.write(history.shown_before(seen.key, seen.sent)?.1)?;
-    let what = missing(history, seen, shown)?;
-    Some(format!("by {by:?}, an earlier strong read has shown it: {what}"))
+    let shown = history.write(history.newest_read_before(seen.key, seen.sent)?.1)?;
+    let message = missing(history, seen, shown)?;
+    Some(format!("by {by:?}, an earlier strong read has shown it: {message}"))
 }
 
 #[cfg(test)]
@@ -33,73 +33,73 @@ mod tests {
     use stoa_protocol::read::ConfirmBy;
 
     use super::*;
-    use crate::model::history::{Demand, Rule, SeenRow, Took};
-    use crate::model::rows::{Features, What, whole_row};
+    use crate::model::history::{ConflictRule, RequiredWrites, SeenRow, WriteEffect};
+    use crate::model::rows::{Features, Operation, full_row};
 
-    const WHOLE: What = What::Update(Features::ALL);
+    const FULL_ROW: Operation = Operation::Update(Features::ALL);
 
     /// A linearizable read of key 1, sent at moment `sent`, that returns the given write or no row.
-    fn strong(history: &History, sent: u64, number: Option<u64>) -> Seen {
+    fn strong(history: &History, sent: u64, number: Option<u64>) -> SeenRead {
         let row = number
             .and_then(|number| history.write(number))
-            .map(|write| SeenRow { event_time: write.event.0, values: whole_row(write.number()) });
+            .map(|write| SeenRow { event_time: write.event.0, values: full_row(write.number()) });
         let level = ReadLevel::Linearizable { by: ConfirmBy::ReadIndex };
-        Seen { client: 1, key: 1, sent, demand: Demand::Any, level, age: None, stale: false, row }
+        SeenRead { client: 1, key: 1, sent, required: RequiredWrites::Any, level, age: None, stale: false, row }
     }
 
     #[test]
-    fn what_was_acknowledged_before_the_read_is_shown_whatever_came_later() {
-        let mut history = History::new(Rule::Newest);
-        let old = history.send(0, 1, 10, WHOLE);
-        history.acknowledge(old, Took::Applied);
-        let new = history.send(0, 1, 20, WHOLE);
+    fn a_read_sees_writes_that_were_acknowledged_before_it() {
+        let mut history = History::new(ConflictRule::Newest);
+        let old = history.send(0, 1, 10, FULL_ROW);
+        history.acknowledge(old, WriteEffect::Applied);
+        let new = history.send(0, 1, 20, FULL_ROW);
         let sent = history.tick();
         for number in [old, new] {
-            assert_eq!(judge(&history, &strong(&history, sent, Some(number))), None, "the new one may be seen, or not");
+            assert_eq!(check(&history, &strong(&history, sent, Some(number))), None, "the new one may be seen, or not");
         }
-        assert!(judge(&history, &strong(&history, sent, None)).is_some(), "the old one is not there");
-        history.acknowledge(new, Took::Applied);
-        assert_eq!(judge(&history, &strong(&history, sent, Some(old))), None, "it was sent before the acknowledgement");
+        assert!(check(&history, &strong(&history, sent, None)).is_some(), "the old one is not there");
+        history.acknowledge(new, WriteEffect::Applied);
+        assert_eq!(check(&history, &strong(&history, sent, Some(old))), None, "it was sent before the acknowledgement");
         let later = history.tick();
-        assert!(judge(&history, &strong(&history, later, Some(old))).is_some());
-        let local = Seen { level: ReadLevel::default(), ..strong(&history, later, Some(old)) };
-        assert_eq!(judge(&history, &local), None, "no other level promises it");
+        assert!(check(&history, &strong(&history, later, Some(old))).is_some());
+        let local = SeenRead { level: ReadLevel::default(), ..strong(&history, later, Some(old)) };
+        assert_eq!(check(&history, &local), None, "no other level promises it");
     }
 
     #[test]
-    fn what_a_strong_read_has_shown_every_later_one_shows() {
-        let mut history = History::new(Rule::Newest);
-        let [first, second] = [10, 20].map(|time| history.send(0, 1, time, WHOLE));
+    fn a_read_sees_what_an_earlier_linearizable_read_saw() {
+        let mut history = History::new(ConflictRule::Newest);
+        let [first, second] = [10, 20].map(|time| history.send(0, 1, time, FULL_ROW));
         let beside = history.tick();
         let seen = strong(&history, beside, Some(second));
-        assert_eq!(judge(&history, &seen), None, "nobody has acknowledged it, and it may be seen");
-        history.note_strong(&seen);
+        assert_eq!(check(&history, &seen), None, "nobody has acknowledged it, and it may be seen");
+        history.note_linearizable(&seen);
         let after = history.tick();
-        assert!(judge(&history, &strong(&history, after, Some(first))).is_some());
-        assert!(judge(&history, &strong(&history, after, None)).is_some());
-        assert_eq!(judge(&history, &strong(&history, beside, Some(first))), None, "it began before the other ended");
+        assert!(check(&history, &strong(&history, after, Some(first))).is_some());
+        assert!(check(&history, &strong(&history, after, None)).is_some());
+        assert_eq!(check(&history, &strong(&history, beside, Some(first))), None, "it began before the other ended");
     }
 
     #[test]
     fn a_missing_row_that_only_a_delete_explains_is_that_delete_from_then_on() {
-        let mut history = History::new(Rule::Newest);
-        let row = history.send(0, 1, 10, WHOLE);
-        history.acknowledge(row, Took::Applied);
-        let [early, late] = [20, 30].map(|time| history.send(0, 1, time, What::Delete));
-        let between = history.send(0, 1, 25, WHOLE);
+        let mut history = History::new(ConflictRule::Newest);
+        let row = history.send(0, 1, 10, FULL_ROW);
+        history.acknowledge(row, WriteEffect::Applied);
+        let [early, late] = [20, 30].map(|time| history.send(0, 1, time, Operation::Delete));
+        let between = history.send(0, 1, 25, FULL_ROW);
         let sent = history.tick();
         let none = strong(&history, sent, None);
-        assert_eq!(judge(&history, &none), None);
-        history.note_strong(&none);
+        assert_eq!(check(&history, &none), None);
+        history.note_linearizable(&none);
         let after = history.tick();
-        assert!(judge(&history, &strong(&history, after, Some(row))).is_some(), "one of the deletes stands");
-        assert_eq!(judge(&history, &strong(&history, after, Some(between))), None, "the early one may");
+        assert!(check(&history, &strong(&history, after, Some(row))).is_some(), "one of the deletes stands");
+        assert_eq!(check(&history, &strong(&history, after, Some(between))), None, "the early one may");
         history.fail(early);
         let none = strong(&history, after, None);
-        history.note_strong(&none);
+        history.note_linearizable(&none);
         let last = history.tick();
         assert!(
-            judge(&history, &strong(&history, last, Some(between))).is_some(),
+            check(&history, &strong(&history, last, Some(between))).is_some(),
             "now it must be the late one, {late}"
         );
     }

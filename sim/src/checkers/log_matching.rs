@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 /// The hash of each entry seen so far and the term of its predecessor, by Raft group, index and term.
 #[derive(Debug, Default)]
 pub struct LogMatching {
-    entries: BTreeMap<(u64, u64, u64), Known>,
+    entries: BTreeMap<(u64, u64, u64), SeenEntry>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Known {
+struct SeenEntry {
     node: u64,
     hash: u64,
     before: Option<u64>,
@@ -18,7 +18,7 @@ struct Known {
 
 impl LogMatching {
     /// Checks an entry that `node` has written. `before` is the term of the previous entry, if it is known.
-    pub fn judge(
+    pub fn check(
         &mut self,
         node: u64,
         group: u64,
@@ -26,7 +26,7 @@ impl LogMatching {
         hash: u64,
         before: Option<u64>,
     ) -> Option<String> {
-        let known = self.entries.entry((group, index, term)).or_insert(Known { node, hash, before });
+        let known = self.entries.entry((group, index, term)).or_insert(SeenEntry { node, hash, before });
         let other = known.node;
         if known.hash != hash {
             return Some(format!("group {group}, entry {index} of term {term}: nodes {other} and {node} differ in it"));

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The hash of each metadata version seen so far.
 #[derive(Debug, Default)]
-pub struct RootStates {
+pub struct MetadataAgreement {
     by_version: BTreeMap<u64, (u64, u64)>,
     /// The last version seen on each node, so that it is hashed only once.
     last: BTreeMap<u64, u64>,
@@ -16,9 +16,9 @@ pub struct RootStates {
     pub compared: u64,
 }
 
-impl RootStates {
+impl MetadataAgreement {
     /// Checks the metadata of `node`.
-    pub fn judge(&mut self, node: u64, state: &RootState) -> Option<String> {
+    pub fn check(&mut self, node: u64, state: &RootState) -> Option<String> {
         let version = state.map.version.0;
         if self.last.insert(node, version) == Some(version) {
             return None;
@@ -37,16 +37,16 @@ mod tests {
 
     #[test]
     fn states_that_differ_at_one_version_are_seen() {
-        let mut states = RootStates::default();
+        let mut states = MetadataAgreement::default();
         let mut one = RootState::new(ClusterId(1));
         one.raise_version();
         let mut other = one.clone();
-        assert_eq!(states.judge(1, &one), None);
-        assert_eq!(states.judge(2, &other), None);
+        assert_eq!(states.check(1, &one), None);
+        assert_eq!(states.check(2, &other), None);
         other.next_id += 1;
-        assert!(states.judge(3, &other).is_some());
+        assert!(states.check(3, &other).is_some());
         other.raise_version();
-        assert_eq!(states.judge(3, &other), None);
+        assert_eq!(states.check(3, &other), None);
         assert_eq!(states.compared, 2);
     }
 }

@@ -41,35 +41,36 @@ pub mod ttl;
 pub mod versions;
 pub mod voter_sets;
 
-use crate::model::history::{History, Seen};
+use crate::model::history::{History, SeenRead};
 
 /// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Broken {
+pub struct Violation {
     /// The name of the checker that reported it.
-    pub judge: &'static str,
+    pub checker: &'static str,
     /// What was observed, and what was expected.
-    pub what: String,
+    pub message: String,
 }
 
 /// Checks the result of reading one key.
-pub type ReadJudge = fn(&History, &Seen) -> Option<String>;
+pub type ReadChecker = fn(&History, &SeenRead) -> Option<String>;
 
 /// The read checkers and their names.
-pub const READ_JUDGES: [(&str, ReadJudge); 8] = [
-    ("no half row", torn_row::judge),
-    ("absent features keep their values", partial_rows::judge),
-    ("no invented value", invented_value::judge),
-    ("no acknowledged row lost", lost_row::judge),
-    ("own writes are read", read_your_writes::judge),
-    ("strong reads are linearizable", linearizable::judge),
-    ("no staler than said", staleness::judge),
-    ("the newest event time wins", newest_wins::judge_read),
+pub const READ_CHECKERS: [(&str, ReadChecker); 8] = [
+    ("no half row", torn_row::check),
+    ("absent features keep their values", partial_rows::check),
+    ("no invented value", invented_value::check),
+    ("no acknowledged row lost", lost_row::check),
+    ("own writes are read", read_your_writes::check),
+    ("strong reads are linearizable", linearizable::check),
+    ("no staler than said", staleness::check),
+    ("the newest event time wins", newest_wins::check_read),
 ];
 
 /// Runs all read checkers on the result of reading one key.
-pub fn judge_read(history: &History, seen: &Seen) -> Vec<Broken> {
-    let judge =
-        |(name, judge): &(&'static str, ReadJudge)| judge(history, seen).map(|what| Broken { judge: name, what });
-    READ_JUDGES.iter().filter_map(judge).collect()
+pub fn check_read(history: &History, seen: &SeenRead) -> Vec<Violation> {
+    let run = |(name, checker): &(&'static str, ReadChecker)| {
+        checker(history, seen).map(|message| Violation { checker: name, message })
+    };
+    READ_CHECKERS.iter().filter_map(run).collect()
 }

@@ -39,14 +39,14 @@ impl Removals {
     }
 
     /// Checks a change of the newest metadata.
-    pub fn judge(&mut self, before: &RootState, after: &RootState) -> Option<String> {
+    pub fn check(&mut self, before: &RootState, after: &RootState) -> Option<String> {
         self.left.extend(before.map.nodes.iter().map(|node| node.id).filter(|node| after.map.node(*node).is_none()));
         let unasked = self.left.difference(&self.requested).next();
         unasked.map(|node| format!("node {node} has left the map without a request")).or(present(&self.left, after))
     }
 
     /// Checks metadata that is newer than every response. A node may have left and returned between two samples.
-    pub fn judge_final(&self, state: &RootState) -> Option<String> {
+    pub fn check_final(&self, state: &RootState) -> Option<String> {
         present(&self.acknowledged, state)
     }
 }
@@ -68,12 +68,12 @@ mod tests {
         let (id, without) = (NodeId(4), RootState::new(ClusterId(1)));
         let mut with = without.clone();
         with.map.nodes.push(NodeInfo { id, zone: "a".into(), addr: ([10, 0, 0, 4], 7000).into(), incarnation: 1 });
-        assert!(Removals::default().judge(&with, &without).is_some());
+        assert!(Removals::default().check(&with, &without).is_some());
 
         let mut removals = Removals::default();
         removals.request(id);
         removals.acknowledge(id);
-        assert_eq!(removals.judge(&with, &without).or(removals.judge_final(&without)), None);
-        assert!(removals.judge(&without, &with).is_some() && removals.judge_final(&with).is_some());
+        assert_eq!(removals.check(&with, &without).or(removals.check_final(&without)), None);
+        assert!(removals.check(&without, &with).is_some() && removals.check_final(&with).is_some());
     }
 }

@@ -8,13 +8,20 @@ use stoa_raft::root::RootState;
 pub const NAME: &str = "placement converges";
 
 /// Why placement has not converged. `lost` are the nodes that the simulator has destroyed.
-pub fn judge(state: &RootState, lost: &[NodeId], health: &ClusterHealth) -> Option<String> {
+pub fn check(state: &RootState, lost: &[NodeId], health: &ClusterHealth) -> Option<String> {
     let placement = state.placement();
-    let mut replicas =
-        state.map.sets.iter().flat_map(|set| &set.partitions).flat_map(|of| &of.replicas).chain(&state.map.root);
-    let why = if let Some(moved) = state.moves.first() {
+    let mut replicas = state
+        .map
+        .sets
+        .iter()
+        .flat_map(|set| &set.partitions)
+        .flat_map(|partition| &partition.replicas)
+        .chain(&state.map.root);
+    let reason = if let Some(moved) = state.moves.first() {
         format!("a replica is still moving: {moved:?}")
-    } else if let Some(left) = replicas.find(|of| lost.contains(&of.node) || placement.draining.contains(&of.node)) {
+    } else if let Some(left) =
+        replicas.find(|replica| lost.contains(&replica.node) || placement.draining.contains(&replica.node))
+    {
         format!("replica {} is still on node {}, which is lost or draining", left.id, left.node)
     } else if let Some(node) = placement.lost.iter().find(|node| !lost.contains(node)) {
         format!("node {node} is running but still counts as lost")
@@ -25,9 +32,10 @@ pub fn judge(state: &RootState, lost: &[NodeId], health: &ClusterHealth) -> Opti
     } else {
         return None;
     };
-    let faults: Vec<_> = health.nodes.iter().flat_map(|of| of.faults.iter().map(|fault| (of.info.id, fault))).collect();
+    let faults: Vec<_> =
+        health.nodes.iter().flat_map(|node| node.faults.iter().map(|fault| (node.info.id, fault))).collect();
     let planner = health.planner.as_ref().map(|planner| (planner.moves_left, &planner.waiting));
-    Some(format!("{why}; faults {faults:?}; planner {planner:?}"))
+    Some(format!("{reason}; faults {faults:?}; planner {planner:?}"))
 }
 
 #[cfg(test)]
@@ -46,8 +54,8 @@ mod tests {
             let planner = Some(PlannerStatus { moves_left, ..PlannerStatus::default() });
             ClusterHealth { map_version: MapVersion(1), nodes: vec![], moves: vec![], paused: false, planner }
         };
-        assert_eq!(judge(&state, &[NodeId(2)], &health(0)), None);
-        assert!(judge(&state, &[NodeId(1)], &health(0)).is_some());
-        assert!(judge(&state, &[], &health(1)).is_some());
+        assert_eq!(check(&state, &[NodeId(2)], &health(0)), None);
+        assert!(check(&state, &[NodeId(1)], &health(0)).is_some());
+        assert!(check(&state, &[], &health(1)).is_some());
     }
 }

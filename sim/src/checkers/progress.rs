@@ -13,10 +13,10 @@ pub struct Progress {
 
 impl Progress {
     /// Checks the status of a replica on `node`, whose process has started `start_count` times.
-    pub fn judge(&mut self, node: u64, life: u64, standing: &Standing) -> Option<String> {
+    pub fn check(&mut self, node: u64, start_count: u64, standing: &Standing) -> Option<String> {
         let group = standing.partition.0;
-        let before = self.last.insert((node, group), (life, *standing));
-        let told = |what: String| Some(format!("node {node}, group {group}: {what}: {standing:?}"));
+        let before = self.last.insert((node, group), (start_count, *standing));
+        let describe = |message: String| Some(format!("node {node}, group {group}: {message}: {standing:?}"));
         let index = |place: Option<stoa_raft::LogPlace>| place.map(|place| place.index);
         let order = [
             ("purged", index(standing.purged)),
@@ -26,9 +26,11 @@ impl Progress {
             ("last", standing.last),
         ];
         if let Some(pair) = order.windows(2).find(|pair| pair[0].1 > pair[1].1) {
-            return told(format!("{} is beyond {}", pair[0].0, pair[1].0));
+            return describe(format!("{} is beyond {}", pair[0].0, pair[1].0));
         }
-        let (_, before) = before.filter(|(lived, before)| *lived == life && before.replica == standing.replica)?;
+        let (_, before) = before.filter(|(earlier_start_count, before)| {
+            *earlier_start_count == start_count && before.replica == standing.replica
+        })?;
         let falls = [
             ("the term", before.term > standing.term),
             ("committed", before.committed > standing.committed),
@@ -36,8 +38,8 @@ impl Progress {
             ("snapshot", before.snapshot > standing.snapshot),
             ("purged", before.purged > standing.purged),
         ];
-        let (what, _) = falls.iter().find(|(_, falls)| *falls)?;
-        told(format!("{what} falls, from {before:?}"))
+        let (message, _) = falls.iter().find(|(_, falls)| *falls)?;
+        describe(format!("{message} falls, from {before:?}"))
     }
 }
 
@@ -48,7 +50,7 @@ mod tests {
     use stoa_raft::LogPlace;
 
     #[test]
-    fn a_fall_within_a_life_and_an_order_that_cannot_be_are_seen() {
+    fn a_decrease_within_a_process_and_positions_out_of_order_are_reported() {
         let place = |index| Some(LogPlace { index, term: 2 });
         let good = Standing {
             partition: PartitionId(2),
@@ -63,7 +65,7 @@ mod tests {
             purged: place(4),
         };
         let mut progress = Progress::default();
-        assert_eq!(progress.judge(1, 1, &good), None);
+        assert_eq!(progress.check(1, 1, &good), None);
         let falls: [(&str, Standing); 5] = [
             ("the term", Standing { term: 1, ..good }),
             ("committed", Standing { committed: place(7), applied: place(7), ..good }),
@@ -71,14 +73,14 @@ mod tests {
             ("snapshot", Standing { snapshot: place(4), ..good }),
             ("purged", Standing { purged: None, ..good }),
         ];
-        for (what, standing) in falls {
+        for (message, standing) in falls {
             let mut progress = Progress::default();
-            assert_eq!(progress.judge(1, 1, &good), None);
-            let broken = progress.judge(1, 1, &standing).unwrap();
-            assert!(broken.contains(&format!("{what} falls")), "{broken}");
+            assert_eq!(progress.check(1, 1, &good), None);
+            let violation = progress.check(1, 1, &standing).unwrap();
+            assert!(violation.contains(&format!("{message} falls")), "{violation}");
             let mut progress = Progress::default();
-            assert_eq!(progress.judge(1, 1, &good), None);
-            assert_eq!(progress.judge(1, 2, &standing), None, "another life begins where its disk ends");
+            assert_eq!(progress.check(1, 1, &good), None);
+            assert_eq!(progress.check(1, 2, &standing), None, "another life begins where its disk ends");
         }
         let orders = [
             Standing { purged: place(6), ..good },
@@ -87,7 +89,7 @@ mod tests {
             Standing { committed: place(10), ..good },
         ];
         for standing in orders {
-            assert!(Progress::default().judge(1, 1, &standing).unwrap().contains("is beyond"));
+            assert!(Progress::default().check(1, 1, &standing).unwrap().contains("is beyond"));
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::storage::disk_log::GroupLog;
 
 /// Checks the durable state of `node`, which has durably purged the entries of `group` up to `index`.
-pub fn judge(node: u64, group: u64, index: u64, durable: &GroupLog) -> Option<String> {
+pub fn check(node: u64, group: u64, index: u64, durable: &GroupLog) -> Option<String> {
     let covered = durable.is_covered(index);
     (!covered).then(|| {
         let snapshot = durable.snapshot;
@@ -18,8 +18,8 @@ mod tests {
     #[test]
     fn a_purge_beyond_the_snapshot_is_seen() {
         let covered = GroupLog { snapshot: Some(7), ..GroupLog::default() };
-        assert_eq!(judge(1, 2, 7, &covered), None);
-        assert!(judge(1, 2, 8, &covered).is_some());
-        assert!(judge(1, 2, 1, &GroupLog::default()).is_some());
+        assert_eq!(check(1, 2, 7, &covered), None);
+        assert!(check(1, 2, 8, &covered).is_some());
+        assert!(check(1, 2, 1, &GroupLog::default()).is_some());
     }
 }

@@ -16,7 +16,7 @@ pub fn is_quorum(members: &Members, counts: &dyn Fn(u64) -> bool) -> bool {
 
 /// Checks that at most one of the current leaders of `group` holds a lease. Each is given as its replica ID, its node,
 /// and the age of its last acknowledgement by a quorum.
-pub fn judge_leaders(group: u64, leaders: &[(u64, u64, Duration)], lease: Duration) -> Option<String> {
+pub fn check_leaders(group: u64, leaders: &[(u64, u64, Duration)], lease: Duration) -> Option<String> {
     let mut led = leaders.iter().filter(|(.., age)| *age < lease);
     let (first, second) = (led.next()?, led.next()?);
     Some(format!("group {group}: a quorum follows {first:?}, and one follows {second:?} (replica, node, age)"))
@@ -31,7 +31,7 @@ pub struct Memberships {
 
 impl Memberships {
     /// Checks a new membership at `index` against the previous one. `before` is the log up to that index.
-    pub fn judge_next(
+    pub fn check_next(
         &self,
         group: u64,
         index: u64,
@@ -91,10 +91,13 @@ impl Memberships {
         index: u64,
         committed: &'a Committed,
     ) -> impl Iterator<Item = (u64, &'a Members)> {
-        let stands = committed.of(group);
+        let committed_entry = committed.entries_of(group);
         // Entry 0 is the initial membership, which is the same on all founding replicas.
         let is_committed = move |at: u64, term: u64| {
-            at == 0 || stands.and_then(|stands| stands.get(&at)).is_some_and(|stands| stands.term == term)
+            at == 0
+                || committed_entry
+                    .and_then(|committed_entry| committed_entry.get(&at))
+                    .is_some_and(|committed_entry| committed_entry.term == term)
         };
         let seen = self.seen.get(&group).into_iter().flat_map(move |seen| seen.range(..=(index, u64::MAX)).rev());
         seen.filter(move |((at, term), _)| is_committed(*at, *term)).map(|((at, _), members)| (*at, members))
@@ -117,7 +120,7 @@ fn disjoint(a: &Members, b: &Members) -> Option<Vec<u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::disk_log::Held;
+    use crate::storage::disk_log::DurableEntry;
     use crate::storage::frames::LogId;
 
     fn members(configs: &[&[u64]]) -> Members {
@@ -130,10 +133,10 @@ mod tests {
     }
 
     #[test]
-    fn memberships_that_could_decide_apart_are_seen() {
+    fn successive_memberships_with_disjoint_quorums_are_reported() {
         let none = (Memberships::default(), Committed::default());
         let next = |before: &[(u64, &[&[u64]])], configs: &[&[u64]]| {
-            none.0.judge_next(1, 9, &members(configs), &log(before), &none.1)
+            none.0.check_next(1, 9, &members(configs), &log(before), &none.1)
         };
         assert_eq!(next(&[], &[&[1, 2, 3]]), None);
         assert_eq!(next(&[(0, &[&[1, 2, 3]])], &[&[1, 2, 3], &[1, 2, 4]]), None, "a joint one");
@@ -151,26 +154,26 @@ mod tests {
     }
 
     #[test]
-    fn what_was_purged_decides_by_what_was_committed_there() {
+    fn purged_memberships_count_only_if_they_were_committed() {
         let (mut all, mut committed) = (Memberships::default(), Committed::default());
         all.note(1, 3, 1, &members(&[&[1, 2, 3]]));
         all.note(1, 5, 1, &members(&[&[7, 8, 9]]));
-        let entries = (1..=6).map(|index| (index, Held::new(2 - u64::from(index < 4), index))).collect();
-        let whole = GroupLog { entries, ..GroupLog::default() };
-        assert_eq!(committed.judge(1, 1, LogId { term: 2, index: 6 }, &whole), None);
+        let entries = (1..=6).map(|index| (index, DurableEntry::new(2 - u64::from(index < 4), index))).collect();
+        let full = GroupLog { entries, ..GroupLog::default() };
+        assert_eq!(committed.check(1, 1, LogId { term: 2, index: 6 }, &full), None);
         let cut = GroupLog { purged: Some(LogId { term: 2, index: 6 }), ..GroupLog::default() };
         let decide = all.deciding(1, 7, &cut, &committed);
         assert_eq!(decide, [(3, members(&[&[1, 2, 3]]))], "entry 5 of term 1 was replaced by one of term 2");
         let decide: Vec<_> = all.deciding(1, 2, &cut, &committed).into_iter().map(|(at, _)| at).collect();
         assert_eq!(decide, [3], "those after it that were purged with it decide as well");
-        assert!(all.judge_next(1, 7, &members(&[&[4, 5, 6]]), &cut, &committed).is_some());
-        assert_eq!(all.judge_next(1, 7, &members(&[&[1, 2, 3], &[1, 2, 9]]), &cut, &committed), None);
+        assert!(all.check_next(1, 7, &members(&[&[4, 5, 6]]), &cut, &committed).is_some());
+        assert_eq!(all.check_next(1, 7, &members(&[&[1, 2, 3], &[1, 2, 9]]), &cut, &committed), None);
     }
 
     #[test]
     fn two_leaders_with_a_lease_are_seen_and_one_whose_lease_has_run_out_is_not_counted() {
         let ms = Duration::from_millis;
-        assert_eq!(judge_leaders(1, &[(1, 1, ms(10)), (2, 2, ms(700))], ms(594)), None);
-        assert!(judge_leaders(1, &[(1, 1, ms(10)), (2, 2, ms(300))], ms(594)).is_some());
+        assert_eq!(check_leaders(1, &[(1, 1, ms(10)), (2, 2, ms(700))], ms(594)), None);
+        assert!(check_leaders(1, &[(1, 1, ms(10)), (2, 2, ms(300))], ms(594)).is_some());
     }
 }

@@ -6,13 +6,13 @@ use crate::storage::frames::Vote;
 
 /// The candidate of each term's vote, by node and Raft group.
 #[derive(Debug, Default)]
-pub struct OneVote {
+pub struct SingleVote {
     granted: BTreeMap<(u64, u64), BTreeMap<u64, u64>>,
 }
 
-impl OneVote {
+impl SingleVote {
     /// Checks a vote that `node` has granted or persisted.
-    pub fn judge(&mut self, node: u64, group: u64, vote: Vote) -> Option<String> {
+    pub fn check(&mut self, node: u64, group: u64, vote: Vote) -> Option<String> {
         if vote.committed {
             // A committed vote only records a leader that others may have elected.
             return None;

@@ -10,28 +10,28 @@ use stoa_protocol::read::{OnStale, ReadLevel};
 use stoa_raft::RaftTiming;
 
 use super::lost_row::missing;
-use crate::model::history::{History, Seen};
+use crate::model::history::{History, SeenRead};
 
 /// Checks a read if it is local.
-pub fn judge(history: &History, seen: &Seen) -> Option<String> {
+pub fn check(history: &History, seen: &SeenRead) -> Option<String> {
     let ReadLevel::Local { max_staleness, on_stale } = seen.level else { return None };
     let allowed = max_staleness.filter(|_| !seen.stale);
     for claimed in [seen.age, allowed].into_iter().flatten() {
         // A bound that reaches back before the start of time requires nothing.
         let Some(time) = history.time_of(seen.sent).checked_sub(with_drift(claimed)) else { continue };
         let winner = history.winner(seen.key, history.moment_at(time), |_| true);
-        if let Some(what) = winner.and_then(|winner| missing(history, seen, winner)) {
-            return Some(format!("at most {claimed:?} behind, it says, {:?}: {what}", seen.level));
+        if let Some(message) = winner.and_then(|winner| missing(history, seen, winner)) {
+            return Some(format!("at most {claimed:?} behind, it says, {:?}: {message}", seen.level));
         }
     }
-    let told = match (seen.stale, max_staleness) {
+    let problem = match (seen.stale, max_staleness) {
         (true, None) => "marked as stale, and any age was allowed",
         (true, Some(_)) if on_stale == OnStale::Refuse => "marked as stale, and should have been refused",
         (true, Some(max)) if seen.age.is_some_and(|age| age <= max) => "marked as stale, and young enough",
         (false, Some(_)) if seen.age.is_none() => "not marked, and of no known age",
         _ => return None,
     };
-    Some(format!("key {}: {told}: {:?}, age {:?}", seen.key, seen.level, seen.age))
+    Some(format!("key {}: {problem}: {:?}, age {:?}", seen.key, seen.level, seen.age))
 }
 
 /// The longest true time that the slowest allowed clock could measure as `claimed`, plus one microsecond for rounding.
@@ -44,15 +44,15 @@ fn with_drift(claimed: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::history::{Demand, Rule, Took};
-    use crate::model::rows::{Features, What};
+    use crate::model::history::{ConflictRule, RequiredWrites, WriteEffect};
+    use crate::model::rows::{Features, Operation};
 
-    const WHOLE: What = What::Update(Features::ALL);
+    const FULL_ROW: Operation = Operation::Update(Features::ALL);
 
     const MS: Duration = Duration::from_millis(1);
 
-    fn nothing(sent: u64, level: ReadLevel, age: Option<Duration>, stale: bool) -> Seen {
-        Seen { client: 1, key: 1, sent, demand: Demand::Any, level, age, stale, row: None }
+    fn nothing(sent: u64, level: ReadLevel, age: Option<Duration>, stale: bool) -> SeenRead {
+        SeenRead { client: 1, key: 1, sent, required: RequiredWrites::Any, level, age, stale, row: None }
     }
 
     fn at_most(max: Duration, on_stale: OnStale) -> ReadLevel {
@@ -60,31 +60,31 @@ mod tests {
     }
 
     #[tokio::test(flavor = "current_thread", start_paused = true)]
-    async fn what_was_acknowledged_longer_ago_than_claimed_or_allowed_is_shown() {
-        let mut history = History::new(Rule::Newest);
-        let number = history.send(0, 1, 10, WHOLE);
-        history.acknowledge(number, Took::Applied);
+    async fn a_read_sees_writes_older_than_its_reported_or_allowed_staleness() {
+        let mut history = History::new(ConflictRule::Newest);
+        let number = history.send(0, 1, 10, FULL_ROW);
+        history.acknowledge(number, WriteEffect::Applied);
         tokio::time::sleep(MS * 100).await;
         let sent = history.tick();
-        let broken = |level, age| judge(&history, &nothing(sent, level, age, false)).is_some();
-        assert!(!broken(ReadLevel::default(), None), "nothing was claimed");
-        assert!(!broken(ReadLevel::default(), Some(MS * 100)));
-        assert!(!broken(ReadLevel::default(), Some(MS * 99)), "a clock may be slow by as much");
-        assert!(broken(ReadLevel::default(), Some(MS * 98)));
-        assert!(broken(at_most(MS * 50, OnStale::Serve), Some(MS * 200)), "allowed was less than that");
-        assert!(!broken(at_most(MS * 200, OnStale::Serve), Some(MS * 200)));
+        let violates = |level, age| check(&history, &nothing(sent, level, age, false)).is_some();
+        assert!(!violates(ReadLevel::default(), None), "nothing was claimed");
+        assert!(!violates(ReadLevel::default(), Some(MS * 100)));
+        assert!(!violates(ReadLevel::default(), Some(MS * 99)), "a clock may be slow by as much");
+        assert!(violates(ReadLevel::default(), Some(MS * 98)));
+        assert!(violates(at_most(MS * 50, OnStale::Serve), Some(MS * 200)), "allowed was less than that");
+        assert!(!violates(at_most(MS * 200, OnStale::Serve), Some(MS * 200)));
     }
 
     #[tokio::test(flavor = "current_thread", start_paused = true)]
-    async fn marks_are_true() {
-        let mut history = History::new(Rule::Newest);
+    async fn wrong_stale_flags_are_reported() {
+        let mut history = History::new(ConflictRule::Newest);
         let sent = history.tick();
-        let broken = |level, age, stale| judge(&history, &nothing(sent, level, age, stale)).is_some();
+        let violates = |level, age, stale| check(&history, &nothing(sent, level, age, stale)).is_some();
         let serve = at_most(MS, OnStale::Serve);
-        assert!(!broken(serve, Some(MS * 2), true) && !broken(serve, None, true));
-        assert!(broken(serve, Some(MS), true), "young enough, and marked");
-        assert!(broken(serve, None, false), "nobody knows, and it is not marked");
-        assert!(broken(at_most(MS, OnStale::Refuse), Some(MS * 2), true), "marked, and not refused");
-        assert!(broken(ReadLevel::default(), Some(MS * 2), true));
+        assert!(!violates(serve, Some(MS * 2), true) && !violates(serve, None, true));
+        assert!(violates(serve, Some(MS), true), "young enough, and marked");
+        assert!(violates(serve, None, false), "nobody knows, and it is not marked");
+        assert!(violates(at_most(MS, OnStale::Refuse), Some(MS * 2), true), "marked, and not refused");
+        assert!(violates(ReadLevel::default(), Some(MS * 2), true));
     }
 }

@@ -14,7 +14,7 @@ use stoa_protocol::{OnExpired, Value};
 
 /// A feature group's expiry settings, and how far a partition's time may be from true time. Times are in microseconds.
 #[derive(Debug, Clone, Copy)]
-pub struct Terms {
+pub struct TtlModel {
     /// The time to live.
     pub ttl_us: i64,
     /// The late horizon: how long tombstones and expired rows are retained.
@@ -38,14 +38,14 @@ pub struct Put {
     /// The event time and sequence.
     pub event: Event,
     /// The values that it writes.
-    pub gives: Gives,
+    pub sets: PutValues,
     /// The true times of the request and the response.
     pub between_us: (i64, i64),
 }
 
 /// The values that a write sets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Gives {
+pub enum PutValues {
     /// It sets both features.
     Both(i64),
     /// It sets only the first feature.
@@ -71,7 +71,7 @@ pub struct Shown {
 
 /// The expected state of a key.
 #[derive(Debug, Clone, PartialEq)]
-struct Standing {
+struct KeyState {
     /// The newest write. It determines the first feature, because every write does.
     put: Put,
     /// The newest event that determines the second feature, and its value. `None` if it was never written.
@@ -80,66 +80,66 @@ struct Standing {
 
 /// The model of one key.
 #[derive(Debug, Clone, Default)]
-pub struct Lifetime {
-    stands: Option<Standing>,
+pub struct KeyModel {
+    state: Option<KeyState>,
     /// Whether the state depends on data that may have been removed.
-    is_lost: bool,
+    is_unknown: bool,
 }
 
-impl Lifetime {
+impl KeyModel {
     /// The newest event that was applied.
     pub fn event(&self) -> Option<Event> {
-        self.stands.as_ref().map(|stands| stands.put.event)
+        self.state.as_ref().map(|state| state.put.event)
     }
 
     /// Whether the key's state is no longer known, because a write met a row that may or may not have been removed.
-    pub fn is_lost(&self) -> bool {
-        self.is_lost
+    pub fn is_unknown(&self) -> bool {
+        self.is_unknown
     }
 
     /// Applies an acknowledged write, and checks whether the response was right to call it `older`.
-    pub fn answered(&mut self, terms: &Terms, put: Put, older: bool) -> Option<String> {
+    pub fn apply_write(&mut self, model: &TtlModel, put: Put, older: bool) -> Option<String> {
         let (_, ended) = put.between_us;
-        let Some(stands) = &mut self.stands else {
+        let Some(state) = &mut self.state else {
             let wrong = older.then(|| format!("{put:?} was called older, and there is nothing newer"));
-            self.stands = (!older).then(|| Standing::new(put));
+            self.state = (!older).then(|| KeyState::new(put));
             return wrong;
         };
         // The current state is certainly retained until this time.
-        let remembered_us = match stands.put.gives {
-            Gives::Nothing => stands.put.between_us.0 - terms.stamp_behind_us + terms.horizon_us - terms.ahead_us,
-            _ => stands.put.event.0 + terms.ttl_us + terms.horizon_us - terms.ahead_us,
+        let retained_until_us = match state.put.sets {
+            PutValues::Nothing => state.put.between_us.0 - model.stamp_behind_us + model.horizon_us - model.ahead_us,
+            _ => state.put.event.0 + model.ttl_us + model.horizon_us - model.ahead_us,
         };
-        let is_remembered = ended <= remembered_us;
-        let beaten = stands.beats(put);
+        let is_retained = ended <= retained_until_us;
+        let beaten = state.beats(put);
         match (older, beaten) {
-            (true, false) => return Some(format!("{put:?} was called older than {stands:?}")),
-            (false, true) if is_remembered => return Some(format!("{put:?} was applied over {stands:?}")),
+            (true, false) => return Some(format!("{put:?} was called older than {state:?}")),
+            (false, true) if is_retained => return Some(format!("{put:?} was applied over {state:?}")),
             (true, true) => {}
-            (false, true) => *stands = Standing::new(put),
+            (false, true) => *state = KeyState::new(put),
             (false, false) => {
-                let is_whole = put.event >= stands.put.event && !matches!(put.gives, Gives::First(_));
-                self.is_lost |= !is_remembered && !is_whole;
-                stands.take(put);
+                let replaces_row = put.event >= state.put.event && !matches!(put.sets, PutValues::First(_));
+                self.is_unknown |= !is_retained && !replaces_row;
+                state.take(put);
             }
         }
         None
     }
 
     /// Checks a read that was required to see all acknowledged writes of the key.
-    pub fn shown(&self, terms: &Terms, shown: &Shown) -> Option<String> {
-        let row = self.stands.as_ref().filter(|stands| stands.put.gives != Gives::Nothing);
-        let Some(stands) = row else {
-            return (shown.status != ValueStatus::NotFound).then(|| format!("{shown:?}, and {:?} stands", self.stands));
+    pub fn check_read(&self, model: &TtlModel, shown: &Shown) -> Option<String> {
+        let row = self.state.as_ref().filter(|state| state.put.sets != PutValues::Nothing);
+        let Some(state) = row else {
+            return (shown.status != ValueStatus::NotFound).then(|| format!("{shown:?}, and {:?} stands", self.state));
         };
         let (asked, ended) = shown.between_us;
-        let (event_time, _) = stands.put.event;
-        let expires_us = event_time + terms.ttl_us;
-        let latest_us = ended + terms.ahead_us;
-        let earliest_us = terms.behind_us.zip(shown.age_us).map(|(behind, age)| asked - age - behind);
-        let wrong = |why: &str| Some(format!("{why}: {shown:?}, of {stands:?}"));
+        let (event_time, _) = state.put.event;
+        let expires_us = event_time + model.ttl_us;
+        let latest_us = ended + model.ahead_us;
+        let earliest_us = model.behind_us.zip(shown.age_us).map(|(behind, age)| asked - age - behind);
+        let wrong = |reason: &str| Some(format!("{reason}: {shown:?}, of {state:?}"));
         match shown.status {
-            ValueStatus::NotFound if latest_us < expires_us + terms.horizon_us => return wrong("it is gone too early"),
+            ValueStatus::NotFound if latest_us < expires_us + model.horizon_us => return wrong("it is gone too early"),
             ValueStatus::NotFound => return None,
             ValueStatus::Expired if latest_us < expires_us => return wrong("it has expired too early"),
             ValueStatus::Present if earliest_us.is_some_and(|earliest| expires_us <= earliest) => {
@@ -151,21 +151,21 @@ impl Lifetime {
         if shown.event_time != Some(event_time) {
             return wrong("the event time is another one");
         }
-        let (Gives::Both(first) | Gives::First(first)) = stands.put.gives else { unreachable!("it is a row") };
-        let second = match &stands.second {
+        let (PutValues::Both(first) | PutValues::First(first)) = state.put.sets else { unreachable!("it is a row") };
+        let second = match &state.second {
             Some((event, value)) => {
-                let expires_us = event.0 + terms.ttl_us;
+                let expires_us = event.0 + model.ttl_us;
                 let is_over = expires_us <= latest_us;
-                let lives =
+                let is_live =
                     shown.status == ValueStatus::Expired || earliest_us.is_none_or(|earliest| earliest < expires_us);
                 let may_be_gone = is_over && shown.status == ValueStatus::Present;
-                (lives && shown.values[1] == *value) || (may_be_gone && shown.values[1] == Value::Null)
+                (is_live && shown.values[1] == *value) || (may_be_gone && shown.values[1] == Value::Null)
             }
             None => shown.values[1] == Value::Null,
         };
         let fits = shown.values[0] == Value::Int(first) && second;
         let is_empty = shown.values == [Value::Null, Value::Null];
-        match (shown.status, terms.on_expired) {
+        match (shown.status, model.on_expired) {
             (ValueStatus::Expired, OnExpired::Expire) if !is_empty => wrong("its values are handed over"),
             (ValueStatus::Expired, OnExpired::Expire) => None,
             _ if !fits => wrong("the values are other ones"),
@@ -174,13 +174,13 @@ impl Lifetime {
     }
 }
 
-impl Standing {
+impl KeyState {
     /// The state after a write to a key without a row.
     fn new(put: Put) -> Self {
-        let second = match put.gives {
-            Gives::Both(value) => Some((put.event, Value::Int(value))),
-            Gives::First(_) => None,
-            Gives::Nothing => Some((put.event, Value::Null)),
+        let second = match put.sets {
+            PutValues::Both(value) => Some((put.event, Value::Int(value))),
+            PutValues::First(_) => None,
+            PutValues::Nothing => Some((put.event, Value::Null)),
         };
         Self { put, second }
     }
@@ -188,7 +188,7 @@ impl Standing {
     /// Whether newer events already determine every feature that `put` writes.
     fn beats(&self, put: Put) -> bool {
         let second = self.second.as_ref().is_some_and(|(event, _)| put.event < *event);
-        put.event < self.put.event && (second || matches!(put.gives, Gives::First(_)))
+        put.event < self.put.event && (second || matches!(put.sets, PutValues::First(_)))
     }
 
     /// Applies a write that is the newest for at least one feature.
@@ -207,8 +207,8 @@ mod tests {
 
     const SECOND: i64 = 1_000_000;
 
-    fn terms(on_expired: OnExpired) -> Terms {
-        Terms {
+    fn model(on_expired: OnExpired) -> TtlModel {
+        TtlModel {
             ttl_us: 10 * SECOND,
             horizon_us: 10 * SECOND,
             on_expired,
@@ -218,8 +218,8 @@ mod tests {
         }
     }
 
-    fn put(second: i64, sequence: u64, gives: Gives, at: i64) -> Put {
-        Put { event: (second * SECOND, sequence), gives, between_us: (at * SECOND, at * SECOND + 1) }
+    fn put(second: i64, sequence: u64, sets: PutValues, at: i64) -> Put {
+        Put { event: (second * SECOND, sequence), sets, between_us: (at * SECOND, at * SECOND + 1) }
     }
 
     fn shown(status: ValueStatus, event: Option<i64>, values: [Value; 2], at: i64) -> Shown {
@@ -238,88 +238,95 @@ mod tests {
     #[test]
     fn a_row_is_present_then_expired_then_gone_and_at_no_other_time() {
         use ValueStatus::{Expired, NotFound, Null, Present};
-        let terms = terms(OnExpired::Expire);
-        let mut key = Lifetime::default();
-        assert_eq!(key.answered(&terms, put(0, 1, Gives::Both(7), 0), false), None);
+        let model = model(OnExpired::Expire);
+        let mut key = KeyModel::default();
+        assert_eq!(key.apply_write(&model, put(0, 1, PutValues::Both(7), 0), false), None);
         let good = |status, values, at| {
             let event = (status != NotFound).then_some(0);
-            key.shown(&terms, &shown(status, event, values, at))
+            key.check_read(&model, &shown(status, event, values, at))
         };
         for (status, values, from, until) in
             [(Present, int(7, 7), 0, 10), (Expired, nulls(), 9, 99), (NotFound, nulls(), 19, 99)]
         {
             for at in 0..99 {
-                let told = good(status, values.clone(), at);
-                assert_eq!(told.is_none(), (from..=until).contains(&at), "{status:?} at {at}: {told:?}");
+                let violation = good(status, values.clone(), at);
+                assert_eq!(violation.is_none(), (from..=until).contains(&at), "{status:?} at {at}: {violation:?}");
             }
         }
         assert!(good(Expired, int(7, 7), 15).is_some(), "its values are not handed over");
         assert!(good(Present, int(7, 8), 5).is_some() && good(Null, nulls(), 5).is_some());
         let unknown = Shown { age_us: None, ..shown(Present, Some(0), int(7, 7), 50) };
-        assert_eq!(key.shown(&terms, &unknown), None, "nobody knows how old that replica is");
+        assert_eq!(key.check_read(&model, &unknown), None, "nobody knows how old that replica is");
     }
 
     #[test]
-    fn last_values_are_handed_over_where_the_group_says_so() {
-        let terms = terms(OnExpired::ServeLast);
-        let mut key = Lifetime::default();
-        key.answered(&terms, put(0, 1, Gives::Both(7), 0), false);
-        assert_eq!(key.shown(&terms, &shown(ValueStatus::Expired, Some(0), int(7, 7), 15)), None);
-        assert!(key.shown(&terms, &shown(ValueStatus::Expired, Some(0), nulls(), 15)).is_some());
-        assert!(key.shown(&terms, &shown(ValueStatus::Expired, Some(1), int(7, 7), 15)).is_some());
+    fn serve_last_returns_the_values_of_an_expired_row() {
+        let model = model(OnExpired::ServeLast);
+        let mut key = KeyModel::default();
+        key.apply_write(&model, put(0, 1, PutValues::Both(7), 0), false);
+        assert_eq!(key.check_read(&model, &shown(ValueStatus::Expired, Some(0), int(7, 7), 15)), None);
+        assert!(key.check_read(&model, &shown(ValueStatus::Expired, Some(0), nulls(), 15)).is_some());
+        assert!(key.check_read(&model, &shown(ValueStatus::Expired, Some(1), int(7, 7), 15)).is_some());
     }
 
     #[test]
     fn ties_go_by_sequence_and_nothing_older_comes_back_while_the_newer_is_remembered() {
-        let terms = terms(OnExpired::Expire);
-        let mut key = Lifetime::default();
-        assert!(key.answered(&terms, put(5, 5, Gives::Both(1), 5), true).is_some(), "there is nothing newer");
-        key.answered(&terms, put(5, 5, Gives::Both(1), 5), false);
-        assert!(key.clone().answered(&terms, put(5, 4, Gives::Both(2), 6), false).is_some(), "a lower sequence");
-        assert_eq!(key.clone().answered(&terms, put(5, 4, Gives::Both(2), 6), true), None);
-        assert_eq!(key.clone().answered(&terms, put(5, 6, Gives::Both(2), 6), false), None);
-        assert!(key.clone().answered(&terms, put(5, 6, Gives::Both(2), 6), true).is_some());
-        key.answered(&terms, put(6, 1, Gives::Nothing, 6), false);
-        assert!(key.clone().answered(&terms, put(5, 9, Gives::Both(3), 13), false).is_some(), "the deletion stands");
-        assert_eq!(key.clone().answered(&terms, put(5, 9, Gives::Both(3), 17), false), None, "it may be forgotten");
-        assert_eq!(key.shown(&terms, &shown(ValueStatus::NotFound, None, nulls(), 7)), None);
-        assert!(key.shown(&terms, &shown(ValueStatus::Present, Some(5), int(1, 1), 7)).is_some());
+        let model = model(OnExpired::Expire);
+        let mut key = KeyModel::default();
+        assert!(key.apply_write(&model, put(5, 5, PutValues::Both(1), 5), true).is_some(), "there is nothing newer");
+        key.apply_write(&model, put(5, 5, PutValues::Both(1), 5), false);
+        assert!(key.clone().apply_write(&model, put(5, 4, PutValues::Both(2), 6), false).is_some(), "a lower sequence");
+        assert_eq!(key.clone().apply_write(&model, put(5, 4, PutValues::Both(2), 6), true), None);
+        assert_eq!(key.clone().apply_write(&model, put(5, 6, PutValues::Both(2), 6), false), None);
+        assert!(key.clone().apply_write(&model, put(5, 6, PutValues::Both(2), 6), true).is_some());
+        key.apply_write(&model, put(6, 1, PutValues::Nothing, 6), false);
+        assert!(
+            key.clone().apply_write(&model, put(5, 9, PutValues::Both(3), 13), false).is_some(),
+            "the deletion stands"
+        );
+        assert_eq!(
+            key.clone().apply_write(&model, put(5, 9, PutValues::Both(3), 17), false),
+            None,
+            "it may be forgotten"
+        );
+        assert_eq!(key.check_read(&model, &shown(ValueStatus::NotFound, None, nulls(), 7)), None);
+        assert!(key.check_read(&model, &shown(ValueStatus::Present, Some(5), int(1, 1), 7)).is_some());
     }
 
     #[test]
-    fn what_has_expired_does_not_come_back_as_part_of_a_newer_row() {
-        let terms = terms(OnExpired::Expire);
-        let mut key = Lifetime::default();
-        key.answered(&terms, put(0, 1, Gives::Both(7), 0), false);
-        key.answered(&terms, put(5, 2, Gives::First(8), 5), false);
+    fn an_expired_value_does_not_return_in_a_newer_row() {
+        let model = model(OnExpired::Expire);
+        let mut key = KeyModel::default();
+        key.apply_write(&model, put(0, 1, PutValues::Both(7), 0), false);
+        key.apply_write(&model, put(5, 2, PutValues::First(8), 5), false);
         let second = |at: i64| {
             [Value::Int(7), Value::Null].map(|second| {
                 let values = [Value::Int(8), second];
-                key.shown(&terms, &shown(ValueStatus::Present, Some(5), values, at)).is_none()
+                key.check_read(&model, &shown(ValueStatus::Present, Some(5), values, at)).is_none()
             })
         };
         assert_eq!([6, 10, 13].map(second), [[true, false], [true, true], [false, true]]);
     }
 
     #[test]
-    fn an_event_that_comes_late_gives_what_no_newer_one_has_given() {
-        let terms = terms(OnExpired::ServeLast);
-        let mut key = Lifetime::default();
-        key.answered(&terms, put(5, 1, Gives::First(8), 5), false);
-        assert!(key.clone().answered(&terms, put(3, 2, Gives::First(7), 6), false).is_some());
+    fn a_late_event_sets_the_features_that_no_newer_event_has_set() {
+        let model = model(OnExpired::ServeLast);
+        let mut key = KeyModel::default();
+        key.apply_write(&model, put(5, 1, PutValues::First(8), 5), false);
+        assert!(key.clone().apply_write(&model, put(3, 2, PutValues::First(7), 6), false).is_some());
         assert!(
-            key.clone().answered(&terms, put(3, 2, Gives::Both(7), 6), true).is_some(),
+            key.clone().apply_write(&model, put(3, 2, PutValues::Both(7), 6), true).is_some(),
             "nobody has given a second"
         );
-        assert_eq!(key.answered(&terms, put(3, 2, Gives::Both(7), 6), false), None);
-        let present = |key: &Lifetime, values| key.shown(&terms, &shown(ValueStatus::Present, Some(5), values, 7));
+        assert_eq!(key.apply_write(&model, put(3, 2, PutValues::Both(7), 6), false), None);
+        let present = |key: &KeyModel, values| key.check_read(&model, &shown(ValueStatus::Present, Some(5), values, 7));
         assert_eq!(present(&key, int(8, 7)), None);
         assert!(present(&key, [Value::Int(8), Value::Null]).is_some() && present(&key, int(7, 7)).is_some());
-        assert_eq!(key.answered(&terms, put(4, 3, Gives::Nothing, 6), false), None);
+        assert_eq!(key.apply_write(&model, put(4, 3, PutValues::Nothing, 6), false), None);
         assert_eq!(present(&key, [Value::Int(8), Value::Null]), None, "the delete is newer than the second");
-        assert!(key.answered(&terms, put(3, 4, Gives::Both(6), 6), false).is_some());
-        assert!(!key.is_lost());
-        key.answered(&terms, put(30, 5, Gives::First(9), 30), false);
-        assert!(key.is_lost(), "what stood may have been swept");
+        assert!(key.apply_write(&model, put(3, 4, PutValues::Both(6), 6), false).is_some());
+        assert!(!key.is_unknown());
+        key.apply_write(&model, put(30, 5, PutValues::First(9), 30), false);
+        assert!(key.is_unknown(), "what stood may have been swept");
     }
 }

@@ -2,17 +2,17 @@
 //! in its log that it cannot decode.
 
 /// Checks that `node`, which supports cluster versions up to `max_version`, supports the version `cluster`.
-pub fn judge(node: u64, speaks: u32, cluster: u32) -> Option<String> {
-    (cluster > speaks).then(|| {
-        format!("the cluster is at version {cluster}, and node {node} runs a program that speaks up to {speaks}")
+pub fn check(node: u64, max_version: u32, cluster: u32) -> Option<String> {
+    (cluster > max_version).then(|| {
+        format!("the cluster is at version {cluster}, and node {node} runs a program that speaks up to {max_version}")
     })
 }
 
 /// Checks that a replica on `node` has not failed because of a command that it cannot decode.
-pub fn judge_trouble(node: u64, trouble: &str) -> Option<String> {
-    trouble
+pub fn check_failure(node: u64, failure: &str) -> Option<String> {
+    failure
         .contains("cannot decode the command")
-        .then(|| format!("node {node} has found a command in its log that it does not understand: {trouble}"))
+        .then(|| format!("node {node} has found a command in its log that it does not understand: {failure}"))
 }
 
 #[cfg(test)]
@@ -21,11 +21,11 @@ mod tests {
 
     #[test]
     fn a_cluster_that_runs_ahead_of_a_node_is_seen() {
-        assert_eq!((judge(1, 1, 1), judge(1, 2, 1)), (None, None));
-        assert!(judge(1, 1, 2).is_some());
+        assert_eq!((check(1, 1, 1), check(1, 2, 1)), (None, None));
+        assert!(check(1, 1, 2).is_some());
         let unreadable =
             stoa_raft::ApplyError::Unreadable(stoa_protocol::codec::DecodeError::invalid("a version", 2, 1));
-        assert!(judge_trouble(1, &unreadable.to_string()).is_some());
-        assert_eq!(judge_trouble(1, "an answer of the log is missing"), None);
+        assert!(check_failure(1, &unreadable.to_string()).is_some());
+        assert_eq!(check_failure(1, "an answer of the log is missing"), None);
     }
 }

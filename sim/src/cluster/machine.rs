@@ -19,7 +19,7 @@ use crate::environment::clock::{SimClock, now};
 use crate::environment::disk::{DiskWatch, SimDisk};
 use crate::environment::net::{Net, SimTransport};
 use crate::environment::trace::Trace;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 /// The purge period of every simulated node.
 pub const PURGE_PERIOD: Duration = Duration::from_secs(60);
@@ -57,24 +57,24 @@ pub struct Machine {
     seed: u64,
     net: Net,
     trace: Trace,
-    chance: Chance,
+    rng: Rng,
     /// The machine's disk.
     pub disk: SimDisk,
     /// Publishes the disk at every start, for workloads that must notice when it is replaced.
     pub current_disk: tokio::sync::watch::Sender<SimDisk>,
     clock: Arc<SimClock>,
-    lives: u64,
-    counted: Vec<Bounds>,
+    start_count: u64,
+    gauges: Vec<Bounds>,
     /// The number of disks that the machine has had.
     disks: u64,
     process: Option<Process>,
-    held: bool,
+    paused: bool,
     node: Arc<Mutex<Started>>,
     /// When and why earlier processes exited by themselves.
-    ends: Vec<(Instant, String)>,
+    exits: Vec<(Instant, String)>,
     /// The exits that faults currently justify, or justified earlier.
-    excuses: Vec<Excuse>,
-    aim: Arc<Mutex<Aim>>,
+    expected_exits: Vec<ExpectedExit>,
+    crash_point_state: Arc<Mutex<CrashPointState>>,
     /// Any loss or corruption of durable data.
     damage: Option<Damage>,
     wake: Arc<Notify>,
@@ -84,7 +84,7 @@ pub struct Machine {
 #[derive(Debug, Clone)]
 pub struct Damage {
     /// A description for the trace.
-    pub what: String,
+    pub description: String,
     /// The incarnation of the damaged data directory.
     pub incarnation: u64,
 }
@@ -92,32 +92,32 @@ pub struct Damage {
 #[derive(Default)]
 struct Started {
     node: Option<Arc<SimNode>>,
-    ended: Option<(Instant, String)>,
+    exit: Option<(Instant, String)>,
 }
 
 /// Permits a node to exit with a certain message, because of a fault.
 #[derive(Debug)]
-struct Excuse {
-    words: &'static str,
+struct ExpectedExit {
+    text: &'static str,
     from: Instant,
     /// The end of the permission. `None` while the fault lasts.
     until: Option<Instant>,
 }
 
 /// Part of the exit message of a node whose disk is full.
-pub const FULL: &str = "the simulated device is full";
+pub const FULL_DISK_MESSAGE: &str = "the simulated device is full";
 /// The file in which the log reserves space for a full disk. If it still exists when a node exits, [`RESERVE_UNUSED`]
 /// is appended to the exit message.
 const RESERVE: &str = "wal/reserve";
-const UNSPENT: &str = "its reserve is not spent";
+const RESERVE_UNUSED: &str = "its reserve is not spent";
 
 /// How long after a fault a node may still exit because of it. The error can wait while the process is starved, paused
 /// or suspended, which lasts up to ten seconds.
-const ENDS_WITHIN: Duration = Duration::from_secs(15);
+const EXIT_GRACE: Duration = Duration::from_secs(15);
 
 /// A disk operation at which a process is to be killed.
 #[derive(Debug, Clone, Copy)]
-pub struct Trap {
+pub struct CrashPoint {
     /// The operation that starts the countdown.
     pub operation: &'static str,
     /// A substring that the operation's path must contain.
@@ -128,25 +128,25 @@ pub struct Trap {
 
 /// The state of a crash point, shared by a machine and its disk hook.
 #[derive(Default)]
-struct Aim {
-    trap: Option<Trap>,
+struct CrashPointState {
+    crash_point: Option<CrashPoint>,
     /// The number of operations until the crash, once the countdown has started.
     left: Option<u64>,
-    sprung: bool,
+    triggered: bool,
     process: Option<Process>,
 }
 
-impl Aim {
+impl CrashPointState {
     /// Kills the process and returns true if this operation triggers the crash point. The operation is then never
     /// performed.
-    fn springs(&mut self, operation: &str, on: &(dyn std::fmt::Display + Sync)) -> bool {
-        let Some(trap) = self.trap else { return false };
-        if self.left.is_none() && operation == trap.operation && on.to_string().contains(trap.on) {
-            self.left = Some(trap.after);
+    fn triggers(&mut self, operation: &str, on: &(dyn std::fmt::Display + Sync)) -> bool {
+        let Some(crash_point) = self.crash_point else { return false };
+        if self.left.is_none() && operation == crash_point.operation && on.to_string().contains(crash_point.on) {
+            self.left = Some(crash_point.after);
         }
         match &mut self.left {
             Some(0) => {
-                (self.trap, self.left, self.sprung) = (None, None, true);
+                (self.crash_point, self.left, self.triggered) = (None, None, true);
                 self.process.take().inspect(Process::kill);
                 true
             }
@@ -160,27 +160,27 @@ impl Aim {
 }
 
 /// The hook of a machine's disk. It traces operations, adds latency to syncs, and triggers crash points.
-struct Watch {
+struct DiskHook {
     name: String,
     trace: Trace,
-    chance: Chance,
-    aim: Arc<Mutex<Aim>>,
+    rng: Rng,
+    crash_point_state: Arc<Mutex<CrashPointState>>,
     wake: Arc<Notify>,
 }
 
 /// A latency longer than any run, so that the operation of a killed process never happens.
 const NEVER: Duration = Duration::from_secs(1 << 32);
 
-impl DiskWatch for Watch {
+impl DiskWatch for DiskHook {
     fn begin(&self, operation: &'static str, on: &(dyn std::fmt::Display + Sync), bytes: usize) -> Duration {
         self.trace.note(format_args!("disk {} {operation} {on} {bytes}", self.name));
-        if self.aim.lock().unwrap_or_else(|e| e.into_inner()).springs(operation, on) {
+        if self.crash_point_state.lock().unwrap_or_else(|e| e.into_inner()).triggers(operation, on) {
             self.trace.note(format_args!("trap of {} springs", self.name));
             self.wake.notify_one();
             return NEVER;
         }
         match operation {
-            "sync" | "sync_dir" => self.chance.between(Duration::from_micros(200), Duration::from_millis(3)),
+            "sync" | "sync_dir" => self.rng.between(Duration::from_micros(200), Duration::from_millis(3)),
             _ => Duration::ZERO,
         }
     }
@@ -195,19 +195,19 @@ impl Machine {
     /// A machine whose node has not started yet.
     pub fn new(options: NodeOptions, seed: u64, net: &Net, trace: &Trace, start: Instant, wake: &Arc<Notify>) -> Self {
         let name = format!("n{}", options.node);
-        let chance = Chance::new(seed, &format!("machine {name}"));
+        let rng = Rng::new(seed, &format!("machine {name}"));
         let drift = drift_ppm_max(&options) as u64;
-        let rate_ppm = chance.below(2 * drift + 1) as i64 - drift as i64;
-        let wall_us = chance.below(2_000_001) as i64 - 1_000_000;
-        let clock = Arc::new(SimClock::new(start, rate_ppm, chance.below(1 << 50), wall_us));
+        let rate_ppm = rng.below(2 * drift + 1) as i64 - drift as i64;
+        let wall_us = rng.below(2_000_001) as i64 - 1_000_000;
+        let clock = Arc::new(SimClock::new(start, rate_ppm, rng.below(1 << 50), wall_us));
         trace.note(format_args!("machine {name} zone {} clock {rate_ppm} ppm {wall_us} us", options.zone));
-        net.know(options.advertise, options.node.0, &options.zone);
-        let aim: Arc<Mutex<Aim>> = Arc::default();
-        let watch = Watch {
+        net.register_address(options.advertise, options.node.0, &options.zone);
+        let crash_point_state: Arc<Mutex<CrashPointState>> = Arc::default();
+        let watch = DiskHook {
             name,
             trace: trace.clone(),
-            chance: Chance::new(seed, &format!("disk n{}", options.node)),
-            aim: aim.clone(),
+            rng: Rng::new(seed, &format!("disk n{}", options.node)),
+            crash_point_state: crash_point_state.clone(),
             wake: wake.clone(),
         };
         Self {
@@ -220,19 +220,19 @@ impl Machine {
             seed,
             net: net.clone(),
             trace: trace.clone(),
-            chance,
+            rng,
             disk: SimDisk::watched(Arc::new(watch)),
             current_disk: tokio::sync::watch::Sender::default(),
             clock,
-            lives: 0,
-            counted: Vec::new(),
+            start_count: 0,
+            gauges: Vec::new(),
             disks: 1,
             process: None,
-            held: false,
+            paused: false,
             node: Arc::default(),
-            ends: Vec::new(),
-            excuses: Vec::new(),
-            aim,
+            exits: Vec::new(),
+            expected_exits: Vec::new(),
+            crash_point_state,
             damage: None,
             wake: wake.clone(),
         }
@@ -254,12 +254,12 @@ impl Machine {
     }
 
     /// The highest cluster version that the installed release supports.
-    pub fn speaks(&self) -> u32 {
+    pub fn max_version(&self) -> u32 {
         self.options.versions.1
     }
 
     /// Installs a release that supports cluster versions up to `version`. The process must be down.
-    pub fn set_speaks(&mut self, version: u32) {
+    pub fn set_max_version(&mut self, version: u32) {
         assert!(!self.is_up(), "node {} runs: a program is not exchanged under it", self.id());
         self.options.versions.1 = version;
     }
@@ -333,12 +333,14 @@ impl Machine {
 
     /// Whether an append has failed, and the disk still has no space beyond the log's reserve.
     pub fn is_disk_full(&self) -> bool {
-        self.disk.room_since_full().is_some_and(|room| room + self.reserved_bytes() <= self.options.wal.reserve_bytes)
+        self.disk
+            .free_bytes_since_full()
+            .is_some_and(|free_bytes| free_bytes + self.reserved_bytes() <= self.options.wal.reserve_bytes)
     }
 
     /// How many times the node's process has been started.
-    pub fn life(&self) -> u64 {
-        self.lives
+    pub fn start_count(&self) -> u64 {
+        self.start_count
     }
 
     /// Whether a process exists, even a paused one.
@@ -347,20 +349,20 @@ impl Machine {
     }
 
     /// Spawns a task in the node's process, if there is one.
-    pub fn spawn(&self, name: &'static str, what: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         if let Some(process) = &self.process {
-            process.spawn(name, what);
+            process.spawn(name, task);
         }
     }
 
     /// Whether the process is paused or suspended.
-    pub fn is_held(&self) -> bool {
-        self.held
+    pub fn is_paused(&self) -> bool {
+        self.paused
     }
 
     /// Replaces the clock with one that deviates from true time by `rate_ppm`. Must be called before the first start.
     pub fn set_clock_rate(&mut self, rate_ppm: i64) {
-        assert!(self.lives == 0, "time must not go backward under a node");
+        assert!(self.start_count == 0, "time must not go backward under a node");
         self.clock = Arc::new(SimClock::new(now(), rate_ppm, 0, 0));
     }
 
@@ -377,45 +379,49 @@ impl Machine {
     }
 
     /// When and why any of the node's processes exited by itself.
-    pub fn ends(&self) -> Vec<(Instant, String)> {
-        self.ends.iter().cloned().chain(self.lock().ended.clone()).collect()
+    pub fn exits(&self) -> Vec<(Instant, String)> {
+        self.exits.iter().cloned().chain(self.lock().exit.clone()).collect()
     }
 
     /// When and why the current process exited by itself, if it has.
-    pub fn ended(&self) -> Option<(Instant, String)> {
-        self.lock().ended.clone()
+    pub fn exit(&self) -> Option<(Instant, String)> {
+        self.lock().exit.clone()
     }
 
     /// Whether the node has started, is not paused and has not exited.
     pub fn runs(&self) -> bool {
-        self.is_up() && !self.is_held() && self.node().is_some()
+        self.is_up() && !self.is_paused() && self.node().is_some()
     }
 
     /// Permits the node to exit with a message that contains `text`, until
     /// [`stop_expecting_exit`](Self::stop_expecting_exit).
-    pub fn excuse(&mut self, words: &'static str) {
-        self.excuses.push(Excuse { words, from: now(), until: None });
+    pub fn expect_exit(&mut self, text: &'static str) {
+        self.expected_exits.push(ExpectedExit { text, from: now(), until: None });
     }
 
     /// Records that the fault behind this exit message is over. The permission lasts for a grace period.
-    pub fn end_excuse(&mut self, words: &'static str) {
-        let until = now() + ENDS_WITHIN;
-        let open = self.excuses.iter_mut().filter(|excuse| excuse.words == words && excuse.until.is_none());
-        open.for_each(|excuse| excuse.until = Some(until));
+    pub fn stop_expecting_exit(&mut self, text: &'static str) {
+        let until = now() + EXIT_GRACE;
+        let open = self.expected_exits.iter_mut().filter(|expected| expected.text == text && expected.until.is_none());
+        open.for_each(|expected| expected.until = Some(until));
     }
 
     /// Records that all faults are over. The permissions to exit last for a grace period.
-    pub fn end_excuses(&mut self) {
-        let until = now() + ENDS_WITHIN;
-        self.excuses.iter_mut().for_each(|excuse| excuse.until = excuse.until.or(Some(until)));
+    pub fn stop_expecting_exits(&mut self) {
+        let until = now() + EXIT_GRACE;
+        self.expected_exits.iter_mut().for_each(|expected| expected.until = expected.until.or(Some(until)));
     }
 
-    /// Whether a fault justifies an exit with the message `why` at the time `at`.
-    pub fn is_excused(&self, at: Instant, why: &str) -> bool {
-        let holds = |excuse: &Excuse| excuse.from <= at && excuse.until.is_none_or(|until| at <= until);
+    /// Whether a fault justifies an exit with the message `reason` at the time `at`.
+    pub fn is_exit_expected(&self, at: Instant, reason: &str) -> bool {
+        let is_in_force =
+            |expected: &ExpectedExit| expected.from <= at && expected.until.is_none_or(|until| at <= until);
         // A full disk does not justify an exit until the node has used its reserve.
-        let unspent = |excuse: &Excuse| excuse.words == FULL && why.contains(UNSPENT);
-        self.excuses.iter().any(|excuse| why.contains(excuse.words) && holds(excuse) && !unspent(excuse))
+        let has_reserve =
+            |expected: &ExpectedExit| expected.text == FULL_DISK_MESSAGE && reason.contains(RESERVE_UNUSED);
+        self.expected_exits
+            .iter()
+            .any(|expected| reason.contains(expected.text) && is_in_force(expected) && !has_reserve(expected))
     }
 
     /// Any loss or corruption of durable data on this machine.
@@ -424,9 +430,9 @@ impl Machine {
     }
 
     /// Records damage to the data directory `incarnation`. The operator may have to rebuild the node.
-    pub fn set_damage(&mut self, what: String, incarnation: u64) {
-        self.trace.note(format_args!("damage n{} {what}", self.id()));
-        self.damage = Some(Damage { what, incarnation });
+    pub fn set_damage(&mut self, description: String, incarnation: u64) {
+        self.trace.note(format_args!("damage n{} {description}", self.id()));
+        self.damage = Some(Damage { description, incarnation });
     }
 
     /// Records that the suspected damage has lost nothing.
@@ -445,25 +451,25 @@ impl Machine {
     }
 
     /// Sets the disk operation at which the process is killed. `None` cancels it.
-    pub fn set_trap(&self, trap: Option<Trap>) {
-        let mut aim = self.aim.lock().unwrap_or_else(|e| e.into_inner());
-        (aim.trap, aim.left) = (trap, None);
+    pub fn set_crash_point(&self, crash_point: Option<CrashPoint>) {
+        let mut crash_point_state = self.crash_point_state.lock().unwrap_or_else(|e| e.into_inner());
+        (crash_point_state.crash_point, crash_point_state.left) = (crash_point, None);
     }
 
     /// The gauges of bounded resources of every process so far, oldest first. They include peaks that no sample saw
     /// before a crash.
-    pub fn counted(&self) -> &[Bounds] {
-        &self.counted
+    pub fn gauges(&self) -> &[Bounds] {
+        &self.gauges
     }
 
     /// Whether a crash point is set.
-    pub fn is_trapped(&self) -> bool {
-        self.aim.lock().unwrap_or_else(|e| e.into_inner()).trap.is_some()
+    pub fn has_crash_point(&self) -> bool {
+        self.crash_point_state.lock().unwrap_or_else(|e| e.into_inner()).crash_point.is_some()
     }
 
     /// Whether a crash point has triggered since the last call.
-    pub fn take_sprung(&self) -> bool {
-        std::mem::take(&mut self.aim.lock().unwrap_or_else(|e| e.into_inner()).sprung)
+    pub fn take_triggered(&self) -> bool {
+        std::mem::take(&mut self.crash_point_state.lock().unwrap_or_else(|e| e.into_inner()).triggered)
     }
 
     /// Starts a process of the node, unless the machine [is off](Self::is_off).
@@ -473,20 +479,20 @@ impl Machine {
             return;
         }
         assert!(!self.is_up(), "node {} runs already", self.id());
-        self.lives += 1;
-        let (id, life) = (self.id(), self.lives);
-        self.trace.note(format_args!("start n{id} life {life}"));
+        self.start_count += 1;
+        let (id, start_count) = (self.id(), self.start_count);
+        self.trace.note(format_args!("start n{id} life {start_count}"));
         let process = Process::named(&format!("n{id}"));
-        self.aim.lock().unwrap_or_else(|e| e.into_inner()).process = Some(process.clone());
+        self.crash_point_state.lock().unwrap_or_else(|e| e.into_inner()).process = Some(process.clone());
         let started: Arc<Mutex<Started>> = Arc::default();
         self.node = started.clone();
         let bounds = Bounds::default();
-        self.counted.push(bounds.clone());
+        self.gauges.push(bounds.clone());
         let world = World {
             disk: self.disk.clone(),
             transport: self.net.transport(&format!("n{id}"), self.zone(), PeerIdentity::Node(id)),
             clock: self.clock.clone() as Arc<dyn Clock>,
-            entropy: Arc::new(Chance::new(self.seed, &format!("node {id} life {life}"))),
+            entropy: Arc::new(Rng::new(self.seed, &format!("node {id} life {start_count}"))),
             bounds: bounds.clone(),
         };
         let agent = self.remote.as_ref().map(|remote| AgentHost::new(&self.options, &world, remote));
@@ -495,7 +501,7 @@ impl Machine {
         process.spawn("node", async move {
             let set = |change: &dyn Fn(&mut Started)| change(&mut started.lock().unwrap_or_else(|e| e.into_inner()));
             let (addr, zone) = (options.advertise, options.zone.clone());
-            let why: String = match start_node(options, world).await {
+            let reason: String = match start_node(options, world).await {
                 Ok(node) => {
                     trace.note(format_args!("serves n{id}"));
                     node.set_purge_period(PURGE_PERIOD);
@@ -512,9 +518,9 @@ impl Machine {
                 Err(error) => error.to_string(),
             };
             let reserve = disk.paths().iter().any(|path| path == Path::new(RESERVE));
-            let why = if reserve { format!("{why}; {UNSPENT}") } else { why };
-            trace.note(format_args!("ended n{id} {why}"));
-            set(&|started| *started = Started { node: None, ended: Some((now(), why.clone())) });
+            let reason = if reserve { format!("{reason}; {RESERVE_UNUSED}") } else { reason };
+            trace.note(format_args!("ended n{id} {reason}"));
+            set(&|started| *started = Started { node: None, exit: Some((now(), reason.clone())) });
             // An exit ends all tasks of the process, including this one.
             net.close(addr);
             of_node.kill();
@@ -523,42 +529,42 @@ impl Machine {
     }
 
     /// Kills the process, if there is one, and simulates the effect on the disk.
-    pub fn crash(&mut self, how: Crash) {
+    pub fn crash(&mut self, crash_kind: Crash) {
         let Some(process) = self.process.take() else {
             // Even without a process, a power loss drops the unsynced data of the previous one.
-            if how == Crash::Power {
-                self.trace.note(format_args!("crash n{} {how:?}", self.id()));
-                self.disk.crash(&mut |n| self.chance.below(n));
+            if crash_kind == Crash::Power {
+                self.trace.note(format_args!("crash n{} {crash_kind:?}", self.id()));
+                self.disk.crash(&mut |n| self.rng.below(n));
             }
             return;
         };
-        self.held = false;
-        self.trace.note(format_args!("crash n{} {how:?}", self.id()));
+        self.paused = false;
+        self.trace.note(format_args!("crash n{} {crash_kind:?}", self.id()));
         self.net.close(self.addr());
         process.kill();
-        let ended = self.lock().ended.take();
-        self.ends.extend(ended);
+        let exit = self.lock().exit.take();
+        self.exits.extend(exit);
         self.node = Arc::default();
-        match how {
+        match crash_kind {
             Crash::Process => self.disk.kill(),
-            Crash::Power => self.disk.crash(&mut |n| self.chance.below(n)),
+            Crash::Power => self.disk.crash(&mut |n| self.rng.below(n)),
         }
     }
 
     /// Replaces the disk with an empty one. The process must be down.
-    pub fn empty(&mut self) {
+    pub fn install_empty_disk(&mut self) {
         assert!(!self.is_up(), "node {} runs", self.id());
         self.disks += 1;
         let name = format!("n{}", self.id());
         self.trace.note(format_args!("empty {name} disk {}", self.disks));
-        let chance = Chance::new(self.seed, &format!("disk {} of {name}", self.disks));
-        let (trace, aim, wake) = (self.trace.clone(), self.aim.clone(), self.wake.clone());
-        self.disk = SimDisk::watched(Arc::new(Watch { name, trace, chance, aim, wake }));
+        let rng = Rng::new(self.seed, &format!("disk {} of {name}", self.disks));
+        let (trace, crash_point_state, wake) = (self.trace.clone(), self.crash_point_state.clone(), self.wake.clone());
+        self.disk = SimDisk::watched(Arc::new(DiskHook { name, trace, rng, crash_point_state, wake }));
     }
 
     /// Pauses the process, as SIGSTOP does.
-    pub fn hold(&mut self) {
-        self.held = self.is_up();
+    pub fn pause(&mut self) {
+        self.paused = self.is_up();
         if let Some(process) = &self.process {
             self.trace.note(format_args!("hold n{}", self.id()));
             process.hold();
@@ -568,7 +574,7 @@ impl Machine {
     /// Pauses the process and its monotonic clock, as a machine suspension does. Sleeps continue with their remaining
     /// time afterwards.
     pub fn suspend(&mut self) {
-        self.held = self.is_up();
+        self.paused = self.is_up();
         if let Some(process) = &self.process {
             self.trace.note(format_args!("suspend n{}", self.id()));
             process.suspend();
@@ -576,8 +582,8 @@ impl Machine {
     }
 
     /// Resumes a paused or suspended process.
-    pub fn go_on(&mut self) {
-        if !std::mem::take(&mut self.held) {
+    pub fn resume(&mut self) {
+        if !std::mem::take(&mut self.paused) {
             return;
         }
         if let Some(process) = &self.process {
@@ -587,7 +593,7 @@ impl Machine {
     }
 
     /// Resumes a paused process at the time `at`, in the background.
-    pub fn go_on_at(&self, at: Instant) -> JoinHandle<()> {
+    pub fn resume_at(&self, at: Instant) -> JoinHandle<()> {
         let (process, trace, id) = (self.process.clone(), self.trace.clone(), self.id());
         spawn_unwatched(async move {
             tokio::time::sleep_until(at).await;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use stoa_protocol::NodeId;
 use stoa_protocol::message::ReplaceNode;
 
-use crate::checkers::Broken;
+use crate::checkers::Violation;
 
 /// What the operator did.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -19,23 +19,23 @@ pub struct MoveCounts {
     /// Nodes that lost their disks.
     pub lost: u64,
     /// Nodes whose rebuild the operator has started.
-    pub given_up: u64,
+    pub rebuilds: u64,
 }
 
 impl std::ops::AddAssign for MoveCounts {
     fn add_assign(&mut self, more: Self) {
-        let Self { begun, refused, aborted, lost, given_up } = more;
+        let Self { begun, refused, aborted, lost, rebuilds } = more;
         self.begun += begun;
         self.refused += refused;
         self.aborted += aborted;
         self.lost += lost;
-        self.given_up += given_up;
+        self.rebuilds += rebuilds;
     }
 }
 
 /// The state that the operator and the world share. Clones refer to the same state.
 #[derive(Clone, Default)]
-pub struct Desk {
+pub struct OperatorState {
     inner: Arc<Mutex<Inner>>,
 }
 
@@ -44,10 +44,10 @@ pub(crate) struct Inner {
     /// A node that awaits its rebuild, and the incarnation of its lost disk.
     pub lost: Option<ReplaceNode>,
     pub counts: MoveCounts,
-    pub broken: Vec<Broken>,
+    pub violations: Vec<Violation>,
 }
 
-impl Desk {
+impl OperatorState {
     /// Tells the operator that a node has lost its disk.
     pub fn lose(&self, node: u64, incarnation: u64) {
         let mut inner = self.lock();
@@ -71,8 +71,8 @@ impl Desk {
     }
 
     /// The violations that the operator has found.
-    pub fn broken(&self) -> Vec<Broken> {
-        self.lock().broken.clone()
+    pub fn violations(&self) -> Vec<Violation> {
+        self.lock().violations.clone()
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Inner> {

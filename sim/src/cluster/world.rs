@@ -19,20 +19,20 @@ use stoa_raft::wal::WalOptions;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::checkers::Broken;
+use crate::checkers::Violation;
 use crate::checkers::digests::Digests;
 use crate::checkers::voter_sets;
-use crate::cluster::machine::{Crash, Machine, Trap};
+use crate::cluster::machine::{Crash, CrashPoint, Machine};
 use crate::cluster::observer::Observer;
-use crate::cluster::operator_state::Desk;
+use crate::cluster::operator_state::OperatorState;
 use crate::cluster::placement::{self, Placement, PlacementCounts};
 use crate::cluster::repair::{finish_upgrade, rebuild};
 use crate::environment::clock::{SimClock, now};
-use crate::environment::links::{Effect, Ends, Links, Rule};
+use crate::environment::links::{Effect, Links, Rule, Selector};
 use crate::environment::net::{Net, SimTransport};
 use crate::environment::trace::Trace;
 use crate::plan::{FaultKind, Plan};
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 /// The names of the zones.
 pub const ZONES: [&str; 3] = ["a", "b", "c"];
@@ -40,7 +40,7 @@ const CLUSTER: ClusterId = ClusterId(0x51);
 /// The delay before the simulated supervisor restarts a process that has exited.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 /// The interval at which replicas are sampled and compared.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const SAMPLE_EVERY: Duration = Duration::from_millis(200);
 
 /// The production client on the simulated network.
 pub type SimClient = Client<SimTransport>;
@@ -60,19 +60,19 @@ pub struct World {
     /// Runs the replication checkers.
     pub observer: Observer,
     /// The state that is shared with the simulated operator.
-    pub desk: Desk,
+    pub operator_state: OperatorState,
     /// Present once a run with automatic placement has formed its cluster.
     pub(crate) placement: Option<Placement>,
     /// What automatic placement and its administrator did.
     pub placement_counts: PlacementCounts,
     /// The violations that the world itself, its faults and its scripts have found.
-    pub broken: Vec<Broken>,
+    pub violations: Vec<Violation>,
     /// How many requested leadership transfers were started, by kind of fault.
-    pub asked: Arc<Mutex<BTreeMap<FaultKind, u64>>>,
+    pub transfers_started: Arc<Mutex<BTreeMap<FaultKind, u64>>>,
     /// How many crash points have triggered, by kind of fault.
-    pub sprung: BTreeMap<FaultKind, u64>,
+    pub triggered: BTreeMap<FaultKind, u64>,
     /// By machine index: the fault that set a crash point, and the kind of crash that follows it.
-    traps: BTreeMap<usize, (FaultKind, Crash)>,
+    crash_points: BTreeMap<usize, (FaultKind, Crash)>,
     /// The gauges of every client that was ever created, including those that are gone.
     clients: Clients,
     addrs: Addrs,
@@ -95,8 +95,10 @@ impl World {
         if plan.faults.iter().any(|kind| kind.stops_clocks()) {
             observer.ignore_leases();
         }
-        let judges = observer.clone();
-        net.see_answers(Arc::new(move |node, at, request, answer| judges.answered(node, at, request, answer)));
+        let watcher = observer.clone();
+        net.set_response_hook(Arc::new(move |node, at, request, answer| {
+            watcher.on_response(node, at, request, answer)
+        }));
         let mut world = Self {
             placement: None,
             placement_counts: PlacementCounts { runs: plan.placement.into(), ..PlacementCounts::default() },
@@ -106,11 +108,11 @@ impl World {
             machines: Vec::new(),
             digests: Digests::default(),
             observer,
-            desk: Desk::default(),
-            broken: Vec::new(),
-            asked: Arc::default(),
-            sprung: BTreeMap::new(),
-            traps: BTreeMap::new(),
+            operator_state: OperatorState::default(),
+            violations: Vec::new(),
+            transfers_started: Arc::default(),
+            triggered: BTreeMap::new(),
+            crash_points: BTreeMap::new(),
             clients: Clients::default(),
             addrs: Addrs::default(),
             wake: Arc::default(),
@@ -138,7 +140,7 @@ impl World {
         let last = self.machines.last().map_or(0, Machine::id);
         let id = (last + 1..=last + 3).find(|id| zone(*id) == in_zone).expect("zones take turns");
         let mut machine = self.new_machine(id);
-        machine.set_speaks(SPOKEN_VERSIONS.1);
+        machine.set_max_version(SPOKEN_VERSIONS.1);
         machine.set_seeds(self.seeds_for(id));
         machine.start();
         self.machines.push(machine);
@@ -165,10 +167,11 @@ impl World {
     }
 
     /// Records a violation, unless this checker has reported one already.
-    pub(crate) fn report(&mut self, judge: &'static str, what: Option<String>) {
-        if let Some(what) = what.filter(|_| self.broken.iter().all(|broken| broken.judge != judge)) {
-            self.trace.note(format_args!("broken, {judge}: {what}"));
-            self.broken.push(Broken { judge, what });
+    pub(crate) fn report(&mut self, checker: &'static str, message: Option<String>) {
+        if let Some(message) = message.filter(|_| self.violations.iter().all(|violation| violation.checker != checker))
+        {
+            self.trace.note(format_args!("broken, {checker}: {message}"));
+            self.violations.push(Violation { checker, message });
         }
     }
 
@@ -178,37 +181,37 @@ impl World {
         self.net.links(Links::heal);
         self.supervise();
         for machine in &mut self.machines {
-            machine.set_trap(None);
+            machine.set_crash_point(None);
             machine.disk.heal();
             machine.clock().heal();
-            machine.end_excuses();
-            machine.go_on();
+            machine.stop_expecting_exits();
+            machine.resume();
             machine.start_if_down();
         }
         finish_upgrade(self);
         self.placement.iter_mut().for_each(Placement::finish);
         // Rebuild a machine whose damage has not been handled yet, as an operator would.
         let damaged = self.machines.iter().position(|machine| machine.damage().is_some());
-        damaged.into_iter().for_each(|at| rebuild(self, at));
+        damaged.into_iter().for_each(|index| rebuild(self, index));
     }
 
     /// Sets a crash point on a machine, on behalf of a fault.
-    pub fn set_trap(&mut self, at: usize, kind: FaultKind, trap: Trap, how: Crash) {
-        self.machines[at].set_trap(Some(trap));
-        self.traps.insert(at, (kind, how));
+    pub fn set_crash_point(&mut self, index: usize, kind: FaultKind, crash_point: CrashPoint, crash_kind: Crash) {
+        self.machines[index].set_crash_point(Some(crash_point));
+        self.crash_points.insert(index, (kind, crash_kind));
     }
 
     /// Crashes machines whose crash point has triggered. Like a supervisor, also restarts processes whose exit a fault
     /// justifies, after a delay.
     fn supervise(&mut self) {
-        for (at, machine) in self.machines.iter_mut().enumerate() {
-            if machine.take_sprung() {
-                let (kind, how) = self.traps.get(&at).copied().expect("a trap was set for a fault");
-                *self.sprung.entry(kind).or_default() += 1;
-                machine.crash(how);
+        for (index, machine) in self.machines.iter_mut().enumerate() {
+            if machine.take_triggered() {
+                let (kind, crash_kind) = self.crash_points.get(&index).copied().expect("a trap was set for a fault");
+                *self.triggered.entry(kind).or_default() += 1;
+                machine.crash(crash_kind);
             }
-            let Some((since, why)) = machine.ended() else { continue };
-            if machine.is_excused(since, &why) && now() >= since + RESTART_AFTER {
+            let Some((since, reason)) = machine.exit() else { continue };
+            if machine.is_exit_expected(since, &reason) && now() >= since + RESTART_AFTER {
                 machine.crash(Crash::Process);
                 machine.start();
             }
@@ -217,30 +220,30 @@ impl World {
 
     /// Connects client `number`. Clients are assigned to zones round-robin.
     pub async fn client(&self, number: usize) -> Result<SimClient, stoa_client::ConnectError> {
-        self.door().client(number, 0).await
+        self.client_factory().client(number, 0).await
     }
 
     /// Like [`client`](Self::client), as the given principal.
     pub async fn client_as(&self, number: usize, principal: &str) -> Result<SimClient, stoa_client::ConnectError> {
-        self.door().client_as(number, 0, principal).await
+        self.client_factory().client_as(number, 0, principal).await
     }
 
     /// A factory that can connect clients without borrowing the world.
-    pub fn door(&self) -> Door {
+    pub fn client_factory(&self) -> ClientFactory {
         let seeds = self.addrs.clone();
         let (net, clients) = (self.net.clone(), self.clients.clone());
-        Door { net, seeds, seed: self.plan.seed, start: self.start, clients }
+        ClientFactory { net, seeds, seed: self.plan.seed, start: self.start, clients }
     }
 
     /// Checks the bounded resources of every node process and client that has ever run.
-    pub fn judge_bounds(&self) {
+    pub fn check_bounds(&self) {
         for machine in &self.machines {
-            for (life, bounds) in (1..).zip(machine.counted()) {
-                self.observer.judge_bounds(&format!("node {} in life {life}", machine.id()), &bounds.table());
+            for (start_count, bounds) in (1..).zip(machine.gauges()) {
+                self.observer.check_bounds(&format!("node {} in life {start_count}", machine.id()), &bounds.table());
             }
         }
-        for (whose, bounds) in self.clients.lock().unwrap_or_else(|e| e.into_inner()).iter() {
-            self.observer.judge_bounds(whose, &bounds.table());
+        for (owner, bounds) in self.clients.lock().unwrap_or_else(|e| e.into_inner()).iter() {
+            self.observer.check_bounds(owner, &bounds.table());
         }
     }
 
@@ -256,7 +259,7 @@ impl World {
             tokio::select! {
                 biased;
                 () = self.wake.notified() => {}
-                () = tokio::time::sleep(LOOK_EVERY.min(end - now())) => self.compare(),
+                () = tokio::time::sleep(SAMPLE_EVERY.min(end - now())) => self.compare(),
             }
             self.supervise();
             if let Some(mut placement) = self.placement.take() {
@@ -274,70 +277,70 @@ impl World {
             tokio::select! {
                 biased;
                 output = &mut future => return output,
-                () = self.pass(LOOK_EVERY) => {}
+                () = self.pass(SAMPLE_EVERY) => {}
             }
         }
     }
 
     /// Cuts a client off from all zones but its own. Returns the IDs of the rules, for
     /// [`remove_rules`](Self::remove_rules).
-    pub fn keep_in_zone(&self, client: usize) -> Vec<u64> {
+    pub fn confine_to_zone(&self, client: usize) -> Vec<u64> {
         let own = ZONES[client % ZONES.len()];
         let rule = |zone: &&str| Rule {
-            of: FaultKind::CutZone,
-            from: Ends::Process(format!("c{client}")),
-            to: Ends::Zone((*zone).into()),
+            fault: FaultKind::CutZone,
+            from: Selector::Process(format!("c{client}")),
+            to: Selector::Zone((*zone).into()),
             effect: Effect::Cut,
         };
         let rules: Vec<Rule> = ZONES.iter().filter(|zone| **zone != own).map(rule).collect();
-        let mut laid = Vec::new();
-        self.net.links(|links| laid = rules.into_iter().map(|rule| links.add(rule)).collect());
-        laid
+        let mut rule_ids = Vec::new();
+        self.net.links(|links| rule_ids = rules.into_iter().map(|rule| links.add(rule)).collect());
+        rule_ids
     }
 
     /// Removes link rules.
-    pub fn take_away(&self, rules: Vec<u64>) {
+    pub fn remove_rules(&self, rules: Vec<u64>) {
         self.net.links(|links| rules.iter().for_each(|rule| links.remove(*rule)));
     }
 
     /// Samples all replicas: runs the observer, compares digests at equal positions, and checks the voter sets.
     pub fn compare(&mut self) {
-        self.observer.look(&self.machines);
+        self.observer.sample(&self.machines);
         for machine in &self.machines {
             let Some(node) = machine.node() else { continue };
             for hosted in node.all_hosted() {
                 let partition = hosted.replica.partition();
-                let judged = self.digests.judge(machine.id(), partition, hosted.view.digest());
-                if let Some(what) = judged {
-                    self.broken.push(Broken { judge: "equal digests at equal positions", what });
+                let mismatch = self.digests.check(machine.id(), partition, hosted.view.digest());
+                if let Some(message) = mismatch {
+                    self.violations.push(Violation { checker: "equal digests at equal positions", message });
                 }
             }
         }
-        self.judge_voters();
+        self.check_voters();
     }
 
     /// Checks the membership that each replica reports.
-    fn judge_voters(&mut self) {
+    fn check_voters(&mut self) {
         let zone_of = |node: NodeId| self.machines.iter().find(|m| m.id() == node.0).map(|m| m.zone().to_owned());
         let mut found = Vec::new();
         for node in self.machines.iter().filter_map(Machine::node) {
             let groups = node.all_hosted().into_iter().map(|h| (h.replica.partition(), h.replica.members()));
             let root = node.root_replica().map(|root| (ROOT_PARTITION, root.members()));
             for (partition, members) in groups.chain(root) {
-                found.extend(voter_sets::judge(partition, &members, zone_of));
+                found.extend(voter_sets::check(partition, &members, zone_of));
             }
         }
-        for what in found {
-            let broken = Broken { judge: "a voter in each of three zones", what };
-            if !self.broken.contains(&broken) {
-                self.broken.push(broken);
+        for message in found {
+            let violation = Violation { checker: "a voter in each of three zones", message };
+            if !self.violations.contains(&violation) {
+                self.violations.push(violation);
             }
         }
     }
 
     /// Describes an unfinished move, if there is one: a planned move or repartition, a joint configuration, a learner,
     /// or a node that is not registered with its current data directory.
-    pub fn moving(&self) -> Option<String> {
+    pub fn unfinished_move(&self) -> Option<String> {
         for machine in self.members() {
             let Some(node) = machine.node() else { return Some(format!("node {} does not run", machine.id())) };
             let state = node.state();
@@ -354,7 +357,7 @@ impl World {
                 let hosts: Vec<_> = hosts.collect();
                 return Some(format!("node {} knows of {moved:?}; {}", machine.id(), hosts.join("; ")));
             }
-            if let Some(repartition) = state.unended().find(|of| !of.has_switched()) {
+            if let Some(repartition) = state.unended().find(|repartition| !repartition.has_switched()) {
                 return Some(format!("node {} knows of {repartition:?}", machine.id()));
             }
             if state.map.node(node.info().id) != Some(node.info()) {
@@ -375,8 +378,8 @@ impl World {
     }
 
     /// Describes a node whose cluster version is still below what all releases support, if there is one.
-    pub fn behind(&self) -> Option<String> {
-        let common = self.machines.iter().map(Machine::speaks).min()?;
+    pub fn outdated_node(&self) -> Option<String> {
+        let common = self.machines.iter().map(Machine::max_version).min()?;
         let nodes = self.members().filter_map(Machine::node);
         let mut behind = nodes.filter(|node| node.state().cluster_version < common);
         behind.next().map(|node| {
@@ -391,26 +394,31 @@ impl World {
     }
 
     /// Describes the status of all replicas, for violation messages.
-    pub fn leadership(&self) -> String {
-        let mut said = Vec::new();
+    pub fn describe_replicas(&self) -> String {
+        let mut descriptions = Vec::new();
         for node in self.machines.iter().filter_map(Machine::node) {
-            let of = |standing, members, trouble: Option<_>| {
+            let describe = |standing, members, trouble: Option<_>| {
                 format!("node {}: {standing:?} {members:?} {}", node.info().id, trouble.unwrap_or_default())
             };
             let partitions = node.all_hosted();
-            said.extend(partitions.iter().map(|h| of(h.replica.standing(), h.replica.members(), h.replica.trouble())));
-            let status = node.status();
-            let out = status.replicas.iter().filter(|replica| !replica.trouble.is_empty());
-            said.extend(
-                out.map(|replica| format!("node {}, group {}: {}", node.info().id, replica.partition, replica.trouble)),
+            descriptions.extend(
+                partitions.iter().map(|h| describe(h.replica.standing(), h.replica.members(), h.replica.trouble())),
             );
-            said.extend(node.root_replica().map(|root| of(root.standing(), root.members(), root.trouble())));
+            let status = node.status();
+            let failed = status.replicas.iter().filter(|replica| !replica.trouble.is_empty());
+            descriptions.extend(
+                failed.map(|replica| {
+                    format!("node {}, group {}: {}", node.info().id, replica.partition, replica.trouble)
+                }),
+            );
+            descriptions
+                .extend(node.root_replica().map(|root| describe(root.standing(), root.members(), root.trouble())));
         }
-        said.join("; ")
+        descriptions.join("; ")
     }
 
     /// Describes a Raft group without a leader, if there is one. Detecting two leaders is left to the checkers.
-    pub fn leaderless(&self) -> Option<String> {
+    pub fn leaderless_group(&self) -> Option<String> {
         let (mut groups, mut led) = (BTreeSet::new(), BTreeSet::new());
         for node in self.members().filter_map(Machine::node) {
             let hosted = node.all_hosted();
@@ -425,11 +433,11 @@ impl World {
     }
 
     /// Describes a difference between the metadata replicas or the nodes' copies of the metadata, if there is one.
-    fn root_unequal(&self) -> Option<String> {
+    fn metadata_difference(&self) -> Option<String> {
         let nodes: Vec<_> = self.members().filter_map(Machine::node).collect();
         let roots: Vec<_> = nodes.iter().filter_map(|node| node.root_replica()).collect();
-        if let Some(why) = roots.iter().find_map(|root| root.trouble()) {
-            return Some(format!("a replica of the root group is in trouble: {why}"));
+        if let Some(reason) = roots.iter().find_map(|root| root.trouble()) {
+            return Some(format!("a replica of the root group is in trouble: {reason}"));
         }
         let applied: Vec<_> = roots.iter().map(|root| root.standing().applied).collect();
         let versions: Vec<_> = nodes.iter().map(|node| node.map_version()).collect();
@@ -440,7 +448,7 @@ impl World {
 
     /// Describes why the replicas have not converged. Returns `None` if all of them are running, caught up and
     /// identical.
-    pub fn unequal(&self) -> Option<String> {
+    pub fn unconverged_replica(&self) -> Option<String> {
         let mut seen: BTreeMap<PartitionId, Vec<_>> = BTreeMap::new();
         for machine in self.members() {
             let Some(node) = machine.node() else { return Some(format!("node {} does not run", machine.id())) };
@@ -448,8 +456,8 @@ impl World {
                 return Some(format!("node {}, partition {}: {}", machine.id(), replica.partition, replica.trouble));
             }
             for hosted in node.all_hosted() {
-                if let Some(why) = hosted.replica.trouble() {
-                    return Some(format!("node {}: {why}", machine.id()));
+                if let Some(reason) = hosted.replica.trouble() {
+                    return Some(format!("node {}: {reason}", machine.id()));
                 }
                 if !hosted.replica.is_caught_up() {
                     let status = hosted.replica.status();
@@ -459,40 +467,45 @@ impl World {
             }
         }
         let state = self.members().next()?.node()?.state();
-        let mapped: BTreeSet<_> = state.map.sets.iter().flat_map(|set| &set.partitions).map(|of| of.id).collect();
+        let mapped: BTreeSet<_> =
+            state.map.sets.iter().flat_map(|set| &set.partitions).map(|partition| partition.id).collect();
         if mapped.is_empty() || !seen.keys().eq(&mapped) {
             return Some(format!("partitions {:?} are hosted, and the map has {mapped:?}", seen.keys()));
         }
         let unequal = seen.into_iter().find_map(|(partition, digests)| {
             let equal = digests.len() == ZONES.len() && digests.iter().all(|d| *d == digests[0]);
             let applied: Vec<_> = digests.iter().map(|digest| digest.applied).collect();
-            (!equal).then(|| format!("partition {partition}: replicas at {applied:?}{}", self.troubles(partition)))
+            (!equal).then(|| {
+                format!("partition {partition}: replicas at {applied:?}{}", self.describe_partition(partition))
+            })
         });
-        unequal.or_else(|| self.root_unequal())
+        unequal.or_else(|| self.metadata_difference())
     }
 
     /// Describes the status of a partition on every node, for violation messages.
-    fn troubles(&self, partition: PartitionId) -> String {
-        let mut said = String::new();
+    fn describe_partition(&self, partition: PartitionId) -> String {
+        let mut descriptions = String::new();
         for node in self.machines.iter().filter_map(Machine::node) {
-            let of_it = |replica: &&stoa_protocol::message::ReplicaStatus| replica.partition == partition;
-            if let Some(status) = node.status().replicas.iter().find(of_it) {
+            let is_of_partition = |replica: &&stoa_protocol::message::ReplicaStatus| replica.partition == partition;
+            if let Some(status) = node.status().replicas.iter().find(is_of_partition) {
                 let (node, trouble) = (node.info().id, &status.trouble);
-                said.push_str(&format!("; node {node}: at {} {trouble}", status.applied));
+                descriptions.push_str(&format!("; node {node}: at {} {trouble}", status.applied));
             }
         }
-        said
+        descriptions
     }
 
     /// Reports every exit of a node that no fault justifies.
-    pub fn judge_ends(&mut self) {
+    pub fn check_exits(&mut self) {
         for machine in &self.machines {
-            for (at, why) in machine.ends().into_iter().filter(|(at, why)| !machine.is_excused(*at, why)) {
+            for (at, reason) in
+                machine.exits().into_iter().filter(|(at, reason)| !machine.is_exit_expected(*at, reason))
+            {
                 let after = at - self.start;
-                let what = format!("node {} has ended by itself after {after:?}: {why}", machine.id());
-                let broken = Broken { judge: "a node goes on", what };
-                if !self.broken.contains(&broken) {
-                    self.broken.push(broken);
+                let message = format!("node {} has ended by itself after {after:?}: {reason}", machine.id());
+                let violation = Violation { checker: "a node goes on", message };
+                if !self.violations.contains(&violation) {
+                    self.violations.push(violation);
                 }
             }
         }
@@ -548,7 +561,7 @@ fn options(plan: &Plan, id: u64) -> NodeOptions {
 
 /// Creates clients that are connected to the cluster.
 #[derive(Clone)]
-pub struct Door {
+pub struct ClientFactory {
     net: Net,
     seeds: Addrs,
     seed: u64,
@@ -556,17 +569,17 @@ pub struct Door {
     clients: Clients,
 }
 
-impl Door {
+impl ClientFactory {
     /// Connects client `number`, which has restarted `restarts` times. Clients are assigned to zones round-robin.
-    pub async fn client(&self, number: usize, life: usize) -> Result<SimClient, stoa_client::ConnectError> {
-        self.client_as(number, life, "app").await
+    pub async fn client(&self, number: usize, restarts: usize) -> Result<SimClient, stoa_client::ConnectError> {
+        self.client_as(number, restarts, "app").await
     }
 
     /// Like [`client`](Self::client), as the given principal.
     pub async fn client_as(
         &self,
         number: usize,
-        life: usize,
+        restarts: usize,
         principal: &str,
     ) -> Result<SimClient, stoa_client::ConnectError> {
         let zone = ZONES[number % ZONES.len()];
@@ -574,8 +587,9 @@ impl Door {
         let transport = self.net.transport(&format!("c{number}"), zone, identity);
         let caller = Caller { project: "shop".into(), principal: String::new() };
         let clock: Arc<dyn Clock> = Arc::new(SimClock::new(self.start, 0, number as u64, 0));
-        let purpose = if life == 0 { format!("client {number}") } else { format!("client {number} life {life}") };
-        let entropy = Arc::new(Chance::new(self.seed, &purpose));
+        let purpose =
+            if restarts == 0 { format!("client {number}") } else { format!("client {number} life {restarts}") };
+        let entropy = Arc::new(Rng::new(self.seed, &purpose));
         let bounds = Bounds::default();
         self.clients.lock().unwrap_or_else(|e| e.into_inner()).push((purpose, bounds.clone()));
         let seeds = self.seeds.lock().unwrap_or_else(|e| e.into_inner()).clone();

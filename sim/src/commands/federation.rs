@@ -12,10 +12,10 @@ pub fn federation(seeds: Range<u64>, trace: Option<&Path>) -> std::io::Result<bo
     for seed in seeds {
         let outcome = stoa_sim::federation::run(seed, trace)?;
         println!("seed {seed}: {:?}, trace {:032x}", outcome.counts, outcome.trace.1);
-        for broken in &outcome.broken {
-            println!("  BROKEN, {}: {}", broken.judge, broken.what);
+        for violation in &outcome.violations {
+            println!("  BROKEN, {}: {}", violation.checker, violation.message);
         }
-        if !outcome.broken.is_empty() {
+        if !outcome.violations.is_empty() {
             println!(
                 "  replay: cargo run --release -p stoa-sim -- federation --from {seed} --seeds 1 --trace trace.txt"
             );

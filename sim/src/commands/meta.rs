@@ -11,10 +11,10 @@ pub fn meta(seeds: std::ops::Range<u64>) -> std::io::Result<bool> {
     let mut equal = true;
     for seed in seeds {
         match twice(seed, &dir) {
-            Ok(told) => println!("seed {seed}: {told}"),
-            Err(told) => {
+            Ok(message) => println!("seed {seed}: {message}"),
+            Err(message) => {
                 println!(
-                    "seed {seed}: {told}\nreplay: cargo run --release -p stoa-sim -- meta --from {seed} --seeds 1"
+                    "seed {seed}: {message}\nreplay: cargo run --release -p stoa-sim -- meta --from {seed} --seeds 1"
                 );
                 equal = false;
             }

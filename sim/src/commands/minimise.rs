@@ -1,7 +1,7 @@
 //! `stoa-sim minimise`: shrinks the plan of a failing seed while the same checker still reports a violation.
 
 use stoa_sim::plan::Plan;
-use stoa_sim::run::{Planted, run};
+use stoa_sim::run::{RunHooks, run};
 
 use super::options::Overrides;
 use super::report::replay;
@@ -11,19 +11,19 @@ const RUNS_MAX: u32 = 200;
 
 struct Search {
     seed: u64,
-    judge: &'static str,
+    checker: &'static str,
     runs: u32,
     best: Overrides,
 }
 
 /// Prints the smallest failing plan that it finds. Returns false if the seed does not fail.
 pub fn minimise(seed: u64, given: Overrides) -> std::io::Result<bool> {
-    let Some(judge) = first_judge(given.plan(seed)?)? else {
+    let Some(checker) = first_failed_checker(given.plan(seed)?)? else {
         println!("seed {seed} breaks no promise");
         return Ok(false);
     };
-    println!("seed {seed} breaks a promise: {judge}");
-    let mut search = Search { seed, judge, runs: 1, best: given };
+    println!("seed {seed} breaks a promise: {checker}");
+    let mut search = Search { seed, checker, runs: 1, best: given };
     search.fewer_faults()?;
     search.shorter()?;
     for change in [
@@ -35,7 +35,7 @@ pub fn minimise(seed: u64, given: Overrides) -> std::io::Result<bool> {
         |best| Overrides { clients: Some(1), ..best },
     ] {
         let smaller = change(search.best.clone());
-        search.try_out(smaller)?;
+        search.try_plan(smaller)?;
     }
     // With fewer clients or partitions, more faults may have become unnecessary.
     search.fewer_faults()?;
@@ -48,7 +48,7 @@ impl Search {
         let all = self.best.plan(self.seed)?.faults;
         for kind in &all {
             let left: Vec<_> = self.best.plan(self.seed)?.faults.into_iter().filter(|other| other != kind).collect();
-            self.try_out(self.best.with_faults(&left))?;
+            self.try_plan(self.best.with_faults(&left))?;
         }
         Ok(())
     }
@@ -57,21 +57,21 @@ impl Search {
         loop {
             let seconds = self.best.plan(self.seed)?.chaos.as_secs();
             let shorter = Overrides { chaos_s: Some(seconds * 3 / 4), ..self.best.clone() };
-            if seconds < 4 || !self.try_out(shorter)? {
+            if seconds < 4 || !self.try_plan(shorter)? {
                 return Ok(());
             }
         }
     }
 
     /// Runs a smaller plan. If the same checker still fails, keeps the plan and returns true.
-    fn try_out(&mut self, smaller: Overrides) -> std::io::Result<bool> {
+    fn try_plan(&mut self, smaller: Overrides) -> std::io::Result<bool> {
         if self.runs >= RUNS_MAX || smaller == self.best {
             return Ok(false);
         }
         self.runs += 1;
-        let outcome = run(smaller.plan(self.seed)?, None, &Planted::default())?;
-        let fails = outcome.broken.iter().any(|broken| broken.judge == self.judge);
-        println!("  {}:{}", if fails { "still" } else { "not  " }, smaller.words());
+        let outcome = run(smaller.plan(self.seed)?, None, &RunHooks::default())?;
+        let fails = outcome.violations.iter().any(|violation| violation.checker == self.checker);
+        println!("  {}:{}", if fails { "still" } else { "not  " }, smaller.args());
         if fails {
             self.best = smaller;
         }
@@ -79,7 +79,7 @@ impl Search {
     }
 }
 
-fn first_judge(plan: Plan) -> std::io::Result<Option<&'static str>> {
-    let outcome = run(plan, None, &Planted::default())?;
-    Ok(outcome.broken.first().map(|broken| broken.judge))
+fn first_failed_checker(plan: Plan) -> std::io::Result<Option<&'static str>> {
+    let outcome = run(plan, None, &RunHooks::default())?;
+    Ok(outcome.violations.first().map(|violation| violation.checker))
 }

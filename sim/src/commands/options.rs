@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use stoa_sim::plan::{FaultKind, Moves, Plan, Work};
+use stoa_sim::plan::{FaultKind, Moves, Plan, Workloads};
 
 /// Overrides for the plan generated from the seed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
@@ -45,7 +45,7 @@ impl Overrides {
         }
         if let Some(seconds) = self.chaos_s {
             plan.chaos = Duration::from_secs(seconds);
-            plan.least = stoa_sim::plan::Least::default();
+            plan.minimum_work = stoa_sim::plan::MinimumWork::default();
         }
         plan.clients = self.clients.unwrap_or(plan.clients);
         plan.partitions = self.partitions.unwrap_or(plan.partitions);
@@ -55,7 +55,7 @@ impl Overrides {
             plan.moves = Moves::None;
         }
         if let Some(names) = &self.work {
-            plan.work = Work::named(names).map_err(std::io::Error::other)?;
+            plan.work = Workloads::named(names).map_err(std::io::Error::other)?;
         }
         Ok(plan)
     }
@@ -68,12 +68,12 @@ impl Overrides {
     }
 
     /// The overrides as command-line arguments, each preceded by a space.
-    pub fn words(&self) -> String {
+    pub fn args(&self) -> String {
         let Self { faults, chaos_s, clients, partitions, overlap, no_moves, no_placement, work } = self;
-        let mut words = String::new();
+        let mut args = String::new();
         let mut push = |name: &str, value: Option<String>| {
             if let Some(value) = value {
-                words.push_str(&format!(" --{name} {value}"));
+                args.push_str(&format!(" --{name} {value}"));
             }
         };
         push("faults", faults.clone());
@@ -82,9 +82,9 @@ impl Overrides {
         push("partitions", partitions.map(|n| n.to_string()));
         push("overlap", overlap.map(|n| n.to_string()));
         push("work", work.clone());
-        words.push_str(if *no_moves { " --no-moves" } else { "" });
-        words.push_str(if *no_placement { " --no-placement" } else { "" });
-        words
+        args.push_str(if *no_moves { " --no-moves" } else { "" });
+        args.push_str(if *no_placement { " --no-placement" } else { "" });
+        args
     }
 }
 

@@ -6,15 +6,15 @@ use super::options::Overrides;
 
 /// A one-line summary of a run.
 pub fn summary(outcome: &Outcome) -> String {
-    let Outcome { counts, net, compared, strikes, judged, placement, .. } = outcome;
-    let alive = match outcome.alive {
+    let Outcome { counts, net, compared, fault_counts, check_counts, placement, .. } = outcome;
+    let recovery_times = match outcome.recovery_times {
         Some((writable, equal)) => format!("healed: writable after {writable:?}, equal after {equal:?}"),
         None => "never healed".into(),
     };
     let placement = if outcome.plan.placement { format!("placement: {placement}; ") } else { String::new() };
     format!(
         "{:?} simulated; {} writes of {} rows acknowledged, {} reads of {} rows ({}), {} unavailable; {}; {} messages, {} lost, {} cut, {} doubled; {compared} \
-         comparisons of replicas; {judged:?}; {:?}; {placement}faults {strikes:?}; {alive}; trace {} lines, hash {:032x}",
+         comparisons of replicas; {check_counts:?}; {:?}; {placement}faults {fault_counts:?}; {recovery_times}; trace {} lines, hash {:032x}",
         outcome.simulated,
         counts.writes,
         counts.acknowledged,
@@ -26,7 +26,7 @@ pub fn summary(outcome: &Outcome) -> String {
         net.sent,
         net.lost,
         net.cut,
-        net.doubled,
+        net.duplicated,
         outcome.moves,
         outcome.trace.0,
         outcome.trace.1
@@ -34,20 +34,20 @@ pub fn summary(outcome: &Outcome) -> String {
 }
 
 /// Prints the first violations and the command that replays the run.
-pub fn tell_broken(outcome: &Outcome, overrides: &Overrides) {
+pub fn print_violations(outcome: &Outcome, overrides: &Overrides) {
     const SHOWN: usize = 5;
-    for broken in outcome.broken.iter().take(SHOWN) {
-        println!("BROKEN, {}: {}", broken.judge, broken.what);
+    for violation in outcome.violations.iter().take(SHOWN) {
+        println!("BROKEN, {}: {}", violation.checker, violation.message);
     }
-    if outcome.broken.len() > SHOWN {
-        println!("and {} more", outcome.broken.len() - SHOWN);
+    if outcome.violations.len() > SHOWN {
+        println!("and {} more", outcome.violations.len() - SHOWN);
     }
-    if !outcome.broken.is_empty() {
+    if !outcome.violations.is_empty() {
         println!("{}", replay(outcome.plan.seed, overrides));
     }
 }
 
 /// The command that replays a run.
 pub fn replay(seed: u64, overrides: &Overrides) -> String {
-    format!("replay: cargo run --release -p stoa-sim -- run {seed}{} --trace trace.txt", overrides.words())
+    format!("replay: cargo run --release -p stoa-sim -- run {seed}{} --trace trace.txt", overrides.args())
 }

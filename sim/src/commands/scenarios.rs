@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use stoa_sim::checkers::Broken;
+use stoa_sim::checkers::Violation;
 use stoa_sim::scenarios::{self, Scenario};
 
 /// The maximum number of violations printed per seed.
@@ -14,28 +14,28 @@ const SHOWN: usize = 3;
 ///
 /// # Errors
 /// If there is no scenario of that name.
-pub fn play(seeds: Range<u64>, only: Option<&str>) -> std::io::Result<bool> {
+pub fn run_scenarios(seeds: Range<u64>, only: Option<&str>) -> std::io::Result<bool> {
     let chosen = |scenario: &&Scenario| only.is_none_or(|name| name == scenario.name);
     let chosen: Vec<&Scenario> = scenarios::ALL.iter().filter(chosen).collect();
     if chosen.is_empty() {
         let names: Vec<_> = scenarios::ALL.iter().map(|scenario| scenario.name).collect();
         return Err(std::io::Error::other(format!("there is no such scenario; there are {}", names.join(", "))));
     }
-    let mut kept = true;
+    let mut all_passed = true;
     for scenario in chosen {
-        let played = seeds.clone().map(|seed| (seed, (scenario.play)(seed)));
-        let failed: BTreeMap<u64, Vec<Broken>> = played.filter(|(_, broken)| !broken.is_empty()).collect();
-        println!("{}: {}", scenario.name, scenario.what);
+        let results = seeds.clone().map(|seed| (seed, (scenario.run)(seed)));
+        let failed: BTreeMap<u64, Vec<Violation>> = results.filter(|(_, violations)| !violations.is_empty()).collect();
+        println!("{}: {}", scenario.name, scenario.description);
         println!("  {} seeds, {} failed {:?}", seeds.end - seeds.start, failed.len(), failed.keys());
-        for (seed, broken) in &failed {
-            for broken in broken.iter().take(SHOWN) {
-                println!("  BROKEN in seed {seed}, {}: {}", broken.judge, broken.what);
+        for (seed, violations) in &failed {
+            for violation in violations.iter().take(SHOWN) {
+                println!("  BROKEN in seed {seed}, {}: {}", violation.checker, violation.message);
             }
             println!("  {}", replay(scenario.name, *seed));
         }
-        kept &= failed.is_empty();
+        all_passed &= failed.is_empty();
     }
-    Ok(kept)
+    Ok(all_passed)
 }
 
 /// The command that replays one seed of a scenario.

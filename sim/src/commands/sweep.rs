@@ -12,16 +12,16 @@ use serde_json::{Value, json};
 use stoa_sim::checkers::bounds::HighWater;
 use stoa_sim::cluster::operator_state::MoveCounts;
 use stoa_sim::cluster::placement::PlacementCounts;
-use stoa_sim::plan::{FaultKind, LEAST, Moves, Plan, TABLE};
-use stoa_sim::run::{Outcome, Planted, run};
+use stoa_sim::plan::{FaultKind, MINIMUM_WORK, Moves, Plan, TABLE};
+use stoa_sim::run::{Outcome, RunHooks, run};
 use stoa_sim::workload::{ExtraCounts, LevelCounts};
 
 use super::options::Overrides;
-use super::report::{replay, summary, tell_broken};
+use super::report::{print_violations, replay, summary};
 
 /// For one kind of fault: the runs that selected it, the runs in which it took effect, and how often it did.
 #[derive(Debug, Clone, Copy, Default)]
-struct Struck {
+struct FaultTotals {
     drawn: u64,
     runs: u64,
     times: u64,
@@ -42,26 +42,26 @@ struct Totals {
     levels: LevelCounts,
     extra: ExtraCounts,
     /// For each optional workload: the number of runs that selected it, and the number in which it did any work.
-    works: BTreeMap<&'static str, (u64, u64)>,
+    workloads: BTreeMap<&'static str, (u64, u64)>,
     /// What the simulated operators did.
     moves: MoveCounts,
     placement: PlacementCounts,
     /// Seeds whose plan included replica moves but that started none.
-    unmoved: Vec<u64>,
+    without_moves: Vec<u64>,
     longest: Duration,
     longest_seed: u64,
-    faults: BTreeMap<FaultKind, Struck>,
+    faults: BTreeMap<FaultKind, FaultTotals>,
     /// Seeds whose clients did less than the minimum work.
     idle: Vec<u64>,
     /// Seeds in which a planned fault never took effect.
-    unstruck: Vec<u64>,
+    with_ineffective_fault: Vec<u64>,
     /// The high-water mark of every bounded resource.
     high_water: HighWater,
 }
 
 /// The output format of a sweep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Form {
+pub enum Format {
     /// Human-readable text.
     Text,
     /// One JSON object. Failures go to standard error.
@@ -69,18 +69,18 @@ pub enum Form {
 }
 
 /// Runs the seeds and returns whether all of them passed.
-pub fn sweep(seeds: &[u64], form: Form) -> std::io::Result<bool> {
+pub fn sweep(seeds: &[u64], format: Format) -> std::io::Result<bool> {
     let start = cpu();
     let mut totals = Totals::default();
-    let on = Arc::new(AtomicU64::new(NO_SEED));
+    let current_seed = Arc::new(AtomicU64::new(NO_SEED));
     std::thread::spawn({
-        let on = on.clone();
-        move || tell_of_slow_runs(&on)
+        let current_seed = current_seed.clone();
+        move || report_slow_runs(&current_seed)
     });
     for &seed in seeds {
-        on.store(seed, Ordering::Relaxed);
+        current_seed.store(seed, Ordering::Relaxed);
         // A panic in a spawned task is caught there. A panic in the run's own task unwinds to here.
-        let outcome = catch_unwind(AssertUnwindSafe(|| run(Plan::draw(seed), None, &Planted::default())));
+        let outcome = catch_unwind(AssertUnwindSafe(|| run(Plan::draw(seed), None, &RunHooks::default())));
         let Ok(outcome) = outcome else {
             eprintln!("seed {seed} BROKEN, nothing panics: see above\n{}", replay(seed, &Overrides::default()));
             totals.count_panic(seed);
@@ -88,23 +88,25 @@ pub fn sweep(seeds: &[u64], form: Form) -> std::io::Result<bool> {
         };
         let outcome = outcome?;
         totals.count(&outcome);
-        match form {
-            _ if outcome.broken.is_empty() => {}
-            Form::Text => {
+        match format {
+            _ if outcome.violations.is_empty() => {}
+            Format::Text => {
                 println!("{}\n{}", outcome.plan, summary(&outcome));
-                tell_broken(&outcome, &Overrides::default());
+                print_violations(&outcome, &Overrides::default());
             }
-            Form::Json => {
-                let broken = outcome.broken.iter();
-                broken.for_each(|broken| eprintln!("seed {seed} BROKEN, {}: {}", broken.judge, broken.what));
+            Format::Json => {
+                let violations = outcome.violations.iter();
+                violations.for_each(|violation| {
+                    eprintln!("seed {seed} BROKEN, {}: {}", violation.checker, violation.message)
+                });
                 eprintln!("{}", replay(seed, &Overrides::default()));
             }
         }
     }
     totals.cpu = cpu().saturating_sub(start);
-    match form {
-        Form::Text => println!("{totals}"),
-        Form::Json => println!("{}", totals.json()),
+    match format {
+        Format::Text => println!("{totals}"),
+        Format::Json => println!("{}", totals.json()),
     }
     Ok(totals.failed.is_empty())
 }
@@ -115,14 +117,14 @@ const NO_SEED: u64 = u64::MAX;
 const SLOW: Duration = Duration::from_secs(300);
 
 /// Prints the current seed if its run does not finish, because simulated time is stuck or the run never ends.
-fn tell_of_slow_runs(on: &AtomicU64) {
-    let (mut seen, mut looks) = (NO_SEED, 0);
+fn report_slow_runs(current_seed: &AtomicU64) {
+    let (mut seen, mut polls) = (NO_SEED, 0);
     loop {
         std::thread::sleep(SLOW / 10);
-        let seed = on.load(Ordering::Relaxed);
-        looks = if seed == seen { looks + 1 } else { 0 };
+        let seed = current_seed.load(Ordering::Relaxed);
+        polls = if seed == seen { polls + 1 } else { 0 };
         seen = seed;
-        if looks == 10 {
+        if polls == 10 {
             eprintln!("seed {seed} has not come to its end for {SLOW:?}\n{}", replay(seed, &Overrides::default()));
         }
     }
@@ -143,7 +145,7 @@ impl Totals {
     fn count(&mut self, outcome: &Outcome) {
         let (seed, counts) = (outcome.plan.seed, &outcome.counts);
         self.seeds += 1;
-        if !outcome.broken.is_empty() {
+        if !outcome.violations.is_empty() {
             self.failed.push(seed);
         }
         self.simulated += outcome.simulated;
@@ -155,33 +157,33 @@ impl Totals {
         self.levels += counts.levels;
         self.extra += counts.extra;
         for (name, drawn) in outcome.plan.work.kinds() {
-            let (runs_drawn, runs_done) = self.works.entry(name).or_default();
+            let (runs_drawn, runs_done) = self.workloads.entry(name).or_default();
             *runs_drawn += u64::from(drawn);
             *runs_done += u64::from(drawn && counts.extra.did(name));
         }
         self.moves += outcome.moves;
         self.placement += outcome.placement;
         if outcome.plan.moves != Moves::None && outcome.moves.begun == 0 {
-            self.unmoved.push(seed);
+            self.without_moves.push(seed);
         }
         self.high_water.merge(&outcome.high_water);
-        if let Some((_, equal)) = outcome.alive.filter(|(_, equal)| *equal > self.longest) {
+        if let Some((_, equal)) = outcome.recovery_times.filter(|(_, equal)| *equal > self.longest) {
             (self.longest, self.longest_seed) = (equal, seed);
         }
-        if counts.writes < LEAST.writes || counts.reads < LEAST.reads {
+        if counts.writes < MINIMUM_WORK.writes || counts.reads < MINIMUM_WORK.reads {
             self.idle.push(seed);
         }
-        let mut all_struck = true;
+        let mut all_took_effect = true;
         for kind in &outcome.plan.faults {
             let of_kind = self.faults.entry(*kind).or_default();
-            let times = outcome.strikes.get(kind).copied().unwrap_or_default();
+            let times = outcome.fault_counts.get(kind).copied().unwrap_or_default();
             of_kind.drawn += 1;
             of_kind.runs += u64::from(times > 0);
             of_kind.times += times;
-            all_struck &= times > 0;
+            all_took_effect &= times > 0;
         }
-        if !all_struck {
-            self.unstruck.push(seed);
+        if !all_took_effect {
+            self.with_ineffective_fault.push(seed);
         }
     }
 
@@ -190,16 +192,16 @@ impl Totals {
     }
 
     fn json(&self) -> Value {
-        let fault = |entry: &stoa_sim::plan::Entry| {
-            let Struck { drawn, runs, times } = self.faults.get(&entry.kind).copied().unwrap_or_default();
-            let told = json!({ "numbers": entry.numbers, "drawn": drawn, "runs": runs, "strikes": times });
-            (format!("{:?}", entry.kind), told)
+        let fault = |spec: &stoa_sim::plan::FaultSpec| {
+            let FaultTotals { drawn, runs, times } = self.faults.get(&spec.kind).copied().unwrap_or_default();
+            let summary = json!({ "numbers": spec.numbers, "drawn": drawn, "runs": runs, "strikes": times });
+            (format!("{:?}", spec.kind), summary)
         };
         let faults: serde_json::Map<String, Value> = TABLE.iter().map(fault).collect();
         let work = |(name, &(drawn, runs)): (&&str, &(u64, u64))| {
             ((*name).to_owned(), json!({ "drawn": drawn, "runs": runs }))
         };
-        let works: serde_json::Map<String, Value> = self.works.iter().map(work).collect();
+        let workloads: serde_json::Map<String, Value> = self.workloads.iter().map(work).collect();
         let bound = |(name, bound, high)| json!({ "name": name, "bound": bound, "high_water": high });
         let bounds: Vec<Value> = self.high_water.table().map(bound).collect();
         json!({
@@ -214,20 +216,20 @@ impl Totals {
             "reads": self.reads,
             "rows_read": self.rows,
             "unavailable": self.unavailable,
-            "work": works,
+            "work": workloads,
             "moves": {
                 "begun": self.moves.begun,
                 "refused": self.moves.refused,
                 "aborted": self.moves.aborted,
                 "nodes_lost": self.moves.lost,
-                "nodes_given_up": self.moves.given_up,
-                "seeds_without": self.unmoved,
+                "nodes_given_up": self.moves.rebuilds,
+                "seeds_without": self.without_moves,
             },
             "placement": BTreeMap::from_iter(self.placement.named()),
             "longest_recovery_s": self.longest.as_secs_f64(),
             "longest_recovery_seed": self.longest_seed,
             "idle_seeds": self.idle,
-            "seeds_with_a_fault_that_never_struck": self.unstruck,
+            "seeds_with_a_fault_that_never_struck": self.with_ineffective_fault,
             "faults": faults,
             "bounds": bounds,
         })
@@ -257,26 +259,31 @@ impl fmt::Display for Totals {
             self.longest_seed,
         )?;
         writeln!(f, "  work besides: {}", self.extra)?;
-        for (name, (drawn, runs)) in &self.works {
+        for (name, (drawn, runs)) in &self.workloads {
             writeln!(f, "    {name}: drawn in {drawn} runs, done in {runs}")?;
         }
-        let MoveCounts { begun, refused, aborted, lost, given_up } = self.moves;
+        let MoveCounts { begun, refused, aborted, lost, rebuilds } = self.moves;
         writeln!(
             f,
-            "  moves: {begun} begun, {refused} refused, {aborted} given up; {lost} nodes lost their disks, {given_up} were \
+            "  moves: {begun} begun, {refused} refused, {aborted} given up; {lost} nodes lost their disks, {rebuilds} were \
              given up; runs that drew moves and began none: {} {:?}",
-            self.unmoved.len(),
-            self.unmoved
+            self.without_moves.len(),
+            self.without_moves
         )?;
         writeln!(f, "  placement: {}", self.placement)?;
         writeln!(f, "  {:<18} {:<12} {:>6} {:>6} {:>8}", "fault", "numbers", "drawn", "struck", "times")?;
-        for entry in TABLE {
-            let Struck { drawn, runs, times } = self.faults.get(&entry.kind).copied().unwrap_or_default();
-            let numbers: Vec<String> = entry.numbers.iter().map(u32::to_string).collect();
-            let (kind, numbers) = (format!("{:?}", entry.kind), numbers.join(","));
+        for spec in TABLE {
+            let FaultTotals { drawn, runs, times } = self.faults.get(&spec.kind).copied().unwrap_or_default();
+            let numbers: Vec<String> = spec.numbers.iter().map(u32::to_string).collect();
+            let (kind, numbers) = (format!("{:?}", spec.kind), numbers.join(","));
             writeln!(f, "  {kind:<18} {numbers:<12} {drawn:>6} {runs:>6} {times:>8}")?;
         }
-        writeln!(f, "  runs in which a fault of the plan never struck: {} {:?}", self.unstruck.len(), self.unstruck)?;
+        writeln!(
+            f,
+            "  runs in which a fault of the plan never struck: {} {:?}",
+            self.with_ineffective_fault.len(),
+            self.with_ineffective_fault
+        )?;
         writeln!(f, "  the most that there ever was, of what is bounded:")?;
         for (name, bound, high) in self.high_water.table() {
             writeln!(f, "    {name}: {high} of {bound}")?;
@@ -284,8 +291,8 @@ impl fmt::Display for Totals {
         write!(
             f,
             "  idle runs (under {} writes acknowledged or {} reads): {} {:?}",
-            LEAST.writes,
-            LEAST.reads,
+            MINIMUM_WORK.writes,
+            MINIMUM_WORK.reads,
             self.idle.len(),
             self.idle
         )

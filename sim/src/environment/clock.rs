@@ -23,7 +23,7 @@ pub struct SimClock {
     start: Instant,
     boot_offset_ns: u64,
     /// The initial rate (ppm) and wall-clock offset (microseconds).
-    own: (i64, i64),
+    initial: (i64, i64),
     state: Mutex<State>,
 }
 
@@ -48,7 +48,7 @@ impl State {
     }
 
     /// Fixes the time counted so far, so that a change of rate affects only the future.
-    fn settle(&mut self) {
+    fn accumulate(&mut self) {
         self.counted_ns = self.counted_ns();
         self.since = now();
     }
@@ -58,7 +58,7 @@ impl SimClock {
     /// A clock that starts counting at `start`.
     pub fn new(start: Instant, rate_ppm: i64, boot_offset_ns: u64, wall_offset_us: i64) -> Self {
         let state = State { since: start, counted_ns: 0, rate_ppm, stopped: false, wall_offset_us };
-        Self { start, boot_offset_ns, own: (rate_ppm, wall_offset_us), state: Mutex::new(state) }
+        Self { start, boot_offset_ns, initial: (rate_ppm, wall_offset_us), state: Mutex::new(state) }
     }
 
     /// The deviation from true time, in parts per million.
@@ -69,7 +69,7 @@ impl SimClock {
     /// Changes the deviation from now on.
     pub fn set_rate_ppm(&self, rate_ppm: i64) {
         let mut state = self.lock();
-        state.settle();
+        state.accumulate();
         state.rate_ppm = rate_ppm;
     }
 
@@ -81,14 +81,14 @@ impl SimClock {
     /// Stops both clocks, as in a paused virtual machine.
     pub fn stop(&self) {
         let mut state = self.lock();
-        state.settle();
+        state.accumulate();
         state.stopped = true;
     }
 
     /// Lets the clocks continue from where they stopped.
-    pub fn go_on(&self) {
+    pub fn resume(&self) {
         let mut state = self.lock();
-        state.settle();
+        state.accumulate();
         state.stopped = false;
     }
 
@@ -96,9 +96,9 @@ impl SimClock {
     /// would with NTP.
     pub fn heal(&self) {
         let mut state = self.lock();
-        state.settle();
+        state.accumulate();
         state.stopped = false;
-        (state.rate_ppm, state.wall_offset_us) = self.own;
+        (state.rate_ppm, state.wall_offset_us) = self.initial;
         state.wall_offset_us += ((self.start.elapsed().as_nanos() as i128 - state.counted_ns) / 1_000) as i64;
     }
 
@@ -136,7 +136,7 @@ mod tests {
         clock.stop();
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert_eq!(clock.boot().since(start), Duration::from_millis(2_000));
-        clock.go_on();
+        clock.resume();
         let wall = clock.wall();
         clock.jump_wall(-3_600_000_000);
         assert_eq!(clock.wall(), WallTime(wall.0 - 3_600_000_000));

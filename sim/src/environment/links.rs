@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::plan::FaultKind;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 /// The minimum and maximum one-way delay within a zone.
 const DELAY_IN_ZONE: (Duration, Duration) = (Duration::from_micros(100), Duration::from_micros(600));
@@ -13,7 +13,7 @@ const DELAY_BETWEEN_ZONES: (Duration, Duration) = (Duration::from_micros(400), D
 
 /// What happens to a message. The `Debug` output is part of the trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum Delivery {
     /// It arrives after this delay.
     Arrives(Duration),
     /// It is lost.
@@ -26,7 +26,7 @@ pub enum Fate {
 
 /// The sender or receiver of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct End<'a> {
+pub struct Endpoint<'a> {
     /// The name of the process, such as `n1` or `c0`.
     pub name: &'a str,
     /// The zone.
@@ -35,7 +35,7 @@ pub struct End<'a> {
 
 /// Selects the senders or receivers that a rule applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ends {
+pub enum Selector {
     /// Every process.
     Any,
     /// Every process in a zone.
@@ -48,8 +48,8 @@ pub enum Ends {
     Nodes,
 }
 
-impl Ends {
-    fn means(&self, end: End<'_>) -> bool {
+impl Selector {
+    fn matches(&self, end: Endpoint<'_>) -> bool {
         match self {
             Self::Any => true,
             Self::Zone(zone) => zone == end.zone,
@@ -81,18 +81,18 @@ pub enum Effect {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
     /// The fault that added the rule.
-    pub of: FaultKind,
+    pub fault: FaultKind,
     /// The affected senders.
-    pub from: Ends,
+    pub from: Selector,
     /// The affected receivers.
-    pub to: Ends,
+    pub to: Selector,
     /// The effect on their messages.
     pub effect: Effect,
 }
 
 impl Rule {
-    fn meets(&self, from: End<'_>, to: End<'_>) -> bool {
-        self.from.means(from) && self.to.means(to)
+    fn applies_to(&self, from: Endpoint<'_>, to: Endpoint<'_>) -> bool {
+        self.from.matches(from) && self.to.matches(to)
     }
 }
 
@@ -124,7 +124,7 @@ impl Links {
 
     /// Counts a message that a fault has affected without a rule.
     pub fn hit(&mut self, kind: FaultKind) {
-        self.hits_of(Some(kind));
+        self.count_hit(Some(kind));
     }
 
     /// How many messages this kind of fault has affected.
@@ -133,52 +133,54 @@ impl Links {
     }
 
     /// Whether no message gets through in this direction.
-    pub fn is_cut(&self, from: End<'_>, to: End<'_>) -> bool {
-        self.rules.values().any(|rule| rule.effect == Effect::Cut && rule.meets(from, to))
+    pub fn is_cut(&self, from: Endpoint<'_>, to: Endpoint<'_>) -> bool {
+        self.rules.values().any(|rule| rule.effect == Effect::Cut && rule.applies_to(from, to))
     }
 
     /// Decides whether and when a message arrives.
-    pub fn fate(&mut self, from: End<'_>, to: End<'_>, chance: &Chance) -> Fate {
+    pub fn delivery(&mut self, from: Endpoint<'_>, to: Endpoint<'_>, rng: &Rng) -> Delivery {
         let (min, max) = if from.zone == to.zone { DELAY_IN_ZONE } else { DELAY_BETWEEN_ZONES };
-        let mut delay = chance.between(min, max);
-        for rule in self.rules.values().filter(|rule| rule.meets(from, to)) {
-            let end = match rule.effect {
-                Effect::Cut => Some(Fate::Cut),
-                Effect::Loss(ppm) if chance.hits(ppm) => Some(Fate::Lost),
-                Effect::Late(ppm, up_to) if chance.hits(ppm) => {
-                    delay += chance.between(Duration::ZERO, up_to);
+        let mut delay = rng.between(min, max);
+        for rule in self.rules.values().filter(|rule| rule.applies_to(from, to)) {
+            let delivery = match rule.effect {
+                Effect::Cut => Some(Delivery::Cut),
+                Effect::Loss(ppm) if rng.bernoulli_ppm(ppm) => Some(Delivery::Lost),
+                Effect::Late(ppm, up_to) if rng.bernoulli_ppm(ppm) => {
+                    delay += rng.between(Duration::ZERO, up_to);
                     None
                 }
-                Effect::Break(ppm) if chance.hits(ppm) => Some(Fate::Broken(delay)),
+                Effect::Break(ppm) if rng.bernoulli_ppm(ppm) => Some(Delivery::Broken(delay)),
                 _ => continue,
             };
-            *self.hits.entry(rule.of).or_default() += 1;
-            if let Some(fate) = end {
-                return fate;
+            *self.hits.entry(rule.fault).or_default() += 1;
+            if let Some(outcome) = delivery {
+                return outcome;
             }
         }
-        Fate::Arrives(delay)
+        Delivery::Arrives(delay)
     }
 
     /// Decides whether bits flip in a message that arrives.
-    pub fn flips(&mut self, from: End<'_>, to: End<'_>, chance: &Chance) -> bool {
-        let flips = |rule: &&Rule| matches!(rule.effect, Effect::Flip(ppm) if rule.meets(from, to) && chance.hits(ppm));
-        let hit = self.rules.values().find(flips).map(|rule| rule.of);
-        self.hits_of(hit)
+    pub fn flips(&mut self, from: Endpoint<'_>, to: Endpoint<'_>, rng: &Rng) -> bool {
+        let flips = |rule: &&Rule| matches!(rule.effect, Effect::Flip(ppm) if rule.applies_to(from, to) && rng.bernoulli_ppm(ppm));
+        let hit = self.rules.values().find(flips).map(|rule| rule.fault);
+        self.count_hit(hit)
     }
 
     /// Decides whether a request between nodes is duplicated, and returns the extra delay of the copy.
-    pub fn again(&mut self, from: End<'_>, to: End<'_>, chance: &Chance) -> Option<Duration> {
-        let twice = |rule: &Rule| match rule.effect {
-            Effect::Twice(ppm, up_to) if rule.meets(from, to) && chance.hits(ppm) => Some((rule.of, up_to)),
+    pub fn duplicate(&mut self, from: Endpoint<'_>, to: Endpoint<'_>, rng: &Rng) -> Option<Duration> {
+        let duplicates = |rule: &Rule| match rule.effect {
+            Effect::Twice(ppm, up_to) if rule.applies_to(from, to) && rng.bernoulli_ppm(ppm) => {
+                Some((rule.fault, up_to))
+            }
             _ => None,
         };
-        let (of, up_to) = self.rules.values().find_map(twice)?;
-        self.hits_of(Some(of));
-        Some(chance.between(Duration::ZERO, up_to))
+        let (fault, up_to) = self.rules.values().find_map(duplicates)?;
+        self.count_hit(Some(fault));
+        Some(rng.between(Duration::ZERO, up_to))
     }
 
-    fn hits_of(&mut self, kind: Option<FaultKind>) -> bool {
+    fn count_hit(&mut self, kind: Option<FaultKind>) -> bool {
         kind.is_some_and(|kind| {
             *self.hits.entry(kind).or_default() += 1;
             true
@@ -191,21 +193,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_meets_its_own_ends_alone_one_way_and_until_it_is_taken_away() {
-        let chance = Chance::new(1, "links");
-        let (one, two, client) =
-            (End { name: "n1", zone: "a" }, End { name: "n2", zone: "b" }, End { name: "c0", zone: "a" });
+    fn a_rule_affects_only_its_endpoints_and_direction_until_it_is_removed() {
+        let rng = Rng::new(1, "links");
+        let (one, two, client) = (
+            Endpoint { name: "n1", zone: "a" },
+            Endpoint { name: "n2", zone: "b" },
+            Endpoint { name: "c0", zone: "a" },
+        );
         let mut links = Links::default();
-        let rule = |from, to| Rule { of: FaultKind::CutOneWay, from, to, effect: Effect::Cut };
-        let by_name = links.add(rule(Ends::Process("n1".into()), Ends::Process("n2".into())));
-        let by_zone = links.add(rule(Ends::Zone("b".into()), Ends::Clients));
-        assert_eq!(links.fate(one, two, &chance), Fate::Cut);
-        assert!(matches!(links.fate(two, one, &chance), Fate::Arrives(_)), "the other way is open");
-        assert!(matches!(links.fate(client, two, &chance), Fate::Arrives(_)), "of the same zone as n1, and not n1");
-        assert_eq!(links.fate(two, client, &chance), Fate::Cut);
+        let rule = |from, to| Rule { fault: FaultKind::CutOneWay, from, to, effect: Effect::Cut };
+        let by_name = links.add(rule(Selector::Process("n1".into()), Selector::Process("n2".into())));
+        let by_zone = links.add(rule(Selector::Zone("b".into()), Selector::Clients));
+        assert_eq!(links.delivery(one, two, &rng), Delivery::Cut);
+        assert!(matches!(links.delivery(two, one, &rng), Delivery::Arrives(_)), "the other way is open");
+        assert!(
+            matches!(links.delivery(client, two, &rng), Delivery::Arrives(_)),
+            "of the same zone as n1, and not n1"
+        );
+        assert_eq!(links.delivery(two, client, &rng), Delivery::Cut);
         links.remove(by_name);
         links.remove(by_zone);
-        assert!(matches!(links.fate(one, two, &chance), Fate::Arrives(_)));
+        assert!(matches!(links.delivery(one, two, &rng), Delivery::Arrives(_)));
         assert_eq!(links.hits(FaultKind::CutOneWay), 2);
     }
 }

@@ -13,7 +13,7 @@ use tracing::{Event, Metadata, Subscriber};
 use crate::environment::trace::Trace;
 
 /// Sends every log event of this thread to `trace` until the guard is dropped.
-pub fn follow(trace: Trace) -> DefaultGuard {
+pub fn capture(trace: Trace) -> DefaultGuard {
     tracing::subscriber::set_default(Log { trace })
 }
 
@@ -43,11 +43,11 @@ impl Subscriber for Log {
     fn record_follows_from(&self, _: &Id, _: &Id) {}
 
     fn event(&self, event: &Event<'_>) {
-        let mut words = Words(String::new());
-        event.record(&mut words);
+        let mut fields = FieldFormatter(String::new());
+        event.record(&mut fields);
         let process = Process::current().map(|process| process.name()).unwrap_or_default();
         let (level, target) = (event.metadata().level(), event.metadata().target());
-        self.trace.note_beside(format_args!("log {process} {level} {target}{}", words.0));
+        self.trace.note_unhashed(format_args!("log {process} {level} {target}{}", fields.0));
     }
 
     fn enter(&self, _: &Id) {}
@@ -56,27 +56,27 @@ impl Subscriber for Log {
 }
 
 /// Formats the fields of an event as one line.
-struct Words(String);
+struct FieldFormatter(String);
 
-impl Visit for Words {
+impl Visit for FieldFormatter {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let before = self.0.len();
         write!(self.0, " {}={value:?}", field.name()).expect("a string takes what it is given");
-        let told = self.0.split_off(before).replace('\n', " ");
-        self.0.push_str(&without_times_of_day(&told));
+        let text = self.0.split_off(before).replace('\n', " ");
+        self.0.push_str(&without_times_of_day(&text));
     }
 }
 
 /// Masks times of the form `HH:MM:SS.d…`. openraft reads the real wall clock to print an instant (and for nothing
 /// else), which would make traces differ between runs.
-fn without_times_of_day(told: &str) -> String {
+fn without_times_of_day(text: &str) -> String {
     const SHAPE: &[u8] = b"dd:dd:dd.d";
     let fits = |window: &[u8]| {
         let same = |(byte, shape): (&u8, &u8)| if *shape == b'd' { byte.is_ascii_digit() } else { byte == shape };
         window.iter().zip(SHAPE).all(same)
     };
-    let mut out = String::with_capacity(told.len());
-    let mut rest = told;
+    let mut out = String::with_capacity(text.len());
+    let mut rest = text;
     while let Some(at) = rest.as_bytes().windows(SHAPE.len()).position(fits) {
         out.push_str(&rest[..at]);
         out.push_str("(time of day)");
@@ -93,8 +93,8 @@ mod tests {
 
     #[test]
     fn times_of_day_are_left_out_and_nothing_else() {
-        let told = "tick: 1, now: 10:06:28.764748, lease: 1:2:3, at 23:59:59.9";
-        assert_eq!(without_times_of_day(told), "tick: 1, now: (time of day), lease: 1:2:3, at (time of day)");
+        let text = "tick: 1, now: 10:06:28.764748, lease: 1:2:3, at 23:59:59.9";
+        assert_eq!(without_times_of_day(text), "tick: 1, now: (time of day), lease: 1:2:3, at (time of day)");
         assert_eq!(without_times_of_day("ä 10:06:28"), "ä 10:06:28");
     }
 
@@ -105,7 +105,7 @@ mod tests {
         trace.note(format_args!("one"));
         let before = trace.digest();
         {
-            let _follow = follow(trace.clone());
+            let _guard = capture(trace.clone());
             let task = Process::named("n7").spawn("teller", async {
                 tracing::trace!(target: "stoa_x", count = 3, "two\nlines");
             });

@@ -15,19 +15,19 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::environment::clock::now;
-use crate::environment::links::{End as LinkEnd, Fate, Links};
+use crate::environment::links::{Delivery, Endpoint, Links};
 use crate::environment::trace::Trace;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 /// QUIC's idle timeout. A call to a dead process fails after it, even if the caller would wait longer.
 const IDLE_MAX: Duration = Duration::from_secs(3);
 /// The number of requests between nodes that are kept for replays. Only one in [`KEEP_ONE_IN`] is kept, so that they
 /// span the whole run.
 const KEPT_MAX: usize = 256;
-const KEPT_OF: u64 = 32;
+const KEEP_ONE_IN: u64 = 32;
 
 /// An object-safe [`Handler`].
-pub trait Serve: Send + Sync {
+pub trait DynHandler: Send + Sync {
     /// Handles one request.
     fn serve(self: Arc<Self>, from: Arc<PeerIdentity>, channel: Channel, request: Bytes) -> Answer;
 }
@@ -35,7 +35,7 @@ pub trait Serve: Send + Sync {
 /// The future of a response.
 pub type Answer = Pin<Box<dyn Future<Output = Bytes> + Send>>;
 
-impl<H: Handler> Serve for H {
+impl<H: Handler> DynHandler for H {
     fn serve(self: Arc<Self>, from: Arc<PeerIdentity>, channel: Channel, request: Bytes) -> Answer {
         Box::pin(self.handle(from, channel, request))
     }
@@ -46,7 +46,7 @@ pub type Tamper = Box<dyn FnMut(&str, &str, Bytes) -> Bytes + Send>;
 
 /// Sees every response as a node sends it, with the node's ID, the time at which it received the request, and the
 /// request.
-pub type SeeAnswer = Arc<dyn Fn(u64, Instant, &Bytes, &Bytes) + Send + Sync>;
+pub type ResponseHook = Arc<dyn Fn(u64, Instant, &Bytes, &Bytes) + Send + Sync>;
 
 /// Counts of messages by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub struct NetCounts {
     /// Messages lost on a cut link.
     pub cut: u64,
     /// Requests that were duplicated.
-    pub doubled: u64,
+    pub duplicated: u64,
     /// Messages with flipped bits.
     pub flipped: u64,
     /// Old requests that were replayed.
@@ -72,7 +72,7 @@ pub struct NetCounts {
 pub struct Net {
     inner: Arc<Mutex<Inner>>,
     wake: Arc<Notify>,
-    chance: Chance,
+    rng: Rng,
     trace: Trace,
 }
 
@@ -81,16 +81,16 @@ struct Inner {
     queue: BinaryHeap<Queued>,
     next: u64,
     /// The name and zone of the machine at each address, even if no process listens there.
-    places: BTreeMap<SocketAddr, (String, String)>,
+    machines: BTreeMap<SocketAddr, (String, String)>,
     listeners: BTreeMap<SocketAddr, Listener>,
     /// How often a listener was opened or closed at each address. A change tells a caller that its peer has gone.
-    lives: BTreeMap<SocketAddr, u64>,
+    listener_changes: BTreeMap<SocketAddr, u64>,
     waiting: BTreeMap<u64, oneshot::Sender<Result<Bytes, TransportError>>>,
     counts: NetCounts,
     tamper: Option<Tamper>,
     /// Old requests between nodes, if replays are enabled.
     kept: Option<Vec<Request>>,
-    see_answer: Option<SeeAnswer>,
+    response_hook: Option<ResponseHook>,
 }
 
 #[derive(Clone)]
@@ -99,12 +99,12 @@ struct Listener {
     name: String,
     zone: String,
     process: Process,
-    handler: Arc<dyn Serve>,
+    handler: Arc<dyn DynHandler>,
 }
 
 /// A sender: its name in the trace, its zone, and the identity in its certificate.
 #[derive(Debug, Clone)]
-struct End {
+struct Sender {
     name: String,
     zone: String,
     identity: Arc<PeerIdentity>,
@@ -118,7 +118,7 @@ struct Queued {
 
 /// The kind of a message. It appears in the trace, and decides whether the message can be duplicated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum What {
+enum MessageKind {
     Request,
     NodeRequest,
     Answer,
@@ -127,7 +127,7 @@ enum What {
 #[derive(Debug, Clone)]
 struct Request {
     call: u64,
-    from: End,
+    from: Sender,
     to: Peer,
     channel: Channel,
     bytes: Bytes,
@@ -163,16 +163,16 @@ impl Net {
             links: Links::default(),
             queue: BinaryHeap::new(),
             next: 0,
-            places: BTreeMap::new(),
+            machines: BTreeMap::new(),
             listeners: BTreeMap::new(),
-            lives: BTreeMap::new(),
+            listener_changes: BTreeMap::new(),
             waiting: BTreeMap::new(),
             counts: NetCounts::default(),
             tamper: None,
             kept: None,
-            see_answer: None,
+            response_hook: None,
         };
-        Self { inner: Arc::new(Mutex::new(inner)), wake: Arc::default(), chance: Chance::new(seed, "network"), trace }
+        Self { inner: Arc::new(Mutex::new(inner)), wake: Arc::default(), rng: Rng::new(seed, "network"), trace }
     }
 
     /// Delivers messages when they are due. It never returns.
@@ -198,29 +198,29 @@ impl Net {
 
     /// Creates the transport of a process.
     pub fn transport(&self, name: &str, zone: &str, identity: PeerIdentity) -> SimTransport {
-        let end = End { name: name.to_owned(), zone: zone.to_owned(), identity: Arc::new(identity) };
+        let end = Sender { name: name.to_owned(), zone: zone.to_owned(), identity: Arc::new(identity) };
         SimTransport { net: self.clone(), end, remote: None }
     }
 
     /// Records the node and zone of an address.
-    pub fn know(&self, addr: SocketAddr, node: u64, zone: &str) {
-        self.lock().places.insert(addr, (format!("n{node}"), zone.to_owned()));
+    pub fn register_address(&self, addr: SocketAddr, node: u64, zone: &str) {
+        self.lock().machines.insert(addr, (format!("n{node}"), zone.to_owned()));
     }
 
     /// Delivers requests for `addr` to `handler`, in tasks of `process`.
-    pub fn listen(&self, addr: SocketAddr, node: u64, zone: &str, process: &Process, handler: Arc<dyn Serve>) {
+    pub fn listen(&self, addr: SocketAddr, node: u64, zone: &str, process: &Process, handler: Arc<dyn DynHandler>) {
         let listener =
             Listener { node, name: format!("n{node}"), zone: zone.to_owned(), process: process.clone(), handler };
         let mut inner = self.lock();
         inner.listeners.insert(addr, listener);
-        *inner.lives.entry(addr).or_default() += 1;
+        *inner.listener_changes.entry(addr).or_default() += 1;
     }
 
     /// Stops listening at `addr`.
     pub fn close(&self, addr: SocketAddr) {
         let mut inner = self.lock();
         inner.listeners.remove(&addr);
-        *inner.lives.entry(addr).or_default() += 1;
+        *inner.listener_changes.entry(addr).or_default() += 1;
     }
 
     /// Gives access to the link rules.
@@ -234,8 +234,8 @@ impl Net {
     }
 
     /// Sets the hook that sees every response of a node.
-    pub fn see_answers(&self, see: SeeAnswer) {
-        self.lock().see_answer = Some(see);
+    pub fn set_response_hook(&self, hook: ResponseHook) {
+        self.lock().response_hook = Some(hook);
     }
 
     /// The message counts so far.
@@ -247,17 +247,24 @@ impl Net {
         self.inner.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    fn life(&self, addr: SocketAddr) -> u64 {
-        self.lock().lives.get(&addr).copied().unwrap_or_default()
+    fn listener_changes(&self, addr: SocketAddr) -> u64 {
+        self.lock().listener_changes.get(&addr).copied().unwrap_or_default()
     }
 
-    fn place_of(&self, addr: SocketAddr) -> (String, String) {
-        let known = self.lock().places.get(&addr).cloned();
+    fn machine_at(&self, addr: SocketAddr) -> (String, String) {
+        let known = self.lock().machines.get(&addr).cloned();
         known.unwrap_or_else(|| (addr.to_string(), String::new()))
     }
 
     /// Applies the link rules to a message, and queues it unless it is lost. A duplicate is queued as well.
-    fn send(&self, what: What, from: (&str, &str), to: (&str, &str), message: impl Fn(Bytes) -> Message, bytes: Bytes) {
+    fn send(
+        &self,
+        kind: MessageKind,
+        from: (&str, &str),
+        to: (&str, &str),
+        message: impl Fn(Bytes) -> Message,
+        bytes: Bytes,
+    ) {
         let mut inner = self.lock();
         inner.counts.sent += 1;
         let bytes = match &mut inner.tamper {
@@ -266,9 +273,9 @@ impl Net {
         };
         let number = inner.next;
         inner.next += 1;
-        let [sender, receiver] = [from, to].map(|(name, zone)| LinkEnd { name, zone });
-        let fate = inner.links.fate(sender, receiver, &self.chance);
-        let bytes = match matches!(fate, Fate::Arrives(_)) && inner.links.flips(sender, receiver, &self.chance) {
+        let [sender, receiver] = [from, to].map(|(name, zone)| Endpoint { name, zone });
+        let delivery = inner.links.delivery(sender, receiver, &self.rng);
+        let bytes = match matches!(delivery, Delivery::Arrives(_)) && inner.links.flips(sender, receiver, &self.rng) {
             true => {
                 inner.counts.flipped += 1;
                 self.flip(bytes)
@@ -276,31 +283,31 @@ impl Net {
             false => bytes,
         };
         let (length, hash) = (bytes.len(), xxh3_64(&bytes));
-        self.trace.note(format_args!("{what:?} m{number} {}>{} {length} {hash:016x} {fate:?}", from.0, to.0));
-        let delay = match fate {
-            Fate::Arrives(delay) => delay,
-            Fate::Lost => return inner.counts.lost += 1,
-            Fate::Cut => return inner.counts.cut += 1,
-            Fate::Broken(delay) => {
+        self.trace.note(format_args!("{kind:?} m{number} {}>{} {length} {hash:016x} {delivery:?}", from.0, to.0));
+        let delay = match delivery {
+            Delivery::Arrives(delay) => delay,
+            Delivery::Lost => return inner.counts.lost += 1,
+            Delivery::Cut => return inner.counts.cut += 1,
+            Delivery::Broken(delay) => {
                 inner.counts.lost += 1;
-                let broken = broken(message(bytes));
-                inner.queue.push(Queued { at: now() + delay, number, message: broken });
+                let error = connection_error(message(bytes));
+                inner.queue.push(Queued { at: now() + delay, number, message: error });
                 return self.wake.notify_one();
             }
         };
         let at = now() + delay;
-        let again = match what {
-            What::NodeRequest => inner.links.again(sender, receiver, &self.chance),
-            What::Request | What::Answer => None,
+        let again = match kind {
+            MessageKind::NodeRequest => inner.links.duplicate(sender, receiver, &self.rng),
+            MessageKind::Request | MessageKind::Answer => None,
         };
-        if what == What::NodeRequest
+        if kind == MessageKind::NodeRequest
             && inner.kept.is_some()
             && let Message::Request(request) = message(bytes.clone())
         {
             self.keep(&mut inner, request);
         }
         if let Some(later) = again.map(|again| at + again) {
-            inner.counts.doubled += 1;
+            inner.counts.duplicated += 1;
             let again = inner.next;
             inner.next += 1;
             self.trace.note(format_args!("double m{number} as m{again}"));
@@ -313,8 +320,8 @@ impl Net {
     /// Flips one or two bits. The frame checksum is guaranteed to detect that.
     fn flip(&self, bytes: Bytes) -> Bytes {
         let mut bytes = bytes.to_vec();
-        for _ in 0..=self.chance.below(2) {
-            let bit = self.chance.below(bytes.len() as u64 * 8);
+        for _ in 0..=self.rng.below(2) {
+            let bit = self.rng.below(bytes.len() as u64 * 8);
             if let Some(byte) = bytes.get_mut(bit as usize / 8) {
                 *byte ^= 1 << (bit % 8);
             }
@@ -324,12 +331,12 @@ impl Net {
 
     fn keep(&self, inner: &mut Inner, request: Request) {
         let Some(kept) = &mut inner.kept else { return };
-        if self.chance.below(KEPT_OF) > 0 {
+        if self.rng.below(KEEP_ONE_IN) > 0 {
             return;
         }
         match kept.len() < KEPT_MAX {
             true => kept.push(request),
-            false => kept[self.chance.below(KEPT_MAX as u64) as usize] = request,
+            false => kept[self.rng.below(KEPT_MAX as u64) as usize] = request,
         }
     }
 
@@ -344,8 +351,8 @@ impl Net {
         let inner = &mut *inner;
         let Some(kept) = inner.kept.as_ref().filter(|kept| !kept.is_empty()) else { return 0 };
         for _ in 0..count {
-            let request = self.chance.pick(kept).clone();
-            let (number, at) = (inner.next, now() + self.chance.between(Duration::ZERO, within));
+            let request = self.rng.pick(kept).clone();
+            let (number, at) = (inner.next, now() + self.rng.between(Duration::ZERO, within));
             inner.next += 1;
             inner.counts.replayed += 1;
             self.trace.note(format_args!("replay c{} as m{number}", request.call));
@@ -380,9 +387,9 @@ impl Net {
         listener.process.spawn("request", async move {
             let received = now();
             let answer = listener.handler.serve(from.identity.clone(), channel, bytes.clone()).await;
-            let see = net.lock().see_answer.clone();
-            if let Some(see) = see {
-                see(listener.node, received, &bytes, &answer);
+            let hook = net.lock().response_hook.clone();
+            if let Some(hook) = hook {
+                hook(listener.node, received, &bytes, &answer);
             }
             let addr = to.addr;
             let back = |bytes: Bytes| Message::Answer {
@@ -393,13 +400,13 @@ impl Net {
                     false => Ok(bytes),
                 },
             };
-            net.send(What::Answer, (&name, &zone), (&from.name, &from.zone), back, answer);
+            net.send(MessageKind::Answer, (&name, &zone), (&from.name, &from.zone), back, answer);
         });
     }
 }
 
 /// The error that the caller gets in place of a message whose connection broke.
-fn broken(message: Message) -> Message {
+fn connection_error(message: Message) -> Message {
     let reason = "the connection broke".to_owned();
     match message {
         Message::Request(Request { call, from, to, .. }) => {
@@ -416,7 +423,7 @@ fn broken(message: Message) -> Message {
 #[derive(Clone)]
 pub struct SimTransport {
     net: Net,
-    end: End,
+    end: Sender,
     remote: Option<Arc<Self>>,
 }
 
@@ -455,13 +462,13 @@ impl Transport for SimTransport {
             call
         };
         let _waiting = Waiting { net: &self.net, call };
-        let (name, zone) = self.net.place_of(to.addr);
+        let (name, zone) = self.net.machine_at(to.addr);
         let from = self.end.clone();
         let message = |bytes| Message::Request(Request { call, from: from.clone(), to, channel, bytes });
         // QUIC delivers a client's request at most once, but Raft must tolerate duplicate messages.
-        let what = if channel == Channel::Client { What::Request } else { What::NodeRequest };
-        self.net.send(what, (&self.end.name, &self.end.zone), (&name, &zone), message, request);
-        let life = self.net.life(to.addr);
+        let kind = if channel == Channel::Client { MessageKind::Request } else { MessageKind::NodeRequest };
+        self.net.send(kind, (&self.end.name, &self.end.zone), (&name, &zone), message, request);
+        let listener_changes = self.net.listener_changes(to.addr);
         let mut answered = answered;
         let mut left = limit;
         loop {
@@ -474,7 +481,7 @@ impl Transport for SimTransport {
             if left.is_zero() {
                 return Err(TransportError::TimedOut { addr: to.addr, limit });
             }
-            if self.net.life(to.addr) != life {
+            if self.net.listener_changes(to.addr) != listener_changes {
                 return Err(TransportError::Broken { addr: to.addr, reason: "the peer has gone silent".into() });
             }
         }

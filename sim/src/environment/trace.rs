@@ -49,7 +49,7 @@ impl Trace {
     }
 
     /// Writes a line to the trace file, if there is one, without changing the hash.
-    pub fn note_beside(&self, event: Arguments<'_>) {
+    pub fn note_unhashed(&self, event: Arguments<'_>) {
         let now_us = self.start.elapsed().as_micros();
         let mut inner = self.inner.lock().unwrap_or_else(|e| e.into_inner());
         if let Some(file) = &mut inner.file {

@@ -4,44 +4,50 @@
 use std::time::Duration;
 
 use super::Step;
-use super::process::some_machine;
-use crate::cluster::machine::{Crash, Machine, Trap};
+use super::process::random_machine;
+use crate::cluster::machine::{Crash, CrashPoint, Machine};
 use crate::cluster::world::World;
 use crate::plan::FaultKind;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 /// A process crashes within this many disk operations of the start of a snapshot. A simulated snapshot takes a few
 /// dozen.
 const OPERATIONS_MAX: u64 = 30;
 
-pub fn at_snapshot(world: &mut World, kind: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
-    let trap = Trap { operation: "create", on: "snapshots", after: chance.below(OPERATIONS_MAX) };
-    set(world, kind, chance, lasts, trap)
+pub fn at_snapshot(world: &mut World, kind: FaultKind, rng: &Rng, duration: Duration) -> Option<Vec<Step>> {
+    let crash_point = CrashPoint { operation: "create", on: "snapshots", after: rng.below(OPERATIONS_MAX) };
+    set(world, kind, rng, duration, crash_point)
 }
 
-pub fn at_sync(world: &mut World, kind: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
+pub fn at_sync(world: &mut World, kind: FaultKind, rng: &Rng, duration: Duration) -> Option<Vec<Step>> {
     // Crash either just before the sync or just after it.
-    let trap = Trap { operation: "sync", on: "", after: chance.below(2) };
-    set(world, kind, chance, lasts, trap)
+    let crash_point = CrashPoint { operation: "sync", on: "", after: rng.below(2) };
+    set(world, kind, rng, duration, crash_point)
 }
 
-pub fn at_rename(world: &mut World, kind: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
-    let trap = Trap { operation: "rename", on: "", after: chance.below(2) };
-    set(world, kind, chance, lasts, trap)
+pub fn at_rename(world: &mut World, kind: FaultKind, rng: &Rng, duration: Duration) -> Option<Vec<Step>> {
+    let crash_point = CrashPoint { operation: "rename", on: "", after: rng.below(2) };
+    set(world, kind, rng, duration, crash_point)
 }
 
-fn set(world: &mut World, kind: FaultKind, chance: &Chance, lasts: Duration, trap: Trap) -> Option<Vec<Step>> {
-    let at = some_machine(world, chance, |machine| machine.runs() && !machine.is_trapped())?;
-    let how = *chance.pick(&[Crash::Process, Crash::Power]);
-    world.set_trap(at, kind, trap, how);
-    let back = move |world: &mut World| {
-        world.machines[at].set_trap(None);
-        Machine::start_if_down(&mut world.machines[at]);
+fn set(
+    world: &mut World,
+    kind: FaultKind,
+    rng: &Rng,
+    duration: Duration,
+    crash_point: CrashPoint,
+) -> Option<Vec<Step>> {
+    let index = random_machine(world, rng, |machine| machine.runs() && !machine.has_crash_point())?;
+    let crash_kind = *rng.pick(&[Crash::Process, Crash::Power]);
+    world.set_crash_point(index, kind, crash_point, crash_kind);
+    let recover = move |world: &mut World| {
+        world.machines[index].set_crash_point(None);
+        Machine::start_if_down(&mut world.machines[index]);
     };
-    Some(vec![Step::new(lasts, back)])
+    Some(vec![Step::new(duration, recover)])
 }
 
 /// How many crash points of this kind have triggered.
-pub fn sprung(world: &World, kind: FaultKind) -> u64 {
-    world.sprung.get(&kind).copied().unwrap_or_default()
+pub fn triggered(world: &World, kind: FaultKind) -> u64 {
+    world.triggered.get(&kind).copied().unwrap_or_default()
 }

@@ -20,10 +20,10 @@ use std::time::Duration;
 
 use crate::cluster::world::World;
 use crate::plan::FaultKind;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
-pub use timeline::Strikes;
-pub(crate) use timeline::strike;
+pub use timeline::FaultCounts;
+pub(crate) use timeline::run_faults;
 
 /// A delayed action of an active fault.
 pub struct Step {
@@ -55,30 +55,30 @@ impl fmt::Debug for Step {
 
 /// Injects a fault for about the given duration, and returns its follow-up steps. Returns `None` if there is no target
 /// at the moment.
-pub type StrikeFn = fn(&mut World, FaultKind, &Chance, Duration) -> Option<Vec<Step>>;
+pub type InjectFn = fn(&mut World, FaultKind, &Rng, Duration) -> Option<Vec<Step>>;
 
 /// Returns how often a kind of fault has had an effect so far.
 pub type EffectFn = fn(&World, FaultKind) -> u64;
 
 /// The injection function of `kind`. A passive fault, which waits for an operation to affect, also has a function that
 /// counts its effects: an injection counts only if that count rises while it is active.
-fn injector(kind: FaultKind) -> (StrikeFn, Option<EffectFn>) {
+fn injector(kind: FaultKind) -> (InjectFn, Option<EffectFn>) {
     match kind {
         FaultKind::CrashProcess => (process::crash, None),
         FaultKind::PowerLoss => (process::power_loss, None),
         FaultKind::ZoneDown => (process::zone_down, None),
         FaultKind::PowerLossOfAll => (process::power_loss_of_all, None),
-        FaultKind::Hold => (process::hold, None),
+        FaultKind::Hold => (process::pause, None),
         FaultKind::CrashLoop => (process::crash_loop, None),
         FaultKind::RollingRestart => (process::rolling_restart, None),
         FaultKind::Upgrade => (upgrade::upgrade, None),
         FaultKind::SlowNode => (process::slow_node, None),
         FaultKind::Suspend => (process::suspend, None),
         FaultKind::KernelSuspend => (process::kernel_suspend, None),
-        FaultKind::KillAtSnapshot => (crash_points::at_snapshot, Some(crash_points::sprung)),
-        FaultKind::KillAtSync => (crash_points::at_sync, Some(crash_points::sprung)),
-        FaultKind::KillAtRename => (crash_points::at_rename, Some(crash_points::sprung)),
-        FaultKind::TransferLeader => (transfer::transfer_leader, Some(transfer::asked)),
+        FaultKind::KillAtSnapshot => (crash_points::at_snapshot, Some(crash_points::triggered)),
+        FaultKind::KillAtSync => (crash_points::at_sync, Some(crash_points::triggered)),
+        FaultKind::KillAtRename => (crash_points::at_rename, Some(crash_points::triggered)),
+        FaultKind::TransferLeader => (transfer::transfer_leader, Some(transfer::started)),
         FaultKind::CutZone => (network::cut_zone, Some(network::hits)),
         FaultKind::CutOneWay => (network::cut_one_way, Some(network::hits)),
         FaultKind::DeafNode => (network::deaf_node, Some(network::hits)),
@@ -98,13 +98,13 @@ fn injector(kind: FaultKind) -> (StrikeFn, Option<EffectFn>) {
         FaultKind::FullDisk => (disk::full, Some(disk::full_appends)),
         FaultKind::SlowDisk => (disk::slow, None),
         FaultKind::HungDisk => (disk::hung, None),
-        FaultKind::RotInLog => (corruption::rot_in_log, None),
-        FaultKind::RotInSnapshot => (corruption::rot_in_snapshot, None),
-        FaultKind::RotInVote => (corruption::rot_in_vote, None),
+        FaultKind::RotInLog => (corruption::corrupt_log, None),
+        FaultKind::RotInSnapshot => (corruption::corrupt_snapshot, None),
+        FaultKind::RotInVote => (corruption::corrupt_vote, None),
         FaultKind::LostWrite => (corruption::lost_write, None),
         FaultKind::MisdirectedWrite => (corruption::misdirected_write, None),
         FaultKind::LostDisk => (lost_disk::lose, None),
-        FaultKind::OldDisk => (corruption::old_disk, None),
+        FaultKind::OldDisk => (corruption::roll_back_disk, None),
         FaultKind::WallJump => (clock::wall_jump, None),
         FaultKind::WallStrobe => (clock::wall_strobe, None),
         FaultKind::Drift => (clock::drift, None),

@@ -10,15 +10,15 @@ use super::{Step, injector};
 use crate::cluster::world::World;
 use crate::environment::clock::now;
 use crate::plan::FaultKind;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 /// How often each kind of fault has taken effect.
-pub type Strikes = BTreeMap<FaultKind, u64>;
+pub type FaultCounts = BTreeMap<FaultKind, u64>;
 
 /// The schedule of one kind of fault.
-struct Line {
+struct Timeline {
     kind: FaultKind,
-    chance: Chance,
+    rng: Rng,
     /// The longest pause between two injections.
     pause: Duration,
     /// When the next injection or step is due.
@@ -28,120 +28,122 @@ struct Line {
     /// For a passive fault, its effect count at the start of the active injection.
     effect: Option<u64>,
     /// Whether a step of the active injection was postponed. The phase then lasts until the remaining steps are done.
-    is_late: bool,
+    is_postponed: bool,
 }
 
 /// While clients have done too little, the phase is extended by this much at a time. Faults continue for up to
 /// [`DURATION_FACTOR_MAX`] times the planned duration.
-const LONGER: Duration = Duration::from_secs(5);
-const LONGEST: u32 = 4;
+const EXTENSION: Duration = Duration::from_secs(5);
+const DURATION_FACTOR_MAX: u32 = 4;
 /// After that, no new faults start, and clients have this long to reach their minimum.
-const REST: Duration = Duration::from_secs(60);
+const FAULT_FREE_EXTENSION: Duration = Duration::from_secs(60);
 
 /// Runs the fault phase for the planned time, and longer until `enough` returns true; the last extension has no new
 /// faults. Faults may still be active afterwards, so the caller must heal the world.
-pub(crate) async fn strike(world: &mut World, enough: &dyn Fn() -> bool) -> Strikes {
-    let latest = now() + world.plan.chaos * LONGEST;
+pub(crate) async fn run_faults(world: &mut World, enough: &dyn Fn() -> bool) -> FaultCounts {
+    let latest = now() + world.plan.chaos * DURATION_FACTOR_MAX;
     let mut end = now() + world.plan.chaos;
-    let mut strikes = Strikes::new();
+    let mut counts = FaultCounts::new();
     if world.plan.faults.contains(&FaultKind::Replay) {
         world.net.keep_requests();
     }
-    let mut lines: Vec<Line> = world.plan.faults.iter().map(|kind| Line::new(*kind, world)).collect();
+    let mut timelines: Vec<Timeline> = world.plan.faults.iter().map(|kind| Timeline::new(*kind, world)).collect();
     // If two faults are due at the same time, the first in the plan goes first.
     loop {
-        let next = lines.iter().map(|line| line.at).min().filter(|at| *at < end).unwrap_or(end);
+        let next = timelines.iter().map(|timeline| timeline.at).min().filter(|at| *at < end).unwrap_or(end);
         world.pass(next.saturating_duration_since(now())).await;
         if next == end {
-            if enough() && lines.iter().all(|line| !line.is_late) || end >= latest + REST {
+            if enough() && timelines.iter().all(|timeline| !timeline.is_postponed)
+                || end >= latest + FAULT_FREE_EXTENSION
+            {
                 break;
             }
-            end += LONGER;
+            end += EXTENSION;
             continue;
         }
-        let active = lines.iter().filter(|line| line.is_limited() && !line.steps.is_empty()).count();
-        let line = lines.iter_mut().find(|line| line.at == next).expect("it was found above");
-        match line.steps.is_empty() {
-            true if (active < world.plan.overlap || !line.is_limited()) && now() < latest => {
-                line.begin(world, &mut strikes)
+        let active = timelines.iter().filter(|timeline| timeline.is_limited() && !timeline.steps.is_empty()).count();
+        let timeline = timelines.iter_mut().find(|timeline| timeline.at == next).expect("it was found above");
+        match timeline.steps.is_empty() {
+            true if (active < world.plan.overlap || !timeline.is_limited()) && now() < latest => {
+                timeline.begin(world, &mut counts)
             }
-            true => line.rest(),
-            false => line.step(world, &mut strikes),
+            true => timeline.schedule_next_injection(),
+            false => timeline.step(world, &mut counts),
         }
     }
-    lines.iter_mut().for_each(|line| line.reckon(world, &mut strikes));
-    strikes
+    timelines.iter_mut().for_each(|timeline| timeline.count_effect(world, &mut counts));
+    counts
 }
 
-impl Line {
+impl Timeline {
     fn new(kind: FaultKind, world: &World) -> Self {
-        let chance = Chance::new(world.plan.seed, &format!("fault {kind:?}"));
+        let rng = Rng::new(world.plan.seed, &format!("fault {kind:?}"));
         let pause = world.plan.pause_of(kind);
-        let at = now() + chance.between(Duration::from_millis(100), pause);
-        Self { kind, chance, pause, at, steps: VecDeque::new(), effect: None, is_late: false }
+        let at = now() + rng.between(Duration::from_millis(100), pause);
+        Self { kind, rng, pause, at, steps: VecDeque::new(), effect: None, is_postponed: false }
     }
 
     /// Whether the plan's overlap limit applies. The faults of placement runs come on top of the others: they are too
     /// rare to wait for a turn, and too long to take one.
     fn is_limited(&self) -> bool {
-        self.kind.entry().drawn
+        self.kind.spec().drawn
     }
 
     /// Injects the fault if it finds a target.
-    fn begin(&mut self, world: &mut World, strikes: &mut Strikes) {
-        let entry = self.kind.entry();
-        let (min, max) = entry.lasts_ms;
-        let lasts = self.chance.between(Duration::from_millis(min), Duration::from_millis(max));
-        world.trace.note(format_args!("fault {:?} for {lasts:?}", self.kind));
+    fn begin(&mut self, world: &mut World, counts: &mut FaultCounts) {
+        let spec = self.kind.spec();
+        let (min, max) = spec.duration_ms;
+        let duration = self.rng.between(Duration::from_millis(min), Duration::from_millis(max));
+        world.trace.note(format_args!("fault {:?} for {duration:?}", self.kind));
         let (inject, effect) = injector(self.kind);
         self.effect = effect.map(|effect| effect(world, self.kind));
-        match inject(world, self.kind, &self.chance, lasts) {
+        match inject(world, self.kind, &self.rng, duration) {
             Some(steps) => {
                 if self.effect.is_none() {
-                    *strikes.entry(self.kind).or_default() += 1;
+                    *counts.entry(self.kind).or_default() += 1;
                 }
                 self.steps = steps.into();
-                self.aim(world, strikes);
+                self.schedule_next_step(world, counts);
             }
             None => {
                 world.trace.note(format_args!("fault {:?} finds nothing to strike", self.kind));
                 self.effect = None;
-                self.rest();
+                self.schedule_next_injection();
             }
         }
     }
 
-    fn step(&mut self, world: &mut World, strikes: &mut Strikes) {
+    fn step(&mut self, world: &mut World, counts: &mut FaultCounts) {
         if self.steps.front_mut().is_some_and(|step| (step.waits)(world)) {
-            self.is_late = true;
-            return self.aim(world, strikes);
+            self.is_postponed = true;
+            return self.schedule_next_step(world, counts);
         }
         let step = self.steps.pop_front().expect("asked before");
         world.trace.note(format_args!("fault {:?} goes on, {} steps left", self.kind, self.steps.len()));
         (step.act)(world);
-        self.aim(world, strikes);
+        self.schedule_next_step(world, counts);
     }
 
-    fn aim(&mut self, world: &World, strikes: &mut Strikes) {
+    fn schedule_next_step(&mut self, world: &World, counts: &mut FaultCounts) {
         match self.steps.front() {
             Some(step) => self.at = now() + step.after,
             None => {
-                self.is_late = false;
-                self.reckon(world, strikes);
-                self.rest();
+                self.is_postponed = false;
+                self.count_effect(world, counts);
+                self.schedule_next_injection();
             }
         }
     }
 
     /// Counts the injection of a passive fault if it affected anything.
-    fn reckon(&mut self, world: &World, strikes: &mut Strikes) {
+    fn count_effect(&mut self, world: &World, counts: &mut FaultCounts) {
         let (Some(before), Some(effect)) = (self.effect.take(), injector(self.kind).1) else { return };
         if effect(world, self.kind) > before {
-            *strikes.entry(self.kind).or_default() += 1;
+            *counts.entry(self.kind).or_default() += 1;
         }
     }
 
-    fn rest(&mut self) {
-        self.at = now() + self.chance.between(Duration::from_millis(100), self.pause);
+    fn schedule_next_injection(&mut self) {
+        self.at = now() + self.rng.between(Duration::from_millis(100), self.pause);
     }
 }

@@ -3,37 +3,37 @@
 use std::time::Duration;
 
 use super::Step;
-use super::process::some_machine;
+use super::process::random_machine;
 use crate::cluster::world::World;
 use crate::plan::FaultKind;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 /// Requests four leadership transfers in sequence, each from a random leader.
-pub fn transfer_leader(world: &mut World, kind: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
+pub fn transfer_leader(world: &mut World, kind: FaultKind, rng: &Rng, duration: Duration) -> Option<Vec<Step>> {
     let once = |_| {
-        let (chance, pause) = (chance.clone(), lasts / 3);
-        Step::new(pause, move |world: &mut World| ask(world, kind, &chance))
+        let (rng, pause) = (rng.clone(), duration / 3);
+        Step::new(pause, move |world: &mut World| request_transfer(world, kind, &rng))
     };
-    ask(world, kind, chance);
+    request_transfer(world, kind, rng);
     Some((0..3).map(once).collect())
 }
 
-fn ask(world: &mut World, kind: FaultKind, chance: &Chance) {
+fn request_transfer(world: &mut World, kind: FaultKind, rng: &Rng) {
     let leads = |machine: &crate::cluster::machine::Machine| {
         machine.runs() && machine.node().is_some_and(|node| node.all_hosted().iter().any(|h| h.replica.leads()))
     };
-    let Some(at) = some_machine(world, chance, leads) else { return };
-    let Some(node) = world.machines[at].node() else { return };
+    let Some(index) = random_machine(world, rng, leads) else { return };
+    let Some(node) = world.machines[index].node() else { return };
     let hosted: Vec<_> = node.all_hosted().into_iter().filter(|hosted| hosted.replica.leads()).collect();
-    let replica = chance.pick(&hosted).replica.clone();
+    let replica = rng.pick(&hosted).replica.clone();
     let others: Vec<_> = replica.voters().into_iter().filter(|(id, _)| *id != replica.id()).collect();
     if others.is_empty() {
         return;
     }
-    let (to, _) = *chance.pick(&others);
-    let holds_proposals = chance.below(2) == 0;
-    let (trace, asked) = (world.trace.clone(), world.asked.clone());
-    world.machines[at].spawn("transfer", async move {
+    let (to, _) = *rng.pick(&others);
+    let holds_proposals = rng.below(2) == 0;
+    let (trace, asked) = (world.trace.clone(), world.transfers_started.clone());
+    world.machines[index].spawn("transfer", async move {
         let ready = if holds_proposals { replica.hand_over(to).await } else { replica.transfer_leader(to).await };
         trace.note(format_args!("transfer of {} to {to} {ready}", replica.partition()));
         if ready {
@@ -43,6 +43,6 @@ fn ask(world: &mut World, kind: FaultKind, chance: &Chance) {
 }
 
 /// How many transfers leaders have started.
-pub fn asked(world: &World, kind: FaultKind) -> u64 {
-    world.asked.lock().unwrap_or_else(|e| e.into_inner()).get(&kind).copied().unwrap_or_default()
+pub fn started(world: &World, kind: FaultKind) -> u64 {
+    world.transfers_started.lock().unwrap_or_else(|e| e.into_inner()).get(&kind).copied().unwrap_or_default()
 }

@@ -9,30 +9,36 @@ use super::Step;
 use crate::cluster::machine::Crash;
 use crate::cluster::world::World;
 use crate::plan::FaultKind;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 /// The downtime between the old process and the new one.
 const DOWN: Duration = Duration::from_millis(200);
 
 /// Restarts all nodes in order with the new release. In half of the upgrades, some nodes are first upgraded and rolled
 /// back. The last node is never among them, so the cluster version cannot rise before a rollback.
-pub fn upgrade(world: &mut World, _: FaultKind, chance: &Chance, lasts: Duration) -> Option<Vec<Step>> {
+pub fn upgrade(world: &mut World, _: FaultKind, rng: &Rng, duration: Duration) -> Option<Vec<Step>> {
     let (low, high) = SPOKEN_VERSIONS;
-    if world.machines.iter().all(|machine| machine.speaks() == high) {
+    if world.machines.iter().all(|machine| machine.max_version() == high) {
         return None;
     }
-    let restart = |at: usize, speaks: u32| {
-        let down = Step::new(lasts, move |world: &mut World| world.machines[at].crash(Crash::Process));
+    let restart = |index: usize, max_version: u32| {
+        let down = Step::new(duration, move |world: &mut World| world.machines[index].crash(Crash::Process));
         let up = Step::new(DOWN, move |world: &mut World| {
             // Another fault may have restarted the old release.
-            world.machines[at].crash(Crash::Process);
-            world.machines[at].set_speaks(speaks);
-            world.machines[at].start();
+            world.machines[index].crash(Crash::Process);
+            world.machines[index].set_max_version(max_version);
+            world.machines[index].start();
         });
         [down, up]
     };
     let all = world.machines.len();
-    let tried = if chance.hits(500_000) { 1 + chance.below(all as u64 - 1) as usize } else { 0 };
-    let there_and_back = (0..tried).map(|at| (at, high)).chain((0..tried).map(|at| (at, low)));
-    Some(there_and_back.chain((0..all).map(|at| (at, high))).flat_map(|(at, speaks)| restart(at, speaks)).collect())
+    let rolled_back = if rng.bernoulli_ppm(500_000) { 1 + rng.below(all as u64 - 1) as usize } else { 0 };
+    let upgrade_and_rollback =
+        (0..rolled_back).map(|index| (index, high)).chain((0..rolled_back).map(|index| (index, low)));
+    Some(
+        upgrade_and_rollback
+            .chain((0..all).map(|index| (index, high)))
+            .flat_map(|(index, max_version)| restart(index, max_version))
+            .collect(),
+    )
 }

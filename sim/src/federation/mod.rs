@@ -18,15 +18,15 @@ use stoa_protocol::ClusterId;
 use self::model::Table;
 use self::operator::Operator;
 use self::workload::Workload;
-use crate::checkers::Broken;
+use crate::checkers::Violation;
 use crate::cluster::machine::Crash;
 use crate::cluster::world::{SimClient, World};
 use crate::environment::clock::now;
 use crate::environment::trace::Trace;
 use crate::environment::{log, panics};
-use crate::faults::strike;
+use crate::faults::run_faults;
 use crate::plan::{FaultKind, Moves, Plan};
-use crate::rng::Chance;
+use crate::rng::Rng;
 use crate::run::{FORM_LIMIT, POLL, connect_as, runtime};
 
 const LIVENESS: &str = "liveness";
@@ -35,7 +35,7 @@ const CHAOS: Duration = Duration::from_secs(25);
 /// The time to finish afterwards. It covers a promotion that times out and is repeated.
 const FINISH_LIMIT: Duration = Duration::from_secs(120);
 /// Seeds that are a multiple of this have no faults, and must fail no read.
-pub const CALM_EVERY: u64 = 5;
+pub const FAULT_FREE_EVERY: u64 = 5;
 
 type Fallible<V> = Result<V, Box<dyn std::error::Error>>;
 
@@ -43,7 +43,7 @@ type Fallible<V> = Result<V, Box<dyn std::error::Error>>;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outcome {
     /// The violations.
-    pub broken: Vec<Broken>,
+    pub violations: Vec<Violation>,
     /// The number of faults, and of operations by kind.
     pub counts: BTreeMap<&'static str, u64>,
     /// The number of lines of the trace, and their hash.
@@ -51,8 +51,8 @@ pub struct Outcome {
 }
 
 /// Runs a seed without a trace file and returns its violations.
-pub fn play(seed: u64) -> Vec<Broken> {
-    run(seed, None).expect("a run without a trace file does no I/O").broken
+pub fn run_scenario(seed: u64) -> Vec<Violation> {
+    run(seed, None).expect("a run without a trace file does no I/O").violations
 }
 
 /// Runs a seed.
@@ -63,18 +63,20 @@ pub fn run(seed: u64, trace_file: Option<&Path>) -> std::io::Result<Outcome> {
     panics::watch();
     runtime(seed)?.block_on(async {
         let (trace, mut outcome) = (Trace::new(now(), trace_file)?, Outcome::default());
-        let _log = trace_file.map(|_| log::follow(trace.clone()));
+        let _log = trace_file.map(|_| log::capture(trace.clone()));
         let mut worlds = ["home", "member"].map(|name| World::new(plan(seed, name), trace.clone(), now()));
         if let Err(error) = Box::pin(phases(seed, &mut worlds, &mut outcome)).await {
-            outcome.broken.push(Broken { judge: LIVENESS, what: error.to_string() });
+            outcome.violations.push(Violation { checker: LIVENESS, message: error.to_string() });
         }
         for world in &mut worlds {
             world.machines.iter_mut().for_each(|machine| machine.crash(Crash::Process));
-            world.judge_ends();
-            world.judge_bounds();
-            outcome.broken.extend(world.broken.drain(..).chain(world.observer.take_broken()));
+            world.check_exits();
+            world.check_bounds();
+            outcome.violations.extend(world.violations.drain(..).chain(world.observer.take_violations()));
         }
-        outcome.broken.extend(panics::take().into_iter().map(|what| Broken { judge: "nothing panics", what }));
+        outcome
+            .violations
+            .extend(panics::take().into_iter().map(|message| Violation { checker: "nothing panics", message }));
         outcome.trace = trace.digest();
         trace.flush().map(|()| outcome)
     })
@@ -82,10 +84,13 @@ pub fn run(seed: u64, trace_file: Option<&Path>) -> std::io::Result<Outcome> {
 
 /// The plan of one cluster. It omits the faults that need an operator's repair or an older cluster version.
 fn plan(seed: u64, cluster: &str) -> Plan {
-    let mut plan = Plan::draw(Chance::new(seed, cluster).bits());
-    let needs_repair = |kind: FaultKind| kind.damages() || kind.jumps_calendars() || kind.stops_clocks();
+    let mut plan = Plan::draw(Rng::new(seed, cluster).bits());
+    let needs_repair = |kind: FaultKind| kind.damages() || kind.jumps_wall_clocks() || kind.stops_clocks();
     plan.faults.retain(|kind| {
-        !seed.is_multiple_of(CALM_EVERY) && kind.entry().drawn && *kind != FaultKind::Upgrade && !needs_repair(*kind)
+        !seed.is_multiple_of(FAULT_FREE_EVERY)
+            && kind.spec().drawn
+            && *kind != FaultKind::Upgrade
+            && !needs_repair(*kind)
     });
     Plan {
         nodes: 3,
@@ -101,10 +106,10 @@ async fn phases(seed: u64, [home, member]: &mut [World; 2], outcome: &mut Outcom
     let clients = [start(home, ClusterId(1), member).await?, start(member, ClusterId(2), home).await?];
     let work = Workload::new(clients, seed, home.trace.clone());
     let set_up = stoa_env::timeout(FORM_LIMIT, Box::pin(Operator::set_up(&work))).await;
-    let mut operator = set_up.map_err(|_| work.waiting.borrow().what.clone())??;
+    let mut operator = set_up.map_err(|_| work.waiting.borrow().message.clone())??;
     let faults = async |world: &mut World| {
-        let strikes: u64 = strike(world, &|| true).await.values().sum();
-        *work.counts.borrow_mut().entry("faults").or_default() += strikes;
+        let fault_counts: u64 = run_faults(world, &|| true).await.values().sum();
+        *work.counts.borrow_mut().entry("faults").or_default() += fault_counts;
         world.heal();
         work.is_stopped.set(true);
         world.pass(FINISH_LIMIT).await;
@@ -121,8 +126,8 @@ async fn phases(seed: u64, [home, member]: &mut [World; 2], outcome: &mut Outcom
         _ = async { tokio::join!(biased; faults(home), faults(member)) } => work.report(work.waiting.borrow().clone()),
         () = Box::pin(clients) => {}
     }
-    (outcome.broken, outcome.counts) = (work.broken.take(), work.counts.take());
-    match outcome.counts.get("failed reads").filter(|_| seed.is_multiple_of(CALM_EVERY)) {
+    (outcome.violations, outcome.counts) = (work.violations.take(), work.counts.take());
+    match outcome.counts.get("failed reads").filter(|_| seed.is_multiple_of(FAULT_FREE_EVERY)) {
         Some(count) => Err(format!("{count} reads failed without a fault").into()),
         None => Ok(()),
     }
@@ -135,9 +140,9 @@ async fn start(world: &mut World, id: ClusterId, other: &World) -> Fallible<SimC
         machine.start();
     }
     let (client, end) = (connect_as(world, 0, ADMINISTRATOR).await?, now() + FORM_LIMIT);
-    while let Some(why) = world.behind().or_else(|| world.unequal()) {
+    while let Some(reason) = world.outdated_node().or_else(|| world.unconverged_replica()) {
         if now() > end {
-            return Err(why.into());
+            return Err(reason.into());
         }
         world.pass(POLL).await;
     }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use crate::checkers::Broken;
+use crate::checkers::Violation;
 
 /// A response has the rows of one complete generation.
 pub const ONE_GENERATION: &str = "no read mixes generations";
@@ -71,26 +71,28 @@ impl Table {
     }
 
     /// Checks a response, and returns the writes that it includes.
-    pub fn writes_in(self, rows: &[Row]) -> Result<BTreeSet<i64>, Broken> {
+    pub fn writes_in(self, rows: &[Row]) -> Result<BTreeSet<i64>, Violation> {
         let describe = |rows: &[Row]| format!("{} has {rows:?}", self.name());
         let mut writes = BTreeSet::new();
         if self == Self::Items {
             let (markers, written) = rows.split_at(rows.partition_point(|(key, _)| *key < 0));
-            if let Some(row) = rows.iter().find(|(key, of)| *of != pair(if *key < 0 { of[0] / 10 } else { *key })) {
-                return Err(Broken { judge: OWN_NAME, what: describe(&[*row]) });
+            if let Some(row) =
+                rows.iter().find(|(key, values)| *values != pair(if *key < 0 { values[0] / 10 } else { *key }))
+            {
+                return Err(Violation { checker: OWN_NAME, message: describe(&[*row]) });
             }
             if markers.len() != MARKERS.count() || markers.iter().any(|(_, values)| *values != markers[0].1) {
-                return Err(Broken { judge: ONE_GENERATION, what: describe(markers) });
+                return Err(Violation { checker: ONE_GENERATION, message: describe(markers) });
             }
             return Ok(written.iter().map(|(key, _)| *key).collect());
         }
         if rows.iter().filter(|(_, [sum, _])| sum >> (2 * DIGITS) != 0).count() != EVENT_KEYS as usize {
-            return Err(Broken { judge: ONE_GENERATION, what: describe(rows) });
+            return Err(Violation { checker: ONE_GENERATION, message: describe(rows) });
         }
         for row @ (key, [sum, count]) in rows {
             let digits = (0..=DIGITS).filter(|digit| sum >> (2 * digit) & 3 == 1);
             if digits.clone().count() as i64 != *count {
-                return Err(Broken { judge: COUNTED_ONCE, what: describe(&[*row]) });
+                return Err(Violation { checker: COUNTED_ONCE, message: describe(&[*row]) });
             }
             writes.extend(digits.map(|digit| digit * EVENT_KEYS + key));
         }
@@ -131,7 +133,9 @@ impl Ledger {
     }
 
     pub fn acknowledge(&mut self, write: i64) {
-        for generation in self.generations.iter_mut().filter(|of| of.open_from.is_some_and(|first| first <= write)) {
+        for generation in
+            self.generations.iter_mut().filter(|generation| generation.open_from.is_some_and(|first| first <= write))
+        {
             generation.required.insert(write);
         }
     }

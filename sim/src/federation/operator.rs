@@ -11,7 +11,7 @@ use stoa_protocol::{FeatureGroupId, MapVersion};
 use super::Fallible;
 use super::model::{NOTHING_LOST, Table};
 use super::workload::{CALL_LIMIT, Workload, write};
-use crate::checkers::Broken;
+use crate::checkers::Violation;
 use crate::cluster::world::SimClient;
 use crate::run::FORM_LIMIT;
 
@@ -72,14 +72,14 @@ impl<'a> Operator<'a> {
     }
 
     pub async fn work(&mut self) {
-        let Workload { chance, clients, trace, .. } = self.work;
+        let Workload { rng, clients, trace, .. } = self.work;
         while !self.work.is_stopped.get() {
-            let table = *chance.pick(&Table::ALL);
-            let done = match (chance.below(8), self.previous[table as usize]) {
+            let table = *rng.pick(&Table::ALL);
+            let done = match (rng.below(8), self.previous[table as usize]) {
                 (0, _) => {
-                    let client = chance.pick(clients);
-                    let partitions = Vec::from_iter(client.map().partitions_in_use().map(|of| of.id));
-                    client.split(*chance.pick(&partitions), CALL_LIMIT).await.map_or("refused splits", |_| "splits")
+                    let client = rng.pick(clients);
+                    let partitions = Vec::from_iter(client.map().partitions_in_use().map(|partition| partition.id));
+                    client.split(*rng.pick(&partitions), CALL_LIMIT).await.map_or("refused splits", |_| "splits")
                 }
                 (1 | 2, _) => {
                     self.promote().await;
@@ -110,11 +110,13 @@ impl<'a> Operator<'a> {
                 let missing = Vec::from_iter(found.iter().flat_map(|found| required.difference(found)));
                 Ok((!missing.is_empty()).then(|| format!("{table:?} in {} lacks writes {missing:?}", NAMES[cluster])))
             };
-            if let Some(what) = work.until(async || missing(self.primary).await).await {
-                work.report(Broken { judge: NOTHING_LOST, what });
-            } else if work.chance.hits(300_000) {
-                work.until_mirrored(async || missing(1 - self.primary).await?.map_or(Ok(()), |why| Err(why.into())))
-                    .await;
+            if let Some(message) = work.until(async || missing(self.primary).await).await {
+                work.report(Violation { checker: NOTHING_LOST, message });
+            } else if work.rng.bernoulli_ppm(300_000) {
+                work.until_mirrored(async || {
+                    missing(1 - self.primary).await?.map_or(Ok(()), |reason| Err(reason.into()))
+                })
+                .await;
             }
         }
     }
@@ -141,9 +143,9 @@ impl<'a> Operator<'a> {
         let mut entry = entries.into_iter().find(|entry| entry.group == Some(id)).expect("it is in the catalog");
         // Only the home cluster restores definitions.
         if let (Definition::Group(group), Table::Items, 0) = (&mut entry.definition, table, self.primary) {
-            group.features.rotate_left(work.chance.below(2) as usize);
+            group.features.rotate_left(work.rng.below(2) as usize);
         }
-        let input = Fill::new(Cause::Restore, work.chance.bits(), 0);
+        let input = Fill::new(Cause::Restore, work.rng.bits(), 0);
         let staged = work.until(async || Ok(client.stage(&entry, input).await?)).await;
         let number = work.ledger(table).borrow_mut().stage();
         self.pause().await;
@@ -194,7 +196,7 @@ impl<'a> Operator<'a> {
     }
 
     async fn pause(&self) {
-        stoa_env::sleep(self.work.chance.between(Duration::ZERO, PAUSE_MAX)).await;
+        stoa_env::sleep(self.work.rng.between(Duration::ZERO, PAUSE_MAX)).await;
     }
 }
 

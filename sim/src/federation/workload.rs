@@ -9,12 +9,12 @@ use stoa_protocol::Value;
 
 use super::Fallible;
 use super::model::{CATCHES_UP, Ledger, Row, Table};
-use crate::checkers::Broken;
+use crate::checkers::Violation;
 use crate::cluster::world::SimClient;
 use crate::environment::clock::WALL_BASE_US;
 use crate::environment::net::SimTransport;
 use crate::environment::trace::Trace;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 pub(super) const CALL_LIMIT: Duration = Duration::from_secs(3);
 const WRITE_PAUSE_MAX: Duration = Duration::from_millis(120);
@@ -26,13 +26,13 @@ const EVENT_US: i64 = WALL_BASE_US - 86_400_000_000;
 pub(super) struct Workload {
     /// A client of the home cluster and a client of the member.
     pub clients: [SimClient; 2],
-    pub chance: Chance,
+    pub rng: Rng,
     pub trace: Trace,
     pub is_stopped: Cell<bool>,
     pub counts: RefCell<BTreeMap<&'static str, u64>>,
-    pub broken: RefCell<Vec<Broken>>,
+    pub violations: RefCell<Vec<Violation>>,
     /// The violation to report if the run does not finish.
-    pub waiting: RefCell<Broken>,
+    pub waiting: RefCell<Violation>,
     ledgers: [RefCell<Ledger>; 2],
 }
 
@@ -40,12 +40,12 @@ impl Workload {
     pub fn new(clients: [SimClient; 2], seed: u64, trace: Trace) -> Self {
         Self {
             clients,
-            chance: Chance::new(seed, "federation workload"),
+            rng: Rng::new(seed, "federation workload"),
             trace,
             is_stopped: Cell::default(),
             counts: RefCell::default(),
-            broken: RefCell::default(),
-            waiting: Broken { judge: super::LIVENESS, what: "a call does not return".into() }.into(),
+            violations: RefCell::default(),
+            waiting: Violation { checker: super::LIVENESS, message: "a call does not return".into() }.into(),
             ledgers: Table::ALL.map(|_| Ledger::new().into()),
         }
     }
@@ -54,35 +54,35 @@ impl Workload {
         &self.ledgers[table as usize]
     }
 
-    pub fn count(&self, what: &'static str) {
-        *self.counts.borrow_mut().entry(what).or_default() += 1;
+    pub fn count(&self, kind: &'static str) {
+        *self.counts.borrow_mut().entry(kind).or_default() += 1;
     }
 
     /// Keeps the first violation of each invariant.
-    pub fn report(&self, broken: Broken) {
-        self.trace.note(format_args!("broken, {}: {}", broken.judge, broken.what));
-        if self.broken.borrow().iter().all(|known| known.judge != broken.judge) {
-            self.broken.borrow_mut().push(broken);
+    pub fn report(&self, violation: Violation) {
+        self.trace.note(format_args!("broken, {}: {}", violation.checker, violation.message));
+        if self.violations.borrow().iter().all(|known| known.checker != violation.checker) {
+            self.violations.borrow_mut().push(violation);
         }
     }
 
     /// Repeats a step until it succeeds. If it never does, its last error is reported.
     pub async fn until<V>(&self, step: impl AsyncFn() -> Fallible<V>) -> V {
-        self.repeat(step, |what| Broken { judge: super::LIVENESS, what }).await
+        self.repeat(step, |message| Violation { checker: super::LIVENESS, message }).await
     }
 
     /// Like [`until`](Self::until), but reports a mirror that does not catch up.
     pub async fn until_mirrored(&self, check: impl AsyncFn() -> Fallible<()>) {
-        self.repeat(check, |what| Broken { judge: CATCHES_UP, what }).await;
+        self.repeat(check, |message| Violation { checker: CATCHES_UP, message }).await;
     }
 
-    async fn repeat<V>(&self, step: impl AsyncFn() -> Fallible<V>, violation: fn(String) -> Broken) -> V {
+    async fn repeat<V>(&self, step: impl AsyncFn() -> Fallible<V>, to_violation: fn(String) -> Violation) -> V {
         loop {
             match Box::pin(step()).await {
                 Ok(value) => return value,
                 Err(error) => {
                     self.trace.note(format_args!("waiting: {error}"));
-                    self.waiting.replace(violation(error.to_string()));
+                    self.waiting.replace(to_violation(error.to_string()));
                 }
             }
             stoa_env::sleep(RETRY_PAUSE).await;
@@ -101,7 +101,7 @@ impl Workload {
                 let Ok(()) = written else { break };
                 self.ledger(table).borrow_mut().acknowledge(number);
                 self.count("writes");
-                stoa_env::sleep(self.chance.between(Duration::ZERO, WRITE_PAUSE_MAX)).await;
+                stoa_env::sleep(self.rng.between(Duration::ZERO, WRITE_PAUSE_MAX)).await;
             }
         }
     }
@@ -110,7 +110,7 @@ impl Workload {
         let open = |table: Table| self.clients[cluster].view(table.name());
         let views = self.until(async || Ok([open(Table::Items).await?, open(Table::Events).await?])).await;
         while !self.is_stopped.get() {
-            let table = *self.chance.pick(&Table::ALL);
+            let table = *self.rng.pick(&Table::ALL);
             match read(&views[table as usize], table.keys(0), ReadLevel::default()).await {
                 Ok(rows) => _ = self.check(table, &rows),
                 Err(error) => {
@@ -118,7 +118,7 @@ impl Workload {
                     self.count("failed reads");
                 }
             }
-            stoa_env::sleep(self.chance.between(Duration::ZERO, READ_PAUSE_MAX)).await;
+            stoa_env::sleep(self.rng.between(Duration::ZERO, READ_PAUSE_MAX)).await;
         }
     }
 
@@ -132,7 +132,7 @@ impl Workload {
     /// The writes that a response includes, unless it violates an invariant.
     pub fn check(&self, table: Table, rows: &[Row]) -> Option<BTreeSet<i64>> {
         self.count("reads");
-        table.writes_in(rows).map_err(|broken| self.report(broken)).ok()
+        table.writes_in(rows).map_err(|violation| self.report(violation)).ok()
     }
 }
 

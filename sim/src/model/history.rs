@@ -12,14 +12,14 @@ use tokio::time::Instant;
 
 use crate::environment::clock::now;
 use crate::model::by_row::ByRow;
-use crate::model::rows::{FEATURES, Features, What, number_of, value_of};
+use crate::model::rows::{FEATURES, Features, Operation, number_of, value_of};
 
 /// Orders the events of a key: by event time, then by source sequence, which is the write's number.
 pub type Event = (i64, u64);
 
 /// What a client knows about the outcome of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Known {
+pub enum WriteStatus {
     /// The write is in flight, or its outcome is unknown.
     Open,
     /// The write was acknowledged at this moment.
@@ -30,9 +30,9 @@ pub enum Known {
 
 /// What an acknowledgement reports about the effect of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Took {
+pub enum WriteEffect {
     /// There is no response, or only the response to a duplicate, which does not report effects.
-    Untold,
+    Unreported,
     /// The write set or deleted at least one feature.
     Applied,
     /// The write changed nothing, because newer events had already set all its features.
@@ -49,34 +49,34 @@ pub struct Write {
     /// The event time and write number.
     pub event: Event,
     /// Whether it deletes the row, or which features it sets.
-    pub what: What,
+    pub operation: Operation,
     /// The moment at which it was sent.
     pub sent: u64,
     /// What the client knows about the outcome.
-    pub known: Known,
+    pub status: WriteStatus,
     /// The effect that the response reported.
-    pub took: Took,
+    pub effect: WriteEffect,
 }
 
 impl Write {
     /// Whether it deletes its row.
     pub fn deletes(&self) -> bool {
-        self.what == What::Delete
+        self.operation == Operation::Delete
     }
 
     /// Whether it sets `feature` to a value or null.
-    pub fn gives(&self, feature: usize) -> bool {
-        matches!(self.what, What::Update(features) if features.has(feature))
+    pub fn sets(&self, feature: usize) -> bool {
+        matches!(self.operation, Operation::Update(features) if features.has(feature))
     }
 
     /// Whether it determines `feature`, by setting it or by deleting the row.
-    pub fn says(&self, feature: usize) -> bool {
-        self.deletes() || self.gives(feature)
+    pub fn determines(&self, feature: usize) -> bool {
+        self.deletes() || self.sets(feature)
     }
 
     /// Whether it sets only some of the features.
     pub fn is_partial(&self) -> bool {
-        matches!(self.what, What::Update(features) if features != Features::ALL)
+        matches!(self.operation, Operation::Update(features) if features != Features::ALL)
     }
 
     /// The write's number, which is unique in the run.
@@ -87,7 +87,7 @@ impl Write {
 
 /// The result of reading one key.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Seen {
+pub struct SeenRead {
     /// The ID of the client.
     pub client: usize,
     /// The key.
@@ -95,7 +95,7 @@ pub struct Seen {
     /// The moment at which the read was sent.
     pub sent: u64,
     /// The writes that the read was required to see.
-    pub demand: Demand,
+    pub required: RequiredWrites,
     /// The requested consistency level.
     pub level: ReadLevel,
     /// The staleness that the response reported.
@@ -117,7 +117,7 @@ pub struct SeenRow {
 
 /// The writes that a read must see, in addition to what its consistency level promises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Demand {
+pub enum RequiredWrites {
     /// None: any state of the replica will do.
     Any,
     /// All writes that were acknowledged to this client.
@@ -128,7 +128,7 @@ pub enum Demand {
 
 /// Which of two events of a key wins. Runs use `Newest`; `Oldest` exists to test that the checkers can fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rule {
+pub enum ConflictRule {
     /// The newest event time wins.
     Newest,
     /// The oldest event time wins.
@@ -139,11 +139,11 @@ pub enum Rule {
 #[derive(Debug)]
 pub struct History {
     /// Which event the checkers expect to win.
-    pub rule: Rule,
+    pub rule: ConflictRule,
     /// The events that may have been applied with one event time per row. For all others, each value has its own time.
     pub by_row: ByRow,
     /// The last moment before a feature may have been added to the feature group. `None` if none was.
-    grown_after: Option<u64>,
+    feature_added_after: Option<u64>,
     writes: Vec<Write>,
     by_key: BTreeMap<i64, Vec<usize>>,
     /// Write numbers, sorted by key and event.
@@ -152,23 +152,23 @@ pub struct History {
     times: Vec<Instant>,
     /// For each key: the moments at which linearizable reads completed, with the event that the key had certainly
     /// reached by then. Both ascend.
-    shown: BTreeMap<i64, Vec<(u64, Event)>>,
+    linearizable_reads: BTreeMap<i64, Vec<(u64, Event)>>,
 }
 
 impl History {
     /// An empty history.
-    pub fn new(rule: Rule) -> Self {
+    pub fn new(rule: ConflictRule) -> Self {
         let (by_key, by_event) = (BTreeMap::new(), BTreeMap::new());
         let (writes, times) = (Vec::new(), Vec::new());
         Self {
             rule,
             by_row: ByRow::default(),
-            grown_after: None,
+            feature_added_after: None,
             writes,
             by_key,
             by_event,
             times,
-            shown: BTreeMap::new(),
+            linearizable_reads: BTreeMap::new(),
         }
     }
 
@@ -189,109 +189,119 @@ impl History {
     }
 
     /// Records that a feature may be added to the feature group from now on.
-    pub fn note_growth(&mut self) {
-        self.grown_after.get_or_insert(self.times.len() as u64);
+    pub fn note_added_feature(&mut self) {
+        self.feature_added_after.get_or_insert(self.times.len() as u64);
     }
 
     /// Whether a feature may have been added before `write` was applied.
-    pub fn has_grown_for(&self, write: &Write) -> bool {
-        self.grown_after.is_some_and(|moment| !matches!(write.known, Known::Acknowledged(at) if at <= moment))
+    pub fn had_added_features(&self, write: &Write) -> bool {
+        self.feature_added_after
+            .is_some_and(|moment| !matches!(write.status, WriteStatus::Acknowledged(at) if at <= moment))
     }
 
     /// Records a linearizable read that has just completed. No later linearizable read may return an older event.
-    pub fn note_strong(&mut self, seen: &Seen) {
-        let least = self.least_shown(seen);
+    pub fn note_linearizable(&mut self, seen: &SeenRead) {
+        let oldest = self.oldest_explaining_event(seen);
         let ended = self.tick();
-        let Some(event) = least else { return };
-        let known = self.shown.get(&seen.key).and_then(|all| all.last()).map(|(_, event)| *event);
+        let Some(event) = oldest else { return };
+        let known = self.linearizable_reads.get(&seen.key).and_then(|all| all.last()).map(|(_, event)| *event);
         if known.is_none_or(|known| self.beats(event, known)) {
-            self.shown.entry(seen.key).or_default().push((ended, event));
+            self.linearizable_reads.entry(seen.key).or_default().push((ended, event));
         }
     }
 
     /// The newest event of `key` that linearizable reads completed before `moment` have returned.
-    pub fn shown_before(&self, key: i64, moment: u64) -> Option<Event> {
-        let all = self.shown.get(&key)?;
+    pub fn newest_read_before(&self, key: i64, moment: u64) -> Option<Event> {
+        let all = self.linearizable_reads.get(&key)?;
         let ended = all.partition_point(|(at, _)| *at < moment);
         Some(all[ended.checked_sub(1)?].1)
     }
 
     /// The oldest event that explains the result of a read.
-    fn least_shown(&self, seen: &Seen) -> Option<Event> {
+    fn oldest_explaining_event(&self, seen: &SeenRead) -> Option<Event> {
         if let Some(row) = &seen.row {
-            return self.top(seen.key, row).map(|write| write.event);
+            return self.newest_write(seen.key, row).map(|write| write.event);
         }
         // A missing row means that nothing was applied yet, or else the oldest delete that is not ruled out.
         let acknowledged = self.winner(seen.key, seen.sent, |_| true).map(|write| write.event);
-        let shown = self.shown_before(seen.key, seen.sent);
-        let least = [acknowledged, shown].into_iter().flatten().reduce(|a, b| if self.beats(a, b) { a } else { b })?;
-        let deletes = self.of(seen.key).filter(|write| write.deletes() && write.known != Known::Failed);
-        let may_be = deletes.map(|write| write.event).filter(|event| *event == least || self.beats(*event, least));
+        let visible = self.newest_read_before(seen.key, seen.sent);
+        let oldest =
+            [acknowledged, visible].into_iter().flatten().reduce(|a, b| if self.beats(a, b) { a } else { b })?;
+        let deletes = self.writes_of(seen.key).filter(|write| write.deletes() && write.status != WriteStatus::Failed);
+        let may_be = deletes.map(|write| write.event).filter(|event| *event == oldest || self.beats(*event, oldest));
         may_be.reduce(|a, b| if self.beats(a, b) { b } else { a })
     }
 
     /// Records a write that is about to be sent, and returns its number.
-    pub fn send(&mut self, client: usize, key: i64, event_time: i64, what: What) -> u64 {
+    pub fn send(&mut self, client: usize, key: i64, event_time: i64, operation: Operation) -> u64 {
         let sent = self.tick();
         let number = self.writes.len();
         let event = (event_time, number as u64);
-        self.writes.push(Write { client, key, event, what, sent, known: Known::Open, took: Took::Untold });
+        self.writes.push(Write {
+            client,
+            key,
+            event,
+            operation,
+            sent,
+            status: WriteStatus::Open,
+            effect: WriteEffect::Unreported,
+        });
         self.by_key.entry(key).or_default().push(number);
         self.by_event.insert((key, event), number);
         number as u64
     }
 
     /// Records the acknowledgement of a write and its reported effect.
-    pub fn acknowledge(&mut self, number: u64, took: Took) {
+    pub fn acknowledge(&mut self, number: u64, effect: WriteEffect) {
         let moment = self.tick();
         let write = &mut self.writes[number as usize];
-        (write.known, write.took) = (Known::Acknowledged(moment), took);
+        (write.status, write.effect) = (WriteStatus::Acknowledged(moment), effect);
     }
 
     /// Records that a write was not applied and never will be.
     pub fn fail(&mut self, number: u64) {
         self.tick();
-        self.writes[number as usize].known = Known::Failed;
+        self.writes[number as usize].status = WriteStatus::Failed;
     }
 
     /// The write whose event time a row has. If several updates have that time, it is the newest one whose values are
     /// all in the row, or else the newest.
-    pub fn top(&self, key: i64, row: &SeenRow) -> Option<&Write> {
+    pub fn newest_write(&self, key: i64, row: &SeenRow) -> Option<&Write> {
         let (first, last) = ((row.event_time, 0), (row.event_time, u64::MAX));
         let at_time = self.by_event.range((key, first)..=(key, last)).rev().map(|(_, at)| &self.writes[*at]);
         let updates = || at_time.clone().filter(|write| !write.deletes());
-        let stands = |write: &&Write| {
-            let own = |feature: &usize| write.gives(*feature);
+        let is_intact = |write: &&Write| {
+            let own = |feature: &usize| write.sets(*feature);
             let value = |feature: usize| value_of(write.number(), feature) == row.values[feature];
             (0..FEATURES.len()).filter(own).all(value)
         };
-        updates().find(stands).or_else(|| updates().next())
+        updates().find(is_intact).or_else(|| updates().next())
     }
 
     /// The writes that are visible in a row: those that its values identify, and the [newest](Self::newest_write) one.
-    pub fn shown_in(&self, key: i64, row: &SeenRow) -> Vec<&Write> {
-        let told = row.values.iter().enumerate().filter_map(|(feature, value)| {
+    pub fn visible_writes(&self, key: i64, row: &SeenRow) -> Vec<&Write> {
+        let identified = row.values.iter().enumerate().filter_map(|(feature, value)| {
             let write = self.write(number_of(value)?)?;
-            (write.key == key && write.gives(feature)).then_some(write)
+            (write.key == key && write.sets(feature)).then_some(write)
         });
-        told.chain(self.top(key, row)).collect()
+        identified.chain(self.newest_write(key, row)).collect()
     }
 
     /// Whether the replica that served a read has certainly applied `write`. It has if the row shows that write, if the
     /// row shows a write that was sent after its acknowledgement, or if the read was required to see it.
-    pub fn is_reached(&self, seen: &Seen, shown: &[&Write], write: &Write) -> bool {
-        if shown.iter().any(|shown| shown.event == write.event) {
+    pub fn is_applied_for(&self, seen: &SeenRead, visible: &[&Write], write: &Write) -> bool {
+        if visible.iter().any(|visible| visible.event == write.event) {
             return true;
         }
-        let Known::Acknowledged(at) = write.known else { return false };
-        let covers = match seen.demand {
-            Demand::Any => matches!(seen.level, ReadLevel::Linearizable { .. }),
-            Demand::OwnWrites => write.client == seen.client,
-            Demand::All => true,
+        let WriteStatus::Acknowledged(at) = write.status else { return false };
+        let covers = match seen.required {
+            RequiredWrites::Any => matches!(seen.level, ReadLevel::Linearizable { .. }),
+            RequiredWrites::OwnWrites => write.client == seen.client,
+            RequiredWrites::All => true,
         };
-        let is_applied = (covers && at < seen.sent) || shown.iter().any(|shown| at < shown.sent);
+        let is_applied = (covers && at < seen.sent) || visible.iter().any(|visible| at < visible.sent);
         // Any write that this replica applied before it is no newer than the row.
-        is_applied && !self.may_be_dropped(write, |other| shown.iter().any(|shown| other.event <= shown.event))
+        is_applied && !self.may_be_dropped(write, |other| visible.iter().any(|visible| other.event <= visible.event))
     }
 
     /// Whether a write may have changed none of [`FEATURES`] only because its row had a single event time. That can
@@ -299,46 +309,52 @@ impl History {
     /// that was logged under that rule. `counts` selects the writes that may have been applied.
     pub fn may_be_dropped(&self, write: &Write, counts: impl Fn(&Write) -> bool) -> bool {
         let came_after = |other: &Write| {
-            let is_in_time = !matches!(write.known, Known::Acknowledged(at) if at < other.sent);
-            is_in_time && other.known != Known::Failed && self.beats(other.event, write.event) && counts(other)
+            let is_in_time = !matches!(write.status, WriteStatus::Acknowledged(at) if at < other.sent);
+            is_in_time && other.status != WriteStatus::Failed && self.beats(other.event, write.event) && counts(other)
         };
         let gave_one_time =
-            |other: &Write| !other.deletes() && other.took != Took::Older && self.by_row.has(other.event);
-        let is_behind = || self.of(write.key).any(|other| came_after(other) && gave_one_time(other));
-        match write.took {
+            |other: &Write| !other.deletes() && other.effect != WriteEffect::Older && self.by_row.has(other.event);
+        let is_behind = || self.writes_of(write.key).any(|other| came_after(other) && gave_one_time(other));
+        match write.effect {
             // The delete may have applied only to features that were added since.
-            Took::Applied => write.deletes() && self.has_grown_for(write) && is_behind(),
-            Took::Older | Took::Untold => {
-                is_behind() || (self.by_row.has(write.event) && self.of(write.key).any(came_after))
+            WriteEffect::Applied => write.deletes() && self.had_added_features(write) && is_behind(),
+            WriteEffect::Older | WriteEffect::Unreported => {
+                is_behind() || (self.by_row.has(write.event) && self.writes_of(write.key).any(came_after))
             }
         }
     }
 
-    /// The values that a feature may have on a replica whose newest event of `key` is `top`.
+    /// The values that a feature may have on a replica whose newest event of `key` is `newest`.
     ///
     /// For each feature, the newest event that determines it wins, regardless of arrival order. This walks back from
-    /// `top` to the newest such event that is certainly applied (`reached`). Every event on the way may have been
+    /// `newest` to the newest such event that is certainly applied (`reached`). Every event on the way may have been
     /// applied too.
-    pub fn may_stand(&self, key: i64, feature: usize, top: Event, reached: impl Fn(&Write) -> bool) -> Vec<Value> {
+    pub fn possible_values(
+        &self,
+        key: i64,
+        feature: usize,
+        newest: Event,
+        reached: impl Fn(&Write) -> bool,
+    ) -> Vec<Value> {
         let mut values = Vec::new();
-        for (_, &at) in self.by_event.range((key, (i64::MIN, 0))..=(key, top)).rev() {
+        for (_, &at) in self.by_event.range((key, (i64::MIN, 0))..=(key, newest)).rev() {
             let write = &self.writes[at];
-            let is_sure = write.event == top || reached(write);
-            if !write.says(feature) || (write.known == Known::Failed && !is_sure) {
+            let is_certain = write.event == newest || reached(write);
+            if !write.determines(feature) || (write.status == WriteStatus::Failed && !is_certain) {
                 continue;
             }
-            if write.took == Took::Older {
+            if write.effect == WriteEffect::Older {
                 // A newer event that was applied earlier determines the feature, and its value is already in the list.
-                if is_sure {
+                if is_certain {
                     return values;
                 }
                 continue;
             }
-            values.push(match write.what {
-                What::Delete => Value::Null,
-                What::Update(_) => value_of(write.number(), feature),
+            values.push(match write.operation {
+                Operation::Delete => Value::Null,
+                Operation::Update(_) => value_of(write.number(), feature),
             });
-            if is_sure {
+            if is_certain {
                 return values;
             }
         }
@@ -350,9 +366,9 @@ impl History {
     /// selects.
     pub fn is_covered(&self, write: &Write, counts: impl Fn(&Write) -> bool) -> bool {
         let newer: Vec<_> =
-            self.of(write.key).filter(|other| self.beats(other.event, write.event) && counts(other)).collect();
-        let mut said = (0..FEATURES.len()).filter(|feature| write.says(*feature));
-        said.all(|feature| newer.iter().any(|other| other.says(feature)))
+            self.writes_of(write.key).filter(|other| self.beats(other.event, write.event) && counts(other)).collect();
+        let mut determined = (0..FEATURES.len()).filter(|feature| write.determines(*feature));
+        determined.all(|feature| newer.iter().any(|other| other.determines(feature)))
     }
 
     /// Looks a write up by its number.
@@ -361,13 +377,13 @@ impl History {
     }
 
     /// All writes of a key.
-    pub fn of(&self, key: i64) -> impl Iterator<Item = &Write> {
+    pub fn writes_of(&self, key: i64) -> impl Iterator<Item = &Write> {
         self.by_key.get(&key).into_iter().flatten().map(|at| &self.writes[*at])
     }
 
     /// The number of rows that `client` wrote and whose outcome is unknown.
-    pub fn open_of(&self, client: usize) -> u64 {
-        self.writes.iter().filter(|write| write.client == client && write.known == Known::Open).count() as u64
+    pub fn unresolved_rows_of(&self, client: usize) -> u64 {
+        self.writes.iter().filter(|write| write.client == client && write.status == WriteStatus::Open).count() as u64
     }
 
     /// Every key that was ever written.
@@ -377,21 +393,21 @@ impl History {
 
     /// The number of acknowledged rows.
     pub fn acknowledged(&self) -> u64 {
-        self.writes.iter().filter(|write| matches!(write.known, Known::Acknowledged(_))).count() as u64
+        self.writes.iter().filter(|write| matches!(write.status, WriteStatus::Acknowledged(_))).count() as u64
     }
 
     /// Whether event `a` supersedes event `b`.
     pub fn beats(&self, a: Event, b: Event) -> bool {
         match self.rule {
-            Rule::Newest => a > b,
-            Rule::Oldest => a < b,
+            ConflictRule::Newest => a > b,
+            ConflictRule::Oldest => a < b,
         }
     }
 
     /// The winning write of `key` among those that were acknowledged before `moment` and that `counts` selects.
     pub fn winner(&self, key: i64, moment: u64, counts: impl Fn(&Write) -> bool) -> Option<&Write> {
-        let known = self.of(key).filter(|write| match write.known {
-            Known::Acknowledged(at) => at < moment && counts(write),
+        let known = self.writes_of(key).filter(|write| match write.status {
+            WriteStatus::Acknowledged(at) => at < moment && counts(write),
             _ => false,
         });
         known.reduce(|best, write| if self.beats(write.event, best.event) { write } else { best })

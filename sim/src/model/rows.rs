@@ -38,7 +38,7 @@ impl Features {
 
 /// What a write does to its row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum What {
+pub enum Operation {
     /// Deletes the row.
     Delete,
     /// Sets these features to values or nulls, and leaves the others unchanged.
@@ -50,13 +50,13 @@ pub fn value_of(number: u64, feature: usize) -> Value {
     if feature > 0 && xxh3_64_with_seed(&number.to_le_bytes(), feature as u64).is_multiple_of(NULLS) {
         return Value::Null;
     }
-    let whole = number as i64;
+    let integer = number as i64;
     match FEATURES[feature] {
-        "number" => Value::Int(whole),
+        "number" => Value::Int(integer),
         "text" => Value::String(format!("value {number} of a row that is whole")),
-        "real" => Value::Float64(whole as f64 + 0.5),
+        "real" => Value::Float64(integer as f64 + 0.5),
         "flag" => Value::Bool(number.is_multiple_of(3)),
-        "items" => Value::Array((0..=whole % 3).map(|at| Value::Int(whole + at)).collect()),
+        "items" => Value::Array((0..=integer % 3).map(|at| Value::Int(integer + at)).collect()),
         _ => Value::FixedArray(vec![number as f32, -1.0, 0.0, number as f32]),
     }
 }
@@ -90,7 +90,7 @@ pub fn number_of(value: &Value) -> Option<u64> {
 }
 
 /// The values of a row that write `number` has set in full.
-pub fn whole_row(number: u64) -> Vec<Value> {
+pub fn full_row(number: u64) -> Vec<Value> {
     (0..FEATURES.len()).map(|feature| value_of(number, feature)).collect()
 }
 
@@ -107,11 +107,14 @@ mod tests {
     }
 
     #[test]
-    fn a_value_tells_its_write_unless_it_is_null_or_a_flag() {
+    fn a_value_identifies_its_write_unless_it_is_null_or_a_boolean() {
         for number in [0, 1, 2, 77, 12_345] {
-            for (feature, value) in whole_row(number).iter().enumerate() {
-                let told = number_of(value);
-                assert!(told == Some(number) || *value == Value::Null || FEATURES[feature] == "flag", "{value:?}");
+            for (feature, value) in full_row(number).iter().enumerate() {
+                let identified = number_of(value);
+                assert!(
+                    identified == Some(number) || *value == Value::Null || FEATURES[feature] == "flag",
+                    "{value:?}"
+                );
             }
         }
     }

@@ -2,32 +2,32 @@
 
 /// The properties of one kind of fault.
 #[derive(Debug)]
-pub struct Entry {
+pub struct FaultSpec {
     /// The kind.
     pub kind: FaultKind,
     /// The failure modes that it covers, as numbered in docs/internals/simulation-faults.md.
     pub numbers: &'static [u32],
     /// The minimum and maximum duration, in milliseconds.
-    pub lasts_ms: (u64, u64),
+    pub duration_ms: (u64, u64),
     /// Whether any plan may draw it. The others are added to runs with automatic placement.
     pub drawn: bool,
 }
 
 /// Generates [`FaultKind`] and [`TABLE`] from one list, so that every kind has a row.
 macro_rules! kinds {
-    ($($(#[doc = $what:literal])+ $kind:ident: $numbers:expr, $lasts_ms:expr, $drawn:expr;)+) => {
+    ($($(#[doc = $doc:literal])+ $kind:ident: $numbers:expr, $duration_ms:expr, $drawn:expr;)+) => {
         /// A kind of fault. Its name seeds its random streams, so renaming a variant changes runs.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum FaultKind {
-            $($(#[doc = $what])+ $kind,)+
+            $($(#[doc = $doc])+ $kind,)+
         }
 
         /// The properties of all kinds, in the order of [`FaultKind`].
-        pub const TABLE: &[Entry] = &[
-            $(Entry {
+        pub const TABLE: &[FaultSpec] = &[
+            $(FaultSpec {
                 kind: FaultKind::$kind,
                 numbers: &$numbers,
-                lasts_ms: $lasts_ms,
+                duration_ms: $duration_ms,
                 drawn: $drawn,
             },)+
         ];
@@ -148,17 +148,17 @@ impl FaultKind {
 
     /// The kinds that any plan may select.
     pub fn all() -> impl Iterator<Item = Self> {
-        TABLE.iter().filter(|entry| entry.drawn).map(|entry| entry.kind)
+        TABLE.iter().filter(|spec| spec.drawn).map(|spec| spec.kind)
     }
 
     /// The row of [`TABLE`] for this kind.
-    pub fn entry(self) -> &'static Entry {
+    pub fn spec(self) -> &'static FaultSpec {
         &TABLE[self as usize]
     }
 
     /// Looks a kind up by its name.
     pub fn named(name: &str) -> Option<Self> {
-        TABLE.iter().map(|entry| entry.kind).find(|kind| format!("{kind:?}") == name)
+        TABLE.iter().map(|spec| spec.kind).find(|kind| format!("{kind:?}") == name)
     }
 
     /// Whether it destroys or corrupts durable data.
@@ -178,7 +178,7 @@ impl FaultKind {
     }
 
     /// Whether all nodes keep running and stay connected during the fault.
-    pub fn lets_nodes_hear(self) -> bool {
+    pub fn keeps_nodes_connected(self) -> bool {
         matches!(
             self,
             Self::OldDisk
@@ -192,7 +192,7 @@ impl FaultKind {
     }
 
     /// Whether it moves wall clocks by more than a leader tolerates for event times in the future.
-    pub fn jumps_calendars(self) -> bool {
+    pub fn jumps_wall_clocks(self) -> bool {
         matches!(self, Self::WallJump | Self::WallStrobe)
     }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use stoa_raft::RaftTiming;
 
-use crate::rng::Chance;
-pub use fault_kind::{Entry, FaultKind, TABLE};
+use crate::rng::Rng;
+pub use fault_kind::{FaultKind, FaultSpec, TABLE};
 
 /// Which replica moves the simulated operator requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum Moves {
 
 /// The workloads that run in addition to full-row writes and reads. Each is selected by its own random stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Work {
+pub struct Workloads {
     /// The share of writes that set only some features, in parts per million.
     pub partial_per_million: u64,
     /// Whether clients crash during their work and are replaced.
@@ -48,19 +48,19 @@ pub struct Work {
     pub erasures: bool,
 }
 
-impl Work {
+impl Workloads {
     /// The workloads of `seed`.
     pub fn draw(seed: u64) -> Self {
         Self {
-            partial_per_million: *Chance::new(seed, "partial rows").pick(&[0, 300_000, 600_000, 900_000]),
-            mortal: Chance::new(seed, "mortal clients").hits(400_000),
-            definitions: Chance::new(seed, "catalog changes").hits(400_000),
-            loads: Chance::new(seed, "bulk loads").hits(400_000),
-            aging: Chance::new(seed, "rows that expire").hits(400_000),
-            teams: Chance::new(seed, "two teams").hits(400_000),
-            follower: Chance::new(seed, "a follower").hits(400_000),
-            repartitions: Chance::new(seed, "splits and merges").hits(400_000),
-            aggregates: Chance::new(seed, "aggregates").hits(300_000),
+            partial_per_million: *Rng::new(seed, "partial rows").pick(&[0, 300_000, 600_000, 900_000]),
+            mortal: Rng::new(seed, "mortal clients").bernoulli_ppm(400_000),
+            definitions: Rng::new(seed, "catalog changes").bernoulli_ppm(400_000),
+            loads: Rng::new(seed, "bulk loads").bernoulli_ppm(400_000),
+            aging: Rng::new(seed, "rows that expire").bernoulli_ppm(400_000),
+            teams: Rng::new(seed, "two teams").bernoulli_ppm(400_000),
+            follower: Rng::new(seed, "a follower").bernoulli_ppm(400_000),
+            repartitions: Rng::new(seed, "splits and merges").bernoulli_ppm(400_000),
+            aggregates: Rng::new(seed, "aggregates").bernoulli_ppm(300_000),
             erasures: false,
         }
     }
@@ -111,7 +111,7 @@ impl Work {
     }
 }
 
-impl fmt::Display for Work {
+impl fmt::Display for Workloads {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { partial_per_million, mortal, definitions, loads, aging, teams, follower, repartitions, .. } = self;
         let Self { aggregates, erasures, .. } = self;
@@ -147,12 +147,12 @@ impl Default for Sizes {
 impl Sizes {
     /// The sizes of `seed`.
     pub fn draw(seed: u64) -> Self {
-        let chance = Chance::new(seed, "sizes");
+        let rng = Rng::new(seed, "sizes");
         Self {
-            segment_bytes: *chance.pick(&[32 << 10, 64 << 10, 64 << 10, 192 << 10]),
-            snapshot_log_bytes: *chance.pick(&[16 << 10, 32 << 10, 32 << 10, 96 << 10]),
-            replay_log_bytes: *chance.pick(&[48 << 10, 96 << 10, 1 << 20]),
-            queue_bytes: *chance.pick(&[256 << 10, 1 << 20]),
+            segment_bytes: *rng.pick(&[32 << 10, 64 << 10, 64 << 10, 192 << 10]),
+            snapshot_log_bytes: *rng.pick(&[16 << 10, 32 << 10, 32 << 10, 96 << 10]),
+            replay_log_bytes: *rng.pick(&[48 << 10, 96 << 10, 1 << 20]),
+            queue_bytes: *rng.pick(&[256 << 10, 1 << 20]),
         }
     }
 }
@@ -181,12 +181,12 @@ fn timing(seed: u64) -> RaftTiming {
         ..RaftTiming::default()
     };
     let usual = RaftTiming::default();
-    *Chance::new(seed, "timing").pick(&[usual, usual, of(60, 240, 400), of(200, 700, 1_100)])
+    *Rng::new(seed, "timing").pick(&[usual, usual, of(60, 240, 400), of(200, 700, 1_100)])
 }
 
 /// The work that clients must complete for a run to pass, because an idle cluster proves nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Least {
+pub struct MinimumWork {
     /// Acknowledged batches, of one to three rows each.
     pub writes: u64,
     /// Multi-gets that answered at least one key.
@@ -194,7 +194,7 @@ pub struct Least {
 }
 
 /// The minimum work of every random plan.
-pub const LEAST: Least = Least { writes: 500, reads: 2_000 };
+pub const MINIMUM_WORK: MinimumWork = MinimumWork { writes: 500, reads: 2_000 };
 
 /// All parameters of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -212,7 +212,7 @@ pub struct Plan {
     /// The planned duration of the fault phase.
     pub chaos: Duration,
     /// The work that clients must complete. Until they have, faults continue for up to four times the planned duration.
-    pub least: Least,
+    pub minimum_work: MinimumWork,
     /// A client's longest pause between two calls.
     pub pace: Duration,
     /// Whether logs reserve space for a full disk.
@@ -231,7 +231,7 @@ pub struct Plan {
     /// Whether the planner runs, while an administrator adds, drains and removes nodes.
     pub placement: bool,
     /// The optional workloads.
-    pub work: Work,
+    pub work: Workloads,
     /// The Raft timing.
     pub timing: RaftTiming,
     /// The log and snapshot sizes.
@@ -241,39 +241,40 @@ pub struct Plan {
 impl Plan {
     /// The plan of `seed`. Each seed has its own mix of faults, and some have none.
     pub fn draw(seed: u64) -> Self {
-        let chance = Chance::new(seed, "plan");
-        let moves = *Chance::new(seed, "moves").pick(&[Moves::None, Moves::Between, Moves::InPlaceToo]);
+        let rng = Rng::new(seed, "plan");
+        let moves = *Rng::new(seed, "moves").pick(&[Moves::None, Moves::Between, Moves::InPlaceToo]);
         // An in-place rebuild already discards one copy of the data, so no fault may destroy another.
         let mut faults = mix(seed);
         faults.retain(|kind| !(kind.damages() && moves == Moves::InPlaceToo));
         // A disk rollback is detected only by running peers that know of newer data.
         if faults.contains(&FaultKind::OldDisk) {
-            faults.retain(|kind| kind.lets_nodes_hear());
+            faults.retain(|kind| kind.keeps_nodes_connected());
         }
-        let (clients, pace) = (3 + chance.below(3) as usize, Duration::from_millis(20 + chance.below(60)));
+        let (clients, pace) = (3 + rng.below(3) as usize, Duration::from_millis(20 + rng.below(60)));
         let (clients, pace) = many_clients(seed).map_or((clients, pace), |many| (many, pace * 3));
         let plan = Self {
             seed,
-            nodes: more_nodes(seed).unwrap_or(*chance.pick(&[3, 3, 4, 6])),
-            partitions: 1 + chance.below(4) as u32,
+            nodes: more_nodes(seed).unwrap_or(*rng.pick(&[3, 3, 4, 6])),
+            partitions: 1 + rng.below(4) as u32,
             clients,
-            keys: 20 + chance.below(80) as i64,
-            chaos: Duration::from_secs(30 + chance.below(10)),
-            least: LEAST,
+            keys: 20 + rng.below(80) as i64,
+            chaos: Duration::from_secs(30 + rng.below(10)),
+            minimum_work: MINIMUM_WORK,
             pace,
-            reserve: Chance::new(seed, "reserve").hits(700_000),
-            overlap: 1 + chance.below(4) as usize,
+            reserve: Rng::new(seed, "reserve").bernoulli_ppm(700_000),
+            overlap: 1 + rng.below(4) as usize,
             lease_reads: !faults.iter().any(|kind| kind.stops_clocks()),
             faults,
             moves,
             placement: false,
             fault_pause: None,
-            work: Work::draw(seed),
+            work: Workloads::draw(seed),
             timing: timing(seed),
             sizes: Sizes::draw(seed),
         };
         // Rollback detection needs the same peers before and after.
-        let placement = Chance::new(seed, "placement").hits(350_000) && !plan.faults.contains(&FaultKind::OldDisk);
+        let placement =
+            Rng::new(seed, "placement").bernoulli_ppm(350_000) && !plan.faults.contains(&FaultKind::OldDisk);
         if placement { plan.with_placement() } else { plan }
     }
 
@@ -283,29 +284,29 @@ impl Plan {
         if self.faults.is_empty() {
             return self;
         }
-        let chance = Chance::new(self.seed, "placement faults");
-        if chance.hits(700_000) {
+        let rng = Rng::new(self.seed, "placement faults");
+        if rng.bernoulli_ppm(700_000) {
             self.faults.retain(|kind| !kind.damages());
-            self.faults.push(if chance.hits(600_000) { FaultKind::LostNode } else { FaultKind::EmptiedDisk });
+            self.faults.push(if rng.bernoulli_ppm(600_000) { FaultKind::LostNode } else { FaultKind::EmptiedDisk });
             if self.moves == Moves::InPlaceToo {
                 self.moves = Moves::Between;
             }
         }
-        if chance.hits(700_000) {
-            self.faults.push(*chance.pick(&FaultKind::LONG));
+        if rng.bernoulli_ppm(700_000) {
+            self.faults.push(*rng.pick(&FaultKind::LONG));
         }
         self
     }
 
     /// A run without faults.
-    pub fn calm(seed: u64, partitions: u32, chaos: Duration) -> Self {
+    pub fn fault_free(seed: u64, partitions: u32, chaos: Duration) -> Self {
         Self {
             nodes: 3,
             partitions,
             clients: 3,
             keys: 40,
             chaos,
-            least: Least::default(),
+            minimum_work: MinimumWork::default(),
             pace: Duration::from_millis(60),
             faults: Vec::new(),
             moves: Moves::None,
@@ -324,22 +325,22 @@ impl Plan {
     /// The longest pause between two injections of `kind`. It varies between seeds.
     pub fn pause_of(&self, kind: FaultKind) -> Duration {
         self.fault_pause.unwrap_or_else(|| {
-            let chance = Chance::new(self.seed, &format!("rate of {kind:?}"));
-            Duration::from_secs(if kind.entry().drawn { *chance.pick(&PAUSES_S) } else { PLACEMENT_PAUSE_S })
+            let rng = Rng::new(self.seed, &format!("rate of {kind:?}"));
+            Duration::from_secs(if kind.spec().drawn { *rng.pick(&PAUSES_S) } else { PLACEMENT_PAUSE_S })
         })
     }
 }
 
 /// One run in twelve has a larger cluster, mostly with uneven zones. Such runs are rare because every node costs time.
 fn more_nodes(seed: u64) -> Option<u64> {
-    let chance = Chance::new(seed, "more nodes");
-    (chance.below(12) == 0).then(|| *chance.pick(&[5, 7, 8, 9]))
+    let rng = Rng::new(seed, "more nodes");
+    (rng.below(12) == 0).then(|| *rng.pick(&[5, 7, 8, 9]))
 }
 
 /// One run in eight has many clients, each with a slower pace.
 fn many_clients(seed: u64) -> Option<usize> {
-    let chance = Chance::new(seed, "many clients");
-    (chance.below(8) == 0).then(|| *chance.pick(&[8, 12, 20]))
+    let rng = Rng::new(seed, "many clients");
+    (rng.below(8) == 0).then(|| *rng.pick(&[8, 12, 20]))
 }
 
 /// The choices for the longest pause between two injections of one kind, in seconds.
@@ -353,14 +354,14 @@ const DENSITIES_PPM: [u64; 10] = [0, 100_000, 100_000, 200_000, 200_000, 200_000
 /// Selects the faults of `seed`. Each kind has its own random stream, so adding a kind does not affect the others. At
 /// most one kind damages a disk, because only one machine per run may be damaged.
 fn mix(seed: u64) -> Vec<FaultKind> {
-    let density = *Chance::new(seed, "density of faults").pick(&DENSITIES_PPM);
+    let density = *Rng::new(seed, "density of faults").pick(&DENSITIES_PPM);
     let damage: Vec<FaultKind> = FaultKind::all().filter(|kind| kind.damages()).collect();
-    let damage = *Chance::new(seed, "kind of damage").pick(&damage);
+    let damage = *Rng::new(seed, "kind of damage").pick(&damage);
     let fits = |kind: &FaultKind| !kind.damages() || *kind == damage;
     let drawn = |kind: &FaultKind| {
         // Double the probability, because the other damaging kinds are already excluded.
         let density = if kind.damages() { (density * 2).min(1_000_000) } else { density };
-        Chance::new(seed, &format!("draw {kind:?}")).hits(density)
+        Rng::new(seed, &format!("draw {kind:?}")).bernoulli_ppm(density)
     };
     FaultKind::all().filter(fits).filter(drawn).collect()
 }

@@ -21,10 +21,10 @@ use tokio::runtime::{Builder, RngSeed, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use self::liveness::{LIVENESS_LIMIT, revive};
-use crate::checkers::Broken;
+use self::liveness::{LIVENESS_LIMIT, await_recovery};
+use crate::checkers::Violation;
 use crate::checkers::bounds::HighWater;
-use crate::cluster::observer::Judged;
+use crate::cluster::observer::CheckCounts;
 use crate::cluster::operator_state::MoveCounts;
 use crate::cluster::placement::{Placement, PlacementCounts, refresh_map};
 use crate::cluster::world::{SimClient, World};
@@ -33,19 +33,19 @@ use crate::environment::log;
 use crate::environment::net::NetCounts;
 use crate::environment::panics;
 use crate::environment::trace::Trace;
-use crate::faults::{Strikes, strike};
-use crate::model::history::{Demand, History, Rule};
+use crate::faults::{FaultCounts, run_faults};
+use crate::model::history::{ConflictRule, History, RequiredWrites};
 use crate::plan::Plan;
-use crate::workload::catalog::Definer;
-use crate::workload::change_consumer::Follower;
-use crate::workload::client_crashes::work_in_lives;
+use crate::workload::catalog::CatalogEditor;
+use crate::workload::change_consumer::ChangeConsumer;
+use crate::workload::client_crashes::work_with_crashes;
 use crate::workload::eraser::Eraser;
 use crate::workload::ingester::Ingester;
 use crate::workload::loader::Loader;
 use crate::workload::operator::Operator;
-use crate::workload::permissions::{self, Teams};
+use crate::workload::permissions::{self, PermissionsWorkload};
 use crate::workload::repartitioner::Repartitioner;
-use crate::workload::{Ager, CATALOG, Counts, Shared, Worker};
+use crate::workload::{CATALOG, Counts, Shared, TtlWriter, Worker};
 
 /// A cluster without faults must form and apply its catalog within this time.
 pub(crate) const FORM_LIMIT: Duration = Duration::from_secs(30);
@@ -61,9 +61,9 @@ pub struct Outcome {
     /// The number of lines in the trace, and their hash.
     pub trace: (u64, u128),
     /// The violated invariants.
-    pub broken: Vec<Broken>,
+    pub violations: Vec<Violation>,
     /// How often each kind of fault took effect.
-    pub strikes: Strikes,
+    pub fault_counts: FaultCounts,
     /// What clients did.
     pub counts: Counts,
     /// What the operator did.
@@ -75,27 +75,27 @@ pub struct Outcome {
     /// The number of digest comparisons between replicas.
     pub compared: u64,
     /// How much the replication checkers checked.
-    pub judged: Judged,
+    pub check_counts: CheckCounts,
     /// The high-water marks of the bounded resources of nodes and clients.
     pub high_water: HighWater,
     /// The time from healing until every partition accepted a write, and until all replicas were equal. `None` if the
     /// cluster did not recover.
-    pub alive: Option<(Duration, Duration)>,
+    pub recovery_times: Option<(Duration, Duration)>,
     /// The simulated duration of the run.
     pub simulated: Duration,
 }
 
 /// Deliberate deviations from a normal run, which test that the checkers can fail.
-pub struct Planted {
+pub struct RunHooks {
     /// Which event the checkers expect to win.
-    pub rule: Rule,
+    pub rule: ConflictRule,
     /// Changes the world before its machines start.
     pub world: fn(&mut World),
 }
 
-impl Default for Planted {
+impl Default for RunHooks {
     fn default() -> Self {
-        Self { rule: Rule::Newest, world: |_| {} }
+        Self { rule: ConflictRule::Newest, world: |_| {} }
     }
 }
 
@@ -103,28 +103,30 @@ impl Default for Planted {
 ///
 /// # Errors
 /// If the trace file cannot be written or the runtime cannot be created.
-pub fn run(plan: Plan, trace_file: Option<&Path>, planted: &Planted) -> std::io::Result<Outcome> {
+pub fn run(plan: Plan, trace_file: Option<&Path>, hooks: &RunHooks) -> std::io::Result<Outcome> {
     panics::watch();
     runtime(plan.seed)?.block_on(async {
         let start = now();
         let trace = Trace::new(start, trace_file)?;
-        let _log = trace_file.map(|_| log::follow(trace.clone()));
+        let _log = trace_file.map(|_| log::capture(trace.clone()));
         trace.note(format_args!("plan {plan}"));
-        let mut history = History::new(planted.rule);
+        let mut history = History::new(hooks.rule);
         let mut world = World::new(plan, trace.clone(), start);
         // Other runs raise the cluster version before the first write.
         if world.plan.upgrades() {
             history.by_row = world.observer.by_row();
         }
         let shared = Shared::new(history, trace, &world.plan);
-        (planted.world)(&mut world);
-        let mut outcome = live(&mut world, &shared, start).await;
-        outcome.broken.append(&mut world.broken);
-        outcome.broken.extend(world.observer.take_broken());
-        outcome.broken.extend(shared.broken());
-        outcome.broken.extend(panics::take().into_iter().map(|what| Broken { judge: "nothing panics", what }));
-        for Broken { judge, what } in &outcome.broken {
-            world.trace.note_beside(format_args!("broken, {judge}: {what}"));
+        (hooks.world)(&mut world);
+        let mut outcome = simulate(&mut world, &shared, start).await;
+        outcome.violations.append(&mut world.violations);
+        outcome.violations.extend(world.observer.take_violations());
+        outcome.violations.extend(shared.violations());
+        outcome
+            .violations
+            .extend(panics::take().into_iter().map(|message| Violation { checker: "nothing panics", message }));
+        for Violation { checker, message } in &outcome.violations {
+            world.trace.note_unhashed(format_args!("broken, {checker}: {message}"));
         }
         // Stop all nodes, so that they add nothing to the trace after its hash was taken.
         world.machines.iter_mut().for_each(|machine| machine.crash(crate::cluster::machine::Crash::Process));
@@ -139,35 +141,35 @@ pub(crate) fn runtime(seed: u64) -> std::io::Result<Runtime> {
     Builder::new_current_thread().enable_time().start_paused(true).rng_seed(seed).build()
 }
 
-async fn live(world: &mut World, shared: &Shared, start: Instant) -> Outcome {
+async fn simulate(world: &mut World, shared: &Shared, start: Instant) -> Outcome {
     let mut outcome = Outcome {
         plan: world.plan.clone(),
         trace: (0, 0),
-        broken: Vec::new(),
-        strikes: BTreeMap::new(),
+        violations: Vec::new(),
+        fault_counts: BTreeMap::new(),
         counts: Counts::default(),
         moves: MoveCounts::default(),
         placement: PlacementCounts::default(),
         net: NetCounts::default(),
         compared: 0,
-        judged: Judged::default(),
+        check_counts: CheckCounts::default(),
         high_water: HighWater::default(),
-        alive: None,
+        recovery_times: None,
         simulated: Duration::ZERO,
     };
     match phases(world, shared, &mut outcome).await {
         Ok(()) => {}
-        Err(what) => outcome.broken.push(Broken { judge: "liveness", what }),
+        Err(message) => outcome.violations.push(Violation { checker: "liveness", message }),
     }
-    world.judge_ends();
-    world.judge_bounds();
+    world.check_exits();
+    world.check_bounds();
     outcome.counts = shared.counts();
-    outcome.moves = world.desk.counts();
-    outcome.broken.extend(world.desk.broken());
+    outcome.moves = world.operator_state.counts();
+    outcome.violations.extend(world.operator_state.violations());
     outcome.placement = world.placement_counts;
     outcome.net = world.net.counts();
     outcome.compared = world.digests.compared;
-    outcome.judged = world.observer.judged();
+    outcome.check_counts = world.observer.check_counts();
     outcome.high_water = world.observer.high_water();
     outcome.simulated = now() - start;
     outcome.trace = world.trace.digest();
@@ -184,9 +186,9 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
     clients[0].apply(definitions, FORM_LIMIT).await.map_err(|e| format!("the catalog was not taken: {e}"))?;
 
     let limit = now() + FORM_LIMIT;
-    while let Some(why) = world.behind() {
+    while let Some(reason) = world.outdated_node() {
         if now() > limit {
-            return Err(format!("the cluster's version is not raised: {why}"));
+            return Err(format!("the cluster's version is not raised: {reason}"));
         }
         world.pass(POLL).await;
     }
@@ -197,45 +199,49 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
         let worker = open(world, number, client, shared).await?;
         let (stop, plan) = (stop.clone(), world.plan.clone());
         workers.push(match world.plan.work.mortal {
-            true => spawn_unwatched(work_in_lives(world.door(), number, worker, shared.clone(), plan, stop)),
+            true => {
+                spawn_unwatched(work_with_crashes(world.client_factory(), number, worker, shared.clone(), plan, stop))
+            }
             false => spawn_unwatched(async move { Some(worker.work(stop).await) }),
         });
     }
-    let others = Others::begin(world, shared, &stop).await?;
-    let follower = begin_follower(world, shared, &stop).await?;
-    let ingester = begin_ingester(world, shared, &stop).await?;
-    let eraser = begin_eraser(world, shared, &stop).await?;
+    let optional = OptionalWorkloads::start(world, shared, &stop).await?;
+    let consumer = start_change_consumer(world, shared, &stop).await?;
+    let ingester = start_ingester(world, shared, &stop).await?;
+    let eraser = start_eraser(world, shared, &stop).await?;
     // Use the administrator, because the permissions workload locks other principals out.
     let operator_client = world.client_as(world.plan.clients, ADMINISTRATOR).await.map_err(|e| e.to_string())?;
-    let operator = Operator::new(operator_client.clone(), &world.plan, world.desk.clone(), world.trace.clone());
+    let operator =
+        Operator::new(operator_client.clone(), &world.plan, world.operator_state.clone(), world.trace.clone());
     let operator = spawn_unwatched(operator.work(stop.clone()));
-    let repartitioner = begin_repartitioner(world, shared, &stop).await?;
+    let repartitioner = start_repartitioner(world, shared, &stop).await?;
     if world.plan.placement {
         let client = connect_as(world, world.plan.clients + 8, ADMINISTRATOR).await?;
         world.placement = Some(Placement::new(world, client));
         // Workers that crash leave their first clients idle until the audit.
         clients.iter().filter(|_| world.plan.work.mortal).cloned().chain([operator_client]).for_each(refresh_map);
     }
-    let least = world.plan.least;
+    let minimum_work = world.plan.minimum_work;
     let enough = || {
         let counts = shared.counts();
-        counts.writes >= least.writes && counts.reads >= least.reads
+        counts.writes >= minimum_work.writes && counts.reads >= minimum_work.reads
     };
-    outcome.strikes = strike(world, &enough).await;
+    outcome.fault_counts = run_faults(world, &enough).await;
     if !enough() {
-        let what = format!("{least:?} were asked for, and this was done: {:?}", shared.counts());
-        world.broken.push(Broken { judge: "clients get work done", what });
+        let message = format!("{minimum_work:?} were asked for, and this was done: {:?}", shared.counts());
+        world.violations.push(Violation { checker: "clients get work done", message });
     }
 
     world.heal();
     let healed = now();
     stop.store(true, Ordering::Relaxed);
-    let mut veterans = Vec::new();
+    let mut surviving_workers = Vec::new();
     for worker in workers {
-        veterans.extend(world.pass_while(worker).await.map_err(|error| format!("a client panicked: {error}"))?);
+        surviving_workers
+            .extend(world.pass_while(worker).await.map_err(|error| format!("a client panicked: {error}"))?);
     }
-    let (definer, loader) = world.pass_while(others.end()).await?;
-    outcome.alive = Some(revive(world, shared, &clients, healed).await?);
+    let (catalog_editor, loader) = world.pass_while(optional.join()).await?;
+    outcome.recovery_times = Some(await_recovery(world, shared, &clients, healed).await?);
     operator.abort();
     if let Some(repartitioner) = repartitioner {
         let repartitioner =
@@ -243,11 +249,11 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
         world.pass_while(repartitioner.finish()).await?;
     }
     let mut keys: Vec<i64> = (0..world.plan.keys).collect();
-    serve_veterans(world, veterans, &keys).await?;
+    check_old_handles(world, surviving_workers, &keys).await?;
     // Finish the consumer first, because the catalog workload then writes rows that are not in the history.
-    if let Some(follower) = follower {
-        let follower = world.pass_while(follower).await.map_err(|error| format!("the follower panicked: {error}"))?;
-        world.pass_while(follower.finish(LIVENESS_LIMIT)).await?;
+    if let Some(consumer) = consumer {
+        let consumer = world.pass_while(consumer).await.map_err(|error| format!("the follower panicked: {error}"))?;
+        world.pass_while(consumer.finish(LIVENESS_LIMIT)).await?;
     }
     if let Some(ingester) = ingester {
         let ingester = world.pass_while(ingester).await.map_err(|error| format!("the ingester panicked: {error}"))?;
@@ -260,38 +266,40 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
             world.pass_while(eraser.finish()).await?;
         }
     }
-    if let Some(mut definer) = definer {
-        world.pass_while(definer.finish(LIVENESS_LIMIT)).await?;
+    if let Some(mut catalog_editor) = catalog_editor {
+        world.pass_while(catalog_editor.finish(LIVENESS_LIMIT)).await?;
         for (number, client) in clients.iter().enumerate() {
-            world.pass_while(definer.use_appended(client, number)).await?;
+            world.pass_while(catalog_editor.use_appended(client, number)).await?;
         }
-        settle(world).await?;
+        await_equal_replicas(world).await?;
         for machine in world.machines.iter().filter(|machine| machine.is_member()) {
-            let what = machine.node().and_then(|node| definer.judge(machine.id(), &node.state()));
-            world.broken.extend(what.map(|what| Broken { judge: "the catalog is what was defined", what }));
+            let message = machine.node().and_then(|node| catalog_editor.check(machine.id(), &node.state()));
+            world
+                .violations
+                .extend(message.map(|message| Violation { checker: "the catalog is what was defined", message }));
         }
     }
     if let Some(mut loader) = loader {
         world.pass_while(loader.finish(LIVENESS_LIMIT)).await?;
         keys.extend(loader.keys());
     }
-    settle(world).await?;
+    await_equal_replicas(world).await?;
     audit(world, shared, &clients, &keys).await
 }
 
-async fn begin_follower(
+async fn start_change_consumer(
     world: &mut World,
     shared: &Shared,
     stop: &Arc<AtomicBool>,
-) -> Result<Option<JoinHandle<Follower>>, String> {
+) -> Result<Option<JoinHandle<ChangeConsumer>>, String> {
     if !world.plan.work.follower {
         return Ok(None);
     }
     let client = connect(world, world.plan.clients + 6).await?;
-    Ok(Some(spawn_unwatched(Follower::new(client, shared.clone(), &world.plan).work(stop.clone()))))
+    Ok(Some(spawn_unwatched(ChangeConsumer::new(client, shared.clone(), &world.plan).work(stop.clone()))))
 }
 
-async fn begin_ingester(
+async fn start_ingester(
     world: &mut World,
     shared: &Shared,
     stop: &Arc<AtomicBool>,
@@ -306,7 +314,7 @@ async fn begin_ingester(
     Ok(Some(spawn_unwatched(Ingester::new(client, shared.clone(), world.plan.seed).work(stop.clone()))))
 }
 
-async fn begin_eraser(
+async fn start_eraser(
     world: &mut World,
     shared: &Shared,
     stop: &Arc<AtomicBool>,
@@ -321,7 +329,7 @@ async fn begin_eraser(
     Ok(Some(spawn_unwatched(Eraser::new(client, shared.clone(), world).work(stop.clone()))))
 }
 
-async fn begin_repartitioner(
+async fn start_repartitioner(
     world: &mut World,
     shared: &Shared,
     stop: &Arc<AtomicBool>,
@@ -334,70 +342,72 @@ async fn begin_repartitioner(
 }
 
 /// The tasks of the optional workloads that are awaited before the liveness check.
-struct Others {
-    definer: Option<JoinHandle<Definer>>,
+struct OptionalWorkloads {
+    catalog_editor: Option<JoinHandle<CatalogEditor>>,
     loader: Option<JoinHandle<Loader>>,
-    ager: Option<JoinHandle<()>>,
-    teams: Option<JoinHandle<()>>,
+    ttl_writer: Option<JoinHandle<()>>,
+    permissions: Option<JoinHandle<()>>,
 }
 
-impl Others {
-    async fn begin(world: &mut World, shared: &Shared, stop: &Arc<AtomicBool>) -> Result<Self, String> {
+impl OptionalWorkloads {
+    async fn start(world: &mut World, shared: &Shared, stop: &Arc<AtomicBool>) -> Result<Self, String> {
         let (work, first) = (world.plan.work, world.plan.clients + 1);
-        let definer = match work.definitions {
-            true => Some(Definer::new(connect(world, first).await?, shared.clone(), world.plan.seed)),
+        let catalog_editor = match work.definitions {
+            true => Some(CatalogEditor::new(connect(world, first).await?, shared.clone(), world.plan.seed)),
             false => None,
         };
         let loader = match work.loads {
             true => Some(Loader::new(connect(world, first + 1).await?, shared.clone(), &world.plan)),
             false => None,
         };
-        let ager = match work.aging {
-            true => Some(Ager::new(connect(world, first + 2).await?, shared.clone(), &world.plan)),
+        let ttl_writer = match work.aging {
+            true => Some(TtlWriter::new(connect(world, first + 2).await?, shared.clone(), &world.plan)),
             false => None,
         };
-        let teams = match work.teams {
+        let permissions = match work.teams {
             true => {
                 let owner = connect_as(world, first + 3, permissions::OWNER).await?;
                 let reader = connect_as(world, first + 4, permissions::READER).await?;
-                Some(Teams::new(owner, reader, world.observer.clone(), shared.clone(), world.plan.seed))
+                Some(PermissionsWorkload::new(owner, reader, world.observer.clone(), shared.clone(), world.plan.seed))
             }
             false => None,
         };
         Ok(Self {
-            teams: teams.map(|teams| spawn_unwatched(teams.work(stop.clone()))),
-            definer: definer.map(|definer| spawn_unwatched(definer.work(stop.clone()))),
+            permissions: permissions.map(|permissions| spawn_unwatched(permissions.work(stop.clone()))),
+            catalog_editor: catalog_editor.map(|catalog_editor| spawn_unwatched(catalog_editor.work(stop.clone()))),
             loader: loader.map(|loader| spawn_unwatched(loader.work(stop.clone()))),
-            ager: ager.map(|ager| spawn_unwatched(ager.work(stop.clone()))),
+            ttl_writer: ttl_writer.map(|ttl_writer| spawn_unwatched(ttl_writer.work(stop.clone()))),
         })
     }
 
     /// Waits for the tasks, which must have been told to stop.
-    async fn end(self) -> Result<(Option<Definer>, Option<Loader>), String> {
-        let definer = match self.definer {
-            Some(definer) => Some(definer.await.map_err(|error| format!("the definer panicked: {error}"))?),
+    async fn join(self) -> Result<(Option<CatalogEditor>, Option<Loader>), String> {
+        let catalog_editor = match self.catalog_editor {
+            Some(catalog_editor) => {
+                Some(catalog_editor.await.map_err(|error| format!("the definer panicked: {error}"))?)
+            }
             None => None,
         };
         let loader = match self.loader {
             Some(loader) => Some(loader.await.map_err(|error| format!("the loader panicked: {error}"))?),
             None => None,
         };
-        if let Some(ager) = self.ager {
-            ager.await.map_err(|error| format!("who writes what expires panicked: {error}"))?;
+        if let Some(ttl_writer) = self.ttl_writer {
+            ttl_writer.await.map_err(|error| format!("who writes what expires panicked: {error}"))?;
         }
-        if let Some(teams) = self.teams {
-            teams.await.map_err(|error| format!("teams panicked: {error}"))?;
+        if let Some(permissions) = self.permissions {
+            permissions.await.map_err(|error| format!("teams panicked: {error}"))?;
         }
-        Ok((definer, loader))
+        Ok((catalog_editor, loader))
     }
 }
 
 /// Checks that feature groups and views that were opened at the start still work, however the catalog has changed.
-async fn serve_veterans(world: &mut World, veterans: Vec<Worker>, keys: &[i64]) -> Result<(), String> {
+async fn check_old_handles(world: &mut World, surviving_workers: Vec<Worker>, keys: &[i64]) -> Result<(), String> {
     let end = now() + LIVENESS_LIMIT;
-    for mut worker in veterans {
+    for mut worker in surviving_workers {
         while !world
-            .pass_while(async { worker.write_keys(keys).await && worker.read_keys(keys, Demand::Any).await })
+            .pass_while(async { worker.write_keys(keys).await && worker.read_keys(keys, RequiredWrites::Any).await })
             .await
         {
             if now() > end {
@@ -410,11 +420,11 @@ async fn serve_veterans(world: &mut World, veterans: Vec<Worker>, keys: &[i64]) 
 }
 
 /// Waits until all replicas are equal again.
-async fn settle(world: &mut World) -> Result<(), String> {
+async fn await_equal_replicas(world: &mut World) -> Result<(), String> {
     let end = now() + LIVENESS_LIMIT;
-    while let Some(why) = world.unequal() {
+    while let Some(reason) = world.unconverged_replica() {
         if now() > end {
-            return Err(format!("replicas are not equal after the last writes: {why}"));
+            return Err(format!("replicas are not equal after the last writes: {reason}"));
         }
         world.pass(POLL).await;
     }
@@ -459,13 +469,13 @@ pub(crate) async fn open(
 async fn audit(world: &mut World, shared: &Shared, clients: &[SimClient], keys: &[i64]) -> Result<(), String> {
     for (number, client) in clients.iter().enumerate().take(crate::cluster::world::ZONES.len()) {
         let mut auditor = Worker::open(world.plan.clients + 1 + number, client, shared, &world.plan).await?;
-        let alone = world.keep_in_zone(number);
+        let zone_rules = world.confine_to_zone(number);
         for some in keys.chunks(AUDIT_ROWS) {
-            if !world.pass_while(auditor.read_keys(some, Demand::All)).await {
+            if !world.pass_while(auditor.read_keys(some, RequiredWrites::All)).await {
                 return Err(format!("the client of zone {number} cannot read every key at the end"));
             }
         }
-        world.take_away(alone);
+        world.remove_rules(zone_rules);
     }
     Ok(())
 }

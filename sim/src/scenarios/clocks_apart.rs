@@ -8,38 +8,38 @@ use std::time::Duration;
 
 use stoa_env::Clock;
 
-use super::harness::{BY_LEASE, long_lease, play as play_on};
-use crate::checkers::Broken;
+use super::harness::{BY_LEASE, long_lease, run_script};
+use crate::checkers::Violation;
 use crate::cluster::world::World;
 
 /// The largest drift bound that can be configured. The clocks use nearly all of it, so their rates differ by a fifth.
-const DECLARED_PPM: u32 = 100_000;
+const DRIFT_BOUND_PPM: u32 = 100_000;
 const RATE_PPM: i64 = 99_000;
 
 /// Runs the scenario and returns its violations.
-pub fn play(seed: u64) -> Vec<Broken> {
-    let timing = long_lease(DECLARED_PPM);
-    play_on(seed, timing, set_clocks, async |stage| {
-        let cast = stage.cast(Some(slow(seed))).await?;
-        stage.write_at_last(cast.leader).await?;
-        let clocks = |world: &World| [cast.heir, cast.leader].map(|place| world.machines[place].clock().boot());
-        let before = clocks(&stage.world);
-        stage.world.pass(Duration::from_millis(500)).await;
-        let after = clocks(&stage.world);
+pub fn run(seed: u64) -> Vec<Violation> {
+    let timing = long_lease(DRIFT_BOUND_PPM);
+    run_script(seed, timing, set_clocks, async |cluster| {
+        let roles = cluster.assign_roles(Some(slow(seed))).await?;
+        cluster.write_with_retries(roles.leader).await?;
+        let clocks = |world: &World| [roles.successor, roles.leader].map(|index| world.machines[index].clock().boot());
+        let before = clocks(&cluster.world);
+        cluster.world.pass(Duration::from_millis(500)).await;
+        let after = clocks(&cluster.world);
         let ratio = after[0].since(before[0]).div_duration_f64(after[1].since(before[1]));
         if !(1.219..1.221).contains(&ratio) {
             return Err(format!("the clocks are not a fifth apart: their ratio is {ratio}"));
         }
-        stage.cut(cast.leader, cast.heir);
-        stage.keep_lease(cast.leader, timing.lease() * 2 + timing.election_max).await?;
-        if !stage.leads(cast.leader) {
+        cluster.cut(roles.leader, roles.successor);
+        cluster.keep_lease(roles.leader, timing.lease() * 2 + timing.election_max).await?;
+        if !cluster.leads(roles.leader) {
             return Err("the leader was deposed before the script came to it".into());
         }
-        stage.cut(cast.leader, cast.voter);
-        stage.until_one_leads(&[cast.heir, cast.voter], timing.lease() * 10).await?;
-        stage.write_at_last(cast.heir).await?;
+        cluster.cut(roles.leader, roles.voter);
+        cluster.until_one_leads(&[roles.successor, roles.voter], timing.lease() * 10).await?;
+        cluster.write_with_retries(roles.successor).await?;
         for _ in 0..5 {
-            stage.read(cast.leader, BY_LEASE, Duration::from_secs(2)).await;
+            cluster.read(roles.leader, BY_LEASE, Duration::from_secs(2)).await;
         }
         Ok(())
     })
@@ -52,7 +52,7 @@ fn slow(seed: u64) -> usize {
 
 fn set_clocks(world: &mut World) {
     let slow = slow(world.plan.seed);
-    for (place, machine) in world.machines.iter_mut().enumerate() {
-        machine.set_clock_rate(if place == slow { -RATE_PPM } else { RATE_PPM });
+    for (index, machine) in world.machines.iter_mut().enumerate() {
+        machine.set_clock_rate(if index == slow { -RATE_PPM } else { RATE_PPM });
     }
 }

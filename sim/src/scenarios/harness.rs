@@ -6,20 +6,20 @@ use stoa_client::{ConfirmBy, ReadLevel};
 use stoa_protocol::ReplicaId;
 use stoa_raft::RaftTiming;
 
-use crate::checkers::Broken;
+use crate::checkers::Violation;
 use crate::cluster::machine::Crash;
 use crate::cluster::world::World;
 use crate::environment::clock::now;
-use crate::environment::links::{Effect, Ends, Rule};
+use crate::environment::links::{Effect, Rule, Selector};
 use crate::environment::panics;
 use crate::environment::trace::Trace;
-use crate::model::history::{Demand, History, Rule as EventRule};
+use crate::model::history::{ConflictRule, History, RequiredWrites};
 use crate::plan::{FaultKind, Plan};
 use crate::run::{FORM_LIMIT, connect, open, runtime};
 use crate::workload::{CATALOG, Shared, Worker};
 
 /// The resolution of simulated timers.
-pub(super) const GRAIN: Duration = Duration::from_millis(1);
+pub(super) const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// A linearizable read that is confirmed by the leader's lease.
 pub(super) const BY_LEASE: ReadLevel = ReadLevel::Linearizable { by: ConfirmBy::Lease };
@@ -36,7 +36,7 @@ pub(super) fn long_lease(clock_drift_ppm: u32) -> RaftTiming {
 }
 
 /// The cluster of a scenario, with its clients.
-pub(super) struct Stage {
+pub(super) struct ScenarioCluster {
     pub(super) world: World,
     shared: Shared,
     /// One client in each zone, in the order of the machines.
@@ -45,55 +45,55 @@ pub(super) struct Stage {
 
 /// The index of the machine in each role.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Cast {
+pub(super) struct Roles {
     /// The partition's leader.
     pub(super) leader: usize,
     /// The follower that clients ask first when they know no leader.
-    pub(super) heir: usize,
+    pub(super) successor: usize,
     /// The other follower.
     pub(super) voter: usize,
 }
 
 /// Runs a script with `seed` and returns its violations. A step of the script that fails is one of them.
-pub(super) fn play(
+pub(super) fn run_script(
     seed: u64,
     timing: RaftTiming,
-    tune: fn(&mut World),
-    script: impl AsyncFnOnce(&mut Stage) -> Result<(), String>,
-) -> Vec<Broken> {
+    configure: fn(&mut World),
+    script: impl AsyncFnOnce(&mut ScenarioCluster) -> Result<(), String>,
+) -> Vec<Violation> {
     panics::watch();
-    let plan = Plan { timing, ..Plan::calm(seed, 1, Duration::ZERO) };
+    let plan = Plan { timing, ..Plan::fault_free(seed, 1, Duration::ZERO) };
     let runtime = runtime(seed).expect("a runtime without I/O needs nothing");
     runtime.block_on(async {
         let trace = Trace::new(now(), None).expect("a trace without a file needs nothing");
-        let shared = Shared::new(History::new(EventRule::Newest), trace.clone(), &plan).with_faults();
+        let shared = Shared::new(History::new(ConflictRule::Newest), trace.clone(), &plan).with_faults();
         let mut world = World::new(plan, trace, now());
         // Only the script may move leadership.
         world.machines.iter_mut().for_each(|machine| machine.set_lead_after(None));
-        tune(&mut world);
-        let mut stage = Stage { world, shared, workers: Vec::new() };
-        let played = match stage.open().await {
-            Ok(()) => script(&mut stage).await,
-            Err(why) => Err(why),
+        configure(&mut world);
+        let mut cluster = ScenarioCluster { world, shared, workers: Vec::new() };
+        let result = match cluster.open().await {
+            Ok(()) => script(&mut cluster).await,
+            Err(reason) => Err(reason),
         };
-        stage.world.machines.iter_mut().for_each(|machine| machine.crash(Crash::Process));
-        stage.world.judge_bounds();
-        stage.world.judge_ends();
-        let read = stage.shared.counts().rows_read;
-        let mut broken = stage.shared.broken();
+        cluster.world.machines.iter_mut().for_each(|machine| machine.crash(Crash::Process));
+        cluster.world.check_bounds();
+        cluster.world.check_exits();
+        let read = cluster.shared.counts().rows_read;
+        let mut violations = cluster.shared.violations();
         if read == 0 {
-            let what = "no row was read: nothing was judged".into();
-            broken.push(Broken { judge: "a scenario can be played", what });
+            let message = "no row was read: nothing was judged".into();
+            violations.push(Violation { checker: "a scenario can be played", message });
         }
-        broken.append(&mut stage.world.broken);
-        broken.extend(stage.world.observer.take_broken());
-        broken.extend(played.err().map(|what| Broken { judge: "a scenario can be played", what }));
-        broken.extend(panics::take().into_iter().map(|what| Broken { judge: "nothing panics", what }));
-        broken
+        violations.append(&mut cluster.world.violations);
+        violations.extend(cluster.world.observer.take_violations());
+        violations.extend(result.err().map(|message| Violation { checker: "a scenario can be played", message }));
+        violations.extend(panics::take().into_iter().map(|message| Violation { checker: "nothing panics", message }));
+        violations
     })
 }
 
-impl Stage {
+impl ScenarioCluster {
     async fn open(&mut self) -> Result<(), String> {
         self.world.machines.iter_mut().for_each(|machine| machine.start());
         for number in 0..self.world.machines.len() {
@@ -109,17 +109,17 @@ impl Stage {
 
     /// Transfers leadership to the machine `wanted`, or else to any machine but the one that clients ask first, and
     /// returns the roles.
-    pub(super) async fn cast(&mut self, wanted: Option<usize>) -> Result<Cast, String> {
+    pub(super) async fn assign_roles(&mut self, wanted: Option<usize>) -> Result<Roles, String> {
         let end = now() + FORM_LIMIT;
-        let (heir, replicas) = self.replicas()?;
-        let may_lead = |place: usize| place != heir && wanted.is_none_or(|wanted| wanted == place);
-        let to = replicas.iter().find(|(place, _)| may_lead(*place)).map(|(_, id)| *id);
+        let (successor, replicas) = self.replicas()?;
+        let may_lead = |index: usize| index != successor && wanted.is_none_or(|wanted| wanted == index);
+        let to = replicas.iter().find(|(index, _)| may_lead(*index)).map(|(_, id)| *id);
         let to = to.ok_or("the machine that should lead is the one that clients ask first")?;
         while now() < end {
             match self.leader() {
                 Some(leader) if may_lead(leader) => {
-                    let voter = (0..3).find(|place| *place != leader && *place != heir).expect("there are three");
-                    return Ok(Cast { leader, heir, voter });
+                    let voter = (0..3).find(|index| *index != leader && *index != successor).expect("there are three");
+                    return Ok(Roles { leader, successor, voter });
                 }
                 Some(leader) => {
                     let hosted = self.world.machines[leader].node().and_then(|node| node.all_hosted().pop());
@@ -144,50 +144,50 @@ impl Stage {
     }
 
     /// Whether the machine's replica believes that it is the leader.
-    pub(super) fn leads(&self, place: usize) -> bool {
-        let node = self.world.machines[place].node();
+    pub(super) fn leads(&self, index: usize) -> bool {
+        let node = self.world.machines[index].node();
         node.is_some_and(|node| node.all_hosted().iter().any(|hosted| hosted.replica.leads()))
     }
 
     /// The index of the leader's machine, if there is exactly one leader.
     pub(super) fn leader(&self) -> Option<usize> {
-        let mut leaders = (0..self.world.machines.len()).filter(|place| self.leads(*place));
+        let mut leaders = (0..self.world.machines.len()).filter(|index| self.leads(*index));
         leaders.next().filter(|_| leaders.next().is_none())
     }
 
     /// Waits until one of these machines leads.
-    pub(super) async fn until_one_leads(&self, places: &[usize], limit: Duration) -> Result<(), String> {
+    pub(super) async fn until_one_leads(&self, indexes: &[usize], limit: Duration) -> Result<(), String> {
         let end = now() + limit;
-        while !places.iter().any(|place| self.leads(*place)) {
+        while !indexes.iter().any(|index| self.leads(*index)) {
             if now() > end {
-                return Err(format!("none of the machines {places:?} leads within {limit:?}"));
+                return Err(format!("none of the machines {indexes:?} leads within {limit:?}"));
             }
-            tokio::time::sleep(GRAIN).await;
+            tokio::time::sleep(TIMER_RESOLUTION).await;
         }
         Ok(())
     }
 
     /// Cuts the link between two machines in both directions.
     pub(super) fn cut(&self, one: usize, other: usize) {
-        let name = |place: usize| Ends::Process(format!("n{}", self.world.machines[place].id()));
-        self.lay(name(one), name(other), Effect::Cut);
-        self.lay(name(other), name(one), Effect::Cut);
+        let name = |index: usize| Selector::Process(format!("n{}", self.world.machines[index].id()));
+        self.add_rule(name(one), name(other), Effect::Cut);
+        self.add_rule(name(other), name(one), Effect::Cut);
     }
 
     /// Delays all messages from one machine to another by up to `late`.
     pub(super) fn delay(&self, from: usize, to: usize, late: Duration) {
-        let name = |place: usize| Ends::Process(format!("n{}", self.world.machines[place].id()));
-        self.lay(name(from), name(to), Effect::Late(1_000_000, late));
+        let name = |index: usize| Selector::Process(format!("n{}", self.world.machines[index].id()));
+        self.add_rule(name(from), name(to), Effect::Late(1_000_000, late));
     }
 
     /// Drops all messages from a client to a machine.
     pub(super) fn cut_client(&self, client: usize, machine: usize) {
         let node = format!("n{}", self.world.machines[machine].id());
-        self.lay(Ends::Process(format!("c{client}")), Ends::Process(node), Effect::Cut);
+        self.add_rule(Selector::Process(format!("c{client}")), Selector::Process(node), Effect::Cut);
     }
 
-    fn lay(&self, from: Ends, to: Ends, effect: Effect) {
-        let rule = Rule { of: FaultKind::CutZone, from, to, effect };
+    fn add_rule(&self, from: Selector, to: Selector, effect: Effect) {
+        let rule = Rule { fault: FaultKind::CutZone, from, to, effect };
         self.world.net.links(|links| {
             links.add(rule);
         });
@@ -208,7 +208,7 @@ impl Stage {
     }
 
     /// Writes all keys, and retries until they are acknowledged.
-    pub(super) async fn write_at_last(&mut self, client: usize) -> Result<(), String> {
+    pub(super) async fn write_with_retries(&mut self, client: usize) -> Result<(), String> {
         let end = now() + FORM_LIMIT;
         while now() < end {
             if self.write(client).await.is_ok() {
@@ -233,6 +233,6 @@ impl Stage {
     /// Reads all keys and checks the results. Returns whether all keys were answered.
     pub(super) async fn read(&mut self, client: usize, level: ReadLevel, deadline: Duration) -> bool {
         let keys = self.keys();
-        self.workers[client].read_at(&keys, Demand::Any, level, deadline).await
+        self.workers[client].read_at(&keys, RequiredWrites::Any, level, deadline).await
     }
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use stoa_raft::RaftTiming;
 use tokio::time::Instant;
 
-use super::harness::{BY_HEARTBEAT, BY_LEASE, BY_READ_INDEX, play as play_on};
-use crate::checkers::Broken;
+use super::harness::{BY_HEARTBEAT, BY_LEASE, BY_READ_INDEX, run_script};
+use crate::checkers::Violation;
 use crate::environment::clock::now;
 use crate::environment::links::Links;
 
@@ -16,34 +16,34 @@ use crate::environment::links::Links;
 const HALF_LEASES: [u32; 3] = [1, 2, 10];
 
 /// Runs the scenario and returns its violations.
-pub fn play(seed: u64) -> Vec<Broken> {
+pub fn run(seed: u64) -> Vec<Violation> {
     let timing = RaftTiming::default();
-    play_on(
+    run_script(
         seed,
         timing,
         |_| {},
-        async |stage| {
+        async |cluster| {
             for level in [BY_LEASE, BY_READ_INDEX, BY_HEARTBEAT] {
                 for halves in HALF_LEASES {
-                    let cast = stage.cast(None).await?;
-                    let others = [cast.heir, cast.voter];
+                    let roles = cluster.assign_roles(None).await?;
+                    let others = [roles.successor, roles.voter];
                     // The reader can reach only the leader, so it waits there. The writer does not know the leader.
-                    stage.write_at_last(cast.leader).await?;
-                    others.iter().for_each(|other| stage.cut_client(cast.leader, *other));
+                    cluster.write_with_retries(roles.leader).await?;
+                    others.iter().for_each(|other| cluster.cut_client(roles.leader, *other));
                     let end: Instant = now() + timing.lease() / 2 * halves;
-                    stage.world.machines[cast.leader].hold();
+                    cluster.world.machines[roles.leader].pause();
                     if halves > 4 {
                         // The pause is long enough for an election, and for a write that the following read must see.
-                        stage.write_at_last(cast.heir).await?;
+                        cluster.write_with_retries(roles.successor).await?;
                     }
                     // The read waits on the leader until it resumes.
-                    let machine = &stage.world.machines[cast.leader];
-                    let go_on = machine.go_on_at(end);
-                    stage.read(cast.leader, level, Duration::from_secs(20)).await;
-                    go_on.await.map_err(|error| error.to_string())?;
-                    stage.world.net.links(Links::heal);
-                    stage.world.machines[cast.leader].go_on();
-                    stage.world.pass(Duration::from_secs(3)).await;
+                    let machine = &cluster.world.machines[roles.leader];
+                    let resume = machine.resume_at(end);
+                    cluster.read(roles.leader, level, Duration::from_secs(20)).await;
+                    resume.await.map_err(|error| error.to_string())?;
+                    cluster.world.net.links(Links::heal);
+                    cluster.world.machines[roles.leader].resume();
+                    cluster.world.pass(Duration::from_secs(3)).await;
                 }
             }
             Ok(())

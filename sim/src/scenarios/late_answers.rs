@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use stoa_raft::RaftTiming;
 
-use super::harness::{BY_LEASE, play as play_on};
-use crate::checkers::Broken;
+use super::harness::{BY_LEASE, run_script};
+use crate::checkers::Violation;
 use crate::environment::links::Links;
 
 /// The maximum delay of a response.
@@ -29,30 +29,30 @@ fn timing() -> RaftTiming {
 }
 
 /// Runs the scenario and returns its violations.
-pub fn play(seed: u64) -> Vec<Broken> {
+pub fn run(seed: u64) -> Vec<Violation> {
     let timing = timing();
-    play_on(
+    run_script(
         seed,
         timing,
         |_| {},
-        async |stage| {
+        async |cluster| {
             for _ in 0..ROUNDS {
-                let cast = stage.cast(None).await?;
-                stage.write_at_last(cast.leader).await?;
-                stage.cut(cast.leader, cast.heir);
-                stage.delay(cast.voter, cast.leader, LATE);
-                stage.world.pass(timing.lease() * 2 + timing.election_max).await;
-                if !stage.leads(cast.leader) {
+                let roles = cluster.assign_roles(None).await?;
+                cluster.write_with_retries(roles.leader).await?;
+                cluster.cut(roles.leader, roles.successor);
+                cluster.delay(roles.voter, roles.leader, LATE);
+                cluster.world.pass(timing.lease() * 2 + timing.election_max).await;
+                if !cluster.leads(roles.leader) {
                     return Err("the leader was deposed before the script came to it".into());
                 }
-                stage.cut(cast.leader, cast.voter);
-                stage.until_one_leads(&[cast.heir, cast.voter], timing.lease() * 10).await?;
-                stage.write_at_last(cast.heir).await?;
+                cluster.cut(roles.leader, roles.voter);
+                cluster.until_one_leads(&[roles.successor, roles.voter], timing.lease() * 10).await?;
+                cluster.write_with_retries(roles.successor).await?;
                 for _ in 0..5 {
-                    stage.read(cast.leader, BY_LEASE, Duration::from_millis(500)).await;
+                    cluster.read(roles.leader, BY_LEASE, Duration::from_millis(500)).await;
                 }
-                stage.world.net.links(Links::heal);
-                stage.world.pass(Duration::from_secs(5)).await;
+                cluster.world.net.links(Links::heal);
+                cluster.world.pass(Duration::from_secs(5)).await;
             }
             Ok(())
         },

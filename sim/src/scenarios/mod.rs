@@ -19,91 +19,91 @@ mod rot_in_the_middle;
 mod shorter_log;
 mod slow_voter;
 
-use crate::checkers::Broken;
+use crate::checkers::Violation;
 
-pub use back_again::play as back_again;
-pub use clocks_apart::play as clocks_apart;
-pub use handed_over::{UNNOTICED, play as handed_over};
-pub use held_leader::play as held_leader;
-pub use late_answers::play as late_answers;
-pub use new_leader::play as new_leader;
-pub use packed_writes::play as packed_writes;
-pub use restarted_voter::play as restarted_voter;
-pub use resting_group::play as resting_group;
-pub use rot_in_the_middle::play as rot_in_the_middle;
-pub use shorter_log::play as shorter_log;
-pub use slow_voter::{HELD_IF_IT_HELPS, play as slow_voter};
+pub use back_again::run as back_again;
+pub use clocks_apart::run as clocks_apart;
+pub use handed_over::{TRANSFER_LATENCY, run as handed_over};
+pub use held_leader::run as held_leader;
+pub use late_answers::run as late_answers;
+pub use new_leader::run as new_leader;
+pub use packed_writes::run as packed_writes;
+pub use restarted_voter::run as restarted_voter;
+pub use resting_group::run as resting_group;
+pub use rot_in_the_middle::run as rot_in_the_middle;
+pub use shorter_log::run as shorter_log;
+pub use slow_voter::{THROTTLING, run as slow_voter};
 
 /// A scenario.
 pub struct Scenario {
     /// The name that `--only` accepts.
     pub name: &'static str,
     /// What the scenario tests.
-    pub what: &'static str,
+    pub description: &'static str,
     /// Runs the scenario with a seed and returns its violations.
-    pub play: fn(u64) -> Vec<Broken>,
+    pub run: fn(u64) -> Vec<Violation>,
 }
 
 /// All scenarios.
 pub const ALL: [Scenario; 12] = [
     Scenario {
         name: "restarted_voter",
-        what: "lease reads at a leader whose only voter restarts and is asked for its vote at once",
-        play: restarted_voter,
+        description: "lease reads at a leader whose only voter restarts and is asked for its vote at once",
+        run: restarted_voter,
     },
     Scenario {
         name: "clocks_apart",
-        what: "lease reads at a leader with a slow clock, deposed by voters whose clocks run a fifth faster",
-        play: clocks_apart,
+        description: "lease reads at a leader with a slow clock, deposed by voters whose clocks run a fifth faster",
+        run: clocks_apart,
     },
     Scenario {
         name: "late_answers",
-        what: "lease reads at a leader whose voter's answers are late, and which is deposed meanwhile",
-        play: late_answers,
+        description: "lease reads at a leader whose voter's answers are late, and which is deposed meanwhile",
+        run: late_answers,
     },
     Scenario {
         name: "held_leader",
-        what: "strong reads that wait in a leader which stands still for 0.5, 1 and 5 leases, and is deposed meanwhile",
-        play: held_leader,
+        description: "strong reads that wait in a leader which stands still for 0.5, 1 and 5 leases, and is deposed meanwhile",
+        run: held_leader,
     },
     Scenario {
         name: "new_leader",
-        what: "strong reads at a leader that has just been elected and does not know yet what is committed",
-        play: new_leader,
+        description: "strong reads at a leader that has just been elected and does not know yet what is committed",
+        run: new_leader,
     },
     Scenario {
         name: "rot_in_the_middle",
-        what: "a bit of acknowledged entries flips on a voter that would be a quorum with one that never had them",
-        play: rot_in_the_middle,
+        description: "a bit of acknowledged entries flips on a voter that would be a quorum with one that never had them",
+        run: rot_in_the_middle,
     },
     Scenario {
         name: "back_again",
-        what: "a voter that nobody reached for 20 s has what it lacks soon afterwards",
-        play: back_again,
+        description: "a voter that nobody reached for 20 s has what it lacks soon afterwards",
+        run: back_again,
     },
     Scenario {
         name: "resting_group",
-        what: "a group without heartbeats is written to, loses a voter, and loses its leader",
-        play: resting_group,
+        description: "a group without heartbeats is written to, loses a voter, and loses its leader",
+        run: resting_group,
     },
     Scenario {
         name: "handed_over",
-        what: "leadership goes home under writes, and past a voter that has just died",
-        play: handed_over,
+        description: "leadership goes home under writes, and past a voter that has just died",
+        run: handed_over,
     },
     Scenario {
         name: "shorter_log",
-        what: "the follower that campaigns first lacks an entry, and the other is elected without a wait",
-        play: shorter_log,
+        description: "the follower that campaigns first lacks an entry, and the other is elected without a wait",
+        run: shorter_log,
     },
     Scenario {
         name: "slow_voter",
-        what: "a heavy writer is held while a voter's device is slow, and not while that hangs",
-        play: slow_voter,
+        description: "a heavy writer is held while a voter's device is slow, and not while that hangs",
+        run: slow_voter,
     },
     Scenario {
         name: "packed_writes",
-        what: "concurrent, duplicate and rejected batches share log entries",
-        play: packed_writes,
+        description: "concurrent, duplicate and rejected batches share log entries",
+        run: packed_writes,
     },
 ];

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use stoa_raft::RaftTiming;
 
-use super::harness::{BY_LEASE, BY_READ_INDEX, GRAIN, play as play_on};
-use crate::checkers::Broken;
+use super::harness::{BY_LEASE, BY_READ_INDEX, TIMER_RESOLUTION, run_script};
+use crate::checkers::Violation;
 use crate::cluster::machine::Crash;
 use crate::environment::clock::now;
 
@@ -17,31 +17,31 @@ use crate::environment::clock::now;
 const TIMES: usize = 4;
 
 /// Runs the scenario and returns its violations.
-pub fn play(seed: u64) -> Vec<Broken> {
-    play_on(
+pub fn run(seed: u64) -> Vec<Violation> {
+    run_script(
         seed,
         RaftTiming::default(),
         |_| {},
-        async |stage| {
+        async |cluster| {
             for time in 0..TIMES {
-                let cast = stage.cast(None).await?;
-                stage.write_at_last(cast.leader).await?;
-                stage.world.machines[cast.leader].crash(Crash::Process);
+                let roles = cluster.assign_roles(None).await?;
+                cluster.write_with_retries(roles.leader).await?;
+                cluster.world.machines[roles.leader].crash(Crash::Process);
                 let end = now() + Duration::from_secs(10);
                 let elected = loop {
-                    if let Some(place) = stage.leader() {
-                        break place;
+                    if let Some(index) = cluster.leader() {
+                        break index;
                     }
                     if now() > end {
                         return Err("nobody is elected".into());
                     }
-                    tokio::time::sleep(GRAIN).await;
+                    tokio::time::sleep(TIMER_RESOLUTION).await;
                 };
                 // The client in the new leader's zone asks that node, because it knows no other live leader.
                 let level = if time % 2 == 0 { BY_READ_INDEX } else { BY_LEASE };
-                stage.read(elected, level, Duration::from_secs(2)).await;
-                stage.world.machines[cast.leader].start();
-                stage.world.pass(Duration::from_secs(3)).await;
+                cluster.read(elected, level, Duration::from_secs(2)).await;
+                cluster.world.machines[roles.leader].start();
+                cluster.world.pass(Duration::from_secs(3)).await;
             }
             Ok(())
         },

@@ -13,9 +13,9 @@ use stoa_protocol::versions::PACKING_VERSION;
 use stoa_protocol::{ErrorCode, KeyType, LogIndex, PartitionId, RowBatchBuilder, Value};
 use stoa_raft::RaftTiming;
 
-use super::harness::{BY_READ_INDEX, play as play_on};
-use crate::checkers::Broken;
-use crate::checkers::change_stream::JUDGE;
+use super::harness::{BY_READ_INDEX, run_script};
+use crate::checkers::Violation;
+use crate::checkers::change_stream::CHECKER;
 use crate::cluster::world::SimClient;
 use crate::environment::clock::now;
 use crate::run::{FORM_LIMIT, connect};
@@ -40,35 +40,36 @@ const SETTLE: Duration = Duration::from_secs(2);
 type Rows = Vec<(LogIndex, u64)>;
 
 /// Runs the scenario and returns its violations.
-pub fn play(seed: u64) -> Vec<Broken> {
-    play_on(
+pub fn run(seed: u64) -> Vec<Violation> {
+    run_script(
         seed,
         RaftTiming::default(),
         |_| {},
-        async |stage| {
-            let cast = stage.cast(None).await?;
-            stage.write_at_last(cast.leader).await?;
-            let node = stage.world.machines[cast.leader].node().ok_or("the leader does not run")?;
+        async |cluster| {
+            let roles = cluster.assign_roles(None).await?;
+            cluster.write_with_retries(roles.leader).await?;
+            let node = cluster.world.machines[roles.leader].node().ok_or("the leader does not run")?;
             let partition = node.all_hosted().pop().ok_or("it has no replica")?.replica.partition();
             let end = now() + FORM_LIMIT;
             while node.state().cluster_version < PACKING_VERSION && now() < end {
-                stage.world.pass(SETTLE).await;
+                cluster.world.pass(SETTLE).await;
             }
-            let client = connect(&mut stage.world, cast.leader).await?;
-            let written = stage.world.pass_while(write(&client, partition)).await.map_err(|error| error.to_string())?;
+            let client = connect(&mut cluster.world, roles.leader).await?;
+            let written =
+                cluster.world.pass_while(write(&client, partition)).await.map_err(|error| error.to_string())?;
             let entries = written.iter().map(|(index, _)| *index).collect::<BTreeSet<_>>().len();
             if written.len() as u64 != APPLIED || entries * 2 > written.len() {
                 return Err(format!("{} of {APPLIED} batches were applied, in {entries} entries", written.len()));
             }
-            for place in [cast.leader, cast.heir, cast.voter] {
-                let client = connect(&mut stage.world, place).await?;
-                let streamed = stage.world.pass_while(stream(&client)).await.map_err(|error| error.to_string())?;
+            for index in [roles.leader, roles.successor, roles.voter] {
+                let client = connect(&mut cluster.world, index).await?;
+                let streamed = cluster.world.pass_while(stream(&client)).await.map_err(|error| error.to_string())?;
                 if streamed != written {
-                    let what = format!("{written:?} were written, but {streamed:?} were streamed");
-                    stage.world.broken.push(Broken { judge: JUDGE, what });
+                    let message = format!("{written:?} were written, but {streamed:?} were streamed");
+                    cluster.world.violations.push(Violation { checker: CHECKER, message });
                 }
             }
-            stage.read(cast.voter, BY_READ_INDEX, SETTLE).await;
+            cluster.read(roles.voter, BY_READ_INDEX, SETTLE).await;
             Ok(())
         },
     )
@@ -82,7 +83,7 @@ async fn write(client: &SimClient, partition: PartitionId) -> Result<Rows, Box<d
     let key = encode_number(KeyType::Int64, 1).ok_or("1 is no key")?;
     let batch_of = |session| -> Result<_, Box<dyn Error>> {
         let mut batch = RowBatchBuilder::new(group.definition(), &[0]);
-        batch.upsert(&key, 1, session, &[Value::Int(1)]).map_err(|(_, why)| why.to_string())?;
+        batch.upsert(&key, 1, session, &[Value::Int(1)]).map_err(|(_, reason)| reason.to_string())?;
         Ok(batch.finish().ok_or("the batch is empty")?)
     };
     // A quiescent partition gets a schema with its first write, and writes that carry a schema are not packed.

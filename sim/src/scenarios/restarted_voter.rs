@@ -8,34 +8,34 @@
 
 use std::time::Duration;
 
-use super::harness::{BY_LEASE, long_lease, play as play_on};
-use crate::checkers::Broken;
+use super::harness::{BY_LEASE, long_lease, run_script};
+use crate::checkers::Violation;
 use crate::cluster::machine::Crash;
 
 /// Runs the scenario and returns its violations.
-pub fn play(seed: u64) -> Vec<Broken> {
+pub fn run(seed: u64) -> Vec<Violation> {
     let timing = long_lease(10_000);
-    play_on(
+    run_script(
         seed,
         timing,
         |_| {},
-        async |stage| {
-            let cast = stage.cast(None).await?;
+        async |cluster| {
+            let roles = cluster.assign_roles(None).await?;
             // The reader is in the old leader's zone and knows that it leads. The writer knows no leader.
-            stage.write_at_last(cast.leader).await?;
-            stage.world.pass(Duration::from_millis(500)).await;
-            stage.cut(cast.leader, cast.heir);
-            stage.keep_lease(cast.leader, timing.lease() * 2 + timing.election_max).await?;
-            if !stage.leads(cast.leader) {
+            cluster.write_with_retries(roles.leader).await?;
+            cluster.world.pass(Duration::from_millis(500)).await;
+            cluster.cut(roles.leader, roles.successor);
+            cluster.keep_lease(roles.leader, timing.lease() * 2 + timing.election_max).await?;
+            if !cluster.leads(roles.leader) {
                 return Err("the leader was deposed before the script came to it".into());
             }
-            stage.cut(cast.leader, cast.voter);
-            stage.world.machines[cast.voter].crash(Crash::Process);
-            stage.world.machines[cast.voter].start();
-            stage.until_one_leads(&[cast.heir, cast.voter], timing.lease() * 10).await?;
-            stage.write_at_last(cast.heir).await?;
+            cluster.cut(roles.leader, roles.voter);
+            cluster.world.machines[roles.voter].crash(Crash::Process);
+            cluster.world.machines[roles.voter].start();
+            cluster.until_one_leads(&[roles.successor, roles.voter], timing.lease() * 10).await?;
+            cluster.write_with_retries(roles.successor).await?;
             for _ in 0..5 {
-                stage.read(cast.leader, BY_LEASE, Duration::from_secs(2)).await;
+                cluster.read(roles.leader, BY_LEASE, Duration::from_secs(2)).await;
             }
             Ok(())
         },

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use stoa_raft::RaftTiming;
 
-use super::harness::{BY_READ_INDEX, Stage, play as play_on};
-use crate::checkers::Broken;
+use super::harness::{BY_READ_INDEX, ScenarioCluster, run_script};
+use crate::checkers::Violation;
 use crate::cluster::machine::Crash;
 use crate::environment::links::Links;
 
@@ -23,38 +23,38 @@ const WRITES: usize = 6;
 const BEFORE_END: usize = 5_000;
 
 /// Runs the scenario and returns its violations.
-pub fn play(seed: u64) -> Vec<Broken> {
-    play_on(
+pub fn run(seed: u64) -> Vec<Violation> {
+    run_script(
         seed,
         RaftTiming::default(),
         |_| {},
-        async |stage| {
-            let cast = stage.cast(None).await?;
-            stage.write_at_last(cast.leader).await?;
-            stage.cut(cast.voter, cast.leader);
-            stage.cut(cast.voter, cast.heir);
+        async |cluster| {
+            let roles = cluster.assign_roles(None).await?;
+            cluster.write_with_retries(roles.leader).await?;
+            cluster.cut(roles.voter, roles.leader);
+            cluster.cut(roles.voter, roles.successor);
             for _ in 0..WRITES {
-                stage.write_at_last(cast.leader).await?;
+                cluster.write_with_retries(roles.leader).await?;
             }
-            stage.world.machines[cast.heir].crash(Crash::Process);
-            flip(stage, cast.heir)?;
-            stage.world.machines[cast.heir].start();
-            stage.world.machines[cast.leader].crash(Crash::Process);
-            stage.world.net.links(Links::heal);
-            stage.world.pass(Duration::from_secs(4)).await;
-            for client in [cast.heir, cast.voter] {
-                stage.read(client, BY_READ_INDEX, Duration::from_secs(2)).await;
+            cluster.world.machines[roles.successor].crash(Crash::Process);
+            flip(cluster, roles.successor)?;
+            cluster.world.machines[roles.successor].start();
+            cluster.world.machines[roles.leader].crash(Crash::Process);
+            cluster.world.net.links(Links::heal);
+            cluster.world.pass(Duration::from_secs(4)).await;
+            for client in [roles.successor, roles.voter] {
+                cluster.read(client, BY_READ_INDEX, Duration::from_secs(2)).await;
             }
-            stage.world.machines[cast.leader].start();
-            stage.world.pass(Duration::from_secs(4)).await;
-            stage.read(cast.leader, BY_READ_INDEX, Duration::from_secs(2)).await;
+            cluster.world.machines[roles.leader].start();
+            cluster.world.pass(Duration::from_secs(4)).await;
+            cluster.read(roles.leader, BY_READ_INDEX, Duration::from_secs(2)).await;
             Ok(())
         },
     )
 }
 
-fn flip(stage: &Stage, place: usize) -> Result<(), String> {
-    let disk = &stage.world.machines[place].disk;
+fn flip(cluster: &ScenarioCluster, index: usize) -> Result<(), String> {
+    let disk = &cluster.world.machines[index].disk;
     let segments = disk.paths().into_iter().filter(|path| path.starts_with("wal"));
     let segments: Vec<(PathBuf, usize)> = segments.map(|path| (path.clone(), disk.bytes(&path).len())).collect();
     // Take the newest segment that is long enough. Segment names sort by age.

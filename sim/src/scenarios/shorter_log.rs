@@ -4,33 +4,33 @@
 use stoa_client::ReadLevel;
 use stoa_raft::RaftTiming;
 
-use super::harness::play as play_on;
-use crate::checkers::Broken;
+use super::harness::run_script;
+use crate::checkers::Violation;
 use crate::environment::links::Links;
 
 /// Runs the scenario and returns its violations.
-pub fn play(seed: u64) -> Vec<Broken> {
+pub fn run(seed: u64) -> Vec<Violation> {
     let timing = RaftTiming::default();
     // No Raft timer fires earlier than this.
     let limit = timing.lease() + timing.election_min;
-    play_on(
+    run_script(
         seed,
         timing,
         |_| {},
-        async |stage| {
-            let cast = stage.cast(None).await?;
-            for (ahead, behind) in [(cast.heir, cast.voter), (cast.voter, cast.heir)] {
-                stage.cast(Some(cast.leader)).await?;
-                stage.write_at_last(cast.leader).await?;
-                stage.world.pass(timing.lease()).await;
-                stage.cut(cast.leader, behind);
-                stage.write(cast.leader).await?;
-                stage.world.machines[cast.leader].hold();
-                stage.until_one_leads(&[ahead], limit).await?;
-                stage.world.net.links(Links::heal);
-                stage.world.machines[cast.leader].go_on();
-                stage.world.pass(limit * 3).await;
-                stage.read(behind, ReadLevel::default(), limit).await;
+        async |cluster| {
+            let roles = cluster.assign_roles(None).await?;
+            for (ahead, behind) in [(roles.successor, roles.voter), (roles.voter, roles.successor)] {
+                cluster.assign_roles(Some(roles.leader)).await?;
+                cluster.write_with_retries(roles.leader).await?;
+                cluster.world.pass(timing.lease()).await;
+                cluster.cut(roles.leader, behind);
+                cluster.write(roles.leader).await?;
+                cluster.world.machines[roles.leader].pause();
+                cluster.until_one_leads(&[ahead], limit).await?;
+                cluster.world.net.links(Links::heal);
+                cluster.world.machines[roles.leader].resume();
+                cluster.world.pass(limit * 3).await;
+                cluster.read(behind, ReadLevel::default(), limit).await;
             }
             Ok(())
         },

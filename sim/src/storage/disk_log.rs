@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use super::frames::{self, Frame, LogId, Members, Owner, Said, Vote};
+use super::frames::{self, Frame, FrameBody, LogId, Members, Owner, Vote};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::environment::disk::SimDisk;
 
 /// A durable log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Held {
+pub struct DurableEntry {
     /// The entry's term.
     pub term: u64,
     /// The hash of its bytes.
@@ -23,7 +23,7 @@ pub struct Held {
 #[derive(Debug, Clone, Default)]
 pub struct GroupLog {
     /// The entries, by index.
-    pub entries: BTreeMap<u64, Held>,
+    pub entries: BTreeMap<u64, DurableEntry>,
     /// The membership entries, by index.
     pub members: BTreeMap<u64, Members>,
     /// The vote.
@@ -42,7 +42,7 @@ pub struct GroupLog {
     pub range: Option<(u64, u64)>,
 }
 
-impl Held {
+impl DurableEntry {
     /// An entry outside any segment, for tests of checkers.
     pub fn new(term: u64, hash: u64) -> Self {
         Self { term, hash, segment: 0 }
@@ -53,7 +53,7 @@ impl GroupLog {
     /// The term of the entry at `index`, or of the purge point if it is there.
     pub fn term_at(&self, index: u64) -> Option<u64> {
         let purged = self.purged.filter(|purged| purged.index == index).map(|purged| purged.term);
-        self.entries.get(&index).map(|held| held.term).or(purged)
+        self.entries.get(&index).map(|entry| entry.term).or(purged)
     }
 
     /// Whether a snapshot covers `index`.
@@ -64,8 +64,8 @@ impl GroupLog {
     /// Describes the extent of the log, for violation messages.
     pub fn extent(&self) -> String {
         let ends = self.entries.first_key_value().zip(self.entries.last_key_value());
-        let ends = ends.map(|((first, _), (last, held))| {
-            format!("{} entries, {first} to {last} in segment {}", self.entries.len(), held.segment)
+        let ends = ends.map(|((first, _), (last, entry))| {
+            format!("{} entries, {first} to {last} in segment {}", self.entries.len(), entry.segment)
         });
         format!("{ends:?}, range {:?}, purged {:?}, snapshot {:?}", self.range, self.purged, self.snapshot)
     }
@@ -87,44 +87,44 @@ impl GroupLog {
     }
 
     fn take(&mut self, frame: &Frame, segment: u64) {
-        match &frame.said {
-            Said::Entry { term, hash, moved, members, .. } => {
-                let held = |(first, last): (u64, u64)| (first..=last).contains(&frame.index);
+        match &frame.body {
+            FrameBody::Entry { term, hash, moved, members, .. } => {
+                let in_range = |(first, last): (u64, u64)| (first..=last).contains(&frame.index);
                 // A moved entry outside the current range has been dropped since.
                 if !moved {
                     let first = self.range.map_or(frame.index, |(first, _)| first.min(frame.index));
                     self.range = Some((first, frame.index));
                 }
-                if !moved || self.range.is_some_and(held) {
+                if !moved || self.range.is_some_and(in_range) {
                     match members {
                         Some(members) => drop(self.members.insert(frame.index, members.as_ref().clone())),
                         None => drop(self.members.remove(&frame.index)),
                     }
-                    self.entries.insert(frame.index, Held { term: *term, hash: *hash, segment });
+                    self.entries.insert(frame.index, DurableEntry { term: *term, hash: *hash, segment });
                 }
             }
-            Said::Vote(vote) => self.take_vote(Some(*vote)),
-            Said::Committed(id) => self.committed = Some(*id),
-            Said::Truncate(keep) => {
+            FrameBody::Vote(vote) => self.take_vote(Some(*vote)),
+            FrameBody::Committed(id) => self.committed = Some(*id),
+            FrameBody::Truncate(keep) => {
                 self.entries =
                     std::mem::take(&mut self.entries).into_iter().filter(|(at, _)| Some(*at) <= *keep).collect();
                 self.members.retain(|at, _| Some(*at) <= *keep);
                 self.range = self.range.zip(*keep).map(|((first, last), keep)| (first, last.min(keep)));
                 self.range = self.range.filter(|(first, last)| first <= last);
             }
-            Said::Purge(id) => {
+            FrameBody::Purge(id) => {
                 self.entries = self.entries.split_off(&(id.index + 1));
                 self.members = self.members.split_off(&(id.index + 1));
                 self.purged = Some(*id);
                 self.range = self.range.map(|(first, last)| (first.max(id.index + 1), last));
                 self.range = self.range.filter(|(first, last)| first <= last);
             }
-            Said::HardState { vote, committed, purged, entries, suspect } => {
+            FrameBody::HardState { vote, committed, purged, entries, suspect } => {
                 self.take_vote(*vote);
                 (self.committed, self.purged, self.suspect) = (*committed, *purged, *suspect);
                 self.range = *entries;
             }
-            Said::Segment { .. } | Said::Forget | Said::Mark => {}
+            FrameBody::Segment { .. } | FrameBody::Forget | FrameBody::Mark => {}
         }
     }
 }
@@ -147,15 +147,15 @@ impl SeenFrames {
             return false;
         }
         self.upto = place;
-        let says = xxh3_64(format!("{:?} {}", frame.said, frame.index).as_bytes());
-        let unknown = self.known.insert((frame.group, frame.sequence, says));
+        let content_hash = xxh3_64(format!("{:?} {}", frame.body, frame.index).as_bytes());
+        let unknown = self.known.insert((frame.group, frame.sequence, content_hash));
         // Two successive replicas can be erased at the same sequence number.
-        unknown || frame.said == Said::Forget && !copied
+        unknown || frame.body == FrameBody::Forget && !copied
     }
 }
 
 /// Called once for each frame that has become durable, with the state of its Raft group before the frame.
-pub type See<'a> = &'a mut dyn FnMut(&GroupLog, &Frame);
+pub type FrameVisitor<'a> = &'a mut dyn FnMut(&GroupLog, &Frame);
 
 /// The durable part of a node's log.
 #[derive(Debug, Clone, Default)]
@@ -167,8 +167,8 @@ pub struct DiskLog {
     seen: SeenFrames,
     /// The segment, offset and owner of each corruption in durable data. An item stays until its Raft group is erased,
     /// even if the segment is deleted, because the node must detect the corruption itself.
-    rot: BTreeSet<(u64, usize, Owner)>,
-    nothing: GroupLog,
+    corruption: BTreeSet<(u64, usize, Owner)>,
+    empty: GroupLog,
 }
 
 #[derive(Debug, Clone)]
@@ -180,18 +180,18 @@ struct Segment {
     previous_valid: u64,
     /// The length of the prefix that is recorded as durable: by the file's name, by one of its frames, or by the next
     /// segment.
-    attested: u64,
+    recorded_durable: u64,
     frames: Vec<Frame>,
     /// Whether the segment's header or end is damaged.
     damaged: bool,
     /// The offset and owner of every other corrupt frame in the durable part.
-    rot: Vec<(usize, Owner)>,
+    corruption: Vec<(usize, Owner)>,
 }
 
 impl DiskLog {
     /// The durable state of a Raft group. It is empty for an unknown group.
     pub fn group(&self, group: u64) -> &GroupLog {
-        self.groups.get(&group).unwrap_or(&self.nothing)
+        self.groups.get(&group).unwrap_or(&self.empty)
     }
 
     /// The durable state of all Raft groups.
@@ -201,12 +201,12 @@ impl DiskLog {
 
     /// Whether corruption was found in durable data, other than that of Raft groups that were erased since.
     pub fn is_damaged(&self) -> bool {
-        !self.rot.is_empty()
+        !self.corruption.is_empty()
     }
 
     /// Reads the frames that have become durable since the last call. After a process has ended, rereads the whole log,
     /// as the next process will.
-    pub fn refresh(&mut self, disk: &SimDisk, see: See<'_>) {
+    pub fn refresh(&mut self, disk: &SimDisk, visit: FrameVisitor<'_>) {
         disk.durable(|durable| {
             if self.changes == Some(durable.changes()) && self.epoch == durable.epoch() {
                 return;
@@ -222,21 +222,21 @@ impl DiskLog {
                     group.snapshot = group.snapshot.max(Some(end));
                 }
             }
-            self.read_segments(durable.below(Path::new("wal")), see);
+            self.read_segments(durable.below(Path::new("wal")), visit);
         });
     }
 
-    fn read_segments<'a>(&mut self, files: impl Iterator<Item = (&'a Path, u64, &'a [u8])>, see: See<'_>) {
+    fn read_segments<'a>(&mut self, files: impl Iterator<Item = (&'a Path, u64, &'a [u8])>, visit: FrameVisitor<'_>) {
         let files: Vec<(u64, u64, &[u8])> =
             files.filter_map(|(path, file, bytes)| Some((segment_id(path)?, file, bytes))).collect();
-        let there: Vec<u64> = files.iter().map(|(id, ..)| *id).collect();
-        let mut anew = false;
+        let present: Vec<u64> = files.iter().map(|(id, ..)| *id).collect();
+        let mut needs_replay = false;
         let mut last = self.segments.last_key_value().map(|(id, _)| *id);
         for &(id, file, bytes) in &files {
             let known = self.segments.get(&id);
             if known.is_none_or(|known| known.file != file || known.read > bytes.len()) {
                 let segment = Segment::begin(file, bytes, id);
-                anew |= last.is_none_or(|last| segment.previous != last || id < last);
+                needs_replay |= last.is_none_or(|last| segment.previous != last || id < last);
                 self.segments.insert(id, segment);
                 last = last.max(Some(id));
             }
@@ -246,60 +246,60 @@ impl DiskLog {
         let mut appended: Vec<(u64, usize)> = Vec::new();
         for &(id, _, bytes) in &files {
             let segment = self.segments.get_mut(&id).expect("known, or just put there");
-            let from = segment.read_on(bytes, id, sealed.get(&id).copied().unwrap_or(0));
+            let from = segment.read_new_frames(bytes, id, sealed.get(&id).copied().unwrap_or(0));
             if from < segment.frames.len() {
                 appended.push((id, from));
             }
         }
-        let gone: Vec<u64> = self.segments.keys().filter(|id| !there.contains(id)).copied().collect();
-        let older_stay = |id: &u64| there.first().is_some_and(|first| first < id);
-        anew |= there.is_empty() || gone.iter().any(older_stay);
+        let gone: Vec<u64> = self.segments.keys().filter(|id| !present.contains(id)).copied().collect();
+        let older_stay = |id: &u64| present.first().is_some_and(|first| first < id);
+        needs_replay |= present.is_empty() || gone.iter().any(older_stay);
         for id in &gone {
             self.segments.remove(id);
         }
-        if anew {
-            return self.replay(see);
+        if needs_replay {
+            return self.replay(visit);
         }
         for (id, from) in appended {
-            self.note_rot(id);
+            self.record_corruption(id);
             let segment = &self.segments[&id];
             for frame in &segment.frames[from..] {
-                take(&mut self.groups, &mut self.seen, frame, id, false, see);
+                take(&mut self.groups, &mut self.seen, frame, id, false, visit);
             }
         }
         self.suspect();
         // The live entries of deleted segments were rewritten, and those copies were applied above.
         for group in self.groups.values_mut().filter(|_| !gone.is_empty()) {
-            group.entries.retain(|_, held| !gone.contains(&held.segment));
+            group.entries.retain(|_, entry| !gone.contains(&entry.segment));
         }
     }
 
     /// The position of each Raft group's last `Forget` frame.
     fn forgotten(&self) -> BTreeMap<u64, (u64, usize)> {
         let frames = self.segments.iter().flat_map(|(id, segment)| segment.frames.iter().map(|frame| (*id, frame)));
-        let forgets = frames.filter(|(_, frame)| frame.said == Said::Forget);
+        let forgets = frames.filter(|(_, frame)| frame.body == FrameBody::Forget);
         forgets.map(|(id, frame)| (frame.group, (id, frame.offset))).collect()
     }
 
     /// Records the corruption in a segment, except in frames that belong to no Raft group.
-    fn note_rot(&mut self, id: u64) {
+    fn record_corruption(&mut self, id: u64) {
         let segment = &self.segments[&id];
-        let whole = segment.damaged.then_some((id, 0, Owner::Unknown));
-        let frames = segment.rot.iter().filter(|(_, owner)| *owner != Owner::Nobody);
-        self.rot.extend(frames.map(|(offset, owner)| (id, *offset, *owner)).chain(whole));
+        let of_segment = segment.damaged.then_some((id, 0, Owner::Unknown));
+        let frames = segment.corruption.iter().filter(|(_, owner)| *owner != Owner::Nobody);
+        self.corruption.extend(frames.map(|(offset, owner)| (id, *offset, *owner)).chain(of_segment));
     }
 
     /// Drops corruption whose Raft group was erased later, and marks the groups that the rest may affect as suspect.
     fn suspect(&mut self) {
-        let forgotten = if self.rot.is_empty() { BTreeMap::new() } else { self.forgotten() };
+        let forgotten = if self.corruption.is_empty() { BTreeMap::new() } else { self.forgotten() };
         let erased = |group: u64, at: (u64, usize)| forgotten.get(&group).is_some_and(|forgot| *forgot > at);
-        self.rot.retain(|&(id, at, owner)| !matches!(owner, Owner::Group(group) if erased(group, (id, at))));
-        doubt(&mut self.groups, &self.rot);
+        self.corruption.retain(|&(id, at, owner)| !matches!(owner, Owner::Group(group) if erased(group, (id, at))));
+        mark_suspect(&mut self.groups, &self.corruption);
     }
 
     /// Reapplies all frames from the start. It skips segments that a later one replaces, and frames beyond the length
     /// that the next segment declares valid. A break in the chain of segments restarts the log.
-    fn replay(&mut self, see: See<'_>) {
+    fn replay(&mut self, visit: FrameVisitor<'_>) {
         // Reset the state that checkers see along with each frame.
         self.groups.values_mut().for_each(GroupLog::forget_log);
         self.suspect();
@@ -321,26 +321,26 @@ impl DiskLog {
             if first {
                 chain.clear();
                 self.groups.values_mut().for_each(GroupLog::forget_log);
-                doubt(&mut self.groups, &self.rot);
+                mark_suspect(&mut self.groups, &self.corruption);
             }
             chain.push(id);
             let valid = later.filter(|later| later.previous == id).map_or(u64::MAX, |later| later.previous_valid);
             for frame in segment.frames.iter().take_while(|frame| (frame.offset as u64) < valid) {
                 // The older segments of an erased replica may be gone, so its frames cannot be checked.
                 let gone = forgotten.get(&frame.group).is_some_and(|at| (id, frame.offset) < *at);
-                let see: See<'_> = if gone { &mut |_, _| {} } else { see };
-                take(&mut self.groups, &mut self.seen, frame, id, first, see);
+                let visit: FrameVisitor<'_> = if gone { &mut |_, _| {} } else { visit };
+                take(&mut self.groups, &mut self.seen, frame, id, first, visit);
             }
             before = id;
         }
-        chain.into_iter().for_each(|id| self.note_rot(id));
+        chain.into_iter().for_each(|id| self.record_corruption(id));
         self.suspect();
     }
 }
 
 /// Marks the Raft groups that corruption may affect as suspect.
-fn doubt(groups: &mut BTreeMap<u64, GroupLog>, rot: &BTreeSet<(u64, usize, Owner)>) {
-    let hit = |id: u64| rot.iter().any(|(.., owner)| [Owner::Unknown, Owner::Group(id)].contains(owner));
+fn mark_suspect(groups: &mut BTreeMap<u64, GroupLog>, corruption: &BTreeSet<(u64, usize, Owner)>) {
+    let hit = |id: u64| corruption.iter().any(|(.., owner)| [Owner::Unknown, Owner::Group(id)].contains(owner));
     groups.iter_mut().for_each(|(id, group)| group.suspect |= hit(*id));
 }
 
@@ -350,11 +350,11 @@ fn take(
     frame: &Frame,
     segment: u64,
     first_segment: bool,
-    see: See<'_>,
+    visit: FrameVisitor<'_>,
 ) {
-    match frame.said {
-        Said::Segment { .. } | Said::Mark => return,
-        Said::HardState { .. } => {
+    match frame.body {
+        FrameBody::Segment { .. } | FrameBody::Mark => return,
+        FrameBody::HardState { .. } => {
             // The hard states of later segments only repeat what is known.
             if first_segment {
                 groups.entry(frame.group).or_default().take(frame, segment);
@@ -365,9 +365,9 @@ fn take(
     }
     let group = groups.entry(frame.group).or_default();
     if seen.is_new(frame, segment, first_segment) {
-        see(group, frame);
+        visit(group, frame);
     }
-    if frame.said == Said::Forget {
+    if frame.body == FrameBody::Forget {
         // Keep the snapshot: it is a separate file, and may belong to the next replica.
         group.forget_log();
     } else {
@@ -377,33 +377,43 @@ fn take(
 
 impl Segment {
     fn begin(file: u64, bytes: &[u8], id: u64) -> Self {
-        let begun = frames::read(bytes, id, 0, 0).map(|frame| frame.said);
-        let (previous, previous_valid, attested, salt) = match begun {
-            Some(Said::Segment { previous, previous_valid, preamble, salt }) => {
+        let begun = frames::read(bytes, id, 0, 0).map(|frame| frame.body);
+        let (previous, previous_valid, recorded_durable, salt) = match begun {
+            Some(FrameBody::Segment { previous, previous_valid, preamble, salt }) => {
                 (previous, previous_valid, preamble, salt)
             }
             _ => (0, 0, 0, 0),
         };
         // A segment's name becomes durable after its header, so an unreadable header is corruption.
         let damaged = salt == 0;
-        Self { file, read: 0, salt, previous, previous_valid, attested, frames: Vec::new(), damaged, rot: Vec::new() }
+        Self {
+            file,
+            read: 0,
+            salt,
+            previous,
+            previous_valid,
+            recorded_durable,
+            frames: Vec::new(),
+            damaged,
+            corruption: Vec::new(),
+        }
     }
 
     /// Continues reading where the last call stopped, and returns the index of the first new frame. `sealed` is the
     /// length that the next segment declares durable.
-    fn read_on(&mut self, bytes: &[u8], id: u64, sealed: u64) -> usize {
+    fn read_new_frames(&mut self, bytes: &[u8], id: u64, sealed: u64) -> usize {
         let from = self.frames.len();
-        self.attested = self.attested.max(sealed);
+        self.recorded_durable = self.recorded_durable.max(sealed);
         while self.read < bytes.len() {
-            let sound = frames::read(bytes, id, self.read, self.salt);
-            let rotten = sound.is_none();
-            let Some(frame) = sound.or_else(|| self.after_damage(bytes, id)) else { break };
-            if rotten {
+            let valid = frames::read(bytes, id, self.read, self.salt);
+            let corrupt = valid.is_none();
+            let Some(frame) = valid.or_else(|| self.after_damage(bytes, id)) else { break };
+            if corrupt {
                 // The damage may span several frames, some of whose headers are intact.
                 let owner = |at: usize| (at, frames::owner(bytes, id, at, self.salt));
                 let named = (self.read + 8..frame.offset).step_by(8).map(owner);
-                self.rot.push(owner(self.read));
-                self.rot.extend(named.filter(|(_, owner)| *owner != Owner::Unknown));
+                self.corruption.push(owner(self.read));
+                self.corruption.extend(named.filter(|(_, owner)| *owner != Owner::Unknown));
             }
             self.read = frame.end;
             self.frames.push(frame);
@@ -411,10 +421,10 @@ impl Segment {
         // The last frame of a sealed segment has no successor, but an intact header still identifies its owner.
         let is_last = |end: &usize| *end as u64 == sealed && *end <= bytes.len();
         if let Some(end) = frames::end(bytes, id, self.read, self.salt).filter(is_last) {
-            self.rot.push((self.read, frames::owner(bytes, id, self.read, self.salt)));
+            self.corruption.push((self.read, frames::owner(bytes, id, self.read, self.salt)));
             self.read = end;
         }
-        self.damaged |= (self.read as u64) < self.attested;
+        self.damaged |= (self.read as u64) < self.recorded_durable;
         from
     }
 
@@ -429,11 +439,11 @@ impl Segment {
             };
             at = frame.end;
             if frame.durable.0 == id {
-                self.attested = self.attested.max(frame.durable.1);
+                self.recorded_durable = self.recorded_durable.max(frame.durable.1);
             }
             next.get_or_insert(frame);
         }
-        next.filter(|_| self.attested > self.read as u64)
+        next.filter(|_| self.recorded_durable > self.read as u64)
     }
 }
 

@@ -53,7 +53,7 @@ pub struct Members {
 
 /// The decoded payload of a frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Said {
+pub enum FrameBody {
     /// The header of a segment.
     Segment {
         /// The ID of the previous segment.
@@ -126,7 +126,7 @@ pub struct Frame {
     /// The log index, for kinds that have one.
     pub index: u64,
     /// The payload.
-    pub said: Said,
+    pub body: FrameBody,
     /// The segment and offset up to which the log was synced when this frame was written.
     pub durable: (u64, u64),
     /// The frame's start offset in the file.
@@ -174,17 +174,17 @@ pub fn read(file: &[u8], segment: u64, offset: usize, salt: u32) -> Option<Frame
         return None;
     }
     let index = u64_at(header, 64)?;
-    let said = said(kind, index, payload)?;
+    let body = decode_payload(kind, index, payload)?;
     let durable = (u64_at(header, 48)?, u64_at(header, 56)?);
-    Some(Frame { durable, group: u64_at(header, 32)?, sequence: u64_at(header, 40)?, index, said, offset, end })
+    Some(Frame { durable, group: u64_at(header, 32)?, sequence: u64_at(header, 40)?, index, body, offset, end })
 }
 
-fn said(kind: u8, index: u64, payload: &[u8]) -> Option<Said> {
+fn decode_payload(kind: u8, index: u64, payload: &[u8]) -> Option<FrameBody> {
     Some(match kind {
         SEGMENT => {
             let mut hasher = crc32fast::Hasher::new();
             hasher.update(payload.get(8..32)?); // cluster u128, node u64
-            Said::Segment {
+            FrameBody::Segment {
                 previous: u64_at(payload, 32)?,
                 previous_valid: u64_at(payload, 40)?,
                 preamble: u64_at(payload, 48)?,
@@ -199,19 +199,19 @@ fn said(kind: u8, index: u64, payload: &[u8]) -> Option<Said> {
                 _ => None,
             };
             let by_row = if payload[9] == 1 { events_of(&payload[10..]) } else { Vec::new() };
-            Said::Entry { term, hash: xxh3_64(payload), members, by_row, moved: kind == 10 }
+            FrameBody::Entry { term, hash: xxh3_64(payload), members, by_row, moved: kind == 10 }
         }
-        4 => Said::Vote(vote(payload)?),
-        5 => Said::Committed(log_id(payload)?),
-        6 => Said::Truncate((!payload.is_empty()).then_some(index)),
-        7 => Said::Purge(log_id(payload)?),
-        8 => Said::Forget,
-        MARK => Said::Mark,
+        4 => FrameBody::Vote(vote(payload)?),
+        5 => FrameBody::Committed(log_id(payload)?),
+        6 => FrameBody::Truncate((!payload.is_empty()).then_some(index)),
+        7 => FrameBody::Purge(log_id(payload)?),
+        8 => FrameBody::Forget,
+        MARK => FrameBody::Mark,
         _ => return None,
     })
 }
 
-fn hard_state(payload: &[u8]) -> Option<Said> {
+fn hard_state(payload: &[u8]) -> Option<FrameBody> {
     let flags = u32_at(payload, 0)?;
     let mut rest = payload.get(HARD_STATE_FIXED..)?;
     let mut take = |at: usize| {
@@ -221,7 +221,7 @@ fn hard_state(payload: &[u8]) -> Option<Said> {
     };
     let (vote_bytes, committed, purged) = (take(4)?, take(8)?, take(12)?);
     let has = |flag: u32| flags & flag != 0;
-    Some(Said::HardState {
+    Some(FrameBody::HardState {
         vote: if has(1) { Some(vote(vote_bytes)?) } else { None },
         committed: if has(2) { Some(log_id(committed)?) } else { None },
         purged: if has(4) { Some(log_id(purged)?) } else { None },

@@ -13,7 +13,7 @@ const HEAD: usize = 16;
 
 /// A corrupt file that a replica needs in order to start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rot {
+pub struct CorruptFile {
     /// The ID of the Raft group.
     pub group: u64,
     /// The replica that owns the file. `None` if that is unknown, as when the `replica` file itself is corrupt.
@@ -28,50 +28,51 @@ struct Files {
     /// The directories of complete snapshots, by index, term and number.
     snapshots: BTreeMap<(u64, u64, u64), PathBuf>,
     /// The `replica` file, which names the owner.
-    life: Option<PathBuf>,
+    replica_file: Option<PathBuf>,
 }
 
 /// What the `replica` file says about the owner of the snapshots.
-enum Life {
-    Lives(Option<u64>),
+enum ReplicaFile {
+    Live(Option<u64>),
     /// The replica is erased or not initialized yet, so it needs none of the files.
-    Over,
+    Gone,
     Damaged,
 }
 
 /// The corrupt files in the newest snapshot of each live replica, or in its `replica` file.
 ///
 /// Files that are missing or not fully synced are left to other checkers.
-pub fn damaged(disk: &SimDisk) -> Vec<Rot> {
+pub fn damaged(disk: &SimDisk) -> Vec<CorruptFile> {
     let mut groups: BTreeMap<u64, Files> = BTreeMap::new();
     for path in disk.paths().into_iter().filter(|path| path.starts_with("snapshots")) {
         let parts: Vec<&str> = path.iter().map(|part| part.to_str().unwrap_or_default()).collect();
         match parts[1..] {
             [group, "replica"] => {
                 let Ok(group) = group.parse() else { continue };
-                groups.entry(group).or_default().life = Some(path.clone());
+                groups.entry(group).or_default().replica_file = Some(path.clone());
             }
             [group, name, "manifest"] => {
-                let Some((group, place)) = group.parse().ok().zip(place(name)) else { continue };
+                let Some((group, position)) = group.parse().ok().zip(parse_name(name)) else { continue };
                 let dir = path.parent().expect("it lies in a directory").to_owned();
-                groups.entry(group).or_default().snapshots.insert(place, dir);
+                groups.entry(group).or_default().snapshots.insert(position, dir);
             }
             _ => {}
         }
     }
-    groups.iter().filter_map(|(group, files)| files.rot(disk, *group)).collect()
+    groups.iter().filter_map(|(group, files)| files.find_corruption(disk, *group)).collect()
 }
 
 /// The index and chunks of a Raft group's newest durable snapshot. Returns `None` if its index is `known` or a file is
 /// corrupt.
 pub fn newest(disk: &SimDisk, group: u64, known: Option<u64>) -> Option<(u64, Vec<Vec<u8>>)> {
-    let home = Path::new("snapshots").join(group.to_string());
+    let dir_of_group = Path::new("snapshots").join(group.to_string());
     disk.durable(|durable| {
-        let files: BTreeMap<&Path, &[u8]> = durable.below(&home).map(|(path, _, bytes)| (path, bytes)).collect();
+        let files: BTreeMap<&Path, &[u8]> =
+            durable.below(&dir_of_group).map(|(path, _, bytes)| (path, bytes)).collect();
         let dirs = files.keys().filter_map(|path| path.parent());
-        let places = dirs.filter_map(|dir| Some((place(dir.file_name()?.to_str()?)?, dir)));
-        let ((index, ..), dir) = places.max().filter(|(place, _)| Some(place.0) != known)?;
-        let listed = chunks(sealed(files.get(&*dir.join("manifest"))?)?)?;
+        let positions = dirs.filter_map(|dir| Some((parse_name(dir.file_name()?.to_str()?)?, dir)));
+        let ((index, ..), dir) = positions.max().filter(|(position, _)| Some(position.0) != known)?;
+        let listed = chunks(without_checksum(files.get(&*dir.join("manifest"))?)?)?;
         let read = |(number, (_, crc)): (usize, (u32, u32))| {
             let bytes = files.get(&*dir.join(format!("{number:08}.chunk")))?;
             (crc32fast::hash(bytes) == crc).then(|| bytes.to_vec())
@@ -82,32 +83,36 @@ pub fn newest(disk: &SimDisk, group: u64, known: Option<u64>) -> Option<(u64, Ve
 
 /// Parses the index, term and number in the name of a complete snapshot. The name of one that is being written or
 /// deleted starts with a word.
-fn place(name: &str) -> Option<(u64, u64, u64)> {
+fn parse_name(name: &str) -> Option<(u64, u64, u64)> {
     let mut parts = name.split('-').map(|part| part.parse().ok());
-    let place = (parts.next()??, parts.next()??, parts.next()??);
-    parts.next().is_none().then_some(place)
+    let position = (parts.next()??, parts.next()??, parts.next()??);
+    parts.next().is_none().then_some(position)
 }
 
 impl Files {
-    fn rot(&self, disk: &SimDisk, group: u64) -> Option<Rot> {
-        let replica = match self.life.as_ref().map_or(Life::Lives(None), |path| life(disk, path)) {
-            Life::Lives(replica) => replica,
-            Life::Over => return None,
-            Life::Damaged => return Some(Rot { group, replica: None, file: self.life.clone()? }),
-        };
+    fn find_corruption(&self, disk: &SimDisk, group: u64) -> Option<CorruptFile> {
+        let replica =
+            match self.replica_file.as_ref().map_or(ReplicaFile::Live(None), |path| read_replica_file(disk, path)) {
+                ReplicaFile::Live(replica) => replica,
+                ReplicaFile::Gone => return None,
+                ReplicaFile::Damaged => {
+                    return Some(CorruptFile { group, replica: None, file: self.replica_file.clone()? });
+                }
+            };
         // Any snapshot at the newest position will do, so all of them must be corrupt.
         let (newest, _) = self.snapshots.last_key_value()?;
-        let reach_as_far = self.snapshots.iter().filter(|(place, _)| (place.0, place.1) == (newest.0, newest.1));
-        let rotten: Option<Vec<PathBuf>> = reach_as_far.map(|(_, dir)| rotten_file(disk, dir)).collect();
-        Some(Rot { group, replica, file: rotten?.pop()? })
+        let reach_as_far =
+            self.snapshots.iter().filter(|(position, _)| (position.0, position.1) == (newest.0, newest.1));
+        let corrupt: Option<Vec<PathBuf>> = reach_as_far.map(|(_, dir)| corrupt_file(disk, dir)).collect();
+        Some(CorruptFile { group, replica, file: corrupt?.pop()? })
     }
 }
 
 /// The first corrupt file of a snapshot, if there is one.
-fn rotten_file(disk: &SimDisk, dir: &Path) -> Option<PathBuf> {
+fn corrupt_file(disk: &SimDisk, dir: &Path) -> Option<PathBuf> {
     let path = dir.join("manifest");
     let manifest = durable(disk, &path)?;
-    let Some(chunks) = sealed(&manifest).and_then(chunks) else { return Some(path) };
+    let Some(chunks) = without_checksum(&manifest).and_then(chunks) else { return Some(path) };
     chunks.into_iter().enumerate().find_map(|(number, (length, crc))| {
         let path = dir.join(format!("{number:08}.chunk"));
         let bytes = durable(disk, &path)?;
@@ -123,15 +128,15 @@ fn chunks(manifest: &[u8]) -> Option<Vec<(u32, u32)>> {
     (0..count).map(|at| Some((u32_at(list, 4 + 8 * at)? & !CONTINUED, u32_at(list, 8 + 8 * at)?))).collect()
 }
 
-fn life(disk: &SimDisk, path: &Path) -> Life {
-    let Some(bytes) = durable(disk, path) else { return Life::Lives(None) };
-    let Some(body) = sealed(&bytes) else { return Life::Damaged };
+fn read_replica_file(disk: &SimDisk, path: &Path) -> ReplicaFile {
+    let Some(bytes) = durable(disk, path) else { return ReplicaFile::Live(None) };
+    let Some(body) = without_checksum(&bytes) else { return ReplicaFile::Damaged };
     let id = |at: usize| body.get(at..at + 8).map(|id| u64::from_le_bytes(id.try_into().expect("it is eight bytes")));
     match (body.get(..8), body.get(HEAD)) {
-        (Some(b"STOARPL1"), _) => Life::Lives(id(HEAD)),
-        (Some(b"STOARPL2"), Some(1)) => Life::Lives(id(HEAD + 1)),
-        (Some(b"STOARPL2"), Some(2 | 3)) => Life::Over,
-        _ => Life::Damaged,
+        (Some(b"STOARPL1"), _) => ReplicaFile::Live(id(HEAD)),
+        (Some(b"STOARPL2"), Some(1)) => ReplicaFile::Live(id(HEAD + 1)),
+        (Some(b"STOARPL2"), Some(2 | 3)) => ReplicaFile::Gone,
+        _ => ReplicaFile::Damaged,
     }
 }
 
@@ -142,7 +147,7 @@ fn durable(disk: &SimDisk, path: &Path) -> Option<Vec<u8>> {
 }
 
 /// The content of a file without its trailing checksum, if the checksum matches.
-fn sealed(bytes: &[u8]) -> Option<&[u8]> {
+fn without_checksum(bytes: &[u8]) -> Option<&[u8]> {
     let (body, crc) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
     (crc32fast::hash(body).to_le_bytes() == crc).then_some(body)
 }

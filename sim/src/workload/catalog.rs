@@ -18,10 +18,10 @@ use stoa_protocol::{ErrorClass, ErrorCode, FeatureType, ItemType, MapVersion, Po
 use stoa_raft::root::RootState;
 
 use super::{CATALOG, NAME, Shared};
-use crate::checkers::{Broken, atomic_changes};
+use crate::checkers::{Violation, atomic_changes};
 use crate::cluster::world::SimClient;
 use crate::environment::clock::{WALL_BASE_US, now};
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 /// The pause between two attempts of a request.
@@ -42,67 +42,67 @@ const TYPES: [FeatureType; 8] = [
 ];
 /// The start of the key range for rows with appended features. No other workload uses it.
 const FIRST_KEY: i64 = 2_000_000;
-const JUDGE: &str = "the catalog is what was defined";
+const CHECKER: &str = "the catalog is what was defined";
 
 /// The expected outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Should {
-    BeTaken,
-    BeRefused,
+enum Expected {
+    Accepted,
+    Rejected,
 }
 
-struct Asked {
+struct Request {
     text: String,
     definitions: Vec<Definition>,
-    should: Should,
+    expected: Expected,
     /// Whether an attempt whose response was lost may have applied it.
-    unsure: bool,
+    may_be_applied: bool,
 }
 
 /// The client of the catalog workload.
-pub struct Definer {
+pub struct CatalogEditor {
     client: SimClient,
     shared: Shared,
-    chance: Chance,
+    rng: Rng,
     pause: Duration,
     /// The last acknowledged definitions, by kind and full name.
-    stands: BTreeMap<String, Definition>,
+    acknowledged: BTreeMap<String, Definition>,
     /// How often the shared feature group has changed.
     changes: u32,
     groups: u32,
     views: u32,
     version: MapVersion,
-    open: Option<Asked>,
+    pending: Option<Request>,
 }
 
-impl Definer {
+impl CatalogEditor {
     /// Creates the workload, which starts from the run's initial catalog.
     pub fn new(client: SimClient, shared: Shared, seed: u64) -> Self {
-        let chance = Chance::new(seed, "definer");
-        let pause = chance.between(Duration::from_millis(500), Duration::from_secs(5));
-        let mut stands = BTreeMap::new();
+        let rng = Rng::new(seed, "definer");
+        let pause = rng.between(Duration::from_millis(500), Duration::from_secs(5));
+        let mut acknowledged = BTreeMap::new();
         parse(CATALOG).into_iter().for_each(|definition| {
-            stands.insert(name_of(&definition), definition);
+            acknowledged.insert(name_of(&definition), definition);
         });
-        let (changes, groups, views, version, open) = (0, 0, 0, MapVersion(0), None);
-        Self { client, shared, chance, pause, stands, changes, groups, views, version, open }
+        let (changes, groups, views, version, pending) = (0, 0, 0, MapVersion(0), None);
+        Self { client, shared, rng, pause, acknowledged, changes, groups, views, version, pending }
     }
 
     /// Runs until `stop` is set. One request may still be pending then.
     pub async fn work(mut self, stop: Arc<AtomicBool>) -> Self {
         loop {
-            let end = now() + self.chance.between(Duration::from_millis(100), self.pause);
+            let end = now() + self.rng.between(Duration::from_millis(100), self.pause);
             while now() < end && !stop.load(Ordering::Relaxed) {
                 tokio::time::sleep(PAUSE).await;
             }
             if stop.load(Ordering::Relaxed) {
                 return self;
             }
-            if self.open.is_none() {
-                self.open = Some(self.draw());
+            if self.pending.is_none() {
+                self.pending = Some(self.draw());
             }
-            while self.open.is_some() && !stop.load(Ordering::Relaxed) {
-                self.ask().await;
+            while self.pending.is_some() && !stop.load(Ordering::Relaxed) {
+                self.attempt().await;
                 tokio::time::sleep(PAUSE).await;
             }
         }
@@ -114,17 +114,17 @@ impl Definer {
     /// If its outcome is still unknown after `limit`.
     pub async fn finish(&mut self, limit: Duration) -> Result<(), String> {
         let end = now() + limit;
-        while let Some(open) = &self.open {
+        while let Some(pending) = &self.pending {
             if now() > end {
-                return Err(format!("{limit:?} after all was healed, a definition is not settled: {}", open.text));
+                return Err(format!("{limit:?} after all was healed, a definition is not settled: {}", pending.text));
             }
-            self.ask().await;
+            self.attempt().await;
         }
         Ok(())
     }
 
     /// Checks a node's catalog at the end of the run.
-    pub fn judge(&self, node: u64, state: &RootState) -> Option<String> {
+    pub fn check(&self, node: u64, state: &RootState) -> Option<String> {
         let projects = state.catalog.projects().cloned().map(Definition::Project);
         let entities = state.catalog.entities().cloned().map(Definition::Entity);
         let groups = state.catalog.groups().map(|known| Definition::Group(known.definition.clone()));
@@ -132,17 +132,20 @@ impl Definer {
         let grants = state.catalog.grants().cloned().map(Definition::Grant);
         let all = projects.chain(entities).chain(groups).chain(views).chain(grants);
         // Ignore the definitions of other workloads.
-        let mut there: BTreeMap<String, Definition> = all.map(|what| (name_of(&what), what)).collect();
-        there.retain(|name, _| !name.ends_with(super::ttl::GROUP) && !name.contains(atomic_changes::PROJECT));
-        there.retain(|name, _| !name.ends_with(super::ingester::GROUP) && !name.contains(super::eraser::ENTITY));
-        if let Some(name) = there.keys().find(|name| !self.stands.contains_key(*name)) {
+        let mut actual: BTreeMap<String, Definition> =
+            all.map(|definition| (name_of(&definition), definition)).collect();
+        actual.retain(|name, _| !name.ends_with(super::ttl::GROUP) && !name.contains(atomic_changes::PROJECT));
+        actual.retain(|name, _| !name.ends_with(super::ingester::GROUP) && !name.contains(super::eraser::ENTITY));
+        if let Some(name) = actual.keys().find(|name| !self.acknowledged.contains_key(*name)) {
             return Some(format!("node {node} has {name}, and nobody was told that it was taken"));
         }
-        if let Some((name, _)) = self.stands.iter().find(|(name, what)| there.get(*name) != Some(*what)) {
+        if let Some((name, _)) =
+            self.acknowledged.iter().find(|(name, definition)| actual.get(*name) != Some(*definition))
+        {
             return Some(format!(
                 "node {node} has {:?}, and acknowledged was {:?}",
-                there.get(name),
-                self.stands[name]
+                actual.get(name),
+                self.acknowledged[name]
             ));
         }
         let of_group = |group: &stoa_protocol::FeatureGroup| group.full_name() == NAME;
@@ -157,11 +160,11 @@ impl Definer {
     /// # Errors
     /// If a call fails or returns wrong values.
     pub async fn use_appended(&self, client: &SimClient, at: usize) -> Result<(), String> {
-        let Some(view) = self.stands.get(&format!("view shop/more@{}", self.views)) else { return Ok(()) };
+        let Some(view) = self.acknowledged.get(&format!("view shop/more@{}", self.views)) else { return Ok(()) };
         let Definition::View(view) = view else { unreachable!("it is one") };
         let names: Vec<&str> = view.features.iter().map(|feature| feature.feature.as_str()).collect();
-        let open = |error: &dyn std::fmt::Display| format!("what was appended cannot be used: {error}");
-        let group = client.group(NAME).await.map_err(|e| open(&e))?;
+        let describe = |error: &dyn std::fmt::Display| format!("what was appended cannot be used: {error}");
+        let group = client.group(NAME).await.map_err(|e| describe(&e))?;
         let definition = group.definition();
         let feature = |name: &&str| definition.feature(name).map(|at| &definition.features[usize::from(at)]);
         let features: Option<Vec<&Feature>> = names.iter().map(feature).collect();
@@ -175,9 +178,10 @@ impl Definer {
         {
             let event_time = WALL_BASE_US + (now() - self.shared.start).as_micros() as i64;
             let row = WriteRow { key: vec![key.into()], event_time, sequence: 0, values: Some(values) };
-            let writer = group.writer(names, WriterOptions::default()).map_err(|e| open(&e))?;
-            let result = writer.write_rows(&[row]).await.map_err(|e| open(&e))?.pop().ok_or("no batch was written")?;
-            let answer = result.result.map_err(|e| open(&e))?;
+            let writer = group.writer(names, WriterOptions::default()).map_err(|e| describe(&e))?;
+            let result =
+                writer.write_rows(&[row]).await.map_err(|e| describe(&e))?.pop().ok_or("no batch was written")?;
+            let answer = result.result.map_err(|e| describe(&e))?;
             let mut position = Position::new();
             position.raise(PartitionPosition {
                 set: definition.set,
@@ -185,11 +189,11 @@ impl Definer {
                 partition: result.partition,
                 index: answer.index,
             });
-            let opened = client.view(&format!("shop/more@{}", self.views)).await.map_err(|e| open(&e))?;
+            let opened = client.view(&format!("shop/more@{}", self.views)).await.map_err(|e| describe(&e))?;
             let mut rows = Rows::new(&["id"]);
             rows.push(&[key.into()]).expect("one key column, one value");
             let options = ReadOptions { at_least: Some(position), deadline: CALL_LIMIT, ..ReadOptions::default() };
-            let answer = opened.get(&rows, &options).await.map_err(|e| open(&e))?;
+            let answer = opened.get(&rows, &options).await.map_err(|e| describe(&e))?;
             let read: Vec<Value> = answer.columns().map(|column| column.to_value(0)).collect();
             let first = kept[0].clone();
             let wanted: Vec<Value> = std::iter::once(first).chain(wanted.into_iter().skip(1)).collect();
@@ -200,35 +204,45 @@ impl Definer {
         Ok(())
     }
 
-    fn draw(&mut self) -> Asked {
-        let text = match self.chance.below(10) {
+    fn draw(&mut self) -> Request {
+        let text = match self.rng.below(10) {
             0..=3 => {
-                let (group, should) = self.changed();
+                let (group, expected) = self.changed();
                 if group.features.len() > self.row_group().features.len() {
-                    self.shared.lock().history.note_growth();
+                    self.shared.lock().history.note_added_feature();
                 }
                 let text = format!("{group:?}");
-                return Asked { text, definitions: vec![Definition::Group(group)], should, unsure: false };
+                return Request { text, definitions: vec![Definition::Group(group)], expected, may_be_applied: false };
             }
             4 => extra_group(self.groups + 1, "Int64"),
             5..=6 => self.view(self.views + 1),
             7 => {
-                let names: Vec<&String> = self.stands.keys().collect();
-                let stands = self.stands[*self.chance.pick(&names)].clone();
-                let text = format!("{stands:?}");
-                return Asked { text, definitions: vec![stands], should: Should::BeTaken, unsure: false };
+                let names: Vec<&String> = self.acknowledged.keys().collect();
+                let acknowledged = self.acknowledged[*self.rng.pick(&names)].clone();
+                let text = format!("{acknowledged:?}");
+                return Request {
+                    text,
+                    definitions: vec![acknowledged],
+                    expected: Expected::Accepted,
+                    may_be_applied: false,
+                };
             }
             _ => {
-                let text = self.unfit();
-                return Asked { definitions: parse(&text), text, should: Should::BeRefused, unsure: false };
+                let text = self.invalid_definitions();
+                return Request {
+                    definitions: parse(&text),
+                    text,
+                    expected: Expected::Rejected,
+                    may_be_applied: false,
+                };
             }
         };
-        Asked { definitions: parse(&text), text, should: Should::BeTaken, unsure: false }
+        Request { definitions: parse(&text), text, expected: Expected::Accepted, may_be_applied: false }
     }
 
     /// The current definition of the shared feature group.
     fn row_group(&self) -> &GroupDefinition {
-        match &self.stands["group shop/row@1"] {
+        match &self.acknowledged["group shop/row@1"] {
             Definition::Group(group) => group,
             other => unreachable!("{other:?} is no group"),
         }
@@ -238,24 +252,24 @@ impl Definer {
     fn is_read(&self, at: usize) -> bool {
         let feature = &self.row_group().features[at];
         let reads = |view: &ViewDefinition| view.features.iter().any(|read| feature.is_called(&read.feature));
-        self.stands.values().any(|what| matches!(what, Definition::View(view) if reads(view)))
+        self.acknowledged.values().any(|definition| matches!(definition, Definition::View(view) if reads(view)))
     }
 
     /// The shared feature group with one random change, and the expected outcome of that request.
-    fn changed(&self) -> (GroupDefinition, Should) {
+    fn changed(&self) -> (GroupDefinition, Expected) {
         let mut group = self.row_group().clone();
         let first = crate::model::rows::FEATURES.len();
         let appended = group.features.len() - first;
-        let at = self.chance.below(group.features.len() as u64) as usize;
+        let at = self.rng.below(group.features.len() as u64) as usize;
         let feature = &mut group.features[at];
-        match self.chance.below(6) {
+        match self.rng.below(6) {
             0 | 1 if appended < APPENDED_MAX => {
-                let ty = *self.chance.pick(&TYPES);
+                let ty = *self.rng.pick(&TYPES);
                 let mut feature = Feature::new(&format!("more_{}", appended + 1), ty);
                 let storages = [Storage::Float16, Storage::Int8Scaled].into_iter();
                 let fitting = storages.filter(|storage| storage.check_type(ty).is_ok()).map(Some);
-                feature.storage = *self.chance.pick(&fitting.chain([None]).collect::<Vec<_>>());
-                if self.chance.hits(500_000) {
+                feature.storage = *self.rng.pick(&fitting.chain([None]).collect::<Vec<_>>());
+                if self.rng.bernoulli_ppm(500_000) {
                     feature.default = Some(bytes_of(&another_value(ty), ty));
                 }
                 group.features.push(feature);
@@ -277,7 +291,7 @@ impl Definer {
                     |feature: &Feature| !feature.dropped && feature.storage.is_none() && wider(feature.ty).is_some();
                 let narrow: Vec<usize> = (0..group.features.len()).filter(|at| can(&group.features[*at])).collect();
                 if !narrow.is_empty() {
-                    let feature = &mut group.features[*self.chance.pick(&narrow)];
+                    let feature = &mut group.features[*self.rng.pick(&narrow)];
                     let ty = wider(feature.ty).expect("it was chosen for that");
                     feature.default = feature.default.as_ref().map(|bytes| widen(feature.ty, ty, bytes).to_vec());
                     feature.ty = ty;
@@ -287,8 +301,8 @@ impl Definer {
         let goes =
             |at: usize| group.features[at].dropped && self.row_group().features.get(at).is_some_and(|f| !f.dropped);
         match (0..group.features.len()).any(|at| goes(at) && self.is_read(at)) {
-            true => (group, Should::BeRefused),
-            false => (group, Should::BeTaken),
+            true => (group, Expected::Rejected),
+            false => (group, Expected::Accepted),
         }
     }
 
@@ -297,18 +311,18 @@ impl Definer {
         let head = "kind: feature_view\nproject: shop\nname: more\nentities: [item]";
         let mut text = format!("{head}\nversion: {version}\nfeatures:\n  - {{group: {NAME}, feature: number}}\n");
         let appended = self.row_group().features.iter().skip(crate::model::rows::FEATURES.len());
-        for feature in appended.filter(|feature| !feature.dropped && self.chance.hits(700_000)) {
+        for feature in appended.filter(|feature| !feature.dropped && self.rng.bernoulli_ppm(700_000)) {
             let names: Vec<&str> = feature.names().collect();
-            text.push_str(&format!("  - {{group: {NAME}, feature: {}}}\n", self.chance.pick(&names)));
+            text.push_str(&format!("  - {{group: {NAME}, feature: {}}}\n", self.rng.pick(&names)));
         }
         text
     }
 
     /// Definitions that the catalog must reject. Some follow a valid definition in the same request.
-    fn unfit(&self) -> String {
+    fn invalid_definitions(&self) -> String {
         let next = extra_group(self.groups + 1, "Int64");
         let nowhere = "kind: feature_view\nproject: shop\nname: nowhere\nversion: 1\nentities: [item]\nfeatures:\n";
-        match self.chance.below(6) {
+        match self.rng.below(6) {
             // An incompatible type or storage for an existing feature.
             0 => first_group().replace("type: Bool", "type: Int8"),
             4 => first_group().replace("4>'}", "4>', storage: float16}"),
@@ -326,55 +340,63 @@ impl Definer {
     }
 
     /// Makes one attempt at the pending request.
-    async fn ask(&mut self) {
-        let Some(Asked { text, definitions, should, unsure }) = self.open.take() else { return };
+    async fn attempt(&mut self) {
+        let Some(Request { text, definitions, expected, may_be_applied }) = self.pending.take() else { return };
         self.shared.trace.note(format_args!("define {text:?}"));
         let answer = self.client.apply(definitions.clone(), CALL_LIMIT).await;
         self.shared.trace.note(format_args!("defined {answer:?}"));
         match answer {
             Ok(answer) => {
-                if should == Should::BeRefused {
-                    return self.broken(format!("it was taken, and contradicts what stands: {text}"));
+                if expected == Expected::Rejected {
+                    return self.report_violation(format!("it was taken, and contradicts what stands: {text}"));
                 }
-                let new = definitions.iter().any(|what| self.stands.get(&name_of(what)) != Some(what));
+                let new = definitions
+                    .iter()
+                    .any(|definition| self.acknowledged.get(&name_of(definition)) != Some(definition));
                 let counted = (answer.created + answer.unchanged) as usize == definitions.len();
                 // If an attempt with a lost response has applied the request, the next one reports it as unchanged.
-                let told = new || answer.created == 0;
-                if !counted || !told || answer.version < self.version || (new && answer.version == self.version) {
+                let is_consistent = new || answer.created == 0;
+                if !counted
+                    || !is_consistent
+                    || answer.version < self.version
+                    || (new && answer.version == self.version)
+                {
                     let before = self.version;
-                    self.broken(format!("{answer:?} at version {before:?}, new: {new}, for {text}"));
+                    self.report_violation(format!("{answer:?} at version {before:?}, new: {new}, for {text}"));
                 }
                 self.version = answer.version;
                 self.take(definitions, new);
             }
             // Some node runs an older release that could not decode the request, so drop it.
-            Err(error) if is_too_early(&error) && !unsure => {}
-            Err(error) if is_too_early(&error) => self.open = Some(Asked { text, definitions, should, unsure }),
+            Err(error) if is_too_early(&error) && !may_be_applied => {}
+            Err(error) if is_too_early(&error) => {
+                self.pending = Some(Request { text, definitions, expected, may_be_applied })
+            }
             Err(error) if error.class() == ErrorClass::Reject => {
-                if should == Should::BeTaken {
-                    self.broken(format!("it was refused, and fits what stands: {error}: {text}"));
+                if expected == Expected::Accepted {
+                    self.report_violation(format!("it was refused, and fits what stands: {error}: {text}"));
                 }
                 self.shared.lock().extra.refused_definitions += 1;
             }
-            Err(_) => self.open = Some(Asked { text, definitions, should, unsure: true }),
+            Err(_) => self.pending = Some(Request { text, definitions, expected, may_be_applied: true }),
         }
     }
 
     fn take(&mut self, definitions: Vec<Definition>, new: bool) {
         self.shared.lock().extra.definitions += u64::from(new);
-        for what in definitions {
-            match &what {
+        for definition in definitions {
+            match &definition {
                 Definition::Group(group) if group.name == "row" => self.changes += u32::from(group != self.row_group()),
                 Definition::Group(group) => self.groups = self.groups.max(group.version),
                 Definition::View(view) if view.name == "more" => self.views = self.views.max(view.version),
                 _ => {}
             }
-            self.stands.insert(name_of(&what), what);
+            self.acknowledged.insert(name_of(&definition), definition);
         }
     }
 
-    fn broken(&self, what: String) {
-        self.shared.lock().broken.push(Broken { judge: JUDGE, what });
+    fn report_violation(&self, message: String) {
+        self.shared.lock().violations.push(Violation { checker: CHECKER, message });
     }
 }
 

@@ -6,51 +6,51 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::{Shared, Worker};
-use crate::cluster::world::Door;
+use crate::cluster::world::ClientFactory;
 use crate::plan::Plan;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 /// The minimum and maximum lifetime of a client.
-const LIFE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(8));
+const LIFETIME: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(8));
 /// The pause between a new client's attempts to connect and open the feature group.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Each replacement's client ID is this much higher than its predecessor's. It needs its own ID because its reads need
 /// not see the predecessor's writes.
-pub(super) const LIFE_STRIDE: usize = 1_000;
+pub(super) const REPLACEMENT_ID_STRIDE: usize = 1_000;
 
 /// Runs `worker` as client `number`, and replaces it after each crash until `stop` is set. Returns the last worker, if
 /// one is alive.
-pub async fn work_in_lives(
-    door: Door,
+pub async fn work_with_crashes(
+    client_factory: ClientFactory,
     number: usize,
     worker: Worker,
     shared: Shared,
     plan: Plan,
     stop: Arc<AtomicBool>,
 ) -> Option<Worker> {
-    let chance = Chance::new(plan.seed, &format!("lives of {number}"));
+    let rng = Rng::new(plan.seed, &format!("lives of {number}"));
     let mut id = number;
     let mut worker = Some((None, worker));
     while !stop.load(Ordering::Relaxed) {
-        let Some((client, living)) = worker.take() else {
-            let Ok(client) = door.client(number, id / LIFE_STRIDE).await else {
+        let Some((client, current)) = worker.take() else {
+            let Ok(client) = client_factory.client(number, id / REPLACEMENT_ID_STRIDE).await else {
                 tokio::time::sleep(PAUSE).await;
                 continue;
             };
             match Worker::open(id, &client, &shared, &plan).await {
-                Ok(living) => worker = Some((Some(client), living)),
+                Ok(current) => worker = Some((Some(client), current)),
                 Err(_) => tokio::time::sleep(PAUSE).await,
             }
             continue;
         };
         // Dropping the future is the crash: none of the client's code runs afterwards.
-        let life = chance.between(LIFE.0, LIFE.1);
-        if let Ok(worker) = tokio::time::timeout(life, living.work(stop.clone())).await {
+        let lifetime = rng.between(LIFETIME.0, LIFETIME.1);
+        if let Ok(worker) = tokio::time::timeout(lifetime, current.work(stop.clone())).await {
             return Some(worker);
         }
         drop(client);
-        shared.note_death(id);
-        id += LIFE_STRIDE;
+        shared.record_crash(id);
+        id += REPLACEMENT_ID_STRIDE;
     }
     None
 }

@@ -11,16 +11,16 @@ use stoa_protocol::{NodeId, Value};
 use tokio::sync::watch;
 
 use super::{CALL_LIMIT, Shared};
-use crate::checkers::Broken;
+use crate::checkers::Violation;
 use crate::cluster::machine::PURGE_PERIOD;
 use crate::cluster::world::{SimClient, World};
 use crate::environment::clock::{WALL_BASE_US, now};
 use crate::environment::disk::SimDisk;
 use crate::plan::FaultKind;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 /// The checker's name.
-pub const JUDGE: &str = "a purge leaves no erased value";
+pub const CHECKER: &str = "a purge leaves no erased value";
 pub(super) const ENTITY: &str = "person";
 const GROUP: &str = "shop/persons@1";
 const DEFINITIONS: &str = "
@@ -39,7 +39,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(4);
 pub struct Eraser {
     client: SimClient,
     shared: Shared,
-    chance: Chance,
+    rng: Rng,
     disks: Vec<(NodeId, watch::Receiver<SimDisk>)>,
     key: i64,
     step: Step,
@@ -58,7 +58,7 @@ impl Eraser {
         // An old disk image brings values back.
         let machines = world.machines.iter().filter(|_| !world.plan.faults.contains(&FaultKind::OldDisk));
         let disks = machines.map(|machine| (NodeId(machine.id()), machine.current_disk.subscribe())).collect();
-        Self { client, shared, chance: Chance::new(world.plan.seed, "eraser"), disks, key: 0, step: Step::Write }
+        Self { client, shared, rng: Rng::new(world.plan.seed, "eraser"), disks, key: 0, step: Step::Write }
     }
 
     /// Runs until `stop` is set.
@@ -92,7 +92,7 @@ impl Eraser {
         };
         self.key += i64::from(next == Some(Step::Write));
         self.step = next.unwrap_or(self.step);
-        tokio::time::sleep(if next == Some(Step::Erase) { self.chance.between(POLL, PAUSE_MAX) } else { POLL }).await;
+        tokio::time::sleep(if next == Some(Step::Erase) { self.rng.between(POLL, PAUSE_MAX) } else { POLL }).await;
     }
 
     async fn write(&self) -> Option<()> {
@@ -129,8 +129,8 @@ impl Eraser {
             for disk in [disk.borrow().clone(), disk.borrow().after_power_loss()] {
                 let holds = |bytes: Vec<u8>| bytes.windows(secret.len()).any(|some| some == secret.as_bytes());
                 if let Some(path) = disk.paths().into_iter().find(|path| holds(disk.bytes(path))) {
-                    let what = format!("node {node} has {secret} in {}", path.display());
-                    self.shared.lock().broken.push(Broken { judge: JUDGE, what });
+                    let message = format!("node {node} has {secret} in {}", path.display());
+                    self.shared.lock().violations.push(Violation { checker: CHECKER, message });
                 }
             }
         }

@@ -10,14 +10,14 @@ use stoa_protocol::{Value, Wire};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{CALL_LIMIT, Shared};
-use crate::checkers::Broken;
+use crate::checkers::Violation;
 use crate::cluster::world::SimClient;
 use crate::environment::clock::{WALL_BASE_US, now};
 use crate::environment::net::SimTransport;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 /// The checker's name.
-pub const JUDGE: &str = "each event is counted once";
+pub const CHECKER: &str = "each event is counted once";
 pub(super) const GROUP: &str = "shop/events@1";
 const DEFINITIONS: &str = "
 {kind: feature_group, project: shop, name: events, version: 1, entity: item, features: [{name: amount, type: Int64}],
@@ -36,7 +36,7 @@ const DAY_US: i64 = 86_400_000_000;
 pub struct Ingester {
     client: SimClient,
     shared: Shared,
-    chance: Chance,
+    rng: Rng,
     checkpoints: [AtomicU64; STREAMS],
     /// No event from these offsets on was ever sent.
     ends: [AtomicU64; STREAMS],
@@ -55,7 +55,7 @@ impl Ingester {
         Self {
             client,
             shared,
-            chance: Chance::new(seed, "ingester"),
+            rng: Rng::new(seed, "ingester"),
             checkpoints: Default::default(),
             ends: Default::default(),
         }
@@ -96,10 +96,10 @@ impl Ingester {
     async fn worker(&self, group: &Group<SimTransport>, stop: &AtomicBool) {
         let mut from = load(&self.checkpoints);
         while !stop.load(Ordering::Relaxed) {
-            let to = from.map(|offset| offset + self.chance.below(ROUND_EVENTS_MAX));
+            let to = from.map(|offset| offset + self.rng.below(ROUND_EVENTS_MAX));
             raise(&self.ends, to);
-            let lifetime = if self.chance.hits(150_000) {
-                self.chance.between(Duration::ZERO, Duration::from_millis(10))
+            let lifetime = if self.rng.bernoulli_ppm(150_000) {
+                self.rng.between(Duration::ZERO, Duration::from_millis(10))
             } else {
                 CALL_LIMIT
             };
@@ -107,10 +107,10 @@ impl Ingester {
                 Ok(Some(())) => to,
                 _ => load(&self.checkpoints),
             };
-            if self.chance.hits(300_000) {
+            if self.rng.bernoulli_ppm(300_000) {
                 raise(&self.checkpoints, from);
             }
-            tokio::time::sleep(self.chance.between(Duration::ZERO, PAUSE_MAX)).await;
+            tokio::time::sleep(self.rng.between(Duration::ZERO, PAUSE_MAX)).await;
         }
     }
 
@@ -150,8 +150,8 @@ impl Ingester {
             let found =
                 columns.each_ref().map(|column| if let Value::Int(value) = column.to_value(key) { value } else { 0 });
             if found != expected {
-                let what = format!("key {key} has the count and sum {found:?} instead of {expected:?}");
-                self.shared.lock().broken.push(Broken { judge: JUDGE, what });
+                let message = format!("key {key} has the count and sum {found:?} instead of {expected:?}");
+                self.shared.lock().violations.push(Violation { checker: CHECKER, message });
             }
         }
         Some(())

@@ -5,9 +5,9 @@ use std::time::Duration;
 use stoa_client::{ConfirmBy, OnStale, ReadError, ReadLevel};
 use stoa_protocol::ErrorCode;
 
-use crate::model::history::Seen;
+use crate::model::history::SeenRead;
 use crate::plan::Plan;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 /// The staleness bounds that reads request, in milliseconds: zero, less than a ReadIndex round, less and more than a
 /// healthy replica's staleness, and more than an election.
@@ -15,10 +15,10 @@ const BOUNDS_MS: [u64; 5] = [0, 2, 100, 500, 2_000];
 
 /// Selects the consistency levels of one client.
 pub(super) struct Levels {
-    chance: Chance,
+    rng: Rng,
     lease_reads: bool,
     /// Whether clocks stop in this run. Staleness is then meaningless, so it is neither bounded nor checked.
-    ageless: bool,
+    ignores_staleness: bool,
     /// Whether some nodes run an older release, which does not know every level.
     upgrades: bool,
 }
@@ -44,21 +44,21 @@ impl Levels {
     /// The selector of one client, with its own random stream.
     pub(super) fn new(plan: &Plan, client: usize) -> Self {
         Self {
-            chance: Chance::new(plan.seed, &format!("levels {client}")),
+            rng: Rng::new(plan.seed, &format!("levels {client}")),
             lease_reads: plan.lease_reads,
-            ageless: plan.faults.iter().any(|kind| kind.stops_clocks()),
+            ignores_staleness: plan.faults.iter().any(|kind| kind.stops_clocks()),
             upgrades: plan.upgrades(),
         }
     }
 
     /// The level of the next read.
     pub(super) fn draw(&self) -> ReadLevel {
-        let kind = self.chance.below(10);
-        let max_staleness = Duration::from_millis(*self.chance.pick(&BOUNDS_MS));
-        let on_stale = *self.chance.pick(&[OnStale::Serve, OnStale::Refuse]);
+        let kind = self.rng.below(10);
+        let max_staleness = Duration::from_millis(*self.rng.pick(&BOUNDS_MS));
+        let on_stale = *self.rng.pick(&[OnStale::Serve, OnStale::Refuse]);
         match kind {
             0..=2 => ReadLevel::default(),
-            3..=5 if self.ageless => ReadLevel::default(),
+            3..=5 if self.ignores_staleness => ReadLevel::default(),
             3..=5 => ReadLevel::Local { max_staleness: Some(max_staleness), on_stale },
             6 => ReadLevel::Linearizable { by: ConfirmBy::Heartbeat },
             7..=8 if self.lease_reads => ReadLevel::Linearizable { by: ConfirmBy::Lease },
@@ -69,8 +69,8 @@ impl Levels {
 
 impl Levels {
     /// The staleness that a response reported, if it can be checked in this run.
-    pub(super) fn age(&self, told: Option<Duration>) -> Option<Duration> {
-        told.filter(|_| !self.ageless)
+    pub(super) fn age(&self, reported: Option<Duration>) -> Option<Duration> {
+        reported.filter(|_| !self.ignores_staleness)
     }
 
     /// Whether an older release rejected the read because it does not know the level.
@@ -83,7 +83,7 @@ impl Levels {
 
 impl LevelCounts {
     /// Counts a row.
-    pub(super) fn note(&mut self, seen: &Seen) {
+    pub(super) fn note(&mut self, seen: &SeenRead) {
         self.stale += u64::from(seen.stale);
         *match seen.level {
             ReadLevel::Local { max_staleness: None, .. } => &mut self.local,

@@ -19,13 +19,13 @@ use stoa_protocol::key::{encode_key, partition_hash};
 use stoa_protocol::{FeatureType, KeyType, KeyValue, PartitionId};
 
 use super::{NAME, Shared, Worker};
-use crate::checkers::Broken;
+use crate::checkers::Violation;
 use crate::cluster::world::SimClient;
 use crate::environment::clock::{WALL_BASE_US, now};
-use crate::model::history::{Demand, Took};
-use crate::model::rows::{Features, What, typed, value_of};
+use crate::model::history::{RequiredWrites, WriteEffect};
+use crate::model::rows::{Features, Operation, typed, value_of};
 use crate::plan::Plan;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 /// The loader's client ID.
 pub(super) const LOADER: usize = 500;
@@ -36,11 +36,11 @@ const ROWS_OF_BATCH: (u64, u64) = (4, 64);
 /// No new load starts after this many rows, because the final audit reads every loaded key.
 const ROWS_MAX: usize = 2_500;
 /// One attempt in this many is interrupted.
-const DEATHS: u64 = 3;
+const INTERRUPT_ONE_IN: u64 = 3;
 const STOP_POLL: Duration = Duration::from_millis(50);
-const JUDGE: &str = "a load says what is loaded";
+const CHECKER: &str = "a load says what is loaded";
 /// The number of rows that are read back after a load.
-const LOOKED_AT: u64 = 20;
+const READ_BACK_ROWS: u64 = 20;
 
 /// One load. It is identical in every attempt.
 struct Load {
@@ -59,44 +59,44 @@ pub struct Loader {
     client: SimClient,
     shared: Shared,
     plan: Plan,
-    chance: Chance,
+    rng: Rng,
     loads: Vec<Load>,
 }
 
 impl Loader {
     /// Creates the workload.
     pub fn new(client: SimClient, shared: Shared, plan: &Plan) -> Self {
-        let chance = Chance::new(plan.seed, "loader");
-        Self { client, shared, plan: plan.clone(), chance, loads: Vec::new() }
+        let rng = Rng::new(plan.seed, "loader");
+        Self { client, shared, plan: plan.clone(), rng, loads: Vec::new() }
     }
 
     /// Runs until `stop` is set. The last load may be incomplete then.
     pub async fn work(mut self, stop: Arc<AtomicBool>) -> Self {
         while !stop.load(Ordering::Relaxed) {
-            if self.loads.last().is_none_or(Load::is_whole) {
+            if self.loads.last().is_none_or(Load::is_complete) {
                 if self.loads.iter().map(|load| load.rows.len()).sum::<usize>() >= ROWS_MAX {
                     return self;
                 }
                 self.draw();
             }
-            let life = match self.chance.below(DEATHS) {
-                0 => self.chance.between(Duration::from_millis(5), Duration::from_millis(500)),
+            let lifetime = match self.rng.below(INTERRUPT_ONE_IN) {
+                0 => self.rng.between(Duration::from_millis(5), Duration::from_millis(500)),
                 _ => Duration::MAX,
             };
             // An interruption drops the attempt. Batches that it has already sent may or may not arrive.
             let ended = tokio::select! {
                 biased;
-                () = stopped(&stop, life) => false,
+                () = stopped(&stop, lifetime) => false,
                 () = run(&self.client, &self.shared, self.loads.last_mut().expect("one was drawn")) => true,
             };
             if !ended {
-                self.shared.lock().extra.loads_cut += 1;
+                self.shared.lock().extra.loads_interrupted += 1;
                 self.shared.trace.note(format_args!("load cut"));
             }
-            if ended && self.loads.last().is_some_and(Load::is_whole) {
-                self.look().await;
+            if ended && self.loads.last().is_some_and(Load::is_complete) {
+                self.read_back().await;
             }
-            let pause = self.chance.between(Duration::from_millis(100), Duration::from_secs(3));
+            let pause = self.rng.between(Duration::from_millis(100), Duration::from_secs(3));
             stopped(&stop, pause).await;
         }
         self
@@ -108,9 +108,9 @@ impl Loader {
     /// If some rows are still not acknowledged.
     pub async fn finish(&mut self, limit: Duration) -> Result<(), String> {
         let Self { client, shared, loads, .. } = self;
-        for load in loads.iter_mut().filter(|load| !load.is_whole()) {
+        for load in loads.iter_mut().filter(|load| !load.is_complete()) {
             let ended = tokio::time::timeout(limit, run(client, shared, load)).await;
-            if ended.is_err() || !load.is_whole() {
+            if ended.is_err() || !load.is_complete() {
                 let left = load.acknowledged.iter().filter(|done| !**done).count();
                 return Err(format!("{left} rows of {} are not loaded {limit:?} after all was healed", load.name));
             }
@@ -125,17 +125,17 @@ impl Loader {
 
     fn draw(&mut self) {
         let first = FIRST_KEY + self.loads.iter().map(|load| load.rows.len()).sum::<usize>() as i64;
-        let between = |(least, most): (u64, u64)| least + self.chance.below(most - least + 1);
+        let between = |(least, most): (u64, u64)| least + self.rng.below(most - least + 1);
         let (count, rows_per_batch) = (between(ROWS_OF_LOAD), between(ROWS_OF_BATCH) as usize);
-        let features = if self.chance.below(2) == 0 { Features::ALL } else { Features::of_bits(self.chance.bits()) };
+        let features = if self.rng.below(2) == 0 { Features::ALL } else { Features::of_bits(self.rng.bits()) };
         let at_us = WALL_BASE_US + (now() - self.shared.start).as_micros() as i64;
         let (mut rows, mut numbers) = (Vec::new(), Vec::new());
         for at in 0..count {
             let id = first + at as i64;
             let mut key = Vec::new();
             encode_key(&[KeyType::Int64], &[KeyValue::Int(id)], &mut key).expect("an integer is a key");
-            let event_time = at_us - self.chance.below(1_000_000) as i64;
-            let number = self.shared.lock().history.send(LOADER, id, event_time, What::Update(features));
+            let event_time = at_us - self.rng.below(1_000_000) as i64;
+            let number = self.shared.lock().history.send(LOADER, id, event_time, Operation::Update(features));
             let values = features.places().map(|feature| value_of(number, feature)).collect();
             rows.push(LoadRow { line: at + 1, key, event_time, values });
             numbers.push(number);
@@ -148,29 +148,29 @@ impl Loader {
     }
 
     /// Checks some of the loaded rows with a linearizable read.
-    async fn look(&self) {
+    async fn read_back(&self) {
         let Some(load) = self.loads.last() else { return };
         let Ok(mut reader) = Worker::open(LOADER, &self.client, &self.shared, &self.plan).await else { return };
         let first = self.keys().len() - load.rows.len();
-        let keys: Vec<i64> = (0..LOOKED_AT)
-            .map(|_| FIRST_KEY + first as i64 + self.chance.below(load.rows.len() as u64) as i64)
+        let keys: Vec<i64> = (0..READ_BACK_ROWS)
+            .map(|_| FIRST_KEY + first as i64 + self.rng.below(load.rows.len() as u64) as i64)
             .collect();
         let level = ReadLevel::Linearizable { by: stoa_client::ConfirmBy::ReadIndex };
-        reader.read_at(&keys, Demand::Any, level, Duration::from_secs(2)).await;
+        reader.read_at(&keys, RequiredWrites::Any, level, Duration::from_secs(2)).await;
     }
 }
 
 impl Load {
-    fn is_whole(&self) -> bool {
+    fn is_complete(&self) -> bool {
         self.acknowledged.iter().all(|done| *done)
     }
 }
 
 /// Waits until `stop` is set or `lifetime` has passed.
-async fn stopped(stop: &AtomicBool, life: Duration) {
+async fn stopped(stop: &AtomicBool, lifetime: Duration) {
     let start = now();
-    while !stop.load(Ordering::Relaxed) && now() - start < life {
-        tokio::time::sleep(STOP_POLL.min(life)).await;
+    while !stop.load(Ordering::Relaxed) && now() - start < lifetime {
+        tokio::time::sleep(STOP_POLL.min(lifetime)).await;
     }
 }
 
@@ -183,7 +183,7 @@ async fn run(client: &SimClient, shared: &Shared, load: &mut Load) {
     let Some(set) = map.set(definition.set) else { return };
     // A new attempt does not know how many batches of a split or merged partition the previous one had forwarded.
     if std::mem::replace(&mut load.has_run, true) && shared.repartitions {
-        shared.lock().followed.may_repeat(&load.numbers);
+        shared.lock().change_stream.may_repeat(&load.numbers);
     }
     let identity = LoadIdentity {
         name: &load.name,
@@ -207,12 +207,12 @@ async fn run(client: &SimClient, shared: &Shared, load: &mut Load) {
     let batcher = Batcher::new(&definition, &load.features, &set, load.rows_per_batch).expect("the set is its own");
     let mut batcher = batcher.counted(client.bounds_registry());
     let partition_of = |row: &LoadRow| set.partition_of(partition_hash(&row.key)).map(|partition| partition.id);
-    let places: Vec<Option<PartitionId>> = load.rows.iter().map(partition_of).collect();
+    let partitions: Vec<Option<PartitionId>> = load.rows.iter().map(partition_of).collect();
     // The rows of each batch.
     let mut batches: BTreeMap<(PartitionId, u64), Vec<usize>> = BTreeMap::new();
     let mut note = |batch: &ReadyBatch| {
         let rows = batch.lines.clone().map(|line| line as usize - 1);
-        let rows: Vec<usize> = rows.filter(|row| places[*row] == Some(batch.partition)).collect();
+        let rows: Vec<usize> = rows.filter(|row| partitions[*row] == Some(batch.partition)).collect();
         assert_eq!(rows.len(), batch.batch.rows(), "a batch has the rows of its lines and its partition");
         batches.insert((batch.partition, batch.sequence), rows);
     };
@@ -223,15 +223,15 @@ async fn run(client: &SimClient, shared: &Shared, load: &mut Load) {
         LoadRow { values, ..row.clone() }
     });
     let rows = ColumnChunk::of_rows(&types, &rows.collect::<Vec<_>>()).expect("the values are of the group's types");
-    let mut going = true;
+    let mut is_sending = true;
     for batch in batcher.push(&rows) {
         note(&batch);
-        going = lanes.send(batch).await;
-        if !going {
+        is_sending = lanes.send(batch).await;
+        if !is_sending {
             break;
         }
     }
-    if going {
+    if is_sending {
         for batch in batcher.finish() {
             note(&batch);
             if !lanes.send(batch).await {
@@ -241,34 +241,41 @@ async fn run(client: &SimClient, shared: &Shared, load: &mut Load) {
     }
     let mut report = LoadReport::default();
     let failure = lanes.finish(&mut report).await;
-    let said = report.acknowledged.iter().flat_map(|(partition, done)| {
+    let acknowledged_rows = report.acknowledged.iter().flat_map(|(partition, done)| {
         (1..=done.batches).filter_map(|sequence| batches.get(&(*partition, sequence))).flatten().copied()
     });
-    let said: Vec<usize> = said.collect();
-    shared.trace.note(format_args!("{}: {} rows loaded, {failure:?}", load.name, said.len()));
-    for what in misstated(load, &report, failure.as_ref(), said.len()) {
-        shared.lock().broken.push(Broken { judge: JUDGE, what });
+    let acknowledged_rows: Vec<usize> = acknowledged_rows.collect();
+    shared.trace.note(format_args!("{}: {} rows loaded, {failure:?}", load.name, acknowledged_rows.len()));
+    for message in report_errors(load, &report, failure.as_ref(), acknowledged_rows.len()) {
+        shared.lock().violations.push(Violation { checker: CHECKER, message });
     }
     let mut inner = shared.lock();
     inner.extra.loads_failed += u64::from(failure.is_some());
-    for row in said {
+    for row in acknowledged_rows {
         if !std::mem::replace(&mut load.acknowledged[row], true) {
-            inner.history.acknowledge(load.numbers[row], Took::Applied);
+            inner.history.acknowledge(load.numbers[row], WriteEffect::Applied);
             inner.extra.loaded_rows += 1;
         }
     }
 }
 
 /// The inconsistencies in a load's report. `acknowledged_rows` is the number of rows in its acknowledged batches.
-fn misstated(load: &Load, report: &LoadReport, failure: Option<&LaneFailure>, said: usize) -> Vec<String> {
+fn report_errors(
+    load: &Load,
+    report: &LoadReport,
+    failure: Option<&LaneFailure>,
+    acknowledged_rows: usize,
+) -> Vec<String> {
     let LoadReport { rows_acknowledged, rows_older, acknowledged, .. } = report;
     let (name, all) = (&load.name, load.rows.len());
     let mut wrong = Vec::new();
-    if *rows_acknowledged != said as u64 {
-        wrong.push(format!("{name}: {rows_acknowledged} rows are acknowledged, and its batches have {said}"));
+    if *rows_acknowledged != acknowledged_rows as u64 {
+        wrong.push(format!(
+            "{name}: {rows_acknowledged} rows are acknowledged, and its batches have {acknowledged_rows}"
+        ));
     }
-    if failure.is_none() && said != all {
-        wrong.push(format!("{name} ended well with {said} of {all} rows"));
+    if failure.is_none() && acknowledged_rows != all {
+        wrong.push(format!("{name} ended well with {acknowledged_rows} of {all} rows"));
     }
     if *rows_older > 0 {
         wrong.push(format!("{name}: {rows_older} rows were older than others, and nobody else writes their keys"));

@@ -29,22 +29,22 @@ use stoa_protocol::{ErrorClass, ErrorCode, FeatureType, PartitionSetId, Position
 
 use tokio::time::Instant;
 
-use crate::checkers::change_stream::Followed;
-use crate::checkers::{Broken, judge_read, newest_wins};
+use crate::checkers::change_stream::ChangeStream;
+use crate::checkers::{Violation, check_read, newest_wins};
 use crate::cluster::world::SimClient;
 use crate::environment::clock::{WALL_BASE_US, now};
 use crate::environment::net::SimTransport;
 use crate::environment::trace::Trace;
-use crate::model::history::{Demand, History, Seen, SeenRow, Took, Write};
-use crate::model::rows::{FEATURES, What, typed, untyped, value_of};
+use crate::model::history::{History, RequiredWrites, SeenRead, SeenRow, Write, WriteEffect};
+use crate::model::rows::{FEATURES, Operation, typed, untyped, value_of};
 use crate::plan::Plan;
-use crate::rng::Chance;
-use client_crashes::LIFE_STRIDE;
+use crate::rng::Rng;
+use client_crashes::REPLACEMENT_ID_STRIDE;
 pub use counts::ExtraCounts;
 pub use levels::LevelCounts;
 use levels::Levels;
 use partial::{FeatureWriter, Partial};
-pub use ttl::Ager;
+pub use ttl::TtlWriter;
 
 /// The initial catalog of a run.
 pub const CATALOG: &str = "
@@ -91,17 +91,17 @@ const OLD_EVENTS: u64 = 10;
 /// The default deadline of a call.
 pub(crate) const CALL_LIMIT: Duration = Duration::from_secs(2);
 /// The choices for read and write deadlines in runs with faults, in milliseconds. Few are as long as an election.
-const READ_PATIENCE_MS: [u64; 6] = [50, 50, 150, 150, 500, 2_000];
-const WRITE_PATIENCE_MS: [u64; 3] = [400, 1_000, 2_000];
+const READ_DEADLINES_MS: [u64; 6] = [50, 50, 150, 150, 500, 2_000];
+const WRITE_DEADLINES_MS: [u64; 3] = [400, 1_000, 2_000];
 /// Clients speed up by this factor if they have not done enough work within the planned time.
-const HURRY: u32 = 4;
+const SPEEDUP: u32 = 4;
 /// In a quarter of the runs with faults, every third period of this length has only local reads, so that faults also
 /// hit quiescent partitions.
-const LULL: Duration = Duration::from_secs(4);
+const IDLE_PERIOD: Duration = Duration::from_secs(4);
 
 /// A call may exceed its deadline by this much, because timers have a limited resolution.
 const GRACE: Duration = Duration::from_millis(10);
-const IN_TIME: &str = "a call ends by its deadline";
+const DEADLINES: &str = "a call ends by its deadline";
 const ROWS_OF_WRITE_MAX: u64 = 3;
 const ROWS_OF_READ_MAX: u64 = 10;
 
@@ -111,11 +111,11 @@ pub struct Shared {
     inner: Arc<Mutex<Inner>>,
     trace: Trace,
     /// Whether the run has no faults, so that every read must be answered.
-    calm: bool,
+    fault_free: bool,
     /// Whether a wall clock may be so far behind that a leader rejects current events as being in the future.
-    calendars_jump: bool,
+    wall_clocks_jump: bool,
     /// Whether the run has [periods without writes](IDLE_PERIOD).
-    lulls: bool,
+    has_idle_periods: bool,
     /// Whether partitions split and merge.
     repartitions: bool,
     start: Instant,
@@ -123,8 +123,8 @@ pub struct Shared {
 
 struct Inner {
     history: History,
-    followed: Followed,
-    broken: Vec<Broken>,
+    change_stream: ChangeStream,
+    violations: Vec<Violation>,
     writes: u64,
     rows_read: u64,
     reads: u64,
@@ -157,8 +157,8 @@ impl Shared {
     pub fn new(history: History, trace: Trace, plan: &Plan) -> Self {
         let inner = Inner {
             history,
-            broken: Vec::new(),
-            followed: Followed::default(),
+            violations: Vec::new(),
+            change_stream: ChangeStream::default(),
             writes: 0,
             rows_read: 0,
             reads: 0,
@@ -166,13 +166,14 @@ impl Shared {
             levels: LevelCounts::default(),
             extra: ExtraCounts::default(),
         };
-        let (calm, calendars_jump) = (plan.faults.is_empty(), plan.faults.iter().any(|kind| kind.jumps_calendars()));
+        let (fault_free, wall_clocks_jump) =
+            (plan.faults.is_empty(), plan.faults.iter().any(|kind| kind.jumps_wall_clocks()));
         Self {
             inner: Arc::new(Mutex::new(inner)),
             trace,
-            calm,
-            calendars_jump,
-            lulls: !calm && plan.seed % 4 == 3,
+            fault_free,
+            wall_clocks_jump,
+            has_idle_periods: !fault_free && plan.seed % 4 == 3,
             repartitions: plan.work.repartitions,
             start: now(),
         }
@@ -180,12 +181,12 @@ impl Shared {
 
     /// Allows reads to be unavailable, as in a run with faults.
     pub fn with_faults(self) -> Self {
-        Self { calm: false, ..self }
+        Self { fault_free: false, ..self }
     }
 
     /// The violations that workloads have found so far.
-    pub fn broken(&self) -> Vec<Broken> {
-        self.lock().broken.clone()
+    pub fn violations(&self) -> Vec<Violation> {
+        self.lock().violations.clone()
     }
 
     /// Every key that any client has tried to write.
@@ -209,11 +210,11 @@ impl Shared {
     }
 
     /// Records the crash of a client.
-    fn note_death(&self, client: usize) {
+    fn record_crash(&self, client: usize) {
         let mut inner = self.lock();
-        let orphaned = inner.history.open_of(client);
+        let orphaned = inner.history.unresolved_rows_of(client);
         self.trace.note(format_args!("death c{client}, {orphaned} rows under way"));
-        inner.extra.deaths += 1;
+        inner.extra.client_crashes += 1;
         inner.extra.orphaned += orphaned;
     }
 
@@ -226,11 +227,11 @@ impl Shared {
 pub struct Worker {
     number: usize,
     shared: Shared,
-    chance: Chance,
+    rng: Rng,
     keys: i64,
     pace: Duration,
     /// The end of the planned time, after which the client speeds up.
-    late: Instant,
+    planned_end: Instant,
     view: View<SimTransport>,
     writer: FeatureWriter,
     partial: Partial,
@@ -238,47 +239,61 @@ pub struct Worker {
     deadline: Duration,
     set: PartitionSetId,
     /// The position of this client's acknowledged writes.
-    own: Position,
+    own_position: Position,
     levels: Levels,
 }
 
 impl Worker {
     /// Opens the shared feature group and view. Clients with an even `number` use a writer session.
     pub async fn open(number: usize, client: &SimClient, shared: &Shared, plan: &Plan) -> Result<Self, String> {
-        let chance = Chance::new(plan.seed, &format!("worker {number}"));
+        let rng = Rng::new(plan.seed, &format!("worker {number}"));
         let group = client.group(NAME).await.map_err(|e| e.to_string())?;
         let view = client.view(NAME).await.map_err(|e| e.to_string())?;
-        let session = number.is_multiple_of(2).then(|| u128::from(chance.bits()) + 1);
-        let at_work = number % LIFE_STRIDE < plan.clients && !shared.calm;
-        let patience =
-            Duration::from_millis(*Chance::new(plan.seed, &format!("patience {number}")).pick(&WRITE_PATIENCE_MS));
-        let deadline = if at_work { patience } else { CALL_LIMIT };
+        let session = number.is_multiple_of(2).then(|| u128::from(rng.bits()) + 1);
+        let at_work = number % REPLACEMENT_ID_STRIDE < plan.clients && !shared.fault_free;
+        let drawn_deadline =
+            Duration::from_millis(*Rng::new(plan.seed, &format!("patience {number}")).pick(&WRITE_DEADLINES_MS));
+        let deadline = if at_work { drawn_deadline } else { CALL_LIMIT };
         let options = WriterOptions { deadline, session, ..WriterOptions::default() };
         let set = group.definition().set;
         let writer = FeatureWriter::open(&group, (0..FEATURES.len()).collect(), options)?;
         let partial = Partial::open(&group, plan, number, options)?;
-        let (shared, own, levels) = (shared.clone(), Position::new(), Levels::new(plan, number));
-        let (keys, pace, late) = (plan.keys, plan.pace, shared.start + plan.chaos);
-        Ok(Self { number, shared, chance, keys, pace, late, view, writer, partial, deadline, set, own, levels })
+        let (shared, own_position, levels) = (shared.clone(), Position::new(), Levels::new(plan, number));
+        let (keys, pace, planned_end) = (plan.keys, plan.pace, shared.start + plan.chaos);
+        Ok(Self {
+            number,
+            shared,
+            rng,
+            keys,
+            pace,
+            planned_end,
+            view,
+            writer,
+            partial,
+            deadline,
+            set,
+            own_position,
+            levels,
+        })
     }
 
     /// Runs until `stop` is set. Returns the worker, which still has the feature group and view that it opened first.
     pub async fn work(mut self, stop: Arc<AtomicBool>) -> Self {
         while !stop.load(Ordering::Relaxed) {
-            let is_lull = self.shared.lulls
-                && now() < self.late
-                && (now() - self.shared.start).as_secs() / LULL.as_secs() % 3 == 2;
-            match self.chance.below(10) {
-                _ if is_lull => {
+            let is_idle = self.shared.has_idle_periods
+                && now() < self.planned_end
+                && (now() - self.shared.start).as_secs() / IDLE_PERIOD.as_secs() % 3 == 2;
+            match self.rng.below(10) {
+                _ if is_idle => {
                     let keys = self.some_keys(ROWS_OF_READ_MAX);
-                    self.read_at(&keys, Demand::Any, ReadLevel::default(), self.deadline).await;
+                    self.read_at(&keys, RequiredWrites::Any, ReadLevel::default(), self.deadline).await;
                 }
                 0..=2 => self.write().await,
-                3..=7 => self.read(Demand::Any).await,
-                _ => self.read(Demand::OwnWrites).await,
+                3..=7 => self.read(RequiredWrites::Any).await,
+                _ => self.read(RequiredWrites::OwnWrites).await,
             }
-            let pace = if now() > self.late { self.pace / HURRY } else { self.pace };
-            tokio::time::sleep(self.chance.between(Duration::ZERO, pace)).await;
+            let pace = if now() > self.planned_end { self.pace / SPEEDUP } else { self.pace };
+            tokio::time::sleep(self.rng.between(Duration::ZERO, pace)).await;
         }
         self
     }
@@ -289,8 +304,7 @@ impl Worker {
     }
 
     fn some_keys(&self, max: u64) -> Vec<i64> {
-        let mut keys: Vec<i64> =
-            (0..=self.chance.below(max)).map(|_| self.chance.below(self.keys as u64) as i64).collect();
+        let mut keys: Vec<i64> = (0..=self.rng.below(max)).map(|_| self.rng.below(self.keys as u64) as i64).collect();
         keys.sort_unstable();
         keys.dedup();
         keys
@@ -306,14 +320,14 @@ impl Worker {
         let FeatureWriter { features, order, types, writer } = self.partial.draw().unwrap_or(&self.writer);
         let (mut rows, mut numbers) = (Vec::new(), Vec::new());
         for &key in keys {
-            let before = match self.chance.below(OLD_EVENTS) {
-                0 => self.chance.below(20 * EVENT_SPAN_US),
-                _ => self.chance.below(EVENT_SPAN_US),
+            let before = match self.rng.below(OLD_EVENTS) {
+                0 => self.rng.below(20 * EVENT_SPAN_US),
+                _ => self.rng.below(EVENT_SPAN_US),
             };
             let event_time = WALL_BASE_US + (now() - self.shared.start).as_micros() as i64 - before as i64;
-            let delete = self.chance.hits(100_000);
-            let what = if delete { What::Delete } else { What::Update(*features) };
-            let number = self.shared.lock().history.send(self.number, key, event_time, what);
+            let delete = self.rng.bernoulli_ppm(100_000);
+            let operation = if delete { Operation::Delete } else { Operation::Update(*features) };
+            let number = self.shared.lock().history.send(self.number, key, event_time, operation);
             let value = |(feature, ty): (&usize, &FeatureType)| typed(value_of(number, *feature), *ty);
             let values = (!delete).then(|| order.iter().zip(types).map(value).collect());
             rows.push(WriteRow { key: vec![key.into()], event_time, sequence: number, values });
@@ -326,54 +340,54 @@ impl Worker {
         let limit = self.deadline * if self.shared.repartitions { 8 * 3 } else { 8 } + GRACE;
         let results = match stoa_env::timeout(limit, writer.write_rows(&rows)).await {
             Err(_) => {
-                let what = format!("a write of {} has no result after {limit:?}", self.name());
-                self.shared.lock().broken.push(Broken { judge: IN_TIME, what });
+                let message = format!("a write of {} has no result after {limit:?}", self.name());
+                self.shared.lock().violations.push(Violation { checker: DEADLINES, message });
                 return false;
             }
             Ok(Ok(results)) => results,
             Ok(Err(error)) => {
-                let what = format!("rows that fit were refused: {error}");
-                self.shared.lock().broken.push(Broken { judge: "what fits is taken", what });
+                let message = format!("rows that fit were refused: {error}");
+                self.shared.lock().violations.push(Violation { checker: "what fits is taken", message });
                 return false;
             }
         };
-        let mut told: Vec<u32> = results.iter().flat_map(|result| result.rows.clone()).collect();
-        told.sort_unstable();
-        if !told.into_iter().eq(0..rows.len() as u32) {
-            let what = format!("{} rows were written, and told was {results:?}", rows.len());
-            self.shared.lock().broken.push(Broken { judge: "every row's outcome is told once", what });
+        let mut reported: Vec<u32> = results.iter().flat_map(|result| result.rows.clone()).collect();
+        reported.sort_unstable();
+        if !reported.into_iter().eq(0..rows.len() as u32) {
+            let message = format!("{} rows were written, and told was {results:?}", rows.len());
+            self.shared.lock().violations.push(Violation { checker: "every row's outcome is told once", message });
         }
         // Record every result, even after a failed one, because an unrecorded result is never checked.
-        let taken = results.iter().filter(|result| self.settle(result, &numbers)).count();
+        let taken = results.iter().filter(|result| self.record_result(result, &numbers)).count();
         taken == results.len()
     }
 
-    fn settle(&mut self, result: &BatchResult, numbers: &[u64]) -> bool {
+    fn record_result(&mut self, result: &BatchResult, numbers: &[u64]) -> bool {
         let mut inner = self.shared.lock();
-        let Inner { history, broken, writes, extra, followed, .. } = &mut *inner;
+        let Inner { history, violations, writes, extra, change_stream, .. } = &mut *inner;
         let rows: Vec<u64> = result.rows.iter().map(|&row| numbers[row as usize]).collect();
         match &result.result {
             Ok(answer) => {
                 *writes += 1;
-                followed.acknowledge(result.partition, answer.index, &rows);
+                change_stream.acknowledge(result.partition, answer.index, &rows);
                 self.shared.trace.note(format_args!("wrote c{} {rows:?} at {}", self.number, answer.index));
                 for (place, &number) in rows.iter().enumerate() {
                     let older = answer.older.contains(&(place as u32));
-                    let took = match older {
-                        _ if answer.repeated => Took::Untold,
-                        true => Took::Older,
-                        false => Took::Applied,
+                    let effect = match older {
+                        _ if answer.repeated => WriteEffect::Unreported,
+                        true => WriteEffect::Older,
+                        false => WriteEffect::Applied,
                     };
-                    history.acknowledge(number, took);
+                    history.acknowledge(number, effect);
                     extra.partial_rows += u64::from(history.write(number).is_some_and(Write::is_partial));
                     if answer.repeated {
                         continue;
                     }
-                    if let Some(what) = newest_wins::judge_answer(history, number, older) {
-                        broken.push(Broken { judge: "the newest event time wins", what });
+                    if let Some(message) = newest_wins::check_response(history, number, older) {
+                        violations.push(Violation { checker: "the newest event time wins", message });
                     }
                 }
-                self.own.raise(PartitionPosition {
+                self.own_position.raise(PartitionPosition {
                     set: self.set,
                     incarnation: answer.incarnation,
                     partition: result.partition,
@@ -384,9 +398,9 @@ impl Worker {
             Err(error) => {
                 let open = error.may_have_happened();
                 self.shared.trace.note(format_args!("failed c{} {rows:?} open {open} {error}", self.number));
-                if error.class() == ErrorClass::Reject && !(self.shared.calendars_jump && is_of_the_future(error)) {
-                    let what = format!("a batch that fits was refused: {error}");
-                    broken.push(Broken { judge: "what fits is taken", what });
+                if error.class() == ErrorClass::Reject && !(self.shared.wall_clocks_jump && is_event_in_future(error)) {
+                    let message = format!("a batch that fits was refused: {error}");
+                    violations.push(Violation { checker: "what fits is taken", message });
                 }
                 if !open {
                     rows.iter().for_each(|&number| history.fail(number));
@@ -396,53 +410,61 @@ impl Worker {
         }
     }
 
-    async fn read(&mut self, demand: Demand) {
+    async fn read(&mut self, required: RequiredWrites) {
         let keys = self.some_keys(ROWS_OF_READ_MAX);
-        self.read_keys(&keys, demand).await;
+        self.read_keys(&keys, required).await;
     }
 
     /// Reads keys at a random consistency level and checks the results. Returns whether all keys were answered.
-    pub async fn read_keys(&mut self, keys: &[i64], demand: Demand) -> bool {
-        let level = if demand == Demand::All { ReadLevel::default() } else { self.levels.draw() };
-        let hasty = demand != Demand::All && !self.shared.calm;
-        let patience = if hasty { Duration::from_millis(*self.chance.pick(&READ_PATIENCE_MS)) } else { CALL_LIMIT };
-        self.read_at(keys, demand, level, patience).await
+    pub async fn read_keys(&mut self, keys: &[i64], required: RequiredWrites) -> bool {
+        let level = if required == RequiredWrites::All { ReadLevel::default() } else { self.levels.draw() };
+        let has_short_deadline = required != RequiredWrites::All && !self.shared.fault_free;
+        let drawn_deadline =
+            if has_short_deadline { Duration::from_millis(*self.rng.pick(&READ_DEADLINES_MS)) } else { CALL_LIMIT };
+        self.read_at(keys, required, level, drawn_deadline).await
     }
 
     /// Like [`read_keys`](Self::read_keys), with the given level and deadline.
-    pub async fn read_at(&mut self, keys: &[i64], demand: Demand, level: ReadLevel, deadline: Duration) -> bool {
+    pub async fn read_at(
+        &mut self,
+        keys: &[i64],
+        required: RequiredWrites,
+        level: ReadLevel,
+        deadline: Duration,
+    ) -> bool {
         let mut rows = Rows::new(&["id"]);
         keys.iter().for_each(|&key| rows.push(&[key.into()]).expect("one key column, one value"));
-        let at_least = (demand == Demand::OwnWrites).then(|| self.own.clone());
+        let at_least = (required == RequiredWrites::OwnWrites).then(|| self.own_position.clone());
         let sent = self.shared.lock().history.tick();
-        self.shared.trace.note(format_args!("read c{} {keys:?} {demand:?} {level:?}", self.number));
+        self.shared.trace.note(format_args!("read c{} {keys:?} {required:?} {level:?}", self.number));
         let options = ReadOptions { deadline, at_least, level, ..ReadOptions::default() };
         let answer = match stoa_env::timeout(deadline + GRACE, self.view.get(&rows, &options)).await {
             Err(_) => {
-                let what = format!("a read of {} with {deadline:?} to go has no answer {GRACE:?} later", self.name());
-                self.shared.lock().broken.push(Broken { judge: IN_TIME, what });
+                let message =
+                    format!("a read of {} with {deadline:?} to go has no answer {GRACE:?} later", self.name());
+                self.shared.lock().violations.push(Violation { checker: DEADLINES, message });
                 return false;
             }
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) if self.levels.is_unknown(level, &error) => return false,
             Ok(Err(error)) => {
-                let what = format!("a read that fits was refused: {error}");
-                self.shared.lock().broken.push(Broken { judge: "what fits is taken", what });
+                let message = format!("a read that fits was refused: {error}");
+                self.shared.lock().violations.push(Violation { checker: "what fits is taken", message });
                 return false;
             }
         };
         let columns = FEATURES.map(|name| answer.column(name).expect("the view has them all"));
         let mut inner = self.shared.lock();
-        let Inner { history, broken, rows_read, reads, unavailable, levels, .. } = &mut *inner;
-        let (mut whole, mut answered) = (true, false);
+        let Inner { history, violations, rows_read, reads, unavailable, levels, .. } = &mut *inner;
+        let (mut all_answered, mut answered) = (true, false);
         for (row, &key) in keys.iter().enumerate() {
             let status = columns[0].status(row);
             if status == ValueStatus::Unavailable {
-                whole = false;
+                all_answered = false;
                 *unavailable += 1;
-                if self.shared.calm {
-                    let what = format!("key {key}: {:?}", answer.stats());
-                    broken.push(Broken { judge: "nothing is unavailable in a calm cluster", what });
+                if self.shared.fault_free {
+                    let message = format!("key {key}: {:?}", answer.stats());
+                    violations.push(Violation { checker: "nothing is unavailable in a calm cluster", message });
                 }
                 continue;
             }
@@ -455,20 +477,20 @@ impl Worker {
             self.shared.trace.note(format_args!("saw c{} {key} {seen_row:?} {age:?} {stale}", self.number));
             *rows_read += 1;
             answered = true;
-            let seen = Seen { client: self.number, key, sent, demand, level, age, stale, row: seen_row };
-            broken.extend(judge_read(history, &seen));
+            let seen = SeenRead { client: self.number, key, sent, required, level, age, stale, row: seen_row };
+            violations.extend(check_read(history, &seen));
             levels.note(&seen);
             if let ReadLevel::Linearizable { .. } = level {
-                history.note_strong(&seen);
+                history.note_linearizable(&seen);
             }
         }
         *reads += u64::from(answered);
-        whole
+        all_answered
     }
 }
 
 /// Whether a leader rejected the batch as being in the future, which it may do if its wall clock is behind.
-fn is_of_the_future(error: &WriteError) -> bool {
+fn is_event_in_future(error: &WriteError) -> bool {
     let WriteError::Rejected(last) = error else { return false };
     last.refusal().is_some_and(|refusal| refusal.code == ErrorCode::EventInFuture)
 }

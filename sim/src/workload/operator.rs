@@ -10,22 +10,22 @@ use stoa_protocol::map::PartitionInfo;
 use stoa_protocol::message::{AbortMove, MoveInfo, PlacementAnswer, ReplaceReplica};
 use stoa_protocol::{ClusterMap, ErrorCode, NodeId};
 
-use crate::checkers::Broken;
-use crate::cluster::operator_state::Desk;
+use crate::checkers::Violation;
+use crate::cluster::operator_state::OperatorState;
 use crate::cluster::world::SimClient;
 use crate::environment::trace::Trace;
 use crate::plan::{Moves, Plan};
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 /// The interval between checks for lost disks.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const POLL_LOST_EVERY: Duration = Duration::from_millis(100);
 
 /// The client that requests moves and rebuilds.
 pub struct Operator {
     client: SimClient,
-    chance: Chance,
-    desk: Desk,
+    rng: Rng,
+    operator_state: OperatorState,
     trace: Trace,
     moves: Moves,
     /// Whether the cluster may still be at a version that does not support moves.
@@ -36,61 +36,61 @@ pub struct Operator {
 
 impl Operator {
     /// Creates the operator for a run of `plan`.
-    pub fn new(client: SimClient, plan: &Plan, desk: Desk, trace: Trace) -> Self {
-        let chance = Chance::new(plan.seed, "operator");
-        let pause = chance.between(Duration::from_millis(300), Duration::from_secs(3));
-        Self { client, chance, desk, trace, moves: plan.moves, upgrades: plan.upgrades(), pause, last: None }
+    pub fn new(client: SimClient, plan: &Plan, operator_state: OperatorState, trace: Trace) -> Self {
+        let rng = Rng::new(plan.seed, "operator");
+        let pause = rng.between(Duration::from_millis(300), Duration::from_secs(3));
+        Self { client, rng, operator_state, trace, moves: plan.moves, upgrades: plan.upgrades(), pause, last: None }
     }
 
     /// Requests moves until `stop` is set. It keeps rebuilding nodes with lost disks until the task is aborted.
     pub async fn work(mut self, stop: Arc<AtomicBool>) {
         loop {
-            let mut left = self.chance.between(Duration::from_millis(50), self.pause);
+            let mut left = self.rng.between(Duration::from_millis(50), self.pause);
             while !left.is_zero() {
-                let pause = LOOK_PAUSE.min(left);
+                let pause = POLL_LOST_EVERY.min(left);
                 tokio::time::sleep(pause).await;
                 left -= pause;
-                self.give_up_lost().await;
+                self.rebuild_lost_node().await;
             }
             if !stop.load(Ordering::Relaxed) && self.moves != Moves::None {
-                self.one().await;
+                self.request_operation().await;
             }
         }
     }
 
-    async fn give_up_lost(&mut self) {
-        let Some(asked) = self.desk.lock().lost else { return };
-        self.trace.note(format_args!("give up the data of n{}", asked.node));
-        let answer = self.client.replace_node(asked, CALL_LIMIT).await;
-        if let Some(answer) = self.settle(answer) {
+    async fn rebuild_lost_node(&mut self) {
+        let Some(request) = self.operator_state.lock().lost else { return };
+        self.trace.note(format_args!("give up the data of n{}", request.node));
+        let answer = self.client.replace_node(request, CALL_LIMIT).await;
+        if let Some(answer) = self.record_result(answer) {
             self.trace.note(format_args!("given up {answer:?}"));
-            let mut inner = self.desk.lock();
+            let mut inner = self.operator_state.lock();
             inner.lost = None;
-            inner.counts.given_up += 1;
+            inner.counts.rebuilds += 1;
         }
     }
 
-    async fn one(&mut self) {
+    async fn request_operation(&mut self) {
         // The map may be outdated. The request is then rejected, which is acceptable.
         let map = self.client.map();
-        if let Some(moved) = self.last.filter(|_| self.chance.hits(150_000)) {
-            let asked = AbortMove { partition: moved.partition, replica: moved.to.id };
-            self.trace.note(format_args!("abort {asked:?}"));
-            let answer = self.client.abort_move(asked, CALL_LIMIT).await;
-            if self.settle(answer).is_some() {
-                self.desk.lock().counts.aborted += 1;
+        if let Some(moved) = self.last.filter(|_| self.rng.bernoulli_ppm(150_000)) {
+            let request = AbortMove { partition: moved.partition, replica: moved.to.id };
+            self.trace.note(format_args!("abort {request:?}"));
+            let answer = self.client.abort_move(request, CALL_LIMIT).await;
+            if self.record_result(answer).is_some() {
+                self.operator_state.lock().counts.aborted += 1;
             }
             return;
         }
         let Some(first) = self.some_replacement(&map) else { return };
         self.trace.note(format_args!("replace {first:?}"));
-        if !self.chance.hits(200_000) {
+        if !self.rng.bernoulli_ppm(200_000) {
             let answer = self.client.replace_replica(first, CALL_LIMIT).await;
             return self.begun(answer);
         }
         // Send two requests at once, sometimes for one partition. The cluster must not accept two moves of it.
         let mut second = self.some_replacement(&map).unwrap_or(first);
-        if self.chance.hits(500_000)
+        if self.rng.bernoulli_ppm(500_000)
             && let Some(partition) = map.partition(first.partition)
         {
             second = self.replacement_in(&map, partition).unwrap_or(first);
@@ -110,31 +110,31 @@ impl Operator {
     /// rebuilds.
     fn some_replacement(&self, map: &ClusterMap) -> Option<ReplaceReplica> {
         let partitions: Vec<_> = map.sets.iter().flat_map(|set| &set.partitions).collect();
-        let partition = (!partitions.is_empty()).then(|| *self.chance.pick(&partitions))?;
+        let partition = (!partitions.is_empty()).then(|| *self.rng.pick(&partitions))?;
         self.replacement_in(map, partition)
     }
 
     fn replacement_in(&self, map: &ClusterMap, partition: &PartitionInfo) -> Option<ReplaceReplica> {
-        let replica = *self.chance.pick(&partition.replicas);
+        let replica = *self.rng.pick(&partition.replicas);
         let zone = &map.node(replica.node)?.zone;
         let in_place = self.moves == Moves::InPlaceToo;
         let fits = |node: &&stoa_protocol::map::NodeInfo| node.zone == *zone && (in_place || node.id != replica.node);
         let nodes: Vec<NodeId> = map.nodes.iter().filter(fits).map(|node| node.id).collect();
-        let to = (!nodes.is_empty()).then(|| *self.chance.pick(&nodes))?;
+        let to = (!nodes.is_empty()).then(|| *self.rng.pick(&nodes))?;
         Some(ReplaceReplica { partition: partition.id, replica: replica.id, to })
     }
 
     fn begun(&mut self, answer: Result<PlacementAnswer, AdminError>) {
-        if let Some(answer) = self.settle(answer) {
+        if let Some(answer) = self.record_result(answer) {
             self.trace.note(format_args!("taken {answer:?}"));
             self.last = answer.moves.first().copied();
-            self.desk.lock().counts.begun += 1;
+            self.operator_state.lock().counts.begun += 1;
         }
     }
 
     /// Returns the response to an accepted request. Checks that a rejection has a reason that can apply to a valid
     /// request.
-    fn settle(&mut self, answer: Result<PlacementAnswer, AdminError>) -> Option<PlacementAnswer> {
+    fn record_result(&mut self, answer: Result<PlacementAnswer, AdminError>) -> Option<PlacementAnswer> {
         let error = match answer {
             Ok(answer) => {
                 // An accepted request proves that the cluster version was raised, which is permanent.
@@ -145,12 +145,12 @@ impl Operator {
         };
         self.trace.note(format_args!("not taken: {error}"));
         if let AdminError::Rejected { error: refusal, .. } = &error {
-            self.desk.lock().counts.refused += 1;
+            self.operator_state.lock().counts.refused += 1;
             let fits = [ErrorCode::NotFound, ErrorCode::MoveUnderWay, ErrorCode::Conflict];
             let fits = |code| fits.contains(&code) || self.upgrades && code == ErrorCode::WrongVersion;
             if !refusal.refusal().map(|body| body.code).is_some_and(fits) {
-                let what = format!("an honest request was refused: {error}");
-                self.desk.lock().broken.push(Broken { judge: "what fits is taken", what });
+                let message = format!("an honest request was refused: {error}");
+                self.operator_state.lock().violations.push(Violation { checker: "what fits is taken", message });
             }
         }
         None

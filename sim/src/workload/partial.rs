@@ -6,7 +6,7 @@ use stoa_protocol::FeatureType;
 use crate::environment::net::SimTransport;
 use crate::model::rows::{FEATURES, Features};
 use crate::plan::Plan;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 /// The number of subsets per client. Each has its own writer, and its own session if the client uses sessions.
 const SUBSETS: usize = 3;
@@ -22,7 +22,7 @@ pub(super) struct FeatureWriter {
 
 /// One client's writers of partial rows.
 pub(super) struct Partial {
-    chance: Chance,
+    rng: Rng,
     per_million: u64,
     writers: Vec<FeatureWriter>,
 }
@@ -46,20 +46,20 @@ impl Partial {
         client: usize,
         options: WriterOptions,
     ) -> Result<Self, String> {
-        let chance = Chance::new(plan.seed, &format!("partial rows {client}"));
+        let rng = Rng::new(plan.seed, &format!("partial rows {client}"));
         let mut writers = Vec::new();
         for _ in 0..SUBSETS {
-            let mut order: Vec<usize> = Features::of_bits(chance.bits()).places().collect();
-            let first = chance.below(order.len() as u64) as usize;
+            let mut order: Vec<usize> = Features::of_bits(rng.bits()).places().collect();
+            let first = rng.below(order.len() as u64) as usize;
             order.rotate_left(first);
-            let session = options.session.map(|_| u128::from(chance.bits()) + 1);
+            let session = options.session.map(|_| u128::from(rng.bits()) + 1);
             writers.push(FeatureWriter::open(group, order, WriterOptions { session, ..options })?);
         }
-        Ok(Self { chance, per_million: plan.work.partial_per_million, writers })
+        Ok(Self { rng, per_million: plan.work.partial_per_million, writers })
     }
 
     /// The writer for the next call, or `None` if it should write a full row.
     pub(super) fn draw(&self) -> Option<&FeatureWriter> {
-        self.chance.hits(self.per_million).then(|| self.chance.pick(&self.writers))
+        self.rng.bernoulli_ppm(self.per_million).then(|| self.rng.pick(&self.writers))
     }
 }

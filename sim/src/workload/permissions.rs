@@ -16,15 +16,15 @@ use stoa_protocol::change::{ChangeRequest, Seen};
 use stoa_protocol::{ErrorClass, ErrorCode, MapVersion, Value};
 
 use super::{CALL_LIMIT, Shared};
-use crate::checkers::Broken;
+use crate::checkers::Violation;
 use crate::checkers::atomic_changes::{GROUP, PROJECT};
 use crate::cluster::observer::Observer;
 use crate::cluster::world::SimClient;
 use crate::environment::clock::{WALL_BASE_US, now};
 use crate::environment::net::SimTransport;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
-const JUDGE: &str = "rights in force are kept to";
+const CHECKER: &str = "rights in force are kept to";
 /// The principal that owns the project.
 pub const OWNER: &str = "keeper";
 /// The principal that is sometimes allowed to read.
@@ -40,15 +40,15 @@ const CALLS: (u64, u64) = (10, 60);
 const WRITES: u64 = 8;
 
 /// The clients of the owner and the reader.
-pub struct Teams {
+pub struct PermissionsWorkload {
     owner: SimClient,
     reader: SimClient,
     observer: Observer,
     shared: Shared,
-    chance: Chance,
+    rng: Rng,
     changes: u64,
     /// The fingerprint of the project's last tags. It keeps a delayed change from undoing a newer one.
-    stands: u64,
+    fingerprint: u64,
 }
 
 /// The reader's handles.
@@ -57,10 +57,10 @@ struct Opened {
     writer: GroupWriter<SimTransport>,
 }
 
-impl Teams {
+impl PermissionsWorkload {
     /// Creates the workload. Its first change defines the project.
     pub fn new(owner: SimClient, reader: SimClient, observer: Observer, shared: Shared, seed: u64) -> Self {
-        Self { owner, reader, observer, shared, chance: Chance::new(seed, "teams"), changes: 0, stands: 0 }
+        Self { owner, reader, observer, shared, rng: Rng::new(seed, "teams"), changes: 0, fingerprint: 0 }
     }
 
     /// Runs until `stop` is set.
@@ -68,29 +68,29 @@ impl Teams {
         let mut opened = None;
         while !stop.load(Ordering::Relaxed) {
             // Start with access, so that the reader can open the view.
-            let may = opened.is_none() || self.chance.hits(500_000);
-            let Some(version) = self.change(may, &stop).await else { return };
+            let may_read = opened.is_none() || self.rng.bernoulli_ppm(500_000);
+            let Some(version) = self.change(may_read, &stop).await else { return };
             if opened.is_none() {
                 opened = self.open(&stop).await;
             }
             let Some(opened) = &opened else { return };
-            for _ in 0..CALLS.0 + self.chance.below(CALLS.1 - CALLS.0) {
+            for _ in 0..CALLS.0 + self.rng.below(CALLS.1 - CALLS.0) {
                 if stop.load(Ordering::Relaxed) {
                     return;
                 }
-                match self.chance.below(WRITES) {
+                match self.rng.below(WRITES) {
                     0 => self.write(&opened.writer).await,
-                    _ => self.read(&opened.view, version, may).await,
+                    _ => self.read(&opened.view, version, may_read).await,
                 }
-                tokio::time::sleep(self.chance.between(Duration::ZERO, PAUSE_MAX)).await;
+                tokio::time::sleep(self.rng.between(Duration::ZERO, PAUSE_MAX)).await;
             }
         }
     }
 
     /// Grants or revokes access, retrying until it is acknowledged. Returns the metadata version of the change.
-    async fn change(&mut self, may: bool, stop: &AtomicBool) -> Option<MapVersion> {
+    async fn change(&mut self, may_read: bool, stop: &AtomicBool) -> Option<MapVersion> {
         self.changes += 1;
-        let (number, readers) = (self.changes, if may { READER } else { "" });
+        let (number, readers) = (self.changes, if may_read { READER } else { "" });
         let text = format!(
             "kind: project\nname: {PROJECT}\ntags: [change_{number}]\naccess: {{owners: [{OWNER}], readers: [{readers}]}}\n---\n\
              kind: feature_group\nproject: {PROJECT}\nname: {GROUP}\nversion: 1\nentity: item\nevent_time: event_time\n\
@@ -99,21 +99,21 @@ impl Teams {
         );
         let definitions = stoa_definitions::parse_definitions("teams", &text).expect("definitions of our own");
         let id = DefinitionId::About(Subject::Project(PROJECT.into()));
-        let said = definitions.iter().find(|definition| definition.id() == id).map(Definition::fingerprint);
-        let seen = vec![Seen { id, fingerprint: self.stands }];
+        let new_fingerprint = definitions.iter().find(|definition| definition.id() == id).map(Definition::fingerprint);
+        let seen = vec![Seen { id, fingerprint: self.fingerprint }];
         let request = ChangeRequest { definitions, gone: Vec::new(), seen };
         while !stop.load(Ordering::Relaxed) {
-            self.shared.trace.note(format_args!("teams: change {number}, {READER} may read: {may}"));
+            self.shared.trace.note(format_args!("teams: change {number}, {READER} may read: {may_read}"));
             match self.owner.change(&request, CALL_LIMIT).await {
                 Ok(answer) => {
                     self.shared.trace.note(format_args!("teams: change {number} is in version {}", answer.version));
-                    self.shared.lock().extra.rights_changed += 1;
-                    self.stands = said.expect("its tags are said");
+                    self.shared.lock().extra.permission_changes += 1;
+                    self.fingerprint = new_fingerprint.expect("its tags are said");
                     return Some(answer.version);
                 }
                 // Access rules are legitimately rejected while nodes with an older release are in the cluster.
                 Err(error) if error.class() == ErrorClass::Reject && !super::catalog::is_too_early(&error) => {
-                    self.broken(format!("the owner's change was refused: {error}"));
+                    self.report_violation(format!("the owner's change was refused: {error}"));
                     return None;
                 }
                 Err(_) => tokio::time::sleep(POLL).await,
@@ -135,18 +135,18 @@ impl Teams {
     }
 
     /// Reads, and checks that the read was allowed exactly if the reader had access.
-    async fn read(&self, view: &View<SimTransport>, version: MapVersion, may: bool) {
+    async fn read(&self, view: &View<SimTransport>, version: MapVersion, may_read: bool) {
         let before = self.observer.known();
         let mut rows = Rows::new(&["id"]);
         rows.push(&[KEY.into()]).expect("one key column, one value");
         let options = ReadOptions { deadline: CALL_LIMIT, ..ReadOptions::default() };
-        let was_read = match view.get(&rows, &options).await {
+        let was_allowed = match view.get(&rows, &options).await {
             Ok(answer) if answer.columns().all(|column| column.status(0) == ValueStatus::Unavailable) => return,
             Ok(_) => true,
             Err(ReadError::Rejected { error, .. }) if error.code == ErrorCode::Forbidden => false,
-            Err(error) => return self.broken(format!("a read that fits was refused: {error}")),
+            Err(error) => return self.report_violation(format!("a read that fits was refused: {error}")),
         };
-        self.shared.trace.note(format_args!("teams: read {was_read}, may {may}, {before:?}"));
+        self.shared.trace.note(format_args!("teams: read {was_allowed}, may {may_read}, {before:?}"));
         let looks = self.observer.known().looks;
         let mut after = self.observer.known();
         while after.looks == looks {
@@ -155,10 +155,12 @@ impl Teams {
         }
         let all_knew = before.version >= Some(version) && after.version.is_some() && after.lives == before.lives;
         if all_knew {
-            self.shared.lock().extra.rights_judged += 1;
-            if was_read != may {
-                let did = if was_read { "read" } else { "was refused" };
-                self.broken(format!("{READER} {did}, and all nodes knew of version {version}: may read {may}"));
+            self.shared.lock().extra.permission_checks += 1;
+            if was_allowed != may_read {
+                let did = if was_allowed { "read" } else { "was refused" };
+                self.report_violation(format!(
+                    "{READER} {did}, and all nodes knew of version {version}: may read {may_read}"
+                ));
             }
         }
     }
@@ -169,11 +171,11 @@ impl Teams {
         let row = WriteRow { key: vec![KEY.into()], event_time, sequence: 0, values: Some(vec![Value::Int(1)]) };
         match writer.write_rows(&[row]).await {
             Ok(results) if results.iter().all(|result| result.result.is_err()) => {}
-            other => self.broken(format!("{READER} may only read, and wrote: {other:?}")),
+            other => self.report_violation(format!("{READER} may only read, and wrote: {other:?}")),
         }
     }
 
-    fn broken(&self, what: String) {
-        self.shared.lock().broken.push(Broken { judge: JUDGE, what });
+    fn report_violation(&self, message: String) {
+        self.shared.lock().violations.push(Violation { checker: CHECKER, message });
     }
 }

@@ -10,10 +10,10 @@ use stoa_client::AdminError;
 use stoa_protocol::{ErrorCode, PartitionSetId};
 
 use super::{CALL_LIMIT, Shared};
-use crate::checkers::Broken;
+use crate::checkers::Violation;
 use crate::cluster::world::SimClient;
 use crate::plan::Plan;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 /// No partition is split once there are this many, because each costs simulation time.
 const PARTITIONS_MAX: usize = 5;
@@ -21,18 +21,18 @@ const PARTITIONS_MAX: usize = 5;
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// The share of operations that are aborted, in parts per million. The abort comes within an operation's typical
 /// duration.
-const GIVEN_UP_PPM: u64 = 200_000;
-const TAKES: Duration = Duration::from_millis(600);
+const ABORTED_PPM: u64 = 200_000;
+const TYPICAL_DURATION: Duration = Duration::from_millis(600);
 /// The errors that a valid request can get: the map is outdated, another operation is in progress, the cluster is being
 /// upgraded, or an abort is too late.
-const FITTING: [ErrorCode; 5] =
+const EXPECTED_ERRORS: [ErrorCode; 5] =
     [ErrorCode::NotFound, ErrorCode::BadRequest, ErrorCode::MoveUnderWay, ErrorCode::WrongVersion, ErrorCode::Conflict];
 
 /// The client that splits and merges partitions.
 pub struct Repartitioner {
     client: SimClient,
     shared: Shared,
-    chance: Chance,
+    rng: Rng,
     begun: BTreeSet<PartitionSetId>,
     /// The operations whose abort was accepted.
     aborted: BTreeSet<PartitionSetId>,
@@ -44,7 +44,7 @@ impl Repartitioner {
         Self {
             client,
             shared,
-            chance: Chance::new(plan.seed, "repartitioner"),
+            rng: Rng::new(plan.seed, "repartitioner"),
             begun: BTreeSet::new(),
             aborted: BTreeSet::new(),
         }
@@ -53,12 +53,12 @@ impl Repartitioner {
     /// Runs until `stop` is set.
     pub async fn work(mut self, stop: Arc<AtomicBool>) -> Self {
         loop {
-            tokio::time::sleep(self.chance.between(Duration::from_millis(100), PAUSE_MAX)).await;
+            tokio::time::sleep(self.rng.between(Duration::from_millis(100), PAUSE_MAX)).await;
             if stop.load(Ordering::Relaxed) {
                 return self;
             }
-            if let Err(error) = self.one().await {
-                self.judge(&error);
+            if let Err(error) = self.request_operation().await {
+                self.check(&error);
             }
         }
     }
@@ -71,31 +71,32 @@ impl Repartitioner {
     pub async fn finish(self) -> Result<(), String> {
         let all = self.client.repartitions().await.map_err(|error| error.to_string())?;
         let extra = &mut self.shared.lock().extra;
-        extra.splits = all.iter().filter(|of| of.sources.len() == 1).count() as u64;
+        extra.splits = all.iter().filter(|repartition| repartition.sources.len() == 1).count() as u64;
         extra.merges = all.len() as u64 - extra.splits;
-        let given_up: BTreeSet<_> = self.begun.iter().copied().filter(|id| all.iter().all(|of| of.id != *id)).collect();
-        extra.given_up = given_up.len() as u64;
-        match given_up.is_superset(&self.aborted) && (!self.shared.calm || given_up == self.aborted) {
+        let unfinished: BTreeSet<_> =
+            self.begun.iter().copied().filter(|id| all.iter().all(|repartition| repartition.id != *id)).collect();
+        extra.aborted_repartitions = unfinished.len() as u64;
+        match unfinished.is_superset(&self.aborted) && (!self.shared.fault_free || unfinished == self.aborted) {
             true => Ok(()),
             false => {
-                Err(format!("splits and merges {given_up:?} came to nothing, and {:?} were given up", self.aborted))
+                Err(format!("splits and merges {unfinished:?} came to nothing, and {:?} were given up", self.aborted))
             }
         }
     }
 
-    async fn one(&mut self) -> Result<(), AdminError> {
+    async fn request_operation(&mut self) -> Result<(), AdminError> {
         self.client.repartitions().await?;
-        let partitions: Vec<_> = self.client.map().partitions_in_use().map(|of| of.id).collect();
+        let partitions: Vec<_> = self.client.map().partitions_in_use().map(|partition| partition.id).collect();
         let begun = match partitions.len() {
-            count @ 2.. if count >= PARTITIONS_MAX || self.chance.hits(450_000) => {
-                self.client.merge(*self.chance.pick(&partitions[..count - 1]), CALL_LIMIT).await?
+            count @ 2.. if count >= PARTITIONS_MAX || self.rng.bernoulli_ppm(450_000) => {
+                self.client.merge(*self.rng.pick(&partitions[..count - 1]), CALL_LIMIT).await?
             }
-            _ => self.client.split(*self.chance.pick(&partitions), CALL_LIMIT).await?,
+            _ => self.client.split(*self.rng.pick(&partitions), CALL_LIMIT).await?,
         };
         self.shared.trace.note(format_args!("begun {begun:?}"));
         self.begun.insert(begun.id);
-        if self.chance.hits(GIVEN_UP_PPM) {
-            tokio::time::sleep(self.chance.between(Duration::ZERO, TAKES)).await;
+        if self.rng.bernoulli_ppm(ABORTED_PPM) {
+            tokio::time::sleep(self.rng.between(Duration::ZERO, TYPICAL_DURATION)).await;
             self.client.abort_repartition(begun.id, CALL_LIMIT).await?;
             self.shared.trace.note(format_args!("given up {}", begun.id));
             self.aborted.insert(begun.id);
@@ -103,13 +104,13 @@ impl Repartitioner {
         Ok(())
     }
 
-    fn judge(&self, error: &AdminError) {
+    fn check(&self, error: &AdminError) {
         self.shared.trace.note(format_args!("no split or merge: {error}"));
         if let AdminError::Rejected { error: refusal, .. } = error
-            && !refusal.refusal().is_some_and(|body| FITTING.contains(&body.code))
+            && !refusal.refusal().is_some_and(|body| EXPECTED_ERRORS.contains(&body.code))
         {
-            let what = format!("an honest request was refused: {error}");
-            self.shared.lock().broken.push(Broken { judge: "what fits is taken", what });
+            let message = format!("an honest request was refused: {error}");
+            self.shared.lock().violations.push(Violation { checker: "what fits is taken", message });
         }
     }
 }

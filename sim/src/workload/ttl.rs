@@ -13,16 +13,16 @@ use stoa_protocol::position::PartitionPosition;
 use stoa_protocol::read::ConfirmBy;
 use stoa_protocol::{ErrorClass, OnExpired, PartitionSetId, Position, Value};
 
-use super::{CALL_LIMIT, Shared, is_of_the_future};
-use crate::checkers::Broken;
-use crate::checkers::ttl::{Gives, Lifetime, Put, Shown, Terms};
+use super::{CALL_LIMIT, Shared, is_event_in_future};
+use crate::checkers::Violation;
+use crate::checkers::ttl::{KeyModel, Put, PutValues, Shown, TtlModel};
 use crate::cluster::world::SimClient;
 use crate::environment::clock::{WALL_BASE_US, now};
 use crate::environment::net::SimTransport;
 use crate::plan::{FaultKind, Plan};
-use crate::rng::Chance;
+use crate::rng::Rng;
 
-const JUDGE: &str = "rows live as long as their group says";
+const CHECKER: &str = "rows live as long as their group says";
 /// The name of the feature group and its view. The catalog workload ignores them.
 pub(super) const GROUP: &str = "shop/aging@1";
 /// The start of a key range that no other workload writes.
@@ -42,12 +42,12 @@ const STAMP_BEHIND_US: i64 = 2_000_000;
 const BEHIND_US: i64 = 4_500_000;
 
 /// A bound that is never reached.
-const FOR_EVER_US: i64 = i64::MAX / 8;
+const UNBOUNDED_US: i64 = i64::MAX / 8;
 
 /// A key and its model.
 struct Key {
     number: i64,
-    lifetime: Lifetime,
+    key_model: KeyModel,
     /// The position of the key's last acknowledged write.
     position: Position,
     /// The event time and sequence of the last applied write.
@@ -55,43 +55,43 @@ struct Key {
 }
 
 /// The client of the TTL workload.
-pub struct Ager {
+pub struct TtlWriter {
     client: SimClient,
     shared: Shared,
-    chance: Chance,
-    terms: Terms,
+    rng: Rng,
+    model: TtlModel,
     keys: Vec<Key>,
     next_key: i64,
     next_sequence: u64,
     /// Whether to avoid partial rows. During an upgrade, it is unknown which rule applies them.
-    whole_rows: bool,
+    full_rows_only: bool,
 }
 
-impl Ager {
+impl TtlWriter {
     /// Creates the workload. It defines its feature group when it starts.
     pub fn new(client: SimClient, shared: Shared, plan: &Plan) -> Self {
-        let chance = Chance::new(plan.seed, "ager");
-        let on_expired = *chance.pick(&[OnExpired::Expire, OnExpired::ServeLast]);
+        let rng = Rng::new(plan.seed, "ager");
+        let on_expired = *rng.pick(&[OnExpired::Expire, OnExpired::ServeLast]);
         // The partition's time can lag without bound if a disk cannot store timestamps, or if clocks stop or jump.
-        let holds_time = |kind: &FaultKind| {
+        let delays_time = |kind: &FaultKind| {
             use FaultKind::{FailedSync, FullDisk, HungDisk, LongFullDisk, SlowDisk};
             kind.stops_clocks()
-                || kind.jumps_calendars()
+                || kind.jumps_wall_clocks()
                 || matches!(kind, FailedSync | FullDisk | HungDisk | LongFullDisk | SlowDisk)
         };
-        let is_held = plan.faults.iter().any(holds_time);
-        let jumps = plan.faults.iter().any(|kind| kind.jumps_calendars());
-        let terms = Terms {
+        let may_lag = plan.faults.iter().any(delays_time);
+        let jumps = plan.faults.iter().any(|kind| kind.jumps_wall_clocks());
+        let model = TtlModel {
             ttl_us: TTL_S * 1_000_000,
             horizon_us: HORIZON_S * 1_000_000,
             on_expired,
             // Two wall clocks that jump ahead at about the same time can confirm each other.
-            ahead_us: if jumps { FOR_EVER_US } else { AHEAD_US },
-            stamp_behind_us: if is_held { FOR_EVER_US } else { STAMP_BEHIND_US },
-            behind_us: (!is_held).then_some(BEHIND_US),
+            ahead_us: if jumps { UNBOUNDED_US } else { AHEAD_US },
+            stamp_behind_us: if may_lag { UNBOUNDED_US } else { STAMP_BEHIND_US },
+            behind_us: (!may_lag).then_some(BEHIND_US),
         };
-        let (keys, whole_rows) = (Vec::new(), plan.upgrades());
-        Self { client, shared, chance, terms, keys, next_key: FIRST_KEY, next_sequence: 1 << 20, whole_rows }
+        let (keys, full_rows_only) = (Vec::new(), plan.upgrades());
+        Self { client, shared, rng, model, keys, next_key: FIRST_KEY, next_sequence: 1 << 20, full_rows_only }
     }
 
     /// Runs until `stop` is set.
@@ -100,7 +100,7 @@ impl Ager {
         let (writers, view, set) = loop {
             match self.open().await {
                 Ok(opened) => break opened,
-                Err(why) => self.shared.trace.note(format_args!("ager: {why}")),
+                Err(reason) => self.shared.trace.note(format_args!("ager: {reason}")),
             }
             if stopped() {
                 return;
@@ -109,13 +109,13 @@ impl Ager {
         };
         while !stopped() {
             while self.keys.len() < KEYS {
-                let (number, lifetime) = (self.next_key, Lifetime::default());
-                self.keys.push(Key { number, lifetime, position: Position::new(), last: None });
+                let (number, key_model) = (self.next_key, KeyModel::default());
+                self.keys.push(Key { number, key_model, position: Position::new(), last: None });
                 self.next_key += 1;
             }
-            let at = self.chance.below(KEYS as u64) as usize;
+            let at = self.rng.below(KEYS as u64) as usize;
             let mut key = self.keys.swap_remove(at);
-            let is_known = match self.chance.below(5) {
+            let is_known = match self.rng.below(5) {
                 0 | 1 => self.write(&mut key, &writers, set).await,
                 _ => {
                     self.read(&key, &view).await;
@@ -125,13 +125,13 @@ impl Ager {
             if is_known {
                 self.keys.push(key);
             }
-            tokio::time::sleep(self.chance.between(Duration::ZERO, PAUSE_MAX)).await;
+            tokio::time::sleep(self.rng.between(Duration::ZERO, PAUSE_MAX)).await;
         }
     }
 
     /// Defines and opens the feature group and its view. This fails until every node supports TTLs.
     async fn open(&self) -> Result<(Writers, View<SimTransport>, PartitionSetId), String> {
-        let on_expired = match self.terms.on_expired {
+        let on_expired = match self.model.on_expired {
             OnExpired::Expire => "expire",
             OnExpired::ServeLast => "serve_last",
         };
@@ -160,16 +160,16 @@ impl Ager {
     /// the previous event, with a higher or lower sequence.
     fn draw_event(&mut self, last: Option<(i64, u64)>) -> (i64, u64) {
         let (second, now_us) = (1_000_000, self.true_us());
-        self.next_sequence += 2 + self.chance.below(5);
-        let back = |chance: &Chance, from: u64, to: u64| (from * second + chance.below((to - from) * second)) as i64;
-        match (self.chance.below(10), last) {
+        self.next_sequence += 2 + self.rng.below(5);
+        let back = |rng: &Rng, from: u64, to: u64| (from * second + rng.below((to - from) * second)) as i64;
+        match (self.rng.below(10), last) {
             (0..=2, Some((time, sequence))) => {
-                let below = self.chance.hits(500_000);
+                let below = self.rng.bernoulli_ppm(500_000);
                 (time, if below { sequence - 1 } else { self.next_sequence })
             }
-            (3, _) => (now_us - back(&self.chance, 4, 9), self.next_sequence),
-            (4, _) => (now_us - back(&self.chance, 10, 40), self.next_sequence),
-            _ => (now_us - back(&self.chance, 0, 2), self.next_sequence),
+            (3, _) => (now_us - back(&self.rng, 4, 9), self.next_sequence),
+            (4, _) => (now_us - back(&self.rng, 10, 40), self.next_sequence),
+            _ => (now_us - back(&self.rng, 0, 2), self.next_sequence),
         }
     }
 
@@ -177,20 +177,20 @@ impl Ager {
     async fn write(&mut self, key: &mut Key, writers: &Writers, set: PartitionSetId) -> bool {
         let event = self.draw_event(key.last);
         let value = event.1 as i64;
-        let (gives, values, writer) = match self.chance.below(10) {
-            0..=1 => (Gives::Nothing, None, &writers.both),
-            2..=4 if !self.whole_rows => (Gives::First(value), Some(vec![Value::Int(value)]), &writers.first),
-            _ => (Gives::Both(value), Some(vec![Value::Int(value); 2]), &writers.both),
+        let (sets, values, writer) = match self.rng.below(10) {
+            0..=1 => (PutValues::Nothing, None, &writers.both),
+            2..=4 if !self.full_rows_only => (PutValues::First(value), Some(vec![Value::Int(value)]), &writers.first),
+            _ => (PutValues::Both(value), Some(vec![Value::Int(value); 2]), &writers.both),
         };
         let row = WriteRow { key: vec![key.number.into()], event_time: event.0, sequence: event.1, values };
-        self.shared.trace.note(format_args!("age {} {event:?} {gives:?}", key.number));
+        self.shared.trace.note(format_args!("age {} {event:?} {sets:?}", key.number));
         let sent = self.true_us();
         let result = writer.write_rows(&[row]).await.map(|mut results| results.pop());
-        let put = Put { event, gives, between_us: (sent, self.true_us()) };
+        let put = Put { event, sets, between_us: (sent, self.true_us()) };
         let result = match result {
             Ok(Some(result)) => result,
             other => {
-                self.broken(format!("a row that fits was refused: {other:?}"));
+                self.report_violation(format!("a row that fits was refused: {other:?}"));
                 return false;
             }
         };
@@ -199,8 +199,9 @@ impl Ager {
             Ok(answer) if !answer.repeated => answer,
             Ok(_) => return false,
             Err(error) => {
-                if error.class() == ErrorClass::Reject && !(self.shared.calendars_jump && is_of_the_future(&error)) {
-                    self.broken(format!("a row that fits was refused: {error}"));
+                if error.class() == ErrorClass::Reject && !(self.shared.wall_clocks_jump && is_event_in_future(&error))
+                {
+                    self.report_violation(format!("a row that fits was refused: {error}"));
                 }
                 return !error.may_have_happened();
             }
@@ -214,16 +215,16 @@ impl Ager {
         if answer.older.is_empty() {
             key.last = Some(event);
         }
-        if let Some(what) = key.lifetime.answered(&self.terms, put, !answer.older.is_empty()) {
-            self.broken(format!("key {}: {what}", key.number));
+        if let Some(message) = key.key_model.apply_write(&self.model, put, !answer.older.is_empty()) {
+            self.report_violation(format!("key {}: {message}", key.number));
         }
-        self.shared.lock().extra.aging_rows += 1;
-        !key.lifetime.is_lost()
+        self.shared.lock().extra.ttl_rows += 1;
+        !key.key_model.is_unknown()
     }
 
     /// Reads a key at the position of its last write.
     async fn read(&mut self, key: &Key, view: &View<SimTransport>) {
-        let level = match self.chance.below(3) {
+        let level = match self.rng.below(3) {
             0 => ReadLevel::Linearizable { by: ConfirmBy::ReadIndex },
             _ => ReadLevel::default(),
         };
@@ -234,7 +235,7 @@ impl Ager {
         let asked = self.true_us();
         let answer = match view.get(&rows, &options).await {
             Ok(answer) => answer,
-            Err(error) => return self.broken(format!("a read that fits was refused: {error}")),
+            Err(error) => return self.report_violation(format!("a read that fits was refused: {error}")),
         };
         let columns: Vec<_> = answer.columns().collect();
         let status = columns[0].status(0);
@@ -255,16 +256,16 @@ impl Ager {
         self.shared.trace.note(format_args!("shown {} {shown:?} {level:?}", key.number));
         {
             let mut inner = self.shared.lock();
-            inner.extra.aging_reads += 1;
+            inner.extra.ttl_reads += 1;
             inner.extra.expired_reads += u64::from(status == ValueStatus::Expired);
         }
-        if let Some(what) = key.lifetime.shown(&self.terms, &shown) {
-            self.broken(format!("key {} at {level:?}: {what}", key.number));
+        if let Some(message) = key.key_model.check_read(&self.model, &shown) {
+            self.report_violation(format!("key {} at {level:?}: {message}", key.number));
         }
     }
 
-    fn broken(&self, what: String) {
-        self.shared.lock().broken.push(Broken { judge: JUDGE, what });
+    fn report_violation(&self, message: String) {
+        self.shared.lock().violations.push(Violation { checker: CHECKER, message });
     }
 }
 

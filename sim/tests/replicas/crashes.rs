@@ -7,24 +7,24 @@ use stoa_protocol::{NodeId, ReplicaId};
 use stoa_sim::environment::disk::SimDisk;
 
 use super::harness::*;
-use super::{cut, disks, snapshots};
+use super::{compact, disks, snapshots};
 
 #[test]
 fn a_crash_at_any_step_of_a_first_start_leaves_one_that_starts() {
     let mut halted = 0;
     for steps in 0..50 {
         let (disk, net) = (SimDisk::new(), Net::default());
-        life(async {
+        run_process(async {
             disk.halt_after(steps);
             halted += u32::from(start(&disk, &net, 1, wal_options()).await.is_err());
         });
         disk.crash(&mut seeded(steps));
-        life(async {
+        run_process(async {
             let all = group(std::slice::from_ref(&disk), &net, &wal_options()).await;
             write(&all[0].1, "one").await;
         });
         disk.crash(&mut seeded(steps));
-        life(async {
+        run_process(async {
             let (_process, member) = start(&disk, &net, 1, wal_options()).await.unwrap();
             applied(&member, 1).await;
         });
@@ -37,7 +37,7 @@ fn a_first_start_that_a_failed_sync_ends_is_made_again_by_the_same_process() {
     let (mut again, mut ended) = (0, 0);
     for nth in 1..20 {
         let (disk, net) = (SimDisk::new(), Net::default());
-        life(async {
+        run_process(async {
             let (process, mut recovered) = Process::open(&disk, &net, 1, wal_options()).await.unwrap();
             let mut group = recovered.groups.remove(&GROUP.0).unwrap_or_default();
             disk.fail_sync(nth);
@@ -63,7 +63,7 @@ fn a_first_start_that_a_failed_sync_ends_is_made_again_by_the_same_process() {
 /// With `with_tail`, the replica was the leader and has uncommitted entries.
 fn lagging(with_tail: bool) -> (Vec<SimDisk>, usize) {
     let (disks, net) = (disks(3), Net::default());
-    let late = life(async {
+    let late = run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         write(&leader(&all), "first").await;
         for (_, member) in &all {
@@ -89,7 +89,7 @@ fn lagging(with_tail: bool) -> (Vec<SimDisk>, usize) {
         }
         for member in others() {
             applied(member, 51).await;
-            cut(member).await;
+            compact(member).await;
         }
         late.id().0 as usize - 1
     });
@@ -112,7 +112,7 @@ fn a_crash_at_any_step_of_an_install_leaves_one_that_starts() {
         let (mut before, mut after) = (0, 0);
         for steps in 0..60u64 {
             let disks: Vec<SimDisk> = base.iter().map(SimDisk::copy).collect();
-            life(async {
+            run_process(async {
                 let _all = start_all(&disks, &Net::default()).await;
                 disks[late].halt_after(steps);
                 tokio::time::sleep(Duration::from_secs(8)).await;
@@ -122,7 +122,7 @@ fn a_crash_at_any_step_of_an_install_leaves_one_that_starts() {
                 true => after += 1,
                 false => before += 1,
             }
-            life(async {
+            run_process(async {
                 let all = start_all(&disks, &Net::default()).await;
                 applied(&all[late].1, 51).await;
             });
@@ -134,18 +134,18 @@ fn a_crash_at_any_step_of_an_install_leaves_one_that_starts() {
 #[test]
 fn a_crash_at_any_step_of_replacing_a_snapshot_leaves_one_that_starts() {
     let (disks, net) = (disks(1), Net::default());
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         for n in 0..100u8 {
             write(&all[0].1, vec![b'B', 5, n]).await;
         }
-        cut(&all[0].1).await;
+        compact(&all[0].1).await;
     });
     let before = snapshots(&disks[0]);
     let mut replaced = 0;
     for steps in 0..60 {
         let disk = disks[0].copy();
-        life(async {
+        run_process(async {
             let (_process, member) = start(&disk, &net, 1, wal_options()).await.unwrap();
             until("a leader", || member.leads()).await;
             for n in 0..40u8 {
@@ -159,7 +159,7 @@ fn a_crash_at_any_step_of_replacing_a_snapshot_leaves_one_that_starts() {
         });
         disk.crash(&mut seeded(steps));
         replaced += usize::from(!snapshots(&disk).contains(&before[0]));
-        life(async {
+        run_process(async {
             let (_process, member) = start(&disk, &Net::default(), 1, wal_options()).await.unwrap();
             until("a leader", || member.leads()).await;
             applied(&member, 140).await;

@@ -26,7 +26,7 @@ pub const GROUP: PartitionId = PartitionId(7);
 pub const LIMIT: Duration = Duration::from_secs(10);
 
 /// Runs a future in a new runtime. When it completes, all remaining tasks die as in a crash.
-pub fn life<T>(future: impl Future<Output = T>) -> T {
+pub fn run_process<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(future)
 }
@@ -47,9 +47,9 @@ impl Clock for PausedClock {
 }
 
 /// Deterministic random numbers (SplitMix64).
-pub struct Counted(Mutex<u64>);
+pub struct SplitMix(Mutex<u64>);
 
-impl Entropy for Counted {
+impl Entropy for SplitMix {
     fn next_u64(&self) -> u64 {
         let mut state = self.0.lock().unwrap();
         *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -63,7 +63,7 @@ impl Entropy for Counted {
 pub fn context(seed: u64) -> NodeContext {
     NodeContext {
         clock: Arc::new(PausedClock),
-        entropy: Arc::new(Counted(Mutex::new(seed))),
+        entropy: Arc::new(SplitMix(Mutex::new(seed))),
         bounds: Bounds::default(),
     }
 }
@@ -324,14 +324,14 @@ pub async fn group(disks: &[SimDisk], net: &Net, options: &WalOptions) -> Vec<(P
 }
 
 /// Polls a condition for up to a minute of simulated time.
-pub async fn until(what: &str, mut so: impl FnMut() -> bool) {
+pub async fn until(description: &str, mut condition: impl FnMut() -> bool) {
     for _ in 0..60_000 {
-        if so() {
+        if condition() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    panic!("never came: {what}");
+    panic!("never came: {description}");
 }
 
 pub fn leader(all: &[(Process, Member)]) -> Member {
@@ -368,6 +368,6 @@ pub async fn applied(member: &Member, count: u64) {
 }
 
 pub fn seeded(seed: u64) -> impl FnMut(u64) -> u64 {
-    let entropy = Counted(Mutex::new(seed));
+    let entropy = SplitMix(Mutex::new(seed));
     move |n| entropy.next_u64() % n
 }

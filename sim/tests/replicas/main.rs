@@ -38,7 +38,7 @@ fn snapshots(disk: &SimDisk) -> Vec<String> {
 }
 
 /// Takes a snapshot and purges the log up to it.
-async fn cut(member: &Member) {
+async fn compact(member: &Member) {
     for _ in 0..1_000 {
         if member.log_size().entries == 0 {
             return;
@@ -50,10 +50,10 @@ async fn cut(member: &Member) {
 }
 
 #[test]
-fn a_follower_whose_device_is_full_refuses_entries_and_comes_back_when_there_is_room() {
+fn a_follower_with_a_full_disk_rejects_entries_and_catches_up_when_space_is_freed() {
     let (disks, net) = (disks(3), Net::default());
     let options = WalOptions { reserve_bytes: 4 << 20, ..wal_options() };
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &options).await;
         let leader = leader(&all);
         write(&leader, "one").await;
@@ -64,7 +64,7 @@ fn a_follower_whose_device_is_full_refuses_entries_and_comes_back_when_there_is_
         for n in 0..50 {
             write(&leader, bytes(&format!("while full {n}"), 10_000)).await;
         }
-        assert!(process.disk.strikes().full > 0, "the device was never full");
+        assert!(process.disk.stats().full > 0, "the device was never full");
         assert!(process.wal.stats().full);
         assert_eq!(full.trouble(), None);
         assert!(tape(full).await.count < 51, "it took everything: it refused nothing");
@@ -80,7 +80,7 @@ fn a_follower_whose_device_is_full_refuses_entries_and_comes_back_when_there_is_
 fn a_leader_whose_device_is_full_says_so_and_halts_nothing() {
     let (disks, net) = (disks(1), Net::default());
     let options = WalOptions { reserve_bytes: 2 << 20, ..wal_options() };
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &options).await;
         let (process, leader) = &all[0];
         write(leader, "one").await;
@@ -97,10 +97,10 @@ fn a_leader_whose_device_is_full_says_so_and_halts_nothing() {
 }
 
 #[test]
-fn proposals_beyond_what_the_log_may_hold_are_refused_and_appends_of_what_was_admitted_never() {
+fn excess_proposals_are_rejected_but_admitted_ones_are_always_appended() {
     let (disks, net) = (disks(3), Net::default());
     let options = WalOptions { queue_bytes: 300 << 10, ..wal_options() };
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &options).await;
         let leader = leader(&all);
         all.iter().for_each(|(process, _)| process.disk.set_delay(Duration::from_millis(2)));
@@ -133,7 +133,7 @@ fn proposals_beyond_what_the_log_may_hold_are_refused_and_appends_of_what_was_ad
 fn a_log_that_stays_at_its_maximum_refuses_and_halts_nobody() {
     let (disks, net) = (disks(3), Net::default());
     let options = WalOptions { max_live_bytes: 256 << 10, ..wal_options() };
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &options).await;
         let leader = leader(&all);
         // Nothing takes snapshots, so the log fills up.
@@ -150,7 +150,7 @@ fn a_log_that_stays_at_its_maximum_refuses_and_halts_nobody() {
         tokio::time::sleep(Duration::from_secs(2)).await;
         for (_, member) in &all {
             assert_eq!(member.trouble(), None);
-            cut(member).await;
+            compact(member).await;
         }
         write(&leader, "there is room again").await;
         for (_, member) in &all {
@@ -169,7 +169,7 @@ fn large_entries_pass_a_link_on_which_none_fits_a_heartbeat_interval() {
         max_live_bytes: 1 << 30,
         ..wal_options()
     };
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &options).await;
         let leader = leader(&all);
         let term = leader.status().term;
@@ -189,7 +189,7 @@ fn large_entries_pass_a_link_on_which_none_fits_a_heartbeat_interval() {
 #[test]
 fn a_machines_chunk_of_any_size_is_written_restored_and_sent() {
     let (disks, net) = (disks(3), Net::default());
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let leader = leader(&all);
         let (_, late) = all.iter().find(|(_, member)| !member.leads()).unwrap();
@@ -199,7 +199,7 @@ fn a_machines_chunk_of_any_size_is_written_restored_and_sent() {
         }
         for (_, member) in all.iter().filter(|(_, member)| member.id() != late.id()) {
             applied(member, 100).await;
-            cut(member).await;
+            compact(member).await;
         }
         net.cut(late.id().0, false);
         applied(late, 100).await;
@@ -209,7 +209,7 @@ fn a_machines_chunk_of_any_size_is_written_restored_and_sent() {
     for disk in &disks {
         disk.crash(&mut |_| 0);
     }
-    life(async {
+    run_process(async {
         let (_process, member) = start(&disks[0], &Net::default(), 1, wal_options()).await.unwrap();
         let tape = tape(&member).await;
         assert_eq!((tape.count, tape.mib), (100, 9));
@@ -219,7 +219,7 @@ fn a_machines_chunk_of_any_size_is_written_restored_and_sent() {
 #[test]
 fn an_interrupted_transfer_goes_on_where_it_stopped() {
     let (disks, net) = (disks(3), Net::default());
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let leader = leader(&all);
         let (_, late) = all.iter().find(|(_, member)| !member.leads()).unwrap();
@@ -227,7 +227,7 @@ fn an_interrupted_transfer_goes_on_where_it_stopped() {
         for n in 0..100u8 {
             write(&leader, vec![b'B', 40, n]).await;
         }
-        cut(&leader).await;
+        compact(&leader).await;
         let (chunks, ends) = (11, net.calls("end"));
         // Drop more responses in a row than a chunk has attempts, so that the transfer fails and restarts. A transfer
         // that restarted from the first chunk would exceed the limit below.
@@ -247,7 +247,7 @@ fn an_interrupted_transfer_goes_on_where_it_stopped() {
 #[test]
 fn a_follower_does_not_acknowledge_a_snapshot_of_entries_that_it_has_applied_but_not_synced() {
     let (disks, net) = (disks(3), Net::default());
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let leader = leader(&all);
         let (process, hung) = all.iter().find(|(_, member)| !member.leads()).unwrap();
@@ -256,7 +256,7 @@ fn a_follower_does_not_acknowledge_a_snapshot_of_entries_that_it_has_applied_but
         process.disk.set_hung(true);
         write(&leader, "two").await;
         applied(hung, 2).await;
-        cut(&leader).await;
+        compact(&leader).await;
         until("a snapshot is offered", || net.calls("begin") > 0).await;
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(leader.followers_lack(), 1, "the entry is only in the follower's memory");
@@ -270,14 +270,14 @@ fn a_follower_does_not_acknowledge_a_snapshot_of_entries_that_it_has_applied_but
 #[test]
 fn a_follower_that_loses_a_snapshot_it_has_acknowledged_does_not_halt_the_leader() {
     let (disks, net) = (disks(3), Net::default());
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let leader = leader(&all);
         let (process, late) = all.iter().find(|(_, member)| !member.leads()).unwrap();
         let node = late.id().0;
         net.cut(node, true);
         write(&leader, "one").await;
-        cut(&leader).await;
+        compact(&leader).await;
         let rolled_back = process.disk.copy();
         // Only the response to the snapshot tells the leader what the follower has.
         net.lose("heartbeat", 0, u32::MAX);
@@ -296,7 +296,7 @@ fn a_follower_that_loses_a_snapshot_it_has_acknowledged_does_not_halt_the_leader
 #[test]
 fn entries_kept_behind_a_snapshot_do_not_ask_for_another() {
     let (disks, net) = (disks(1), Net::default());
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let (process, leader) = &all[0];
         for n in 0..40 {
@@ -312,7 +312,7 @@ fn entries_kept_behind_a_snapshot_do_not_ask_for_another() {
 }
 
 /// Takes a snapshot of everything applied, and purges the entries that the bounds do not retain.
-async fn cut_within(member: &Member, lagging_max: u64) {
+async fn compact_within(member: &Member, lagging_max: u64) {
     let within = CutBounds { lagging_max, ..bounds(0, 50_000) };
     for _ in 0..1_000 {
         let covered = !member.can_snapshot();
@@ -327,16 +327,16 @@ async fn cut_within(member: &Member, lagging_max: u64) {
 
 /// Repeats [`compact_within`] until followers have had time to report their positions and Raft has finished sending to
 /// them.
-async fn let_go(member: &Member, lagging_max: u64) {
+async fn compact_repeatedly(member: &Member, lagging_max: u64) {
     for _ in 0..100 {
-        cut_within(member, lagging_max).await;
+        compact_within(member, lagging_max).await;
     }
 }
 
 #[test]
-fn a_follower_that_was_down_for_a_while_goes_on_from_the_log_and_one_that_was_for_long_holds_it_up_no_more() {
+fn the_log_is_retained_for_a_lagging_follower_only_up_to_the_limit() {
     let (disks, net) = (disks(3), Net::default());
-    life(async {
+    run_process(async {
         let mut all = group(&disks, &net, &wal_options()).await;
         let leader = leader(&all);
         write(&leader, "one").await;
@@ -348,7 +348,7 @@ fn a_follower_that_was_down_for_a_while_goes_on_from_the_log_and_one_that_was_fo
         for n in 0..80 {
             write(&leader, bytes(&n.to_string(), 10_000)).await;
             if n % 40 == 39 {
-                cut_within(&leader, 1 << 20).await;
+                compact_within(&leader, 1 << 20).await;
             }
         }
         assert_eq!(leader.replay_bytes(), 0, "what is kept lies behind the snapshot");
@@ -356,14 +356,14 @@ fn a_follower_that_was_down_for_a_while_goes_on_from_the_log_and_one_that_was_fo
         let (_process, late) = start(&disks[at], &net, at as u64 + 1, wal_options()).await.unwrap();
         applied(&late, 81).await;
         assert_eq!(net.calls("begin"), 0, "it needed no snapshot");
-        let_go(&leader, 1 << 20).await;
+        compact_repeatedly(&leader, 1 << 20).await;
         assert!(leader.log_size().bytes < 60_000, "all have it: {:?}", leader.log_size());
 
         net.cut(late.id().0, true);
         for n in 0..120 {
             write(&leader, bytes(&n.to_string(), 10_000)).await;
         }
-        let_go(&leader, 1 << 20).await;
+        compact_repeatedly(&leader, 1 << 20).await;
         assert!(leader.log_size().bytes < 60_000, "it is too far behind: {:?}", leader.log_size());
         net.cut(late.id().0, false);
         applied(&late, 201).await;
@@ -372,22 +372,22 @@ fn a_follower_that_was_down_for_a_while_goes_on_from_the_log_and_one_that_was_fo
 }
 
 #[test]
-fn a_follower_that_takes_a_snapshot_in_goes_on_from_the_log_however_many_are_taken_meanwhile() {
+fn a_follower_that_installs_a_snapshot_continues_from_the_log_despite_newer_snapshots() {
     let (disks, net) = (disks(3), Net::default());
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let leader = leader(&all);
         let (_, late) = all.iter().find(|(_, member)| !member.leads()).unwrap();
         net.cut(late.id().0, true);
         write(&leader, vec![b'B', 9]).await;
-        cut(&leader).await;
+        compact(&leader).await;
         // 9 MiB take 6 s.
         net.set_speed(Some(3 << 19));
         net.cut(late.id().0, false);
         until("the transfer to begin", || net.calls("chunk") > 0).await;
         for n in 0..10 {
             write(&leader, bytes(&n.to_string(), 40_000)).await;
-            cut_within(&leader, 1 << 20).await;
+            compact_within(&leader, 1 << 20).await;
         }
         assert_eq!(net.calls("end"), 0, "it is still on its way");
         net.set_speed(None);
@@ -397,9 +397,9 @@ fn a_follower_that_takes_a_snapshot_in_goes_on_from_the_log_however_many_are_tak
 }
 
 #[test]
-fn a_quiet_group_lets_all_of_its_log_go_when_the_nodes_log_is_pressed() {
+fn an_idle_group_purges_its_entire_log_when_the_wal_needs_space() {
     let (disks, net) = (disks(1), Net::default());
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let (_, leader) = &all[0];
         for n in 0..40 {
@@ -420,17 +420,17 @@ fn a_quiet_group_lets_all_of_its_log_go_when_the_nodes_log_is_pressed() {
 }
 
 #[test]
-fn a_snapshot_that_finds_the_device_full_is_given_up_and_halts_nothing() {
+fn a_snapshot_on_a_full_disk_is_aborted_and_halts_nothing() {
     let (disks, net) = (disks(1), Net::default());
     let options = WalOptions { reserve_bytes: 2 << 20, ..wal_options() };
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &options).await;
         let (process, leader) = &all[0];
         write(leader, vec![b'B', 8]).await;
         process.disk.set_capacity(Some(process.disk.used() + (5 << 20)));
         leader.cut_log(bounds(0, u64::MAX)).await;
         assert!(leader.can_snapshot());
-        until("a full device", || process.disk.strikes().full > 0).await;
+        until("a full device", || process.disk.stats().full > 0).await;
         until("a pause", || !leader.can_snapshot()).await;
         write(leader, "the group goes on").await;
         assert_eq!(leader.trouble(), None);
@@ -448,33 +448,33 @@ fn a_snapshot_that_finds_the_device_full_is_given_up_and_halts_nothing() {
 #[test]
 fn what_the_last_snapshot_wrote_is_known_after_an_install_and_after_a_start() {
     let (disks, net) = (disks(3), Net::default());
-    let whole = (5 << 20) + 17;
-    life(async {
+    let complete = (5 << 20) + 17;
+    run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let leader = leader(&all);
         let (_, late) = all.iter().find(|(_, member)| !member.leads()).unwrap();
         net.cut(late.id().0, true);
         write(&leader, vec![b'B', 5]).await;
-        cut(&leader).await;
-        assert_eq!(leader.snapshot_written(), whole);
+        compact(&leader).await;
+        assert_eq!(leader.snapshot_written(), complete);
         assert_eq!(late.snapshot_written(), 0, "it has none");
         net.cut(late.id().0, false);
         applied(late, 1).await;
-        assert_eq!(late.snapshot_written(), whole);
+        assert_eq!(late.snapshot_written(), complete);
     });
-    life(async {
+    run_process(async {
         for (disk, node) in disks.iter().zip(1..) {
             let (_process, member) = start(disk, &Net::default(), node, wal_options()).await.unwrap();
             let taken = !snapshots(disk).is_empty();
-            assert_eq!(member.snapshot_written(), if taken { whole } else { 0 });
+            assert_eq!(member.snapshot_written(), if taken { complete } else { 0 });
         }
     });
 }
 
 #[test]
-fn a_replica_whose_log_is_lost_or_of_another_life_does_not_start() {
+fn a_replica_whose_log_is_lost_or_belongs_to_another_replica_does_not_start() {
     let (disks, net) = (disks(1), Net::default());
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         for n in 0..50 {
             write(&all[0].1, n.to_string()).await;
@@ -482,42 +482,42 @@ fn a_replica_whose_log_is_lost_or_of_another_life_does_not_start() {
     });
     let lost = |with_snapshot: bool| {
         let disk = disks[0].copy();
-        life(async {
+        run_process(async {
             if with_snapshot {
                 let (_process, member) = start(&disk, &net, 1, wal_options()).await.unwrap();
                 until("a leader", || member.leads()).await;
                 applied(&member, 50).await;
-                cut(&member).await;
+                compact(&member).await;
             }
             let (process, recovered) = Process::open(&disk, &net, 1, wal_options()).await.unwrap();
             assert!(recovered.groups.contains_key(&GROUP.0));
             process.wal.forget(GROUP.0).await.unwrap();
             process.wal.close().await.unwrap();
         });
-        life(async { start(&disk, &net, 1, wal_options()).await.err().unwrap().to_string() })
+        run_process(async { start(&disk, &net, 1, wal_options()).await.err().unwrap().to_string() })
     };
     for with_snapshot in [false, true] {
         let refused = lost(with_snapshot);
         assert!(refused.contains("the write-ahead log has no record of it"), "{refused}");
     }
-    let other = life(async {
+    let other = run_process(async {
         let (process, recovered) = Process::open(&disks[0].copy(), &net, 1, wal_options()).await.unwrap();
         process.start(2, recovered).await.err().unwrap().to_string()
     });
     assert!(other.contains("the files belong to replica 1"), "{other}");
 
     let disk = disks[0].copy();
-    life(async {
+    run_process(async {
         let (_process, member) = start(&disk, &net, 1, wal_options()).await.unwrap();
         until("a leader", || member.leads()).await;
         applied(&member, 50).await;
-        cut(&member).await;
+        compact(&member).await;
         drop(member);
         for name in disk.paths().into_iter().filter(|path| path.starts_with("snapshots") && path.ends_with("manifest"))
         {
             disk.remove(name.parent().unwrap()).await.unwrap();
         }
     });
-    let gone = life(async { start(&disk, &net, 1, wal_options()).await.err().unwrap().to_string() });
+    let gone = run_process(async { start(&disk, &net, 1, wal_options()).await.err().unwrap().to_string() });
     assert!(gone.contains("the log begins after") || gone.contains("its log begins after"), "{gone}");
 }

@@ -25,7 +25,7 @@ async fn restart(process: Process, member: Member, net: &Net, node: u64) -> (Pro
 fn heartbeats_that_are_answered_after_their_interval_count_only_with_slack() {
     let disks: Vec<SimDisk> = (0..3).map(|_| SimDisk::new()).collect();
     let net = Net::default();
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let (leader, timing) = (leader(&all), all[0].0.env.timing);
         let set_slack = |slack| all.iter().for_each(|(process, _)| process.env.couriers.set_slack(slack));
@@ -44,7 +44,7 @@ fn heartbeats_that_are_answered_after_their_interval_count_only_with_slack() {
 fn appends_stand_for_heartbeats_while_they_come() {
     let disks: Vec<SimDisk> = (0..3).map(|_| SimDisk::new()).collect();
     let net = Net::default();
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let leader = leader(&all);
         write(&leader, "first").await;
@@ -64,21 +64,21 @@ fn appends_stand_for_heartbeats_while_they_come() {
 fn a_leader_that_has_just_been_elected_takes_two_commands_in_their_order_with_one_append() {
     let disks: Vec<SimDisk> = (0..3).map(|_| SimDisk::new()).collect();
     let net = Net::default();
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
-        let heir = all.iter().map(|(_, member)| member).find(|member| !member.leads()).unwrap();
+        let successor = all.iter().map(|(_, member)| member).find(|member| !member.leads()).unwrap();
         pause(100).await;
         net.set_speed(Some(10_000));
-        assert!(leader(&all).transfer_leader(heir.id()).await);
-        until("it is elected", || heir.leads()).await;
-        assert_eq!(heir.standing().quorum_age, None, "Raft would refuse a proposal");
-        heir.propose("first".into(), LIMIT).await.unwrap();
+        assert!(leader(&all).transfer_leader(successor.id()).await);
+        until("it is elected", || successor.leads()).await;
+        assert_eq!(successor.standing().quorum_age, None, "Raft would refuse a proposal");
+        successor.propose("first".into(), LIMIT).await.unwrap();
         pause(100).await;
         let before = net.calls("append");
-        heir.propose_behind(Some("a".into()), "b".into(), LIMIT).await.unwrap();
+        successor.propose_behind(Some("a".into()), "b".into(), LIMIT).await.unwrap();
         assert_eq!(net.calls("append") - before, 2, "one for each follower");
         let sum = b"firstab".iter().fold(0, |sum, byte| sum * 31 + u64::from(*byte));
-        assert_eq!(heir.ask_machine(|tape: &Tape| (tape.count, tape.sum)).await.unwrap(), (3, sum));
+        assert_eq!(successor.ask_machine(|tape: &Tape| (tape.count, tape.sum)).await.unwrap(), (3, sum));
     });
 }
 
@@ -86,7 +86,7 @@ fn a_leader_that_has_just_been_elected_takes_two_commands_in_their_order_with_on
 fn a_replica_that_started_a_moment_ago_grants_no_vote_and_does_not_campaign() {
     let disks: Vec<SimDisk> = (0..3).map(|_| SimDisk::new()).collect();
     let net = Net::default();
-    life(async {
+    run_process(async {
         let mut all = group(&disks, &net, &wal_options()).await;
         write(&leader(&all), "one").await;
         let at = all.iter().position(|(_, member)| member.leads()).unwrap();
@@ -114,7 +114,7 @@ fn a_command_that_panics_or_cannot_be_read_halts_that_group_loudly_and_nothing_e
     for poison in ["PANIC", "UNREADABLE"] {
         let net = Net::default();
         let disk = SimDisk::new();
-        life(async {
+        run_process(async {
             let all = group(std::slice::from_ref(&disk), &net, &wal_options()).await;
             let (process, member) = &all[0];
             write(member, "one").await;
@@ -130,7 +130,7 @@ fn a_command_that_panics_or_cannot_be_read_halts_that_group_loudly_and_nothing_e
 fn leadership_goes_to_a_voter_that_has_caught_up_and_to_no_other() {
     let disks: Vec<SimDisk> = (0..3).map(|_| SimDisk::new()).collect();
     let net = Net::default();
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let old = leader(&all);
         let (_, to) = all.iter().find(|(_, member)| !member.leads()).unwrap();
@@ -155,7 +155,7 @@ fn leadership_goes_to_a_voter_that_has_caught_up_and_to_no_other() {
 fn a_transfer_whose_target_dies_costs_an_election_and_no_more() {
     let disks: Vec<SimDisk> = (0..3).map(|_| SimDisk::new()).collect();
     let net = Net::default();
-    life(async {
+    run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let old = leader(&all);
         write(&old, "one").await;

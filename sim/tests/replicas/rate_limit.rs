@@ -10,7 +10,7 @@ use stoa_raft::wal::RecoveredGroup;
 use stoa_raft::{CutBounds, Replica};
 
 use super::harness::*;
-use super::{bytes, cut, disks};
+use super::{bytes, compact, disks};
 
 const MIB: u64 = 1 << 20;
 
@@ -59,7 +59,7 @@ impl Nodes {
 impl Move {
     async fn with_snapshot(self, mib: u8) -> Self {
         write(&self.leader, vec![b'B', mib]).await;
-        cut(&self.leader).await;
+        compact(&self.leader).await;
         self
     }
 
@@ -98,7 +98,7 @@ async fn copy(moves: &[Move]) {
 #[test]
 fn snapshots_and_logs_of_all_groups_share_the_senders_limit() {
     for (limit, seconds) in [(MIB, 12.5..14.5), (0, 0.0..1.0)] {
-        life(async {
+        run_process(async {
             let nodes = Nodes::new(&[limit, 0, 0]).await;
             let moves =
                 [nodes.group(7, 1, 2).await.with_snapshot(9).await, nodes.group(8, 1, 3).await.with_log(4).await];
@@ -111,7 +111,7 @@ fn snapshots_and_logs_of_all_groups_share_the_senders_limit() {
 
 #[test]
 fn all_senders_share_the_receivers_limit() {
-    life(async {
+    run_process(async {
         let nodes = Nodes::new(&[100 * MIB, 100 * MIB, MIB]).await;
         let moves = [nodes.group(7, 1, 3).await.with_snapshot(9).await, nodes.group(8, 2, 3).await.with_log(4).await];
         assert_takes(12.0..14.5, copy(&moves)).await;
@@ -121,7 +121,7 @@ fn all_senders_share_the_receivers_limit() {
 
 #[test]
 fn timer_granularity_does_not_lower_a_high_limit() {
-    life(async {
+    run_process(async {
         let nodes = Nodes::new(&[100 * MIB; 2]).await;
         assert_takes(0.38..0.48, copy(&[nodes.group(7, 1, 2).await.with_snapshot(40).await])).await;
     });
@@ -129,7 +129,7 @@ fn timer_granularity_does_not_lower_a_high_limit() {
 
 #[test]
 fn older_nodes_get_whole_chunks_at_the_senders_limit() {
-    life(async {
+    run_process(async {
         let nodes = Nodes::without_flow_control(&[MIB, 0]).await;
         assert_takes(7.5..9.5, copy(&[nodes.group(7, 1, 2).await.with_snapshot(9).await])).await;
         assert_eq!(["slice", "reserve", "chunk"].map(|call| nodes.net.calls(call)), [0, 0, 4]);
@@ -140,7 +140,7 @@ fn older_nodes_get_whole_chunks_at_the_senders_limit() {
 fn a_transfer_survives_lost_answers_to_slices_and_reservations() {
     // Inside a chunk, at its end, and often enough to restart the transfer.
     for (skip, lost) in [(5, 2), (63, 2), (70, 12)] {
-        life(async {
+        run_process(async {
             let nodes = Nodes::new(&[MIB; 2]).await;
             nodes.net.lose("slice", skip, lost);
             nodes.net.lose("reserve", 3, 2);
@@ -152,7 +152,7 @@ fn a_transfer_survives_lost_answers_to_slices_and_reservations() {
 
 #[test]
 fn a_learner_catches_up_with_writes_above_the_limit_and_the_log_stays_bounded() {
-    life(async {
+    run_process(async {
         let nodes = Nodes::new(&[MIB; 2]).await;
         let moved = nodes.group(7, 1, 2).await.with_snapshot(12).await;
         let bounds = CutBounds { after_max: 2 * MIB, kept_max: 0, lagging_max: 4 * MIB };
@@ -171,7 +171,7 @@ fn a_learner_catches_up_with_writes_above_the_limit_and_the_log_stays_bounded() 
 
 #[test]
 fn promotion_ends_a_learners_wait() {
-    life(async {
+    run_process(async {
         let nodes = Nodes::new(&[1 << 10; 2]).await;
         let moved = nodes.group(7, 1, 2).await.with_log(2).await;
         moved.drive(MoveStage::Adding).await;
@@ -184,7 +184,7 @@ fn promotion_ends_a_learners_wait() {
 
 #[test]
 fn voters_replicate_and_recover_without_the_limit() {
-    life(async {
+    run_process(async {
         let net = Net::default();
         let all = group(&disks(3), &net, &wal_options()).await;
         for (process, _) in &all {
@@ -199,7 +199,7 @@ fn voters_replicate_and_recover_without_the_limit() {
             }
         };
         assert_takes(0.0..0.5, writes).await;
-        cut(&leader).await;
+        compact(&leader).await;
         net.cut(late.id().0, false);
         assert_takes(0.0..5.0, applied(late, 20)).await;
         assert_eq!(["slice", "reserve", "chunk"].map(|call| net.calls(call)), [0, 0, 4]);

@@ -18,18 +18,18 @@ use stoa_protocol::message::{ANSWER, Kind, WriteAnswer, WriteRequest, decode_req
 use stoa_raft::{Promise, RaftAnswer, RaftCall, RaftTiming, Standing, open_bundle, open_envelope, open_message};
 use tokio::time::Instant;
 
-use crate::checkers::Broken;
+use crate::checkers::Violation;
 use crate::checkers::bounds::HighWater;
 use crate::checkers::catalog_monotonicity::Catalogs;
 use crate::checkers::committed::Committed;
 use crate::checkers::deltas::Deltas;
 use crate::checkers::election_safety::ElectionSafety;
 use crate::checkers::log_matching::LogMatching;
-use crate::checkers::metadata_agreement::RootStates;
+use crate::checkers::metadata_agreement::MetadataAgreement;
 use crate::checkers::progress::Progress;
 use crate::checkers::quorum_intersection::{self, Memberships};
 use crate::checkers::replica_ids::ReplicaIds;
-use crate::checkers::single_vote::OneVote;
+use crate::checkers::single_vote::SingleVote;
 use crate::checkers::{
     atomic_changes, disk_rollback, durable_promises, durable_quorum, leader_completeness, purged, single_move,
     versions, voter_sets,
@@ -40,7 +40,7 @@ use crate::environment::disk::SimDisk;
 use crate::environment::trace::Trace;
 use crate::model::by_row::ByRow;
 use crate::storage::disk_log::{DiskLog, GroupLog};
-use crate::storage::frames::{Frame, LogId, Said, Vote};
+use crate::storage::frames::{Frame, FrameBody, LogId, Vote};
 use erased::ErasedLogs;
 
 /// The maximum number of violations per checker and run. Later ones usually follow from the first.
@@ -54,7 +54,7 @@ pub struct Observer {
 
 /// How much the replication checkers have checked. Tests use it to show that they were exercised.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Judged {
+pub struct CheckCounts {
     /// Distinct log entries that became durable.
     pub entries: u64,
     /// Terms that had a leader, over all Raft groups.
@@ -64,7 +64,7 @@ pub struct Judged {
     /// Granted votes and acknowledged appends or snapshots.
     pub promises: u64,
     /// Comparisons of cluster metadata between nodes.
-    pub root_states: u64,
+    pub metadata: u64,
     /// Snapshots with deltas.
     pub deltas: u64,
     /// Snapshots that merged deltas of their predecessor.
@@ -73,11 +73,11 @@ pub struct Judged {
 
 struct Inner {
     lease: Option<Duration>,
-    nodes: BTreeMap<u64, Eye>,
-    judges: Judges,
-    judged: Judged,
+    nodes: BTreeMap<u64, WatchedDisk>,
+    checkers: Checkers,
+    check_counts: CheckCounts,
     /// Nodes whose disks were rolled back.
-    old: BTreeSet<u64>,
+    rolled_back: BTreeSet<u64>,
     known: Known,
 }
 
@@ -93,7 +93,7 @@ pub struct Known {
 }
 
 /// One node's disk and the log that was read from it.
-struct Eye {
+struct WatchedDisk {
     disk: SimDisk,
     log: DiskLog,
     /// When the previous disk was lost, and what it held.
@@ -103,18 +103,18 @@ struct Eye {
 /// A disk can be lost after a quorum has stored an entry but before the client gets the response. Its content therefore
 /// still counts for this long. It also counts for writes that were already in progress, because a suspended leader can
 /// respond much later.
-const LOST_COUNTS: Duration = Duration::from_secs(1);
+const LOST_DISK_GRACE: Duration = Duration::from_secs(1);
 
-struct Judges {
+struct Checkers {
     trace: Trace,
     election_safety: ElectionSafety,
-    one_vote: OneVote,
+    single_vote: SingleVote,
     log_matching: LogMatching,
     committed: Committed,
     memberships: Memberships,
     replica_ids: ReplicaIds,
     progress: Progress,
-    root_states: RootStates,
+    metadata: MetadataAgreement,
     catalogs: Catalogs,
     deltas: Deltas,
     high_water: HighWater,
@@ -123,101 +123,101 @@ struct Judges {
     /// The index up to which each Raft group of the current node was purged since its disk was last read. A group that
     /// was erased in the same sync is left out, because it needs no snapshot.
     purges: BTreeMap<u64, u64>,
-    broken: Vec<Broken>,
+    violations: Vec<Violation>,
 }
 
-impl Judges {
+impl Checkers {
     fn new(trace: Trace) -> Self {
         Self {
             trace,
             election_safety: ElectionSafety::default(),
-            one_vote: OneVote::default(),
+            single_vote: SingleVote::default(),
             log_matching: LogMatching::default(),
             committed: Committed::default(),
             memberships: Memberships::default(),
             replica_ids: ReplicaIds::default(),
             progress: Progress::default(),
-            root_states: RootStates::default(),
+            metadata: MetadataAgreement::default(),
             catalogs: Catalogs::default(),
             deltas: Deltas::default(),
             high_water: HighWater::default(),
             by_row: ByRow::default(),
             erased: ErasedLogs::default(),
             purges: BTreeMap::new(),
-            broken: Vec::new(),
+            violations: Vec::new(),
         }
     }
 
-    fn report(&mut self, judge: &'static str, what: Option<String>) {
-        let Some(what) = what else { return };
-        if self.broken.iter().filter(|broken| broken.judge == judge).count() < REPORTS_MAX {
-            self.trace.note(format_args!("broken, {judge}: {what}"));
-            self.broken.push(Broken { judge, what });
+    fn report(&mut self, checker: &'static str, message: Option<String>) {
+        let Some(message) = message else { return };
+        if self.violations.iter().filter(|violation| violation.checker == checker).count() < REPORTS_MAX {
+            self.trace.note(format_args!("broken, {checker}: {message}"));
+            self.violations.push(Violation { checker, message });
         }
     }
 
     /// Checks a frame that has become durable on `node`. `before` is the previous durable state of its Raft group.
     fn frame(&mut self, node: u64, before: &GroupLog, frame: &Frame) {
         let group = frame.group;
-        match &frame.said {
-            Said::Entry { moved: true, .. } => {}
-            Said::Entry { term, hash, members, by_row, .. } => {
+        match &frame.body {
+            FrameBody::Entry { moved: true, .. } => {}
+            FrameBody::Entry { term, hash, members, by_row, .. } => {
                 self.by_row.note(by_row);
                 let previous = frame.index.checked_sub(1).and_then(|index| before.term_at(index));
-                let broken = self.log_matching.judge(node, group, (frame.index, *term), *hash, previous);
-                self.report("logs match", broken);
+                let violation = self.log_matching.check(node, group, (frame.index, *term), *hash, previous);
+                self.report("logs match", violation);
                 if let Some(members) = members {
-                    let broken = self.memberships.judge_next(group, frame.index, members, before, &self.committed);
+                    let violation = self.memberships.check_next(group, frame.index, members, before, &self.committed);
                     self.memberships.note(group, frame.index, *term, members);
-                    self.report("one voting majority", broken);
-                    let broken = self.replica_ids.judge_members(group, members);
-                    self.report("a replica id is one replica", broken);
+                    self.report("one voting majority", violation);
+                    let violation = self.replica_ids.check_members(group, members);
+                    self.report("a replica id is one replica", violation);
                     let zone_of = |node| Some(crate::cluster::world::zone(node));
-                    let broken = voter_sets::judge_entry(group, members, zone_of);
-                    self.report("a voter in each of three zones", broken);
+                    let violation = voter_sets::check_entry(group, members, zone_of);
+                    self.report("a voter in each of three zones", violation);
                 }
             }
-            Said::Vote(vote) => self.vote(node, group, *vote, before),
-            Said::Committed(upto) => {
-                let broken = self.committed.judge(node, group, *upto, before);
-                self.report("committed entries stay", broken);
+            FrameBody::Vote(vote) => self.vote(node, group, *vote, before),
+            FrameBody::Committed(upto) => {
+                let violation = self.committed.check(node, group, *upto, before);
+                self.report("committed entries stay", violation);
             }
-            Said::Truncate(keep) => {
-                let broken = self.committed.judge_cut(node, group, keep.map_or(0, |keep| keep + 1), before);
-                self.report("committed entries stay", broken);
+            FrameBody::Truncate(keep) => {
+                let violation = self.committed.check_truncation(node, group, keep.map_or(0, |keep| keep + 1), before);
+                self.report("committed entries stay", violation);
             }
-            Said::Forget => {
+            FrameBody::Forget => {
                 self.erased.note_erased(group, node, before);
-                self.one_vote.forget(node, group);
+                self.single_vote.forget(node, group);
                 self.committed.forget(node, group);
                 self.purges.remove(&group);
             }
-            Said::Purge(upto) => {
+            FrameBody::Purge(upto) => {
                 self.purges.insert(group, frame.index);
                 // Purged entries were applied, so they are committed, unless a snapshot from a different log replaced
                 // them.
                 if before.term_at(upto.index) == Some(upto.term) {
-                    let broken = self.committed.judge(node, group, *upto, before);
-                    self.report("committed entries stay", broken);
+                    let violation = self.committed.check(node, group, *upto, before);
+                    self.report("committed entries stay", violation);
                 }
             }
-            Said::Segment { .. } | Said::HardState { .. } | Said::Mark => {}
+            FrameBody::Segment { .. } | FrameBody::HardState { .. } | FrameBody::Mark => {}
         }
     }
 
     fn vote(&mut self, node: u64, group: u64, vote: Vote, before: &GroupLog) {
-        let broken = self.one_vote.judge(node, group, vote);
-        self.report("one vote a term", broken);
+        let violation = self.single_vote.check(node, group, vote);
+        self.report("one vote a term", violation);
         if !vote.committed {
             return;
         }
-        let broken = self.election_safety.judge(node, group, vote.term, vote.candidate);
-        self.report("one leader a term", broken);
+        let violation = self.election_safety.check(node, group, vote.term, vote.candidate);
+        self.report("one leader a term", violation);
         // If this replica is the leader, the log that it was elected with is already durable. The vote may instead name
         // an earlier replica of the same node.
-        if self.one_vote.replica(node, group) == Some(vote.candidate) {
-            let broken = leader_completeness::judge(node, group, vote.term, before, &self.committed);
-            self.report("a leader has what was committed", broken);
+        if self.single_vote.replica(node, group) == Some(vote.candidate) {
+            let violation = leader_completeness::check(node, group, vote.term, before, &self.committed);
+            self.report("a leader has what was committed", violation);
         }
     }
 }
@@ -228,9 +228,9 @@ impl Observer {
         let inner = Inner {
             lease: Some(timing.lease_read_age_max()),
             nodes: BTreeMap::new(),
-            judges: Judges::new(trace),
-            judged: Judged::default(),
-            old: BTreeSet::new(),
+            checkers: Checkers::new(trace),
+            check_counts: CheckCounts::default(),
+            rolled_back: BTreeSet::new(),
             known: Known::default(),
         };
         Self { inner: Arc::new(Mutex::new(inner)) }
@@ -250,30 +250,30 @@ impl Observer {
         });
         let mut inner = self.lock();
         inner.refresh_one(node);
-        let lost = inner.nodes.remove(&node).map(|eye| (now(), eye.log));
-        inner.nodes.insert(node, Eye { disk, log: DiskLog::default(), lost });
-        inner.old.remove(&node);
+        let lost = inner.nodes.remove(&node).map(|watched| (now(), watched.log));
+        inner.nodes.insert(node, WatchedDisk { disk, log: DiskLog::default(), lost });
+        inner.rolled_back.remove(&node);
         // The new disk will hold different replicas.
-        inner.judges.one_vote.forget_all(node);
-        inner.judges.committed.forget_all(node);
+        inner.checkers.single_vote.forget_all(node);
+        inner.checkers.committed.forget_all(node);
     }
 
     /// Records that the node's disk was rolled back, and that its peers know of data that it lacks.
-    pub fn is_old(&self, node: u64) {
-        self.lock().old.insert(node);
+    pub fn mark_rolled_back(&self, node: u64) {
+        self.lock().rolled_back.insert(node);
     }
 
     /// Records that the content of the node's disk is about to be replaced.
     pub fn lose(&self, node: u64) {
         let mut inner = self.lock();
         inner.refresh_one(node);
-        if let Some(eye) = inner.nodes.get_mut(&node) {
-            eye.lost = Some((now(), eye.log.clone()));
+        if let Some(watched) = inner.nodes.get_mut(&node) {
+            watched.lost = Some((now(), watched.log.clone()));
         }
     }
 
     /// Checks a response that `node` is sending now, to a request that it got at `received`.
-    pub fn answered(&self, node: u64, received: Instant, request: &Bytes, answer: &Bytes) {
+    pub fn on_response(&self, node: u64, received: Instant, request: &Bytes, answer: &Bytes) {
         const KIND_AT: usize = 6;
         let Some(kind) = answer.get(KIND_AT..KIND_AT + 2) else { return };
         let kind = u16::from_le_bytes([kind[0], kind[1]]);
@@ -293,7 +293,7 @@ impl Observer {
     pub fn is_damaged(&self, node: u64) -> bool {
         let mut inner = self.lock();
         inner.refresh_one(node);
-        inner.nodes.get(&node).is_some_and(|eye| eye.log.is_damaged())
+        inner.nodes.get(&node).is_some_and(|watched| watched.log.is_damaged())
     }
 
     /// What the nodes knew of the cluster metadata at the last sample.
@@ -303,39 +303,39 @@ impl Observer {
 
     /// A live view of the events that were logged under the rule before cluster version 5.
     pub fn by_row(&self) -> ByRow {
-        self.lock().judges.by_row.clone()
+        self.lock().checkers.by_row.clone()
     }
 
     /// Samples the disks, metadata and replica status of all machines, and checks them.
-    pub fn look(&self, machines: &[Machine]) {
+    pub fn sample(&self, machines: &[Machine]) {
         let mut inner = self.lock();
         inner.refresh();
         let mut leaders: BTreeMap<u64, Vec<(u64, u64, Duration)>> = BTreeMap::new();
         let cluster = machines.iter().filter_map(|machine| Some(machine.node()?.state().cluster_version)).max();
-        let cluster = cluster.unwrap_or_default().max(inner.judges.deltas.version);
+        let cluster = cluster.unwrap_or_default().max(inner.checkers.deltas.version);
         for machine in machines {
             let Some(node) = machine.node() else { continue };
             let id = machine.id();
-            let judges = &mut inner.judges;
-            judges.erased.note_metadata(node.state());
-            let broken = judges.root_states.judge(id, &node.state());
-            judges.report("equal root states at equal versions", broken);
-            judges.report("one move of a partition at a time", single_move::judge(id, &node.state()));
-            judges.report("a change is whole", atomic_changes::judge(id, &node.state()));
-            judges.report("versions interoperate", versions::judge(id, machine.speaks(), cluster));
-            let broken = judges.catalogs.judge(id, machine.life(), &node.state());
-            judges.report("what a node has of the catalog only grows", broken);
-            let broken = judges.high_water.judge(&format!("node {id}"), &node.bounds());
-            judges.report("what is bounded stays in its bounds", broken);
+            let checkers = &mut inner.checkers;
+            checkers.erased.note_metadata(node.state());
+            let violation = checkers.metadata.check(id, &node.state());
+            checkers.report("equal root states at equal versions", violation);
+            checkers.report("one move of a partition at a time", single_move::check(id, &node.state()));
+            checkers.report("a change is whole", atomic_changes::check(id, &node.state()));
+            checkers.report("versions interoperate", versions::check(id, machine.max_version(), cluster));
+            let violation = checkers.catalogs.check(id, machine.start_count(), &node.state());
+            checkers.report("what a node has of the catalog only grows", violation);
+            let violation = checkers.high_water.check(&format!("node {id}"), &node.bounds());
+            checkers.report("what is bounded stays in its bounds", violation);
             let incarnation = node.info().incarnation;
             let trouble = node.root_replica().and_then(|root| root.trouble());
-            judges.report("versions interoperate", trouble.and_then(|why| versions::judge_trouble(id, &why)));
+            checkers.report("versions interoperate", trouble.and_then(|reason| versions::check_failure(id, &reason)));
             let partitions = node.all_hosted();
             let partitions = partitions.iter().filter(|hosted| hosted.replica.trouble().is_none());
             let root = node.root_replica().filter(|root| root.trouble().is_none());
             let standings = partitions.map(|hosted| hosted.replica.standing()).chain(root.map(|root| root.standing()));
             for standing in standings {
-                judges.standing(id, machine.life(), incarnation, &standing);
+                checkers.check_status(id, machine.start_count(), incarnation, &standing);
                 if let Some(age) = standing.quorum_age.filter(|_| standing.leads) {
                     leaders.entry(standing.partition.0).or_default().push((standing.replica.0, id, age));
                 }
@@ -346,43 +346,43 @@ impl Observer {
             .filter(|machine| !machine.is_off())
             .map(|machine| Some(machine.node()?.state().map.version));
         let version = versions.collect::<Option<Vec<MapVersion>>>().and_then(|versions| versions.into_iter().min());
-        let lives = machines.iter().map(Machine::life).sum();
+        let lives = machines.iter().map(Machine::start_count).sum();
         inner.known = Known { looks: inner.known.looks + 1, version, lives };
         if let Some(lease) = inner.lease {
             for (group, leaders) in leaders {
-                let broken = quorum_intersection::judge_leaders(group, &leaders, lease);
-                inner.judges.report("one voting majority", broken);
+                let violation = quorum_intersection::check_leaders(group, &leaders, lease);
+                inner.checkers.report("one voting majority", violation);
             }
         }
     }
 
     /// Checks the bounded resources of a node or client.
-    pub fn judge_bounds(&self, whose: &str, table: &[Bounded]) {
-        let judges = &mut self.lock().judges;
-        let broken = judges.high_water.judge(whose, table);
-        judges.report("what is bounded stays in its bounds", broken);
+    pub fn check_bounds(&self, owner: &str, table: &[Bounded]) {
+        let checkers = &mut self.lock().checkers;
+        let violation = checkers.high_water.check(owner, table);
+        checkers.report("what is bounded stays in its bounds", violation);
     }
 
     /// The high-water marks of all bounded resources.
     pub fn high_water(&self) -> HighWater {
-        self.lock().judges.high_water.clone()
+        self.lock().checkers.high_water.clone()
     }
 
     /// Removes and returns the violations found so far.
-    pub fn take_broken(&self) -> Vec<Broken> {
-        std::mem::take(&mut self.lock().judges.broken)
+    pub fn take_violations(&self) -> Vec<Violation> {
+        std::mem::take(&mut self.lock().checkers.violations)
     }
 
     /// How much has been checked so far.
-    pub fn judged(&self) -> Judged {
+    pub fn check_counts(&self) -> CheckCounts {
         let inner = self.lock();
-        Judged {
-            entries: inner.judges.log_matching.entries(),
-            elections: inner.judges.election_safety.elections(),
-            root_states: inner.judges.root_states.compared,
-            deltas: inner.judges.deltas.added_up,
-            merges: inner.judges.deltas.merges,
-            ..inner.judged
+        CheckCounts {
+            entries: inner.checkers.log_matching.entries(),
+            elections: inner.checkers.election_safety.elections(),
+            metadata: inner.checkers.metadata.compared,
+            deltas: inner.checkers.deltas.added_up,
+            merges: inner.checkers.deltas.merges,
+            ..inner.check_counts
         }
     }
 
@@ -392,7 +392,7 @@ impl Observer {
         let Ok(answer) = WriteAnswer::from_bytes(&answer) else { return };
         let mut inner = self.lock();
         inner.refresh();
-        inner.judge_acknowledged(node, received, request.partition.0, answer.index.0);
+        inner.check_acknowledged(node, received, request.partition.0, answer.index.0);
     }
 
     fn promised(&self, node: u64, request: &Bytes, answer: &Bytes) {
@@ -408,15 +408,16 @@ impl Observer {
         let group = envelope.partition.0;
         let mut inner = self.lock();
         inner.refresh_one(node);
-        inner.judged.promises += 1;
-        let Inner { nodes, judges, old, .. } = &mut *inner;
-        judges.report("an old disk answers for nothing", disk_rollback::judge(node, group, promise, old));
-        let Some(eye) = nodes.get(&node) else { return };
-        let broken = durable_promises::judge(node, group, promise, eye.log.group(group));
-        judges.report("a promise is durable first", broken);
+        inner.check_counts.promises += 1;
+        let Inner { nodes, checkers, rolled_back, .. } = &mut *inner;
+        checkers.report("an old disk answers for nothing", disk_rollback::check(node, group, promise, rolled_back));
+        let Some(watched) = nodes.get(&node) else { return };
+        let violation = durable_promises::check(node, group, promise, watched.log.group(group));
+        checkers.report("a promise is durable first", violation);
         if let Promise::Vote { term, candidate } = promise {
-            let broken = judges.one_vote.judge(node, group, Vote { term, candidate: candidate.0, committed: false });
-            judges.report("one vote a term", broken);
+            let violation =
+                checkers.single_vote.check(node, group, Vote { term, candidate: candidate.0, committed: false });
+            checkers.report("one vote a term", violation);
         }
     }
 
@@ -425,16 +426,16 @@ impl Observer {
     }
 }
 
-impl Judges {
-    fn standing(&mut self, node: u64, life: u64, incarnation: u64, standing: &Standing) {
+impl Checkers {
+    fn check_status(&mut self, node: u64, start_count: u64, incarnation: u64, standing: &Standing) {
         let (group, replica) = (standing.partition.0, standing.replica.0);
-        let broken = self.replica_ids.judge(group, replica, node, incarnation);
-        self.report("a replica id is one replica", broken);
-        let broken = self.progress.judge(node, life, standing);
-        self.report("progress goes one way", broken);
+        let violation = self.replica_ids.check(group, replica, node, incarnation);
+        self.report("a replica id is one replica", violation);
+        let violation = self.progress.check(node, start_count, standing);
+        self.report("progress goes one way", violation);
         if standing.leads {
-            let broken = self.election_safety.judge(node, group, standing.term, replica);
-            self.report("one leader a term", broken);
+            let violation = self.election_safety.check(node, group, standing.term, replica);
+            self.report("one leader a term", violation);
         }
     }
 }
@@ -446,44 +447,52 @@ impl Inner {
     }
 
     fn refresh_one(&mut self, node: u64) {
-        let Self { nodes, judges, .. } = self;
-        let Some(Eye { disk, log, .. }) = nodes.get_mut(&node) else { return };
-        log.refresh(disk, &mut |before, frame| judges.frame(node, before, frame));
-        for (group, index) in std::mem::take(&mut judges.purges) {
-            let broken = purged::judge(node, group, index, log.group(group));
-            judges.report("what is purged is in a snapshot", broken);
-            let broken = judges.deltas.judge(node, group, disk);
-            judges.report("base and deltas add up", broken);
+        let Self { nodes, checkers, .. } = self;
+        let Some(WatchedDisk { disk, log, .. }) = nodes.get_mut(&node) else { return };
+        log.refresh(disk, &mut |before, frame| checkers.frame(node, before, frame));
+        for (group, index) in std::mem::take(&mut checkers.purges) {
+            let violation = purged::check(node, group, index, log.group(group));
+            checkers.report("what is purged is in a snapshot", violation);
+            let violation = checkers.deltas.check(node, group, disk);
+            checkers.report("base and deltas add up", violation);
         }
     }
 
-    fn judge_acknowledged(&mut self, by: u64, received: Instant, group: u64, index: u64) {
-        self.judged.acknowledged += 1;
-        let Self { nodes, judges, .. } = self;
-        let disks: BTreeMap<u64, &GroupLog> = nodes.iter().map(|(node, eye)| (*node, eye.log.group(group))).collect();
-        let lost = nodes.iter().filter_map(|(node, eye)| {
-            let (_, log) = eye.lost.as_ref().filter(|(at, _)| *at >= received || now() - *at < LOST_COUNTS)?;
+    fn check_acknowledged(&mut self, by: u64, received: Instant, group: u64, index: u64) {
+        self.check_counts.acknowledged += 1;
+        let Self { nodes, checkers, .. } = self;
+        let disks: BTreeMap<u64, &GroupLog> =
+            nodes.iter().map(|(node, watched)| (*node, watched.log.group(group))).collect();
+        let lost = nodes.iter().filter_map(|(node, watched)| {
+            let (_, log) = watched.lost.as_ref().filter(|(at, _)| *at >= received || now() - *at < LOST_DISK_GRACE)?;
             Some((*node, log.group(group)))
         });
         let mut before = disks.clone();
         before.extend(lost);
         let reaches = |log: &GroupLog| log.term_at(index).is_some() || log.is_covered(index);
-        for (node, erased) in judges.erased.of_removed(group) {
+        for (node, erased) in checkers.erased.of_removed(group) {
             before.entry(node).and_modify(|log| *log = if reaches(log) { log } else { erased });
         }
-        let deciding = |log: &GroupLog| judges.memberships.deciding(group, index, log, &judges.committed);
-        let entry = (index, judges.committed.of(group).and_then(|all| all.get(&index)).map(|stands| stands.term));
-        let verdict = durable_quorum::judge(group, entry, &disks, &deciding);
-        match verdict.or_else(|what| durable_quorum::judge(group, entry, &before, &deciding).map_err(|_| what)) {
-            Err(what) => judges.report("acknowledged is durable on a quorum", Some(what)),
+        let deciding = |log: &GroupLog| checkers.memberships.deciding(group, index, log, &checkers.committed);
+        let entry = (
+            index,
+            checkers
+                .committed
+                .entries_of(group)
+                .and_then(|all| all.get(&index))
+                .map(|committed_entry| committed_entry.term),
+        );
+        let outcome = durable_quorum::check(group, entry, &disks, &deciding);
+        match outcome.or_else(|message| durable_quorum::check(group, entry, &before, &deciding).map_err(|_| message)) {
+            Err(message) => checkers.report("acknowledged is durable on a quorum", Some(message)),
             // Logs with this entry now have a known committed prefix. A log with another entry there is only behind.
             Ok(Some(term)) => {
-                let by = nodes.get(&by).map_or(term, |eye| eye.log.group(group).committed_by(term));
+                let by = nodes.get(&by).map_or(term, |watched| watched.log.group(group).committed_by(term));
                 for (node, disk) in
                     disks.iter().filter(|(_, disk)| disk.entries.get(&index).is_some_and(|e| e.term == term))
                 {
-                    let broken = judges.committed.judge_by(*node, group, LogId { term, index }, by, disk);
-                    judges.report("committed entries stay", broken);
+                    let violation = checkers.committed.check_by(*node, group, LogId { term, index }, by, disk);
+                    checkers.report("committed entries stay", violation);
                 }
             }
             Ok(None) => {}

@@ -16,7 +16,7 @@ use crate::checkers::node_removal::Removals;
 use crate::cluster::machine::{Crash, Machine};
 use crate::cluster::world::{SimClient, World, ZONES, zone};
 use crate::environment::clock::now;
-use crate::rng::Chance;
+use crate::rng::Rng;
 
 const CALL_LIMIT: Duration = Duration::from_secs(3);
 const PAUSE_MAX: Duration = Duration::from_millis(1_500);
@@ -29,7 +29,7 @@ const EXPECTED: [ErrorCode; 3] = [ErrorCode::NotFound, ErrorCode::Conflict, Erro
 
 pub(super) struct Admin {
     client: SimClient,
-    chance: Chance,
+    rng: Rng,
     /// The probability, in parts per million, that a drained node is removed. The others are undrained, so that
     /// replicas move back.
     removes_ppm: u64,
@@ -43,11 +43,11 @@ pub(super) struct Admin {
 
 impl Admin {
     pub fn new(client: SimClient, seed: u64) -> Self {
-        let chance = Chance::new(seed, "administrator");
+        let rng = Rng::new(seed, "administrator");
         Self {
             client,
-            removes_ppm: *chance.pick(&[200_000, 700_000, 1_000_000]),
-            chance,
+            removes_ppm: *rng.pick(&[200_000, 700_000, 1_000_000]),
+            rng,
             next: now(),
             pending: None,
             off_at: BTreeMap::new(),
@@ -66,7 +66,7 @@ impl Admin {
         if self.is_busy() || now() < self.next || state.cluster_version < PLACEMENT_VERSION {
             return;
         }
-        self.next = now() + self.chance.between(Duration::ZERO, PAUSE_MAX);
+        self.next = now() + self.rng.between(Duration::ZERO, PAUSE_MAX);
         let Some(request) = self.decide(world, state) else { return };
         world.trace.note(format_args!("lifecycle {request:?}"));
         if let Remove(node) = request {
@@ -78,7 +78,9 @@ impl Admin {
     }
 
     fn take_answer(&mut self, world: &mut World) {
-        let Some((request, Ok(answer))) = self.pending.as_mut().map(|(request, of)| (*request, of.try_recv())) else {
+        let Some((request, Ok(answer))) =
+            self.pending.as_mut().map(|(request, receiver)| (*request, receiver.try_recv()))
+        else {
             return;
         };
         self.pending = None;
@@ -101,11 +103,11 @@ impl Admin {
             let off_at = self.off_at.entry(machine.id()).or_insert_with(|| {
                 world.placement_counts.removals += 1;
                 machine.set_removed();
-                if self.chance.hits(500_000) {
+                if self.rng.bernoulli_ppm(500_000) {
                     machine.crash(Crash::Process);
                     machine.start();
                 }
-                now() + self.chance.between(Duration::ZERO, LINGERS)
+                now() + self.rng.between(Duration::ZERO, LINGERS)
             });
             machine.set_off(now() >= *off_at && !self.finishing);
         }
@@ -115,20 +117,23 @@ impl Admin {
     fn decide(&self, world: &mut World, state: &RootState) -> Option<LifecycleRequest> {
         let placement = state.placement();
         let staying = |world: &World, zone: &str| {
-            world.members().filter(|of| of.zone() == zone && !placement.draining.contains(&NodeId(of.id()))).count()
+            world
+                .members()
+                .filter(|machine| machine.zone() == zone && !placement.draining.contains(&NodeId(machine.id())))
+                .count()
         };
         if let Some(zone) = ZONES.into_iter().find(|zone| staying(world, zone) == 0) {
             world.add_machine(zone);
             return None;
         }
-        if placement.paused && (self.finishing || self.chance.hits(500_000)) {
+        if placement.paused && (self.finishing || self.rng.bernoulli_ppm(500_000)) {
             return Some(Resume);
         }
         if self.finishing {
             return None;
         }
-        let any = self.chance.pick(&state.map.nodes).id;
-        match self.chance.below(25) {
+        let any = self.rng.pick(&state.map.nodes).id;
+        match self.rng.below(25) {
             0 => return Some(Pause),
             1 => return Some(Drain(any)),
             2 => return Some(Undrain(placement.draining.first().copied().unwrap_or(any))),
@@ -137,16 +142,17 @@ impl Admin {
         }
         let is_empty = |node: &&NodeId| state.replica_count(**node) == 0;
         if let Some(&node) = placement.draining.iter().chain(&placement.lost).find(is_empty) {
-            if self.chance.hits(self.removes_ppm) && can_remove(world, state, node) {
+            if self.rng.bernoulli_ppm(self.removes_ppm) && can_remove(world, state, node) {
                 return Some(Remove(node));
             } else if placement.draining.contains(&node) {
                 return Some(Undrain(node));
             }
         }
         // Mostly the oldest node with a metadata replica, so that some runs retire all initial nodes.
-        let holders: Vec<_> = state.map.root.iter().map(|of| of.node).filter(|of| placement.is_active(*of)).collect();
+        let holders: Vec<_> =
+            state.map.root.iter().map(|replica| replica.node).filter(|node| placement.is_active(*node)).collect();
         let oldest = *holders.iter().min()?;
-        let node = if self.chance.hits(self.removes_ppm) { oldest } else { *self.chance.pick(&holders) };
+        let node = if self.rng.bernoulli_ppm(self.removes_ppm) { oldest } else { *self.rng.pick(&holders) };
         if staying(world, &zone(node.0)) > 1 {
             return Some(Drain(node));
         }
@@ -161,7 +167,7 @@ impl Admin {
 fn can_remove(world: &World, state: &RootState, node: NodeId) -> bool {
     let is_settled = |machine: &Machine| {
         let registered = state.map.node(NodeId(machine.id())).map(|info| info.incarnation);
-        let awaits_disk = machine.damage().is_some_and(|damage| match world.desk.has_lost() {
+        let awaits_disk = machine.damage().is_some_and(|damage| match world.operator_state.has_lost() {
             true => registered.is_some_and(|disk| disk == damage.incarnation || disk == 0),
             false => machine.id() == node.0,
         });

@@ -24,7 +24,7 @@ use crate::checkers::{node_removal, placement_convergence};
 use crate::cluster::machine::Machine;
 use crate::cluster::world::{SimClient, World};
 use crate::environment::clock::now;
-use crate::rng::Chance;
+use crate::rng::Rng;
 use admin::Admin;
 use truth::Truth;
 
@@ -37,11 +37,11 @@ const POLL: Duration = Duration::from_millis(200);
 
 /// The planner's settings for a seed. Temporary faults often outlast these timers.
 pub(crate) fn options(seed: u64) -> PlacementOptions {
-    let chance = Chance::new(seed, "planner");
+    let rng = Rng::new(seed, "planner");
     let planner = PlannerPolicy {
-        lost_after: Duration::from_secs(*chance.pick(&[2, 5, 10])),
-        settle: Duration::from_secs(*chance.pick(&[1, 3])),
-        moves_per_node: *chance.pick(&[1, 4]),
+        lost_after: Duration::from_secs(*rng.pick(&[2, 5, 10])),
+        settle: Duration::from_secs(*rng.pick(&[1, 3])),
+        moves_per_node: *rng.pick(&[1, 4]),
         ..PlannerPolicy::default()
     };
     PlacementOptions { planner, rebuild_empty_disk: true, ..PlacementOptions::default() }
@@ -53,7 +53,7 @@ type Answer = (String, Instant, ClusterHealth);
 /// The administrator and the placement checkers of a run.
 pub(crate) struct Placement {
     client: SimClient,
-    chance: Chance,
+    rng: Rng,
     admin: Admin,
     /// The newest metadata that any node has had.
     state: Arc<RootState>,
@@ -71,7 +71,7 @@ impl Placement {
         Self {
             admin: Admin::new(client.clone(), world.plan.seed),
             client,
-            chance: Chance::new(world.plan.seed, "health requests"),
+            rng: Rng::new(world.plan.seed, "health requests"),
             state: world.newest_metadata().expect("the cluster has formed"),
             truth: Truth::default(),
             can_stop: CanStop::default(),
@@ -86,8 +86,8 @@ impl Placement {
         if let Some(state) = world.newest_metadata().filter(|state| state.map.version > self.state.map.version) {
             let before = std::mem::replace(&mut self.state, state);
             self.count_changes(&before, &mut world.placement_counts);
-            let broken = self.admin.removals.judge(&before, &self.state);
-            world.report(node_removal::NAME, broken);
+            let violation = self.admin.removals.check(&before, &self.state);
+            world.report(node_removal::NAME, violation);
         }
         self.check_health(world);
         self.admin.tick(world, &self.state);
@@ -129,8 +129,11 @@ impl Placement {
             world.trace.note(format_args!("health {who} at {version}: healthy {healthy}, can stop {stoppable:?}"));
             world.placement_counts.health_reports += 1;
             world.placement_counts.degraded_health_reports += u64::from(!self.can_stop.needed(asked).is_empty());
-            let broken = self.can_stop.judge(asked, healthy, &stoppable);
-            world.report(can_stop::NAME, broken.map(|what| format!("{who} at metadata version {version} {what}")));
+            let violation = self.can_stop.check(asked, healthy, &stoppable);
+            world.report(
+                can_stop::NAME,
+                violation.map(|message| format!("{who} at metadata version {version} {message}")),
+            );
         }
         if now() >= self.next_health && !self.admin.finishing {
             self.next_health = now() + HEALTH_EVERY;
@@ -142,8 +145,8 @@ impl Placement {
     fn ask_health(&self, world: &World) {
         let (answers, asked, client) = (self.answers.0.clone(), now(), self.client.clone());
         let members: Vec<&Machine> = world.members().collect();
-        let machine = self.chance.pick(&members);
-        match machine.node().filter(|_| self.chance.hits(600_000)) {
+        let machine = self.rng.pick(&members);
+        match machine.node().filter(|_| self.rng.bernoulli_ppm(600_000)) {
             Some(node) => machine.spawn("health", async move {
                 if let Ok(health) = node.cluster_health().await {
                     _ = answers.send((format!("node {}", node.info().id), asked, health));
@@ -173,10 +176,10 @@ pub(crate) fn refresh_map(client: SimClient) {
 
 /// Waits until placement has converged and every removed node has shown that it stays out.
 pub(crate) async fn converge(world: &mut World, healed: Instant) -> Result<(), String> {
-    while let Some((judge, why)) = unconverged(world).await {
+    while let Some((checker, reason)) = unconverged(world).await {
         if now() - healed > CONVERGENCE_LIMIT {
-            world.report(judge, Some(format!("{CONVERGENCE_LIMIT:?} after the faults ended, {why}")));
-            return Err(format!("placement has not converged: {}", world.leadership()));
+            world.report(checker, Some(format!("{CONVERGENCE_LIMIT:?} after the faults ended, {reason}")));
+            return Err(format!("placement has not converged: {}", world.describe_replicas()));
         }
         world.pass(POLL).await;
     }
@@ -194,21 +197,22 @@ async fn unconverged(world: &mut World) -> Option<(&'static str, String)> {
     }
     let Placement { state, admin, .. } = world.placement.as_ref()?;
     let removed = world.machines.iter().filter(|machine| admin.removals.is_removed(NodeId(machine.id())));
-    let still_in = removed.filter(|machine| !machine.is_lost()).find_map(|machine| takes_part(world, machine));
-    if let Some(why) = admin.removals.judge_final(state).or(still_in) {
-        return Some((node_removal::NAME, why));
+    let still_in = removed.filter(|machine| !machine.is_lost()).find_map(|machine| still_participates(world, machine));
+    if let Some(reason) = admin.removals.check_final(state).or(still_in) {
+        return Some((node_removal::NAME, reason));
     }
-    let lost: Vec<NodeId> = world.machines.iter().filter(|of| of.is_lost()).map(|of| NodeId(of.id())).collect();
-    let why = match health {
-        Ok(health) => placement_convergence::judge(state, &lost, &health),
+    let lost: Vec<NodeId> =
+        world.machines.iter().filter(|machine| machine.is_lost()).map(|machine| NodeId(machine.id())).collect();
+    let reason = match health {
+        Ok(health) => placement_convergence::check(state, &lost, &health),
         Err(error) => Some(format!("health is not available: {error}")),
     };
     let busy = || admin.is_busy().then(|| "a lifecycle request is still pending".into());
-    why.or_else(|| world.moving()).or_else(busy).map(|why| (placement_convergence::NAME, why))
+    reason.or_else(|| world.unfinished_move()).or_else(busy).map(|reason| (placement_convergence::NAME, reason))
 }
 
 /// How a removed node still acts as a member, if it does.
-fn takes_part(world: &World, machine: &Machine) -> Option<String> {
+fn still_participates(world: &World, machine: &Machine) -> Option<String> {
     let id = machine.id();
     let Some(node) = machine.node() else { return Some(format!("removed node {id} has not restarted")) };
     // If every node that it knows is gone too, nobody can tell it.

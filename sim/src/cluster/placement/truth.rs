@@ -11,7 +11,7 @@ use stoa_raft::{Members, Replica};
 use crate::checkers::can_stop::{Impairment, VoterSets};
 use crate::cluster::machine::Machine;
 use crate::cluster::world::World;
-use crate::environment::links::End;
+use crate::environment::links::Endpoint;
 
 #[derive(Default)]
 pub(super) struct Truth {
@@ -22,9 +22,10 @@ pub(super) struct Truth {
 impl Truth {
     /// The voters of every group in use, and what is wrong with them now.
     pub fn sample(&mut self, world: &World, state: &RootState) -> (VoterSets, Vec<(PartitionId, Impairment)>) {
-        let machine = |node: NodeId| world.machines.iter().find(|of| of.id() == node.0).expect("voters have machines");
+        let machine =
+            |node: NodeId| world.machines.iter().find(|machine| machine.id() == node.0).expect("voters have machines");
         let (mut voters, mut impairments) = (VoterSets::new(), Vec::new());
-        for group in state.map.partitions_in_use().map(|of| of.id).chain([ROOT_PARTITION]) {
+        for group in state.map.partitions_in_use().map(|partition| partition.id).chain([ROOT_PARTITION]) {
             let known = self.members.entry(group).or_default();
             for members in world.machines.iter().filter_map(|machine| Some(replica(machine, group)?.members())) {
                 if members.committed && members.at >= known.at && !members.voters.is_empty() {
@@ -33,7 +34,8 @@ impl Truth {
             }
             for set in &known.voters {
                 for &(id, node) in set {
-                    let failures = failures(machine(node), group, id).map(|why| Impairment::Voter((id, node), why));
+                    let failures =
+                        failures(machine(node), group, id).map(|reason| Impairment::Voter((id, node), reason));
                     let cut = set.iter().filter(|(_, to)| *to != node && is_cut(world, machine(node), machine(*to)));
                     let links = cut.map(|(_, to)| Impairment::Link(node, *to));
                     impairments.extend(failures.chain(links).map(|impairment| (group, impairment)));
@@ -51,19 +53,20 @@ fn replica(machine: &Machine, group: PartitionId) -> Option<Arc<Replica>> {
 }
 
 fn failures(machine: &Machine, group: PartitionId, id: ReplicaId) -> impl Iterator<Item = &'static str> {
-    let runs = machine.runs() && replica(machine, group).is_some_and(|of| of.id() == id && of.trouble().is_none());
+    let runs = machine.runs()
+        && replica(machine, group).is_some_and(|replica| replica.id() == id && replica.trouble().is_none());
     // A paused process cannot notice anything, so the time allowed for detection starts when it continues.
-    let awake = !machine.is_held();
+    let awake = !machine.is_paused();
     let found = [
         (!runs, "not running"),
         (awake && machine.disk.has_blocked(), "hung disk"),
         (awake && machine.is_disk_full(), "full disk"),
     ];
-    found.into_iter().filter_map(|(holds, why)| holds.then_some(why))
+    found.into_iter().filter_map(|(holds, reason)| holds.then_some(reason))
 }
 
 fn is_cut(world: &World, from: &Machine, to: &Machine) -> bool {
     let names = [from, to].map(|machine| format!("n{}", machine.id()));
-    let ends = (End { name: &names[0], zone: from.zone() }, End { name: &names[1], zone: to.zone() });
-    !from.is_held() && !to.is_held() && world.net.links(|links| links.is_cut(ends.0, ends.1))
+    let ends = (Endpoint { name: &names[0], zone: from.zone() }, Endpoint { name: &names[1], zone: to.zone() });
+    !from.is_paused() && !to.is_paused() && world.net.links(|links| links.is_cut(ends.0, ends.1))
 }

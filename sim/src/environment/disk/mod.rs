@@ -26,17 +26,17 @@ use names::{NameChange, moved};
 
 /// Counts of a disk's operations and faults.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Strikes {
+pub struct DiskStats {
     /// Requested syncs of files.
     pub syncs: u64,
     /// Failed syncs of files and directories.
     pub failed_syncs: u64,
     /// Syncs that were acknowledged but not performed.
-    pub lies: u64,
+    pub ignored_syncs: u64,
     /// Appends that failed because the disk was full.
     pub full: u64,
     /// Bit flips and overwrites.
-    pub rotten: u64,
+    pub corruptions: u64,
     /// Power losses.
     pub crashes: u64,
     /// Operations of any kind.
@@ -50,16 +50,16 @@ pub trait DiskWatch: Send + Sync {
 }
 
 /// Called just before durable data may disappear.
-type Parting = Box<dyn Fn() + Send>;
+type RemovalHook = Box<dyn Fn() + Send>;
 
 /// An in-memory [`Disk`]. Clones refer to the same disk.
 #[derive(Clone, Default)]
 pub struct SimDisk {
     device: Arc<Mutex<Device>>,
     /// Wakes hung operations.
-    unhung: Arc<Notify>,
+    hang_ended: Arc<Notify>,
     watch: Option<Arc<dyn DiskWatch>>,
-    parting: Arc<Mutex<Option<Parting>>>,
+    removal_hook: Arc<Mutex<Option<RemovalHook>>>,
 }
 
 impl std::fmt::Debug for SimDisk {
@@ -82,15 +82,15 @@ struct Device {
     fail_sync_in: Option<u64>,
     capacity: Option<u64>,
     halt_in: Option<u64>,
-    lie: bool,
-    forgets: bool,
+    ignores_syncs: bool,
+    discards_at_power_loss: bool,
     delay: Duration,
     hung: bool,
     /// Whether an operation has waited for the current hang. `refused` is whether an append has hit the current
     /// capacity.
     blocked: bool,
     refused: bool,
-    strikes: Strikes,
+    stats: DiskStats,
     /// Incremented whenever the data that would survive a power loss changes.
     durable_changes: u64,
 }
@@ -117,14 +117,14 @@ impl SimDisk {
     /// Simulates a power loss. `choose(n)` must return a number below `n`, and decides which unsynced data survives.
     /// Open files become invalid. Pending sync failures and halts are canceled, and syncs work again.
     pub fn crash(&self, choose: &mut dyn FnMut(u64) -> u64) {
-        self.show();
+        self.run_removal_hook();
         let mut device = self.lock();
-        device.strikes.crashes += 1;
+        device.stats.crashes += 1;
         device.epoch += 1;
         device.durable_changes += 1;
-        (device.fail_sync_in, device.halt_in, device.lie) = (None, None, false);
-        let forgets = std::mem::take(&mut device.forgets);
-        let choose = &mut |of| if forgets { 0 } else { choose(of) };
+        (device.fail_sync_in, device.halt_in, device.ignores_syncs) = (None, None, false);
+        let discards_at_power_loss = std::mem::take(&mut device.discards_at_power_loss);
+        let choose = &mut |bound| if discards_at_power_loss { 0 } else { choose(bound) };
         let mut lost: Vec<NameChange> = Vec::new();
         for change in std::mem::take(&mut device.pending) {
             let change = lost.iter().rev().fold(change, NameChange::without);
@@ -167,7 +167,7 @@ impl SimDisk {
     }
 
     /// The free bytes, once an append has failed for lack of space.
-    pub fn room_since_full(&self) -> Option<u64> {
+    pub fn free_bytes_since_full(&self) -> Option<u64> {
         let device = self.lock();
         device.capacity.filter(|_| device.refused).map(|capacity| capacity.saturating_sub(device.used()))
     }
@@ -178,14 +178,14 @@ impl SimDisk {
     }
 
     /// Makes file syncs succeed without persisting anything, or restores normal syncs.
-    pub fn set_lying(&self, lie: bool) {
-        self.lock().lie = lie;
+    pub fn set_lying(&self, ignores_syncs: bool) {
+        self.lock().ignores_syncs = ignores_syncs;
     }
 
     /// Ignores syncs of both files and directories, and discards everything written from now on at the next power loss.
     pub fn set_forgetful(&self) {
         let mut device = self.lock();
-        (device.lie, device.forgets) = (true, true);
+        (device.ignores_syncs, device.discards_at_power_loss) = (true, true);
     }
 
     /// Sets the latency of every operation, in Tokio's time.
@@ -198,7 +198,7 @@ impl SimDisk {
         self.lock().hung = hung;
         if !hung {
             self.lock().blocked = false;
-            self.unhung.notify_waiters();
+            self.hang_ended.notify_waiters();
         }
     }
 
@@ -244,10 +244,10 @@ impl SimDisk {
     /// Overwrites part of a file, as a misdirected write would.
     pub fn overwrite(&self, path: &Path, offset: usize, bytes: &[u8]) {
         let mut device = self.lock();
-        device.strikes.rotten += 1;
+        device.stats.corruptions += 1;
         device.durable_changes += 1;
         let content = device.content(path).expect("the test names a file that is there");
-        for part in [&mut content.now, &mut content.synced] {
+        for part in [&mut content.cached, &mut content.synced] {
             for (place, byte) in part.iter_mut().skip(offset).zip(bytes) {
                 *place = *byte;
             }
@@ -255,16 +255,16 @@ impl SimDisk {
     }
 
     /// Truncates a file, in both the cache and the durable data.
-    pub fn cut(&self, path: &Path, len: usize) {
+    pub fn truncate(&self, path: &Path, len: usize) {
         let mut device = self.lock();
         let content = device.content(path).expect("the test names a file that is there");
-        content.now.truncate(len);
+        content.cached.truncate(len);
         content.synced.truncate(len);
     }
 
     /// The current content of a file, including unsynced bytes.
     pub fn bytes(&self, path: &Path) -> Vec<u8> {
-        self.lock().content(path).expect("the test names a file that is there").now.clone()
+        self.lock().content(path).expect("the test names a file that is there").cached.clone()
     }
 
     /// The paths of all files, sorted.
@@ -278,15 +278,18 @@ impl SimDisk {
     }
 
     /// The counts of operations and faults so far.
-    pub fn strikes(&self) -> Strikes {
-        self.lock().strikes.clone()
+    pub fn stats(&self) -> DiskStats {
+        self.lock().stats.clone()
     }
 
     /// A new disk with the same content, all of it durable.
     pub fn copy(&self) -> SimDisk {
         let device = self.lock();
-        let durable =
-            |content: &Content| Content { now: content.now.clone(), synced: content.now.clone(), ..Content::default() };
+        let durable = |content: &Content| Content {
+            cached: content.cached.clone(),
+            synced: content.cached.clone(),
+            ..Content::default()
+        };
         let copy = Device {
             files: device.files.iter().map(|(file, content)| (*file, durable(content))).collect(),
             next_file: device.next_file,
@@ -303,7 +306,7 @@ impl SimDisk {
     pub fn after_power_loss(&self) -> SimDisk {
         let device = self.lock();
         let kept = |content: &Content| Content {
-            now: content.synced.clone(),
+            cached: content.synced.clone(),
             synced: content.synced.clone(),
             ..Content::default()
         };
@@ -313,7 +316,7 @@ impl SimDisk {
                 .files
                 .iter()
                 .filter(|(file, _)| named(file))
-                .map(|(file, held)| (*file, kept(held)))
+                .map(|(file, content)| (*file, kept(content)))
                 .collect(),
             next_file: device.next_file,
             names: device.durable_names.clone(),
@@ -328,19 +331,19 @@ impl SimDisk {
     /// Registers a hook that runs just before durable data may disappear: before a power loss, and before a rename or
     /// removal becomes durable. Checkers use it to see files that exist only briefly. The hook replaces any earlier
     /// one, and runs without the lock on the disk's content.
-    pub fn before_removals(&self, look: impl Fn() + Send + 'static) {
-        *self.parting.lock().unwrap_or_else(|e| e.into_inner()) = Some(Box::new(look));
+    pub fn before_removals(&self, hook: impl Fn() + Send + 'static) {
+        *self.removal_hook.lock().unwrap_or_else(|e| e.into_inner()) = Some(Box::new(hook));
     }
 
     /// Lets a checker inspect the data that is certain to survive a power loss. This is not a disk operation, and no
     /// process notices it.
-    pub fn durable<V>(&self, look: impl FnOnce(Durable<'_>) -> V) -> V {
-        look(Durable(&self.lock()))
+    pub fn durable<V>(&self, inspect: impl FnOnce(Durable<'_>) -> V) -> V {
+        inspect(Durable(&self.lock()))
     }
 
-    fn show(&self) {
-        if let Some(look) = &*self.parting.lock().unwrap_or_else(|e| e.into_inner()) {
-            look();
+    fn run_removal_hook(&self) {
+        if let Some(hook) = &*self.removal_hook.lock().unwrap_or_else(|e| e.into_inner()) {
+            hook();
         }
     }
 
@@ -361,15 +364,15 @@ impl SimDisk {
             tokio::time::sleep(delay).await;
         }
         loop {
-            let unhung = self.unhung.notified();
+            let hang_ended = self.hang_ended.notified();
             if !self.lock().hung {
                 break;
             }
             self.lock().blocked = true;
-            unhung.await;
+            hang_ended.await;
         }
         let mut device = self.lock();
-        device.strikes.operations += 1;
+        device.stats.operations += 1;
         match device.halt_in {
             Some(0) => Err(io::Error::other("simulated halt")),
             Some(n) => {
@@ -412,14 +415,14 @@ impl<'a> Durable<'a> {
 
 impl Device {
     fn used(&self) -> u64 {
-        self.files.values().map(|content| content.now.len() as u64).sum()
+        self.files.values().map(|content| content.cached.len() as u64).sum()
     }
 
     /// Counts down to the sync that is to fail, and returns an error for that one.
-    fn meet_sync(&mut self) -> io::Result<()> {
+    fn check_sync_failure(&mut self) -> io::Result<()> {
         match self.fail_sync_in.take() {
             Some(0 | 1) => {
-                self.strikes.failed_syncs += 1;
+                self.stats.failed_syncs += 1;
                 Err(rustix::io::Errno::IO.into())
             }
             left => {
@@ -445,9 +448,9 @@ impl Device {
         let used: BTreeSet<u64> = self.names.values().chain(self.durable_names.values()).copied().collect();
         for (file, content) in &mut self.files {
             if !self.names.values().any(|named| named == file) {
-                content.cut = true;
-                content.now.clear();
-                content.now.shrink_to_fit();
+                content.truncated = true;
+                content.cached.clear();
+                content.cached.shrink_to_fit();
             }
         }
         let pending = &self.pending;
@@ -489,7 +492,7 @@ impl Disk for SimDisk {
 
     async fn map(&self, path: &Path) -> io::Result<Bytes> {
         self.begin("map", &path.display(), 0).await?;
-        Ok(self.lock().content(&inside(path)?)?.now.clone().into())
+        Ok(self.lock().content(&inside(path)?)?.cached.clone().into())
     }
 
     async fn read(&self, path: &Path, limit: usize) -> io::Result<Bytes> {
@@ -567,14 +570,14 @@ impl Disk for SimDisk {
     async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.begin("sync_dir", &dir.display(), 0).await?;
         let dir = inside(dir)?;
-        self.lock().meet_sync()?;
-        if self.lock().forgets {
+        self.lock().check_sync_failure()?;
+        if self.lock().discards_at_power_loss {
             return Ok(());
         }
-        let takes = |change: &NameChange| !matches!(change, NameChange::Set { .. }) && change.is_in(&dir);
-        let takes = self.lock().pending.iter().any(takes);
-        if takes {
-            self.show();
+        let removes_names = |change: &NameChange| !matches!(change, NameChange::Set { .. }) && change.is_in(&dir);
+        let removes_names = self.lock().pending.iter().any(removes_names);
+        if removes_names {
+            self.run_removal_hook();
         }
         let mut device = self.lock();
         // Changes in other directories stay pending. If one of them renames an ancestor of `dir`, the synced changes
@@ -642,12 +645,12 @@ impl DiskFile for SimFile {
         // Trace a hash of the content, because two runs of a seed must write identical bytes.
         let on = format!("{} {:016x}", self.file, xxh3_64(&bytes));
         self.with_named("append", &on, bytes.len(), |device, file| {
-            let room = device.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(device.used()));
-            let fits = bytes.len().min(usize::try_from(room).unwrap_or(usize::MAX));
+            let free_bytes = device.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(device.used()));
+            let fits = bytes.len().min(usize::try_from(free_bytes).unwrap_or(usize::MAX));
             let content = device.files.get_mut(&file).expect("looked up before");
-            content.now.extend_from_slice(&bytes[..fits]);
+            content.cached.extend_from_slice(&bytes[..fits]);
             if fits < bytes.len() {
-                device.strikes.full += 1;
+                device.stats.full += 1;
                 device.refused = true;
                 return Err(io::Error::new(io::ErrorKind::StorageFull, "the simulated device is full"));
             }
@@ -658,12 +661,12 @@ impl DiskFile for SimFile {
 
     async fn sync(&mut self) -> io::Result<()> {
         self.with("sync", 0, |device, file| {
-            device.strikes.syncs += 1;
-            device.meet_sync().inspect_err(|_| {
-                device.files.get_mut(&file).expect("looked up before").give_up();
+            device.stats.syncs += 1;
+            device.check_sync_failure().inspect_err(|_| {
+                device.files.get_mut(&file).expect("looked up before").drop_unsynced();
             })?;
-            if device.lie {
-                device.strikes.lies += 1;
+            if device.ignores_syncs {
+                device.stats.ignored_syncs += 1;
                 return Ok(());
             }
             device.durable_changes += 1;
@@ -676,14 +679,14 @@ impl DiskFile for SimFile {
     async fn truncate(&mut self, len: u64) -> io::Result<()> {
         self.with("truncate", 0, |device, file| {
             let content = device.files.get_mut(&file).expect("looked up before");
-            content.cut = true;
-            content.now.resize(usize::try_from(len).expect("files in memory are small"), 0);
+            content.truncated = true;
+            content.cached.resize(usize::try_from(len).expect("files in memory are small"), 0);
             Ok(())
         })
         .await
     }
 
     async fn len(&mut self) -> io::Result<u64> {
-        self.with("len", 0, |device, file| Ok(device.files[&file].now.len() as u64)).await
+        self.with("len", 0, |device, file| Ok(device.files[&file].cached.len() as u64)).await
     }
 }

@@ -53,7 +53,7 @@ async fn a_directory_whose_removal_is_synced_takes_nothing_from_another_of_its_n
 }
 
 #[tokio::test]
-async fn what_a_failed_sync_gave_up_no_later_one_writes() {
+async fn a_later_sync_does_not_write_what_a_failed_sync_dropped() {
     let disk = SimDisk::new();
     let mut file = disk.create(Path::new("a")).await.unwrap();
     disk.sync_dir(Path::new("")).await.unwrap();
@@ -78,7 +78,7 @@ async fn names_that_a_failed_sync_of_their_directory_did_not_cover_may_be_lost()
             disk.fail_sync(1);
         }
         let synced = disk.sync_dir(Path::new("wal")).await;
-        assert_eq!((synced.is_err(), disk.strikes().failed_syncs), (fails, u64::from(fails)));
+        assert_eq!((synced.is_err(), disk.stats().failed_syncs), (fails, u64::from(fails)));
         disk.crash(&mut |_| 0);
         disk.paths()
     };
@@ -111,12 +111,12 @@ async fn synced_bytes_and_names_survive_every_choice_and_others_only_some() {
 }
 
 #[tokio::test]
-async fn a_judge_looks_at_what_is_removed_while_it_is_still_there() {
+async fn the_removal_hook_runs_while_the_file_is_still_durable() {
     let disk = SimDisk::new();
     let seen: Arc<Mutex<Vec<usize>>> = Arc::default();
-    let (noted, looked_at) = (seen.clone(), disk.clone());
+    let (noted, observed) = (seen.clone(), disk.clone());
     disk.before_removals(move || {
-        let files = looked_at.durable(|durable| durable.below(Path::new("wal")).count());
+        let files = observed.durable(|durable| durable.below(Path::new("wal")).count());
         noted.lock().unwrap().push(files);
     });
     let mut file = disk.create(Path::new("wal/1")).await.unwrap();
