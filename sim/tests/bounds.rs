@@ -10,7 +10,8 @@ use stoa_sim::cluster::world::World;
 use stoa_sim::plan::{Moves, Plan, Workloads};
 use stoa_sim::run::{RunHooks, run};
 
-const CRATES: [&str; 8] = ["protocol", "env", "store", "raft", "client", "connectors/load", "node", "server/runtime"];
+const CRATES: [&str; 8] =
+    ["protocol", "env", "store", "raft", "client", "connectors/load", "server/node", "server/runtime"];
 /// The simulator has a network and disks of its own, and Prometheus gauges are not bounds.
 const OUTSIDE: [&str; 3] = ["transport: ", "disk: ", "stoa_"];
 /// The source text that precedes the name of a bounded resource where it is registered.

@@ -20,7 +20,7 @@ const CRATES: &[&str] = &[
     "client",
     "connectors/federation",
     "connectors/load",
-    "node",
+    "server/node",
     "server/runtime",
 ];
 
