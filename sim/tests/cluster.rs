@@ -215,7 +215,7 @@ fn rows_lost_by_disks_that_ignore_syncs_are_reported() {
         ];
         failed_checkers(&outcome).iter().any(|checker| data.contains(checker))
     });
-    assert!(lost.is_some(), "forty runs with power losses on lying disks, and no judge misses a row");
+    assert!(lost.is_some(), "forty runs with power losses on lying disks, and no checker reports a missing row");
 }
 
 #[test]
@@ -338,7 +338,7 @@ fn strong_reads_that_are_served_as_local_ones_are_seen() {
         ));
     }
     let seen = first_seed_detected_by("strong reads are linearizable", tamper);
-    assert!(seen.is_some(), "twenty runs with cuts, and no judge misses a row");
+    assert!(seen.is_some(), "twenty runs with cuts, and no checker reports a missing row");
 }
 
 #[test]
@@ -350,7 +350,7 @@ fn replicas_that_think_they_are_up_to_date_are_seen() {
             .set_tamper(Box::new(move |from, to, bytes| if own(from, to) { zero_staleness(bytes) } else { bytes }));
     }
     let seen = first_seed_detected_by("no staler than said", tamper);
-    assert!(seen.is_some(), "twenty runs with cuts, and no judge misses a row");
+    assert!(seen.is_some(), "twenty runs with cuts, and no checker reports a missing row");
 }
 
 #[test]

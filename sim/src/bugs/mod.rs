@@ -83,7 +83,7 @@ impl Trigger {
     /// A short description for the report.
     pub fn describe(&self) -> String {
         match self {
-            Self::RandomPlan { needs, .. } => format!("swarm, {needs}"),
+            Self::RandomPlan { needs, .. } => format!("random plan, needs {needs}"),
             Self::Scenario(_) => "scenario".into(),
         }
     }

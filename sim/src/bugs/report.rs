@@ -135,7 +135,7 @@ impl<'a> Report<'a> {
     /// Prints the table header, unless the output is JSON.
     pub fn new(json: bool) -> Self {
         if !json {
-            println!("{:<22} seeds   caught in  reached  clean   judge [place; way]", "bug");
+            println!("{:<22} seeds   caught in  reached  control checker [file; trigger]", "bug");
         }
         Self { json, all: Vec::new() }
     }
@@ -147,7 +147,7 @@ impl<'a> Report<'a> {
             println!("{}", result.line());
             if result.seeds_needed.is_none() {
                 for SeedViolation { seed, checker, message } in result.others.iter().take(SHOWN) {
-                    println!("  seed {seed}, another judge, {checker}: {message}");
+                    println!("  seed {seed}, another checker, {checker}: {message}");
                 }
             }
             for SeedViolation { seed, checker, message } in result.control_violations.iter().take(SHOWN) {
@@ -168,10 +168,7 @@ impl<'a> Report<'a> {
                 json!({ "planted": self.all.len(), "caught": caught, "clean_failed": control_failures, "bugs": bugs });
             println!("{sum:#}");
         } else {
-            println!(
-                "{} planted, {caught} caught; the same seeds without the bug fail for {control_failures}",
-                self.all.len()
-            );
+            println!("{} injected, {caught} caught; control runs fail for {control_failures}", self.all.len());
         }
         self.all.iter().all(BugResult::has_passed)
     }

@@ -87,7 +87,7 @@ pub const BUGS: &[InjectedBug] = &[
         },
     },
     bug!(AckOnOneReplica, "raft/src/network.rs", DURABLE_QUORUM, "A lost append counts as acknowledged.",
-        needs "cut zones, loss", |plan| short(plan, &[CutZone, Loss])),
+        needs "isolated zones, message loss", |plan| short(plan, &[CutZone, Loss])),
     bug!(SkipVoteFsync, "raft/src/wal/writer.rs", DURABLE_FIRST, "The log acknowledges a vote before fsync.",
         needs "crashes", |plan| short(plan, &[CrashProcess])),
     bug!(RetryFailedFsync, "raft/src/wal/writer.rs", DURABLE_QUORUM,
@@ -98,7 +98,7 @@ pub const BUGS: &[InjectedBug] = &[
         scenario scenarios::rot_in_the_middle),
     bug!(BelieveRottenLog, "raft/src/wal/replay.rs", LOG_CORRUPTION,
         "A replica continues with the remainder of a corrupt log.",
-        needs "rot in logs", |plan| short(plan, &[RotInLog])),
+        needs "log corruption", |plan| short(plan, &[RotInLog])),
     bug!(BelieveUnsyncedTail, "raft/src/wal/writer.rs", DURABLE_QUORUM,
         "Recovery treats an unsynced tail as durable.",
         needs "crashes", |plan| short(plan, &[CrashProcess])),
@@ -118,14 +118,14 @@ pub const BUGS: &[InjectedBug] = &[
     bug!(SnapshotWithoutTail, "raft/src/state_machine.rs", DIGESTS, "A snapshot claims two entries that it lacks.",
         needs "crashes", |plan| short(plan, &[CrashProcess])),
     bug!(DeltaLacksRows, "store/src/eras.rs", DELTAS, "A delta omits changed rows.",
-        needs "brisk clients", with_slow_snapshots),
+        needs "fast clients", with_slow_snapshots),
     bug!(PurgePastSnapshot, "raft/src/log.rs", PURGED, "The log is purged beyond its snapshot.",
         needs "nothing", |plan| short(plan, &[])),
     bug!(ApplyOutOfOrder, "raft/src/state_machine.rs", DIGESTS, "Followers swap two entries.",
         needs "followers that lag", |plan| short(plan, &[Hold])),
     bug!(BelieveRottenSnapshot, "store/src/cold/mod.rs", DIGESTS,
         "The rows of a corrupt chunk are silently skipped.",
-    needs "rot in snapshots", |plan| {
+    needs "snapshot corruption", |plan| {
         short(plan, &[RotInSnapshot]);
         // Snapshot early and with deltas, so that many of the files contain rows.
         plan.sizes.snapshot_log_bytes = 4 << 10;
@@ -144,13 +144,13 @@ pub const BUGS: &[InjectedBug] = &[
         needs "rows that expire", with_ttl),
     bug!(ReuseTooEarly, "store/src/group_writer.rs", DELTAS,
         "A row slot is reused while a snapshot references it.",
-        needs "slow devices, restarts, brisk clients", with_slow_snapshots),
+        needs "slow disks, restarts, fast clients", with_slow_snapshots),
     bug!(ReuseValueTooEarly, "store/src/space.rs", DELTAS,
         "A value's memory is reused while a snapshot references it.",
-        needs "slow devices, restarts, brisk clients", with_slow_snapshots),
+        needs "slow disks, restarts, fast clients", with_slow_snapshots),
     bug!(ChangeHeldSegment, "store/src/index/writer.rs", DELTAS,
         "An index segment changes while a snapshot reads it.",
-        needs "slow devices, restarts, brisk clients", with_slow_snapshots),
+        needs "slow disks, restarts, fast clients", with_slow_snapshots),
     bug!(SweepEarly, "store/src/group.rs", TTL, "Tombstones are removed before their retention ends.",
         needs "rows that expire", with_ttl),
     InjectedBug {
@@ -159,7 +159,7 @@ pub const BUGS: &[InjectedBug] = &[
         place: "server/node/src/read/reads.rs",
         checker: TTL,
         switch: Switch::CodeAndWorld(Bug::TimeByOwnCalendar, wrong_wall_clock),
-        trigger: Trigger::RandomPlan { needs: "rows that expire, a calendar an hour ahead", adjust: with_ttl },
+        trigger: Trigger::RandomPlan { needs: "rows that expire, a wall clock an hour ahead", adjust: with_ttl },
     },
     bug!(TornRow, "store/src/group_writer/apply.rs", TORN_ROW, "An update writes only its first value.",
         needs "nothing", |plan| short(plan, &[])),
@@ -183,7 +183,7 @@ pub const BUGS: &[InjectedBug] = &[
         scenario scenarios::late_answers),
     bug!(StalenessByLocalClock, "server/node/src/read/rounds.rs", STALENESS,
         "Staleness is measured from the response instead of the request.",
-        needs "messages that are late", |plan| short(plan, &[Spikes])),
+        needs "delayed messages", |plan| short(plan, &[Spikes])),
     bug!(EchoWithoutLooking, "raft/src/quiet.rs", STALENESS,
         "A quiescent replica is always told that it is up to date.",
         scenario scenarios::resting_group),
@@ -196,14 +196,14 @@ pub const BUGS: &[InjectedBug] = &[
         scenario scenarios::slow_voter),
     bug!(AwaitWithoutBound, "server/node/src/read/freshness.rs", BOUNDS,
         "A lagging replica keeps every response from its leader.",
-        needs "slow devices", |plan| short(plan, &[SlowDisk])),
+        needs "slow disks", |plan| short(plan, &[SlowDisk])),
     bug!(HedgeWithoutBudget, "client/src/budget.rs", BOUNDS, "Hedged requests exceed their budget.",
-    needs "slow nodes, links that are cut, brisk clients", |plan| {
+    needs "slow nodes, links that are cut, fast clients", |plan| {
         short(plan, &[SlowNode, Bridge, CutPair]);
         plan.pace = Duration::from_millis(10);
     }),
     bug!(UnknownIsFailed, "client/src/writer.rs", INVENTED, "A write with an unknown outcome is reported as failed.",
-        needs "cut zones, loss", |plan| short(plan, &[CutZone, Loss])),
+        needs "isolated zones, message loss", |plan| short(plan, &[CutZone, Loss])),
     bug!(DropFirstOutcome, "client/src/group_writer.rs", REPORTED_ONCE,
         "A call omits the outcome of its first batch.", needs "nothing", |plan| short(plan, &[])),
     bug!(RefuseEarlierSchema, "store/src/partition.rs", VALID_REQUESTS,
@@ -247,15 +247,15 @@ pub const BUGS: &[InjectedBug] = &[
     }),
     bug!(HalfChange, "metadata/catalog/src/change.rs", ATOMIC_CHANGE,
         "Only half of a change to several definitions is applied.",
-        needs "teams", with_permissions),
+        needs "permission changes", with_permissions),
     bug!(KeepAllowed, "server/node/src/auth/gate/passes.rs", PERMISSIONS, "A cached permission remains valid after revocation.",
-        needs "teams", with_permissions),
+        needs "permission changes", with_permissions),
     bug!(DeliverRepeated, "raft/src/verdicts.rs", CHANGES, "A duplicate session batch is delivered as a change.",
-        needs "a follower, lost answers", |plan| with_change_consumer(plan, &[Loss, Hold, SlowDisk])),
+        needs "a change stream consumer, lost responses", |plan| with_change_consumer(plan, &[Loss, Hold, SlowDisk])),
     bug!(DeliverWholePack, "raft/src/verdicts.rs", CHANGES, "Rejected batches of a packed entry are delivered.",
         scenario scenarios::packed_writes),
     bug!(HoldNothing, "server/node/src/changes/followers.rs", LOG_RETAINED, "The log is not retained for registered consumers.",
-        needs "a follower", |plan| with_change_consumer(plan, &[])),
+        needs "a change stream consumer", |plan| with_change_consumer(plan, &[])),
     bug!(WriteBehindSeal, "store/src/transfer.rs", LINEARIZABLE, "A sealed partition accepts writes.",
         needs "splits and merges", |plan| with_repartitions(plan, &[])),
     bug!(CopyLacksChanges, "store/src/snapshot/export.rs", LINEARIZABLE,
@@ -292,7 +292,7 @@ pub const BUGS: &[InjectedBug] = &[
         needs "splits and merges, a node with an old map", |plan| with_repartitions(plan, &[CutPair, Loss])),
     bug!(PassSourcesEarly, "client/src/changes.rs", CHANGES,
         "A change stream leaves source partitions before their end.",
-        needs "splits and merges, a follower", |plan| {
+        needs "splits and merges, a change stream consumer", |plan| {
         with_repartitions(plan, &[]);
         plan.work.follower = true;
     }),
@@ -309,7 +309,7 @@ pub const BUGS: &[InjectedBug] = &[
     }),
     bug!(BelieveOldDisk, "server/node/src/startup/witness.rs", DISK_ROLLBACK,
         "A rolled-back data directory is accepted.",
-        needs "old images of disks", |plan| short(plan, &[OldDisk])),
+        needs "disk rollback", |plan| short(plan, &[OldDisk])),
     bug!(ProposeUngated, "server/node/src/startup/bootstrap.rs", VERSIONS,
         "A command is proposed before all nodes support its version.",
         needs "six nodes, moves, an upgrade", |plan| {

@@ -107,7 +107,7 @@ mod tests {
         assert_eq!(
             outcome(&logs),
             Ok(Some(2)),
-            "two logs are a majority, and the judge of committed entries hears of it"
+            "two logs are a majority, and the checker of committed entries hears of it"
         );
     }
 

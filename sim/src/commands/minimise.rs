@@ -19,10 +19,10 @@ struct Search {
 /// Prints the smallest failing plan that it finds. Returns false if the seed does not fail.
 pub fn minimise(seed: u64, given: Overrides) -> std::io::Result<bool> {
     let Some(checker) = first_failed_checker(given.plan(seed)?)? else {
-        println!("seed {seed} breaks no promise");
+        println!("seed {seed} violates no invariant");
         return Ok(false);
     };
-    println!("seed {seed} breaks a promise: {checker}");
+    println!("seed {seed} violates an invariant: {checker}");
     let mut search = Search { seed, checker, runs: 1, best: given };
     search.fewer_faults()?;
     search.shorter()?;

@@ -13,7 +13,7 @@ pub fn summary(outcome: &Outcome) -> String {
     };
     let placement = if outcome.plan.placement { format!("placement: {placement}; ") } else { String::new() };
     format!(
-        "{:?} simulated; {} writes of {} rows acknowledged, {} reads of {} rows ({}), {} unavailable; {}; {} messages, {} lost, {} cut, {} doubled; {compared} \
+        "{:?} simulated; {} writes of {} rows acknowledged, {} reads of {} rows ({}), {} unavailable; {}; {} messages, {} lost, {} cut, {} duplicated; {compared} \
          comparisons of replicas; {check_counts:?}; {:?}; {placement}faults {fault_counts:?}; {recovery_times}; trace {} lines, hash {:032x}",
         outcome.simulated,
         counts.writes,

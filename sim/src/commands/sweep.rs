@@ -125,7 +125,7 @@ fn report_slow_runs(current_seed: &AtomicU64) {
         polls = if seed == seen { polls + 1 } else { 0 };
         seen = seed;
         if polls == 10 {
-            eprintln!("seed {seed} has not come to its end for {SLOW:?}\n{}", replay(seed, &Overrides::default()));
+            eprintln!("seed {seed} is still running after {SLOW:?}\n{}", replay(seed, &Overrides::default()));
         }
     }
 }
@@ -241,7 +241,7 @@ impl fmt::Display for Totals {
         writeln!(
             f,
             "{} runs, {} failed {:?}; {:.0} simulated seconds in {:.1} s of one core ({:.0} a second); {} writes of \
-             {} rows acknowledged, {} reads of {} rows ({}), {} unavailable; longest until all replicas were equal again: {:?} \
+             {} rows acknowledged, {} reads of {} rows ({}), {} unavailable; longest recovery: {:?} \
              (seed {})",
             self.seeds,
             self.failed.len(),
@@ -258,20 +258,20 @@ impl fmt::Display for Totals {
             self.longest,
             self.longest_seed,
         )?;
-        writeln!(f, "  work besides: {}", self.extra)?;
+        writeln!(f, "  optional workloads: {}", self.extra)?;
         for (name, (drawn, runs)) in &self.workloads {
-            writeln!(f, "    {name}: drawn in {drawn} runs, done in {runs}")?;
+            writeln!(f, "    {name}: selected in {drawn} runs, did work in {runs}")?;
         }
         let MoveCounts { begun, refused, aborted, lost, rebuilds } = self.moves;
         writeln!(
             f,
-            "  moves: {begun} begun, {refused} refused, {aborted} given up; {lost} nodes lost their disks, {rebuilds} were \
-             given up; runs that drew moves and began none: {} {:?}",
+            "  moves: {begun} started, {refused} rejected, {aborted} aborted; {lost} nodes lost their disks, {rebuilds} were \
+             rebuilt; runs that planned moves and started none: {} {:?}",
             self.without_moves.len(),
             self.without_moves
         )?;
         writeln!(f, "  placement: {}", self.placement)?;
-        writeln!(f, "  {:<18} {:<12} {:>6} {:>6} {:>8}", "fault", "numbers", "drawn", "struck", "times")?;
+        writeln!(f, "  {:<18} {:<12} {:>6} {:>6} {:>8}", "fault", "numbers", "drawn", "effect", "times")?;
         for spec in TABLE {
             let FaultTotals { drawn, runs, times } = self.faults.get(&spec.kind).copied().unwrap_or_default();
             let numbers: Vec<String> = spec.numbers.iter().map(u32::to_string).collect();
@@ -280,11 +280,11 @@ impl fmt::Display for Totals {
         }
         writeln!(
             f,
-            "  runs in which a fault of the plan never struck: {} {:?}",
+            "  runs in which a planned fault never took effect: {} {:?}",
             self.with_ineffective_fault.len(),
             self.with_ineffective_fault
         )?;
-        writeln!(f, "  the most that there ever was, of what is bounded:")?;
+        writeln!(f, "  high-water marks of bounded resources:")?;
         for (name, bound, high) in self.high_water.table() {
             writeln!(f, "    {name}: {high} of {bound}")?;
         }

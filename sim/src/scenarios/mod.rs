@@ -48,57 +48,57 @@ pub struct Scenario {
 pub const ALL: [Scenario; 12] = [
     Scenario {
         name: "restarted_voter",
-        description: "lease reads at a leader whose only voter restarts and is asked for its vote at once",
+        description: "lease reads on an isolated leader, while a voter restarts and is immediately asked to vote",
         run: restarted_voter,
     },
     Scenario {
         name: "clocks_apart",
-        description: "lease reads at a leader with a slow clock, deposed by voters whose clocks run a fifth faster",
+        description: "lease reads on a leader that is deposed by voters whose clocks run 20% faster",
         run: clocks_apart,
     },
     Scenario {
         name: "late_answers",
-        description: "lease reads at a leader whose voter's answers are late, and which is deposed meanwhile",
+        description: "lease reads on a leader that is deposed while a voter's responses are delayed",
         run: late_answers,
     },
     Scenario {
         name: "held_leader",
-        description: "strong reads that wait in a leader which stands still for 0.5, 1 and 5 leases, and is deposed meanwhile",
+        description: "linearizable reads pending on a leader that is paused for 0.5, 1 and 5 lease periods",
         run: held_leader,
     },
     Scenario {
         name: "new_leader",
-        description: "strong reads at a leader that has just been elected and does not know yet what is committed",
+        description: "linearizable reads on a new leader that does not yet know the commit index",
         run: new_leader,
     },
     Scenario {
         name: "rot_in_the_middle",
-        description: "a bit of acknowledged entries flips on a voter that would be a quorum with one that never had them",
+        description: "a bit flips in acknowledged entries on one of the two remaining voters",
         run: rot_in_the_middle,
     },
     Scenario {
         name: "back_again",
-        description: "a voter that nobody reached for 20 s has what it lacks soon afterwards",
+        description: "a voter that was unreachable for 20 s catches up quickly",
         run: back_again,
     },
     Scenario {
         name: "resting_group",
-        description: "a group without heartbeats is written to, loses a voter, and loses its leader",
+        description: "a quiescent partition takes a write, loses a voter, and loses its leader",
         run: resting_group,
     },
     Scenario {
         name: "handed_over",
-        description: "leadership goes home under writes, and past a voter that has just died",
+        description: "leadership moves under writes, to the preferred leader and around a crashed voter",
         run: handed_over,
     },
     Scenario {
         name: "shorter_log",
-        description: "the follower that campaigns first lacks an entry, and the other is elected without a wait",
+        description: "the first candidate lacks an entry, and the other follower is elected without delay",
         run: shorter_log,
     },
     Scenario {
         name: "slow_voter",
-        description: "a heavy writer is held while a voter's device is slow, and not while that hangs",
+        description: "bulk writes are throttled while a voter's disk is slow, but not while it hangs",
         run: slow_voter,
     },
     Scenario {

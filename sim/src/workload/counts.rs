@@ -110,10 +110,12 @@ impl fmt::Display for ExtraCounts {
         let Self { ttl_rows, ttl_reads, expired_reads, permission_changes, permission_checks, .. } = self;
         write!(
             f,
-            "{partial_rows} partial rows; {client_crashes} clients died with {orphaned} rows under way; {definitions} definitions \
-             taken, {refused_definitions} refused; {loaded_rows} rows loaded in {loads} runs of loads, {loads_failed} failed, \
-             {loads_interrupted} cut; {ttl_rows} rows that expire, read {ttl_reads} times, {expired_reads} when they had; {permission_changes} changes of rights, {permission_checks} reads judged by them; \
-             {consumed_batches} batches followed, {gaps} gaps; {splits} splits, {merges} merges, {aborted_repartitions} given up; {} repeated events; {} purges",
+            "{partial_rows} partial rows; {client_crashes} client crashes with {orphaned} rows in flight; \
+             {definitions} definitions accepted, {refused_definitions} rejected; {loaded_rows} rows loaded in {loads} \
+             attempts, {loads_failed} failed, {loads_interrupted} interrupted; {ttl_rows} rows with a TTL, read \
+             {ttl_reads} times, {expired_reads} after expiry; {permission_changes} permission changes, \
+             {permission_checks} reads checked against them; {consumed_batches} batches consumed, {gaps} gaps; \
+             {splits} splits, {merges} merges, {aborted_repartitions} aborted; {} repeated events; {} purges",
             self.repeated_events, self.purges
         )
     }
