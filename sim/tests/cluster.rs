@@ -50,35 +50,6 @@ fn snapshots_have_deltas_that_are_merged_and_nodes_start_from_them() {
     );
 }
 
-#[test]
-fn the_same_seed_gives_the_same_trace_and_another_one_another() {
-    let traces: Vec<_> = [7, 7, 8].into_iter().map(|seed| run_plan(Plan::fault_free(seed, 2, SHORT)).trace).collect();
-    assert_eq!(traces[0], traces[1]);
-    assert_ne!(traces[0], traces[2]);
-    let faults: Vec<_> = FaultKind::all().collect();
-    let faulty = || {
-        run_plan(Plan {
-            chaos: SHORT,
-            faults: faults.clone(),
-            overlap: 3,
-            lease_reads: false,
-            placement: false,
-            ..Plan::draw(1)
-        })
-    };
-    let (first, second) = (faulty(), faulty());
-    assert!(!first.fault_counts.is_empty());
-    assert_eq!(first.trace, second.trace);
-}
-
-#[test]
-fn faults_violate_no_invariant_on_nodes_with_many_partitions() {
-    let faults = FaultKind::all().collect();
-    let outcome = run_plan(Plan { faults, overlap: 2, keys: 400, ..Plan::fault_free(1, 150, Duration::from_secs(8)) });
-    assert_eq!(outcome.violations, []);
-    assert!(!outcome.fault_counts.is_empty() && outcome.recovery_times.is_some(), "{outcome:?}");
-}
-
 #[tokio::test(start_paused = true)]
 async fn groups_that_take_seconds_to_start_are_each_formed_by_one_election_of_their_preferred_leader() {
     let (plan, start) = (Plan::fault_free(1, 200, SHORT), stoa_sim::environment::clock::now());
@@ -153,45 +124,6 @@ async fn a_read_whose_time_has_passed_in_the_queue_is_not_even_decoded() {
 }
 
 #[test]
-fn faults_violate_no_invariant() {
-    for seed in 1..=4 {
-        let outcome = run_plan(Plan {
-            overlap: 3,
-            lease_reads: false,
-            faults: FaultKind::all().collect(),
-            chaos: SHORT,
-            placement: false,
-            ..Plan::draw(seed)
-        });
-        assert_eq!(outcome.violations, [], "seed {seed}");
-    }
-}
-
-/// Fails one sync of the node or its replicas during the first start. If it is a sync of the log, the node exits and is
-/// restarted. The same process retries any other.
-#[test]
-fn a_cluster_forms_despite_a_failed_sync() {
-    let fail = |world: &mut World| {
-        world.machines[0].expect_exit("Input/output error");
-        world.machines[0].disk.fail_sync(world.plan.seed);
-    };
-    for nth in [4, 8, 12, 16, 20, 24].into_iter().chain(36..=44) {
-        let hooks = RunHooks { world: fail, ..RunHooks::default() };
-        let plan = Plan { lease_reads: true, ..Plan::fault_free(nth, 2, Duration::from_secs(2)) };
-        let outcome = run(plan, None, &hooks).expect("a run without a trace file needs nothing");
-        let unavailable = |violation: &&stoa_sim::checkers::Violation| {
-            violation.checker == "nothing is unavailable in a calm cluster"
-        };
-        assert_eq!(
-            outcome.violations.iter().filter(|violation| !unavailable(violation)).count(),
-            0,
-            "{nth}: {:?}",
-            outcome.violations
-        );
-    }
-}
-
-#[test]
 fn checkers_that_expect_the_oldest_event_to_win_report_violations() {
     let hooks = RunHooks { rule: ConflictRule::Oldest, ..RunHooks::default() };
     let outcome = run(Plan::fault_free(3, 1, SHORT), None, &hooks).expect("as above");
@@ -241,26 +173,6 @@ fn a_panic_in_a_task_is_a_violation() {
     let hooks = RunHooks { world: spawn_panicking_task, ..RunHooks::default() };
     let outcome = run(Plan::fault_free(6, 1, SHORT), None, &hooks).expect("as above");
     assert_eq!(failed_checkers(&outcome), ["nothing panics"]);
-}
-
-#[test]
-fn a_cluster_whose_nodes_cannot_communicate_fails_every_liveness_check() {
-    fn mute(world: &mut World) {
-        let mut left = 2_000u32;
-        world.net.set_tamper(Box::new(move |from, to, bytes| {
-            if !(from.starts_with('n') && to.starts_with('n')) {
-                return bytes;
-            }
-            left = left.saturating_sub(1);
-            if left > 0 { bytes } else { bytes::Bytes::from_static(b"no frame of ours") }
-        }));
-    }
-    let hooks = RunHooks { world: mute, ..RunHooks::default() };
-    let plan = Plan { minimum_work: MINIMUM_WORK, ..Plan::fault_free(10, 1, SHORT) };
-    let failed = failed_checkers(&run(plan, None, &hooks).expect("as above"));
-    for checker in ["liveness", "clients get work done", "nothing is unavailable in a calm cluster"] {
-        assert!(failed.contains(&checker), "{checker}: {failed:?}");
-    }
 }
 
 #[test]
@@ -359,4 +271,98 @@ fn a_fault_free_run_reads_at_every_consistency_level() {
     let all = [counts.local, counts.bounded, counts.read_index, counts.heartbeat, counts.lease];
     assert!(all.iter().all(|rows| *rows > 50), "{counts}");
     assert_eq!(run_plan(Plan { lease_reads: false, ..Plan::fault_free(9, 2, SHORT) }).counts.levels.lease, 0);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_same_seed_gives_the_same_trace_and_another_one_another() {
+        let traces: Vec<_> =
+            [7, 7, 8].into_iter().map(|seed| run_plan(Plan::fault_free(seed, 2, SHORT)).trace).collect();
+        assert_eq!(traces[0], traces[1]);
+        assert_ne!(traces[0], traces[2]);
+        let faults: Vec<_> = FaultKind::all().collect();
+        let faulty = || {
+            run_plan(Plan {
+                chaos: SHORT,
+                faults: faults.clone(),
+                overlap: 3,
+                lease_reads: false,
+                placement: false,
+                ..Plan::draw(1)
+            })
+        };
+        let (first, second) = (faulty(), faulty());
+        assert!(!first.fault_counts.is_empty());
+        assert_eq!(first.trace, second.trace);
+    }
+
+    #[test]
+    fn faults_violate_no_invariant() {
+        for seed in 1..=4 {
+            let outcome = run_plan(Plan {
+                overlap: 3,
+                lease_reads: false,
+                faults: FaultKind::all().collect(),
+                chaos: SHORT,
+                placement: false,
+                ..Plan::draw(seed)
+            });
+            assert_eq!(outcome.violations, [], "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn faults_violate_no_invariant_on_nodes_with_many_partitions() {
+        let faults = FaultKind::all().collect();
+        let outcome =
+            run_plan(Plan { faults, overlap: 2, keys: 400, ..Plan::fault_free(1, 150, Duration::from_secs(8)) });
+        assert_eq!(outcome.violations, []);
+        assert!(!outcome.fault_counts.is_empty() && outcome.recovery_times.is_some(), "{outcome:?}");
+    }
+
+    /// Fails one sync of the node or its replicas during the first start. If it is a sync of the log, the node exits and is
+    /// restarted. The same process retries any other.
+    #[test]
+    fn a_cluster_forms_despite_a_failed_sync() {
+        let fail = |world: &mut World| {
+            world.machines[0].expect_exit("Input/output error");
+            world.machines[0].disk.fail_sync(world.plan.seed);
+        };
+        for nth in [4, 8, 12, 16, 20, 24].into_iter().chain(36..=44) {
+            let hooks = RunHooks { world: fail, ..RunHooks::default() };
+            let plan = Plan { lease_reads: true, ..Plan::fault_free(nth, 2, Duration::from_secs(2)) };
+            let outcome = run(plan, None, &hooks).expect("a run without a trace file needs nothing");
+            let unavailable = |violation: &&stoa_sim::checkers::Violation| {
+                violation.checker == "nothing is unavailable in a calm cluster"
+            };
+            assert_eq!(
+                outcome.violations.iter().filter(|violation| !unavailable(violation)).count(),
+                0,
+                "{nth}: {:?}",
+                outcome.violations
+            );
+        }
+    }
+
+    #[test]
+    fn a_cluster_whose_nodes_cannot_communicate_fails_every_liveness_check() {
+        fn mute(world: &mut World) {
+            let mut left = 2_000u32;
+            world.net.set_tamper(Box::new(move |from, to, bytes| {
+                if !(from.starts_with('n') && to.starts_with('n')) {
+                    return bytes;
+                }
+                left = left.saturating_sub(1);
+                if left > 0 { bytes } else { bytes::Bytes::from_static(b"no frame of ours") }
+            }));
+        }
+        let hooks = RunHooks { world: mute, ..RunHooks::default() };
+        let plan = Plan { minimum_work: MINIMUM_WORK, ..Plan::fault_free(10, 1, SHORT) };
+        let failed = failed_checkers(&run(plan, None, &hooks).expect("as above"));
+        for checker in ["liveness", "clients get work done", "nothing is unavailable in a calm cluster"] {
+            assert!(failed.contains(&checker), "{checker}: {failed:?}");
+        }
+    }
 }

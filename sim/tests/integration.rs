@@ -2,6 +2,8 @@
 //!
 //! Every test that can reach a node belongs here, even if only through the table of bugs. As a unit test, it would
 //! compile the whole node again, which takes minutes.
+//!
+//! Tests that run many seeds are in modules named `slow`, which the filter `slow::` selects.
 
 mod bounds;
 mod bugs;

@@ -29,43 +29,6 @@ fn replicas_move_in_a_fault_free_run_without_violations() {
     assert!(outcome.moves.begun >= 3, "{:?}", outcome.moves);
 }
 
-#[test]
-fn replicas_move_while_everything_crashes() {
-    let faults = vec![FaultKind::CrashProcess, FaultKind::PowerLoss, FaultKind::PowerLossOfAll, FaultKind::CutZone];
-    let mut begun = 0;
-    for seed in 1..=4 {
-        let moves = if seed % 2 == 0 { Moves::Between } else { Moves::InPlaceToo };
-        let outcome = run_plan(Plan {
-            nodes: 6,
-            faults: faults.clone(),
-            moves,
-            chaos: SHORT,
-            placement: false,
-            ..Plan::draw(seed)
-        });
-        assert_eq!(outcome.violations, [], "seed {seed}");
-        begun += outcome.moves.begun;
-    }
-    assert!(begun >= 4, "{begun}");
-}
-
-#[test]
-fn a_machine_that_loses_its_disk_is_rebuilt_in_time() {
-    for seed in 1..=4 {
-        let plan = Plan {
-            faults: vec![FaultKind::LostDisk],
-            moves: Moves::None,
-            chaos: SHORT,
-            placement: false,
-            ..Plan::draw(seed)
-        };
-        let outcome = run_plan(plan);
-        assert_eq!(outcome.violations, [], "seed {seed}");
-        let moves = outcome.moves;
-        assert!(moves.lost == 1 && moves.rebuilds == 1 && outcome.recovery_times.is_some(), "seed {seed}: {moves:?}");
-    }
-}
-
 /// A formed cluster of six nodes and one partition, without faults, and an administrator's client.
 struct TestCluster {
     world: World,
@@ -328,4 +291,48 @@ fn a_replica_that_was_replaced_while_it_was_cut_off_disturbs_nobody_and_serves_n
         let left = cluster.world.machines[leader.0].node().unwrap();
         assert!(left.hosted(cluster.partition).unwrap().replica.leads());
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn replicas_move_while_everything_crashes() {
+        let faults = vec![FaultKind::CrashProcess, FaultKind::PowerLoss, FaultKind::PowerLossOfAll, FaultKind::CutZone];
+        let mut begun = 0;
+        for seed in 1..=4 {
+            let moves = if seed % 2 == 0 { Moves::Between } else { Moves::InPlaceToo };
+            let outcome = run_plan(Plan {
+                nodes: 6,
+                faults: faults.clone(),
+                moves,
+                chaos: SHORT,
+                placement: false,
+                ..Plan::draw(seed)
+            });
+            assert_eq!(outcome.violations, [], "seed {seed}");
+            begun += outcome.moves.begun;
+        }
+        assert!(begun >= 4, "{begun}");
+    }
+
+    #[test]
+    fn a_machine_that_loses_its_disk_is_rebuilt_in_time() {
+        for seed in 1..=4 {
+            let plan = Plan {
+                faults: vec![FaultKind::LostDisk],
+                moves: Moves::None,
+                chaos: SHORT,
+                placement: false,
+                ..Plan::draw(seed)
+            };
+            let outcome = run_plan(plan);
+            assert_eq!(outcome.violations, [], "seed {seed}");
+            let moves = outcome.moves;
+            assert!(
+                moves.lost == 1 && moves.rebuilds == 1 && outcome.recovery_times.is_some(),
+                "seed {seed}: {moves:?}"
+            );
+        }
+    }
 }

@@ -42,14 +42,18 @@ fn a_lost_node_and_an_emptied_disk_are_repaired_automatically() {
 }
 
 #[test]
-fn health_is_checked_under_each_long_fault() {
-    for fault in FaultKind::LONG {
-        reach(&[fault], 15, |counts| counts.degraded_health_reports > 0);
-    }
-}
-
-#[test]
 fn runs_with_the_planner_are_deterministic() {
     let trace = || run_seed(1, &[FaultKind::CrashProcess], 8).trace;
     assert_eq!(trace(), trace());
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn health_is_checked_under_each_long_fault() {
+        for fault in FaultKind::LONG {
+            reach(&[fault], 15, |counts| counts.degraded_health_reports > 0);
+        }
+    }
 }

@@ -106,32 +106,6 @@ async fn start_all(disks: &[SimDisk], net: &Net) -> Vec<(Process, Member)> {
 }
 
 #[test]
-fn a_crash_at_any_step_of_an_install_leaves_one_that_starts() {
-    for with_tail in [false, true] {
-        let (base, late) = lagging(with_tail);
-        let (mut before, mut after) = (0, 0);
-        for steps in 0..60u64 {
-            let disks: Vec<SimDisk> = base.iter().map(SimDisk::copy).collect();
-            run_process(async {
-                let _all = start_all(&disks, &Net::default()).await;
-                disks[late].halt_after(steps);
-                tokio::time::sleep(Duration::from_secs(8)).await;
-            });
-            disks[late].crash(&mut seeded(steps ^ 0x5eed));
-            match snapshots(&disks[late]).iter().any(|name| !name.starts_with("new-")) {
-                true => after += 1,
-                false => before += 1,
-            }
-            run_process(async {
-                let all = start_all(&disks, &Net::default()).await;
-                applied(&all[late].1, 51).await;
-            });
-        }
-        assert!(before > 3 && after > 3, "crashes before and after the snapshot had its name: {before}, {after}");
-    }
-}
-
-#[test]
 fn a_crash_at_any_step_of_replacing_a_snapshot_leaves_one_that_starts() {
     let (disks, net) = (disks(1), Net::default());
     run_process(async {
@@ -167,4 +141,34 @@ fn a_crash_at_any_step_of_replacing_a_snapshot_leaves_one_that_starts() {
         });
     }
     assert!((5..55).contains(&replaced), "crashes before and after the step that counts: {replaced}");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_crash_at_any_step_of_an_install_leaves_one_that_starts() {
+        for with_tail in [false, true] {
+            let (base, late) = lagging(with_tail);
+            let (mut before, mut after) = (0, 0);
+            for steps in 0..60u64 {
+                let disks: Vec<SimDisk> = base.iter().map(SimDisk::copy).collect();
+                run_process(async {
+                    let _all = start_all(&disks, &Net::default()).await;
+                    disks[late].halt_after(steps);
+                    tokio::time::sleep(Duration::from_secs(8)).await;
+                });
+                disks[late].crash(&mut seeded(steps ^ 0x5eed));
+                match snapshots(&disks[late]).iter().any(|name| !name.starts_with("new-")) {
+                    true => after += 1,
+                    false => before += 1,
+                }
+                run_process(async {
+                    let all = start_all(&disks, &Net::default()).await;
+                    applied(&all[late].1, 51).await;
+                });
+            }
+            assert!(before > 3 && after > 3, "crashes before and after the snapshot had its name: {before}, {after}");
+        }
+    }
 }
