@@ -322,8 +322,8 @@ mod slow {
         assert!(!outcome.fault_counts.is_empty() && outcome.recovery_times.is_some(), "{outcome:?}");
     }
 
-    /// Fails one sync of the node or its replicas during the first start. If it is a sync of the log, the node exits and is
-    /// restarted. The same process retries any other.
+    /// Fails one sync of the node or its replicas during the first start. If it is a sync of the log, the node exits
+    /// and is restarted. The same process retries any other.
     #[test]
     fn a_cluster_forms_despite_a_failed_sync() {
         let fail = |world: &mut World| {

@@ -71,8 +71,8 @@ mod slow {
 
         use super::*;
 
-        /// Of thirty seeds, the number in which the linearizability checker catches the bug, and the number in which only
-        /// other checkers do.
+        /// Of thirty seeds, the number in which the linearizability checker catches the bug, and the number in which
+        /// only other checkers do.
         fn caught(bug: Bug, scenario: fn(u64) -> Vec<stoa_sim::checkers::Violation>) -> (usize, usize) {
             let (mut seen, mut otherwise) = (0, 0);
             for seed in 1..=30 {

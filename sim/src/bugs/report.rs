@@ -73,8 +73,8 @@ impl<'a> BugResult<'a> {
         let others: Vec<Value> = self.others.iter().map(SeedViolation::json).collect();
         let Self { bug, from, seeds, reached, caught, seeds_needed, .. } = self;
         json!({
-            "name": bug.name, "from": from, "seeds": seeds, "reached": reached, "caught": caught, "needed": seeds_needed,
-            "others": others,
+            "name": bug.name, "from": from, "seeds": seeds, "reached": reached, "caught": caught,
+            "needed": seeds_needed, "others": others,
         })
         .to_string()
     }

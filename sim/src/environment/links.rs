@@ -162,7 +162,10 @@ impl Links {
 
     /// Decides whether bits flip in a message that arrives.
     pub fn flips(&mut self, from: Endpoint<'_>, to: Endpoint<'_>, rng: &Rng) -> bool {
-        let flips = |rule: &&Rule| matches!(rule.effect, Effect::Flip(ppm) if rule.applies_to(from, to) && rng.bernoulli_ppm(ppm));
+        let flips = |rule: &&Rule| match rule.effect {
+            Effect::Flip(ppm) => rule.applies_to(from, to) && rng.bernoulli_ppm(ppm),
+            _ => false,
+        };
         let hit = self.rules.values().find(flips).map(|rule| rule.fault);
         self.count_hit(hit)
     }

@@ -1,7 +1,7 @@
 //! Logs of partitions that were erased after a split or merge.
 //!
-//! A suspended leader can acknowledge an entry long after a quorum stored it. By then the rows may be in new partitions and
-//! the old logs erased, so the durability check must look at what the logs held last.
+//! A suspended leader can acknowledge an entry long after a quorum stored it. By then the rows may be in new partitions
+//! and the old logs erased, so the durability check must look at what the logs held last.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,8 +34,8 @@ impl ErasedLogs {
         }
     }
 
-    /// The erased logs by node, but only once the partition has left the map: erased replicas of a live partition are no
-    /// part of a quorum.
+    /// The erased logs by node, but only once the partition has left the map: erased replicas of a live partition are
+    /// no part of a quorum.
     pub fn of_removed(&self, partition: u64) -> impl Iterator<Item = (u64, &GroupLog)> {
         let is_removed = self.newest.as_ref().is_some_and(|state| {
             let mut live = state.map.sets.iter().flat_map(|set| &set.partitions);
