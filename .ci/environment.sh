@@ -11,13 +11,7 @@ export STOA_TEST_PYTHON=$PWD/target/python/bin/python STOA_TEST_HOPSWORKS_PYTHON
 # Filters for the Rust tests that `.ci/run` skips. `.ci/release upgrades` runs those that need earlier releases, and
 # `.ci/release rust` the slow ones. The `simulator` job of `.ci/run` samples faults and scenarios, but not federation.
 upgrade_tests=release_upgrades::
-slow_tests=(
-  slow::
-  scenarios:: faults_break_no_promise mirrors_follow_restores_rollbacks_and_moves replicas_move_while_everything_crashes
-  a_machine_that_loses_its_disk health_is_checked_under_each_long_fault the_same_seed_gives_the_same_trace
-  a_sync_that_fails_while_a_cluster_forms a_cluster_whose_nodes_cannot_speak a_crash_at_any_step_of_an_install
-  a_view_is_loaded_with_keys_of_the_command_line
-)
+slow_tests=(slow:: a_view_is_loaded_with_keys_of_the_command_line)
 # This test needs an idle machine: its split aborts if it pauses writes for over 4 s. `.ci/release kafka` runs it.
 kafka_fault_test=test_faults.py
 
