@@ -127,7 +127,7 @@ pub async fn read_view(
 /// The partition of an item.
 pub fn partition_of(client: &Client<QuicTransport>, group: &FeatureGroup, item: i64) -> anyhow::Result<PartitionId> {
     let (map, types, key) = (client.map(), group.entity.key_types(), key(group, item)?);
-    let prefix = key_prefix(&types, &key, usize::from(group.entity.partition_by)).context("the key is whole")?;
+    let prefix = key_prefix(&types, &key, usize::from(group.entity.partition_by)).context("the key is incomplete")?;
     let set = map.set(group.set).context("the map has the group's set")?;
     let partition = set.partition_of(partition_hash(prefix)).context("the set has partitions")?;
     Ok(partition.id)

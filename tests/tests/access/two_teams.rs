@@ -125,7 +125,7 @@ async fn audit(cluster: &LocalCluster) -> anyhow::Result<()> {
     let is_inner = |&at: &usize| chains[..at].contains(&chains[at]) && chains[at + 1..].contains(&chains[at]);
     let inner = (3..chains.len()).find(is_inner).expect("a chain has three records");
     for (name, changed, code) in [
-        ("whole", export.clone(), 0),
+        ("intact", export.clone(), 0),
         ("changed", export.replacen("shop_owner", "crm_owner", 1), 1),
         (
             "shorter",

@@ -40,7 +40,7 @@ async fn a_node_without_its_data_serves_nothing_and_is_rebuilt_by_one_command() 
         let what_to_do = format!("stoa replica replace --node {node}");
         until("a node that says what to do", async || {
             let log = cluster.log(node)?.split_off(log_start);
-            ensure!(log.contains("data is missing") && log.contains(&what_to_do), "it said: {log}");
+            ensure!(log.contains("data is missing") && log.contains(&what_to_do), "{log}");
             Ok(())
         })
         .await?;

@@ -70,7 +70,7 @@ async fn nodes_that_come_back_under_other_addresses_are_found() -> anyhow::Resul
     };
     // The first node still has the original configuration, so give it the swapped addresses first.
     let first = std::fs::read_to_string(cluster.config(nodes[1])?)?;
-    let root = first[first.find("root:").context("a root group")?..].to_owned();
+    let root = first[first.find("root:").context("the configuration has no root")?..].to_owned();
     change(cluster.config(nodes[0])?, |text| text[..text.find("root:").unwrap_or(0)].to_owned() + &root)?;
     for node in &nodes {
         change(cluster.config(*node)?, moved)?;
