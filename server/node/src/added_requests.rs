@@ -12,8 +12,8 @@ use stoa_protocol::operations::{CLIENT_VERSION, REQUEST_ID, Right};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
-use crate::Services;
 use crate::metadata::propose::Attempt;
+use crate::services::Services;
 
 impl Services {
     pub(crate) async fn answer_added(
@@ -23,7 +23,7 @@ impl Services {
         body: &[u8],
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let (state, mut attempt) = (self.state(), Attempt { limit, id: None });
+        let (state, mut attempt) = (self.ctx.state(), Attempt { limit, id: None });
         macro_rules! request {
             ($kind:ident) => {{
                 let (caller, request) =
@@ -33,7 +33,7 @@ impl Services {
                 if let Some(response) = attempt.id.and_then(|id| state.outcome(id)) {
                     return Ok(response);
                 }
-                let who = self.gate.who(from, &caller, &state.catalog)?;
+                let who = self.access.gate.who(from, &caller, &state.catalog)?;
                 if matches!(who, Who::Cluster(_))
                     && !matches!(kind, AddedKind::Failover | AddedKind::DescribeCopy | AddedKind::ListGenerations)
                     && !matches!(kind, AddedKind::UpdateErasures | AddedKind::ListErasures)
@@ -54,66 +54,99 @@ impl Services {
             }};
         }
         let response = match kind {
-            AddedKind::ChangeExtended => self.change(request!(ChangeExtended), attempt).await,
-            AddedKind::PlanExtended => self.plan(request!(PlanExtended), limit).await,
+            AddedKind::ChangeExtended => self.catalog.change(request!(ChangeExtended), attempt).await,
+            AddedKind::PlanExtended => self.catalog.plan(request!(PlanExtended), limit).await,
             AddedKind::BackupExtended => {
-                self.backup_command(request!(BackupExtended), client_version!(BackupExtended), attempt).await
+                self.maintenance
+                    .backups
+                    .backup_command(request!(BackupExtended), client_version!(BackupExtended), attempt)
+                    .await
             }
             AddedKind::ListGenerations => {
-                self.list_generations(request!(ListGenerations), client_version!(ListGenerations), limit).await
+                self.maintenance
+                    .generations
+                    .list_generations(request!(ListGenerations), client_version!(ListGenerations), limit)
+                    .await
             }
-            AddedKind::ListRecentWrites => self.recent_writes(request!(ListRecentWrites), limit).await,
+            AddedKind::ListRecentWrites => self.writes.recent_writes(request!(ListRecentWrites), limit).await,
             AddedKind::ChangeGeneration => {
                 let checked_against =
                     decode_request::<Tagged<GenerationCommand>>(body)?.1.fields.value(CHECKED_AGAINST)?;
-                self.change_generation(request!(ChangeGeneration), checked_against, attempt).await
+                self.maintenance
+                    .generations
+                    .change_generation(request!(ChangeGeneration), checked_against, attempt)
+                    .await
             }
             AddedKind::HoldGroups => {
                 let request = request!(HoldGroups);
-                self.note_older_lease(&request, client_version!(HoldGroups));
-                self.hold_groups(request, limit).await
+                self.maintenance.backups.note_older_lease(&request, client_version!(HoldGroups));
+                self.metadata.hold_groups(request, limit).await
             }
-            AddedKind::FenceGeneration => self.fence_generation(request!(FenceGeneration), limit).await,
-            AddedKind::FederateExtended => self.federate(request!(FederateExtended), attempt).await,
-            AddedKind::ListRevocations => self.list_revocations(request!(ListRevocations), limit).await,
-            AddedKind::MergeRevocations => self.merge_revocations(request!(MergeRevocations), attempt).await,
+            AddedKind::FenceGeneration => self.writes.fence_generation(request!(FenceGeneration), limit).await,
+            AddedKind::FederateExtended => {
+                self.maintenance.federation.federate(request!(FederateExtended), attempt).await
+            }
+            AddedKind::ListRevocations => {
+                self.maintenance.backups.list_revocations(request!(ListRevocations), limit).await
+            }
+            AddedKind::MergeRevocations => {
+                self.maintenance.backups.merge_revocations(request!(MergeRevocations), attempt).await
+            }
             AddedKind::ListBackupDestinations => {
-                self.backup_destinations(request!(ListBackupDestinations), limit).await
+                self.maintenance.backups.backup_destinations(request!(ListBackupDestinations), limit).await
             }
             AddedKind::AddBackupDestination => {
-                self.add_backup_destination(request!(AddBackupDestination), attempt).await
+                self.maintenance.backups.add_backup_destination(request!(AddBackupDestination), attempt).await
             }
-            AddedKind::DescribePurges => self.describe_purges(&request!(DescribePurges).0, limit).await,
-            AddedKind::StartPurge => self.start_purge(request!(StartPurge), attempt).await,
-            AddedKind::CheckPurge => self.purge_progress(&request!(CheckPurge).0),
-            AddedKind::RepeatPurge => self.repeat_purge(request!(RepeatPurge), attempt).await,
-            AddedKind::UpdateErasures => Box::pin(self.update_erasures(request!(UpdateErasures), attempt)).await,
-            AddedKind::ListErasures => Box::pin(self.list_erasures(request!(ListErasures), limit)).await,
-            AddedKind::ListHistoryWork => self.list_history_work(request!(ListHistoryWork).0, limit).await,
+            AddedKind::DescribePurges => {
+                self.maintenance.erasure.describe_purges(&request!(DescribePurges).0, limit).await
+            }
+            AddedKind::StartPurge => self.maintenance.erasure.start_purge(request!(StartPurge), attempt).await,
+            AddedKind::CheckPurge => self.maintenance.erasure.purge_progress(&request!(CheckPurge).0),
+            AddedKind::RepeatPurge => self.maintenance.erasure.repeat_purge(request!(RepeatPurge), attempt).await,
+            AddedKind::UpdateErasures => {
+                Box::pin(self.maintenance.erasure.update_erasures(request!(UpdateErasures), attempt)).await
+            }
+            AddedKind::ListErasures => {
+                Box::pin(self.maintenance.erasure.list_erasures(request!(ListErasures), limit)).await
+            }
+            AddedKind::ListHistoryWork => {
+                self.maintenance.erasure.list_history_work(request!(ListHistoryWork).0, limit).await
+            }
             AddedKind::ListHistoryDestinations => {
-                self.list_history_destinations(request!(ListHistoryDestinations), limit).await
+                self.maintenance.erasure.list_history_destinations(request!(ListHistoryDestinations), limit).await
             }
-            AddedKind::Failover => self.failover(request!(Failover), attempt).await,
-            AddedKind::DescribeCopy => self.describe_copy(request!(DescribeCopy), limit).await,
-            AddedKind::MovedAfter => self.moved_after(request!(MovedAfter), limit).await,
-            AddedKind::CountRows => Ok(self.count_rows(request!(CountRows), limit).await?.to_bytes()),
+            AddedKind::Failover => self.maintenance.federation.failover(request!(Failover), attempt).await,
+            AddedKind::DescribeCopy => self.maintenance.federation.describe_copy(request!(DescribeCopy), limit).await,
+            AddedKind::MovedAfter => self.catalog.moved_after(request!(MovedAfter), limit).await,
+            AddedKind::CountRows => Ok(self.reads.count_rows(request!(CountRows), limit).await?.to_bytes()),
             AddedKind::GetDataHealth => {
-                Ok(Box::pin(self.report_data_health(request!(GetDataHealth), limit)).await?.to_bytes())
+                Ok(Box::pin(self.maintenance.data_health.report_data_health(request!(GetDataHealth), limit))
+                    .await?
+                    .to_bytes())
             }
-            AddedKind::ListFindings => Ok(self.local_findings(from_node(request!(ListFindings))?.as_ref()).to_bytes()),
-            AddedKind::SampleTimes => Ok(self.sample_times(&from_node(request!(SampleTimes))?).await.to_bytes()),
-            AddedKind::CheckEvents => Ok(self.check_events(request!(CheckEvents), limit).await?.to_bytes()),
-            AddedKind::ListStreamMarks => Ok(self.stream_marks(request!(ListStreamMarks), limit).await?.to_bytes()),
-            AddedKind::AcceptClocks => self.accept_clocks(request!(AcceptClocks)).await,
-            AddedKind::RecordLoad => self.record_load(request!(RecordLoad), client_version!(RecordLoad), attempt).await,
-            AddedKind::ReportChecks => self.report_checks(request!(ReportChecks)),
-            AddedKind::ListLoads => self.list_loads(request!(ListLoads), limit).await,
-            AddedKind::SetTablePosition => self.set_table_position(request!(SetTablePosition), attempt).await,
-            AddedKind::ListUnserved => self.list_unserved(request!(ListUnserved)).await,
-            AddedKind::FinishRefill => self.finish_refill(request!(FinishRefill), attempt).await,
+            AddedKind::ListFindings => {
+                Ok(self.maintenance.data_health.local_findings(from_node(request!(ListFindings))?.as_ref()).to_bytes())
+            }
+            AddedKind::SampleTimes => {
+                Ok(self.maintenance.data_health.sample_times(&from_node(request!(SampleTimes))?).await.to_bytes())
+            }
+            AddedKind::CheckEvents => Ok(self.writes.check_events(request!(CheckEvents), limit).await?.to_bytes()),
+            AddedKind::ListStreamMarks => {
+                Ok(self.reads.streams.stream_marks(request!(ListStreamMarks), limit).await?.to_bytes())
+            }
+            AddedKind::AcceptClocks => self.replicas.clock.accept_clocks(request!(AcceptClocks)).await,
+            AddedKind::RecordLoad => {
+                self.catalog.record_load(request!(RecordLoad), client_version!(RecordLoad), attempt).await
+            }
+            AddedKind::ReportChecks => self.writes.report_checks(request!(ReportChecks)),
+            AddedKind::ListLoads => self.catalog.list_loads(request!(ListLoads), limit).await,
+            AddedKind::SetTablePosition => self.catalog.set_table_position(request!(SetTablePosition), attempt).await,
+            AddedKind::ListUnserved => self.catalog.list_unserved(request!(ListUnserved)).await,
+            AddedKind::FinishRefill => self.catalog.finish_refill(request!(FinishRefill), attempt).await,
             _ => Err(ErrorBody::new(ErrorCode::BadRequest, format!("there is no handler for {kind:?} requests"))),
         };
-        self.or_earlier_response(response, attempt).await
+        self.metadata.or_earlier_response(response, attempt).await
     }
 }
 

@@ -16,8 +16,7 @@ use stoa_env::{AnswerNow, Bounded, BoxedDisk, BoxedTransport, Channel, Disk, Han
 use stoa_protocol::about::FullName;
 use stoa_protocol::checks::CheckResult;
 use stoa_protocol::data_health::Problem;
-use stoa_protocol::health::Load;
-use stoa_protocol::health::{ClusterHealth, Fault, NodeReport};
+use stoa_protocol::health::{ClusterHealth, Fault, Load, NodeReport};
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::memory_quota::ProjectMemory;
 use stoa_protocol::message::{NodeMemory, NodeStatus, RoomAnswer};
@@ -29,11 +28,16 @@ use stoa_raft::root::RootState;
 use stoa_raft::{PartitionView, Replica};
 use tokio::sync::watch;
 
-use crate::gate::Gate;
-use crate::metrics::Metrics;
-use crate::read::at_once;
-use crate::requests::LateOptions;
-use crate::{HostedReplica, NodeError, NodeOptions, PlacementOptions, ProcessMemory, Scaling, Services, World};
+use crate::auth::gate::Gate;
+use crate::context::error::NodeError;
+use crate::context::options::{NodeOptions, World};
+use crate::placement::controller::PlacementOptions;
+use crate::placement::scaling::Scaling;
+use crate::replicas::hosted::HostedReplica;
+use crate::requests::{LateOptions, fast_path};
+use crate::services::Services;
+use crate::telemetry::metrics::Metrics;
+use crate::write::room::ProcessMemory;
 
 /// A running node. The type parameters only record the [`World`] that it was started in: the node boxes its disk and
 /// transport, so that it compiles once.
@@ -46,7 +50,7 @@ pub struct Node<D: Disk = BoxedDisk, T: Transport = BoxedTransport> {
     pub spans: OnceLock<SpanSink>,
     /// Other names for the zones, which clients ask for. Set them before the node serves.
     pub zone_aliases: OnceLock<ZoneAliases>,
-    pub(crate) services: Arc<Services>,
+    pub(crate) services: Services,
     environment: PhantomData<(D, T)>,
 }
 
@@ -68,7 +72,7 @@ impl<D: Disk> Hosted<D> {
 /// Awaits a block through a boxed future. An unboxed future would be compiled in each crate that awaits it.
 macro_rules! compiled_here {
     ($node:ident, |$services:ident $(, $name:ident: $type:ty)*| -> $output:ty $body:block) => {{
-        fn boxed($services: &Arc<Services> $(, $name: $type)*) -> BoxFuture<'_, $output> {
+        fn boxed($services: &Services $(, $name: $type)*) -> BoxFuture<'_, $output> {
             Box::pin(async move $body)
         }
         boxed(&$node.services $(, $name)*).await
@@ -85,8 +89,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             World { disk: BoxedDisk::new(disk), transport: BoxedTransport::new(transport), clock, entropy, bounds };
         let services = Services::start(options, world).await?;
         Ok(Arc::new(Self {
-            gate: services.gate.clone(),
-            metrics: services.metrics.clone(),
+            gate: services.access.gate.clone(),
+            metrics: services.ctx.metrics.clone(),
             spans: OnceLock::new(),
             zone_aliases: OnceLock::new(),
             services,
@@ -102,28 +106,28 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Starts automatic placement. Call it once on every node.
     pub fn start_placement(self: &Arc<Self>, options: PlacementOptions) {
-        self.services.start_placement(options)
+        self.services.placement.start_placement(options)
     }
 
     /// Hands over what this node leads before it ends, within the limit, so that nobody has to wait for an election. It gives up when
     /// nobody takes anything twice in a row.
     pub async fn hand_over_all(&self, limit: Duration) {
-        compiled_here!(self, |services, limit: Duration| -> () { services.hand_over_all(limit).await })
+        compiled_here!(self, |services, limit: Duration| -> () { services.placement.hand_over_all(limit).await })
     }
 
     /// Reports this node as shutting down, so that no other is told it can stop.
     pub fn note_stopping(&self) {
-        self.services.note_stopping()
+        self.services.maintenance.health.note_stopping()
     }
 
     /// Waits until no request of a client is open, `limit` at the most.
     pub async fn finish_requests(&self, limit: Duration) {
-        compiled_here!(self, |services, limit: Duration| -> () { services.finish_requests(limit).await })
+        compiled_here!(self, |services, limit: Duration| -> () { services.ctx.finish_requests(limit).await })
     }
 
     /// Waits until the node cannot go on, and says why.
     pub async fn wait_fatal(&self) -> String {
-        compiled_here!(self, |services| -> String { services.wait_fatal().await })
+        compiled_here!(self, |services| -> String { services.ctx.wait_fatal().await })
     }
 
     /// Ends the node: replicas first, then the log.
@@ -136,27 +140,27 @@ impl<D: Disk, T: Transport> Node<D, T> {
 impl<D: Disk, T: Transport> Node<D, T> {
     /// Learns where a node is by what the configuration calls it.
     pub fn learn_named(&self, node: NodeId, addr: SocketAddr) {
-        self.services.learn_named(node, addr)
+        self.services.ctx.learn_named(node, addr)
     }
 
     /// Records what this node's advertised host name resolves to. The node registers again if the address has changed.
     pub fn set_resolved_addr(&self, addr: SocketAddr) {
-        self.services.set_resolved_addr(addr)
+        self.services.ctx.set_resolved_addr(addr)
     }
 
     /// Call it right after the start.
     pub fn set_scaling(&self, scaling: Scaling) {
-        self.services.set_scaling(scaling)
+        self.services.placement.set_scaling(scaling)
     }
 
     /// Sets the time from an erasure to the deadline of its purge. Call it once, right after the start.
     pub fn set_purge_period(&self, period: Duration) {
-        self.services.set_purge_period(period)
+        self.services.maintenance.erasure.set_purge_period(period)
     }
 
     /// For development clusters: in a virtual machine, a laptop's sleep looks like a jump of all clocks.
     pub fn follow_clock_jumps(&self) {
-        self.services.follow_clock_jumps()
+        self.services.replicas.clock.follow_clock_jumps()
     }
 }
 
@@ -164,42 +168,42 @@ impl<D: Disk, T: Transport> Node<D, T> {
 impl<D: Disk, T: Transport> Node<D, T> {
     /// This node's replica of a partition.
     pub fn hosted(&self, partition: PartitionId) -> Option<Arc<Hosted<D>>> {
-        self.services.hosted(partition).map(Hosted::of)
+        self.services.replicas.table.hosted(partition).map(Hosted::of)
     }
 
     /// All replicas of partitions on this node.
     pub fn all_hosted(&self) -> Vec<Arc<Hosted<D>>> {
-        self.services.all_hosted().into_iter().map(Hosted::of).collect()
+        self.services.replicas.table.all_hosted().into_iter().map(Hosted::of).collect()
     }
 
     /// This node's identity, with the address that it had at startup.
     pub fn info(&self) -> &NodeInfo {
-        self.services.info()
+        self.services.ctx.info()
     }
 
     /// This node's identity, with the address that it advertises now.
     pub fn current_info(&self) -> NodeInfo {
-        self.services.current_info()
+        self.services.ctx.current_info()
     }
 
     /// The node's copy of the root group's state.
     pub fn state(&self) -> Arc<RootState> {
-        self.services.state()
+        self.services.ctx.state()
     }
 
     /// Subscribes to changes of the cluster metadata.
     pub fn subscribe(&self) -> watch::Receiver<Arc<RootState>> {
-        self.services.subscribe()
+        self.services.ctx.subscribe()
     }
 
     /// The version of the map that this node has.
     pub fn map_version(&self) -> MapVersion {
-        self.services.map_version()
+        self.services.ctx.map_version()
     }
 
     /// The root group's replica on this node, if it hosts one.
     pub fn root_replica(&self) -> Option<Arc<Replica>> {
-        self.services.root_replica()
+        self.services.replicas.table.root_replica()
     }
 
     /// Cluster time in microseconds since 1970.
@@ -208,18 +212,18 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// If no peer has responded since the node started, and none does within `limit`.
     pub async fn wait_for_time(&self, limit: Duration) -> Result<i64, ErrorBody> {
         compiled_here!(self, |services, limit: Duration| -> Result<i64, ErrorBody> {
-            services.wait_for_time(limit).await
+            services.replicas.clock.wait_for_time(limit).await
         })
     }
 
     /// The budget for background work.
     pub fn background(&self) -> &stoa_env::Background {
-        self.services.background()
+        self.services.ctx.background()
     }
 
     /// The pause of a loop that has nothing to do while all groups rest: `usual`, or longer for as long as they do.
     pub fn lull(&self, usual: Duration) -> impl Future<Output = ()> + use<D, T> {
-        self.services.lull(usual)
+        self.services.ctx.lull(usual)
     }
 }
 
@@ -227,7 +231,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 impl<D: Disk, T: Transport> Node<D, T> {
     /// Why this node is unhealthy, sorted by cause; empty if it is healthy.
     pub fn faults(&self) -> Vec<Fault> {
-        self.services.faults()
+        self.services.maintenance.health.faults()
     }
 
     /// Why this node should not receive requests, if so.
@@ -235,17 +239,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// A node that is behind stays ready unless it knows of a healthy peer. A fault that affects every node must not
     /// empty the load balancer, and an isolated zone keeps serving reads with their staleness.
     pub fn lack(&self) -> Option<String> {
-        self.services.lack()
+        self.services.maintenance.health.lack()
     }
 
     /// This node's health, replicas and load.
     pub fn report(&self) -> NodeReport {
-        self.services.report()
+        self.services.maintenance.health.report()
     }
 
     /// What this node knows of itself.
     pub fn status(&self) -> NodeStatus {
-        self.services.status()
+        self.services.maintenance.health.status()
     }
 
     /// Assesses the cluster from reports made after this call began.
@@ -253,22 +257,24 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// # Errors
     /// If another node has newer metadata and this one cannot fetch it.
     pub async fn cluster_health(&self) -> Result<ClusterHealth, ErrorBody> {
-        compiled_here!(self, |services| -> Result<ClusterHealth, ErrorBody> { services.cluster_health().await })
+        compiled_here!(self, |services| -> Result<ClusterHealth, ErrorBody> {
+            services.maintenance.health.cluster_health().await
+        })
     }
 
     /// Records recent traffic, CPU use and free disk space. The memory fields are ignored; see [`Node::note_memory`].
     pub fn note_load(&self, load: Load) {
-        self.services.note_load(load)
+        self.services.maintenance.health.note_load(load)
     }
 
     /// The peers that do not answer this node's health probes or surveys. Only surveys reach nodes without replicas.
     pub fn silent_peers(&self) -> Vec<(NodeId, SocketAddr)> {
-        self.services.silent_peers()
+        self.services.maintenance.health.silent_peers()
     }
 
     /// Records which [silent peers](Self::silent_peers) answer on TCP only.
     pub fn note_tcp_only(&self, peers: BTreeMap<NodeId, SocketAddr>) {
-        self.services.note_tcp_only(peers)
+        self.services.maintenance.health.note_tcp_only(peers)
     }
 }
 
@@ -276,33 +282,35 @@ impl<D: Disk, T: Transport> Node<D, T> {
 impl<D: Disk, T: Transport> Node<D, T> {
     /// How full this node's memory is.
     pub fn room(&self) -> RoomAnswer {
-        self.services.room()
+        self.services.writes.memory.room()
     }
 
     /// Whether this node is full, or one that it knows of.
     pub fn is_tight(&self) -> bool {
-        self.services.is_tight()
+        self.services.writes.memory.is_tight()
     }
 
     /// Takes note of what the process has, and asks other nodes if that matters.
     pub async fn note_memory(&self, process: ProcessMemory) {
-        compiled_here!(self, |services, process: ProcessMemory| -> () { services.note_memory(process).await })
+        compiled_here!(self, |services, process: ProcessMemory| -> () {
+            services.writes.memory.note_memory(process).await
+        })
     }
 
     /// What this node's memory is used for: the rows of each group over all replicas, and what groups share.
     pub fn memory(&self) -> NodeMemory {
-        self.services.memory()
+        self.services.writes.memory.memory()
     }
 
     /// The memory on this node of each project that has rows or a quota.
     pub fn project_memory(&self) -> Vec<ProjectMemory> {
-        self.services.project_memory()
+        self.services.writes.memory.project_memory()
     }
 
     /// What this node bounds, and the most of each that it has held since it started; of replicas, of what they remember, and
     /// of nodes that it knows, the most that was there when this was asked.
     pub fn bounds(&self) -> Vec<Bounded> {
-        self.services.bounds()
+        self.services.replicas.table.bounds()
     }
 }
 
@@ -310,37 +318,43 @@ impl<D: Disk, T: Transport> Node<D, T> {
 impl<D: Disk, T: Transport> Node<D, T> {
     /// All metrics.
     pub fn gather(&self) -> Vec<MetricFamily> {
-        self.services.gather()
+        self.services.maintenance.telemetry.gather()
     }
 
     /// The metrics of all sources if this node leads the metadata group, and none otherwise.
     pub async fn gather_sources(&self) -> Vec<MetricFamily> {
-        compiled_here!(self, |services| -> Vec<MetricFamily> { services.gather_sources().await })
+        compiled_here!(self, |services| -> Vec<MetricFamily> { services.maintenance.telemetry.gather_sources().await })
     }
 
     /// The metrics of all histories if this node leads the metadata group, and none otherwise.
     pub async fn gather_histories(&self) -> Vec<MetricFamily> {
-        compiled_here!(self, |services| -> Vec<MetricFamily> { services.gather_histories().await })
+        compiled_here!(self, |services| -> Vec<MetricFamily> {
+            services.maintenance.telemetry.gather_histories().await
+        })
     }
 
     /// The metrics of the federation if this node leads the metadata group, and none otherwise.
     pub async fn gather_federation(&self) -> Vec<MetricFamily> {
-        compiled_here!(self, |services| -> Vec<MetricFamily> { services.gather_federation().await })
+        compiled_here!(self, |services| -> Vec<MetricFamily> {
+            services.maintenance.telemetry.gather_federation().await
+        })
     }
 
     /// The data health metrics if this node leads the metadata group, and none otherwise.
     pub async fn gather_data_health(self: Arc<Self>) -> Vec<MetricFamily> {
-        compiled_here!(self, |services| -> Vec<MetricFamily> { services.clone().gather_data_health().await })
+        compiled_here!(self, |services| -> Vec<MetricFamily> {
+            services.maintenance.data_health.clone().gather_data_health().await
+        })
     }
 
     /// The status of all sources if this node leads the metadata group. It contacts no other node.
     pub async fn local_sources(&self) -> Option<SourcesAnswer> {
-        compiled_here!(self, |services| -> Option<SourcesAnswer> { services.local_sources().await })
+        compiled_here!(self, |services| -> Option<SourcesAnswer> { services.catalog.local_sources().await })
     }
 
     /// The checks that have failed on this node in the last 15 minutes, and are unchanged since.
     pub fn failing_checks(&self) -> Vec<(FullName, CheckResult)> {
-        self.services.failing_checks()
+        self.services.writes.failing_checks()
     }
 }
 
@@ -348,43 +362,47 @@ impl<D: Disk, T: Transport> Node<D, T> {
 impl<D: Disk, T: Transport> Node<D, T> {
     /// Writes down what a request was refused, soon.
     pub fn audit_refusal(&self, who: &str, what: &str, why: &str) {
-        self.services.audit_refusal(who, what, why)
+        self.services.access.audit_refusal(who, what, why)
     }
 
     /// Ends an interval of reads. Returns the encoded baselines if they should be saved.
     pub fn turn_coverage(&self) -> Option<Vec<u8>> {
-        self.services.turn_coverage()
+        self.services.ctx.turn_coverage()
     }
 
     /// Continues with saved baselines. Returns `None` if they are damaged.
     pub fn restore_coverage(&self, saved: &[u8]) -> Option<()> {
-        self.services.restore_coverage(saved)
+        self.services.ctx.restore_coverage(saved)
     }
 
     /// The training sets, without profiles, whose views are due for a comparison, and when to ask again.
     pub async fn due_drift_comparisons(&self) -> (Vec<TrainingSet>, Duration) {
-        compiled_here!(self, |services| -> (Vec<TrainingSet>, Duration) { services.due_drift_comparisons().await })
+        compiled_here!(self, |services| -> (Vec<TrainingSet>, Duration) {
+            services.maintenance.data_health.due_drift_comparisons().await
+        })
     }
 
     /// Stores the problems that a comparison found and what it could not judge, or why it failed.
     pub fn record_drift(&self, set: &TrainingSet, outcome: Result<(Vec<Problem>, Option<String>), String>) {
-        self.services.record_drift(set, outcome)
+        self.services.maintenance.data_health.record_drift(set, outcome)
     }
 
     /// On the metadata leader, finishes the erasures that are done. Returns the metadata with its records, and the
     /// cluster time, if others are pending.
     pub async fn pending_erasures(&self) -> Option<(RootState, i64)> {
-        compiled_here!(self, |services| -> Option<(RootState, i64)> { services.pending_erasures().await })
+        compiled_here!(self, |services| -> Option<(RootState, i64)> {
+            services.maintenance.erasure.pending_erasures().await
+        })
     }
 
     /// Where the federation agent reports to this node.
     pub fn agent_report(&self) -> Arc<Mutex<AgentReport>> {
-        self.services.agent_report()
+        self.services.maintenance.federation.agent_report()
     }
 
     /// Whether this node should run the federation agent.
     pub fn runs_agent(&self) -> bool {
-        self.services.runs_agent()
+        self.services.maintenance.federation.runs_agent()
     }
 }
 
@@ -394,23 +412,23 @@ impl<D: Disk, T: Transport> Handler for Node<D, T> {
     }
 
     fn authenticate(&self, request: &Bytes) -> Result<(), Bytes> {
-        self.services.authenticate_connection(request)
+        self.services.access.authenticate_connection(request)
     }
 
     fn haste(&self, request: &[u8]) -> Option<Haste> {
-        at_once::haste(request)
+        fast_path::haste(request)
     }
 
     fn shares_task(&self, request: &[u8]) -> bool {
-        at_once::shares_task(request)
+        fast_path::shares_task(request)
     }
 
     fn is_bulk(&self, request: &[u8]) -> bool {
-        at_once::is_bulk(request)
+        fast_path::is_bulk(request)
     }
 
     fn background(&self) -> Option<&stoa_env::Background> {
-        Some(self.services.background())
+        Some(self.services.ctx.background())
     }
 
     fn answer_now(&self, from: &PeerIdentity, request: &Bytes, waited: Duration) -> Option<Bytes> {

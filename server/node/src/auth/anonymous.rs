@@ -8,12 +8,12 @@ use stoa_protocol::message::{Caller, KIND_ERROR, Kind};
 use stoa_protocol::traffic::TraceHead;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, Reader, Wire};
 
-use crate::Services;
+use crate::auth::Access;
 
 /// The name in audit records, if the client has no valid API key or token either.
 pub(crate) const AUDIT_NAME: &str = "a client without a certificate";
 
-impl Services {
+impl Access {
     /// Authenticates a new connection. The error is a response that has neither the cluster's ID nor its map version.
     pub(crate) fn authenticate_connection(&self, request: &Bytes) -> Result<(), Bytes> {
         let (header, body) = decode_frame(request).map_err(|_| Bytes::new())?;
@@ -22,7 +22,7 @@ impl Services {
             TraceHead::get(&mut input).map_err(|_| Bytes::new())?;
         }
         self.check_caller(&mut input).map_err(|error| {
-            self.metrics.refused(error.code);
+            self.ctx.metrics.refused(error.code);
             if error.code == ErrorCode::Forbidden {
                 self.audit_refusal(AUDIT_NAME, "SignIn", &error.message);
             }
@@ -47,6 +47,6 @@ impl Services {
 
     fn check_caller(&self, body: &mut Reader<'_>) -> Result<(), ErrorBody> {
         let caller = Caller::get(body).unwrap_or_default();
-        self.gate.who(&PeerIdentity::ANONYMOUS, &caller, &self.state().catalog).map(drop)
+        self.gate.who(&PeerIdentity::ANONYMOUS, &caller, &self.ctx.state().catalog).map(drop)
     }
 }

@@ -10,17 +10,18 @@
 //! after it. A change is on disk before it is proposed, and a second record says so if nothing came of it. Records go when they are old, or
 //! too many; reads push out no changes.
 
-mod copies;
+pub(crate) mod bulk;
+pub(crate) mod copies;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
-use stoa_catalog::{Catalog, Who};
+use stoa_catalog::{Catalog, Who, write_definition, write_extensions};
 use stoa_env::{BoxedDisk, BoxedFile, Disk, DiskFile};
 use stoa_protocol::about::{About, DefinitionId};
 use stoa_protocol::access::{AuditAnswer, AuditChain, AuditRequest};
@@ -30,11 +31,11 @@ use stoa_protocol::history::HistorySetting;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::Services;
-use crate::auth::gate::Admitted;
-use stoa_catalog::{write_definition, write_extensions};
+use self::copies::Progress;
+use super::Access;
+use crate::auth::gate::passes::Admitted;
 
-pub use copies::{COPIED, COPIES};
+pub use self::copies::{COPIED, COPIES};
 
 /// The directories, and what records call the chains.
 const CHAINS: [(AuditChain, &str); 2] = [(AuditChain::Changes, "changes"), (AuditChain::Reads, "reads")];
@@ -99,7 +100,7 @@ struct Trail {
 pub(crate) struct Audit {
     trails: [tokio::sync::Mutex<Option<Trail>>; CHAINS.len()],
     /// Also guards the files of the copies.
-    copying: tokio::sync::Mutex<copies::Progress>,
+    copying: tokio::sync::Mutex<Progress>,
     waiting: Mutex<Vec<Value>>,
     lost: AtomicU64,
     refusals: AtomicU64,
@@ -218,10 +219,10 @@ pub fn check_line(line: &str) -> Option<(Value, String, bool)> {
     Some((serde_json::from_str(&record).ok()?, hash.to_owned(), is_right))
 }
 
-impl Services {
+impl Access {
     fn record(&self, who: &dyn std::fmt::Display, what: &str, more: Value) -> Value {
         let mut record = json!({
-            "node": self.info.id.0, "time": timestamp(self.env.context.clock.wall().0), "who": who.to_string(), "what": what,
+            "node": self.ctx.info.id.0, "time": timestamp(self.ctx.env.context.clock.wall().0), "who": who.to_string(), "what": what,
         });
         if let (Value::Object(record), Value::Object(more)) = (&mut record, more) {
             record.extend(more);
@@ -254,7 +255,7 @@ impl Services {
     /// Writes down what a request was refused, soon.
     pub(crate) fn audit_refusal(&self, who: &str, what: &str, why: &str) {
         // The second, and how many there were in it.
-        let now = Duration::from_nanos(self.now().0).as_secs();
+        let now = Duration::from_nanos(self.ctx.now().0).as_secs();
         let before = self.audit.refusals.load(Ordering::Relaxed);
         let count = if before >> 8 == now & (u64::MAX >> 8) { (before & 0xff).min(0xfe) + 1 } else { 1 };
         self.audit.refusals.store(now << 8 | count, Ordering::Relaxed);
@@ -286,15 +287,15 @@ impl Services {
         let (at, name) = (chain as usize, CHAINS[chain as usize].1);
         let mut trail = self.audit.trails[at].lock().await;
         if trail.is_none() {
-            *trail = Some(Trail::open(&self.env.disk, &Path::new("audit").join(name)).await?);
+            *trail = Some(Trail::open(&self.ctx.env.disk, &Path::new("audit").join(name)).await?);
         }
         let trail = trail.as_mut().expect("it was opened above");
-        let now_us = self.env.context.clock.wall().0;
-        let AuditOptions { keep, bytes_max } = self.options.audit;
+        let now_us = self.ctx.env.context.clock.wall().0;
+        let AuditOptions { keep, bytes_max } = self.ctx.options.audit;
         let options = AuditOptions { keep, bytes_max: bytes_max / CHAINS.len() as u64 };
         for mut record in records {
             record["chain"] = name.into();
-            trail.put(&self.env.disk, options, now_us, record).await?;
+            trail.put(&self.ctx.env.disk, options, now_us, record).await?;
         }
         if let Some(file) = trail.file.as_mut().filter(|_| sync) {
             file.sync().await?;
@@ -334,7 +335,7 @@ impl Services {
         let Some(part) = parts.get(at) else {
             return Ok(AuditAnswer { lines: Vec::new(), next: asked.from, more: false });
         };
-        let read = self.env.disk.read(&part.path, FILE_BYTES_MAX as usize + 2 * RECORD_BYTES_MAX);
+        let read = self.ctx.env.disk.read(&part.path, FILE_BYTES_MAX as usize + 2 * RECORD_BYTES_MAX);
         let bytes = read.await.map_err(failed)?;
         let (mut lines, mut next) = (Vec::new(), part.first);
         for line in bytes.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n")) {
@@ -412,11 +413,10 @@ fn cut(mut text: String) -> String {
 }
 
 /// Writes down what waits.
-pub(crate) async fn write(node: Weak<Services>) {
+pub(crate) async fn write(access: Arc<Access>) {
     loop {
         stoa_env::sleep(WRITE_EVERY).await;
-        let Some(strong) = node.upgrade() else { return };
-        strong.write_waiting().await;
+        access.write_waiting().await;
     }
 }
 

@@ -9,28 +9,28 @@ use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::root::RootCommand;
 
-use crate::Services;
+use crate::backup::Backups;
+use crate::metadata::catalog::defaults::check_json_defaults;
 use crate::metadata::propose::Attempt;
-use crate::write::writes::check_json_defaults;
 
 /// A page ends after this many bytes or examined definitions, so that reads do not wait for it.
 const PAGE_BYTES: usize = 256 << 10;
 const PAGE_DEFINITIONS: u32 = 256;
 
-impl Services {
+impl Backups {
     pub(crate) async fn export_catalog(
         &self,
         (who, request): (Who, ExportRequest),
     ) -> Result<Extended<CatalogExport>, ErrorBody> {
-        let (current, only) = (self.state(), request.project.as_deref());
+        let (current, only) = (self.ctx.state(), request.project.as_deref());
         current.catalog.may_back_up(&who, only)?;
         if let Some(project) = only.filter(|project| current.catalog.project(project).is_none()) {
             return Err(ErrorBody::new(ErrorCode::NotFound, format!("there is no project {project}")));
         }
-        self.audit_bulk(&who, "export catalog", only.unwrap_or("*")).await?;
+        self.access.audit_bulk(&who, "export catalog", only.unwrap_or("*")).await?;
         let (version, skip) = request.after.unwrap_or((current.map.version, 0));
         let state = Some(current).filter(|state| state.map.version == version);
-        let state = state.or_else(|| self.told.history().get(version).cloned()).ok_or_else(|| {
+        let state = state.or_else(|| self.metadata.told.history().get(version).cloned()).ok_or_else(|| {
             ErrorBody::new(ErrorCode::NotReady, format!("catalog version {version} is not available on this node"))
         })?;
         let mut export = CatalogExport {
@@ -38,7 +38,7 @@ impl Services {
             next: None,
             restoring: if skip == 0 { state.backups().restoring } else { Vec::new() },
             is_administrator: who.is_administrator(),
-            now_us: self.cluster_time_us(),
+            now_us: self.clock.cluster_time_us(),
         };
         let (mut extensions, mut bytes) = (ExtensionMap::new(), 0);
         for (examined, definition) in (0..).zip(state.catalog.definitions_from(skip as usize)) {
@@ -74,7 +74,7 @@ impl Services {
         let (what, details) = match &mut command.base {
             BackupCommand::Completed(started_us) => {
                 // A time in the future would silence the alert until then.
-                *started_us = self.cluster_time_us().min(*started_us);
+                *started_us = self.clock.cluster_time_us().min(*started_us);
                 ("backup complete", json!({"started_us": started_us}))
             }
             BackupCommand::RestoreCatalog(restore) => {
@@ -94,9 +94,10 @@ impl Services {
             BackupCommand::RestoreSource(source) => ("restore source", json!({"source": source.name})),
             BackupCommand::FinishRestore(finish) => ("restore complete", json!({"groups": finish.groups.len()})),
         };
-        let number = self.audit(&who, what, details).await?;
-        let done = self.change_catalog(RootCommand::Backup(command.base).with(command.extensions), attempt).await;
-        self.audit_outcome(&who, number, &done).await;
+        let number = self.access.audit(&who, what, details).await?;
+        let done =
+            self.metadata.change_catalog(RootCommand::Backup(command.base).with(command.extensions), attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
         done
     }
 }

@@ -7,16 +7,16 @@ use stoa_protocol::erasure::ErasureScope;
 use stoa_protocol::{ErrorBody, Wire};
 use stoa_raft::root::RootCommand;
 
-use crate::Services;
+use crate::backup::Backups;
 use crate::metadata::propose::Attempt;
 
-impl Services {
+impl Backups {
     pub(crate) async fn backup_destinations(
         &self,
         (who, scope): (Who, Option<ErasureScope>),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.read_metadata(limit, |machine| machine.state().versioned()).await?;
+        let state = self.metadata.read_metadata(limit, |machine| machine.state().versioned()).await?;
         scope.map_or_else(|| state.catalog.may_operate(&who), |scope| state.catalog.may_erase(&who, &scope))?;
         Ok((state.backup_destinations(), state.backups().last_us).to_bytes())
     }
@@ -26,9 +26,10 @@ impl Services {
         (who, location): (Who, String),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let number = self.audit(&who, "backup destination", serde_json::json!({"destination": location})).await?;
-        let done = self.change_catalog(RootCommand::AddBackupDestination(location), attempt).await;
-        self.audit_outcome(&who, number, &done).await;
+        let number =
+            self.access.audit(&who, "backup destination", serde_json::json!({"destination": location})).await?;
+        let done = self.metadata.change_catalog(RootCommand::AddBackupDestination(location), attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
         done
     }
 }

@@ -1,41 +1,36 @@
 //! Backup and restore requests. Rows are read by a [scan](crate::changes).
 
-mod catalog;
-mod destinations;
-mod older_clients;
-mod revocations;
-mod rows;
+pub(crate) mod catalog;
+pub(crate) mod destinations;
+pub(crate) mod older_clients;
+pub(crate) mod revocations;
+pub(crate) mod rows;
 
-use std::collections::BTreeMap;
-use std::sync::Mutex;
-use std::time::Duration;
+use std::sync::Arc;
 
-use stoa_catalog::Who;
-use stoa_env::BootTime;
-use stoa_protocol::ErrorBody;
+use self::older_clients::OlderLeases;
+use crate::auth::Access;
+use crate::context::NodeContext;
+use crate::metadata::Metadata;
+use crate::time::ClusterTime;
 
-pub(crate) use self::older_clients::OlderLeases;
-use crate::Services;
-use crate::health::lock;
+/// Exports and restores the catalog.
+pub(crate) struct Backups {
+    ctx: Arc<NodeContext>,
+    access: Arc<Access>,
+    clock: Arc<ClusterTime>,
+    metadata: Arc<Metadata>,
+    older_leases: OlderLeases,
+}
 
-/// A backup sends thousands of requests. One audit record covers those of a caller and project for this long.
-const RECORD_COVERS: Duration = Duration::from_secs(60);
-
-/// When each caller, operation and project was last recorded.
-#[derive(Default)]
-pub(crate) struct BulkAudit(Mutex<BTreeMap<[String; 3], BootTime>>);
-
-impl Services {
-    /// Records access to a project's rows before it happens, whatever the project's `audit_reads` says.
-    pub(crate) async fn audit_bulk(&self, who: &Who, what: &str, project: &str) -> Result<(), ErrorBody> {
-        let (key, now) = ([who.to_string(), what.to_owned(), project.to_owned()], self.now());
-        if lock(&self.bulk_audit.0).get(&key).is_some_and(|at| now.since(*at) < RECORD_COVERS) {
-            return Ok(());
-        }
-        self.audit(who, what, serde_json::json!({"project": project})).await?;
-        let mut recorded = lock(&self.bulk_audit.0);
-        recorded.retain(|_, at| now.since(*at) < RECORD_COVERS);
-        recorded.insert(key, now);
-        Ok(())
+impl Backups {
+    pub(crate) fn new(access: &Arc<Access>, clock: &Arc<ClusterTime>, metadata: &Arc<Metadata>) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            access: access.clone(),
+            clock: clock.clone(),
+            metadata: metadata.clone(),
+            older_leases: OlderLeases::default(),
+        })
     }
 }

@@ -13,19 +13,19 @@ use stoa_protocol::ErrorBody;
 use stoa_protocol::backup::RestoreCatalog;
 use stoa_protocol::generation::{HOLD_US, Hold};
 
-use crate::Services;
-use crate::health::lock;
+use crate::backup::Backups;
+use crate::context::tasks::lock;
 
 /// The lease of each operator with a client of version 15: its end, and whether it covers feature groups.
 #[derive(Default)]
 pub(crate) struct OlderLeases(Mutex<BTreeMap<String, (BootTime, bool)>>);
 
-impl Services {
+impl Backups {
     pub(crate) fn note_older_lease(&self, (who, hold): &(Who, Hold), client_version: Option<u32>) {
-        if client_version.is_some() || self.state().catalog.may_operate(who).is_err() {
+        if client_version.is_some() || self.ctx.state().catalog.may_operate(who).is_err() {
             return;
         }
-        let (mut leases, now, has_groups) = (lock(&self.older_leases.0), self.now(), !hold.groups.is_empty());
+        let (mut leases, now, has_groups) = (lock(&self.older_leases.0), self.ctx.now(), !hold.groups.is_empty());
         leases.retain(|_, (end, _)| now < *end);
         // A release looks like the lease of a restore without feature groups.
         let had_groups = leases.remove(&who.to_string()).is_some_and(|(_, had_groups)| had_groups);
@@ -41,10 +41,10 @@ impl Services {
         restore: &mut RestoreCatalog,
         limit: Duration,
     ) -> Result<bool, ErrorBody> {
-        if lock(&self.older_leases.0).get(&who.to_string()).is_some_and(|(end, _)| self.now() < *end) {
+        if lock(&self.older_leases.0).get(&who.to_string()).is_some_and(|(end, _)| self.ctx.now() < *end) {
             return Ok(false);
         }
-        let catalog = self.read_metadata(limit, |machine| machine.state().catalog.clone()).await?;
+        let catalog = self.metadata.read_metadata(limit, |machine| machine.state().catalog.clone()).await?;
         let allowed = catalog.without_revoked(&restore.entries);
         Ok(std::mem::replace(&mut restore.entries, allowed) != restore.entries)
     }

@@ -8,21 +8,22 @@ use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, Wire};
 use stoa_raft::root::RootCommand;
 
-use crate::Services;
+use crate::backup::Backups;
 use crate::metadata::propose::Attempt;
 
 /// Changes that one audit record lists.
 const AUDITED_MAX: usize = 200;
 
-impl Services {
+impl Backups {
     pub(crate) async fn list_revocations(
         &self,
         (who, (project, after)): (Who, (Option<String>, Option<Rule>)),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         // A restore into a cluster that has just formed must not take it for an old one.
-        self.wait_raised(&RootCommand::Revoke((Revocations::default(), Effect::Record)), limit / 2).await;
-        let (state, only) = (self.read_metadata(limit, |of| of.state().versioned()).await?, project.as_deref());
+        self.metadata.wait_raised(&RootCommand::Revoke((Revocations::default(), Effect::Record)), limit / 2).await;
+        let (state, only) =
+            (self.metadata.read_metadata(limit, |of| of.state().versioned()).await?, project.as_deref());
         state.catalog.may_back_up(&who, only)?;
         let mut records =
             state.catalog.revocations(after).filter(|of| only.is_none() || of.rule.subject.project() == only);
@@ -37,9 +38,9 @@ impl Services {
         let first = Vec::from_iter(page.records.iter().take(AUDITED_MAX).map(ToString::to_string));
         let details =
             serde_json::json!({"count": page.records.len(), "first": first, "applied": effect == Effect::Apply});
-        let number = self.audit(&who, "merge revocations", details).await?;
-        let done = self.change_catalog(RootCommand::Revoke((page, effect)), attempt).await;
-        self.audit_outcome(&who, number, &done).await;
+        let number = self.access.audit(&who, "merge revocations", details).await?;
+        let done = self.metadata.change_catalog(RootCommand::Revoke((page, effect)), attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
         done
     }
 }

@@ -15,16 +15,16 @@ use stoa_protocol::versions::{BACKUP_VERSION, LOADS_VERSION};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire, text};
 use stoa_store::Command;
 
-use crate::Services;
-use crate::changes::known_group;
+use crate::auth::generations::replaced;
+use crate::auth::mirrors::mirror_epoch;
+use crate::auth::visibility::known_group;
 use crate::erasure::filter::Filter;
-use crate::federation::mirror_epoch;
-use crate::generations::replaced;
 use crate::replicas::upkeep::teach;
+use crate::write::Writes;
 use crate::write::memory_quota::count_unknown;
 use crate::write::rates::Traffic;
 
-impl Services {
+impl Writes {
     pub(crate) async fn restore_rows(
         &self,
         (project, who, request): (String, Who, RestoreRows),
@@ -32,7 +32,7 @@ impl Services {
         limit: Duration,
     ) -> Result<RestoreCounts, ErrorBody> {
         let RestoreRows { partition, group, rows } = request;
-        let (hosted, state, end) = (self.hosted_leader(partition)?, self.state(), self.now().plus(limit));
+        let (hosted, state, end) = (self.table.hosted_leader(partition)?, self.ctx.state(), self.ctx.now().plus(limit));
         let group = known_group(&state, group)?;
         if state.cluster_version < BACKUP_VERSION {
             let message = format!("a restore needs cluster version {BACKUP_VERSION}; upgrade every node first");
@@ -52,7 +52,7 @@ impl Services {
             None if kind == ControlKind::Replace => {
                 return Err(ErrorBody::new(ErrorCode::Forbidden, "only the writer of a mirror may replace rows"));
             }
-            None => self.audit_bulk(&who, "restore", &group.project).await?,
+            None => self.access.audit_bulk(&who, "restore", &group.project).await?,
         }
         // After its first copy, a mirror of aggregates streams whole rows.
         let is_stream = epoch.is_some()
@@ -62,36 +62,36 @@ impl Services {
         let traffic = if is_stream { Traffic::Streaming } else { Traffic::Bulk };
         self.keep_pace(&hosted, traffic, rows.bytes().len(), limit).await;
         if !hosted.view.definitions().iter().any(|of| of.id == group.id && of.schema_version >= group.schema_version) {
-            teach(&hosted, group, state.cluster_version, end.since(self.now())).await?;
+            teach(&hosted, group, state.cluster_version, end.since(self.ctx.now())).await?;
         }
 
-        let stamp = self.first_stamp(&hosted, end.since(self.now())).await;
+        let stamp = self.clock.first_stamp(&hosted, end.since(self.ctx.now())).await;
         check(&rows, group, hashes, stamp.events_until_us)?;
-        self.check_room_for_rows(&hosted)?;
+        self.memory.check_room_for_rows(&hosted)?;
         // A restore may exceed the quota: the backup of a full project must be usable.
         let mirrored = || {
             let deleted = rows.iter().flat_map(RowHeader::parse).filter(|row| row.deleted_us.is_some());
             let count = |_| count_rows(&rows) as usize + count_unknown(&hosted, group, deleted.map(|row| row.key));
             (epoch.map_or(0, count), rows.bytes().len())
         };
-        let _reserved = self.reserve_memory(&hosted, group, mirrored, end).await?;
+        let _reserved = self.memory.reserve_memory(&hosted, group, mirrored, end).await?;
         let reader = hosted.view.reader();
         if let Some(max) = reader.logical_bytes_max().filter(|max| reader.memory().logical_bytes > *max) {
             let message = format!("partition {partition} is over its limit of {max} bytes; raise it or add partitions");
             return Err(ErrorBody::new(ErrorCode::TooLarge, message));
         }
         let _filtered = hosted.filtered_writes.read().await;
-        self.state().catalog.check_writable(group, epoch)?;
-        if self.state().catalog.successor(group.id).is_some() {
+        self.ctx.state().catalog.check_writable(group, epoch)?;
+        if self.ctx.state().catalog.successor(group.id).is_some() {
             let name = group.full_name();
             let message = format!(
                 "another restore of {name} has not finished; run it again, or cancel it with `stoa rollback {name} --discard staged`"
             );
-            let is_retired = self.state().catalog.is_retired(group.id);
+            let is_retired = self.ctx.state().catalog.is_retired(group.id);
             return Err(if is_retired { replaced(group) } else { ErrorBody::new(ErrorCode::Conflict, message) });
         }
         let sent = count_rows(&rows);
-        let rows = match Filter::of(&self.state().erasures, group) {
+        let rows = match Filter::of(&self.ctx.state().erasures, group) {
             Some(filter) if kind == ControlKind::Replace => filter.retain_or_delete(&rows)?,
             Some(filter) => filter.retain(&rows)?,
             None => rows,
@@ -105,7 +105,7 @@ impl Services {
             _ if keeps_rows => Command::Insert { stamp_us, group, rows }.encode(),
             _ => Command::Restore { stamp_us, group, rows }.encode(),
         };
-        let outcome = hosted.replica.propose(entry, end.since(self.now())).await?.outcome;
+        let outcome = hosted.replica.propose(entry, end.since(self.ctx.now())).await?.outcome;
         let outcome =
             outcome.ok_or_else(|| ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command"))?;
         let mut counts = RestoreCounts::from_bytes(&outcome?)?;

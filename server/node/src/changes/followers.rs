@@ -20,9 +20,10 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, LogIndex, PartitionId}
 use stoa_raft::root::followers::Register;
 use stoa_raft::root::{RootCommand, RootState};
 
-use crate::changes::{followed, known_group};
+use crate::auth::visibility::{followed, known_group};
+use crate::changes::ChangeStreams;
 use crate::metadata::propose::Attempt;
-use crate::{HostedReplica, Services};
+use crate::replicas::hosted::HostedReplica;
 
 /// Requests for changes at once. Most of them wait, and must not take the places of reads and writes.
 const REQUESTS_MAX: u64 = 1_024;
@@ -77,14 +78,14 @@ impl Followers {
     }
 }
 
-impl Services {
+impl ChangeStreams {
     /// Has the root group register a follower or remove it.
     pub(crate) async fn register(
         &self,
         (who, request): (Who, RegisterRequest),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.state();
+        let state = self.ctx.state();
         let owns_project = may_manage(&state, &who, request.group)?;
         check_name("the consumer name", &request.name)?;
         if let Who::Cluster(name) = &who {
@@ -99,16 +100,16 @@ impl Services {
         }
         let group = known_group(&state, request.group)?.full_name();
         let told = serde_json::json!({"group": group, "name": request.name, "hold_bytes": request.hold_bytes});
-        let number = self.audit(&who, "follower", told).await?;
+        let number = self.access.audit(&who, "follower", told).await?;
         let command = RootCommand::Register(Register { request, by: who.to_string(), owns_project });
-        let done = self.change_catalog(command, attempt).await;
-        self.audit_outcome(&who, number, &done).await;
+        let done = self.metadata.change_catalog(command, attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
         done
     }
 
     /// The followers of a group.
     pub(crate) fn tell_followers(&self, (who, group): (Who, FeatureGroupId)) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.state();
+        let state = self.ctx.state();
         may_manage(&state, &who, group)?;
         let followers = state.followers_of(group).cloned().collect();
         Ok(FollowersAnswer { version: state.map.version, followers }.to_bytes())
@@ -116,7 +117,7 @@ impl Services {
 
     /// Notes what a follower will not ask for again.
     pub(crate) fn release(&self, (who, request): (Who, ReleaseRequest)) -> Result<Vec<u8>, ErrorBody> {
-        let (state, ReleaseRequest { name, position }) = (self.state(), request);
+        let (state, ReleaseRequest { name, position }) = (self.ctx.state(), request);
         let owns_project = may_manage(&state, &who, position.group)?;
         check_name("the consumer name", &name)?;
         let follower = state.followers_of(position.group).find(|known| known.name == name);
@@ -129,7 +130,7 @@ impl Services {
             return Err(ErrorBody::new(ErrorCode::Forbidden, format!("consumer {name} belongs to {}", follower.owner)));
         }
         position.check_leads_to(&start, &state.repartitions)?;
-        if !self.keeps_position(&position) {
+        if !self.metadata.keeps_position(&position) {
             // Its indexes may now be those of entries that the consumer has not seen.
             return Ok(Vec::new());
         }
@@ -140,7 +141,7 @@ impl Services {
 
     /// Tells replicas what to leave of their logs, before these are cut.
     pub(crate) fn hold_logs(&self, hosted: &[Arc<HostedReplica>]) {
-        let state = self.state();
+        let state = self.ctx.state();
         let are_any = !state.followers.is_empty() && !planted!(HoldNothing);
         if !self.followers.were_any.swap(are_any, Ordering::Relaxed) && !are_any {
             return;
@@ -169,7 +170,9 @@ impl Services {
         let (partition, marks) = (hosted.replica.partition(), state.log_marks());
         let needs =
             |follower| self.holds_of(state, &marks, follower).get(&partition).is_some_and(|(_, after)| *after < until);
-        state.followers.iter().any(needs) && self.held_bytes_max() > 0 && self.check_room_for_rows(hosted).is_ok()
+        state.followers.iter().any(needs)
+            && self.held_bytes_max() > 0
+            && self.memory.check_room_for_rows(hosted).is_ok()
     }
 
     /// For each partition, the IDs of its consumers, each with the index after which the log is held for it.
@@ -205,7 +208,7 @@ impl Services {
         };
         let ahead = released.or_else(from_start).map(|position| logs_ahead(&position, state)).unwrap_or_default();
         let hold = |(partition, after): (PartitionId, LogIndex)| {
-            let hosted = self.hosted(partition)?;
+            let hosted = self.table.hosted(partition)?;
             // The rows that a target was filled with are no changes.
             let reader = hosted.view.reader();
             let filled = reader.opened().or_else(|| state.is_coming(partition).then(|| reader.applied()));
@@ -216,11 +219,11 @@ impl Services {
 
     /// Writes go before followers: nothing is held where the log or its device runs out of room.
     pub(super) fn held_bytes_max(&self) -> u64 {
-        let (log, log_max) = (self.env.wal.stats(), self.options.wal.max_live_bytes);
+        let (log, log_max) = (self.ctx.env.wal.stats(), self.ctx.options.wal.max_live_bytes);
         if log.full || log.live_bytes > log_max / 4 * 3 {
             return 0;
         }
-        (log_max / HELD_SHARE).min(HOLD_BYTES_MAX).min(spare_memory(&self.room()))
+        (log_max / HELD_SHARE).min(HOLD_BYTES_MAX).min(spare_memory(&self.memory.room()))
     }
 }
 
@@ -255,11 +258,11 @@ fn logs_ahead(position: &ChangePosition, state: &RootState) -> BTreeMap<Partitio
     logs
 }
 
-pub(super) fn is_archiver(state: &RootState, follower: &Follower) -> bool {
+pub(crate) fn is_archiver(state: &RootState, follower: &Follower) -> bool {
     follower.name == HISTORY_CONSUMER && state.catalog.history(follower.group).is_some()
 }
 
-pub(super) fn held_bytes(holds: &Holds) -> u64 {
+pub(crate) fn held_bytes(holds: &Holds) -> u64 {
     holds.values().map(|(hosted, after)| hosted.replica.log_bytes_after(*after)).sum()
 }
 

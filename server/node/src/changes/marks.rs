@@ -9,21 +9,21 @@ use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_raft::PartitionMachine;
 use stoa_store::Scanned;
 
-use super::known_group;
-use crate::Services;
+use crate::auth::visibility::known_group;
+use crate::changes::ChangeStreams;
 
-impl Services {
+impl ChangeStreams {
     pub(crate) async fn stream_marks(
         &self,
         (who, ((partition, id), after)): (Who, MarksRequest),
         limit: Duration,
     ) -> Result<MarksPage, ErrorBody> {
-        let (root, mut page) = (self.state(), MarksPage::default());
+        let (root, mut page) = (self.ctx.state(), MarksPage::default());
         let group = known_group(&root, id)?;
         root.catalog.may_write(&who, id)?;
         let Some(layout) = Layout::new(&group.features)? else { return Ok(page) };
-        self.commit_index(partition, limit).await?;
-        let hosted = self.hosted_leader(partition)?;
+        self.table.commit_index(partition, limit).await?;
+        let hosted = self.table.hosted_leader(partition)?;
         if !hosted.is_open(&hosted.view.reader()) {
             return Err(ErrorBody::new(
                 ErrorCode::NotReady,
@@ -36,7 +36,7 @@ impl Services {
         };
         let Some(Scanned { rows, bookmark }) = hosted.replica.ask_in_background(scan).await?? else { return Ok(page) };
         let (mut state, mut marks) = (State::new(&layout), StreamMarks::new());
-        let now_us = hosted.view.time_us(self.now());
+        let now_us = hosted.view.time_us(self.ctx.now());
         for row in rows.decode(group)? {
             let row = row?;
             state.load(row.last_value().len(), |to| to.copy_from_slice(row.last_value()));

@@ -1,11 +1,12 @@
 //! Requests for the changes of a group. Any replica answers out of its log; a request that finds nothing waits for the next entry.
 
 pub(crate) mod followers;
-mod history;
-mod marks;
-mod scan;
+pub(crate) mod history;
+pub(crate) mod marks;
+pub(crate) mod scan;
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use stoa_catalog::Who;
@@ -16,21 +17,56 @@ use stoa_protocol::frame::FramedBody;
 use stoa_protocol::key::KeyBlock;
 use stoa_protocol::message::{Caller, decode_request};
 use stoa_protocol::read::{Projection, ReadBody, ReadLevel, ReadRequest};
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, PartitionId, PartitionSetId};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, LogIndex, PartitionId, PartitionSetId};
 use stoa_raft::root::RootState;
 use stoa_raft::{Replica, Scan};
 
-use crate::federation::streamed;
-use crate::generations::discarded;
-use crate::metadata::dropped::dropped;
-use crate::{HostedReplica, Services};
+use self::followers::Followers;
+use crate::auth::Access;
+use crate::auth::generations::discarded;
+use crate::auth::mirrors::streamed;
+use crate::context::NodeContext;
+use crate::metadata::Metadata;
+use crate::replicas::hosted::HostedReplica;
+use crate::replicas::table::ReplicaTable;
+use crate::write::memory::MemoryAdmission;
 
 /// Between an entry and the look at it: a busy log is looked at for many entries at once, and not for each.
 const GATHER: Duration = Duration::from_millis(5);
 /// A replica that has nothing to tell, and may lack what was written so long ago, sends the asker to another one.
 const AGE_MAX: Duration = Duration::from_secs(3);
 
-impl Services {
+/// Serves change streams and scans, and retains the log entries that consumers have not acknowledged.
+pub(crate) struct ChangeStreams {
+    pub(crate) ctx: Arc<NodeContext>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) table: Arc<ReplicaTable>,
+    pub(crate) metadata: Arc<Metadata>,
+    pub(crate) memory: Arc<MemoryAdmission>,
+    followers: Followers,
+    /// The IDs of the consumers that the running purge waits for.
+    pub(crate) blocking_purge: Mutex<BTreeSet<u64>>,
+}
+
+impl ChangeStreams {
+    pub(crate) fn new(
+        access: &Arc<Access>,
+        table: &Arc<ReplicaTable>,
+        metadata: &Arc<Metadata>,
+        memory: &Arc<MemoryAdmission>,
+    ) -> Arc<Self> {
+        let ctx = &table.ctx;
+        Arc::new(Self {
+            ctx: table.ctx.clone(),
+            access: access.clone(),
+            table: table.clone(),
+            metadata: metadata.clone(),
+            memory: memory.clone(),
+            followers: Followers::new(&ctx.env.context.bounds, &ctx.state(), ctx.env.wal.stats().live_bytes),
+            blocking_purge: Mutex::default(),
+        })
+    }
+
     /// Answers as soon as there is something to tell, or the request has waited for as long as it wants.
     pub(crate) async fn answer_changes(
         &self,
@@ -41,34 +77,34 @@ impl Services {
         let (caller, mut request) = decode_request::<ChangesRequest>(body)?;
         let _place = self.followers.take_place()?;
         let wait = Duration::from_millis(request.wait_ms.min(CHANGES_WAIT_MS_MAX).into());
-        let end = self.now().plus(wait.min(limit / 2));
+        let end = self.ctx.now().plus(wait.min(limit / 2));
         let asked = request.after.clone();
         loop {
             // At each look: a right may go while the request waits.
-            let state = self.state();
-            let who = self.gate.who(from, &caller, &state.catalog)?;
+            let state = self.ctx.state();
+            let who = self.access.gate.who(from, &caller, &state.catalog)?;
             let (old, current) = discarded(&state, (&caller, &who)).filter(|(old, _)| old.id == request.group).unzip();
             let group = &*streamed(&state, (&caller, &who), current.unwrap_or(request.group))?;
             let logged = old.as_ref().unwrap_or(group);
             if matches!(who, Who::Cluster(_)) {
-                self.audit_bulk(&who, "mirror", &group.project).await?;
+                self.access.audit_bulk(&who, "mirror", &group.project).await?;
             }
             check_partitions(&state, group, &request)?;
             let mut scan = Scan::default();
             let places = request.after.iter().zip(&asked);
             let partitions = places.map(|(at, (_, asked))| self.changes_of(&state, logged, *at, *asked, &mut scan));
-            let (answer, cost) = self.background().measure(|| ChangesAnswer { partitions: partitions.collect() });
+            let (answer, cost) = self.ctx.background().measure(|| ChangesAnswer { partitions: partitions.collect() });
             // Only a consumer with a backlog waits, so that one that keeps up gets its changes promptly.
             match scan.is_spent() {
-                true => self.background().pay_cpu(cost).await,
-                false => self.background().charge_cpu(cost),
+                true => self.ctx.background().pay_cpu(cost).await,
+                false => self.ctx.background().charge_cpu(cost),
             }
             let is_news = !pass_over(&mut request, &answer) || request.after.iter().any(|of| is_at_end(&state, *of));
-            if is_news || scan.is_spent() || self.now() >= end {
+            if is_news || scan.is_spent() || self.ctx.now() >= end {
                 let rows = answer.partitions.iter().map(rows_of).sum();
                 return self.hand_out((from, &caller, &who), &state, group, (&answer, rows), body.len());
             }
-            self.wait_for_entries(&request, end.since(self.now())).await;
+            self.wait_for_entries(&request, end.since(self.ctx.now())).await;
         }
     }
 
@@ -88,7 +124,7 @@ impl Services {
                 _ => PartitionChanges::Unavailable,
             };
         }
-        let Some(hosted) = self.hosted(partition).filter(|hosted| !hosted.replica.is_out()) else {
+        let Some(hosted) = self.table.hosted(partition).filter(|hosted| !hosted.replica.is_out()) else {
             return PartitionChanges::Unavailable;
         };
         let (applied, is_fresh) = (hosted.view.reader().applied(), self.is_fresh(&hosted));
@@ -108,13 +144,13 @@ impl Services {
 
     /// Whether a replica keeps up with its group.
     fn is_fresh(&self, hosted: &HostedReplica) -> bool {
-        let (now, replica) = (self.now(), &hosted.replica);
+        let (now, replica) = (self.ctx.now(), &hosted.replica);
         let is_recent = |at| now.since(at) <= AGE_MAX;
         let reader = hosted.view.reader();
         let applied = reader.applied();
         if hosted.view.expires() || reader.retired().is_some() {
             // To ask the leader would have it log the time, and the group would never rest. One that is retired has no age.
-            let follows = || hosted.alone_for(now) <= AGE_MAX && !self.env.wal.stats().full;
+            let follows = || hosted.alone_for(now) <= AGE_MAX && !self.ctx.env.wal.stats().full;
             let is_in_touch = if replica.leads() { replica.quorum_acked().is_some_and(is_recent) } else { follows() };
             return replica.is_caught_up() && is_in_touch;
         }
@@ -123,7 +159,8 @@ impl Services {
     }
 
     async fn wait_for_entries(&self, request: &ChangesRequest, limit: Duration) {
-        let hosted: Vec<_> = request.after.iter().filter_map(|(id, after)| self.hosted(*id).zip(*after)).collect();
+        let hosted: Vec<_> =
+            request.after.iter().filter_map(|(id, after)| self.table.hosted(*id).zip(*after)).collect();
         let replicas: Vec<_> = hosted.iter().map(|(hosted, after)| (&*hosted.replica, *after)).collect();
         Replica::wait_for_changes(&replicas, limit).await;
         stoa_env::sleep(GATHER).await;
@@ -131,7 +168,7 @@ impl Services {
 
     /// Takes an answer through the gate as a read of all features of its rows. Only now, so that a request that waits has none of the
     /// places that a quota gives its project's reads.
-    fn hand_out(
+    pub(crate) fn hand_out(
         &self,
         (from, caller, who): (&PeerIdentity, &Caller, &Who),
         state: &RootState,
@@ -142,7 +179,7 @@ impl Services {
         let mut body = FramedBody::with_capacity(0);
         // Mirrors have no quota, and their own audit records.
         if rows == 0 || matches!(who, Who::Cluster(_) | Who::Node) {
-            self.gate.charge(&state.catalog, who, caller.behalf().0, 0, asked_bytes)?;
+            self.access.gate.charge(&state.catalog, who, caller.behalf().0, 0, asked_bytes)?;
             answer.put(body.out());
             return Ok(body);
         }
@@ -158,31 +195,12 @@ impl Services {
             ReadRequest { level: ReadLevel::default(), projections, keys: KeyBlock::new(), sections: Vec::new() };
         let read =
             ReadBody { caller: caller.clone(), request, claim: [&of_caller, &of_projections], bytes: asked_bytes };
-        let admitted = self.gate.admit_rows(from, &read, state, rows)?;
-        self.audit_read(&admitted, rows);
+        let admitted = self.access.gate.admit_rows(from, &read, state, rows)?;
+        self.access.audit_read(&admitted, rows);
         answer.put(body.out());
         admitted.answered(body.len());
         Ok(body)
     }
-}
-
-/// A current, staged or previous generation in this node's catalog.
-pub(crate) fn known_group(state: &RootState, id: FeatureGroupId) -> Result<&FeatureGroup, ErrorBody> {
-    state.catalog.stored_group(id).map(|known| &known.group).ok_or_else(|| match state.was_dropped(id) {
-        true => dropped(id),
-        false => ErrorBody::new(ErrorCode::SchemaNotReady, format!("feature group {id} is not known to this node yet")),
-    })
-}
-
-/// The same, if somebody may follow it.
-pub(crate) fn followed<'s>(state: &'s RootState, who: &Who, id: FeatureGroupId) -> Result<&'s FeatureGroup, ErrorBody> {
-    let group = known_group(state, id)?;
-    state.catalog.may_follow(who, group)?;
-    // A node scans its own mirrors while they are incomplete.
-    if state.catalog.federation().is_some() && *who != Who::Node {
-        state.catalog.check_readable(id, &Vec::from_iter(group.live_features().map(|(at, _)| at)))?;
-    }
-    Ok(group)
 }
 
 fn check_partitions(state: &RootState, group: &FeatureGroup, request: &ChangesRequest) -> Result<(), ErrorBody> {

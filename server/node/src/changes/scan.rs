@@ -1,7 +1,6 @@
 //! Scan requests. They have the permissions, quotas and audit records of change streams.
 
 use std::borrow::Cow;
-use std::time::Duration;
 
 use stoa_catalog::Who;
 use stoa_env::PeerIdentity;
@@ -12,46 +11,38 @@ use stoa_protocol::scan::{
 };
 use stoa_protocol::stored_rows::{RowLayout, StoredRows};
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, LogIndex, PartitionId, Wire};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire};
 use stoa_raft::PartitionMachine;
 use stoa_raft::root::RootState;
 use stoa_store::{Scanned, scan_order};
 
-use super::known_group;
-use crate::Services;
-use crate::federation::{backed_up, redact, streamed};
-use crate::generations::{check_complete, check_scan};
+use crate::auth::generations::{check_complete, check_scan};
+use crate::auth::mirrors::{backed_up, redact, streamed};
+use crate::auth::visibility::known_group;
+use crate::changes::ChangeStreams;
 
-impl Services {
-    /// An index that covers every acknowledged write to the partition's keys.
-    pub(crate) async fn commit_index(&self, partition: PartitionId, limit: Duration) -> Result<LogIndex, ErrorBody> {
-        let hosted = self.hosted_leader(partition)?;
-        let index = hosted.replica.barrier(limit).await?;
-        hosted.replica.wait_applied(index, limit).await?;
-        hosted.check_whole().map(|()| index)
-    }
-
+impl ChangeStreams {
     pub(crate) async fn answer_scan(&self, from: &PeerIdentity, body: &[u8]) -> Result<FramedBody, ErrorBody> {
         let (caller, Tagged { message: request, fields }) = decode_request::<Tagged<ScanRequest>>(body)?;
-        let (_place, state) = (self.followers.take_place()?, self.state());
-        let who = self.gate.who(from, &caller, &state.catalog)?;
+        let (_place, state) = (self.followers.take_place()?, self.ctx.state());
+        let who = self.access.gate.who(from, &caller, &state.catalog)?;
         let mut group = Cow::Borrowed(known_group(&state, request.group)?);
         let keys = fields.value(SCAN_KEYS)?;
         let is_times_only = keys.is_some() && fields.value(SCAN_TIMES_ONLY)? == Some(true);
         if is_times_only {
             state.catalog.may_write(&who, group.id)?;
             check_scan(&state, &caller, &group)?;
-            self.gate.charge(&state.catalog, &who, caller.behalf().0, 0, body.len())?;
+            self.access.gate.charge(&state.catalog, &who, caller.behalf().0, 0, body.len())?;
         } else if request.for_backup {
             state.catalog.may_back_up(&who, Some(&group.project))?;
-            self.audit_bulk(&who, "backup", &group.project).await?;
+            self.access.audit_bulk(&who, "backup", &group.project).await?;
             group = backed_up(&state.catalog, known_group(&state, request.group)?)?;
             check_scan(&state, &caller, &group)?;
         } else {
             group = streamed(&state, (&caller, &who), request.group)?;
         }
         if matches!(who, Who::Cluster(_)) {
-            self.audit_bulk(&who, "mirror", &group.project).await?;
+            self.access.audit_bulk(&who, "mirror", &group.project).await?;
         }
         let group = &*group;
         check_complete(&state, group.id)?;
@@ -88,7 +79,7 @@ impl Services {
         if keys.as_ref().is_some_and(|list| list.keys.len() > SCAN_KEYS_MAX) {
             return Err(refusal(ErrorCode::TooLarge, &format!("a request can have up to {SCAN_KEYS_MAX} keys")));
         }
-        let hosted = self.hosted(partition).filter(|hosted| !hosted.replica.is_out());
+        let hosted = self.table.hosted(partition).filter(|hosted| !hosted.replica.is_out());
         let hosted = hosted.ok_or_else(|| refusal(ErrorCode::NotHere, "this node has no replica"))?;
         let reader = hosted.view.reader();
         // The target of a split or merge opens once it has every write of its sources.
@@ -114,7 +105,7 @@ impl Services {
             Some(Scanned { rows, bookmark }) => (redact(rows, group)?, bookmark),
             None => (StoredRows::new(RowLayout::new(group, 0), Default::default())?, None),
         };
-        Ok(ScanPage { partition, schema_version, time_us: hosted.view.time_us(self.now()), rows, bookmark })
+        Ok(ScanPage { partition, schema_version, time_us: hosted.view.time_us(self.ctx.now()), rows, bookmark })
     }
 }
 

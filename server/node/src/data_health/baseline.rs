@@ -13,12 +13,13 @@ const WINDOW_US_MAX: i64 = HOUR_US / 6;
 const STANDARD_ERRORS: f64 = 3.0;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub(super) struct Baseline {
+pub(crate) struct Baseline {
     share: f64,
     observed_us: i64,
     /// How long the current rise has lasted, or 0. The baseline does not change meanwhile.
     risen_us: i64,
 }
+
 stoa_protocol::wire_struct!(Baseline { share, observed_us, risen_us });
 
 impl Baseline {
@@ -57,7 +58,7 @@ impl Baseline {
 }
 
 /// The increase that counts as a rise: a doubling, but 5 to 10 percentage points, and at most half of the rows found.
-pub(super) fn threshold(usual: f64) -> f64 {
+pub(crate) fn threshold(usual: f64) -> f64 {
     usual.clamp(0.05, 0.1).min((1.0 - usual) / 2.0)
 }
 

@@ -16,8 +16,8 @@ use stoa_protocol::traffic::INTERVAL_US;
 use super::baseline::{Baseline, threshold};
 use super::findings::Findings;
 use super::percent;
-use crate::Services;
-use crate::health::lock;
+use crate::context::NodeContext;
+use crate::context::tasks::lock;
 use crate::telemetry::metrics::{OTHER, register};
 
 /// The pairs of a view and a feature group that a node watches. Their findings fit one frame.
@@ -173,10 +173,10 @@ impl CoverageTable {
     }
 }
 
-impl Services {
+impl NodeContext {
     /// Ends an interval of reads. Returns the encoded baselines if they should be saved.
     pub(crate) fn turn_coverage(&self) -> Option<Vec<u8>> {
-        let table = &mut *lock(&self.data_health.coverage.0);
+        let table = &mut *lock(&self.coverage.0);
         table.remove_dropped(&self.state().catalog);
         let verdict = |baseline: Baseline| (baseline.usual().is_some(), baseline.has_risen());
         for watch in table.watched.values_mut() {
@@ -200,7 +200,7 @@ impl Services {
         let (bytes, _) =
             saved.split_last_chunk().filter(|(bytes, sum)| crc32fast::hash(bytes).to_le_bytes() == **sum)?;
         let baselines: Vec<(Pair, Baseline)> = get_list(&mut Reader::new(bytes), "baselines").ok()?;
-        let mut table = lock(&self.data_health.coverage.0);
+        let mut table = lock(&self.coverage.0);
         for (pair, baseline) in baselines {
             table.watch(pair).into_iter().for_each(|watch| watch.baseline = baseline);
         }
@@ -210,7 +210,7 @@ impl Services {
 
 /// Combines the nodes' results. A rise on one node counts only if the cluster's share has risen too, because reads of a
 /// missing key may merely have moved between replicas.
-pub(super) fn evaluate(mut all: Vec<Coverage>, findings: &mut Findings) {
+pub(crate) fn evaluate(mut all: Vec<Coverage>, findings: &mut Findings) {
     all.sort_by(|one, other| (&one.view, &one.group).cmp(&(&other.view, &other.group)));
     for nodes in all.chunk_by(|one, other| (&one.view, &one.group) == (&other.view, &other.group)) {
         let (mut sum, mut rate, mut usual, mut share) = (nodes[0].clone(), 0.0, 0.0, 0.0);

@@ -13,20 +13,20 @@ use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_raft::root::{RootMachine, RootState};
 
 use super::findings::Findings;
-use crate::Services;
-use crate::health::lock;
+use crate::context::tasks::lock;
+use crate::data_health::DataHealthMonitor;
 
 /// How soon a new training set, or a new metadata leader, leads to a comparison.
 const POLL_EVERY: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// The reason of a view that this leader has no result for. Its alert, if any, must stay.
-pub(super) const PENDING: &str = "pending";
+pub(crate) const PENDING: &str = "pending";
 
 /// The last comparison of each view.
-pub(super) type Comparisons = BTreeMap<FullName, Comparison>;
+pub(crate) type Comparisons = BTreeMap<FullName, Comparison>;
 
-pub(super) struct Comparison {
+pub(crate) struct Comparison {
     /// Identifies the training set.
     created_us: i64,
     at: BootTime,
@@ -36,21 +36,21 @@ pub(super) struct Comparison {
     unknown: Option<String>,
 }
 
-impl Services {
+impl DataHealthMonitor {
     /// The training sets, without profiles, whose views are due for a comparison, and when to ask again.
     pub(crate) async fn due_drift_comparisons(&self) -> (Vec<TrainingSet>, Duration) {
         // Older nodes would audit the samples, and list this node as a reader.
-        let is_supported = self.state().cluster_version >= QUALITY_VERSION;
-        let state = match self.root_replica().filter(|root| is_supported && root.leads()) {
+        let is_supported = self.ctx.state().cluster_version >= QUALITY_VERSION;
+        let state = match self.table.root_replica().filter(|root| is_supported && root.leads()) {
             Some(root) => root.ask_machine(|machine: &RootMachine| machine.state().clone()).await.ok(),
             None => None,
         };
-        let mut all = lock(&self.data_health.drift);
+        let mut all = lock(&self.drift);
         let (mut previous, mut due, mut wait) = (std::mem::take(&mut *all), Vec::new(), POLL_EVERY);
         for (set, interval) in state.iter().flat_map(monitored) {
             let last = previous.remove(&set.view).filter(|last| last.created_us == set.created_us);
             let pause = |last: &Comparison| if last.has_failed { interval.min(RETRY_AFTER) } else { interval };
-            if last.as_ref().is_none_or(|last| self.now().since(last.at) >= pause(last)) {
+            if last.as_ref().is_none_or(|last| self.ctx.now().since(last.at) >= pause(last)) {
                 due.push(TrainingSet { profile: String::new(), ..set.clone() });
             }
             all.extend(last.map(|last| (set.view.clone(), last)));
@@ -61,18 +61,18 @@ impl Services {
 
     /// Stores the problems that a comparison found and what it could not judge, or why it failed.
     pub(crate) fn record_drift(&self, set: &TrainingSet, outcome: Result<(Vec<Problem>, Option<String>), String>) {
-        let (mut all, has_failed) = (lock(&self.data_health.drift), outcome.is_err());
+        let (mut all, has_failed) = (lock(&self.drift), outcome.is_err());
         // A failure must not resolve an alert.
         let (problems, unknown) = outcome.map(|(found, unknown)| (Some(found), unknown)).unwrap_or_else(|why| {
             let previous = all.remove(&set.view).and_then(|last| last.problems);
             (previous, Some(format!("The comparison with training set {} failed: {why}.", set.name)))
         });
-        let comparison = Comparison { created_us: set.created_us, at: self.now(), has_failed, problems, unknown };
+        let comparison = Comparison { created_us: set.created_us, at: self.ctx.now(), has_failed, problems, unknown };
         all.insert(set.view.clone(), comparison);
     }
 
     pub(super) fn evaluate_drift(&self, state: &RootState, findings: &mut Findings) {
-        let all = lock(&self.data_health.drift);
+        let all = lock(&self.drift);
         for (set, _) in monitored(state) {
             let view = Some(Subject::View(set.view.clone()));
             let last = all.get(&set.view).filter(|last| last.created_us == set.created_us);

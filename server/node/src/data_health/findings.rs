@@ -8,7 +8,7 @@ use super::pace;
 use super::scope::Scope;
 
 #[derive(Default)]
-pub(super) struct Findings {
+pub(crate) struct Findings {
     pub now_us: i64,
     pub problems: Vec<Problem>,
     pub unknown: Vec<Problem>,
@@ -76,7 +76,7 @@ impl Findings {
 }
 
 /// The most specific owner: of the feature, the subject, a source's feature group, or the project.
-pub(super) fn owner(catalog: &Catalog, subject: &Subject, feature: Option<&str>) -> String {
+pub(crate) fn owner(catalog: &Catalog, subject: &Subject, feature: Option<&str>) -> String {
     let about = match subject {
         Subject::Source(name) => {
             catalog.source(name).and_then(|source| catalog.about(&Subject::Group(source.definition.group.clone())))

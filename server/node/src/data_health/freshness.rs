@@ -13,7 +13,7 @@ use stoa_raft::root::RootState;
 
 use super::findings::Findings;
 use super::{duration, name_of, pace, percent, subject_of};
-use crate::Services;
+use crate::data_health::DataHealthMonitor;
 
 /// Low enough for incremental jobs, and too high for a few manual corrections.
 const SHARE_DEFAULT: f64 = 0.01;
@@ -27,7 +27,7 @@ const PAGE_GROUPS: usize = 64;
 /// A target, and the position of its feature.
 type Target = (Option<u16>, Freshness);
 
-impl Services {
+impl DataHealthMonitor {
     pub(super) async fn evaluate_rows(
         &self,
         state: &RootState,

@@ -9,7 +9,7 @@ use stoa_protocol::memory_quota::ProjectMemory;
 use stoa_raft::root::RootState;
 
 use super::findings::Findings;
-use crate::Services;
+use crate::data_health::DataHealthMonitor;
 
 /// The share of a memory quota from which it counts as nearly full.
 const NEAR_SHARE: f64 = 0.8;
@@ -17,21 +17,21 @@ const NEAR_SHARE: f64 = 0.8;
 const WRITES_REMEDY: &str = "Correct the data or the check, and resend the rows unless you already have. \
                              This problem clears 15 minutes after the last failing write.";
 
-impl Services {
+impl DataHealthMonitor {
     pub(crate) fn local_findings(&self, subject: Option<&Subject>) -> NodeFindings {
         let mut findings = NodeFindings::default();
-        findings.problems.extend(self.project_memory().iter().filter_map(of_memory));
-        let checks = self.failing_checks().into_iter();
+        findings.problems.extend(self.memory.project_memory().iter().filter_map(of_memory));
+        let checks = self.writes.failing_checks().into_iter();
         findings
             .problems
             .extend(checks.map(|(group, result)| of_check(group, &result, "recent writes").with_remedy(WRITES_REMEDY)));
-        self.data_health.coverage.report(subject, &mut findings);
+        self.ctx.coverage.report(subject, &mut findings);
         findings
     }
 }
 
 /// Adds the problems of all nodes. Of those about the same thing it keeps the worst, judged by their first figure.
-pub(super) fn merge(mut problems: Vec<Problem>, state: &RootState, findings: &mut Findings) {
+pub(crate) fn merge(mut problems: Vec<Problem>, state: &RootState, findings: &mut Findings) {
     let size = |problem: &Problem| problem.figures.first().map_or(0.0, |(_, value)| *value);
     problems.sort_by(|one, other| one.is_warning.cmp(&other.is_warning).then(size(other).total_cmp(&size(one))));
     let mut seen = BTreeSet::new();
@@ -42,7 +42,7 @@ pub(super) fn merge(mut problems: Vec<Problem>, state: &RootState, findings: &mu
     }
 }
 
-pub(super) fn of_check(group: FullName, result: &CheckResult, writes: &str) -> Problem {
+pub(crate) fn of_check(group: FullName, result: &CheckResult, writes: &str) -> Problem {
     let mut problem =
         Problem::new(kind::FAILING, "check", Some(Subject::Group(group)), format!("In {writes}, {result}."));
     problem.is_warning = result.warns;

@@ -14,7 +14,7 @@ use crate::telemetry::metrics::{OTHER, register};
 const NAMED_MAX: usize = 2_000;
 const SUBJECT_LABELS: [&str; 5] = ["group", "view", "source", "feature", "check"];
 
-pub(super) fn export(findings: &Findings, catalog: &Catalog) -> Vec<MetricFamily> {
+pub(crate) fn export(findings: &Findings, catalog: &Catalog) -> Vec<MetricFamily> {
     let registry = Registry::new();
     let options = |name: &str, help: &str| Opts::new(name, format!("{help} Exported by the metadata leader."));
     let gauge = |name, help, labels: &[&str]| register(&registry, GaugeVec::new(options(name, help), labels));

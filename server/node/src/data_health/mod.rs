@@ -1,16 +1,16 @@
 //! The data health report. The metadata leader evaluates it when it is requested or scraped, so an idle cluster does
 //! nothing. See `docs/internals/data-health.md`.
 
-mod baseline;
+pub(crate) mod baseline;
 pub(crate) mod coverage;
-mod drift;
-mod findings;
-mod freshness;
-mod local;
-mod metrics;
-mod pipelines;
-mod sampling;
-mod scope;
+pub(crate) mod drift;
+pub(crate) mod findings;
+pub(crate) mod freshness;
+pub(crate) mod local;
+pub(crate) mod metrics;
+pub(crate) mod pipelines;
+pub(crate) mod sampling;
+pub(crate) mod scope;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -26,10 +26,17 @@ use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, FeatureGroup, NodeId};
 use stoa_raft::root::RootState;
 
-use crate::Services;
-use crate::health::lock;
-use findings::Findings;
-use scope::Scope;
+use self::drift::Comparisons;
+use self::findings::Findings;
+use self::scope::Scope;
+use crate::context::NodeContext;
+use crate::context::tasks::lock;
+use crate::federation::FederationEndpoint;
+use crate::metadata::Metadata;
+use crate::replicas::table::ReplicaTable;
+use crate::time::ClusterTime;
+use crate::write::Writes;
+use crate::write::memory::MemoryAdmission;
 
 /// How long a node has to send its findings.
 const NODE_LIMIT: Duration = Duration::from_secs(2);
@@ -46,37 +53,66 @@ const REUSE_MAX: Duration = Duration::from_secs(60);
 /// An older evaluation is not exported.
 const EXPORTED_AGE_MAX: Duration = Duration::from_secs(180);
 
-#[derive(Default)]
-pub(crate) struct Monitor {
-    pub coverage: coverage::CoverageTable,
-    drift: Mutex<drift::Comparisons>,
+/// Evaluates the freshness, missing rows, drift and pipelines of feature groups.
+pub(crate) struct DataHealthMonitor {
+    ctx: Arc<NodeContext>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    metadata: Arc<Metadata>,
+    memory: Arc<MemoryAdmission>,
+    writes: Arc<Writes>,
+    federation: Arc<FederationEndpoint>,
+    drift: Mutex<Comparisons>,
     /// Held while the whole cluster is evaluated.
     evaluating: tokio::sync::Mutex<()>,
     /// The last such evaluation, and when it began.
     last: Mutex<Option<(Arc<Findings>, BootTime)>>,
 }
 
-impl Services {
+impl DataHealthMonitor {
+    pub(crate) fn new(
+        clock: &Arc<ClusterTime>,
+        metadata: &Arc<Metadata>,
+        memory: &Arc<MemoryAdmission>,
+        writes: &Arc<Writes>,
+        federation: &Arc<FederationEndpoint>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            metadata: metadata.clone(),
+            memory: memory.clone(),
+            writes: writes.clone(),
+            federation: federation.clone(),
+            drift: Mutex::default(),
+            evaluating: tokio::sync::Mutex::default(),
+            last: Mutex::default(),
+        })
+    }
+
     /// The data health metrics if this node leads the metadata group, and none otherwise.
     pub(crate) async fn gather_data_health(self: Arc<Self>) -> Vec<MetricFamily> {
         // Before that version, other nodes cannot be asked, and the remedies of the alerts are refused.
-        if !self.root_replica().is_some_and(|root| root.leads()) || self.state().cluster_version < QUALITY_VERSION {
+        if !self.table.root_replica().is_some_and(|root| root.leads())
+            || self.ctx.state().cluster_version < QUALITY_VERSION
+        {
             return Vec::new();
         }
-        let (node, (done, finished)) = (self.clone(), tokio::sync::oneshot::channel());
+        let (data_health, (done, finished)) = (self.clone(), tokio::sync::oneshot::channel());
         // The evaluation outlives a scrape that cannot wait for it, and serves the next one.
         stoa_env::spawn("evaluate data health", async move {
-            _ = done.send(node.evaluate_all(NODE_LIMIT).await);
+            _ = done.send(data_health.evaluate_all(NODE_LIMIT).await);
         });
         let previous = self.recent_findings();
         _ = stoa_env::timeout(if previous.is_some() { SCRAPE_LIMIT } else { FIRST_SCRAPE_LIMIT }, finished).await;
         let findings = self.recent_findings().or(previous);
-        findings.map(|findings| metrics::export(&findings, &self.state().catalog)).unwrap_or_default()
+        findings.map(|findings| metrics::export(&findings, &self.ctx.state().catalog)).unwrap_or_default()
     }
 
     fn recent_findings(&self) -> Option<Arc<Findings>> {
-        let (findings, began) = lock(&self.data_health.last).clone()?;
-        (self.now().since(began) < EXPORTED_AGE_MAX).then_some(findings)
+        let (findings, began) = lock(&self.last).clone()?;
+        (self.ctx.now().since(began) < EXPORTED_AGE_MAX).then_some(findings)
     }
 
     pub(crate) async fn report_data_health(
@@ -84,7 +120,7 @@ impl Services {
         (who, subject): (Who, Option<Subject>),
         limit: Duration,
     ) -> Result<DataHealth, ErrorBody> {
-        let state = self.read_metadata(limit, |machine| machine.state().clone()).await?;
+        let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
         let scope = Scope::open(&state.catalog, &who, subject)?;
         let findings = match scope.is_narrow() {
             true => Arc::new(self.evaluate(&state, &scope).await),
@@ -94,25 +130,25 @@ impl Services {
     }
 
     async fn evaluate_all(&self, limit: Duration) -> Result<Arc<Findings>, ErrorBody> {
-        let asked = self.now();
-        let _evaluating = self.data_health.evaluating.lock().await;
-        let last = lock(&self.data_health.last).clone();
+        let asked = self.ctx.now();
+        let _evaluating = self.evaluating.lock().await;
+        let last = lock(&self.last).clone();
         if let Some((findings, began)) = last {
-            let groups = self.state().catalog.groups().count();
+            let groups = self.ctx.state().catalog.groups().count();
             let reuse = REUSE_PER_TARGET * findings.freshness.len() as u32 + REUSE_PER_GROUP * groups as u32;
             if began.plus(reuse.min(REUSE_MAX)) > asked {
                 return Ok(findings);
             }
         }
-        let began = self.now();
-        let state = self.read_metadata(limit, |machine| machine.state().clone()).await?;
+        let began = self.ctx.now();
+        let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
         let findings = Arc::new(self.evaluate(&state, &Scope::default()).await);
-        *lock(&self.data_health.last) = Some((findings.clone(), began));
+        *lock(&self.last) = Some((findings.clone(), began));
         Ok(findings)
     }
 
     async fn evaluate(&self, state: &RootState, scope: &Scope) -> Findings {
-        let mut findings = Findings::new(self.cluster_time_us());
+        let mut findings = Findings::new(self.clock.cluster_time_us());
         let responsive = self.survey_nodes(state, scope, &mut findings).await;
         let groups = scope.evaluated_groups(&state.catalog);
         self.evaluate_rows(state, &groups, responsive, &mut findings).await;
@@ -126,8 +162,8 @@ impl Services {
     async fn survey_nodes(&self, state: &RootState, scope: &Scope, findings: &mut Findings) -> BTreeSet<NodeId> {
         let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
         let kind = AnyKind::Added(AddedKind::ListFindings);
-        let mut answers = self.ask_others_within::<NodeFindings>(&nodes, kind, &scope.subject, NODE_LIMIT).await;
-        answers.insert(self.info.id, Ok(self.local_findings(scope.subject.as_ref())));
+        let mut answers = self.ctx.ask_others_within::<NodeFindings>(&nodes, kind, &scope.subject, NODE_LIMIT).await;
+        answers.insert(self.ctx.info.id, Ok(self.local_findings(scope.subject.as_ref())));
         let (mut responsive, mut problems, mut reads) = (BTreeSet::new(), Vec::new(), Vec::new());
         for (node, answer) in answers {
             let Ok(answer) = answer else {

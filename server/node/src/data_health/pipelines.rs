@@ -13,7 +13,7 @@ use stoa_raft::root::RootState;
 use super::findings::Findings;
 use super::local::of_check;
 use super::{duration, subject_of};
-use crate::Services;
+use crate::data_health::DataHealthMonitor;
 
 /// A failed load is reported until the next one ends, or for this long: a weekend.
 const FAILED_LOAD_US_MAX: i64 = 3 * 86_400_000_000;
@@ -22,7 +22,7 @@ const ERASURES_MAX: usize = 100;
 /// The threshold of the alert `StoaMirrorLagging`.
 const MIRROR_LAG_US_MAX: i64 = 30_000_000;
 
-impl Services {
+impl DataHealthMonitor {
     pub(super) async fn evaluate_pipelines(
         &self,
         state: &RootState,
@@ -43,7 +43,9 @@ impl Services {
             let mismatches = state.progress.counts(source.epoch).mismatches().len();
             findings.problems.extend(of_source(&state.progress.status(source, now_us), mismatches));
         }
-        findings.problems.extend(self.status_of(state, &stoa_catalog::Who::Node).mirrors.iter().filter_map(of_mirror));
+        findings
+            .problems
+            .extend(self.federation.status_of(state, &stoa_catalog::Who::Node).mirrors.iter().filter_map(of_mirror));
         if !state.erasures.is_empty() {
             findings.add_evaluated(kind::ERASURE, None, None);
         }

@@ -10,14 +10,14 @@ use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::freshness::{GroupProbe, GroupTimes, TimesAnswer, TimesRequest};
 use stoa_protocol::map::PartitionSet;
 
-use crate::Services;
+use crate::data_health::DataHealthMonitor;
 
 /// How long a node has for one request.
 const SAMPLE_LIMIT: Duration = Duration::from_secs(5);
 /// The rows that are sampled before other tasks get a turn.
 const STEP_ROWS: u32 = 1_024;
 
-impl Services {
+impl DataHealthMonitor {
     /// Runs the probes, or returns `None` if no replica of some partition can. Nodes that fail leave `responsive`.
     pub(super) async fn sample_set(
         &self,
@@ -37,11 +37,11 @@ impl Services {
             }
             let ask = |(node, mut request): (NodeId, TimesRequest)| async move {
                 request.groups = probes.to_vec();
-                if node == self.info.id {
+                if node == self.ctx.info.id {
                     return (node, Some(self.sample_times(&request).await));
                 }
                 let kind = AnyKind::Added(AddedKind::SampleTimes);
-                let mut answers = self.ask_others_within(&[node], kind, &request, SAMPLE_LIMIT).await;
+                let mut answers = self.ctx.ask_others_within(&[node], kind, &request, SAMPLE_LIMIT).await;
                 (node, answers.remove(&node).and_then(Result::ok))
             };
             for (node, answer) in join_all(requests.into_iter().map(ask)).await {
@@ -57,10 +57,10 @@ impl Services {
     }
 
     pub(crate) async fn sample_times(&self, request: &TimesRequest) -> TimesAnswer {
-        let (mut answer, now_us, mut work) = (TimesAnswer::default(), self.cluster_time_us(), 0);
+        let (mut answer, now_us, mut work) = (TimesAnswer::default(), self.clock.cluster_time_us(), 0);
         answer.groups.resize_with(request.groups.len(), GroupTimes::default);
         for &partition in &request.partitions {
-            let Some(hosted) = self.hosted(partition) else { continue };
+            let Some(hosted) = self.table.hosted(partition) else { continue };
             let reader = hosted.view.reader();
             let is_current = hosted.replica.is_caught_up()
                 && hosted.replica.trouble().is_none()
@@ -74,7 +74,7 @@ impl Services {
                 if sum.has_rows && probe.targets.is_empty() {
                     continue;
                 }
-                sum.add(self.background().run_unpaced(|| reader.event_times(probe, now_us)), probe);
+                sum.add(self.ctx.background().run_unpaced(|| reader.event_times(probe, now_us)), probe);
                 work += probe.rows.clamp(1, STEP_ROWS);
                 if work >= STEP_ROWS {
                     work = 0;

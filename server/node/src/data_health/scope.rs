@@ -11,7 +11,7 @@ use super::name_of;
 
 /// The default is the whole cluster.
 #[derive(Default)]
-pub(super) struct Scope {
+pub(crate) struct Scope {
     pub subject: Option<Subject>,
     /// The feature group itself, or those of the view.
     groups: BTreeSet<FullName>,

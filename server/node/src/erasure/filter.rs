@@ -82,7 +82,7 @@ impl<'a> Filter<'a> {
 }
 
 /// Whether a row that was written after its erasure still has values or aggregated events from before.
-pub(super) fn has_erased_values(group: &FeatureGroup, mut row: StoredRow<'_>, cutoff_us: i64) -> bool {
+pub(crate) fn has_erased_values(group: &FeatureGroup, mut row: StoredRow<'_>, cutoff_us: i64) -> bool {
     if let Ok(Some(layout)) = Layout::new(&group.features) {
         let state = row.values.last().cloned();
         clear_erased_state(&mut row, &layout, cutoff_us);

@@ -1,10 +1,11 @@
 //! Erasure: the requests about the lists, the [filter](filter) that enforces them on writes, and the deletion of rows.
 
 pub(crate) mod filter;
-mod purge;
-mod records;
+pub(crate) mod purge;
+pub(crate) mod records;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use stoa_catalog::Who;
 use stoa_protocol::erasure::{
@@ -15,13 +16,58 @@ use stoa_protocol::limits::{EVENT_FUTURE_US_MAX, KEY_COLUMNS_MAX};
 use stoa_protocol::{Entity, ErrorBody, ErrorCode, text};
 use stoa_raft::root::{RootCommand, RootState};
 
-use crate::Services;
+use crate::auth::Access;
+use crate::changes::ChangeStreams;
+use crate::context::NodeContext;
+use crate::metadata::Metadata;
 use crate::metadata::propose::Attempt;
+use crate::purge::Purging;
+use crate::purge::schedule::run;
+use crate::replicas::table::ReplicaTable;
+use crate::time::ClusterTime;
+use crate::write::Writes;
 
 /// The most entities that a scope can exclude.
 const EXCLUDED_MAX: usize = 256;
 
-impl Services {
+/// Records erasures, deletes their rows, and purges the values from logs and snapshots.
+pub(crate) struct Eraser {
+    pub(crate) ctx: Arc<NodeContext>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) table: Arc<ReplicaTable>,
+    pub(crate) clock: Arc<ClusterTime>,
+    pub(crate) metadata: Arc<Metadata>,
+    pub(crate) writes: Arc<Writes>,
+    pub(crate) streams: Arc<ChangeStreams>,
+    pub(crate) purging: Purging,
+}
+
+impl Eraser {
+    pub(crate) fn new(
+        access: &Arc<Access>,
+        clock: &Arc<ClusterTime>,
+        metadata: &Arc<Metadata>,
+        writes: &Arc<Writes>,
+        streams: &Arc<ChangeStreams>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            access: access.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            metadata: metadata.clone(),
+            writes: writes.clone(),
+            streams: streams.clone(),
+            purging: Purging::default(),
+        })
+    }
+
+    /// Starts the background loops.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.ctx.spawn_vital("schedule purges", run(self.clone()));
+        self.ctx.spawn_vital("purge files", crate::purge::files::run(self.clone()));
+    }
+
     /// Adds to an erasure list. The audit record has neither keys nor hashes.
     pub(crate) async fn erase(
         &self,
@@ -30,9 +76,9 @@ impl Services {
     ) -> Result<Vec<u8>, ErrorBody> {
         let ErasureChange { list, erased, lifted } = &change;
         check_scope(&list.scope)?;
-        self.state().catalog.may_erase(&who, &list.scope)?;
-        if self.state().catalog.may_operate(&who).is_err() {
-            self.state().erasures.check_reserve(&change)?;
+        self.ctx.state().catalog.may_erase(&who, &list.scope)?;
+        if self.ctx.state().catalog.may_operate(&who).is_err() {
+            self.ctx.state().erasures.check_reserve(&change)?;
         }
         if erased.len() + lifted.len() > CHANGE_KEYS_MAX {
             return Err(ErrorBody::new(
@@ -41,7 +87,7 @@ impl Services {
             ));
         }
         // A cutoff far in the future would block its key until then. The leaders' clocks may be ahead of this one.
-        let latest_us = self.cluster_time_us().saturating_add(2 * EVENT_FUTURE_US_MAX);
+        let latest_us = self.clock.cluster_time_us().saturating_add(2 * EVENT_FUTURE_US_MAX);
         let newest_us = erased.iter().map(|(_, erasure)| erasure.until_us.max(erasure.erased_us)).max();
         if let Some(us) = newest_us.filter(|us| *us > latest_us) {
             let message = format!("the erasure is dated {}; check the clocks", text::timestamp(us));
@@ -51,9 +97,9 @@ impl Services {
         let details = serde_json::json!({
             "columns": columns, "excluded": list.scope.excluded, "erased": erased.len(), "lifted": lifted.len(),
         });
-        let number = self.audit(&who, "erase", details).await?;
-        let done = self.change_catalog(RootCommand::Erase(change), attempt).await;
-        self.audit_outcome(&who, number, &done).await;
+        let number = self.access.audit(&who, "erase", details).await?;
+        let done = self.metadata.change_catalog(RootCommand::Erase(change), attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
         done
     }
 }

@@ -17,8 +17,9 @@ use stoa_raft::PartitionMachine;
 use stoa_store::{Command, Fate};
 
 use super::filter::has_erased_values;
-use crate::changes::known_group;
-use crate::{HostedReplica, Services};
+use crate::auth::visibility::known_group;
+use crate::erasure::Eraser;
+use crate::replicas::hosted::HostedReplica;
 
 /// A request stops scanning after this long, or once it has found this many rows.
 const SCAN_LIMIT: Duration = Duration::from_millis(500);
@@ -40,7 +41,7 @@ struct Found {
     is_row: bool,
 }
 
-impl Services {
+impl Eraser {
     pub(crate) async fn purge(
         &self,
         (who, request): (Who, PurgeRequest),
@@ -48,7 +49,7 @@ impl Services {
         limit: Duration,
     ) -> Result<Purged, ErrorBody> {
         let PurgeRequest { partition, group, salt, erased_us, rows } = request;
-        let (hosted, state, end) = (self.hosted_leader(partition)?, self.state(), self.now().plus(limit));
+        let (hosted, state, end) = (self.table.hosted_leader(partition)?, self.ctx.state(), self.ctx.now().plus(limit));
         let group = known_group(&state, group)?;
         state.catalog.may_define(&who, &group.project)?;
         if kind != Kind::PurgeMirror {
@@ -58,9 +59,9 @@ impl Services {
         let hasher = list.id().hasher(group).ok_or_else(|| {
             ErrorBody::new(ErrorCode::BadRequest, format!("the erasure list does not cover {}", group.full_name()))
         })?;
-        self.check_time(&hosted)?;
-        self.audit_bulk(&who, "erase rows", &group.project).await?;
-        self.settle_writes(&hosted, end).await?;
+        self.clock.check_time(&hosted)?;
+        self.access.audit_bulk(&who, "erase rows", &group.project).await?;
+        self.writes.settle_writes(&hosted, end).await?;
 
         let examiner = Arc::new(Examiner { list, hasher, erased_us });
         let (mut later, mut deleted, mut next) = (BTreeMap::new(), 0, None);
@@ -90,7 +91,7 @@ impl Services {
         self.ensure_later_purge(&hosted, salt).await?;
         // Deletes after a fence do not reach the next primary.
         if state.catalog.is_primary(&group.project) {
-            self.state().catalog.check_writable(group, None)?;
+            self.ctx.state().catalog.check_writable(group, None)?;
         }
         Ok(Purged { deleted, later: later.into_iter().collect(), next })
     }
@@ -111,7 +112,9 @@ impl Services {
             builder.delete(&row.key, row.until_us.max(row.event_us), ERASURE_SEQUENCE);
         }
         for batch in batches.into_iter().chain(builder.finish()) {
-            self.commit(hosted, Command::Write { stamp_us: self.stamp(hosted).us, step: None, batch }, end).await?;
+            self.table
+                .commit(hosted, Command::Write { stamp_us: self.clock.stamp(hosted).us, step: None, batch }, end)
+                .await?;
         }
         Ok(())
     }
@@ -124,7 +127,7 @@ impl Services {
         first: u64,
         examiner: Arc<Examiner>,
     ) -> Result<(Vec<Found>, Option<u64>), ErrorBody> {
-        let (mut found, mut from, end) = (Vec::new(), first, self.now().plus(SCAN_LIMIT));
+        let (mut found, mut from, end) = (Vec::new(), first, self.ctx.now().plus(SCAN_LIMIT));
         loop {
             let examiner = examiner.clone();
             let read = move |machine: &PartitionMachine| {
@@ -140,39 +143,10 @@ impl Services {
             let (page, next) = scanned.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))?;
             found.extend(page);
             match next {
-                Some(next) if found.len() < FOUND_MAX && self.now() < end => from = next,
+                Some(next) if found.len() < FOUND_MAX && self.ctx.now() < end => from = next,
                 _ => return Ok((found, next)),
             }
         }
-    }
-
-    /// Returns once every write that passed the filter before this node had the erasure has been applied, or never
-    /// will be.
-    pub(crate) async fn settle_writes(&self, hosted: &HostedReplica, end: BootTime) -> Result<(), ErrorBody> {
-        self.await_filtered_writes(hosted, end).await?;
-        let stamp = self.first_stamp(hosted, end.since(self.now())).await;
-        self.commit(hosted, Command::Stamp { stamp_us: stamp.us }, end).await?;
-        if !hosted.is_open(&hosted.view.reader()) {
-            return Err(ErrorBody::new(ErrorCode::NotReady, "the partition is being split or merged"));
-        }
-        hosted.check_whole()
-    }
-
-    /// Such writes are with Raft once they have released the lock, and so before the next entry.
-    pub(crate) async fn await_filtered_writes(&self, hosted: &HostedReplica, end: BootTime) -> Result<(), ErrorBody> {
-        let busy = |_| ErrorBody::new(ErrorCode::NotReady, "earlier writes to the partition have not finished");
-        drop(stoa_env::timeout(end.since(self.now()) / 2, hosted.filtered_writes.write()).await.map_err(busy)?);
-        Ok(())
-    }
-
-    pub(crate) async fn commit(
-        &self,
-        hosted: &HostedReplica,
-        command: Command,
-        end: BootTime,
-    ) -> Result<(), ErrorBody> {
-        let outcome = hosted.replica.propose(command.encode(), end.since(self.now())).await?.outcome;
-        outcome.transpose().map(drop)
     }
 }
 

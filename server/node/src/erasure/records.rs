@@ -20,21 +20,23 @@ use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::root::{RootMachine, RootState};
 
+use super::check_scope;
+use crate::context::NODE_CALL_LIMIT;
+use crate::erasure::Eraser;
 use crate::metadata::propose::Attempt;
-use crate::{NODE_CALL_LIMIT, Services};
 
 /// The size of an update. It has room for the names of several hundred entities.
 const UPDATE_BYTES_MAX: usize = 32 << 10;
 
-impl Services {
+impl Eraser {
     /// On the metadata leader, finishes the erasures that are done. Returns the metadata with its records, and the
     /// cluster time, if others are pending.
     pub(crate) async fn pending_erasures(&self) -> Option<(RootState, i64)> {
-        let root = self.root_replica().filter(|root| root.leads())?;
+        let root = self.table.root_replica().filter(|root| root.leads())?;
         let state = root.ask_machine(|machine: &RootMachine| machine.state().clone()).await.ok()?;
         let state = self.settle_erasures(state, NODE_CALL_LIMIT).await.ok()?;
         let is_pending = state.erasure_log.pending().next().is_some();
-        is_pending.then(|| (state, self.cluster_time_us()))
+        is_pending.then(|| (state, self.clock.cluster_time_us()))
     }
 
     pub(crate) async fn update_erasures(
@@ -64,9 +66,9 @@ impl Services {
             }
             _ => return self.propose_update(&who, update, attempt).await,
         };
-        let number = self.audit(&who, action, details).await?;
+        let number = self.access.audit(&who, action, details).await?;
         let done = self.propose_update(&who, update, attempt).await;
-        self.audit_outcome(&who, number, &done).await;
+        self.access.audit_outcome(&who, number, &done).await;
         done
     }
 
@@ -88,14 +90,14 @@ impl Services {
         };
         let newest = log.before(query.before).take_while(|_| query.ids.is_empty());
         let records = query.ids.iter().filter_map(|id| log.get(*id)).chain(newest).filter(is_wanted);
-        let (view, mut answer) = (ErasureView::new(&state, self.cluster_time_us()), ErasureStatuses::default());
+        let (view, mut answer) = (ErasureView::new(&state, self.clock.cluster_time_us()), ErasureStatuses::default());
         answer.erasures = records.take(STATUS_PAGE_MAX).map(|record| view.status(record)).collect();
         Ok(answer.to_bytes())
     }
 
     pub(crate) async fn list_history_work(&self, who: Who, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
         let state = self.erasure_state(limit).await?;
-        let view = ErasureView::new(&state, self.cluster_time_us());
+        let view = ErasureView::new(&state, self.clock.cluster_time_us());
         Ok(view.history_work(|table| may_rewrite(&state, &who, table)).to_bytes())
     }
 
@@ -126,13 +128,13 @@ impl Services {
     }
 
     async fn erasure_state(&self, limit: Duration) -> Result<RootState, ErrorBody> {
-        self.read_metadata(limit, |machine| machine.state().clone()).await
+        self.metadata.read_metadata(limit, |machine| machine.state().clone()).await
     }
 
     async fn propose_update(&self, who: &Who, update: ErasureUpdate, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
         let period_us = self.purging.period().as_micros().try_into().unwrap_or(i64::MAX);
         let command = ErasureCommand { update, by: who.to_string(), period_us };
-        Box::pin(self.propose_record(RecordChange::Erasure(command.into()), attempt)).await
+        Box::pin(self.metadata.propose_record(RecordChange::Erasure(command.into()), attempt)).await
     }
 }
 
@@ -144,7 +146,7 @@ fn check_update(state: &RootState, who: &Who, update: &ErasureUpdate) -> Result<
     };
     match update {
         ErasureUpdate::Begin(new) => {
-            super::check_scope(&new.0.scope)?;
+            check_scope(&new.0.scope)?;
             stoa_protocol::codec::check_name("the entity", &new.1.entity)?;
             require(state.erasures.list(new.0.salt).ok().is_none_or(|list| *list.id() == new.0))?;
             catalog.may_erase(who, &new.0.scope)

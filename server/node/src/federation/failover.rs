@@ -1,46 +1,29 @@
 //! Requests that follow the loss of a cluster, and the checks that protect a last copy.
 
-use std::borrow::Cow;
 use std::time::Duration;
 
 use serde_json::json;
 use stoa_catalog::{Catalog, Who};
 use stoa_protocol::about::FullName;
-use stoa_protocol::catalog::Definition;
 use stoa_protocol::failover::{FailoverCommand, GroupCopy, ProjectCopy, Takeover};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire};
 use stoa_raft::root::RootCommand;
 
-use crate::Services;
-use crate::health::lock;
+use super::AUDITED_STEPS_MAX;
+use crate::context::tasks::lock;
+use crate::federation::FederationEndpoint;
 use crate::metadata::propose::Attempt;
 
 /// The highest term that a member can report. It leaves room for an operator to take the project back.
 const REPORTED_TERM_MAX: u64 = 1 << 62;
-/// A member polls its home once a second. After this long without a request it may be lost.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
-const SILENCE_RETRY_MS: u32 = 200;
 
-/// A feature group as a backup may scan it. In a mirror, features without a grant count as dropped.
-pub(crate) fn backed_up<'c>(catalog: &Catalog, group: &'c FeatureGroup) -> Result<Cow<'c, FeatureGroup>, ErrorBody> {
-    let mut group = Cow::Borrowed(group);
-    let Some(federation) = catalog.federation().filter(|federation| federation.mirror(group.id).is_some()) else {
-        return catalog.check_primary(&group.project).map(|()| group);
-    };
-    let allowed = catalog.features_at(&federation.name, &group);
-    if !allowed.all && !catalog.is_fenced(group.id) {
-        (0..).zip(&mut group.to_mut().features).for_each(|(at, feature)| feature.dropped |= !allowed.contains(at));
-    }
-    Ok(group)
-}
-
-impl Services {
+impl FederationEndpoint {
     pub(crate) async fn failover(
         &self,
         (who, command): (Who, FailoverCommand),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let catalog = self.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
+        let catalog = self.metadata.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
         if !matches!(&command, FailoverCommand::TakeOver(takeover) if may_report(&catalog, &who, takeover)) {
             catalog.may_operate(&who)?;
         }
@@ -53,7 +36,7 @@ impl Services {
         let details = match &command {
             FailoverCommand::TakeOver(of) => json!({"promoted": of.project, "to": of.cluster, "forced": true}),
             FailoverCommand::Assign(assignment) => {
-                let locations = assignment.locations.iter().take(super::AUDITED_STEPS_MAX).map(|of| &of.definition);
+                let locations = assignment.locations.iter().take(AUDITED_STEPS_MAX).map(|of| &of.definition);
                 let first = Vec::from_iter(locations.map(|of| format!("{} to {}", of.project, of.cluster)));
                 json!({"assigned": {"count": assignment.locations.len(), "first": first}})
             }
@@ -62,9 +45,9 @@ impl Services {
             FailoverCommand::Recreate(id) => json!({"recreated": name(*id)}),
             _ => return Err(ErrorBody::new(ErrorCode::BadRequest, "unknown failover command")),
         };
-        let number = self.audit(&who, "federation", details).await?;
-        let done = self.change_catalog(RootCommand::Failover(command.into()), attempt).await;
-        self.audit_outcome(&who, number, &done).await;
+        let number = self.access.audit(&who, "federation", details).await?;
+        let done = self.metadata.change_catalog(RootCommand::Failover(command.into()), attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
         done
     }
 
@@ -73,7 +56,7 @@ impl Services {
         (who, project): (Who, String),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.read_metadata(limit, |machine| machine.state().clone()).await?;
+        let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
         let catalog = &state.catalog;
         let is_member = matches!(who, Who::Cluster(_)) && catalog.federation().is_some_and(|of| of.is_home());
         if !is_member {
@@ -82,7 +65,7 @@ impl Services {
         if catalog.project(&project).is_none() {
             return Err(ErrorBody::new(ErrorCode::NotFound, format!("there is no project {project} in this cluster")));
         }
-        let agent = lock(&self.federated.agent).clone();
+        let agent = lock(&self.agent).clone();
         let describe = |group: &FeatureGroup| {
             let name = FullName { project: project.clone(), name: group.name.clone(), version: group.version };
             if catalog.is_fenced(group.id) {
@@ -95,37 +78,6 @@ impl Services {
         };
         let groups = catalog.groups_of_project(&project).filter(|_| !is_member && !catalog.is_primary(&project));
         Ok(ProjectCopy::new(catalog.location(&project), groups.map(describe).collect()).to_bytes())
-    }
-
-    /// Refuses to remove a mirror while its primary is silent, because the mirror may be the last copy.
-    pub(crate) async fn check_removed_mirrors(&self, wanted: &[Definition], limit: Duration) -> Result<(), ErrorBody> {
-        let state = self.state();
-        let catalog = &state.catalog;
-        for definition in wanted.iter().filter(|_| catalog.federation().is_some_and(|of| of.is_home())) {
-            let Definition::Location(wanted) = definition else { continue };
-            let (project, known) = (&wanted.project, catalog.location(&wanted.project).definition);
-            let Some(removed) = known.mirrors.iter().find(|name| !wanted.clusters().any(|kept| kept == *name)) else {
-                continue;
-            };
-            if catalog.is_primary(project) || catalog.groups_of_project(project).next().is_none() {
-                continue;
-            }
-            // Members report only to the leader.
-            self.newest_version(limit).await?;
-            let heard = lock(&self.federated.members).get(&known.cluster).map(|(at, _)| *at);
-            if heard.is_none_or(|at| self.now().since(at) > SILENCE_MAX) {
-                let message = format!(
-                    "cluster {} is unreachable, so the mirror of project {project} in cluster {removed} may be its last \
-                     copy. If the cluster is lost, first run `stoa federation promote {project} --to {removed} --force`",
-                    known.cluster
-                );
-                return Err(ErrorBody {
-                    retry_after_ms: SILENCE_RETRY_MS,
-                    ..ErrorBody::new(ErrorCode::NotReady, message)
-                });
-            }
-        }
-        Ok(())
     }
 }
 

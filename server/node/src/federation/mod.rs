@@ -1,11 +1,11 @@
 //! Requests about the federation, and what the nodes of other clusters may ask.
 
-mod consent;
-mod failover;
-mod rows;
-mod status;
-mod stopped;
-mod sync;
+pub(crate) mod consent;
+pub(crate) mod failover;
+pub(crate) mod rows;
+pub(crate) mod status;
+pub(crate) mod stopped;
+pub(crate) mod sync;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -15,46 +15,55 @@ use serde_json::{Value, json};
 use stoa_catalog::{Catalog, Who};
 use stoa_cluster::federation::AgentReport;
 use stoa_cluster::records::RecordChange;
-use stoa_env::BootTime;
 use stoa_env::transport::share_authority;
 use stoa_protocol::extension::Extended;
-use stoa_protocol::federation::{ClusterInfo, Contact, FederationCommand, MemberReport, ProgressRequest, Step};
-use stoa_protocol::operations::ControlKind;
+use stoa_protocol::federation::{ClusterInfo, Contact, FederationCommand, ProgressRequest, Step};
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::root::RootCommand;
 
-pub(crate) use self::failover::backed_up;
-pub(crate) use self::rows::{mirror_epoch, redact, streamed};
-pub(crate) use self::stopped::STOPPED_MIRRORS;
-use crate::Services;
+use crate::auth::Access;
+use crate::context::NodeContext;
+use crate::metadata::Metadata;
 use crate::metadata::propose::Attempt;
+use crate::read::Reads;
+use crate::replicas::table::ReplicaTable;
+use crate::time::ClusterTime;
 
 /// Steps that one audit record lists.
 const AUDITED_STEPS_MAX: usize = 200;
 /// A metadata leader that has heard no quorum for this long may have been replaced.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// What a node knows about the federation besides its catalog.
-#[derive(Default)]
-pub(crate) struct Federated {
+/// Serves the requests about the federation, from operators and from other clusters.
+pub(crate) struct FederationEndpoint {
+    ctx: Arc<NodeContext>,
+    access: Arc<Access>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    metadata: Arc<Metadata>,
+    reads: Arc<Reads>,
     agent: Arc<Mutex<AgentReport>>,
-    /// At home, the last report of each member.
-    members: Mutex<BTreeMap<String, (BootTime, MemberReport)>>,
-    /// At home, how often each member has synchronized since it was last cut off.
-    rounds: Mutex<BTreeMap<String, u32>>,
-    stopped: stopped::Stopped,
+    /// In the home cluster, how often each member has synchronized since it was last disconnected.
+    sync_rounds: Mutex<BTreeMap<String, u32>>,
 }
 
-/// Limits other clusters to the requests that their agents need.
-pub(crate) fn check_kind(who: &Who, kind: ControlKind) -> Result<(), ErrorBody> {
-    use ControlKind as K;
-    let for_sync = matches!(kind, K::Map | K::Version | K::Sync);
-    let for_mirrors = matches!(kind, K::Group | K::CommitIndex | K::Repartitions | K::Register | K::Release);
-    let for_moves = matches!(kind, K::Fence | K::Sources | K::ErasureLists | K::ErasurePage | K::Federate);
-    let for_records = matches!(kind, K::TrainingSets | K::TrainingExports | K::Histories | K::FlushHistory);
-    match !matches!(who, Who::Cluster(_)) || for_sync || for_mirrors || for_moves || for_records {
-        true => Ok(()),
-        false => Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not send {kind:?} requests"))),
+impl FederationEndpoint {
+    pub(crate) fn new(
+        access: &Arc<Access>,
+        clock: &Arc<ClusterTime>,
+        metadata: &Arc<Metadata>,
+        reads: &Arc<Reads>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            access: access.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            metadata: metadata.clone(),
+            reads: reads.clone(),
+            agent: Arc::default(),
+            sync_rounds: Mutex::default(),
+        })
     }
 }
 
@@ -73,16 +82,16 @@ fn shown_to(catalog: &Catalog, who: &Who, cluster: &ClusterInfo) -> ClusterInfo 
     }
 }
 
-impl Services {
+impl FederationEndpoint {
     /// Where the federation agent reports to this node.
     pub(crate) fn agent_report(&self) -> Arc<Mutex<AgentReport>> {
-        self.federated.agent.clone()
+        self.agent.clone()
     }
 
     /// Whether this node should run the federation agent.
     pub(crate) fn runs_agent(&self) -> bool {
-        let acked = self.root_replica().filter(|root| root.leads()).and_then(|root| root.quorum_acked());
-        acked.is_some_and(|at| self.now().since(at) < LEADER_SILENCE_MAX)
+        let acked = self.table.root_replica().filter(|root| root.leads()).and_then(|root| root.quorum_acked());
+        acked.is_some_and(|at| self.ctx.now().since(at) < LEADER_SILENCE_MAX)
     }
 
     pub(crate) async fn federate(
@@ -92,7 +101,7 @@ impl Services {
     ) -> Result<Vec<u8>, ErrorBody> {
         use FederationCommand as C;
         // Only the leader is sure to have the current permissions, and only it writes the audit record.
-        let catalog = self.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
+        let catalog = self.metadata.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
         match &command {
             C::FinishPromotion((project, _)) if catalog.is_moving_to(&who, project) => {}
             C::FinishPromotion(_) | C::Acknowledge(_) | C::Sync(_) | C::Claim(_) | C::Ready(_) | C::Diverge(_) => {
@@ -112,10 +121,10 @@ impl Services {
         }
         let details = audit_details(&command);
         let command = RootCommand::Federate(command.into()).with(extensions);
-        let Some(details) = details else { return self.change_catalog(command, attempt).await };
-        let number = self.audit(&who, "federation", details).await?;
-        let done = self.change_catalog(command, attempt).await;
-        self.audit_outcome(&who, number, &done).await;
+        let Some(details) = details else { return self.metadata.change_catalog(command, attempt).await };
+        let number = self.access.audit(&who, "federation", details).await?;
+        let done = self.metadata.change_catalog(command, attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
         done
     }
 
@@ -127,10 +136,11 @@ impl Services {
         need_node(&who)?;
         let checkpoint = match request {
             ProgressRequest::Load(group) => {
-                let progress = self.read_metadata(attempt.limit, |machine| machine.state().mirroring.clone()).await?;
+                let progress =
+                    self.metadata.read_metadata(attempt.limit, |machine| machine.state().mirroring.clone()).await?;
                 progress.checkpoint(group).cloned()
             }
-            other => self.propose_record(RecordChange::Federation(other), attempt).await.map(|_| None)?,
+            other => self.metadata.propose_record(RecordChange::Federation(other), attempt).await.map(|_| None)?,
         };
         Ok(checkpoint.to_bytes())
     }

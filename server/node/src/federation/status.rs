@@ -6,45 +6,48 @@ use stoa_catalog::Who;
 use stoa_cluster::federation::AgentReport;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::federation_status::{FederationStatus, MemberStatus, MirrorState, MirrorStatus};
+use stoa_protocol::memory_quota::mentions_refusal;
 use stoa_protocol::{ErrorBody, FeatureGroup, Wire};
 use stoa_raft::root::{RootMachine, RootState};
 
-use crate::Services;
-use crate::health::lock;
+use super::shown_to;
+use super::stopped::StoppedList;
+use crate::context::tasks::lock;
+use crate::federation::FederationEndpoint;
 
 /// What other callers see in place of a problem, which may name any project.
 const HIDDEN_PROBLEM: &str = "some changes have not been applied; admin can see the details";
 
-impl Services {
+impl FederationEndpoint {
     pub(crate) async fn federation_status(&self, who: &Who, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.read_metadata(limit, |machine| machine.state().clone()).await?;
+        let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
         Ok(self.status_of(&state, who).to_bytes())
     }
 
     /// The status if this node leads the metadata group. It contacts no other node.
     pub(crate) async fn local_federation(&self) -> Option<FederationStatus> {
-        self.state().catalog.federation()?;
-        let root = self.root_replica().filter(|root| root.leads())?;
+        self.ctx.state().catalog.federation()?;
+        let root = self.table.root_replica().filter(|root| root.leads())?;
         let state = root.ask_machine(|machine: &RootMachine| machine.state().clone()).await.ok()?;
         Some(self.status_of(&state, &Who::Node))
     }
 
     pub(crate) fn status_of(&self, state: &RootState, who: &Who) -> FederationStatus {
-        let (catalog, agent) = (&state.catalog, lock(&self.federated.agent).clone());
+        let (catalog, agent) = (&state.catalog, lock(&self.agent).clone());
         let (version, contact) = (state.map.version, state.contact(agent.authorities.clone()));
         let Some(federation) = catalog.federation() else {
             return FederationStatus { version, contact, ..Default::default() };
         };
-        let (now_us, is_operator) = (self.cluster_time_us(), catalog.may_operate(who).is_ok());
+        let (now_us, is_operator) = (self.clock.cluster_time_us(), catalog.may_operate(who).is_ok());
         let member = |name: &String, revision, age_us, problems: &Vec<String>| {
             let problems =
                 if is_operator || problems.is_empty() { problems.clone() } else { vec![HIDDEN_PROBLEM.into()] };
             MemberStatus { name: name.clone(), revision, age_us, problems }
         };
         let members = if federation.is_home() {
-            let reports = lock(&self.federated.members);
+            let reports = lock(&self.metadata.member_reports);
             let reports = reports.iter().filter(|(name, _)| federation.cluster(name).is_some());
-            let age_us = |at| self.now().since(at).as_micros().try_into().ok();
+            let age_us = |at| self.ctx.now().since(at).as_micros().try_into().ok();
             reports.map(|(name, (at, of))| member(name, of.applied, age_us(*at), &of.problems)).collect()
         } else {
             let age_us = agent.synced_us.max(state.mirroring.synced_us).map(|us| (now_us - us).max(0));
@@ -58,7 +61,7 @@ impl Services {
             home: federation.home.clone(),
             version,
             contact,
-            clusters: federation.clusters.iter().map(|cluster| super::shown_to(catalog, who, cluster)).collect(),
+            clusters: federation.clusters.iter().map(|cluster| shown_to(catalog, who, cluster)).collect(),
             members,
             projects: projects.cloned().collect(),
             mirrors: mirrors.filter(|mirror| catalog.sees(who, &Subject::Group(mirror.group.clone()))).collect(),
@@ -87,5 +90,26 @@ fn mirror_status(state: &RootState, agent: &AgentReport, group: &FeatureGroup, n
         lag_us: report.and_then(|report| report.complete_us).or(saved_us).map(|us| (now_us - us).max(0)),
         scanned_percent: scan_from.map_or(100, |hash| (hash / (u64::MAX / 100)) as u8),
         problem,
+    }
+}
+
+/// A resumed mirror stays listed until its lag is below this.
+const CAUGHT_UP_US: i64 = 5_000_000;
+
+impl FederationEndpoint {
+    /// Updates the list at the metadata leader, and returns it unless it is empty.
+    pub(crate) fn find_stopped_mirrors(&self) -> Option<StoppedList> {
+        let (before, state) = (lock(&self.reads.stopped_mirrors.list).clone(), self.ctx.state());
+        let (reports, now_us) = (lock(&self.agent).mirrors.clone(), self.clock.cluster_time_us());
+        let stopped = |id| {
+            let (report, listed) = (reports.get(&id), before.find(id));
+            let complete_us = report.and_then(|of| of.complete_us).or(listed.flatten());
+            let is_refused = report.and_then(|of| of.problem.as_deref()).is_some_and(mentions_refusal);
+            (is_refused || (listed.is_some() && complete_us < Some(now_us - CAUGHT_UP_US))).then_some((id, complete_us))
+        };
+        let mirrors = Vec::from_iter(state.catalog.mirrored().filter_map(|(group, _)| stopped(group.id)));
+        let list = (!mirrors.is_empty()).then_some(StoppedList { mirrors });
+        self.reads.note_stopped_mirrors(list.clone());
+        list
     }
 }

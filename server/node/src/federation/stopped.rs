@@ -2,36 +2,34 @@
 //! node can report their real staleness to readers.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use stoa_protocol::memory_quota::mentions_refusal;
 use stoa_protocol::read::{OnStale, ReadLevel, ReadRequest};
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
-use crate::Services;
-use crate::health::lock;
+use crate::context::tasks::lock;
+use crate::read::Reads;
 use crate::read::reads::{Answering, Ready};
 
 /// In a `Report` request that has a summary. It is absent if no mirror has stopped.
 pub(crate) const STOPPED_MIRRORS: Tag<StoppedList> = Tag::new(85);
 
-/// A resumed mirror stays listed until its lag is below this.
-const CAUGHT_UP_US: i64 = 5_000_000;
-
 #[derive(Clone, Default)]
 pub(crate) struct StoppedList {
     /// Each with the time up to which it has all writes, if known.
-    mirrors: Vec<(FeatureGroupId, Option<i64>)>,
+    pub mirrors: Vec<(FeatureGroupId, Option<i64>)>,
 }
+
 stoa_protocol::wire_struct!(StoppedList { mirrors: list });
 
 #[derive(Default)]
-pub(super) struct Stopped {
+pub(crate) struct Stopped {
     /// The [`bit`] of each listed mirror, which spares most reads of other feature groups the lock.
     bits: AtomicU64,
-    list: Mutex<StoppedList>,
+    pub list: Mutex<StoppedList>,
 }
 
 fn bit(group: FeatureGroupId) -> u64 {
@@ -39,37 +37,21 @@ fn bit(group: FeatureGroupId) -> u64 {
 }
 
 impl StoppedList {
-    fn find(&self, group: FeatureGroupId) -> Option<Option<i64>> {
+    pub(crate) fn find(&self, group: FeatureGroupId) -> Option<Option<i64>> {
         self.mirrors.iter().find(|(id, _)| *id == group).map(|(_, complete_us)| *complete_us)
     }
 }
 
-impl Services {
-    /// Updates the list at the metadata leader, and returns it unless it is empty.
-    pub(crate) fn find_stopped_mirrors(&self) -> Option<StoppedList> {
-        let (before, state) = (lock(&self.federated.stopped.list).clone(), self.state());
-        let (reports, now_us) = (lock(&self.federated.agent).mirrors.clone(), self.cluster_time_us());
-        let stopped = |id| {
-            let (report, listed) = (reports.get(&id), before.find(id));
-            let complete_us = report.and_then(|of| of.complete_us).or(listed.flatten());
-            let is_refused = report.and_then(|of| of.problem.as_deref()).is_some_and(mentions_refusal);
-            (is_refused || (listed.is_some() && complete_us < Some(now_us - CAUGHT_UP_US))).then_some((id, complete_us))
-        };
-        let mirrors = Vec::from_iter(state.catalog.mirrored().filter_map(|(group, _)| stopped(group.id)));
-        let list = (!mirrors.is_empty()).then_some(StoppedList { mirrors });
-        self.note_stopped_mirrors(list.clone());
-        list
-    }
-
+impl Reads {
     pub(crate) fn note_stopped_mirrors(&self, list: Option<StoppedList>) {
-        let mut known = lock(&self.federated.stopped.list);
+        let mut known = lock(&self.stopped_mirrors.list);
         *known = list.unwrap_or_default();
-        self.federated.stopped.bits.store(known.mirrors.iter().fold(0, |bits, (id, _)| bits | bit(*id)), Relaxed);
+        self.stopped_mirrors.bits.store(known.mirrors.iter().fold(0, |bits, (id, _)| bits | bit(*id)), Relaxed);
     }
 
     #[inline]
     pub(crate) fn reads_stopped_mirror(&self, request: &ReadRequest) -> bool {
-        let Stopped { bits, list } = &self.federated.stopped;
+        let Stopped { bits, list } = &self.stopped_mirrors;
         let bits = bits.load(Relaxed);
         bits != 0
             && request.projections.iter().any(|of| bits & bit(of.group) != 0 && lock(list).find(of.group).is_some())
@@ -78,8 +60,8 @@ impl Services {
     /// Gives the sections of stopped mirrors the age of their rows, and applies the read's staleness bound to it.
     #[cold]
     pub(crate) fn age_stopped_mirrors(&self, answering: &mut Answering<'_>, ready: &mut Vec<Ready<'_>>) {
-        let (request, now_us) = (answering.request, self.cluster_time_us());
-        let list = lock(&self.federated.stopped.list);
+        let (request, now_us) = (answering.request, self.clock.cluster_time_us());
+        let list = lock(&self.stopped_mirrors.list);
         ready.retain_mut(|ready| {
             let group = request.projections[usize::from(request.sections[ready.at].projection)].group;
             let Some(complete_us) = list.find(group) else { return true };

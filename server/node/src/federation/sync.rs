@@ -13,10 +13,9 @@ use stoa_raft::root::{RootCommand, RootState};
 
 use super::check_authorities;
 use super::consent::refusal;
-use crate::Services;
-use crate::health::lock;
+use crate::context::tasks::{apart, lock};
+use crate::federation::FederationEndpoint;
 use crate::metadata::propose::Attempt;
-use crate::metadata::questions::apart;
 
 /// How long a request waits for a change. A member's copy is therefore confirmed once a second.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -26,7 +25,7 @@ const PAGE_BYTES: usize = 1 << 20;
 const PROBLEMS_MAX: usize = 20;
 const PROBLEM_CHARS_MAX: usize = 500;
 
-impl Services {
+impl FederationEndpoint {
     pub(crate) async fn sync(
         &self,
         (who, request): (Who, SyncRequest),
@@ -35,37 +34,37 @@ impl Services {
     ) -> Result<Vec<u8>, ErrorBody> {
         let SyncRequest { known, page, report } = request;
         let member = match &who {
-            Who::Cluster(name) if self.state().catalog.federation().is_some_and(|of| of.is_home()) => {
+            Who::Cluster(name) if self.ctx.state().catalog.federation().is_some_and(|of| of.is_home()) => {
                 Some(name.clone())
             }
-            _ => self.state().catalog.may_operate(&who).map(|()| None)?,
+            _ => self.ctx.state().catalog.may_operate(&who).map(|()| None)?,
         };
         // An item that a member cannot decode would keep all later changes from it, including revocations.
         let omits_extensions = member.is_some() && client_version < Some(EXTENSIONS_VERSION);
         let is_old = member.is_some() && client_version < Some(GENERATIONS_VERSION);
         // A deposed leader must not confirm that a copy is current.
-        self.wait_version(self.newest_version(limit).await?.version, limit).await?;
+        self.ctx.wait_version(self.metadata.newest_version(limit).await?.version, limit).await?;
         match (&member, report) {
             (Some(member), Some(mut report)) => {
-                if self.state().unchecked_since(member).is_some_and(|since| !is_old || report.applied == since) {
+                if self.ctx.state().unchecked_since(member).is_some_and(|since| !is_old || report.applied == since) {
                     let command = RootCommand::CheckMember(MemberCheck::Passed(member.clone()));
-                    self.propose_once(command, Attempt { limit, id: None }).await?;
-                    self.wait_version(self.newest_version(limit).await?.version, limit).await?;
+                    self.metadata.propose_once(command, Attempt { limit, id: None }).await?;
+                    self.ctx.wait_version(self.metadata.newest_version(limit).await?.version, limit).await?;
                 }
-                report.problems.splice(..0, problems_of(&self.state(), member, client_version));
+                report.problems.splice(..0, problems_of(&self.ctx.state(), member, client_version));
                 self.note_member(member, report, limit).await?;
             }
             (Some(_), None) => {}
-            (None, _) => self.audit_bulk(&who, "export catalog", "*").await?,
+            (None, _) => self.access.audit_bulk(&who, "export catalog", "*").await?,
         }
         if page.is_none() {
-            let mut states = self.subscribe();
+            let mut states = self.ctx.subscribe();
             _ = stoa_env::timeout(WAIT_MAX.min(limit / 2), states.wait_for(|state| state.map.version != known)).await;
         }
-        let current = self.state();
+        let current = self.ctx.state();
         let find = |version| match version == current.map.version {
             true => Some(current.clone()),
-            false => self.told.history().get(version).cloned(),
+            false => self.metadata.told.history().get(version).cloned(),
         };
         let (version, skip) = page.unwrap_or((current.map.version, 0));
         let after = find(version).ok_or_else(|| {
@@ -123,7 +122,7 @@ impl Services {
     }
 
     async fn note_member(&self, name: &str, mut report: MemberReport, limit: Duration) -> Result<(), ErrorBody> {
-        let state = self.state();
+        let state = self.ctx.state();
         let Some((federation, known)) = state.catalog.federation().and_then(|of| Some((of, of.cluster(name)?))) else {
             return Ok(());
         };
@@ -142,14 +141,14 @@ impl Services {
         let has_deleted = federation.deletions.iter().any(|of| of.cluster == name && of.revision <= report.applied);
         if has_deleted || updated != *known {
             let command = FederationCommand::Acknowledge((name.to_owned(), (updated.contact, report.applied)));
-            self.propose_once(RootCommand::Federate(command.into()), Attempt { limit, id: None }).await?;
+            self.metadata.propose_once(RootCommand::Federate(command.into()), Attempt { limit, id: None }).await?;
         }
         let clean = |text: &String| text.chars().filter(|c| !c.is_control()).take(PROBLEM_CHARS_MAX).collect();
         report.problems = report.problems.iter().take(PROBLEMS_MAX).map(clean).collect();
         self.count_round(name);
-        let mut members = lock(&self.federated.members);
+        let mut members = lock(&self.metadata.member_reports);
         members.retain(|name, _| federation.cluster(name).is_some());
-        members.insert(name.to_owned(), (self.now(), report));
+        members.insert(name.to_owned(), (self.ctx.now(), report));
         Ok(())
     }
 }

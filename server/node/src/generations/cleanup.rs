@@ -1,7 +1,7 @@
 //! Discards hidden generations that are old or abandoned, or whose memory is needed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_catalog::Who;
@@ -10,8 +10,9 @@ use stoa_protocol::FeatureGroupId;
 use stoa_protocol::generation::{ABANDONED_AFTER_US, Cause, EVICT_AT_PERCENT, GenerationCommand, PREVIOUS_KEPT_US};
 use stoa_protocol::message::{Empty, Kind, RoomAnswer};
 
+use super::GenerationManager;
+use crate::context::NODE_CALL_LIMIT;
 use crate::metadata::propose::Attempt;
-use crate::{NODE_CALL_LIMIT, Services};
 
 const RUN_EVERY: Duration = Duration::from_secs(1);
 
@@ -52,31 +53,29 @@ impl Timers {
     }
 }
 
-pub(crate) async fn run(node: Weak<Services>) {
-    let Some(mut states) = node.upgrade().map(|node| node.subscribe()) else { return };
+pub(crate) async fn run(generations: Arc<GenerationManager>) {
+    let mut states = generations.ctx.subscribe();
     let mut timers = Timers::default();
     while states.wait_for(|state| state.catalog.has_hidden()).await.is_ok() {
-        let Some(node) = node.upgrade() else { return };
-        let candidates = if node.leads_metadata() { node.discardable().await } else { Vec::new() };
-        if let Some((id, reason)) = timers.next(&candidates, node.now()) {
-            let group = node.state().catalog.generations(id).map(|of| of.name.to_string());
+        let candidates = if generations.table.leads_metadata() { generations.discardable().await } else { Vec::new() };
+        if let Some((id, reason)) = timers.next(&candidates, generations.ctx.now()) {
+            let group = generations.ctx.state().catalog.generations(id).map(|of| of.name.to_string());
             let attempt = Attempt { limit: NODE_CALL_LIMIT, id: None };
-            if node.change_generation((Who::Node, GenerationCommand::Discard(id)), None, attempt).await.is_ok() {
+            if generations.change_generation((Who::Node, GenerationCommand::Discard(id)), None, attempt).await.is_ok() {
                 tracing::warn!(group, generation = id.0, ?reason, "discarded a hidden generation");
             }
         }
-        drop(node);
         stoa_env::sleep(RUN_EVERY).await;
     }
 }
 
-impl Services {
+impl GenerationManager {
     /// Oldest first.
     async fn discardable(&self) -> Vec<(FeatureGroupId, Reason)> {
-        let (state, now_us) = (self.state(), self.cluster_time_us());
+        let (state, now_us) = (self.ctx.state(), self.clock.cluster_time_us());
         let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
-        let mut rooms = self.ask_others_within::<RoomAnswer>(&nodes, Kind::Room, &Empty, RUN_EVERY).await;
-        rooms.insert(self.info.id, Ok(self.room()));
+        let mut rooms = self.ctx.ask_others_within::<RoomAnswer>(&nodes, Kind::Room, &Empty, RUN_EVERY).await;
+        rooms.insert(self.ctx.info.id, Ok(self.memory.room()));
         let [tight, full] = [EVICT_AT_PERCENT, 100].map(|percent| {
             let is_over =
                 |node| matches!(rooms.get(&node), Some(Ok(of)) if of.max > 0 && of.used >= of.max / 100 * percent);
@@ -96,14 +95,15 @@ impl Services {
                 found.extend(tight.contains(&set).then_some((previous.id, Reason::MemoryNeeded)));
             }
             if let Some(staged) = &of.staged {
-                let is_running = self.is_held(&of.name) || staged.fill.is_some_and(|fill| fill.cause == Cause::Mirror);
+                let is_running =
+                    self.metadata.is_held(&of.name) || staged.fill.is_some_and(|fill| fill.cause == Cause::Mirror);
                 found.extend((!is_running).then_some((staged.id, Reason::Abandoned)));
                 // A loader from an older release leaves its rows behind when the quota refuses it.
                 if !is_running
                     && staged.fill.is_some_and(|fill| fill.cause != Cause::Restore)
                     && state.catalog.memory_quota(&of.name.project).is_some()
                 {
-                    let usage = self.ask_usage(nodes.iter().copied().collect()).await;
+                    let usage = self.memory.ask_usage(nodes.iter().copied().collect()).await;
                     let mut projects = usage.iter().flat_map(|(_, projects)| projects.iter().flatten());
                     let is_blocked = projects.any(|usage| usage.blocked && usage.project == of.name.project);
                     found.extend(is_blocked.then_some((staged.id, Reason::MemoryNeeded)));

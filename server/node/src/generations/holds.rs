@@ -11,17 +11,17 @@ use stoa_protocol::generation::{HOLD_US, Hold};
 use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_raft::root::RootCommand;
 
-use crate::Services;
-use crate::health::lock;
+use crate::context::tasks::lock;
+use crate::metadata::Metadata;
 
 /// The holder of each feature group, and the end of its lease.
 #[derive(Default)]
 pub(crate) struct Holds(Mutex<BTreeMap<FullName, (u64, BootTime)>>);
 
-impl Services {
+impl Metadata {
     pub(crate) async fn hold_groups(&self, (who, hold): (Who, Hold), limit: Duration) -> Result<Vec<u8>, ErrorBody> {
         self.newest_version(limit).await?;
-        let (state, now) = (self.state(), self.now());
+        let (state, now) = (self.ctx.state(), self.ctx.now());
         for FullName { project, name, version } in &hold.groups {
             let group = state.catalog.find_group(project, name, *version);
             let may_write = group.and_then(|group| state.catalog.may_write(&who, group.id));
@@ -41,13 +41,13 @@ impl Services {
     }
 
     pub(crate) fn is_held(&self, name: &FullName) -> bool {
-        lock(&self.holds.0).get(name).is_some_and(|(_, end)| self.now() < *end)
+        lock(&self.holds.0).get(name).is_some_and(|(_, end)| self.ctx.now() < *end)
     }
 
     /// Refuses a command that would drop a held feature group.
     pub(crate) fn check_holds(&self, command: &RootCommand) -> Result<(), ErrorBody> {
         let gone = match command.split().0 {
-            RootCommand::Drop(request) => &self.state().catalog.ids_of(request),
+            RootCommand::Drop(request) => &self.ctx.state().catalog.ids_of(request),
             RootCommand::Change(change) => &change.gone,
             _ => return Ok(()),
         };

@@ -1,16 +1,16 @@
 //! The rules for generations that loads fill.
 
 use stoa_catalog::Who;
-use stoa_protocol::generation::{Activation, Cause, FILL_SCHEMA, Fill, GenerationCommand, Generations};
+use stoa_protocol::generation::{Activation, Cause, Fill, GenerationCommand, Generations};
 use stoa_protocol::rebuild::RebuildCommand;
 use stoa_protocol::versions::{LOADS_VERSION, STREAMS_VERSION};
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, RowBatch};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 use stoa_raft::root::RootState;
 
-use crate::changes::known_group;
+use crate::auth::visibility::known_group;
 
 /// Writers may replace rows, and owners may also roll back. Whatever can carry a definition needs an operator.
-pub(super) fn may_change(state: &RootState, who: &Who, command: &GenerationCommand) -> Result<(), ErrorBody> {
+pub(crate) fn may_change(state: &RootState, who: &Who, command: &GenerationCommand) -> Result<(), ErrorBody> {
     let catalog = &state.catalog;
     let as_owner = |id| catalog.may_define(who, &known_group(state, id)?.project);
     let staged = |id: FeatureGroupId| {
@@ -54,22 +54,9 @@ pub(super) fn may_change(state: &RootState, who: &Who, command: &GenerationComma
     }
 }
 
-/// Rejects rows of a fill that has been sealed, such as those of a task that outlived its job.
-pub(crate) fn check_fill(state: &RootState, batch: &RowBatch) -> Result<(), ErrorBody> {
-    let id = batch.group();
-    if batch.schema_version() == FILL_SCHEMA
-        && let Some(of) = state.catalog.generations(id)
-        && of.staged.iter().chain(&of.previous).chain([&of.current]).any(|one| one.id == id && one.is_load())
-        && !known_group(state, id)?.is_filling()
-    {
-        return Err(ErrorBody::new(ErrorCode::Conflict, format!("this replacement of {} has finished", of.name)));
-    }
-    Ok(())
-}
-
 /// Older clients cannot decode the causes of loads. They see a restore of unknown origin, after which an
 /// archiver takes a new baseline. A staged load has no cause for them, because a staged restore would stop their backups.
-pub(super) fn hide_causes(of: &mut Generations, client_version: Option<u32>) {
+pub(crate) fn hide_causes(of: &mut Generations, client_version: Option<u32>) {
     let is_unknown = |cause: Cause| {
         cause.is_load() && client_version < Some(if cause == Cause::Rebuild { STREAMS_VERSION } else { LOADS_VERSION })
     };

@@ -1,41 +1,75 @@
 //! Requests about [generations](stoa_protocol::generation).
 
-mod access;
+pub(crate) mod access;
 pub(crate) mod cleanup;
-mod holds;
-mod loads;
-mod writes;
+pub(crate) mod holds;
+pub(crate) mod loads;
+pub(crate) mod writes;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
 use stoa_catalog::Who;
 use stoa_protocol::about::{FullName, Subject};
-use stoa_protocol::generation::{Fenced, GenerationCommand, GenerationList, Generations};
+use stoa_protocol::generation::{GenerationCommand, GenerationList, Generations};
 use stoa_protocol::message::GroupRequest;
 use stoa_protocol::rebuild::RebuildCommand;
-use stoa_protocol::{ErrorBody, FeatureGroupId, PartitionId, Wire};
+use stoa_protocol::{ErrorBody, FeatureGroupId, Wire};
 use stoa_raft::root::RootCommand;
 
-pub(crate) use self::access::{check_complete, check_read, check_scan, discarded, lacks_fill, open_group, replaced};
-pub(crate) use self::holds::Holds;
-pub(crate) use self::loads::check_fill;
-pub(crate) use self::writes::{PendingWrite, logged_schema};
-use crate::Services;
+use self::cleanup::run;
+use crate::auth::Access;
 use crate::auth::audit::differences;
-use crate::changes::known_group;
+use crate::auth::visibility::known_group;
+use crate::context::NodeContext;
+use crate::metadata::Metadata;
+use crate::metadata::catalog::defaults::check_json_defaults;
 use crate::metadata::propose::Attempt;
+use crate::replicas::table::ReplicaTable;
+use crate::time::ClusterTime;
 use crate::write::checks::check_replacement;
-use crate::write::writes::check_json_defaults;
+use crate::write::memory::MemoryAdmission;
 
-impl Services {
+/// Stages, switches and discards the generations of feature groups.
+pub(crate) struct GenerationManager {
+    ctx: Arc<NodeContext>,
+    access: Arc<Access>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    metadata: Arc<Metadata>,
+    memory: Arc<MemoryAdmission>,
+}
+
+impl GenerationManager {
+    pub(crate) fn new(
+        access: &Arc<Access>,
+        clock: &Arc<ClusterTime>,
+        metadata: &Arc<Metadata>,
+        memory: &Arc<MemoryAdmission>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            access: access.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            metadata: metadata.clone(),
+            memory: memory.clone(),
+        })
+    }
+
+    /// Starts the background loop.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.ctx.spawn_vital("discard generations", run(self.clone()));
+    }
+
     pub(crate) async fn list_generations(
         &self,
         (who, name): (Who, Option<FullName>),
         client_version: Option<u32>,
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.read_metadata(limit, |machine| machine.state().versioned()).await?;
+        let state = self.metadata.read_metadata(limit, |machine| machine.state().versioned()).await?;
         let (catalog, mut list) = (&state.catalog, GenerationList::default());
         list.version = state.map.version;
         let encode = |mut list: GenerationList| {
@@ -71,8 +105,8 @@ impl Services {
         checked_against: Option<u64>,
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        self.wait_version(self.newest_version(attempt.limit).await?.version, attempt.limit).await?;
-        let state = self.state();
+        self.ctx.wait_version(self.metadata.newest_version(attempt.limit).await?.version, attempt.limit).await?;
+        let state = self.ctx.state();
         loads::may_change(&state, &who, &command)?;
         check_replacement(&state, &command, checked_against)?;
         let name = |id: &FeatureGroupId| state.catalog.generations(*id).map(|of| of.name.to_string());
@@ -108,28 +142,12 @@ impl Services {
             GenerationCommand::Discard(id) => ("discard generation", json!({"group": name(id), "id": id.0})),
             _ => unreachable!("the protocol crate is from the same release"),
         };
-        let number = self.audit(&who, what, details).await?;
-        let done = self.change_catalog(RootCommand::Generation((command, self.cluster_time_us())), attempt).await;
-        self.audit_outcome(&who, number, &done).await;
+        let number = self.access.audit(&who, what, details).await?;
+        let done = self
+            .metadata
+            .change_catalog(RootCommand::Generation((command, self.clock.cluster_time_us())), attempt)
+            .await;
+        self.access.audit_outcome(&who, number, &done).await;
         done
-    }
-
-    pub(crate) async fn fence_generation(
-        &self,
-        (who, (partition, id)): (Who, (PartitionId, FeatureGroupId)),
-        limit: Duration,
-    ) -> Result<Vec<u8>, ErrorBody> {
-        let (state, end) = (self.state(), self.now().plus(limit));
-        let group = known_group(&state, id)?;
-        state.catalog.may_write(&who, id).or_else(|_| state.catalog.may_define(&who, &group.project))?;
-        let hosted = self.hosted_leader(partition)?;
-        self.may_teach(&Who::Node, group, partition)?;
-        hosted.check_whole()?;
-        self.log_schema(&hosted, group, end).await?;
-        self.settle_writes(&hosted, end).await?;
-        let (reader, mut fenced) = (hosted.view.reader(), Fenced::default());
-        let facts = reader.facts(id, 0);
-        (fenced.index, fenced.rows, fenced.written_us) = (reader.applied(), facts.rows, facts.written_us);
-        Ok(fenced.to_bytes())
     }
 }

@@ -6,13 +6,12 @@
 //!   for the catalog, and then writes any copy that it has missed.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use stoa_catalog::Who;
 use stoa_env::{BootTime, planted};
 use stoa_protocol::batch::Retarget;
 use stoa_protocol::extension::options::StreamName;
-use stoa_protocol::generation::{COPY_SCHEMA, Cause};
+use stoa_protocol::generation::{COPY_SCHEMA, Cause, FILL_SCHEMA};
 use stoa_protocol::source_shape::Explode;
 use stoa_protocol::source_status::SOURCE_PARTITIONS_MAX;
 use stoa_protocol::streams::SourceStreams;
@@ -20,10 +19,10 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersi
 use stoa_raft::root::RootState;
 use stoa_store::Command;
 
-use super::replaced;
-use crate::changes::known_group;
-use crate::replicas::upkeep::teach;
-use crate::{HostedReplica, Services};
+use crate::auth::generations::replaced;
+use crate::auth::visibility::known_group;
+use crate::replicas::hosted::HostedReplica;
+use crate::write::Writes;
 
 /// The last round of a rebuild takes about a second.
 const PAUSE_RETRY_MS: u32 = 100;
@@ -36,7 +35,7 @@ pub(crate) struct PendingWrite {
     pub copied_to: Option<FeatureGroupId>,
 }
 
-impl Services {
+impl Writes {
     /// The batch for the current generation, if `batch` names the previous one.
     pub(crate) async fn redirect(
         &self,
@@ -46,8 +45,8 @@ impl Services {
         end: BootTime,
     ) -> Result<Option<RowBatch>, ErrorBody> {
         // The writer may know of a switch to this generation.
-        self.wait_version(heard, end.since(self.now()) / 2).await?;
-        let (state, id) = (self.state(), batch.group());
+        self.ctx.wait_version(heard, end.since(self.ctx.now()) / 2).await?;
+        let (state, id) = (self.ctx.state(), batch.group());
         let Some(current) = state.catalog.successor(id).filter(|_| state.catalog.is_retired(id)) else {
             return Ok(None);
         };
@@ -67,10 +66,10 @@ impl Services {
         batch: &RowBatch,
         end: BootTime,
     ) -> Result<Option<(Retarget, RowBatch)>, ErrorBody> {
-        let state = self.catalog_for(hosted, batch.group(), end).await?;
+        let state = self.table.catalog_for(hosted, batch.group(), end).await?;
         if state.catalog.is_retired(batch.group()) {
             let switched = ErrorBody::new(ErrorCode::NotReady, "the feature group has just switched generations");
-            return Err(ErrorBody { leader: Some(self.info.id), ..switched });
+            return Err(ErrorBody { leader: Some(self.ctx.info.id), ..switched });
         }
         self.copy_for_successor(hosted, &state, batch, end).await
     }
@@ -84,10 +83,15 @@ impl Services {
     ) -> Result<(), ErrorBody> {
         let completed: Result<(), ErrorBody> = async {
             let batch = RowBatch::parse(write.rows)?;
-            let state = self.catalog_for(hosted, batch.group(), end).await?;
+            let state = self.table.catalog_for(hosted, batch.group(), end).await?;
             match self.copy_for_successor(hosted, &state, &batch, end).await? {
                 Some((_, batch)) if Some(batch.group()) != write.copied_to => {
-                    self.commit(hosted, Command::Write { stamp_us: self.stamp(hosted).us, step: None, batch }, end)
+                    self.table
+                        .commit(
+                            hosted,
+                            Command::Write { stamp_us: self.clock.stamp(hosted).us, step: None, batch },
+                            end,
+                        )
                         .await
                 }
                 _ => Ok(()),
@@ -95,41 +99,6 @@ impl Services {
         }
         .await;
         completed.map_err(|error| ErrorBody::new(ErrorCode::OutcomeUnknown, error.message))
-    }
-
-    /// This node's metadata, once its schema of a feature group is as new as the partition's.
-    pub(crate) async fn catalog_for(
-        &self,
-        hosted: &HostedReplica,
-        id: FeatureGroupId,
-        end: BootTime,
-    ) -> Result<Arc<RootState>, ErrorBody> {
-        let logged = logged_schema(hosted, id);
-        let is_current =
-            |state: &Arc<RootState>| state.catalog.stored_group(id).is_none_or(|of| of.group.schema_version >= logged);
-        if !is_current(&self.state()) {
-            self.fetch_metadata(None);
-            let mut states = self.subscribe();
-            _ = stoa_env::timeout(end.since(self.now()) / 2, states.wait_for(is_current)).await;
-        }
-        let behind = || ErrorBody::new(ErrorCode::SchemaNotReady, "this node's catalog is behind");
-        Some(self.state()).filter(is_current).ok_or_else(behind)
-    }
-
-    /// Returns once the partition has this schema or a newer one.
-    pub(crate) async fn log_schema(
-        &self,
-        hosted: &HostedReplica,
-        group: &FeatureGroup,
-        end: BootTime,
-    ) -> Result<(), ErrorBody> {
-        let is_logged = || logged_schema(hosted, group.id) >= group.schema_version;
-        if is_logged() {
-            return Ok(());
-        }
-        let taught = teach(hosted, group, self.state().cluster_version, end.since(self.now())).await;
-        let why = taught.map_or_else(|error| error.message, |()| "the partition has not logged the schema".to_owned());
-        if is_logged() { Ok(()) } else { Err(ErrorBody::new(ErrorCode::SchemaNotReady, why)) }
     }
 
     async fn copy_for_successor(
@@ -142,7 +111,7 @@ impl Services {
         let (catalog, id) = (&state.catalog, batch.group());
         // That of the previous generation too: linearizable reads must find its retirement before this write.
         for other in Vec::from_iter(catalog.other_generations(id)) {
-            self.log_schema(hosted, other, end).await?;
+            self.table.log_schema(hosted, other, end).await?;
         }
         let Some(to) = catalog.successor(id).filter(|_| !planted!(SkipStagedCopy)) else { return Ok(None) };
         let from = known_group(state, id)?;
@@ -156,11 +125,11 @@ impl Services {
         let staged = catalog.generations(id).and_then(|of| of.staged.as_ref());
         if staged.is_some_and(|staged| staged.id == to.id && staged.is_rebuild()) && has_origins(batch, from) {
             // The rebuild takes these events from Kafka or history, in order. They wait while it takes the last ones.
-            if !state.is_paused_for(to.id, self.cluster_time_us()) {
+            if !state.is_paused_for(to.id, self.clock.cluster_time_us()) {
                 return Ok(None);
             }
             let paused = ErrorBody::new(ErrorCode::NotReady, format!("a rebuild of {} is finishing", to.full_name()));
-            return Err(ErrorBody { leader: Some(self.info.id), retry_after_ms: PAUSE_RETRY_MS, ..paused });
+            return Err(ErrorBody { leader: Some(self.ctx.info.id), retry_after_ms: PAUSE_RETRY_MS, ..paused });
         }
         let has_checkpoints = catalog.hidden(to.id).is_some_and(|hidden| !hidden.sources.is_empty());
         let sources_continue = staged.is_some_and(|staged| staged.id == to.id && staged.is_load()) && !has_checkpoints;
@@ -194,12 +163,6 @@ impl Services {
     }
 }
 
-/// The schema version of a generation in a partition, or 0.
-pub(crate) fn logged_schema(hosted: &HostedReplica, id: FeatureGroupId) -> u32 {
-    let known = hosted.view.definitions();
-    known.binary_search_by_key(&id, |group| group.id).map_or(0, |at| known[at].schema_version)
-}
-
 fn has_origins(batch: &RowBatch, group: &FeatureGroup) -> bool {
     batch.has_origins(group)
 }
@@ -213,4 +176,17 @@ fn is_from(batch: &RowBatch, sources: &[SourceStreams]) -> bool {
         sources.iter().for_each(|source| _ = unknown.remove(&source.record(partition, 0, 0).stream));
         unknown.is_empty()
     })
+}
+
+/// Rejects rows of a fill that has been sealed, such as those of a task that outlived its job.
+pub(crate) fn check_fill(state: &RootState, batch: &RowBatch) -> Result<(), ErrorBody> {
+    let id = batch.group();
+    if batch.schema_version() == FILL_SCHEMA
+        && let Some(of) = state.catalog.generations(id)
+        && of.staged.iter().chain(&of.previous).chain([&of.current]).any(|one| one.id == id && one.is_load())
+        && !known_group(state, id)?.is_filling()
+    {
+        return Err(ErrorBody::new(ErrorCode::Conflict, format!("this replacement of {} has finished", of.name)));
+    }
+    Ok(())
 }

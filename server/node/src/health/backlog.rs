@@ -9,7 +9,7 @@ use stoa_env::BootTime;
 const SIGHTINGS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
-pub(super) struct Backlog(VecDeque<(u64, BootTime)>);
+pub(crate) struct Backlog(VecDeque<(u64, BootTime)>);
 
 impl Backlog {
     /// Records both positions and returns the lag.

@@ -7,8 +7,8 @@ use stoa_protocol::DecodeError;
 use stoa_protocol::hydration::{HYDRATION, Hydration, WANTS_HYDRATION};
 use stoa_protocol::tagged::{Tagged, TaggedFields};
 
-use super::lock;
-use crate::Services;
+use crate::context::tasks::lock;
+use crate::health::Health;
 use crate::replicas::upkeep::THAW_WAITS_MAX;
 
 /// After this long without progress, other nodes no longer wait. Hydration may begin [`THAW_WAITS_MAX`] after startup.
@@ -16,7 +16,7 @@ const STALLED_AFTER: Duration = THAW_WAITS_MAX.saturating_mul(2);
 
 /// The number of rows left at the last observation, and when that number was first seen.
 #[derive(Default)]
-pub(super) struct Progress(Option<(u64, BootTime)>);
+pub(crate) struct Progress(Option<(u64, BootTime)>);
 
 impl Progress {
     /// Records an observation, and returns whether hydration has stalled.
@@ -27,17 +27,17 @@ impl Progress {
     }
 }
 
-impl Services {
+impl Health {
     pub(crate) fn hydration(&self) -> Hydration {
         let mut hydration = Hydration::default();
-        for hosted in self.all_hosted() {
+        for hosted in self.table.all_hosted() {
             let rows = hosted.view.reader().rows_to_hydrate();
             if rows > 0 && hosted.replica.trouble().is_none() {
                 hydration.partitions.push(hosted.replica.partition());
                 hydration.rows_left += rows;
             }
         }
-        hydration.stalled = lock(&self.health.hydration).observe(hydration.rows_left, self.now());
+        hydration.stalled = lock(&self.hydration).observe(hydration.rows_left, self.ctx.now());
         hydration
     }
 

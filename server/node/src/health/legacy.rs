@@ -9,7 +9,7 @@ use stoa_protocol::message::{Empty, Kind, NodeStatus, ReplicaStatus};
 use stoa_protocol::{LogIndex, NodeId, PartitionId, ROOT_PARTITION};
 use stoa_raft::root::RootState;
 
-use crate::Services;
+use crate::health::Health;
 
 /// How long such a node gets to reach what its peers had committed. It does not detect its own lag.
 const CATCH_UP: Duration = Duration::from_millis(500);
@@ -20,7 +20,7 @@ fn lags(replica: &ReplicaStatus, committed: &Committed) -> bool {
     committed.get(&replica.partition).is_some_and(|committed| replica.last.max(replica.applied) < *committed)
 }
 
-impl Services {
+impl Health {
     pub(super) async fn add_legacy_reports(&self, state: &RootState, legacy: &[NodeId], reports: &mut Reports) {
         let running = reports.iter().filter(|(_, report)| report.is_ok()).map(|(node, _)| node).chain(legacy);
         let running: Vec<NodeId> = running.copied().collect();

@@ -1,32 +1,46 @@
 //! Health. [`monitor`] compares this node with its peers, [`report`] turns the findings into faults and readiness, and
 //! [`survey`] collects the reports of all nodes.
 
-mod backlog;
-mod hydration;
-mod legacy;
+pub(crate) mod backlog;
+pub(crate) mod hydration;
+pub(crate) mod legacy;
 pub(crate) mod monitor;
-mod report;
-mod status;
+pub(crate) mod report;
+pub(crate) mod status;
 pub(crate) mod survey;
-mod udp;
+pub(crate) mod udp;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use stoa_env::BootTime;
 use stoa_protocol::NodeId;
 use stoa_protocol::health::{ClusterHealth, ClusterSummary, Load};
 
-/// What the health checks share.
-#[derive(Default)]
+use self::hydration::Progress;
+use self::monitor::{Findings, run};
+use crate::context::NodeContext;
+use crate::federation::FederationEndpoint;
+use crate::metadata::Metadata;
+use crate::recovery::Recovery;
+use crate::replicas::table::ReplicaTable;
+use crate::time::ClusterTime;
+use crate::write::memory::MemoryAdmission;
+
+/// Assesses the health of this node and of the cluster.
 pub(crate) struct Health {
-    findings: Mutex<monitor::Findings>,
-    /// The log's syncs and size when a write began to wait for it, and when that was.
-    log_wait: Mutex<Option<([u64; 2], BootTime)>>,
+    ctx: Arc<NodeContext>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    metadata: Arc<Metadata>,
+    memory: Arc<MemoryAdmission>,
+    federation: Arc<FederationEndpoint>,
+    recovery: Arc<Recovery>,
+    findings: Mutex<Findings>,
     load: Mutex<Load>,
-    hydration: Mutex<hydration::Progress>,
+    hydration: Mutex<Progress>,
     /// The nodes that did not answer this node's last survey, and when that was.
     unreported: Mutex<Vec<(NodeId, BootTime)>>,
     /// Peers that answer on TCP but not on UDP.
@@ -38,6 +52,35 @@ pub(crate) struct Health {
     assessed: tokio::sync::Mutex<Option<(ClusterHealth, BootTime)>>,
 }
 
-pub(crate) fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+impl Health {
+    pub(crate) fn new(
+        clock: &Arc<ClusterTime>,
+        metadata: &Arc<Metadata>,
+        memory: &Arc<MemoryAdmission>,
+        federation: &Arc<FederationEndpoint>,
+        recovery: &Arc<Recovery>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            metadata: metadata.clone(),
+            memory: memory.clone(),
+            federation: federation.clone(),
+            recovery: recovery.clone(),
+            findings: Mutex::default(),
+            load: Mutex::default(),
+            hydration: Mutex::default(),
+            unreported: Mutex::default(),
+            tcp_only: Mutex::default(),
+            stopping: AtomicBool::default(),
+            summary: Mutex::default(),
+            assessed: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// Starts the background loop.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.ctx.spawn_vital("check health", run(self.clone()));
+    }
 }

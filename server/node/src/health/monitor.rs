@@ -2,7 +2,7 @@
 //! probing every pair detects a broken link between two followers, which Raft would only notice in an election.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Weak;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use stoa_protocol::{ErrorCode, MapVersion, NodeId, PartitionId, ROOT_PARTITION, 
 use stoa_raft::root::RootState;
 use stoa_raft::{CallError, Replica};
 
+use super::Health;
 use super::backlog::Backlog;
-use super::lock;
-use crate::replicas::upkeep::each;
-use crate::{HostedReplica, Services};
+use crate::context::tasks::{each, lock};
+use crate::replicas::hosted::HostedReplica;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// While something is wrong, so that recovery shows quickly.
@@ -28,7 +28,7 @@ const TOLERATED: Duration = Duration::from_secs(4);
 
 /// The result of the last check.
 #[derive(Debug, Default)]
-pub(super) struct Findings {
+pub(crate) struct Findings {
     pub replicas: BTreeMap<(PartitionId, ReplicaId), Finding>,
     pub unreachable: Vec<NodeId>,
     /// Those, and the metadata nodes that do not answer, which are known before the cluster has formed.
@@ -43,7 +43,7 @@ pub(super) struct Findings {
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Finding {
+pub(crate) struct Finding {
     /// [`Cause::NoQuorum`] or [`Cause::Lagging`], and its duration.
     pub behind: Option<(Cause, Duration)>,
     /// Whether it has been level with its peers since it started.
@@ -71,8 +71,8 @@ struct Monitor {
     checks: usize,
 }
 
-pub(crate) async fn run(node: Weak<Services>) {
-    let Some(now) = node.upgrade().map(|node| node.now()) else { return };
+pub(crate) async fn run(health: Arc<Health>) {
+    let now = health.ctx.now();
     let mut monitor = Monitor {
         shared: Default::default(),
         heard: BTreeMap::new(),
@@ -84,16 +84,16 @@ pub(crate) async fn run(node: Weak<Services>) {
         checks: 0,
     };
     let mut logged = Vec::new();
-    while let Some(node) = node.upgrade() {
-        let began = node.now();
-        let answers = monitor.probe(&node).await;
-        let findings = monitor.evaluate(&node, &answers);
+    loop {
+        let began = health.ctx.now();
+        let answers = monitor.probe(&health).await;
+        let findings = monitor.evaluate(&health, &answers);
         let reaches_all = findings.unreachable.is_empty();
-        *lock(&node.health.findings) = findings;
-        let mut faults = node.faults();
+        *lock(&health.findings) = findings;
+        let mut faults = health.faults();
         // A node with a wrong clock or a blocked link still serves, so it can stand in for a peer.
         let healthy = faults.iter().all(|fault| fault.is_clock_skew() || fault.cause == Cause::Network);
-        lock(&node.health.findings).healthy = healthy;
+        lock(&health.findings).healthy = healthy;
 
         faults.retain(|fault| {
             fault.is_clock_skew() || matches!(fault.cause, Cause::Removed | Cause::Lagging | Cause::MetadataStale)
@@ -103,9 +103,8 @@ pub(crate) async fn run(node: Weak<Services>) {
         }
         logged = faults.iter().map(|fault| fault.cause).collect();
 
-        let took = node.now().since(began);
-        let lull = node.lull(CHECK_EVERY.saturating_sub(took));
-        drop(node);
+        let took = health.ctx.now().since(began);
+        let lull = health.ctx.lull(CHECK_EVERY.saturating_sub(took));
         if healthy && reaches_all { lull.await } else { stoa_env::sleep(RECHECK_EVERY.saturating_sub(took)).await }
     }
 }
@@ -124,28 +123,28 @@ fn shared_partitions(state: &RootState, me: NodeId) -> BTreeMap<NodeId, Vec<Part
 }
 
 impl Monitor {
-    async fn probe(&mut self, node: &Services) -> BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)> {
-        let (state, now) = (node.state(), node.now());
+    async fn probe(&mut self, health: &Health) -> BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)> {
+        let (state, now) = (health.ctx.state(), health.ctx.now());
         if self.shared.0 != state.map.version {
-            self.shared = (state.map.version, shared_partitions(&state, node.info.id));
+            self.shared = (state.map.version, shared_partitions(&state, health.ctx.info.id));
         }
-        let mut peers: BTreeSet<NodeId> = self.shared.1.keys().copied().chain(node.root_nodes()).collect();
+        let mut peers: BTreeSet<NodeId> = self.shared.1.keys().copied().chain(health.table.root_nodes()).collect();
         if now.since(self.metadata_heard) >= TOLERATED {
             // The metadata group may have moved while this node was down. Any node can say where.
             // A removed seed cannot: it may have formed a cluster of its own.
             let removed = state.placement().removed;
-            let seeds = node.options.root.iter().map(|member| member.node);
+            let seeds = health.ctx.options.root.iter().map(|member| member.node);
             peers.extend(seeds.filter(|seed| removed.iter().all(|(id, _)| id != seed)));
             peers.extend(self.checks.checked_rem(state.map.nodes.len()).map(|turn| state.map.nodes[turn].id));
         }
         self.checks += 1;
         // A quiescent replica wakes when it falls behind, so an idle node need not compare positions.
-        let idle = node.lulls.is_calm();
+        let idle = health.ctx.lulls.is_calm();
         let mut probes = JoinSet::new();
-        for to in peers.into_iter().filter(|to| *to != node.info.id) {
+        for to in peers.into_iter().filter(|to| *to != health.ctx.info.id) {
             let partitions = self.shared.1.get(&to).filter(|_| !idle).cloned().unwrap_or_default();
             let (peers, request) =
-                (node.env.peers.clone(), ProbeRequest { sender: node.current_info().addr, partitions });
+                (health.ctx.env.peers.clone(), ProbeRequest { sender: health.ctx.current_info().addr, partitions });
             probes.spawn(async move {
                 let body = encode_request(&Caller::default(), &request);
                 let answer = match peers.call(to, Channel::Liveness, Kind::Probe, &body, PROBE_LIMIT).await {
@@ -162,24 +161,24 @@ impl Monitor {
         answers
     }
 
-    fn evaluate(&mut self, node: &Services, answers: &BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)>) -> Findings {
-        let now = node.now();
+    fn evaluate(&mut self, health: &Health, answers: &BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)>) -> Findings {
+        let now = health.ctx.now();
         let elapsed = now.since(std::mem::replace(&mut self.checked, now));
         self.heard.extend(answers.keys().map(|peer| (*peer, now)));
         self.heard.retain(|_, at| now.since(*at) < TOLERATED);
         let silent = self.shared.1.keys().filter(|peer| !self.heard.contains_key(peer) && !planted!(IgnoreBrokenLinks));
-        let needed = self.shared.1.keys().copied().chain(node.root_nodes());
+        let needed = self.shared.1.keys().copied().chain(health.table.root_nodes());
         let mut findings = Findings {
             unreachable: silent.copied().collect(),
-            silent: needed.filter(|peer| *peer != node.info.id && !self.heard.contains_key(peer)).collect(),
+            silent: needed.filter(|peer| *peer != health.ctx.info.id && !self.heard.contains_key(peer)).collect(),
             probed: !self.shared.1.is_empty(),
-            stale_metadata: self.check_metadata(node, answers),
+            stale_metadata: self.check_metadata(health, answers),
             has_healthy_peer: answers.values().any(|(_, answer)| answer.healthy),
             ..Findings::default()
         };
 
         // A recovery shortens logs, so a position from before it may never be reached.
-        let epoch = node.map_version().epoch();
+        let epoch = health.ctx.map_version().epoch();
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
             self.replicas.clear();
         }
@@ -200,7 +199,7 @@ impl Monitor {
             let lag = tracked.backlog.observe(applied, furthest.get(&key.0).copied().unwrap_or(0), now);
             tracked.was_level |= contact.is_some() && (tracked.backlog.is_empty() || had_backlog && lag.is_zero());
             let alone = now.since(tracked.contact);
-            let behind = match alone >= TOLERATED.max(node.alone_max()) {
+            let behind = match alone >= TOLERATED.max(health.ctx.alone_max()) {
                 true => Some((Cause::NoQuorum, alone)),
                 false => (lag >= TOLERATED).then_some((Cause::Lagging, lag)),
             };
@@ -208,10 +207,10 @@ impl Monitor {
             findings.replicas.insert(key, Finding { behind, was_level: tracked.was_level, keys_per_s });
             behind.is_some()
         };
-        if let Some(root) = node.root_replica() {
+        if let Some(root) = health.table.root_replica() {
             track(&root, root.status().applied.0, root.heard_leader().map(|_| now), 0);
         }
-        for hosted in node.all_hosted() {
+        for hosted in health.table.all_hosted() {
             let followed = BootTime(hosted.followed.load(Ordering::Relaxed));
             let behind =
                 track(&hosted.replica, applied(&hosted), Some(followed), hosted.keys_read.swap(0, Ordering::Relaxed));
@@ -222,17 +221,17 @@ impl Monitor {
 
     fn check_metadata(
         &mut self,
-        node: &Services,
+        health: &Health,
         answers: &BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)>,
     ) -> Option<String> {
-        let (now, ours) = (node.now(), node.map_version());
-        if node.root_nodes().iter().any(|member| answers.contains_key(member)) {
+        let (now, ours) = (health.ctx.now(), health.ctx.map_version());
+        if health.table.root_nodes().iter().any(|member| answers.contains_key(member)) {
             self.metadata_heard = now;
-            node.note_heard();
+            health.metadata.note_heard();
         }
         let newest = answers.iter().map(|(peer, (_, answer))| (answer.map_version, *peer)).max();
         if let Some((_, peer)) = newest.filter(|(version, _)| *version > ours) {
-            node.fetch_metadata(Some(peer));
+            health.ctx.fetch_metadata(Some(peer));
         }
         let lag = self.metadata.observe(ours.0, newest.map_or(0, |(version, _)| version.0), now);
         match now.since(self.metadata_heard) {
@@ -249,23 +248,24 @@ fn applied(hosted: &HostedReplica) -> u64 {
     hosted.view.reader().applied().0
 }
 
-impl Services {
+impl Health {
     pub(crate) fn answer_probe(&self, from: NodeId, request: &ProbeRequest) -> ProbeAnswer {
-        self.note_sender(from, request.sender);
-        if self.map_version() == MapVersion(0) && self.env.peers.addr(from).is_none() {
-            self.env.peers.learn(from, request.sender);
+        self.recovery.note_sender(from, request.sender);
+        if self.ctx.map_version() == MapVersion(0) && self.ctx.env.peers.addr(from).is_none() {
+            self.ctx.env.peers.learn(from, request.sender);
         }
-        if self.map_version() == MapVersion(0) {
-            self.fetch_metadata(Some(from));
+        if self.ctx.map_version() == MapVersion(0) {
+            self.ctx.fetch_metadata(Some(from));
         }
-        let state = self.state();
+        let state = self.ctx.state();
         // After a recovery, the replica of the old metadata group runs for a moment longer.
-        let root = || self.root_replica().filter(|root| !state.is_obsolete_metadata_replica(&self.info, root.id()));
+        let root =
+            || self.table.root_replica().filter(|root| !state.is_obsolete_metadata_replica(&self.ctx.info, root.id()));
         let position = |partition: &PartitionId| match *partition {
             ROOT_PARTITION => root().map_or(0, |root| root.status().applied.0),
-            partition => self.hosted(partition).map_or(0, |hosted| applied(&hosted)),
+            partition => self.table.hosted(partition).map_or(0, |hosted| applied(&hosted)),
         };
-        let healthy = lock(&self.health.findings).healthy;
+        let healthy = lock(&self.findings).healthy;
         ProbeAnswer {
             healthy,
             map_version: state.map.version,

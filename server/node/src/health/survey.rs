@@ -4,39 +4,38 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use stoa_cluster::health::{Hydrations, Reports, Survey};
-use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::health::{ClusterHealth, ClusterSummary, NodeReport};
 use stoa_protocol::hydration::{HYDRATION, WANTS_HYDRATION};
-use stoa_protocol::message::{Caller, Kind, encode_request};
+use stoa_protocol::message::Kind;
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
+use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, NodeId};
 use stoa_raft::CallError;
 use stoa_raft::root::RootState;
 
-use super::lock;
-use crate::{HELD_CALLS, Services};
+use crate::context::tasks::lock;
+use crate::federation::stopped::STOPPED_MIRRORS;
+use crate::health::Health;
 
 /// How long a node has to send its report.
 const REPORT_LIMIT: Duration = Duration::from_secs(1);
 /// How long the metadata leader's summary stays valid.
 const SUMMARY_VALID: Duration = Duration::from_secs(30);
 
-impl Services {
+impl Health {
     /// Assesses the cluster from reports made after this call began.
     ///
     /// # Errors
     /// If another node has newer metadata and this one cannot fetch it.
     pub(crate) async fn cluster_health(&self) -> Result<ClusterHealth, ErrorBody> {
-        let asked = self.now();
-        let mut assessed = self.health.assessed.lock().await;
+        let asked = self.ctx.now();
+        let mut assessed = self.assessed.lock().await;
         if let Some((health, _)) = assessed.as_ref().filter(|(_, began)| *began > asked) {
             return Ok(health.clone());
         }
-        let began = self.now();
+        let began = self.ctx.now();
         let (state, reports, hydrations) = self.survey_with_hydration(None).await?;
         Ok(assessed.insert((Survey::new(&state, &reports).assess_with(&hydrations), began)).0.clone())
     }
@@ -50,12 +49,12 @@ impl Services {
         &self,
         summary: Option<ClusterSummary>,
     ) -> Result<(Arc<RootState>, Reports, Hydrations), ErrorBody> {
-        let state = self.state();
+        let state = self.ctx.state();
         let nodes: Vec<NodeId> = self.formed_map(&state)?.nodes.iter().map(|node| node.id).collect();
         let (mut reports, mut hydrations, mut legacy) = (Reports::new(), Hydrations::new(), Vec::new());
-        let stopped = summary.as_ref().and_then(|_| self.find_stopped_mirrors());
+        let stopped = summary.as_ref().and_then(|_| self.federation.find_stopped_mirrors());
         let mut request = Tagged::from(summary);
-        request.fields.set(crate::federation::STOPPED_MIRRORS, stopped.as_ref());
+        request.fields.set(STOPPED_MIRRORS, stopped.as_ref());
         request.fields.set(WANTS_HYDRATION, Some(&true));
         for (node, answer) in self.ask_others::<Tagged<NodeReport>>(&nodes, Kind::Report, &request).await {
             match answer {
@@ -71,11 +70,11 @@ impl Services {
             self.add_legacy_reports(&state, &legacy, &mut reports).await;
         }
         self.explain_missing(&mut reports);
-        reports.insert(self.info.id, Ok(self.report()));
-        hydrations.insert(self.info.id, self.hydration());
+        reports.insert(self.ctx.info.id, Ok(self.report()));
+        hydrations.insert(self.ctx.info.id, self.hydration());
         let newest = reports.values().flatten().map(|report| report.map_version).max().unwrap_or_default();
-        self.wait_version(newest, REPORT_LIMIT).await?;
-        Ok((self.state(), reports, hydrations))
+        self.ctx.wait_version(newest, REPORT_LIMIT).await?;
+        Ok((self.ctx.state(), reports, hydrations))
     }
 
     /// Boxed, because a request handler that calls other nodes would otherwise have a recursive type.
@@ -85,38 +84,35 @@ impl Services {
         kind: Kind,
         request: &impl Wire,
     ) -> BoxFuture<'_, BTreeMap<NodeId, Result<A, CallError>>> {
-        self.ask_others_within(nodes, kind, request, REPORT_LIMIT)
-    }
-
-    pub(crate) fn ask_others_within<A: Wire + Send + 'static>(
-        &self,
-        nodes: &[NodeId],
-        kind: impl Into<AnyKind>,
-        request: &impl Wire,
-        limit: Duration,
-    ) -> BoxFuture<'_, BTreeMap<NodeId, Result<A, CallError>>> {
-        let kind: AnyKind = kind.into();
-        let body = bytes::Bytes::from(encode_request(&Caller::default(), request));
-        let ask = |&node: &NodeId| {
-            let body = body.clone();
-            async move {
-                let answer = self.env.peers.call(node, HELD_CALLS, kind, &body, limit).await;
-                let decoded = answer.and_then(|bytes| {
-                    Tagged::from_bytes(&bytes).map_err(|error| CallError::BadAnswer { node, why: error.to_string() })
-                });
-                (node, decoded.map(|tagged| tagged.message))
-            }
-        };
-        join_all(nodes.iter().filter(|node| **node != self.info.id).map(ask)).map(BTreeMap::from_iter).boxed()
+        self.ctx.ask_others_within(nodes, kind, request, REPORT_LIMIT)
     }
 
     pub(crate) fn note_summary(&self, summary: ClusterSummary) {
-        *lock(&self.health.summary) = Some((summary, self.now()));
+        *lock(&self.summary) = Some((summary, self.ctx.now()));
     }
 
     /// The metadata leader's latest summary, unless it is outdated.
     pub(crate) fn summary(&self) -> Option<ClusterSummary> {
-        let summary = lock(&self.health.summary).clone();
-        summary.filter(|(_, at)| self.now().since(*at) < SUMMARY_VALID).map(|(summary, _)| summary)
+        let summary = lock(&self.summary).clone();
+        summary.filter(|(_, at)| self.ctx.now().since(*at) < SUMMARY_VALID).map(|(summary, _)| summary)
+    }
+
+    /// The map, once there is one.
+    pub(crate) fn formed_map<'s>(&self, state: &'s RootState) -> Result<&'s ClusterMap, ErrorBody> {
+        if !state.map.sets.is_empty() {
+            return Ok(&state.map);
+        }
+        let cause = if self.ctx.options.nodes_expected == 0 {
+            "this node has not reached an existing cluster, and forms no new one because bootstrap.nodes is 0; \
+             remove that setting only to start over without data, such as before a restore"
+        } else {
+            "not all initial members are connected, or fewer than bootstrap.nodes nodes have joined"
+        };
+        let mut message = format!("the cluster has not been formed yet: {cause}");
+        if let Some(trouble) = self.metadata.neighbours.trouble().or_else(|| self.udp_fault().map(|fault| fault.detail))
+        {
+            message += &format!("; {trouble}");
+        }
+        Err(ErrorBody { retry_after_ms: 100, ..ErrorBody::new(ErrorCode::NotFormed, message) })
     }
 }

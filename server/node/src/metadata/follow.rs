@@ -3,7 +3,7 @@
 //! and know nothing new.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_env::JoinSet;
@@ -13,10 +13,11 @@ use stoa_protocol::{DecodeError, ErrorCode, NodeId};
 use stoa_raft::root::RootState;
 use stoa_raft::root::difference::apply_difference;
 use stoa_raft::{CallError, Peers};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
-use crate::health::lock;
-use crate::{HELD_CALLS, LOOP_PAUSE, Services};
+use super::Metadata;
+use crate::context::tasks::lock;
+use crate::context::{HELD_CALLS, LOOP_PAUSE};
 
 /// How long the asker of a watch waits: the watch's own time, and as much for the way.
 const WATCH_CALL_LIMIT: Duration = Duration::from_secs(2);
@@ -27,29 +28,13 @@ const PAUSE_PER_NODE: Duration = Duration::from_millis(2);
 /// How long new metadata waits to be saved. A stalled disk must not keep a revoked key valid.
 const SAVE_LIMIT: Duration = Duration::from_secs(1);
 
-/// A request to fetch the metadata even though this node has a metadata replica, which may be stuck.
-#[derive(Debug, Default)]
-pub(crate) struct Fetch {
-    wake: Arc<Notify>,
-    /// A node that is known to have a newer version.
-    from: Mutex<Option<NodeId>>,
-}
-
-impl Services {
-    /// Asks the metadata nodes, and `from` if given, for a newer version.
-    pub(crate) fn fetch_metadata(&self, from: Option<NodeId>) {
-        if from.is_some() {
-            *lock(&self.fetch.from) = from;
-        }
-        self.fetch.wake.notify_one();
-    }
-
+impl Metadata {
     /// A write that takes too long continues in the background. No second one queues behind it.
     async fn save_state(self: &Arc<Self>, state: Arc<RootState>) {
         let saved = async {
             drop(self.written_state.lock().await);
-            let (node, (done, wait)) = (self.clone(), oneshot::channel());
-            self.tasks.spawn("save the metadata", async move { _ = done.send(node.write_state(&state).await) });
+            let (metadata, (done, wait)) = (self.clone(), oneshot::channel());
+            self.ctx.tasks.spawn("save the metadata", async move { _ = done.send(metadata.write_state(&state).await) });
             wait.await
         };
         let _saved_later = stoa_env::timeout(SAVE_LIMIT, saved).await;
@@ -58,28 +43,28 @@ impl Services {
     /// Takes a newer root state: addresses first, then the copy on disk if the cluster has changed, then everybody who watches. Nothing
     /// else changes the address of a node: what a root state says has been committed.
     pub(crate) async fn take_state(self: &Arc<Self>, state: Arc<RootState>) {
-        if state.map.version <= self.map_version() {
+        if state.map.version <= self.ctx.map_version() {
             return;
         }
-        if state.fences(&self.info, &self.state()) {
-            return self.fence(state.map.version.epoch()).await;
+        if state.fences(&self.ctx.info, &self.ctx.state()) {
+            return self.replicas.fence(state.map.version.epoch()).await;
         }
-        if let Some(why) = self.cannot_speak(&state) {
-            return self.fail(why);
+        if let Some(why) = self.ctx.cannot_speak(&state) {
+            return self.ctx.fail(why);
         }
         self.learn_addresses(&state);
-        if !state.has_same_cluster(&self.state()) {
+        if !state.has_same_cluster(&self.ctx.state()) {
             self.save_state(state.clone()).await;
         }
-        self.state.send_if_modified(|known| {
+        self.ctx.state.send_if_modified(|known| {
             let newer = state.map.version > known.map.version;
             if newer {
-                self.env.peers.epochs().enter(state.map.version.epoch());
+                self.ctx.env.peers.epochs().enter(state.map.version.epoch());
                 self.told.history().note(&state);
                 self.timeline.note(&state);
                 *known = state;
                 // Last, because the version implies the epoch and the timeline.
-                self.state_version.store(known.map.version.0, std::sync::atomic::Ordering::Release);
+                self.ctx.state_version.store(known.map.version.0, std::sync::atomic::Ordering::Release);
             }
             // A concurrent call may have set the addresses of an older version while this one was being saved.
             self.learn_addresses(known);
@@ -88,17 +73,20 @@ impl Services {
     }
 
     fn learn_addresses(&self, state: &RootState) {
-        state.map.nodes.iter().filter(|n| n.id != self.info.id).for_each(|n| self.env.peers.learn(n.id, n.addr));
+        state
+            .map
+            .nodes
+            .iter()
+            .filter(|n| n.id != self.ctx.info.id)
+            .for_each(|n| self.ctx.env.peers.learn(n.id, n.addr));
     }
 }
 
 /// Copies what this node's replica of the root group applies.
-pub(crate) async fn copy(node: Weak<Services>, mut applied: watch::Receiver<Arc<RootState>>) {
+pub(crate) async fn copy(metadata: Arc<Metadata>, mut applied: watch::Receiver<Arc<RootState>>) {
     loop {
         let state = applied.borrow_and_update().clone();
-        let Some(strong) = node.upgrade() else { return };
-        strong.take_state(state).await;
-        drop(strong);
+        metadata.take_state(state).await;
         if applied.changed().await.is_err() {
             return;
         }
@@ -113,24 +101,33 @@ const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Follows the root state at all nodes that host the root group, while this node has no replica of it that works. One
 /// watch is held at each; the first that brings something newer ends the others, which then ask anew.
-pub(crate) async fn follow(node: Weak<Services>) {
+pub(crate) async fn follow(metadata: Arc<Metadata>) {
     let mut watches: JoinSet<(NodeId, Option<Heard>)> = JoinSet::new();
     let mut asked: BTreeSet<NodeId> = BTreeSet::new();
     let mut requested = false;
     loop {
-        let Some(strong) = node.upgrade() else { return };
-        let ahead = strong.env.peers.epochs().node_ahead();
-        if std::mem::take(&mut requested) || ahead.is_some() || !strong.has_root() || strong.disk_fault().is_some() {
-            let newer = lock(&strong.fetch.from).take();
-            for to in strong.root_nodes().into_iter().chain(newer).chain(ahead).filter(|id| *id != strong.info.id) {
+        let ahead = metadata.ctx.env.peers.epochs().node_ahead();
+        if std::mem::take(&mut requested)
+            || ahead.is_some()
+            || !metadata.table.has_root()
+            || metadata.table.disk_fault().is_some()
+        {
+            let newer = lock(&metadata.ctx.fetch.from).take();
+            for to in metadata
+                .table
+                .root_nodes()
+                .into_iter()
+                .chain(newer)
+                .chain(ahead)
+                .filter(|id| *id != metadata.ctx.info.id)
+            {
                 if asked.insert(to) {
-                    watches.spawn(watch_one(strong.env.peers.clone(), to, strong.state()));
-                    strong.gauges.watches.note_len(watches.len());
+                    watches.spawn(watch_one(metadata.ctx.env.peers.clone(), to, metadata.ctx.state()));
+                    metadata.ctx.gauges.watches.note_len(watches.len());
                 }
             }
         }
-        let (pause, wake) = (strong.lull(LOOP_PAUSE), strong.fetch.wake.clone());
-        drop(strong);
+        let (pause, wake) = (metadata.ctx.lull(LOOP_PAUSE), metadata.ctx.fetch.wake.clone());
         let ended = tokio::select! {
             biased;
             Some(ended) = watches.join_next(), if !watches.is_empty() => ended,
@@ -143,17 +140,13 @@ pub(crate) async fn follow(node: Weak<Services>) {
         let (from, answer) = ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
         asked.remove(&from);
         let Some(answer) = answer else { continue };
-        if let Some(strong) = node.upgrade() {
-            strong.note_heard();
-        }
+        metadata.note_heard();
         match answer {
             Ok(None) => continue,
             Ok(Some(state)) => {
-                let Some(strong) = node.upgrade() else { return };
                 let pause =
                     if state.moves.is_empty() { Duration::ZERO } else { PAUSE_PER_NODE * state.map.nodes.len() as u32 };
-                strong.take_state(Arc::new(state)).await;
-                drop(strong);
+                metadata.take_state(Arc::new(state)).await;
                 if pause > LOOP_PAUSE {
                     stoa_env::sleep(pause).await;
                 }

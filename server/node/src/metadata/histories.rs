@@ -4,22 +4,22 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use stoa_catalog::{Catalog, Records, Who};
-use stoa_cluster::records::{Record, RecordChange};
+use stoa_cluster::records::RecordChange;
 use stoa_protocol::about::Subject;
 use stoa_protocol::history::{HistoriesAnswer, HistoryReport, HistoryStatus, check_location};
 use stoa_protocol::message::GroupRequest;
 use stoa_protocol::source_status::{PROBLEM_BYTES_MAX, WORKER_NAME_BYTES_MAX};
 use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion, Wire};
-use stoa_raft::root::{RootCommand, RootMachine};
+use stoa_raft::root::RootMachine;
 
 use super::older_clients::refuse_unchecked_load;
 use super::propose::Attempt;
 use super::sources::truncate;
-use crate::Services;
+use crate::metadata::catalog::CatalogRequests;
 
 /// The catalog and the records at one log index.
-pub(super) struct Recorded {
+pub(crate) struct Recorded {
     pub catalog: Catalog,
     pub records: Records,
     version: MapVersion,
@@ -59,12 +59,12 @@ impl Recorded {
     }
 }
 
-impl Services {
+impl CatalogRequests {
     /// The status of all histories if this node leads the metadata group. It contacts no other node.
     pub(crate) async fn local_histories(&self) -> Option<Vec<HistoryStatus>> {
-        let root = self.root_replica().filter(|root| root.leads())?;
+        let root = self.table.root_replica().filter(|root| root.leads())?;
         let recorded = root.ask_machine(Recorded::of).await.ok()?;
-        Some(recorded.histories(&Who::Node, self.cluster_time_us()))
+        Some(recorded.histories(&Who::Node, self.clock.cluster_time_us()))
     }
 
     pub(crate) async fn histories(
@@ -73,8 +73,9 @@ impl Services {
         client_version: Option<u32>,
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let (recorded, loads) = self.read_metadata(limit, |of| (Recorded::of(of), of.state().loads.clone())).await?;
-        let (catalog, now_us) = (&recorded.catalog, self.cluster_time_us());
+        let (recorded, loads) =
+            self.metadata.read_metadata(limit, |of| (Recorded::of(of), of.state().loads.clone())).await?;
+        let (catalog, now_us) = (&recorded.catalog, self.clock.cluster_time_us());
         let histories = recorded.histories(who, now_us);
         if client_version < Some(QUALITY_VERSION) {
             let groups = histories.iter().filter_map(|status| recorded.group(status.group_id).ok());
@@ -90,7 +91,7 @@ impl Services {
         (who, (group, mut report)): (Who, (FeatureGroupId, HistoryReport)),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let recorded = self.read_metadata(attempt.limit, Recorded::of).await?;
+        let recorded = self.metadata.read_metadata(attempt.limit, Recorded::of).await?;
         let catalog = &recorded.catalog;
         // An operator who moves a project tells its mirror where the table is.
         if catalog.is_primary(&recorded.group(group)?.project) || catalog.may_operate(&who).is_err() {
@@ -105,7 +106,7 @@ impl Services {
             truncate(text, bytes_max);
             *text = text.replace(char::is_control, " ");
         }
-        self.propose_record(RecordChange::Report((group, report)), attempt).await
+        self.metadata.propose_record(RecordChange::Report((group, report)), attempt).await
     }
 
     pub(crate) async fn flush_history(
@@ -113,14 +114,14 @@ impl Services {
         (who, group): (Who, FeatureGroupId),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let recorded = self.read_metadata(attempt.limit, Recorded::of).await?;
+        let recorded = self.metadata.read_metadata(attempt.limit, Recorded::of).await?;
         let FeatureGroup { project, name, version, .. } = recorded.group(group)?;
         if recorded.is_bystander(&who, project) {
             return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not flush this history")));
         }
         let request = GroupRequest { project: project.clone(), name: name.clone(), version: *version };
         recorded.catalog.open_group(&who, &request)?;
-        self.propose_record(RecordChange::Flush(group), attempt).await
+        self.metadata.propose_record(RecordChange::Flush(group), attempt).await
     }
 
     pub(crate) async fn moved_after(
@@ -128,14 +129,8 @@ impl Services {
         (who, group): (Who, FeatureGroupId),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.read_metadata(limit, |machine| machine.state().clone()).await?;
+        let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
         state.catalog.may_archive(&who, group)?;
         Ok(state.mirroring.checkpoint(group).map(|checkpoint| checkpoint.position.clone()).to_bytes())
-    }
-
-    /// Does not use [`RootCommand::Once`], which would raise the version. Every record can be applied twice.
-    pub(crate) async fn propose_record(&self, change: RecordChange, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
-        let record = Record { now_us: self.cluster_time_us(), request: attempt.id, change };
-        self.change_catalog(RootCommand::Record(record), Attempt { id: None, ..attempt }).await
     }
 }

@@ -12,25 +12,26 @@ use stoa_protocol::message::GroupRequest;
 use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
+use super::dropped::dropped;
 use super::older_clients::mark_unchecked;
 use super::propose::Attempt;
-use crate::Services;
+use crate::metadata::catalog::CatalogRequests;
 
-impl Services {
+impl CatalogRequests {
     pub(crate) async fn list_loads(
         &self,
         (who, FullName { project, name, version }): (Who, FullName),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let (catalog, loads) =
-            self.read_metadata(limit, |of| (of.state().catalog.clone(), of.state().loads.clone())).await?;
+            self.metadata.read_metadata(limit, |of| (of.state().catalog.clone(), of.state().loads.clone())).await?;
         let group = catalog.open_group(&who, &GroupRequest { project, name, version })?;
         // A grant does not reveal who writes a feature group, or from where.
         if !catalog.sees(&who, &Subject::Project(group.project.clone())) {
             let message = format!("{who} needs a role in project {} to list its loads", group.project);
             return Err(ErrorBody::new(ErrorCode::Forbidden, message));
         }
-        Ok(loads.list(&group, &catalog, self.cluster_time_us()).to_bytes())
+        Ok(loads.list(&group, &catalog, self.clock.cluster_time_us()).to_bytes())
     }
 
     pub(crate) async fn record_load(
@@ -39,7 +40,7 @@ impl Services {
         client_version: Option<u32>,
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let (state, FullName { project, name, version }) = (self.state(), load.group.clone());
+        let (state, FullName { project, name, version }) = (self.ctx.state(), load.group.clone());
         let group = state.catalog.open_group(&who, &GroupRequest { project, name, version })?;
         state.catalog.may_write(&who, group.id)?;
         check_details(&load)?;
@@ -66,9 +67,9 @@ impl Services {
             ErrorBody::new(ErrorCode::Conflict, message)
         });
         load.sanitize();
-        (load.principal, load.updated_us) = (who.to_string(), self.cluster_time_us());
+        (load.principal, load.updated_us) = (who.to_string(), self.clock.cluster_time_us());
         load.started_us = load.updated_us.saturating_sub_unsigned(elapsed_us).max(0);
-        let response = self.propose_record(RecordChange::Load(load.into()), attempt).await?;
+        let response = self.metadata.propose_record(RecordChange::Load(load.into()), attempt).await?;
         // Older clients show this error as a warning.
         warning.map_or(Ok(response), Err)
     }
@@ -78,14 +79,14 @@ impl Services {
         (who, mut position): (Who, TablePosition),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let catalog = self.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
+        let catalog = self.metadata.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
         if catalog.stored_group(position.generation).is_none() {
-            return Err(super::dropped::dropped(position.generation));
+            return Err(dropped(position.generation));
         }
         catalog.may_write(&who, position.generation)?;
         check_size("the location and ID of a table", position.location.len() + position.table_id.len())?;
         position.location = public_location(&position.location);
-        self.propose_record(RecordChange::Table(position), attempt).await
+        self.metadata.propose_record(RecordChange::Table(position), attempt).await
     }
 }
 

@@ -1,18 +1,97 @@
 //! The node's copy of the cluster metadata, and catalog queries.
 
+pub(crate) mod catalog;
 pub(crate) mod dropped;
 pub(crate) mod follow;
-mod histories;
+pub(crate) mod histories;
 pub mod listing;
-mod loads;
+pub(crate) mod loads;
+pub(crate) mod log_marks;
 pub(crate) mod offline;
 pub(crate) mod older_clients;
 pub(crate) mod propose;
 pub(crate) mod questions;
 pub(crate) mod replica;
-mod sources;
+pub(crate) mod sources;
 pub(crate) mod state_file;
 pub(crate) mod tell;
-mod training;
+pub(crate) mod training;
 pub(crate) mod ttl_grace;
 pub(crate) mod versions;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
+
+use stoa_env::BootTime;
+use stoa_protocol::federation::MemberReport;
+
+use self::follow::follow;
+use self::replica::host;
+use self::state_file::{Written, keep};
+use self::tell::Told;
+use self::ttl_grace::advance;
+use self::versions::raise;
+use crate::auth::Access;
+use crate::context::NodeContext;
+use crate::context::tasks::lock;
+use crate::generations::holds::Holds;
+use crate::recovery::timeline::{NodeTimeline, run};
+use crate::replicas::Replicas;
+use crate::replicas::table::ReplicaTable;
+use crate::startup::bootstrap::join;
+use crate::startup::strangers::{Neighbours, look_around};
+use crate::time::ClusterTime;
+
+/// Takes part in the metadata group: joins the cluster, keeps the local copy current, and proposes changes.
+pub(crate) struct Metadata {
+    pub(crate) ctx: Arc<NodeContext>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) table: Arc<ReplicaTable>,
+    pub(crate) clock: Arc<ClusterTime>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) told: Told,
+    /// The copy of the metadata on disk.
+    written_state: tokio::sync::Mutex<Written>,
+    pub(crate) timeline: NodeTimeline,
+    pub(crate) neighbours: Neighbours,
+    /// When a member of the metadata group last responded, in boot time. Permissions can be that old.
+    pub(crate) last_contact: AtomicU64,
+    pub(crate) holds: Holds,
+    /// In the home cluster of a federation, the last report of each member.
+    pub(crate) member_reports: Mutex<BTreeMap<String, (BootTime, MemberReport)>>,
+}
+
+impl Metadata {
+    pub(crate) fn new(access: &Arc<Access>, replicas: &Arc<Replicas>) -> Arc<Self> {
+        let (state, told) = (replicas.ctx.state(), Told::new(replicas.ctx.options.cluster));
+        told.history().note(&state);
+        Arc::new(Self {
+            ctx: replicas.ctx.clone(),
+            access: access.clone(),
+            table: replicas.table.clone(),
+            clock: replicas.clock.clone(),
+            replicas: replicas.clone(),
+            told,
+            written_state: tokio::sync::Mutex::new(Written::of(state.map.version)),
+            timeline: NodeTimeline::new(&state, &lock(&replicas.table.recovered)),
+            neighbours: Neighbours::default(),
+            last_contact: AtomicU64::new(replicas.ctx.now().0),
+            holds: Holds::default(),
+            member_reports: Mutex::default(),
+        })
+    }
+
+    /// Starts the replica of the metadata group, if this node has one, and then the background loops.
+    pub(crate) async fn start(self: &Arc<Self>) {
+        Box::pin(self.host_metadata_replica()).await;
+        self.ctx.spawn_vital("host the metadata replica", host(self.clone()));
+        self.ctx.spawn_vital("advance TTL grace periods", advance(self.clone()));
+        self.ctx.spawn_vital("look around", look_around(self.clone()));
+        self.ctx.spawn_vital("raise the version", raise(self.clone()));
+        self.ctx.spawn_vital("confirm the timeline", run(self.clone()));
+        self.ctx.spawn_vital("join", join(self.clone()));
+        self.ctx.spawn_vital("write the root state down", keep(self.clone()));
+        self.ctx.spawn_vital("follow the root state", follow(self.clone()));
+    }
+}

@@ -1,7 +1,7 @@
 //! Requests about [offline-only feature groups](stoa_protocol::offline), and the task that deletes their online rows.
 
 use std::collections::BTreeMap;
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
@@ -14,10 +14,11 @@ use stoa_protocol::offline::UnservedList;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, Wire};
 use stoa_raft::root::RootCommand;
 
+use super::catalog::CatalogRequests;
 use super::propose::Attempt;
 use super::training::readable_view;
-use crate::changes::known_group;
-use crate::{NODE_CALL_LIMIT, Services};
+use crate::auth::visibility::known_group;
+use crate::context::NODE_CALL_LIMIT;
 
 const RUN_EVERY: Duration = Duration::from_millis(500);
 
@@ -25,26 +26,25 @@ const RUN_EVERY: Duration = Duration::from_millis(500);
 type Tickets = BTreeMap<FeatureGroupId, u64>;
 
 /// Deletes the online rows of an offline-only feature group once its archiver has confirmed that the history has them.
-pub(crate) async fn run(node: Weak<Services>) {
-    let Some(mut states) = node.upgrade().map(|node| node.subscribe()) else { return };
+pub(crate) async fn run(service: Arc<CatalogRequests>) {
+    let mut states = service.ctx.subscribe();
     let mut tickets = Tickets::new();
     while !tickets.is_empty() || states.wait_for(|state| !state.emptying().is_empty()).await.is_ok() {
-        let Some(node) = node.upgrade() else { return };
-        let (emptying, histories) = (node.state().emptying(), node.local_histories().await.unwrap_or_default());
+        let (emptying, histories) =
+            (service.ctx.state().emptying(), service.local_histories().await.unwrap_or_default());
         tickets.retain(|id, _| emptying.contains(id));
         for history in histories.iter().filter(|of| emptying.contains(&of.group_id)) {
-            if let Err(error) = node.empty_once_archived(history, &mut tickets).await {
+            if let Err(error) = service.empty_once_archived(history, &mut tickets).await {
                 tracing::debug!(group = %history.group, error = error.message, "cannot delete the online rows yet");
             }
         }
-        drop(node);
         stoa_env::sleep(RUN_EVERY).await;
     }
 }
 
-impl Services {
+impl CatalogRequests {
     pub(crate) async fn list_unserved(&self, (who, of): (Who, Option<Subject>)) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.state();
+        let state = self.ctx.state();
         let catalog = &state.catalog;
         let ids = match of.clone() {
             None => Vec::from_iter(catalog.groups().map(|known| known.group.id)),
@@ -71,7 +71,7 @@ impl Services {
             let names =
                 Vec::from_iter(groups.iter().filter(|of| is_audited(&of.group.project)).map(|of| of.group.full_name()));
             if !names.is_empty() {
-                self.audit(&who, "read", json!({"groups": names, "view": view.to_string()})).await?;
+                self.access.audit(&who, "read", json!({"groups": names, "view": view.to_string()})).await?;
             }
         }
         Ok(list.to_bytes())
@@ -82,31 +82,36 @@ impl Services {
         (who, id): (Who, FeatureGroupId),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.state();
+        let state = self.ctx.state();
         let group = known_group(&state, id)?;
         state.catalog.may_write(&who, id)?;
         if who != Who::Node {
             state.catalog.check_primary(&group.project)?;
         }
-        let number = self.audit(&who, "refill complete", json!({"group": group.full_name()})).await?;
-        let done = self.change_catalog(RootCommand::FinishRefill(id), attempt).await;
-        self.audit_outcome(&who, number, &done).await;
+        let number = self.access.audit(&who, "refill complete", json!({"group": group.full_name()})).await?;
+        let done = self.metadata.change_catalog(RootCommand::FinishRefill(id), attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
         done
     }
 
     async fn empty_once_archived(&self, history: &HistoryStatus, tickets: &mut Tickets) -> Result<(), ErrorBody> {
         let (id, attempt) = (history.group_id, Attempt { limit: NODE_CALL_LIMIT, id: None });
         // A baseline repairs values but not events, so only the online rows have counted those of a gap.
-        if history.report.open_gaps > 0 && known_group(&self.state(), id)?.has_aggregates() {
+        if history.report.open_gaps > 0 && known_group(&self.ctx.state(), id)?.has_aggregates() {
             return Ok(());
         }
         // A recovery discards flush requests.
         match tickets.get(&id).copied().filter(|ticket| *ticket <= history.flush_requested) {
             None => {
-                _ = tickets.insert(id, u64::from_bytes(&self.propose_record(RecordChange::Flush(id), attempt).await?)?)
+                _ = tickets.insert(
+                    id,
+                    u64::from_bytes(&self.metadata.propose_record(RecordChange::Flush(id), attempt).await?)?,
+                )
             }
-            Some(ticket) if history.report.flush_done >= ticket && !self.is_held(&history.group) => {
-                self.change_catalog(RootCommand::EmptyGroup((id, self.cluster_time_us())), attempt).await?;
+            Some(ticket) if history.report.flush_done >= ticket && !self.metadata.is_held(&history.group) => {
+                self.metadata
+                    .change_catalog(RootCommand::EmptyGroup((id, self.clock.cluster_time_us())), attempt)
+                    .await?;
                 tracing::info!(group = %history.group, "deleted the online rows of an offline-only feature group");
             }
             Some(_) => {}

@@ -2,15 +2,20 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use stoa_cluster::outcomes::Once;
-use stoa_protocol::message::{ApplyRequest, VersionAnswer};
+use stoa_cluster::records::{Record, RecordChange};
+use stoa_env::planted;
+use stoa_protocol::added_operations::AnyKind;
+use stoa_protocol::codec::Wire;
+use stoa_protocol::message::VersionAnswer;
 use stoa_protocol::versions::{FIRST_VERSION, PLACEMENT_VERSION};
 use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode};
-use stoa_raft::root::command::Definitions;
+use stoa_raft::CallError;
 use stoa_raft::root::{RootCommand, RootMachine, RootState};
 
-use crate::Services;
-use crate::write::writes::check_json_defaults;
+use crate::context::{HELD_CALLS, NODE_CALL_LIMIT};
+use crate::metadata::Metadata;
 
 /// How long a change of the catalog waits for the cluster to be raised to a version that all its nodes speak.
 const RAISE_LIMIT: Duration = Duration::from_secs(5);
@@ -23,13 +28,7 @@ pub(crate) struct Attempt {
     pub id: Option<u128>,
 }
 
-impl Services {
-    /// Takes definitions into the catalog, and answers once this node's copy has them.
-    pub(crate) async fn define(&self, request: ApplyRequest, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
-        check_json_defaults(&request.definitions)?;
-        self.change_catalog(RootCommand::Define(Definitions { definitions: request.definitions }), attempt).await
-    }
-
+impl Metadata {
     /// Waits until the cluster speaks of a command, if it may come to that soon.
     pub(crate) async fn wait_raised(&self, command: &RootCommand, limit: Duration) {
         // A cluster that has just formed, or whose last node has just been upgraded, is raised within a second or two.
@@ -39,7 +38,7 @@ impl Services {
             state.version_ahead().is_none() && !state.map.nodes.iter().any(|node| joins(state, node.id))
         };
         let is_ready = |state: &RootState| state.check_version(command).is_ok() || is_final(state);
-        let mut state = self.state.subscribe();
+        let mut state = self.ctx.state.subscribe();
         let _ = stoa_env::timeout(limit.min(RAISE_LIMIT), state.wait_for(|state| is_ready(state))).await;
     }
 
@@ -48,12 +47,12 @@ impl Services {
         command: RootCommand,
         Attempt { limit, id }: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let end = self.now().plus(limit);
+        let end = self.ctx.now().plus(limit);
         self.check_holds(&command)?;
         self.await_first_timeline(limit).await;
-        self.wait_raised(&command, end.since(self.now())).await;
-        Box::pin(self.mark_logs_before(&command, end.since(self.now()))).await?;
-        self.propose_once(command, Attempt { limit: end.since(self.now()), id }).await
+        self.wait_raised(&command, end.since(self.ctx.now())).await;
+        Box::pin(self.mark_logs_before(&command, end.since(self.ctx.now()))).await?;
+        self.propose_once(command, Attempt { limit: end.since(self.ctx.now()), id }).await
     }
 
     /// Proposes a command so that it is applied at most once, however many attempts arrive.
@@ -62,7 +61,7 @@ impl Services {
         command: RootCommand,
         Attempt { limit, id }: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let command = match id.filter(|_| self.state().cluster_version >= PLACEMENT_VERSION) {
+        let command = match id.filter(|_| self.ctx.state().cluster_version >= PLACEMENT_VERSION) {
             Some(id) => RootCommand::Once(Once { id, command: Box::new(command) }),
             None => command,
         };
@@ -80,8 +79,8 @@ impl Services {
         let is_rejected = response.as_ref().is_err_and(|error| error.code.class() == ErrorClass::Reject);
         let Some(id) = attempt.id.filter(|_| is_rejected) else { return response };
         // Checks read the node's copy or the state machine, and either can be ahead.
-        let mut earlier = self.state().outcome(id);
-        if let (None, Some(root)) = (&earlier, self.root_replica()) {
+        let mut earlier = self.ctx.state().outcome(id);
+        if let (None, Some(root)) = (&earlier, self.table.root_replica()) {
             let lookup = root.ask_machine(move |machine: &RootMachine| machine.state().outcome(id));
             earlier = stoa_env::timeout(attempt.limit, lookup).await.ok().and_then(Result::ok).flatten();
         }
@@ -100,12 +99,94 @@ impl Services {
         limit: Duration,
         read: fn(&RootMachine) -> V,
     ) -> Result<V, ErrorBody> {
-        let Some(root) = self.root_replica() else {
-            let message = format!("node {} has no metadata replica", self.info.id);
+        let Some(root) = self.table.root_replica() else {
+            let message = format!("node {} has no metadata replica", self.ctx.info.id);
             return Err(self.hint_root(ErrorBody::new(ErrorCode::NotLeader, message)));
         };
         let index = root.barrier(limit).await.map_err(|error| self.hint_root(error))?;
         root.wait_applied(index, limit).await?;
         root.ask_machine(read).await
+    }
+
+    /// Does not use [`RootCommand::Once`], which would raise the version. Every record can be applied twice.
+    pub(crate) async fn propose_record(&self, change: RecordChange, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
+        let record = Record { now_us: self.clock.cluster_time_us(), request: attempt.id, change };
+        self.change_catalog(RootCommand::Record(record), Attempt { id: None, ..attempt }).await
+    }
+
+    /// Brings this node's copy of the metadata up to date; fails unless it leads the metadata group.
+    pub(crate) async fn catch_up_as_leader(&self) -> Result<(), ErrorBody> {
+        self.ctx.wait_version(self.newest_version(NODE_CALL_LIMIT).await?.version, NODE_CALL_LIMIT).await
+    }
+}
+
+/// Nodes that are asked for the leader of the root group before the next look: each may point at one more.
+const ROOT_ATTEMPTS: usize = 8;
+
+impl Metadata {
+    /// Has the root group take a command, here if this node leads it, else by a request to its nodes.
+    pub(crate) async fn ask_root(
+        &self,
+        kind: impl Into<AnyKind>,
+        body: &[u8],
+        command: &RootCommand,
+    ) -> Result<(), ErrorBody> {
+        let kind: AnyKind = kind.into();
+        let mut ask = self.table.root_nodes();
+        let mut last = ErrorBody::new(ErrorCode::NoQuorum, "no metadata group member is known");
+        let mut at = 0;
+        while at < ask.len() && at < ROOT_ATTEMPTS {
+            let to = ask[at];
+            at += 1;
+            let answer = match to == self.ctx.info.id {
+                true => self.propose_to_root(command.clone(), NODE_CALL_LIMIT).await.map(drop),
+                false => match self.ctx.env.peers.call(to, HELD_CALLS, kind, body, NODE_CALL_LIMIT).await {
+                    Ok(_) => Ok(()),
+                    Err(CallError::Refused(error)) => Err(error),
+                    Err(error) => Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string())),
+                },
+            };
+            last = match answer {
+                Ok(()) => return Ok(()),
+                Err(error) if error.code == ErrorCode::NotLeader => {
+                    ask.extend(error.leader);
+                    error
+                }
+                Err(error) if error.code == ErrorCode::NoQuorum => error,
+                Err(error) => return Err(error),
+            };
+        }
+        Err(last)
+    }
+
+    /// A node without a root replica knows at least who has one.
+    pub(crate) fn hint_root(&self, error: ErrorBody) -> ErrorBody {
+        match error.leader {
+            None if error.code == ErrorCode::NotLeader => ErrorBody {
+                leader: self.table.root_nodes().first().copied().filter(|id| *id != self.ctx.info.id),
+                ..error
+            },
+            _ => error,
+        }
+    }
+
+    /// Puts a command to the root group: here if this node leads it, else at the node that does.
+    pub(crate) async fn propose_to_root(&self, command: RootCommand, limit: Duration) -> Result<Bytes, ErrorBody> {
+        let Some(root) = self.table.root_replica() else {
+            return Err(ErrorBody::new(ErrorCode::NotLeader, "this node has no metadata group replica"));
+        };
+        if self.ctx.state().check_version(&command).is_err() && !planted!(ProposeUngated) {
+            // This node's copy may be old, or not the leader's: what the group has committed decides.
+            let applied = root.barrier(limit).await?;
+            root.wait_applied(applied, limit).await?;
+            let asked = command.clone();
+            root.ask_machine(move |machine: &RootMachine| machine.state().check_version(&asked)).await??;
+        }
+        Box::pin(self.ensure_timeline(limit)).await?;
+        let command = command.to_bytes();
+        // A committed command that cannot be read halts every replica: what goes beyond a limit of its form stops here.
+        RootCommand::from_bytes(&command)?;
+        let reply = root.propose(command.into(), limit).await?;
+        reply.outcome.unwrap_or(Ok(Bytes::new()))
     }
 }

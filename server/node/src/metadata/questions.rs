@@ -9,19 +9,21 @@ use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::access::{ApiKey, KeysRequest};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::{ChangeRequest, DEFINITIONS_ANSWER_BYTES_MAX, DefinitionsAnswer, DefinitionsRequest};
-use stoa_protocol::codec::Wire;
 use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::limits::NAME_BYTES_MAX;
 use stoa_protocol::memory_quota::MemoryQuota;
+use stoa_protocol::message::ApplyRequest;
 use stoa_protocol::search::{SearchAnswer, SearchRequest};
-use stoa_protocol::{ErrorBody, ErrorCode};
+use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::COMMAND_BYTES_MAX;
+use stoa_raft::root::command::Definitions;
 use stoa_raft::root::{RootCommand, RootState};
 
-use crate::Services;
+use super::propose::Attempt;
 use crate::auth::audit::differences;
-use crate::metadata::propose::Attempt;
-use crate::write::writes::check_json_defaults;
+use crate::context::tasks::{apart, lock};
+use crate::metadata::catalog::CatalogRequests;
+use crate::metadata::catalog::defaults::check_json_defaults;
 
 /// Definitions that are looked at between two chances for others to run.
 const LOOKED_AT_ONCE: u32 = 256;
@@ -31,18 +33,18 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 /// The words of the catalog, made at the first search.
 pub(crate) type Searched = Arc<Mutex<SearchIndex>>;
 
-impl Services {
+impl CatalogRequests {
     /// Definitions as they were given, as many as an answer takes. Who may see them is decided by the rights of now, however old they are.
     pub(crate) async fn definitions(
         &self,
         asked: &DefinitionsRequest,
         who: &Who,
     ) -> Result<Extended<DefinitionsAnswer>, ErrorBody> {
-        let now = self.state();
+        let now = self.ctx.state();
         let (state, skip) = match asked.after {
             None => (now.clone(), 0),
             Some((version, skip)) => {
-                let known = self.told.history().get(version).cloned();
+                let known = self.metadata.told.history().get(version).cloned();
                 let forgotten = || {
                     let message = format!(
                         "catalog version {version} is not available on this node; start again from the beginning"
@@ -82,10 +84,10 @@ impl Services {
         (who, request): (Who, Extended<ChangeRequest>),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        check_change(&self.state().catalog, &who, &request)?;
+        check_change(&self.ctx.state().catalog, &who, &request)?;
         let command = RootCommand::Change(request.base).with(request.extensions);
-        self.wait_raised(&command, limit / 4 * 3).await;
-        let mut next = RootState::clone(&self.state());
+        self.metadata.wait_raised(&command, limit / 4 * 3).await;
+        let mut next = RootState::clone(&self.ctx.state());
         apart(move || next.apply(&command)).await
     }
 
@@ -95,15 +97,15 @@ impl Services {
         (who, request): (Who, Extended<ChangeRequest>),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.state();
+        let state = self.ctx.state();
         check_change(&state.catalog, &who, &request)?;
         self.check_removed_mirrors(&request.base.definitions, attempt.limit).await?;
         let changes = differences(&state.catalog, &request.base.definitions, &request.extensions, &request.base.gone);
         let command = RootCommand::Change(request.base).with(request.extensions);
-        let Some(changes) = changes else { return self.change_catalog(command, attempt).await };
-        let number = self.audit(&who, "change", changes).await?;
-        let done = self.change_catalog(command, attempt).await;
-        self.audit_outcome(&who, number, &done).await;
+        let Some(changes) = changes else { return self.metadata.change_catalog(command, attempt).await };
+        let number = self.access.audit(&who, "change", changes).await?;
+        let done = self.metadata.change_catalog(command, attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
         done
     }
 
@@ -113,7 +115,7 @@ impl Services {
             KeysRequest::List(project) | KeysRequest::Add(ApiKey { project, .. }) => project,
             KeysRequest::Remove(of) => &of.project,
         };
-        self.state().catalog.may_define(who, project)?;
+        self.ctx.state().catalog.may_define(who, project)?;
         if let KeysRequest::Remove(of) = &asked
             && of.name.len() > NAME_BYTES_MAX
         {
@@ -126,10 +128,10 @@ impl Services {
             })),
             KeysRequest::Remove(of) => Some(serde_json::json!({"ended": of.name, "project": of.project})),
         };
-        let Some(told) = told else { return self.change_catalog(RootCommand::Keys(asked), attempt).await };
-        let number = self.audit(who, "key", told).await?;
-        let done = self.change_catalog(RootCommand::Keys(asked), attempt).await;
-        self.audit_outcome(who, number, &done).await;
+        let Some(told) = told else { return self.metadata.change_catalog(RootCommand::Keys(asked), attempt).await };
+        let number = self.access.audit(who, "key", told).await?;
+        let done = self.metadata.change_catalog(RootCommand::Keys(asked), attempt).await;
+        self.access.audit_outcome(who, number, &done).await;
         done
     }
 
@@ -140,8 +142,8 @@ impl Services {
         who: Who,
         limit: Duration,
     ) -> Result<SearchAnswer, ErrorBody> {
-        let (searched, state, clock) = (self.searched.clone(), self.state(), self.env.context.clock.clone());
-        let end = self.now().plus(limit);
+        let (searched, state, clock) = (self.searched.clone(), self.ctx.state(), self.ctx.env.context.clock.clone());
+        let end = self.ctx.now().plus(limit);
         apart(move || {
             let mut index = searched.lock().unwrap_or_else(|e| e.into_inner());
             if clock.boot() >= end {
@@ -186,15 +188,48 @@ fn check_size(asked: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
     Err(ErrorBody::new(ErrorCode::TooLarge, message))
 }
 
-/// Works on a thread where nobody waits for reads: a large catalog takes its time.
-pub(crate) async fn apart<V: Send + 'static>(
-    work: impl FnOnce() -> Result<V, ErrorBody> + Send + 'static,
-) -> Result<V, ErrorBody> {
-    // Only a simulated node runs in a `Process`, and a second thread would make its run irreproducible.
-    if stoa_env::Process::current().is_some() {
-        return work();
+/// A member polls its home once a second. After this long without a request it may be lost.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+
+const SILENCE_RETRY_MS: u32 = 200;
+
+impl CatalogRequests {
+    /// Refuses to remove a mirror while its primary is silent, because the mirror may be the last copy.
+    pub(crate) async fn check_removed_mirrors(&self, wanted: &[Definition], limit: Duration) -> Result<(), ErrorBody> {
+        let state = self.ctx.state();
+        let catalog = &state.catalog;
+        for definition in wanted.iter().filter(|_| catalog.federation().is_some_and(|of| of.is_home())) {
+            let Definition::Location(wanted) = definition else { continue };
+            let (project, known) = (&wanted.project, catalog.location(&wanted.project).definition);
+            let Some(removed) = known.mirrors.iter().find(|name| !wanted.clusters().any(|kept| kept == *name)) else {
+                continue;
+            };
+            if catalog.is_primary(project) || catalog.groups_of_project(project).next().is_none() {
+                continue;
+            }
+            // Members report only to the leader.
+            self.metadata.newest_version(limit).await?;
+            let heard = lock(&self.metadata.member_reports).get(&known.cluster).map(|(at, _)| *at);
+            if heard.is_none_or(|at| self.ctx.now().since(at) > SILENCE_MAX) {
+                let message = format!(
+                    "cluster {} is unreachable, so the mirror of project {project} in cluster {removed} may be its last \
+                     copy. If the cluster is lost, first run `stoa federation promote {project} --to {removed} --force`",
+                    known.cluster
+                );
+                return Err(ErrorBody {
+                    retry_after_ms: SILENCE_RETRY_MS,
+                    ..ErrorBody::new(ErrorCode::NotReady, message)
+                });
+            }
+        }
+        Ok(())
     }
-    #[expect(clippy::disallowed_methods, reason = "not simulated, and reads would wait for it")]
-    let done = tokio::task::spawn_blocking(work);
-    done.await.unwrap_or_else(|_| Err(ErrorBody::new(ErrorCode::NotReady, "the request handler panicked")))
+
+    /// Takes definitions into the catalog, and answers once this node's copy has them.
+    pub(crate) async fn define(&self, request: ApplyRequest, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
+        check_json_defaults(&request.definitions)?;
+        self.metadata
+            .change_catalog(RootCommand::Define(Definitions { definitions: request.definitions }), attempt)
+            .await
+    }
 }

@@ -2,31 +2,31 @@
 //!
 //! A node whose metadata replica has failed keeps serving its partitions, and follows the metadata like any other node.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_protocol::{ROOT_PARTITION, ReplicaId};
 use stoa_raft::root::RootMachine;
 use stoa_raft::{Life, Replica};
 
-use crate::Services;
-use crate::metadata::follow;
+use super::{Metadata, follow};
+use crate::context::tasks::lock;
 use crate::recovery::restart::forced_membership;
 use crate::replicas::failures::Failure;
 use crate::startup::bootstrap;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-pub(crate) async fn host(node: Weak<Services>) {
-    let Some(mut states) = node.upgrade().map(|node| node.subscribe()) else { return };
+pub(crate) async fn host(metadata: Arc<Metadata>) {
+    let mut states = metadata.ctx.subscribe();
     let mut settled = None;
-    while let Some(node) = node.upgrade() {
+    loop {
         let state = states.borrow_and_update().clone();
         let assignment = (state.cluster_version, state.map.root.clone(), state.move_of(ROOT_PARTITION).copied());
-        if settled.as_ref() != Some(&assignment) || node.root_replica().is_some() {
-            settled = node.host_metadata_replica().await.then_some(assignment);
+        if settled.as_ref() != Some(&assignment) || metadata.table.root_replica().is_some() {
+            settled = metadata.host_metadata_replica().await.then_some(assignment);
         }
-        drop((node, state));
+        drop(state);
         if settled.is_none() {
             stoa_env::sleep(RETRY_PAUSE).await;
         } else if states.changed().await.is_err() {
@@ -35,77 +35,78 @@ pub(crate) async fn host(node: Weak<Services>) {
     }
 }
 
-impl Services {
+impl Metadata {
     /// Returns false if it should be tried again.
     pub(crate) async fn host_metadata_replica(self: &Arc<Self>) -> bool {
         if let Err(failure) = self.reconcile_metadata_replica().await {
             tracing::error!(
                 "this node's metadata group replica has failed; the node continues to serve its partitions"
             );
-            self.fail_replica(ROOT_PARTITION, failure);
+            self.table.fail_replica(ROOT_PARTITION, failure);
         }
-        !self.failure(ROOT_PARTITION).is_some_and(|failure| failure.may_pass_later())
+        !self.table.failure(ROOT_PARTITION).is_some_and(|failure| failure.may_pass_later())
     }
 
     async fn reconcile_metadata_replica(self: &Arc<Self>) -> Result<(), Failure> {
-        let (state, initial) = (self.state(), ReplicaId(self.info.incarnation));
-        let is_obsolete = |id| state.is_obsolete_metadata_replica(&self.info, id);
-        match self.root_replica() {
+        let (state, initial) = (self.ctx.state(), ReplicaId(self.ctx.info.incarnation));
+        let is_obsolete = |id| state.is_obsolete_metadata_replica(&self.ctx.info, id);
+        match self.table.root_replica() {
             Some(running) if is_obsolete(running.id()) => self.stop_metadata_replica(&running).await,
             Some(_) => return Ok(()),
             None => {}
         }
-        let bootstraps = self.options.root.iter().any(|member| member.node == self.info.id) && !is_obsolete(initial);
-        let assigned = state.metadata_replica_on(&self.info).or(bootstraps.then_some(initial));
-        let failed = |error| Failure::of_start(assigned.unwrap_or_default(), &error, self.now());
+        let bootstraps =
+            self.ctx.options.root.iter().any(|member| member.node == self.ctx.info.id) && !is_obsolete(initial);
+        let assigned = state.metadata_replica_on(&self.ctx.info).or(bootstraps.then_some(initial));
+        let failed = |error| Failure::of_start(assigned.unwrap_or_default(), &error, self.ctx.now());
         // Issued IDs rise, and all of them come after the initial one.
         let order = |id: ReplicaId| if id == initial { 0 } else { id.0 };
         let follows = |life: Life, id| life == Life::Begins(id) || order(life.id()) < order(id);
-        match (self.env.life_of(ROOT_PARTITION).await.map_err(failed)?, assigned) {
+        match (self.ctx.env.life_of(ROOT_PARTITION).await.map_err(failed)?, assigned) {
             // The files may be newer than this node's copy of the metadata.
             (Some(Life::Lives(id)), _) if !is_obsolete(id) => self.start_metadata_replica(id, false).await,
             (None, Some(id)) => self.start_metadata_replica(id, false).await,
             (Some(life), Some(id)) if follows(life, id) => {
-                self.env.begin_life(ROOT_PARTITION, id).await.map_err(failed)?;
-                self.forget_recovered(ROOT_PARTITION);
+                self.ctx.env.begin_life(ROOT_PARTITION, id).await.map_err(failed)?;
+                self.table.forget_recovered(ROOT_PARTITION);
                 self.start_metadata_replica(id, true).await
             }
             (life, _) => {
                 if let Some(id) = life.map(Life::id).filter(|id| is_obsolete(*id)) {
-                    self.env.end_life(ROOT_PARTITION, id).await.map_err(failed)?;
-                    self.forget_recovered(ROOT_PARTITION);
+                    self.ctx.env.end_life(ROOT_PARTITION, id).await.map_err(failed)?;
+                    self.table.forget_recovered(ROOT_PARTITION);
                 }
-                crate::health::lock(&self.failures).retain(|id, of| *id != ROOT_PARTITION || !of.may_pass_later());
+                lock(&self.table.failures).retain(|id, of| *id != ROOT_PARTITION || !of.may_pass_later());
                 Ok(())
             }
         }
     }
 
     async fn start_metadata_replica(self: &Arc<Self>, id: ReplicaId, erased: bool) -> Result<(), Failure> {
-        if self.failure(ROOT_PARTITION).is_some_and(|failure| !failure.may_pass(id, self.now())) {
+        if self.table.failure(ROOT_PARTITION).is_some_and(|failure| !failure.may_pass(id, self.ctx.now())) {
             return Ok(());
         }
-        if let Some(why) = self.damaged(ROOT_PARTITION, erased) {
+        if let Some(why) = self.table.damaged(ROOT_PARTITION, erased) {
             return Err(Failure::of_replica(id, why));
         }
-        let (machine, watch) = RootMachine::new(self.options.cluster, self.options.versions.1);
-        let mut recovered = self.recovered_of(ROOT_PARTITION);
-        let forced = forced_membership(&self.state(), ROOT_PARTITION, id);
-        let started = Replica::start_with(&self.env, ROOT_PARTITION, id, machine, &mut recovered, forced).await;
+        let (machine, watch) = RootMachine::new(self.ctx.options.cluster, self.ctx.options.versions.1);
+        let mut recovered = self.table.recovered_of(ROOT_PARTITION);
+        let forced = forced_membership(&self.ctx.state(), ROOT_PARTITION, id);
+        let started = Replica::start_with(&self.ctx.env, ROOT_PARTITION, id, machine, &mut recovered, forced).await;
         let replica = started.map_err(|error| {
-            self.keep_recovered(ROOT_PARTITION, recovered);
-            Failure::of_start(id, &error, self.now())
+            self.table.keep_recovered(ROOT_PARTITION, recovered);
+            Failure::of_start(id, &error, self.ctx.now())
         })?;
-        self.forget_recovered(ROOT_PARTITION);
-        *self.root.write().unwrap_or_else(|e| e.into_inner()) = Some(replica);
-        self.spawn_vital("copy the root state", follow::copy(Arc::downgrade(self), watch));
-        self.spawn_vital("form the cluster", bootstrap::form(Arc::downgrade(self)));
+        self.table.forget_recovered(ROOT_PARTITION);
+        *self.table.root.write().unwrap_or_else(|e| e.into_inner()) = Some(replica);
+        self.ctx.spawn_vital("copy the root state", follow::copy(self.clone(), watch));
+        self.ctx.spawn_vital("form the cluster", bootstrap::form(self.clone()));
         Ok(())
     }
 
     async fn stop_metadata_replica(&self, replica: &Replica) {
-        self.hand_over_one(replica, 0).await;
-        *self.root.write().unwrap_or_else(|e| e.into_inner()) = None;
+        self.table.hand_over_one(replica, 0).await;
+        *self.table.root.write().unwrap_or_else(|e| e.into_inner()) = None;
         replica.shutdown().await;
         tracing::info!(replica = replica.id().0, "stopped a metadata replica that is not assigned to this node");
     }

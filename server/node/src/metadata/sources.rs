@@ -16,8 +16,8 @@ use stoa_protocol::versions::STREAMS_VERSION;
 use stoa_protocol::{ErrorBody, MapVersion, Wire};
 use stoa_raft::root::{RootCommand, RootMachine};
 
-use crate::Services;
-use crate::metadata::propose::Attempt;
+use super::propose::Attempt;
+use crate::metadata::catalog::CatalogRequests;
 
 /// A page of the status ends after this many bytes. One source adds at most 4 MiB.
 const PAGE_BYTES: usize = 1 << 20;
@@ -36,7 +36,7 @@ impl Sources {
     }
 }
 
-impl Services {
+impl CatalogRequests {
     /// The status of all sources if this node leads the metadata group. It contacts no other node.
     pub(crate) async fn local_sources(&self) -> Option<SourcesAnswer> {
         Some(self.local_source_counts().await?.answer)
@@ -44,9 +44,9 @@ impl Services {
 
     /// The same with their counters.
     pub(crate) async fn local_source_counts(&self) -> Option<SourceDetails> {
-        let root = self.root_replica().filter(|root| root.leads())?;
+        let root = self.table.root_replica().filter(|root| root.leads())?;
         let Sources { version, catalog, progress } = root.ask_machine(Sources::of).await.ok()?;
-        let now_us = self.cluster_time_us();
+        let now_us = self.clock.cluster_time_us();
         let local = catalog.sources().filter(|source| catalog.is_primary(&source.definition.project));
         let sources: Vec<_> = local.map(|source| progress.status(source, now_us)).collect();
         let counts = |of: &SourceStatus| (of.definition.full_name(), (Default::default(), progress.counts(of.epoch)));
@@ -60,7 +60,7 @@ impl Services {
         fields: &TaggedFields,
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let Sources { version, catalog, progress } = self.read_metadata(limit, Sources::of).await?;
+        let Sources { version, catalog, progress } = self.metadata.read_metadata(limit, Sources::of).await?;
         let is_wanted = |source: &&KnownSource| {
             catalog.sees_source(&who, source)
                 && catalog.is_primary(&source.definition.project)
@@ -70,7 +70,7 @@ impl Services {
             Some(name) => vec![local_source(&catalog, &who, name)?],
             None => catalog.sources().filter(is_wanted).collect(),
         };
-        let now_us = self.cluster_time_us();
+        let now_us = self.clock.cluster_time_us();
         let (mut page, mut bytes) = (SourcesAnswer { version, now_us, sources: Vec::new(), next: None }, 0);
         let (options_version, mut details) = (fields.value(OPTIONS_VERSION)?, DetailMap::new());
         for source in wanted {
@@ -98,14 +98,14 @@ impl Services {
         fields: &TaggedFields,
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let Sources { version, catalog, progress } = self.read_metadata(limit, Sources::of).await?;
-        let now_us = self.cluster_time_us();
+        let Sources { version, catalog, progress } = self.metadata.read_metadata(limit, Sources::of).await?;
+        let now_us = self.clock.cluster_time_us();
         truncate(&mut report.worker, WORKER_NAME_BYTES_MAX);
         let (options_version, mut counts) = (fields.value(OPTIONS_VERSION)?, fields.value(COUNTS)?.unwrap_or_default());
         let is_allowed =
             |epoch| catalog.source_with_epoch(epoch).is_some_and(|of| may_run(&catalog, &who, of, options_version));
         report.sources.retain(|report| is_allowed(report.epoch));
-        let keeps_counts = self.state().cluster_version >= STREAMS_VERSION;
+        let keeps_counts = self.ctx.state().cluster_version >= STREAMS_VERSION;
         counts.all.retain(|report| keeps_counts && is_allowed(report.epoch));
         for field in counts.all.iter_mut().flat_map(|report| &mut report.counts.fields) {
             truncate(&mut field.column, PATH_BYTES_MAX);
@@ -124,13 +124,13 @@ impl Services {
         let attempt = Attempt { limit, id: None };
         for source in report.sources.iter().filter(|source| source.kind == ReportKind::Stop) {
             let reason = source.problem.clone().unwrap_or_else(|| format!("stopped by worker {}", report.worker));
-            self.propose_once(RootCommand::StopSource((source.epoch, reason)), attempt).await?;
+            self.metadata.propose_once(RootCommand::StopSource((source.epoch, reason)), attempt).await?;
         }
         let command = match counts.all.is_empty() {
             true => RootCommand::ReportSources(StampedReport { now_us, report }),
             false => RootCommand::ReportCounts((StampedReport { now_us, report }, counts)),
         };
-        self.propose_once(command, attempt).await
+        self.metadata.propose_once(command, attempt).await
     }
 
     pub(crate) async fn control_source(
@@ -138,7 +138,7 @@ impl Services {
         (who, control): (Who, SourceControl),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let Sources { catalog, .. } = self.read_metadata(attempt.limit, Sources::of).await?;
+        let Sources { catalog, .. } = self.metadata.read_metadata(attempt.limit, Sources::of).await?;
         catalog.may_write(&who, local_source(&catalog, &who, &control.name)?.group)?;
         if let SourceAction::Rewind(to) = control.action {
             catalog.check_rewind(catalog.open_source(&who, &control.name)?, to)?;
@@ -148,9 +148,9 @@ impl Services {
             SourceAction::Resume => serde_json::json!({"resumed": control.name}),
             SourceAction::Rewind(to) => serde_json::json!({"rewound": control.name, "to": to.to_string()}),
         };
-        let number = self.audit(&who, "source", details).await?;
-        let done = self.propose_once(RootCommand::ControlSource(control), attempt).await;
-        self.audit_outcome(&who, number, &done).await;
+        let number = self.access.audit(&who, "source", details).await?;
+        let done = self.metadata.propose_once(RootCommand::ControlSource(control), attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
         done
     }
 }
@@ -166,6 +166,6 @@ fn local_source<'c>(catalog: &'c Catalog, who: &Who, name: &str) -> Result<&'c K
     catalog.check_primary(&source.definition.project).map(|()| source)
 }
 
-pub(super) fn truncate(text: &mut String, bytes_max: usize) {
+pub(crate) fn truncate(text: &mut String, bytes_max: usize) {
     text.truncate((0..=bytes_max).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0));
 }

@@ -3,7 +3,7 @@
 //! A large catalog is not written whole for each change: a second file has all that has changed since it was, until that is much.
 
 use std::path::Path;
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,8 +14,10 @@ use stoa_protocol::{ClusterId, MapVersion};
 use stoa_raft::root::RootState;
 use stoa_raft::root::difference::{apply_difference, difference};
 
-use crate::startup::identity::write_pieces;
-use crate::{LOOP_PAUSE, NodeError, Services};
+use super::Metadata;
+use crate::context::LOOP_PAUSE;
+use crate::context::error::NodeError;
+use crate::context::files::write_pieces;
 
 const STATE_FILE: &str = "root-state";
 const STATE_MAGIC: &[u8; 8] = b"STOARS01";
@@ -120,31 +122,29 @@ fn checked(file: &[u8]) -> Option<&[u8]> {
 }
 
 /// Writes down what the node comes to know of the catalog. What it comes to know of the cluster is written before it goes by that.
-pub(crate) async fn keep(node: Weak<Services>) {
-    let Some(mut watch) = node.upgrade().map(|node| node.state.subscribe()) else { return };
+pub(crate) async fn keep(metadata: Arc<Metadata>) {
+    let mut watch = metadata.ctx.state.subscribe();
     // What came before this task did.
     watch.mark_changed();
     while watch.changed().await.is_ok() {
-        let Some(strong) = node.upgrade() else { return };
         let state = watch.borrow_and_update().clone();
-        let begun = strong.now();
-        if !strong.write_state(&state).await {
+        let begun = metadata.ctx.now();
+        if !metadata.write_state(&state).await {
             watch.mark_changed();
         }
-        let pause: Duration = strong.now().since(begun) * PAUSE_SHARE;
-        drop(strong);
+        let pause: Duration = metadata.ctx.now().since(begun) * PAUSE_SHARE;
         stoa_env::sleep(pause.max(LOOP_PAUSE)).await;
     }
 }
 
-impl Services {
+impl Metadata {
     /// Writes a state down, unless one as new is there; whether it is there then.
     pub(crate) async fn write_state(&self, state: &RootState) -> bool {
         let mut written = self.written_state.lock().await;
         if state.map.version <= written.version {
             return true;
         }
-        match written.write(&self.env.disk, state).await {
+        match written.write(&self.ctx.env.disk, state).await {
             Ok(()) => true,
             Err(error) => {
                 // The copy is a convenience for the next start; the node goes on with what it has in memory.

@@ -11,7 +11,7 @@ use stoa_protocol::message::{FollowAnswer, FollowRequest, WatchRequest};
 use stoa_protocol::{ClusterId, MapVersion};
 use stoa_raft::root::difference::{History, difference};
 
-use crate::Services;
+use crate::metadata::Metadata;
 
 /// How long a question for something new waits here.
 const WATCH_LIMIT: Duration = Duration::from_secs(1);
@@ -83,11 +83,11 @@ impl Told {
     }
 }
 
-impl Services {
+impl Metadata {
     /// Answers a watch of a program of before: the state if it is newer than what the asker has, now or soon; else nothing.
     pub(crate) async fn watch_state(&self, request: WatchRequest, limit: Duration) -> Bytes {
         match self.newer_than(request.known, limit).await {
-            Some(_) => self.state().to_bytes().into(),
+            Some(_) => self.ctx.state().to_bytes().into(),
             None => Bytes::new(),
         }
     }
@@ -114,7 +114,7 @@ impl Services {
     }
 
     async fn newer_than(&self, known: MapVersion, limit: Duration) -> Option<MapVersion> {
-        let mut watch = self.state.subscribe();
+        let mut watch = self.ctx.state.subscribe();
         let newer = watch.wait_for(|state| state.map.version > known);
         let state = stoa_env::timeout(limit.min(WATCH_LIMIT), newer).await.ok()?.ok()?;
         Some(state.map.version)

@@ -15,18 +15,18 @@ use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
 use super::histories::Recorded;
 use super::propose::Attempt;
-use crate::Services;
+use crate::metadata::catalog::CatalogRequests;
 
 /// A page ends after this many bytes. One record adds at most 260 KiB.
 const PAGE_BYTES: usize = 1 << 20;
 
-impl Services {
+impl CatalogRequests {
     pub(crate) async fn training_sets(
         &self,
         (who, request): (Who, TrainingSetsRequest),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let Recorded { catalog, records, .. } = self.read_metadata(limit, Recorded::of).await?;
+        let Recorded { catalog, records, .. } = self.metadata.read_metadata(limit, Recorded::of).await?;
         let is_visible = |set: &&TrainingSet| catalog.sees(&who, &Subject::View(set.view.clone()));
         let (sets, more) = match request {
             TrainingSetsRequest::Named(name) => {
@@ -64,7 +64,7 @@ impl Services {
         (who, after): (Who, Option<ExportKey>),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let Recorded { catalog, records, .. } = self.read_metadata(limit, Recorded::of).await?;
+        let Recorded { catalog, records, .. } = self.metadata.read_metadata(limit, Recorded::of).await?;
         // The access rules of a dropped project are gone, so only operators see its exports.
         let is_visible = |export: &&TrainingExport| match catalog.project(&export.view.project) {
             Some(project) if catalog.is_moving_to(&who, &project.name) => true,
@@ -80,11 +80,11 @@ impl Services {
         (who, mut change): (Who, TrainingChange),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let recorded = self.read_metadata(attempt.limit, Recorded::of).await?;
-        let (what, details) = admit(&recorded, &who, &mut change, self.cluster_time_us())?;
-        let number = self.audit(&who, what, details).await?;
-        let done = self.propose_record(RecordChange::Training(change), attempt).await;
-        self.audit_outcome(&who, number, &done).await;
+        let recorded = self.metadata.read_metadata(attempt.limit, Recorded::of).await?;
+        let (what, details) = admit(&recorded, &who, &mut change, self.clock.cluster_time_us())?;
+        let number = self.access.audit(&who, what, details).await?;
+        let done = self.metadata.propose_record(RecordChange::Training(change), attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
         done
     }
 }
@@ -153,7 +153,7 @@ fn group_entity(catalog: &Catalog, who: &Who, name: &FullName) -> Option<String>
     catalog.role(who, &name.project).map(|_| known.group.entity.name.clone())
 }
 
-pub(super) fn readable_view<'a>(catalog: &'a Catalog, who: &Who, name: &FullName) -> Result<&'a KnownView, ErrorBody> {
+pub(crate) fn readable_view<'a>(catalog: &'a Catalog, who: &Who, name: &FullName) -> Result<&'a KnownView, ErrorBody> {
     let FullName { project, name, version } = name.clone();
     let id = catalog.open_view(who, &ViewRequest { project, name, version })?.view.id;
     let known = catalog.view(id).expect("it was just opened");

@@ -1,6 +1,6 @@
 //! Runs the placement planner and the capacity advisor while this node leads the metadata group.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_cluster::capacity::{Advisor, CapacityPolicy};
@@ -13,8 +13,10 @@ use stoa_protocol::health::ClusterSummary;
 use stoa_protocol::versions::PLACEMENT_VERSION;
 use stoa_raft::root::RootCommand;
 
-use crate::placement::{empty_disk, repartition};
-use crate::{Fit, NODE_CALL_LIMIT, Services};
+use super::repartition::fit;
+use super::{Placement, empty_disk};
+use crate::context::NODE_CALL_LIMIT;
+use crate::placement::repartition::fit::Fit;
 
 const RUN_EVERY: Duration = Duration::from_secs(1);
 /// While replicas move, so that free slots are filled quickly.
@@ -36,29 +38,23 @@ pub struct PlacementOptions {
     pub rebuild_empty_disk: bool,
 }
 
-impl Services {
+impl Placement {
     /// Starts automatic placement. Call it once on every node.
     pub(crate) fn start_placement(self: &Arc<Self>, options: PlacementOptions) {
-        self.env.limit_transfers(options.planner.transfer_bytes_per_s);
-        if let Some(bytes_max) = options.default_split_bytes.filter(|_| self.options.repartition.fit.is_none()) {
+        self.ctx.env.limit_transfers(options.planner.transfer_bytes_per_s);
+        if let Some(bytes_max) = options.default_split_bytes.filter(|_| self.ctx.options.repartition.fit.is_none()) {
             let fit = Fit { bytes_max, partitions_min: usize::MAX };
-            let (node, mut states) = (Arc::downgrade(self), self.subscribe());
-            self.spawn_vital("split by default", async move {
+            let (placement, mut states) = (self.clone(), self.ctx.subscribe());
+            self.ctx.spawn_vital("split by default", async move {
                 if states.wait_for(|state| state.placement().splits_by_default).await.is_ok() {
-                    repartition::fit(node, fit).await;
+                    fit::fit(placement, fit).await;
                 }
             });
         }
         if options.rebuild_empty_disk {
-            self.spawn_vital("rebuild an empty disk", empty_disk::request_rebuild(Arc::downgrade(self)));
+            self.ctx.spawn_vital("rebuild an empty disk", empty_disk::request_rebuild(self.clone()));
         }
-        self.spawn_vital("plan placement", run(Arc::downgrade(self), options));
-    }
-
-    /// Whether this node leads the metadata group and has recently heard from a quorum.
-    pub(crate) fn leads_metadata(&self) -> bool {
-        let acked = self.root_replica().filter(|root| root.leads()).and_then(|root| root.quorum_acked());
-        acked.is_some_and(|acked| self.now().since(acked) < self.alone_max())
+        self.ctx.spawn_vital("plan placement", run(self.clone(), options));
     }
 }
 
@@ -69,24 +65,25 @@ struct Controller {
     last_run: Option<BootTime>,
 }
 
-async fn run(node: Weak<Services>, options: PlacementOptions) {
+async fn run(placement: Arc<Placement>, options: PlacementOptions) {
     let mut controller = Controller::default();
-    while let Some(node) = node.upgrade() {
-        if !node.leads_metadata() {
+    loop {
+        if !placement.table.leads_metadata() {
             controller = Controller::default();
-        } else if let Err(error) = Box::pin(controller.step(&node, &options)).await {
+        } else if let Err(error) = Box::pin(controller.step(&placement, &options)).await {
             tracing::debug!(%error, "the placement planner could not run");
         }
-        let pause = node.lull_of_scan(if node.state().moves.is_empty() { RUN_EVERY } else { BUSY_RUN_EVERY });
-        drop(node);
-        pause.await;
+        placement
+            .ctx
+            .lull_of_scan(if placement.ctx.state().moves.is_empty() { RUN_EVERY } else { BUSY_RUN_EVERY })
+            .await;
     }
 }
 
 impl Controller {
-    async fn step(&mut self, node: &Services, options: &PlacementOptions) -> Result<(), ErrorBody> {
-        let (state, reports) = node.survey(node.summary()).await?;
-        let now = node.now();
+    async fn step(&mut self, placement: &Placement, options: &PlacementOptions) -> Result<(), ErrorBody> {
+        let (state, reports) = placement.health.survey(placement.health.summary()).await?;
+        let now = placement.ctx.now();
         let elapsed = self.last_run.replace(now).map_or(Duration::ZERO, |last| now.since(last).min(STEP_MAX));
         let mut survey = Survey::new(&state, &reports);
         self.history.observe(&mut survey, elapsed);
@@ -95,14 +92,17 @@ impl Controller {
             actions.clear();
             status.waiting = vec![format!("automatic placement needs cluster version {PLACEMENT_VERSION}")];
         }
-        self.advisor.keys_per_core_per_s = node.scaling().keys_per_core_per_s;
-        status.capacity = self.advisor.advise(&survey, &options.capacity, elapsed, node.cluster_time_us());
-        node.note_summary(ClusterSummary { healthy: survey.assess().is_healthy(), planner: status });
+        self.advisor.keys_per_core_per_s = placement.scaling().keys_per_core_per_s;
+        status.capacity = self.advisor.advise(&survey, &options.capacity, elapsed, placement.clock.cluster_time_us());
+        placement.health.note_summary(ClusterSummary { healthy: survey.assess().is_healthy(), planner: status });
         if !actions.is_empty() {
-            node.propose_to_root(RootCommand::Plan(Actions { actions: actions.clone() }), NODE_CALL_LIMIT).await?;
+            placement
+                .metadata
+                .propose_to_root(RootCommand::Plan(Actions { actions: actions.clone() }), NODE_CALL_LIMIT)
+                .await?;
             actions.iter().for_each(log);
             // The next run must see these moves.
-            node.catch_up_as_leader().await?;
+            placement.metadata.catch_up_as_leader().await?;
         }
         Ok(())
     }

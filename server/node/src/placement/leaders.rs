@@ -4,7 +4,7 @@
 //! their leaders hand them over. So nothing is given to a node that cannot take it, and nodes need not agree on who is well.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -16,7 +16,8 @@ use stoa_protocol::{MapVersion, NodeId, PartitionId};
 use stoa_raft::Replica;
 use stoa_raft::root::RootState;
 
-use crate::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT, Services};
+use super::Placement;
+use crate::context::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT};
 
 /// Between two looks at the device and the leaders.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
@@ -70,10 +71,10 @@ struct Looks {
 
 impl Looks {
     /// What to ask of whom.
-    fn claims(&mut self, node: &Services) -> BTreeMap<NodeId, Vec<PartitionId>> {
-        let (state, now) = (node.state(), node.now());
+    fn claims(&mut self, placement: &Placement) -> BTreeMap<NodeId, Vec<PartitionId>> {
+        let (state, now) = (placement.ctx.state(), placement.ctx.now());
         if self.at_home.0 != state.map.version {
-            let here = homes(&state).into_iter().filter(|(_, home)| *home == node.info.id);
+            let here = homes(&state).into_iter().filter(|(_, home)| *home == placement.ctx.info.id);
             self.at_home = (state.map.version, here.map(|(partition, _)| partition).collect());
         }
         let (before, mut claims) = (std::mem::take(&mut self.followed), BTreeMap::<_, Vec<_>>::new());
@@ -81,12 +82,14 @@ impl Looks {
             state.move_of(**partition).is_none() && state.repartition_from(**partition).is_none()
         };
         for &partition in self.at_home.1.iter().filter(is_settled) {
-            let serves = node.hosted(partition).filter(|of| of.replica.is_caught_up() && !of.replica.is_out());
-            let Some(leader) = serves.and_then(|of| of.replica.leader()).filter(|at| *at != node.info.id) else {
+            let serves =
+                placement.table.hosted(partition).filter(|of| of.replica.is_caught_up() && !of.replica.is_out());
+            let Some(leader) = serves.and_then(|of| of.replica.leader()).filter(|at| *at != placement.ctx.info.id)
+            else {
                 continue;
             };
             let since = before.get(&partition).filter(|(was, _)| *was == leader).map_or(now, |(_, since)| *since);
-            if node.options.lead_after.is_some_and(|steady| now.since(since) >= steady)
+            if placement.ctx.options.lead_after.is_some_and(|steady| now.since(since) >= steady)
                 && claims.entry(leader).or_default().len() < CLAIMS_MAX
             {
                 claims.entry(leader).or_default().push(partition);
@@ -99,43 +102,41 @@ impl Looks {
 }
 
 /// Asks for what is at home here, or hands over all while the device is in trouble.
-pub(crate) async fn place(node: Weak<Services>) {
+pub(crate) async fn place(placement: Arc<Placement>) {
     let (mut looks, mut attempts) = (Looks::default(), 0);
     loop {
-        let Some(strong) = node.upgrade() else { return };
-        if let Some(trouble) = strong.disk_fault() {
+        if let Some(trouble) = placement.table.disk_fault() {
             if attempts == 0 {
                 tracing::warn!("{trouble}: moving all leaders off this node");
             }
             looks.followed.clear();
-            strong.hand_over_once(attempts, &mut BTreeSet::new()).await;
+            placement.hand_over_once(attempts, &mut BTreeSet::new()).await;
             attempts += 1;
-            drop(strong);
             stoa_env::sleep(HAND_OVER_PAUSE).await;
             continue;
         }
         attempts = 0;
-        for (leader, partitions) in looks.claims(&strong) {
-            let is_leaving = strong.is_leaving.lock().await;
+        for (leader, partitions) in looks.claims(&placement) {
+            let is_leaving = placement.is_leaving.lock().await;
             if *is_leaving {
                 return;
             }
             let body = encode_request(&Caller::default(), &ClaimRequest { partitions });
-            if let Err(error) = strong.env.peers.call(leader, HELD_CALLS, Kind::Claim, &body, NODE_CALL_LIMIT).await {
+            if let Err(error) =
+                placement.ctx.env.peers.call(leader, HELD_CALLS, Kind::Claim, &body, NODE_CALL_LIMIT).await
+            {
                 tracing::debug!(leader = leader.0, %error, "leadership transfer request failed");
             }
         }
-        let pause = strong.lull(LOOK_PAUSE);
-        drop(strong);
-        pause.await;
+        placement.ctx.lull(LOOK_PAUSE).await;
     }
 }
 
-impl Services {
+impl Placement {
     /// Hands partitions to the node that asks for them, as far as this one leads them.
     pub(crate) async fn grant_claim(&self, to: NodeId, request: &ClaimRequest) {
         let grant = async |partition: PartitionId| {
-            let replica = &self.hosted(partition)?.replica;
+            let replica = &self.table.hosted(partition)?.replica;
             let (voter, _) = replica.voters().into_iter().find(|(_, node)| *node == to)?;
             Some(replica.hand_over(voter).await)
         };
@@ -145,7 +146,7 @@ impl Services {
     /// Hands over what this node leads before it ends, within the limit, so that nobody has to wait for an election. It gives up when
     /// nobody takes anything twice in a row.
     pub(crate) async fn hand_over_all(&self, limit: Duration) {
-        self.note_stopping();
+        self.health.note_stopping();
         let attempts = async {
             *self.is_leaving.lock().await = true;
             let (mut begun, mut in_vain) = (BTreeSet::new(), 0);
@@ -160,21 +161,8 @@ impl Services {
     }
 
     fn led(&self) -> Vec<Arc<Replica>> {
-        let hosted = self.all_hosted().into_iter().map(|hosted| hosted.replica.clone());
-        hosted.chain(self.root_replica()).filter(|replica| replica.leads()).collect()
-    }
-
-    /// Returns whether a transfer to another voter has started.
-    pub(crate) async fn hand_over_one(&self, replica: &Replica, attempt: usize) -> bool {
-        let others = replica.successors(self.info.id);
-        for turn in attempt..attempt + others.len() {
-            let to = others[turn % others.len()];
-            if replica.hand_over(to).await {
-                tracing::info!(partition = replica.partition().0, to = to.0, "leadership transfer started");
-                return true;
-            }
-        }
-        false
+        let hosted = self.table.all_hosted().into_iter().map(|hosted| hosted.replica.clone());
+        hosted.chain(self.table.root_replica()).filter(|replica| replica.leads()).collect()
     }
 
     /// Each attempt begins with another voter: one of them may be in no state to lead. A group that was `begun` in its term is left alone: a second
@@ -182,7 +170,7 @@ impl Services {
     async fn hand_over_once(&self, attempt: usize, begun: &mut BTreeSet<(PartitionId, u64)>) {
         let to_any = async |replica: Arc<Replica>| {
             let term = replica.standing().term;
-            self.hand_over_one(&replica, attempt).await.then_some((replica.partition(), term))
+            self.table.hand_over_one(&replica, attempt).await.then_some((replica.partition(), term))
         };
         let mut led = self.led();
         led.retain(|replica| !begun.contains(&(replica.partition(), replica.standing().term)));

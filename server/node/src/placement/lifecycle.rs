@@ -1,5 +1,6 @@
 //! Drain, remove and pause requests: the checks that need live reports. The metadata group checks the rest.
 
+use serde_json::json;
 use stoa_catalog::Who;
 use stoa_cluster::command::Join;
 use stoa_cluster::health::Survey;
@@ -9,36 +10,32 @@ use stoa_protocol::versions::PLACEMENT_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 use stoa_raft::root::{RootCommand, RootState};
 
+use crate::context::NODE_CALL_LIMIT;
 use crate::metadata::propose::Attempt;
-use crate::{NODE_CALL_LIMIT, Services};
+use crate::placement::Placement;
 
-impl Services {
+impl Placement {
     pub(crate) async fn lifecycle(
         &self,
         (who, request): (Who, LifecycleRequest),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        self.catch_up_as_leader().await?;
-        let number = self.audit(&who, "placement", serde_json::json!({"asked": format!("{request:?}")})).await?;
+        self.metadata.catch_up_as_leader().await?;
+        let number = self.access.audit(&who, "placement", serde_json::json!({"asked": format!("{request:?}")})).await?;
         let done = async {
             match request {
                 LifecycleRequest::Drain(node) => {
-                    let (state, reports) = self.survey(None).await?;
+                    let (state, reports) = self.health.survey(None).await?;
                     check_drain(&Survey::new(&state, &reports), node)?;
                 }
                 LifecycleRequest::Remove(node) => Box::pin(self.prepare_removal(&who, node)).await?,
                 LifecycleRequest::Undrain(_) | LifecycleRequest::Pause | LifecycleRequest::Resume => {}
             }
-            self.change_catalog(RootCommand::Lifecycle(request), attempt).await
+            self.metadata.change_catalog(RootCommand::Lifecycle(request), attempt).await
         };
         let done = done.await;
-        self.audit_outcome(&who, number, &done).await;
+        self.access.audit_outcome(&who, number, &done).await;
         done
-    }
-
-    /// Brings this node's copy of the metadata up to date; fails unless it leads the metadata group.
-    pub(crate) async fn catch_up_as_leader(&self) -> Result<(), ErrorBody> {
-        self.wait_version(self.newest_version(NODE_CALL_LIMIT).await?.version, NODE_CALL_LIMIT).await
     }
 
     async fn prepare_removal(&self, who: &Who, node: NodeId) -> Result<(), ErrorBody> {
@@ -46,10 +43,10 @@ impl Services {
         let status = |state: &RootState| {
             state.map.node(node).map(|info| (info.incarnation, state.placement().draining.contains(&node)))
         };
-        let before = status(&self.state());
+        let before = status(&self.ctx.state());
         self.copy_audit_log(who, node).await?;
         // The copy can outlast the request, and the caller may since have undrained the node.
-        if status(&self.state()).is_some_and(|after| Some(after) != before) {
+        if status(&self.ctx.state()).is_some_and(|after| Some(after) != before) {
             let message = format!("node {node} changed while its audit log was being copied; repeat the request");
             return Err(ErrorBody::new(ErrorCode::Conflict, message));
         }
@@ -60,18 +57,33 @@ impl Services {
     /// dead nodes without replicas are in the way, they are recorded as supporting it.
     async fn unblock_upgrade(&self, node: NodeId) -> Result<(), ErrorBody> {
         let is_old = |state: &RootState, node| state.spoken_by(node).is_some_and(|(_, high)| high < PLACEMENT_VERSION);
-        if !is_old(&self.state(), node) {
+        if !is_old(&self.ctx.state(), node) {
             return Ok(());
         }
-        let (state, reports) = self.survey(None).await?;
+        let (state, reports) = self.health.survey(None).await?;
         let old: Vec<_> = state.map.nodes.iter().filter(|node| is_old(&state, node.id)).cloned().collect();
         if old.iter().all(|node| reports.get(&node.id).is_some_and(Result::is_err) && state.replica_count(node.id) == 0)
         {
             for node in old {
                 let join = Join { node, version_min: state.cluster_version, version_max: PLACEMENT_VERSION };
-                self.propose_to_root(RootCommand::Join(join), NODE_CALL_LIMIT).await?;
+                self.metadata.propose_to_root(RootCommand::Join(join), NODE_CALL_LIMIT).await?;
             }
         }
-        self.catch_up_as_leader().await
+        self.metadata.catch_up_as_leader().await
+    }
+
+    /// Copies the log of a node that can be removed. A node that is down is skipped, because it may never return.
+    pub(crate) async fn copy_audit_log(&self, who: &Who, node: NodeId) -> Result<(), ErrorBody> {
+        let state = self.ctx.state();
+        let is_removable = state.cluster_version >= PLACEMENT_VERSION && state.replica_count(node) == 0;
+        let Some(incarnation) = state.map.node(node).filter(|_| is_removable).map(|info| info.incarnation) else {
+            return Ok(());
+        };
+        let (_, reports) = self.health.survey(None).await?;
+        if !reports.get(&node).is_some_and(Result::is_ok) {
+            tracing::warn!(node = node.0, "removing a node that is down; its audit log is only on its own disk");
+            return self.access.audit(who, "audit log not copied", json!({"from": node.0})).await.map(drop);
+        }
+        self.access.copy_log_of(who, node, incarnation).await
     }
 }

@@ -1,10 +1,86 @@
 //! Automatic placement, node lifecycle, replica moves, leader balancing, splits and merges.
 
 pub(crate) mod controller;
-mod empty_disk;
+pub(crate) mod empty_disk;
 pub(crate) mod leaders;
-mod lifecycle;
+pub(crate) mod lifecycle;
 pub(crate) mod moves;
 pub(crate) mod rebuild;
 pub(crate) mod repartition;
 pub(crate) mod scaling;
+
+use std::sync::{Arc, Mutex};
+
+use self::leaders::place;
+use self::moves::drive_moves;
+use self::rebuild::rebuild;
+use self::repartition::drive;
+use self::repartition::fit::fit;
+use self::scaling::Scaling;
+use crate::auth::Access;
+use crate::changes::ChangeStreams;
+use crate::context::NodeContext;
+use crate::erasure::Eraser;
+use crate::health::Health;
+use crate::metadata::Metadata;
+use crate::replicas::Replicas;
+use crate::replicas::table::ReplicaTable;
+use crate::time::ClusterTime;
+use crate::write::memory::MemoryAdmission;
+
+/// Moves replicas and leaders between nodes, and splits and merges partitions.
+pub(crate) struct Placement {
+    ctx: Arc<NodeContext>,
+    access: Arc<Access>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    replicas: Arc<Replicas>,
+    metadata: Arc<Metadata>,
+    memory: Arc<MemoryAdmission>,
+    streams: Arc<ChangeStreams>,
+    erasure: Arc<Eraser>,
+    health: Arc<Health>,
+    /// Whether the node is stopping, and must not take over leadership. Held while it asks for a transfer.
+    is_leaving: tokio::sync::Mutex<bool>,
+    scaling: Mutex<Scaling>,
+}
+
+impl Placement {
+    pub(crate) fn new(
+        access: &Arc<Access>,
+        replicas: &Arc<Replicas>,
+        metadata: &Arc<Metadata>,
+        memory: &Arc<MemoryAdmission>,
+        streams: &Arc<ChangeStreams>,
+        erasure: &Arc<Eraser>,
+        health: &Arc<Health>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: replicas.ctx.clone(),
+            access: access.clone(),
+            table: replicas.table.clone(),
+            clock: replicas.clock.clone(),
+            replicas: replicas.clone(),
+            metadata: metadata.clone(),
+            memory: memory.clone(),
+            streams: streams.clone(),
+            erasure: erasure.clone(),
+            health: health.clone(),
+            is_leaving: tokio::sync::Mutex::default(),
+            scaling: Mutex::default(),
+        })
+    }
+
+    /// Starts the background loops.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.ctx.spawn_vital("place leaders", place(self.clone()));
+        self.ctx.spawn_vital("drive moves", drive_moves(self.clone()));
+        self.ctx.spawn_vital("split and merge", drive(self.clone()));
+        if let Some(settings) = self.ctx.options.repartition.fit {
+            self.ctx.spawn_vital("fit partitions", fit(self.clone(), settings));
+        }
+        if let Some(after) = self.ctx.options.rebuild_after {
+            self.ctx.spawn_vital("build replicas anew", rebuild(self.clone(), after));
+        }
+    }
+}

@@ -5,7 +5,7 @@
 //! whole node, and stays the operator's.
 
 use std::collections::BTreeMap;
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_env::BootTime;
@@ -14,7 +14,7 @@ use stoa_protocol::message::{Caller, Kind, PlacementRequest, ReplaceReplica, enc
 use stoa_protocol::{PartitionId, ReplicaId};
 use stoa_raft::root::{RootCommand, RootState};
 
-use crate::Services;
+use super::Placement;
 
 /// Between two looks, each of which has one partition asked at the most.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
@@ -25,15 +25,13 @@ const AGAIN_AFTER: Duration = Duration::from_secs(1_800);
 type Lost = (PartitionId, ReplicaId);
 
 /// Has replicas built anew that have been out for so long, and will be.
-pub(crate) async fn rebuild(node: Weak<Services>, after: Duration) {
+pub(crate) async fn rebuild(placement: Arc<Placement>, after: Duration) {
     let mut since: BTreeMap<Lost, BootTime> = BTreeMap::new();
     let mut begun: BTreeMap<PartitionId, BootTime> = BTreeMap::new();
     loop {
-        let Some(pause) = node.upgrade().map(|node| node.lull_of_scan(LOOK_PAUSE)) else { return };
-        pause.await;
-        let Some(strong) = node.upgrade() else { return };
-        let (state, now) = (strong.state(), strong.now());
-        let lost = strong.lost_replicas(&state);
+        placement.ctx.lull_of_scan(LOOK_PAUSE).await;
+        let (state, now) = (placement.ctx.state(), placement.ctx.now());
+        let lost = placement.lost_replicas(&state);
         since.retain(|which, _| lost.iter().any(|(_, lost)| lost == which));
         begun.retain(|_, at| now.since(*at) < AGAIN_AFTER);
         let mut due = lost.into_iter().filter(|(_, which)| {
@@ -43,19 +41,20 @@ pub(crate) async fn rebuild(node: Weak<Services>, after: Duration) {
         // The others wait for their next turn, whatever comes of this one.
         due.for_each(drop);
         since.insert(which, now);
-        if strong.replace_here(&state, partition, which.1).await {
+        if placement.replace_here(&state, partition, which.1).await {
             begun.insert(which.0, now);
         }
     }
 }
 
-impl Services {
+impl Placement {
     /// Replicas that are placed here, and that no further attempt and no waiting will have serve.
     fn lost_replicas<'a>(&self, state: &'a RootState) -> Vec<(&'a PartitionInfo, Lost)> {
-        let is_ours = state.map.node(self.info.id).is_some_and(|known| known.incarnation == self.info.incarnation);
+        let is_ours =
+            state.map.node(self.ctx.info.id).is_some_and(|known| known.incarnation == self.ctx.info.incarnation);
         let partitions = state.map.sets.iter().flat_map(|set| &set.partitions).filter(|_| is_ours);
         let here = partitions.filter_map(|partition| {
-            let replica = partition.replicas.iter().find(|replica| replica.node == self.info.id)?;
+            let replica = partition.replicas.iter().find(|replica| replica.node == self.ctx.info.id)?;
             let stays = state.move_of(partition.id).is_none();
             (stays && self.is_lost(partition.id, replica.id)).then_some((partition, (partition.id, replica.id)))
         });
@@ -63,22 +62,22 @@ impl Services {
     }
 
     fn is_lost(&self, partition: PartitionId, replica: ReplicaId) -> bool {
-        match self.hosted(partition) {
+        match self.table.hosted(partition) {
             Some(hosted) => hosted.replica.id() == replica && hosted.replica.trouble().is_some(),
-            None => self.failure(partition).is_some_and(|failure| failure.is_for_good(replica)),
+            None => self.table.failure(partition).is_some_and(|failure| failure.is_for_good(replica)),
         }
     }
 
     /// Has a replica here replaced by a new one in its place, if its group can do without it; whether that has begun.
     async fn replace_here(&self, state: &RootState, partition: &PartitionInfo, replica: ReplicaId) -> bool {
         let id = partition.id;
-        if !self.ask_to_spare(state, partition, replica).await {
+        if !self.replicas.ask_to_spare(state, partition, replica).await {
             tracing::debug!(partition = id.0, replica = replica.0, "a failed replica cannot be safely discarded yet");
             return false;
         }
-        let asked = ReplaceReplica { partition: id, replica, to: self.info.id };
+        let asked = ReplaceReplica { partition: id, replica, to: self.ctx.info.id };
         let body = encode_request(&Caller::default(), &PlacementRequest::Replica(asked));
-        match self.ask_root(Kind::Placement, &body, &RootCommand::ReplaceReplica(asked)).await {
+        match self.metadata.ask_root(Kind::Placement, &body, &RootCommand::ReplaceReplica(asked)).await {
             Ok(()) => {
                 tracing::warn!(partition = id.0, replica = replica.0, "rebuilding a failed replica");
                 true

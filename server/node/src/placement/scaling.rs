@@ -1,7 +1,7 @@
 //! Settings that follow the size of the node.
 
-use crate::Services;
-use crate::health::lock;
+use crate::context::tasks::lock;
+use crate::placement::Placement;
 
 /// Which fixed settings give way to ones that follow the size of the node. By default, none do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -15,7 +15,7 @@ pub struct Scaling {
     pub default_minimum: bool,
 }
 
-impl Services {
+impl Placement {
     /// Call it right after the start.
     pub(crate) fn set_scaling(&self, scaling: Scaling) {
         *lock(&self.scaling) = scaling;

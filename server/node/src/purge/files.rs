@@ -1,7 +1,7 @@
 //! A node's part of a purge. It stores no progress: after a restart, the same checks find out what is left.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -13,9 +13,10 @@ use stoa_raft::root::{RootMachine, RootState};
 use stoa_raft::{Life, Replica};
 
 use super::{ASK_LIMIT, between, pause_after};
-use crate::health::lock;
+use crate::context::tasks::lock;
+use crate::erasure::Eraser;
+use crate::replicas::hosted::HostedReplica;
 use crate::replicas::upkeep::FirstCatchUp;
-use crate::{HostedReplica, Services};
 
 /// Snapshots that a purge writes at a time. Each takes up to half a core.
 const SNAPSHOTS_MAX: usize = 4;
@@ -57,15 +58,14 @@ struct Pass {
     pinged: BTreeSet<NodeId>,
 }
 
-pub(crate) async fn run(node: Weak<Services>) {
-    let Some(mut states) = node.upgrade().map(|node| node.subscribe()) else { return };
-    let (mut first, mut purge) = (FirstCatchUp::of(&node), Purge::default());
+pub(crate) async fn run(erasure: Arc<Eraser>) {
+    let mut states = erasure.ctx.subscribe();
+    let (mut first, mut purge) = (FirstCatchUp::of(&erasure.table), Purge::default());
     loop {
-        let Some(node) = node.upgrade() else { return };
-        let (state, now) = (states.borrow_and_update().clone(), node.now());
+        let (state, now) = (states.borrow_and_update().clone(), erasure.ctx.now());
         let running = state.purges().running;
         // No purge waits for a removed node, so it may have missed one.
-        let is_removed = !state.erasures.is_empty() && state.placement().was_removed(&node.info);
+        let is_removed = !state.erasures.is_empty() && state.placement().was_removed(&erasure.ctx.info);
         let is_idle = running.is_none() && !is_removed;
         let round = running.unwrap_or_default();
         if round != purge.round {
@@ -73,14 +73,14 @@ pub(crate) async fn run(node: Weak<Services>) {
         }
         let step = match is_idle {
             true => Ok(()),
-            false if is_removed => node.purge_shared_files(&state, &mut purge).await,
-            false if !first.is_over(&node) => Err("the node is catching up".to_owned()),
-            false => Box::pin(node.purge_files(&state, &mut purge)).await,
+            false if is_removed => erasure.purge_shared_files(&state, &mut purge).await,
+            false if !first.is_over(&erasure.table) => Err("the node is catching up".to_owned()),
+            false => Box::pin(erasure.purge_files(&state, &mut purge)).await,
         };
-        *lock(&node.purging.progress) = (state.map.version, step.err());
-        *lock(&node.purging.consumers) = std::mem::take(&mut purge.pass).consumers;
-        let pause = pause_after(node.now().since(purge.advanced)).max(node.long_pause());
-        drop((node, state));
+        *lock(&erasure.purging.progress) = (state.map.version, step.err());
+        *lock(&erasure.streams.blocking_purge) = std::mem::take(&mut purge.pass).consumers;
+        let pause = pause_after(erasure.ctx.now().since(purge.advanced)).max(erasure.table.long_pause());
+        drop(state);
         tokio::select! {
             biased;
             _ = states.changed() => {}
@@ -89,13 +89,13 @@ pub(crate) async fn run(node: Weak<Services>) {
     }
 }
 
-impl Services {
+impl Eraser {
     async fn purge_files(&self, state: &RootState, purge: &mut Purge) -> Step {
         let mut unmarked = self.mark_led_partitions(state, purge.round.id).await;
-        let (consumers, mut waiting) = (self.consumer_positions(state), Vec::new());
+        let (consumers, mut waiting) = (self.streams.consumer_positions(state), Vec::new());
         for partition in state.map.sets.iter().flat_map(|set| &set.partitions) {
-            let Some(placed) = state.replica_on(partition, self.info.id) else { continue };
-            let step = match self.hosted(partition.id).filter(|hosted| hosted.replica.id() == placed) {
+            let Some(placed) = state.replica_on(partition, self.ctx.info.id) else { continue };
+            let step = match self.table.hosted(partition.id).filter(|hosted| hosted.replica.id() == placed) {
                 None => Err("its replica is not running".to_owned()),
                 Some(_) if purge.purged.contains(&(partition.id, placed)) => Ok(()),
                 Some(hosted) => match mark_of(&hosted, purge.round.id) {
@@ -122,7 +122,7 @@ impl Services {
 
     /// Returns why marks could not be logged.
     async fn mark_led_partitions(&self, state: &RootState, round: MapVersion) -> BTreeMap<PartitionId, String> {
-        let unmarked = self.hosted_where(|hosted| {
+        let unmarked = self.table.hosted_where(|hosted| {
             // A later mark shows that this node's metadata is behind.
             hosted.replica.leads() && is_in_use(hosted) && hosted.view.reader().purge_mark().round < round
         });
@@ -136,7 +136,8 @@ impl Services {
 
     /// The metadata log holds the profiles of dropped training sets. Its snapshots reuse no files, so it needs no mark.
     async fn purge_metadata(&self, state: &RootState, purge: &mut Purge) -> Step {
-        let Some(root) = self.root_replica().filter(|root| !purge.purged.contains(&(ROOT_PARTITION, root.id()))) else {
+        let Some(root) = self.table.root_replica().filter(|root| !purge.purged.contains(&(ROOT_PARTITION, root.id())))
+        else {
             return Ok(());
         };
         let version = root.ask_machine(|machine: &RootMachine| machine.state().map.version).await;
@@ -155,7 +156,7 @@ impl Services {
         consumers: &[(u64, LogIndex)],
         purge: &mut Purge,
     ) -> Step {
-        let (key, now) = ((replica.partition(), replica.id()), self.now());
+        let (key, now) = ((replica.partition(), replica.id()), self.ctx.now());
         let (mark, marked) = *purge.marks.entry(key).or_insert((mark, now));
         if let Some(trouble) = replica.trouble() {
             return Err(format!("its replica has halted: {trouble}"));
@@ -194,7 +195,7 @@ impl Services {
             return Err("compacting its log".to_owned());
         }
         replica.discard_snapshots_before(mark).await;
-        if self.env.has_snapshot_before(key.0, mark).await.map_err(|error| error.to_string())? {
+        if self.ctx.env.has_snapshot_before(key.0, mark).await.map_err(|error| error.to_string())? {
             return Err("an earlier snapshot is being sent, or has not been deleted yet".to_owned());
         }
         purge.purged.insert(key);
@@ -204,20 +205,20 @@ impl Services {
 
     /// Whether there is time to wait for followers and consumers. The monotonic clock bounds it on both sides.
     fn can_wait(&self, state: &RootState, Purge { round, began, .. }: &Purge, marked: BootTime) -> bool {
-        let (now, reserve) = (self.now(), self.purging.period() / 8);
+        let (now, reserve) = (self.ctx.now(), self.purging.period() / 8);
         let has_time = now.since(*began) + reserve < between(round.started_us, round.deadline_us);
         (has_time && !self.is_purge_urgent(state)) || now.since(marked) < reserve.min(GRACE_MAX)
     }
 
     async fn await_followers(&self, replica: &Replica, mark: LogIndex, purge: &mut Purge) -> Step {
         for node in replica.nodes_lacking(mark) {
-            let heard = purge.heard.entry(node).or_insert(self.now());
-            if let Some(addr) = self.env.peers.addr(node).filter(|_| purge.pass.pinged.insert(node))
-                && self.env.peers.is_at(Some(node), addr, ASK_LIMIT / 4).await
+            let heard = purge.heard.entry(node).or_insert(self.ctx.now());
+            if let Some(addr) = self.ctx.env.peers.addr(node).filter(|_| purge.pass.pinged.insert(node))
+                && self.ctx.env.peers.is_at(Some(node), addr, ASK_LIMIT / 4).await
             {
-                *heard = self.now();
+                *heard = self.ctx.now();
             }
-            if self.now().since(*heard) < SILENCE_MAX {
+            if self.ctx.now().since(*heard) < SILENCE_MAX {
                 return Err(format!("its replica on node {node} still needs the log"));
             }
         }
@@ -227,19 +228,19 @@ impl Services {
     /// The last step, once the replicas that belong here are purged.
     async fn purge_shared_files(&self, state: &RootState, purge: &mut Purge) -> Step {
         let failed = |error: std::io::Error| format!("cannot list the snapshots: {error}");
-        let is_placed = |id| state.map.partition(id).is_some_and(|of| state.replica_on(of, self.info.id).is_some());
-        let mut left = BTreeSet::from_iter(self.env.wal.groups_with_entries().into_iter().map(PartitionId));
-        left.extend(self.all_hosted().iter().map(|hosted| hosted.replica.partition()));
-        let listed = self.env.groups_with_files().await.map_err(failed)?;
+        let is_placed = |id| state.map.partition(id).is_some_and(|of| state.replica_on(of, self.ctx.info.id).is_some());
+        let mut left = BTreeSet::from_iter(self.ctx.env.wal.groups_with_entries().into_iter().map(PartitionId));
+        left.extend(self.table.all_hosted().iter().map(|hosted| hosted.replica.partition()));
+        let listed = self.ctx.env.groups_with_files().await.map_err(failed)?;
         for partition in Vec::from_iter(listed.difference(&left).copied()) {
             if is_placed(partition) || partition == ROOT_PARTITION {
                 continue;
             }
-            if self.env.has_snapshot_before(partition, LogIndex(u64::MAX)).await.map_err(failed)? {
+            if self.ctx.env.has_snapshot_before(partition, LogIndex(u64::MAX)).await.map_err(failed)? {
                 left.insert(partition);
-                if let Ok(Some(Life::Gone(_) | Life::Begins(_))) = self.env.life_of(partition).await {
+                if let Ok(Some(Life::Gone(_) | Life::Begins(_))) = self.ctx.env.life_of(partition).await {
                     // A crash has interrupted its deletion. This makes the hosting task repeat it.
-                    lock(&self.recovered).entry(partition.0).or_default();
+                    lock(&self.table.recovered).entry(partition.0).or_default();
                 }
             }
         }
@@ -250,13 +251,13 @@ impl Services {
     }
 
     async fn rewrite_log(&self, purge: &mut Purge) -> Step {
-        let stats = self.env.wal.stats();
+        let stats = self.ctx.env.wal.stats();
         let wanted = Some((purge.purged.len(), stats.groups_forgotten));
         if purge.rewritten != wanted && !stats.full {
-            self.env.wal.rewrite().await.map_err(|error| error.to_string())?;
+            self.ctx.env.wal.rewrite().await.map_err(|error| error.to_string())?;
             purge.rewritten = wanted;
         }
-        let reason = match self.env.wal.stats() {
+        let reason = match self.ctx.env.wal.stats() {
             stats if purge.rewritten == wanted && !stats.is_rewriting => return Ok(()),
             stats if stats.is_rewrite_blocked => "the write-ahead log is damaged; replace the node",
             stats if stats.full => "the disk is full",

@@ -6,9 +6,11 @@ use stoa_protocol::{FeatureGroup, MapVersion};
 use stoa_raft::root::RootState;
 use stoa_store::Command;
 
-use crate::{HostedReplica, NODE_CALL_LIMIT, Services};
+use crate::context::NODE_CALL_LIMIT;
+use crate::erasure::Eraser;
+use crate::replicas::hosted::HostedReplica;
 
-impl Services {
+impl Eraser {
     /// The error says what it waits for.
     pub(super) async fn mark_purge(
         &self,
@@ -16,7 +18,7 @@ impl Services {
         hosted: &HostedReplica,
         round: MapVersion,
     ) -> Result<(), String> {
-        let (end, purges) = (self.now().plus(NODE_CALL_LIMIT), state.purges());
+        let (end, purges) = (self.ctx.now().plus(NODE_CALL_LIMIT), state.purges());
         let lists = state.erasures.lists().filter(|list| !purges.has_purged(list.id().salt, list.revision()));
         let scopes = Vec::from_iter(lists.map(|list| &list.id().scope));
         let is_covered = |group: &&FeatureGroup| scopes.iter().any(|scope| scope.positions(&group.entity).is_some());
@@ -31,9 +33,9 @@ impl Services {
         };
         // The first check keeps a long wait from filling the log.
         check_dropped()?;
-        self.await_filtered_writes(hosted, end).await.map_err(|error| error.message)?;
+        self.writes.await_filtered_writes(hosted, end).await.map_err(|error| error.message)?;
         // It has no timestamp, so that a purge under wrong clocks does not move the partition's time.
-        self.commit(hosted, Command::Noop, end).await.map_err(|error| error.message)?;
+        self.table.commit(hosted, Command::Noop, end).await.map_err(|error| error.message)?;
         check_dropped()?;
 
         // The log can hold a rejected write to a feature group that the partition does not know.
@@ -44,6 +46,6 @@ impl Services {
         let definitions = hosted.view.definitions();
         let groups = BTreeSet::from_iter(definitions.iter().chain(placed).filter(is_covered).map(|group| group.id));
         let command = Command::Purge { round, groups: Vec::from_iter(groups) };
-        self.commit(hosted, command, end).await.map_err(|error| error.message)
+        self.table.commit(hosted, command, end).await.map_err(|error| error.message)
     }
 }

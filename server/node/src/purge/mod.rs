@@ -5,10 +5,9 @@
 //! - `files.rs`: each node removes what it stores from before the marks.
 
 pub(crate) mod files;
-mod marks;
+pub(crate) mod marks;
 pub(crate) mod schedule;
 
-use std::collections::BTreeSet;
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
@@ -22,9 +21,11 @@ use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, MapVersion, NodeId, Wire};
 use stoa_raft::root::{RootCommand, RootState};
 
-use crate::health::lock;
+use crate::context::LOOP_PAUSE;
+use crate::context::tasks::lock;
+use crate::erasure::Eraser;
 use crate::metadata::propose::Attempt;
-use crate::{HostedReplica, LOOP_PAUSE, Services};
+use crate::replicas::hosted::HostedReplica;
 
 /// The default time from an erasure to the deadline of its purge.
 pub const PURGE_PERIOD: Duration = Duration::from_secs(86_400);
@@ -38,15 +39,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct Purging {
     period: OnceLock<Duration>,
     progress: Mutex<PurgeProgress>,
-    consumers: Mutex<BTreeSet<u64>>,
 }
 
 impl Purging {
-    /// Whether the purge waits for a change stream consumer.
-    pub fn awaits(&self, consumer: u64) -> bool {
-        lock(&self.consumers).contains(&consumer)
-    }
-
     /// Whether this node has work left in the running purge.
     pub fn is_waiting(&self) -> bool {
         lock(&self.progress).1.is_some()
@@ -57,7 +52,7 @@ impl Purging {
     }
 }
 
-impl Services {
+impl Eraser {
     /// Sets the time from an erasure to the deadline of its purge. Call it once, right after the start.
     pub(crate) fn set_purge_period(&self, period: Duration) {
         self.purging.period.get_or_init(|| period);
@@ -65,7 +60,7 @@ impl Services {
 
     /// It asks the other nodes only while a purge runs. The reasons name no definitions that a caller may not see.
     pub(crate) async fn purge_status(&self) -> PurgeStatus {
-        let (state, mut status) = (self.state(), PurgeStatus::default());
+        let (state, mut status) = (self.ctx.state(), PurgeStatus::default());
         status.purges = state.purges();
         if status.purges.running.is_some() {
             status.waiting = self.unpurged_nodes(&state, state.purge_check_version()).await;
@@ -74,8 +69,8 @@ impl Services {
     }
 
     pub(crate) async fn describe_purges(&self, who: &Who, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
-        self.wait_version(self.newest_version(limit).await?.version, limit).await?;
-        let state = self.state();
+        self.ctx.wait_version(self.metadata.newest_version(limit).await?.version, limit).await?;
+        let state = self.ctx.state();
         if !state.erasures.lists().any(|list| state.catalog.sees_erasures(who, &list.id().scope)) {
             state.catalog.may_operate(who)?;
         }
@@ -83,54 +78,55 @@ impl Services {
     }
 
     pub(crate) async fn start_purge(&self, (who, salt): (Who, Salt), attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.state();
+        let state = self.ctx.state();
         match state.erasures.list(salt) {
             Ok(list) => state.catalog.may_erase(&who, &list.id().scope)?,
             Err(_) => state.catalog.may_operate(&who)?,
         }
-        self.change_catalog(RootCommand::Purge(PurgeCommand::Request), attempt).await
+        self.metadata.change_catalog(RootCommand::Purge(PurgeCommand::Request), attempt).await
     }
 
     pub(crate) fn purge_progress(&self, who: &Who) -> Result<Vec<u8>, ErrorBody> {
-        self.state().catalog.may_operate(who)?;
+        self.ctx.state().catalog.may_operate(who)?;
         Ok(lock(&self.purging.progress).to_bytes())
     }
 
     pub(crate) async fn repeat_purge(&self, (who, salt): (Who, Salt), attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
-        self.state().catalog.may_operate(&who)?;
-        self.change_catalog(RootCommand::Purge(PurgeCommand::Repeat(salt)), attempt).await
+        self.ctx.state().catalog.may_operate(&who)?;
+        self.metadata.change_catalog(RootCommand::Purge(PurgeCommand::Repeat(salt)), attempt).await
     }
 
     /// Call it after deleting erased rows. If the partition's mark may precede the deletes, it schedules another purge.
     pub(crate) async fn ensure_later_purge(&self, hosted: &HostedReplica, salt: Salt) -> Result<(), ErrorBody> {
-        let state = self.state();
+        let state = self.ctx.state();
         let is_behind = hosted.view.reader().purge_mark().round > state.map.version;
         if !is_behind && !state.purges().has_started(salt, state.erasures.list(salt)?.revision()) {
             return Ok(());
         }
         let (body, command) = (encode_request(&Caller::default(), &salt), PurgeCommand::Repeat(salt));
-        Box::pin(self.ask_root(AnyKind::Added(AddedKind::RepeatPurge), &body, &RootCommand::Purge(command))).await
+        Box::pin(self.metadata.ask_root(AnyKind::Added(AddedKind::RepeatPurge), &body, &RootCommand::Purge(command)))
+            .await
     }
 
     /// Seconds since the earliest deadline that has been missed, or 0.
     pub(crate) fn purge_overdue_s(&self) -> u64 {
-        let purges = self.state().purges();
+        let purges = self.ctx.state().purges();
         let deadline_us = purges.running.map(|round| round.deadline_us).or(purges.next_deadline_us);
-        deadline_us.map_or(0, |us| between(us, self.cluster_time_us()).as_secs())
+        deadline_us.map_or(0, |us| between(us, self.clock.cluster_time_us()).as_secs())
     }
 
     /// Whether the running purge is so close to its deadline that nothing may delay it.
     pub(crate) fn is_purge_urgent(&self, state: &RootState) -> bool {
-        let left = state.purges().running.map(|round| between(self.cluster_time_us(), round.deadline_us));
+        let left = state.purges().running.map(|round| between(self.clock.cluster_time_us(), round.deadline_us));
         left.is_some_and(|left| left <= self.purging.period() / 8)
     }
 
     /// The nodes that have not found their files purged at a metadata version or later, each with the reason.
-    async fn unpurged_nodes(&self, state: &RootState, version: MapVersion) -> Vec<(NodeId, String)> {
+    pub(crate) async fn unpurged_nodes(&self, state: &RootState, version: MapVersion) -> Vec<(NodeId, String)> {
         let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
         let kind = AnyKind::Added(AddedKind::CheckPurge);
-        let mut answers = self.ask_others_within::<PurgeProgress>(&nodes, kind, &Empty, ASK_LIMIT).await;
-        answers.insert(self.info.id, Ok(lock(&self.purging.progress).clone()));
+        let mut answers = self.ctx.ask_others_within::<PurgeProgress>(&nodes, kind, &Empty, ASK_LIMIT).await;
+        answers.insert(self.ctx.info.id, Ok(lock(&self.purging.progress).clone()));
         let waiting = answers.into_iter().filter_map(|(node, answer)| match answer {
             Ok((checked, reason)) if checked >= version => Some((node, reason?)),
             Ok(_) => Some((node, "the node has not started the purge yet".to_owned())),

@@ -1,6 +1,6 @@
 //! The metadata leader decides when a purge starts, and records when all nodes have finished it.
 
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_cluster::purges::PurgeCommand;
@@ -9,7 +9,8 @@ use stoa_protocol::purge::Purges;
 use stoa_raft::root::{RootCommand, RootState};
 
 use super::{PAUSE_MAX, between, has_work, pause_after};
-use crate::{NODE_CALL_LIMIT, Services};
+use crate::context::NODE_CALL_LIMIT;
+use crate::erasure::Eraser;
 
 /// What a node knows of the time. Durations are by its monotonic clock.
 #[derive(Debug, Clone, Copy)]
@@ -21,31 +22,30 @@ struct Times {
     waited: Duration,
 }
 
-pub(crate) async fn run(node: Weak<Services>) {
-    let Some((mut states, started)) = node.upgrade().map(|node| (node.subscribe(), node.now())) else { return };
+pub(crate) async fn run(erasure: Arc<Eraser>) {
+    let (mut states, started) = (erasure.ctx.subscribe(), erasure.ctx.now());
     let mut seen: (Option<i64>, BootTime) = (None, started);
     while states.wait_for(|state| has_work(state)).await.is_ok() {
-        let Some(node) = node.upgrade() else { return };
-        let (state, now, now_us) = (node.state(), node.now(), node.cluster_time_us());
+        let (state, now, now_us) = (erasure.ctx.state(), erasure.ctx.now(), erasure.clock.cluster_time_us());
         let purges = state.purges();
         if seen.0 != purges.next_deadline_us {
             seen = (purges.next_deadline_us, now);
         }
         let times =
-            Times { now_us, period: node.purging.period(), uptime: now.since(started), waited: now.since(seen.1) };
-        if node.leads_metadata()
-            && let Some(command) = node.next_purge_command(&state, &purges, times).await
-            && let Err(error) = node.propose_to_root(RootCommand::Purge(command), NODE_CALL_LIMIT).await
+            Times { now_us, period: erasure.purging.period(), uptime: now.since(started), waited: now.since(seen.1) };
+        if erasure.table.leads_metadata()
+            && let Some(command) = erasure.next_purge_command(&state, &purges, times).await
+            && let Err(error) = erasure.metadata.propose_to_root(RootCommand::Purge(command), NODE_CALL_LIMIT).await
         {
             tracing::debug!(%error, ?command, "cannot advance the purge");
         }
         let age = purges.running.map(|round| Duration::from_micros(now_us.abs_diff(round.started_us)));
-        drop((node, state));
+        drop(state);
         _ = stoa_env::timeout(age.map_or(PAUSE_MAX, pause_after), states.changed()).await;
     }
 }
 
-impl Services {
+impl Eraser {
     async fn next_purge_command(&self, state: &RootState, purges: &Purges, times: Times) -> Option<PurgeCommand> {
         let version = state.purge_check_version();
         if purges.running.is_some() && self.unpurged_nodes(state, version).await.is_empty() {

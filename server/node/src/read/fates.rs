@@ -7,16 +7,16 @@ use stoa_protocol::limits::READ_ROWS_MAX;
 use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_store::Fate;
 
-use crate::Services;
+use crate::read::Reads;
 
-impl Services {
+impl Reads {
     /// What became of keys, with all that was acknowledged before: a quorum confirms that this node leads.
     pub(crate) async fn fates(&self, request: &FatesRequest, limit: Duration) -> Result<FatesAnswer, ErrorBody> {
         if request.keys.len() > READ_ROWS_MAX {
             let message = format!("{} keys exceed the limit of {READ_ROWS_MAX} per request", request.keys.len());
             return Err(ErrorBody::new(ErrorCode::TooLarge, message));
         }
-        let hosted = self.hosted_leader(request.partition)?;
+        let hosted = self.table.hosted_leader(request.partition)?;
         let index = hosted.replica.barrier(limit).await?;
         hosted.replica.wait_applied(index, limit).await?;
         hosted.check_whole()?;
@@ -29,6 +29,6 @@ impl Services {
                 KeyFate::Deleted(Deletion { event_time, until_us: stamp_us.saturating_add(late_horizon_us) })
             }
         };
-        Ok(FatesAnswer { fates: request.keys.iter().map(fate).collect(), time_us: hosted.view.time_us(self.now()) })
+        Ok(FatesAnswer { fates: request.keys.iter().map(fate).collect(), time_us: hosted.view.time_us(self.ctx.now()) })
     }
 }

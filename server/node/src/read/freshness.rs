@@ -9,16 +9,11 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use stoa_env::{BootTime, Gauge, planted};
 use stoa_protocol::LogIndex;
-use stoa_protocol::read::ConfirmBy;
-use stoa_protocol::versions::HEARTBEAT_VERSION;
-
-use crate::read::rounds::{Lane, ROUND_LIMIT};
-use crate::{HostedReplica, Services};
 
 /// How often leaders are asked for replicas that are read: ages stay below half a second in health, with heartbeats of
 /// 100 ms. Each question costs two small messages per pair of nodes; the leaders' next heartbeats, which come anyway, confirm
@@ -45,7 +40,7 @@ pub(crate) struct Freshness {
     /// Indices with the time of their question, both ascending.
     awaited: Mutex<VecDeque<(LogIndex, BootTime)>>,
     /// When the leader was asked last with success.
-    asked: AtomicU64,
+    pub asked: AtomicU64,
     /// When the replica was read last, give or take [`READ_LATELY`]` / 8`.
     read: AtomicU64,
     /// Whether the last question brought nothing.
@@ -121,7 +116,7 @@ impl Freshness {
     }
 
     /// Whether the leader should be asked now, in the background.
-    fn is_due(&self, now: BootTime) -> bool {
+    pub(crate) fn is_due(&self, now: BootTime) -> bool {
         let since = |at: &AtomicU64| now.since(BootTime(at.load(Ordering::Relaxed)));
         self.read.load(Ordering::Relaxed) != NEVER
             && since(&self.read) < READ_LATELY
@@ -141,54 +136,6 @@ impl Freshness {
     }
 }
 
-/// Keeps replicas fresh that are read: asks their leaders, one message for all partitions that a node leads.
-pub(crate) async fn keep_fresh(node: Weak<Services>) {
-    loop {
-        let Some(strong) = node.upgrade() else { return };
-        strong.refresh();
-        let pulses_do = strong.options.timing.pulse() <= FRESH_EVERY
-            && strong.lulls.is_calm()
-            && strong.hosted_where(|hosted| hosted.view.expires()).is_empty();
-        let lull = strong.lull(FRESH_EVERY / 2);
-        drop(strong);
-        if pulses_do { lull.await } else { stoa_env::sleep(FRESH_EVERY / 2).await }
-    }
-}
-
-impl Services {
-    fn refresh(self: &Arc<Self>) {
-        let (now, by) = (self.env.context.clock.boot(), self.confirms_by());
-        // Pulses keep one fresh that rests, unless they fail.
-        let awaits_pulse = |hosted: &HostedReplica| {
-            let asked = BootTime(hosted.freshness.asked.load(Ordering::Relaxed));
-            now.since(asked) < FRESH_EVERY * 3 / 2 && !hosted.view.expires() && hosted.replica.rests()
-        };
-        let is_due = |hosted: &HostedReplica| {
-            hosted.freshness.is_due(now) && hosted.replica.is_caught_up() && !awaits_pulse(hosted)
-        };
-        for hosted in self.hosted_where(is_due) {
-            if let Some(lane) = Lane::of(&hosted, by) {
-                self.join_round(lane, [hosted.replica.partition()], None);
-            }
-        }
-    }
-
-    /// How leaders confirm that they lead where a heartbeat is soon enough.
-    pub(crate) fn confirms_by(&self) -> ConfirmBy {
-        confirms_by(self.options.timing.heartbeat, self.state().cluster_version)
-    }
-}
-
-/// By heartbeats, unless these are so rare that a round would end before the next one, or a node of the cluster may not know of
-/// that way. By read index otherwise, which is no weaker, and costs a message to a quorum.
-fn confirms_by(heartbeat: Duration, cluster_version: u32) -> ConfirmBy {
-    let often = heartbeat <= ROUND_LIMIT / 2;
-    match often && cluster_version >= HEARTBEAT_VERSION {
-        true => ConfirmBy::Heartbeat,
-        false => ConfirmBy::ReadIndex,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -203,14 +150,6 @@ mod tests {
 
     fn note(fresh: &Freshness, asked: u64, index: u64) {
         fresh.note(BootTime(asked), LogIndex(index));
-    }
-
-    #[test]
-    fn heartbeats_confirm_where_they_come_within_a_round_and_every_node_knows_of_it() {
-        let by = |heartbeat_ms, version| confirms_by(Duration::from_millis(heartbeat_ms), version);
-        assert_eq!(by(150, 4), ConfirmBy::Heartbeat);
-        assert_eq!(by(151, 4), ConfirmBy::ReadIndex);
-        assert_eq!(by(150, 3), ConfirmBy::ReadIndex);
     }
 
     #[test]

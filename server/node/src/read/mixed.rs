@@ -18,11 +18,12 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, KeyType,
 use stoa_raft::root::RootState;
 use stoa_store::{Newcomer, SectionSource, Shelf, Stay, read_sections};
 
-use crate::Services;
-use crate::read::reads::Bound;
-use crate::read::sampling::KeySampler;
-use crate::read::serving::{Served, Table};
-use crate::telemetry::metrics::{Answered, RowCounters};
+use super::reads::Bound;
+use super::sampling::KeySampler;
+use super::serving::{Served, Table};
+use crate::data_health::coverage::RowCounters;
+use crate::read::Reads;
+use crate::telemetry::metrics::Answered;
 
 /// Bytes of the keys of all sections of a read, which may share them: as many as it could bring if they did not.
 const KEY_BYTES_MAX: usize = FRAME_BYTES_MAX;
@@ -171,10 +172,10 @@ pub(crate) fn declined(request: &ReadRequest, form: Form) -> FramedBody {
     AnswerWriter::default().finish_as(form, &vec![failed; request.sections.len()])
 }
 
-impl Services {
+impl Reads {
     /// Runs a stay.
     pub(crate) fn with_shelves<V>(&self, reads: impl FnOnce(&mut Shelves<'_, '_>) -> V) -> V {
-        let (table, state) = (self.serving.table(), self.state());
+        let (table, state) = (self.table.serving.table(), self.ctx.state());
         let stay = Stay::new(table.len());
         reads(&mut Shelves { table: &table, state: &state, stay: &stay, groups: Vec::new() })
     }
@@ -261,7 +262,7 @@ impl Services {
         counters: &[Arc<RowCounters>],
         form: Form,
     ) -> Option<(FramedBody, Answered)> {
-        let now = self.now();
+        let now = self.ctx.now();
         let found = self.find_partitions(shelves, request, now)?;
         let mut sampler = KeySampler::new(now);
         let reaches = found.iter().map(|found| found.reaches.len()).sum();

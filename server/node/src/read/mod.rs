@@ -5,7 +5,56 @@ pub(crate) mod fates;
 pub(crate) mod freshness;
 pub(crate) mod mixed;
 pub mod reads;
+pub(crate) mod refresh;
 pub(crate) mod rounds;
 pub(crate) mod sampling;
 pub(crate) mod serving;
 pub(crate) mod unwritten;
+
+use std::sync::Arc;
+
+use self::refresh::keep_fresh;
+use self::rounds::Rounds;
+use self::unwritten::Unwritten;
+use crate::auth::Access;
+use crate::changes::ChangeStreams;
+use crate::context::NodeContext;
+use crate::federation::stopped::Stopped;
+use crate::replicas::Replicas;
+use crate::replicas::table::ReplicaTable;
+use crate::time::ClusterTime;
+
+/// Serves multi-gets at the requested consistency level, and samples of the stored rows.
+pub(crate) struct Reads {
+    pub(crate) ctx: Arc<NodeContext>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) table: Arc<ReplicaTable>,
+    pub(crate) clock: Arc<ClusterTime>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) streams: Arc<ChangeStreams>,
+    rounds: Rounds,
+    unwritten: Unwritten,
+    pub(crate) stopped_mirrors: Stopped,
+}
+
+impl Reads {
+    pub(crate) fn new(access: &Arc<Access>, replicas: &Arc<Replicas>, streams: &Arc<ChangeStreams>) -> Arc<Self> {
+        let ctx = &replicas.ctx;
+        Arc::new(Self {
+            ctx: replicas.ctx.clone(),
+            access: access.clone(),
+            table: replicas.table.clone(),
+            clock: replicas.clock.clone(),
+            replicas: replicas.clone(),
+            streams: streams.clone(),
+            rounds: Rounds::new(&ctx.env.context.bounds),
+            unwritten: Unwritten::new(ctx.options.versions.1, ctx.env.context.clock.clone()),
+            stopped_mirrors: Stopped::default(),
+        })
+    }
+
+    /// Starts the background loop.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.ctx.spawn_vital("keep fresh", keep_fresh(self.clone()));
+    }
+}

@@ -10,20 +10,26 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use stoa_env::{BootTime, planted};
+use stoa_env::trace::{Span, SpanKind};
+use stoa_env::{BootTime, PeerIdentity, planted};
 use stoa_protocol::data_health::RowCounts;
 use stoa_protocol::frame::FramedBody;
-use stoa_protocol::read::{ConfirmBy, OnStale, ReadLevel, ReadRequest, ReadSection, SectionHead, SectionResult};
+use stoa_protocol::read::{
+    ConfirmBy, OnStale, ReadBody, ReadLevel, ReadRequest, ReadSection, SectionHead, SectionResult,
+};
 use stoa_protocol::repartition::Repartition;
 use stoa_protocol::row_block::{AnswerWriter, Form};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
 use stoa_store::{PartitionReader, SectionSource, read_sections};
 
-use crate::read::rounds::Confirmed;
-use crate::read::sampling::KeySampler;
-use crate::read::serving::Table;
-use crate::telemetry::metrics::{Answered, RowCounters};
-use crate::{HostedReplica, Services};
+use super::rounds::Confirmed;
+use super::sampling::KeySampler;
+use super::serving::Table;
+use crate::auth::generations::check_complete;
+use crate::data_health::coverage::RowCounters;
+use crate::read::Reads;
+use crate::replicas::hosted::HostedReplica;
+use crate::telemetry::metrics::Answered;
 
 /// What a local read allows.
 #[derive(Clone, Copy)]
@@ -151,7 +157,7 @@ impl<'a> Answering<'a> {
     }
 }
 
-impl Services {
+impl Reads {
     /// Answers all sections, in order, within `limit`; gives the answer's bytes. What can be answered at once is; then
     /// sections that have to wait are waited for, all within three quarters of the caller's time, so that the answer still
     /// reaches it in time with everything else in it.
@@ -161,7 +167,7 @@ impl Services {
         counters: &[Arc<RowCounters>],
         limit: Duration,
     ) -> (FramedBody, Answered) {
-        let came = self.env.context.clock.boot();
+        let came = self.ctx.env.context.clock.boot();
         let end = came.plus(limit / 4 * 3);
         let mut answering = Answering::new(request, counters);
         match request.level {
@@ -170,14 +176,14 @@ impl Services {
             }
             ReadLevel::Linearizable { by } => self.read_strong(&mut answering, by, end).await,
         }
-        answering.finish(Form::Full, |error| error.map_version = self.map_version())
+        answering.finish(Form::Full, |error| error.map_version = self.ctx.map_version())
     }
 
     /// All sections, unless one would have to wait. That a replica does not serve is said at once, too: the node is busiest while its replicas
     /// catch up, and the reader needs its time to ask another.
     pub(crate) fn all_settled<'t>(&self, table: &'t Table, request: &ReadRequest) -> Option<Settled<'t>> {
         let ReadLevel::Local { max_staleness, on_stale } = request.level else { return None };
-        let bound = Bound { max_staleness, on_stale, came: self.now() };
+        let bound = Bound { max_staleness, on_stale, came: self.ctx.now() };
         let mut all = Settled { ready: Vec::with_capacity(request.sections.len()), failed: Vec::new() };
         for (at, section) in request.sections.iter().enumerate() {
             let ready = match table.get(section.partition) {
@@ -211,13 +217,13 @@ impl Services {
         let mut answering = Answering::new(request, counters);
         all.failed.into_iter().for_each(|(at, error)| answering.fail(at, error));
         self.read_ready(&mut answering, all.ready);
-        answering.finish(form, |error| error.map_version = self.map_version())
+        answering.finish(form, |error| error.map_version = self.ctx.map_version())
     }
 
     fn read_ready(&self, answering: &mut Answering<'_>, mut ready: Vec<Ready>) {
-        let (request, state) = (answering.request, self.state());
+        let (request, state) = (answering.request, self.ctx.state());
         for (number, projection) in (0..).zip(&request.projections) {
-            if let Err(error) = crate::generations::check_complete(&state, projection.group) {
+            if let Err(error) = check_complete(&state, projection.group) {
                 let incomplete = ready.extract_if(.., |ready| request.sections[ready.at].projection == number);
                 incomplete.for_each(|ready| answering.fail(ready.at, error.clone()));
             }
@@ -225,9 +231,9 @@ impl Services {
         if self.reads_stopped_mirror(request) {
             self.age_stopped_mirrors(answering, &mut ready);
         }
-        let mut sampler = KeySampler::new(self.now());
+        let mut sampler = KeySampler::new(self.ctx.now());
         for section in ready.iter().map(|ready| &answering.request.sections[ready.at]) {
-            let sampled = sampler.advance(section.keys as usize).filter_map(|_| self.hosted(section.partition));
+            let sampled = sampler.advance(section.keys as usize).filter_map(|_| self.table.hosted(section.partition));
             sampled.for_each(|hosted| KeySampler::record(&hosted.keys_read));
         }
         let unknown = answering.read(ready);
@@ -298,8 +304,9 @@ impl Services {
         if hosted.view.reader().applied() < section.at_least {
             waited?;
         }
-        let now = self.look(&hosted, at, Some(bound), self.env.context.clock.boot());
-        if now.is_broken && self.state().repartition_from(section.partition).is_some_and(Repartition::has_switched) {
+        let now = self.look(&hosted, at, Some(bound), self.ctx.env.context.clock.boot());
+        if now.is_broken && self.ctx.state().repartition_from(section.partition).is_some_and(Repartition::has_switched)
+        {
             hosted.check_whole()?;
         }
         if !now.is_broken || bound.on_stale == OnStale::Serve {
@@ -308,7 +315,7 @@ impl Services {
         let age = now.age.map_or_else(|| "by an unknown amount".into(), |age| format!("by up to {age:?}"));
         let allowed = bound.max_staleness.unwrap_or_default();
         let message =
-            format!("the replica on node {} is behind {age}; the maximum staleness is {allowed:?}", self.info.id);
+            format!("the replica on node {} is behind {age}; the maximum staleness is {allowed:?}", self.ctx.info.id);
         Err(ErrorBody::new(ErrorCode::Stale, message))
     }
 
@@ -346,13 +353,13 @@ impl Services {
         let index = index.max(section.at_least);
         self.wait_applied(&hosted, index, end).await?;
         hosted.check_whole()?;
-        let now = self.look(&hosted, at, None, self.env.context.clock.boot());
+        let now = self.look(&hosted, at, None, self.ctx.env.context.clock.boot());
         // Whatever was acknowledged before the request came is in it.
         Ok(Ready { age: Some(Duration::ZERO), is_broken: false, confirmed: Some(index), ..now })
     }
 
     async fn wait_applied(&self, hosted: &HostedReplica, index: LogIndex, end: BootTime) -> Result<(), ErrorBody> {
-        let left = end.since(self.env.context.clock.boot());
+        let left = end.since(self.ctx.env.context.clock.boot());
         if hosted.view.reader().applied() >= index || left.is_zero() {
             return Ok(());
         }
@@ -391,7 +398,7 @@ impl Services {
     pub(crate) fn time_of(&self, hosted: &HostedReplica, now: BootTime) -> i64 {
         match hosted.view.expires() {
             false => i64::MIN,
-            true if planted!(TimeByOwnCalendar) => self.env.context.clock.wall().0,
+            true if planted!(TimeByOwnCalendar) => self.ctx.env.context.clock.wall().0,
             true => hosted.view.time_us(now),
         }
     }
@@ -399,10 +406,12 @@ impl Services {
     /// The replica that answers a section, if it is here and serves.
     fn serving(&self, section: &ReadSection) -> Result<Arc<HostedReplica>, ErrorBody> {
         let partition = section.partition;
-        let Some(hosted) = self.hosted(partition) else {
-            let (code, message) = match self.failure(partition) {
+        let Some(hosted) = self.table.hosted(partition) else {
+            let (code, message) = match self.table.failure(partition) {
                 Some(failure) => (ErrorCode::ReplicaOut, format!("partition {partition}: {}", failure.why)),
-                None => (ErrorCode::NotHere, format!("node {} has no replica of partition {partition}", self.info.id)),
+                None => {
+                    (ErrorCode::NotHere, format!("node {} has no replica of partition {partition}", self.ctx.info.id))
+                }
             };
             return Err(ErrorBody::new(code, message));
         };
@@ -410,9 +419,42 @@ impl Services {
             return Err(ErrorBody::new(ErrorCode::Halted, format!("partition {partition}: {why}")));
         }
         if !hosted.replica.is_caught_up() || !hosted.is_open(&hosted.view.reader()) {
-            let message = format!("partition {partition} on node {} is catching up", self.info.id);
+            let message = format!("partition {partition} on node {} is catching up", self.ctx.info.id);
             return Err(ErrorBody::new(ErrorCode::NotReady, message));
         }
         Ok(hosted)
+    }
+
+    pub(crate) async fn answer_read(
+        self: &Arc<Self>,
+        from: &PeerIdentity,
+        body: &[u8],
+        limit: Duration,
+    ) -> Result<FramedBody, ErrorBody> {
+        let (read, state) = (ReadBody::decode(body)?, self.ctx.state());
+        let _span = Span::begin(SpanKind::Internal, || "read replicas".into());
+        if let Some(answer) =
+            self.with_shelves(|shelves| self.read_at_once(shelves, from, &read, Form::Full, Duration::ZERO))
+        {
+            return answer;
+        }
+        let admitted = self.access.gate.admit(from, &read, &state)?;
+        self.access.audit_read(&admitted, read.request.keys.len());
+        if let ReadLevel::Linearizable { by } = read.request.level {
+            self.ctx.check_known(by)?;
+        }
+        let counters = admitted.row_counters(&self.ctx.coverage, &read.request, &state.catalog);
+        self.ctx.background().note_read(self.ctx.now(), Duration::ZERO);
+        let (answer, answered) = self.read(&read.request, counters, limit).await;
+        admitted.count(&self.ctx.metrics, &read.request, answered, self.ctx.now());
+        admitted.answered(answer.len());
+        if state.catalog.has_hidden() && matches!(read.request.level, ReadLevel::Linearizable { .. }) {
+            Box::pin(self.await_switches(&read.request, limit)).await?;
+        }
+        if self.ctx.map_version() != state.map.version {
+            // It may have waited for long, and a right that it began with may be gone.
+            self.access.gate.may_read(from, &read, &self.ctx.state())?;
+        }
+        Ok(answer)
     }
 }

@@ -17,7 +17,9 @@ use stoa_protocol::read::ConfirmBy;
 use stoa_protocol::{LogIndex, NodeId, PartitionId};
 use tokio::sync::oneshot;
 
-use crate::{HELD_CALLS, HostedReplica, Services};
+use super::Reads;
+use crate::context::HELD_CALLS;
+use crate::replicas::hosted::HostedReplica;
 
 /// How long one round may take. A round is a few milliseconds in health; whoever waits behind one to a node that is gone
 /// must not lose all of its time.
@@ -112,7 +114,7 @@ impl Rounds {
     }
 }
 
-impl Services {
+impl Reads {
     /// Puts partitions into the next round of a lane; `waiter` is told what it has brought.
     pub(crate) fn join_round(
         self: &Arc<Self>,
@@ -121,7 +123,7 @@ impl Services {
         waiter: Option<Waiter>,
     ) {
         if self.rounds.join(lane, partitions, waiter) {
-            self.spawn_vital("confirm", run_rounds(self.clone(), lane));
+            self.ctx.spawn_vital("confirm", run_rounds(self.clone(), lane));
         }
     }
 
@@ -134,7 +136,7 @@ impl Services {
     ) -> Confirmed {
         let mut lanes: BTreeMap<Lane, BTreeSet<PartitionId>> = BTreeMap::new();
         for partition in partitions {
-            if let Some(lane) = self.hosted(partition).and_then(|hosted| Lane::of(&hosted, by)) {
+            if let Some(lane) = self.table.hosted(partition).and_then(|hosted| Lane::of(&hosted, by)) {
                 lanes.entry(lane).or_default().insert(partition);
             }
         }
@@ -147,7 +149,7 @@ impl Services {
         let mut confirmed = Confirmed::new();
         // One after the other is side by side: nothing is done but waiting, and they have one end.
         for (partitions, told) in rounds {
-            let left = end.since(self.env.context.clock.boot());
+            let left = end.since(self.ctx.env.context.clock.boot());
             if let Ok(Ok(brought)) = stoa_env::timeout(left, told).await {
                 let index = |partition| Some((partition, *brought.get(&partition)?));
                 confirmed.extend(partitions.into_iter().filter_map(index));
@@ -159,11 +161,11 @@ impl Services {
     /// Asks the lane's node about these partitions.
     async fn ask(&self, lane: Lane, wanted: BTreeSet<PartitionId>) -> Confirmed {
         let request = BarrierRequest { by: lane.by, partitions: wanted.into_iter().collect() };
-        let answer = match lane.leader == self.info.id {
-            true => Some(self.barriers(&request, ROUND_LIMIT).await),
+        let answer = match lane.leader == self.ctx.info.id {
+            true => Some(self.replicas.barriers(&request, ROUND_LIMIT).await),
             false => {
                 let body = encode_request(&Caller::default(), &request);
-                let sent = self.env.peers.call(lane.leader, HELD_CALLS, Kind::Barrier, &body, ROUND_LIMIT).await;
+                let sent = self.ctx.env.peers.call(lane.leader, HELD_CALLS, Kind::Barrier, &body, ROUND_LIMIT).await;
                 sent.ok().and_then(|bytes| BarrierAnswer::from_bytes(&bytes).ok())
             }
         };
@@ -180,7 +182,7 @@ impl Services {
     /// node's own.
     fn note_round(&self, lane: Lane, asked: BootTime, wanted: &BTreeSet<PartitionId>, confirmed: &Confirmed) {
         for partition in wanted {
-            let Some(hosted) = self.hosted(*partition) else { continue };
+            let Some(hosted) = self.table.hosted(*partition) else { continue };
             let index = confirmed.get(partition);
             hosted.freshness.set_in_doubt(index.is_none());
             if let Some(index) = index.filter(|_| lane.by != ConfirmBy::Lease) {
@@ -191,14 +193,14 @@ impl Services {
 }
 
 /// Runs the rounds of a lane, one after the other, until nobody waits for another.
-async fn run_rounds(node: Arc<Services>, lane: Lane) {
-    while let Some(Next { wanted, waiting }) = node.rounds.take(lane) {
+async fn run_rounds(reads: Arc<Reads>, lane: Lane) {
+    while let Some(Next { wanted, waiting }) = reads.rounds.take(lane) {
         // Before the question goes out: the age counts from here.
-        let asked = node.env.context.clock.boot();
-        let confirmed = node.ask(lane, wanted.clone()).await;
+        let asked = reads.ctx.env.context.clock.boot();
+        let confirmed = reads.ask(lane, wanted.clone()).await;
         // By when the answer came, which says nothing of when it was true.
-        let asked = if planted!(StalenessByLocalClock) { node.env.context.clock.boot() } else { asked };
-        node.note_round(lane, asked, &wanted, &confirmed);
+        let asked = if planted!(StalenessByLocalClock) { reads.ctx.env.context.clock.boot() } else { asked };
+        reads.note_round(lane, asked, &wanted, &confirmed);
         let confirmed = Arc::new(confirmed);
         // A request that has given up does not listen any more.
         waiting.into_iter().for_each(|waiter| drop(waiter.send(confirmed.clone())));

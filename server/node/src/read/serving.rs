@@ -7,7 +7,7 @@ use stoa_protocol::PartitionId;
 use stoa_protocol::map::find_partition;
 use stoa_store::PartitionReader;
 
-use crate::HostedReplica;
+use crate::replicas::hosted::HostedReplica;
 
 pub(crate) struct Serving {
     table: RwLock<Table>,

@@ -10,9 +10,9 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, LogIndex};
 use stoa_raft::{Machine, PartitionMachine, PartitionView, partition_entry};
 use stoa_store::{Command, PartitionReader, SectionSource, StoreOptions, read_sections};
 
-use crate::Services;
-use crate::generations::lacks_fill;
-use crate::read::reads::{Answering, Ready};
+use super::reads::{Answering, Ready};
+use crate::auth::generations::lacks_fill;
+use crate::read::Reads;
 
 /// Groups that it knows before it begins anew: each takes some KiB.
 const GROUPS_MAX: usize = 4_096;
@@ -45,11 +45,11 @@ impl Unwritten {
     }
 }
 
-impl Services {
+impl Reads {
     /// Answers sections whose partitions do not know the group that is read: there are no rows, if that is still so. Of what the
     /// catalog does not have either nothing can be said.
     pub(crate) fn read_unwritten(&self, answering: &mut Answering<'_>, mut unknown: Vec<Ready>) {
-        let state = self.state();
+        let state = self.ctx.state();
         let request = answering.request;
         let section = |ready: &Ready| &request.sections[ready.at];
         unknown.sort_by_key(|ready| section(ready).projection);

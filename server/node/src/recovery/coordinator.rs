@@ -17,13 +17,14 @@ use stoa_raft::root::{RootCommand, RootState};
 use tokio::sync::oneshot;
 
 use super::inventory::too_old;
-use crate::{NODE_CALL_LIMIT, Services};
+use crate::context::NODE_CALL_LIMIT;
+use crate::recovery::Recovery;
 
 fn refuse<V>(code: ErrorCode, message: impl Into<String>) -> Result<V, ErrorBody> {
     Err(ErrorBody::new(code, message))
 }
 
-impl Services {
+impl Recovery {
     /// Runs in its own task, so that a caller who disconnects cannot interrupt the commit.
     pub(crate) fn recover(
         self: &Arc<Self>,
@@ -31,18 +32,20 @@ impl Services {
     ) -> BoxFuture<'static, Result<RecoveryPlan, ErrorBody>> {
         request.lost.sort_unstable();
         request.lost.dedup();
-        let (node, (done, result)) = (self.clone(), oneshot::channel());
-        self.tasks.spawn("recover", async move { _ = done.send(node.coordinate(&who, &request).await) }.boxed());
+        let (recovery, (done, result)) = (self.clone(), oneshot::channel());
+        self.ctx
+            .tasks
+            .spawn("recover", async move { _ = done.send(recovery.coordinate(&who, &request).await) }.boxed());
         result.map(|result| result.unwrap_or_else(|_| refuse(ErrorCode::NotReady, "the node is stopping"))).boxed()
     }
 
-    async fn coordinate(self: &Arc<Self>, who: &Who, request: &RecoverRequest) -> Result<RecoveryPlan, ErrorBody> {
-        let (Ok(_exclusive), lost) = (self.recovery.coordinating.try_lock(), &request.lost[..]) else {
+    async fn coordinate(&self, who: &Who, request: &RecoverRequest) -> Result<RecoveryPlan, ErrorBody> {
+        let (Ok(_exclusive), lost) = (self.coordinating.try_lock(), &request.lost[..]) else {
             return refuse(ErrorCode::NotReady, "another recovery request is in progress");
         };
         self.check_lost(lost)?;
         let outsiders = self.inspect_outsiders(lost).await?;
-        let state = self.state();
+        let state = self.ctx.state();
         self.check_newest(&state, &outsiders)?;
         if is_repeated(&state, lost, &outsiders) {
             return Ok(RecoveryPlan { applied: true, epoch: state.map.version.epoch(), ..RecoveryPlan::default() });
@@ -66,21 +69,21 @@ impl Services {
             return Ok(plan);
         }
         check_confirmed(&plan, request)?;
-        let number = self.audit(who, "recover", audit_record(&plan, lost)).await?;
+        let number = self.access.audit(who, "recover", audit_record(&plan, lost)).await?;
         let done = match plan.groups[0].partition {
             ROOT_PARTITION => self.commit_without_quorum(&situation, command).await,
             _ => self.commit_with_quorum(&situation, command).await,
         };
-        self.audit_outcome(who, number, &done).await;
+        self.access.audit_outcome(who, number, &done).await;
         done?;
         tracing::warn!(epoch = plan.epoch, ?lost, "recovered from a loss of quorum; recent writes may be lost");
         Ok(RecoveryPlan { applied: true, ..plan })
     }
 
     fn check_lost(&self, lost: &[NodeId]) -> Result<(), ErrorBody> {
-        let state = self.state();
-        if !state.is_registered(&self.info) {
-            return refuse(ErrorCode::NotHere, format!("node {} is not a member of the cluster", self.info.id));
+        let state = self.ctx.state();
+        if !state.is_registered(&self.ctx.info) {
+            return refuse(ErrorCode::NotHere, format!("node {} is not a member of the cluster", self.ctx.info.id));
         }
         match lost.iter().find(|node| state.map.node(**node).is_none()) {
             Some(node) => refuse(ErrorCode::NotFound, format!("there is no node {node}")),
@@ -94,16 +97,16 @@ impl Services {
         let newer = outsiders.iter().filter(|of| of.map_version > state.map.version);
         // A member rather than an empty node that has a copy of its metadata.
         let Some(Inventory { node, .. }) = newer.max_by_key(|of| (of.map_version, !of.is_empty)) else { return Ok(()) };
-        self.env.peers.learn(node.id, node.addr);
-        self.fetch_metadata(Some(node.id));
-        refuse(ErrorCode::NotReady, format!("node {} has newer metadata than node {}", node.id, self.info.id))
+        self.ctx.env.peers.learn(node.id, node.addr);
+        self.ctx.fetch_metadata(Some(node.id));
+        refuse(ErrorCode::NotReady, format!("node {} has newer metadata than node {}", node.id, self.ctx.info.id))
     }
 
     /// The metadata to continue from. Redirects unless this node is the only one that may coordinate.
     async fn base_metadata(&self, situation: &Situation<'_>) -> Result<RootState, ErrorBody> {
         let Situation { state, survivors, .. } = *situation;
         if !situation.has_lost_quorum(ROOT_PARTITION, &state.map.root) {
-            return self.catch_up_as_leader().await.map(|()| state.clone());
+            return self.metadata.catch_up_as_leader().await.map(|()| state.clone());
         }
         // All survivors have the same metadata, so they agree on this choice.
         let rank = |node: &&Inventory| {
@@ -111,13 +114,13 @@ impl Services {
             (!is_voter, state.metadata_replica_on(&node.node).is_none(), node.node.id)
         };
         let leader = survivors.values().min_by_key(rank).map(|node| node.node.id);
-        if leader != Some(self.info.id) {
+        if leader != Some(self.ctx.info.id) {
             return Err(ErrorBody {
                 leader,
                 ..ErrorBody::new(ErrorCode::NotLeader, "another node coordinates recovery")
             });
         }
-        Ok(match self.root_replica().filter(|root| !root.is_out()) {
+        Ok(match self.table.root_replica().filter(|root| !root.is_out()) {
             Some(root) => root.replay_metadata(state).await,
             None => state.clone(),
         })
@@ -127,36 +130,32 @@ impl Services {
         let upgrade = upgrade_commands(situation);
         if !upgrade.is_empty() {
             for command in upgrade {
-                self.propose_to_root(command, NODE_CALL_LIMIT).await?;
+                self.metadata.propose_to_root(command, NODE_CALL_LIMIT).await?;
             }
             return refuse(ErrorCode::NotReady, "the cluster version had to be raised first");
         }
         let recovered = MapVersion::of_epoch(command.base.epoch() + 1);
-        self.propose_to_root(RootCommand::Recover(command), NODE_CALL_LIMIT).await?;
-        let _committed_anyway = self.wait_version(recovered, NODE_CALL_LIMIT).await;
+        self.metadata.propose_to_root(RootCommand::Recover(command), NODE_CALL_LIMIT).await?;
+        let _committed_anyway = self.ctx.wait_version(recovered, NODE_CALL_LIMIT).await;
         Ok(())
     }
 
-    async fn commit_without_quorum(
-        self: &Arc<Self>,
-        situation: &Situation<'_>,
-        command: Recover,
-    ) -> Result<(), ErrorBody> {
+    async fn commit_without_quorum(&self, situation: &Situation<'_>, command: Recover) -> Result<(), ErrorBody> {
         let mut state = situation.state.clone();
         for command in upgrade_commands(situation).into_iter().chain([RootCommand::Recover(command)]) {
             state.apply(&command)?;
         }
         state.raise_version();
         state.check();
-        if self.map_version() > situation.state.map.version {
+        if self.ctx.map_version() > situation.state.map.version {
             return refuse(ErrorCode::NotReady, "the metadata changed while the recovery was being planned");
         }
         // No other node may see this version before it is durable: a second attempt would reuse its number.
-        if !self.write_state(&state).await {
-            let message = format!("node {} cannot write the recovered metadata; check its disk", self.info.id);
+        if !self.metadata.write_state(&state).await {
+            let message = format!("node {} cannot write the recovered metadata; check its disk", self.ctx.info.id);
             return refuse(ErrorCode::OutcomeUnknown, message);
         }
-        self.take_state(Arc::new(state)).await;
+        self.metadata.take_state(Arc::new(state)).await;
         Ok(())
     }
 }

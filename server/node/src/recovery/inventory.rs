@@ -20,39 +20,42 @@ use stoa_raft::root::moves::NO_INCARNATION;
 use stoa_raft::{CallError, Peers, Replica};
 use stoa_store::Command;
 
-use crate::health::lock;
-use crate::{HELD_CALLS, HostedReplica, Services};
+use crate::context::HELD_CALLS;
+use crate::context::tasks::lock;
+use crate::recovery::Recovery;
+use crate::replicas::hosted::HostedReplica;
 
 /// A node that is silent for this long counts as down.
 const INSPECT_LIMIT: Duration = Duration::from_secs(3);
 
-impl Services {
+impl Recovery {
     /// Responds to a coordinator, if possible with the same metadata.
     pub(crate) async fn answer_inspect(&self, from: NodeId, version: MapVersion) -> Inventory {
-        if self.map_version() < version {
+        if self.ctx.map_version() < version {
             // The coordinator may have joined, or changed its address, while this node was down.
-            if let Some(addr) = lock(&self.recovery.unregistered).get(&from) {
-                self.env.peers.learn(from, *addr);
+            if let Some(addr) = lock(&self.unregistered).get(&from) {
+                self.ctx.env.peers.learn(from, *addr);
             }
-            self.fetch_metadata(Some(from));
-            let _coordinator_retries = self.wait_version(version, INSPECT_LIMIT / 3).await;
+            self.ctx.fetch_metadata(Some(from));
+            let _coordinator_retries = self.ctx.wait_version(version, INSPECT_LIMIT / 3).await;
         }
         self.inventory()
     }
 
     fn inventory(&self) -> Inventory {
-        let state = self.state();
+        let state = self.ctx.state();
         // Checked first: a replica that starts in between must not be taken for a missing one.
         let starting = self.starting(&state);
-        let hosted = self.hosted_where(|hosted| !hosted.replica.is_out());
-        let root = self.root_replica().filter(|root| !root.is_out()).map(|root| (ROOT_PARTITION, self.log_of(&root)));
+        let hosted = self.table.hosted_where(|hosted| !hosted.replica.is_out());
+        let root =
+            self.table.root_replica().filter(|root| !root.is_out()).map(|root| (ROOT_PARTITION, self.log_of(&root)));
         let data = hosted.iter().map(|hosted| (hosted.replica.partition(), self.survivor_of(hosted)));
         Inventory {
-            node: self.current_info(),
-            pool: self.options.pool.clone(),
-            versions: self.options.versions,
+            node: self.ctx.current_info(),
+            pool: self.ctx.options.pool.clone(),
+            versions: self.ctx.options.versions,
             map_version: state.map.version,
-            is_empty: self.is_empty() && !state.is_registered(&self.info),
+            is_empty: self.table.is_empty() && !state.is_registered(&self.ctx.info),
             starting,
             replicas: root.into_iter().chain(data).collect(),
             newer_schemas: newer_schemas(&state, &hosted),
@@ -60,14 +63,17 @@ impl Services {
     }
 
     fn starting(&self, state: &RootState) -> Option<PartitionId> {
-        let may_start = |partition| self.failure(partition).is_none_or(|failure| failure.may_pass_later());
-        let assigned = state.metadata_replica_on(&self.info);
-        if assigned.is_some() && self.root_replica().map(|root| root.id()) != assigned && may_start(ROOT_PARTITION) {
+        let may_start = |partition| self.table.failure(partition).is_none_or(|failure| failure.may_pass_later());
+        let assigned = state.metadata_replica_on(&self.ctx.info);
+        if assigned.is_some()
+            && self.table.root_replica().map(|root| root.id()) != assigned
+            && may_start(ROOT_PARTITION)
+        {
             return Some(ROOT_PARTITION);
         }
         state.map.sets.iter().find_map(|set| {
-            let assigned = set.partitions.iter().filter(|of| state.replica_on(of, self.info.id).is_some());
-            assigned.map(|of| of.id).find(|id| match self.hosted(*id) {
+            let assigned = set.partitions.iter().filter(|of| state.replica_on(of, self.ctx.info.id).is_some());
+            assigned.map(|of| of.id).find(|id| match self.table.hosted(*id) {
                 Some(hosted) => hosted.incarnation < set.incarnation && !hosted.replica.is_out(),
                 None => may_start(*id),
             })
@@ -79,7 +85,7 @@ impl Services {
         let mut pop =
             || configurations.pop().into_iter().flatten().map(|(id, node)| ReplicaInfo { id, node }).collect();
         Survivor {
-            replica: ReplicaInfo { id: replica.id(), node: self.info.id },
+            replica: ReplicaInfo { id: replica.id(), node: self.ctx.info.id },
             last: replica.last_entry(),
             applied: replica.status().applied,
             rows: 0,
@@ -93,11 +99,11 @@ impl Services {
 
     fn survivor_of(&self, hosted: &HostedReplica) -> Survivor {
         let reader = hosted.view.reader();
-        let age = hosted.reached(&reader, reader.applied()).map(|reached| self.now().since(reached));
+        let age = hosted.reached(&reader, reader.applied()).map(|reached| self.ctx.now().since(reached));
         Survivor {
             rows: reader.rows(),
             written_us: Some(reader.time_us()).filter(|time| *time != i64::MIN),
-            complete_until_us: age.map(|age| self.cluster_time_us() - age.as_micros() as i64),
+            complete_until_us: age.map(|age| self.clock.cluster_time_us() - age.as_micros() as i64),
             opened: reader.opened().is_some(),
             ..self.log_of(&hosted.replica)
         }
@@ -105,8 +111,8 @@ impl Services {
 
     /// Remembers where a possible replacement listens.
     pub(crate) fn note_sender(&self, node: NodeId, addr: SocketAddr) {
-        let is_known = self.state().map.node(node).is_some_and(|known| known.addr == addr);
-        let mut unregistered = lock(&self.recovery.unregistered);
+        let is_known = self.ctx.state().map.node(node).is_some_and(|known| known.addr == addr);
+        let mut unregistered = lock(&self.unregistered);
         unregistered.remove(&node);
         if !is_known && unregistered.len() < NODES_MAX {
             unregistered.insert(node, addr);
@@ -115,8 +121,8 @@ impl Services {
 
     /// The processes that respond as one of the lost nodes, or as a node without a registered data directory.
     pub(super) async fn inspect_outsiders(&self, lost: &[NodeId]) -> Result<Vec<Inventory>, ErrorBody> {
-        let (state, peers) = (self.state(), &self.env.peers);
-        let mut places: BTreeSet<_> = lock(&self.recovery.unregistered).clone().into_iter().collect();
+        let (state, peers) = (self.ctx.state(), &self.ctx.env.peers);
+        let mut places: BTreeSet<_> = lock(&self.unregistered).clone().into_iter().collect();
         for node in &state.map.nodes {
             places.extend(peers.addr(node.id).into_iter().chain([node.addr]).map(|addr| (node.id, addr)));
         }
@@ -140,11 +146,11 @@ impl Services {
         state: &RootState,
         lost: &[NodeId],
     ) -> Result<BTreeMap<NodeId, Inventory>, ErrorBody> {
-        let (me, version, mut calls) = (self.info.id, state.map.version, Vec::new());
-        let unregistered = lock(&self.recovery.unregistered).clone();
+        let (me, version, mut calls) = (self.ctx.info.id, state.map.version, Vec::new());
+        let unregistered = lock(&self.unregistered).clone();
         for node in state.map.nodes.iter().filter(|node| node.id != me && is_survivor(state, lost, node.id)) {
             // A survivor that restarted at another address could not register it.
-            let peers = &self.env.peers;
+            let peers = &self.ctx.env.peers;
             let peers = unregistered.get(&node.id).map_or_else(|| peers.clone(), |addr| peers.at(node.id, *addr));
             calls.push(inspect(peers, node.id, version));
         }
@@ -158,7 +164,7 @@ impl Services {
         }
         for (node, inventory) in &survivors {
             if inventory.map_version != version {
-                self.fetch_metadata(Some(*node));
+                self.ctx.fetch_metadata(Some(*node));
                 let message = format!("nodes {me} and {node} do not have the same metadata yet");
                 return Err(ErrorBody::new(ErrorCode::NotReady, message));
             }
@@ -201,7 +207,7 @@ fn is_survivor(state: &RootState, lost: &[NodeId], node: NodeId) -> bool {
     !lost.contains(&node) && state.map.node(node).is_some_and(|known| known.incarnation != NO_INCARNATION)
 }
 
-pub(super) fn too_old(node: NodeId) -> ErrorBody {
+pub(crate) fn too_old(node: NodeId) -> ErrorBody {
     let message =
         format!("node {node} is running but does not support recovery; upgrade it, or raise cluster.version_max");
     ErrorBody::new(ErrorCode::WrongVersion, message)

@@ -6,26 +6,47 @@
 //! - `fence.rs`: keeps the lost nodes out.
 //! - `timeline.rs`: detects rebuilds and volume rollbacks.
 
-mod coordinator;
-mod fence;
-mod inventory;
+pub(crate) mod coordinator;
+pub(crate) mod fence;
+pub(crate) mod inventory;
 pub(crate) mod restart;
 pub(crate) mod timeline;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Mutex;
-use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
 
 use stoa_protocol::NodeId;
 
-/// What a node keeps in memory for recoveries.
-#[derive(Debug, Default)]
+use crate::auth::Access;
+use crate::context::NodeContext;
+use crate::metadata::Metadata;
+use crate::replicas::table::ReplicaTable;
+use crate::time::ClusterTime;
+
+/// Coordinates the recovery from a lost quorum.
 pub(crate) struct Recovery {
-    /// Held while this node coordinates one.
+    ctx: Arc<NodeContext>,
+    access: Arc<Access>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    metadata: Arc<Metadata>,
+    /// Held while this node coordinates a recovery.
     coordinating: tokio::sync::Mutex<()>,
     /// Nodes that have sent probes from an unregistered address. Without a quorum, they cannot join.
     unregistered: Mutex<BTreeMap<NodeId, SocketAddr>>,
-    /// Whether this node has checked that it did not miss a recovery while it was down.
-    checked: AtomicBool,
+}
+
+impl Recovery {
+    pub(crate) fn new(access: &Arc<Access>, clock: &Arc<ClusterTime>, metadata: &Arc<Metadata>) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            access: access.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            metadata: metadata.clone(),
+            coordinating: tokio::sync::Mutex::default(),
+            unregistered: Mutex::default(),
+        })
+    }
 }

@@ -7,7 +7,8 @@ use stoa_protocol::{LogIndex, PartitionId, ROOT_PARTITION, ReplicaId};
 use stoa_raft::ForcedMembership;
 use stoa_raft::root::RootState;
 
-use crate::Services;
+use crate::context::tasks::lock;
+use crate::replicas::Replicas;
 
 /// The membership that a replica must adopt if its group continues from it.
 pub(crate) fn forced_membership(state: &RootState, partition: PartitionId, id: ReplicaId) -> Option<ForcedMembership> {
@@ -25,19 +26,19 @@ pub(crate) fn forced_membership(state: &RootState, partition: PartitionId, id: R
     Some(ForcedMembership { epoch: seed.epoch, voters: map.partition(partition)?.replicas.clone(), metadata: None })
 }
 
-impl Services {
+impl Replicas {
     /// Stops the replicas of sets with a new incarnation. Returns how far those that were serving had applied their logs.
     pub(crate) async fn stop_earlier_incarnations(&self, state: &RootState) -> Vec<(PartitionId, ReplicaId, LogIndex)> {
         let sets = state.map.sets.iter().filter(|set| set.incarnation > 0);
         let mut outdated = Vec::new();
         for set in sets {
-            let hosted = set.partitions.iter().filter_map(|partition| self.hosted(partition.id));
+            let hosted = set.partitions.iter().filter_map(|partition| self.table.hosted(partition.id));
             outdated.extend(hosted.filter(|hosted| hosted.incarnation < set.incarnation && !hosted.replica.is_out()));
         }
         let stops = outdated.into_iter().map(|hosted| async move {
             let (replica, partition) = (&hosted.replica, hosted.replica.partition());
-            self.partitions.write().unwrap_or_else(PoisonError::into_inner).remove(&partition);
-            self.keep_recovered(partition, replica.stop_for_restart().await);
+            self.table.partitions.write().unwrap_or_else(PoisonError::into_inner).remove(&partition);
+            self.table.keep_recovered(partition, replica.stop_for_restart().await);
             replica.is_caught_up().then(|| (partition, replica.id(), hosted.view.reader().applied()))
         });
         join_all(stops).await.into_iter().flatten().collect()
@@ -46,8 +47,8 @@ impl Services {
     /// Lets restarted replicas serve local reads again without waiting for a quorum, which needs a full copy first.
     pub(crate) fn resume_reads(&self, served: Vec<(PartitionId, ReplicaId, LogIndex)>) {
         for (partition, id, applied) in served {
-            if let Some(hosted) = self.hosted(partition).filter(|hosted| hosted.replica.id() == id) {
-                crate::health::lock(&hosted.barrier).index = Some(applied);
+            if let Some(hosted) = self.table.hosted(partition).filter(|hosted| hosted.replica.id() == id) {
+                lock(&hosted.barrier).index = Some(applied);
             }
         }
     }

@@ -2,7 +2,7 @@
 //! only once a running peer confirms it. If none does, the metadata leader starts a new one.
 
 use std::collections::BTreeMap;
-use std::sync::Weak;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -12,15 +12,14 @@ use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::message::{Empty, Kind};
 use stoa_protocol::operations::Right;
 use stoa_protocol::tagged::{Tag, Tagged, TaggedFields};
-use stoa_protocol::timeline::{SKIPPED_VERSIONS_MIN, TIMELINES, TimelineId, Verdict, WANTS_TIMELINES};
+use stoa_protocol::timeline::{SKIPPED_VERSIONS_MIN, TimelineId, Verdict};
 use stoa_protocol::versions::{FIRST_VERSION, GENERATIONS_VERSION};
-use stoa_protocol::zone::ZoneAliases;
-use stoa_protocol::zone::{WANTS_ZONE_ALIASES, ZONE_ALIASES};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, MapVersion, PartitionId, Wire};
 use stoa_raft::root::{RootCommand, RootState};
 use stoa_raft::wal::RecoveredGroup;
 
-use crate::{LOOP_PAUSE, NODE_CALL_LIMIT, Services};
+use crate::context::{LOOP_PAUSE, NODE_CALL_LIMIT};
+use crate::metadata::Metadata;
 
 /// In an `Epoch` request, and in its response.
 const WANTS_LOG_ENDS: Tag<TimelineId> = Tag::new(24);
@@ -66,14 +65,14 @@ fn load(id: &AtomicU64) -> TimelineId {
     TimelineId::from_bits(id.load(Ordering::Acquire))
 }
 
-impl Services {
+impl Metadata {
     /// The current timeline, or `NONE` until it is confirmed.
     #[inline]
     pub(crate) fn confirmed_timeline(&self) -> TimelineId {
         let NodeTimeline { current, confirmed, proposed, .. } = &self.timeline;
         let current = load(current);
         if load(confirmed) == TimelineId::NONE {
-            if current != self.env.peers.epochs().peer_timeline() && current != load(proposed) {
+            if current != self.ctx.env.peers.epochs().peer_timeline() && current != load(proposed) {
                 return TimelineId::NONE;
             }
             _ = confirmed.compare_exchange(0, current.bits(), Ordering::AcqRel, Ordering::Acquire);
@@ -91,11 +90,11 @@ impl Services {
         if !has_positions && !is_change {
             return Ok(());
         }
-        if self.is_far_behind(heard) || (self.predates_timeline(heard) && self.state().timelines().skipped(heard)) {
+        if self.is_far_behind(heard) || (self.predates_timeline(heard) && self.ctx.state().timelines().skipped(heard)) {
             let message = format!(
                 "the client has seen catalog version {heard}, which node {} does not know; if the cluster was rebuilt \
                  or rolled back and this error persists, restart the client",
-                self.info.id
+                self.ctx.info.id
             );
             return Err(ErrorBody::new(ErrorCode::NotReady, message));
         }
@@ -121,8 +120,8 @@ impl Services {
         heard: MapVersion,
         limit: Duration,
     ) -> Result<(), ErrorBody> {
-        let _place = self.requests.take_behind()?;
-        self.fetch_metadata(None);
+        let _place = self.ctx.requests.take_behind()?;
+        self.ctx.fetch_metadata(None);
         self.wait_while(limit, || self.is_unconfirmed() || self.is_far_behind(heard)).await;
         self.check_timeline(kind, heard)
     }
@@ -130,35 +129,35 @@ impl Services {
     /// Keeps a cluster that is just forming from issuing the same first IDs as its predecessor.
     pub(crate) async fn await_first_timeline(&self, limit: Duration) {
         let is_forming = || {
-            let state = self.state();
+            let state = self.ctx.state();
             state.cluster_version == FIRST_VERSION && state.catalog.groups().next().is_none()
         };
-        self.wait_while(limit, || self.options.versions.1 >= GENERATIONS_VERSION && is_forming()).await;
+        self.wait_while(limit, || self.ctx.options.versions.1 >= GENERATIONS_VERSION && is_forming()).await;
     }
 
     /// Whether a position is known not to come from a lost history.
     pub(crate) fn keeps_position(&self, position: &ChangePosition) -> bool {
         [TimelineId::NONE, self.confirmed_timeline()].contains(&position.timeline())
-            || (!self.is_unconfirmed() && self.state().timelines().judge_position(position) == Verdict::Kept)
+            || (!self.is_unconfirmed() && self.ctx.state().timelines().judge_position(position) == Verdict::Kept)
     }
 
     /// Starts a timeline unless one is confirmed. It precedes every metadata command, so none reuses an ID or a version.
     pub(crate) async fn ensure_timeline(&self, limit: Duration) -> Result<(), ErrorBody> {
-        let Some(root) = self.root_replica().filter(|_| self.needs_timeline()) else { return Ok(()) };
+        let Some(root) = self.table.root_replica().filter(|_| self.needs_timeline()) else { return Ok(()) };
         let begin = async {
             let _proposing = self.timeline.proposing.lock().await;
             // The responses of the quorum also confirm the timeline, if any of its nodes can.
-            self.wait_version(self.newest_version(limit).await?.version, limit).await?;
+            self.ctx.wait_version(self.newest_version(limit).await?.version, limit).await?;
             if !self.needs_timeline() {
                 return Ok(());
             }
-            let (entropy, state) = (&self.env.context.entropy, self.state());
+            let (entropy, state) = (&self.ctx.env.context.entropy, self.ctx.state());
             let (after, id) = (state.timelines().current(), TimelineId::from_bits(entropy.next_u64()));
             self.timeline.proposed.store(id.bits(), Ordering::Release);
             let command = RootCommand::BeginTimeline(BeginTimeline { after, id, random: entropy.next_u64() });
             root.propose(command.to_bytes().into(), limit).await?.outcome.transpose()?;
             tracing::info!(timeline = id.bits(), "started a timeline");
-            self.wait_version(MapVersion(state.map.version.0 + 1), limit).await
+            self.ctx.wait_version(MapVersion(state.map.version.0 + 1), limit).await
         };
         match stoa_env::timeout(limit, begin).await {
             // The caller's own command has not been proposed, so its outcome is known.
@@ -169,28 +168,15 @@ impl Services {
         }
     }
 
-    pub(crate) fn answer_map(
-        &self,
-        state: &RootState,
-        aliases: Option<&ZoneAliases>,
-        asked: &TaggedFields,
-    ) -> Result<Vec<u8>, ErrorBody> {
-        let (mut answer, mut fields) = (self.formed_map(state)?.to_bytes(), TaggedFields::default());
-        fields.set(TIMELINES, asked.value(WANTS_TIMELINES)?.map(|Empty| state.timelines()).as_ref());
-        fields.set(ZONE_ALIASES, asked.value(WANTS_ZONE_ALIASES)?.and(aliases));
-        fields.put(&mut answer);
-        Ok(answer)
-    }
-
     pub(crate) fn answer_epoch(&self, asked: &TaggedFields) -> Result<Vec<u8>, ErrorBody> {
-        let mut answer = Tagged::from(self.has_checked_epoch());
+        let mut answer = Tagged::from(self.replicas.has_checked_epoch());
         answer.fields.set(LOG_ENDS, asked.value(WANTS_LOG_ENDS)?.map(|before| self.log_ends(before)).as_ref());
         Ok(answer.to_bytes())
     }
 
     /// For a replica that is newer than this process, or that ran before the timeline, this is an upper bound.
     fn log_ends(&self, before: TimelineId) -> LogEnds {
-        let serving = self.hosted_where(|hosted| hosted.replica.is_caught_up());
+        let serving = self.table.hosted_where(|hosted| hosted.replica.is_caught_up());
         let mut ends: BTreeMap<_, _> =
             serving.iter().map(|of| (of.replica.partition(), LogIndex(of.replica.log_size().last))).collect();
         if [TimelineId::NONE, before].contains(&load(&self.timeline.confirmed)) {
@@ -203,10 +189,10 @@ impl Services {
         let (before, mut request) = (state.timelines().current(), Tagged::from(Empty));
         request.fields.set(WANTS_LOG_ENDS, Some(&before));
         let nodes: Vec<_> = state.map.nodes.iter().map(|node| node.id).collect();
-        let answers = self.ask_others_within::<Tagged<bool>>(&nodes, Kind::Epoch, &request, WAIT_MAX).await;
+        let answers = self.ctx.ask_others_within::<Tagged<bool>>(&nodes, Kind::Epoch, &request, WAIT_MAX).await;
         let others = answers.into_iter().filter_map(|(node, of)| Some((node, of.ok()?.fields.value(LOG_ENDS).ok()??)));
         let mut reports = BTreeMap::new();
-        for (node, report) in others.chain([(self.info.id, self.log_ends(before))]) {
+        for (node, report) in others.chain([(self.ctx.info.id, self.log_ends(before))]) {
             reports.extend(report.ends.into_iter().map(|(partition, end)| ((partition, node), end)));
         }
         let settled = state.settle_log_ends(&reports);
@@ -218,22 +204,22 @@ impl Services {
     }
 
     async fn advance_timeline(&self) -> Result<(), ErrorBody> {
-        if self.root_replica().is_some_and(|root| root.leads()) {
+        if self.table.root_replica().is_some_and(|root| root.leads()) {
             self.ensure_timeline(NODE_CALL_LIMIT).await?;
-            let state = self.state();
+            let state = self.ctx.state();
             if state.timelines().pending().next().is_some() {
                 self.record_log_ends(&state).await?;
             }
         } else if self.is_unconfirmed() {
             // Any response would confirm it, but a follower sends few requests.
-            self.ask_others_within::<bool>(&self.root_nodes(), Kind::Epoch, &Empty, WAIT_MAX).await;
+            self.ctx.ask_others_within::<bool>(&self.table.root_nodes(), Kind::Epoch, &Empty, WAIT_MAX).await;
         }
         Ok(())
     }
 
     /// The first timeline waits for the default partition set, whose IDs stay small.
     pub(crate) fn needs_timeline(&self) -> bool {
-        let state = self.state();
+        let state = self.ctx.state();
         self.confirmed_timeline() == TimelineId::NONE
             && state.cluster_version >= GENERATIONS_VERSION
             && !state.map.sets.is_empty()
@@ -244,7 +230,7 @@ impl Services {
     }
 
     fn is_far_behind(&self, heard: MapVersion) -> bool {
-        heard.0.saturating_sub(self.map_version().0) >= SKIPPED_VERSIONS_MIN
+        heard.0.saturating_sub(self.ctx.map_version().0) >= SKIPPED_VERSIONS_MIN
     }
 
     /// A sender without a map has cached nothing.
@@ -253,21 +239,19 @@ impl Services {
     }
 
     async fn wait_while(&self, limit: Duration, holds: impl Fn() -> bool) {
-        let end = self.now().plus(WAIT_MAX.min(limit / 2));
-        while holds() && self.now() < end {
+        let end = self.ctx.now().plus(WAIT_MAX.min(limit / 2));
+        while holds() && self.ctx.now() < end {
             stoa_env::sleep(POLL).await;
         }
     }
 }
 
 /// Confirms or starts the timeline, and completes its record.
-pub(crate) async fn run(node: Weak<Services>) {
-    while let Some(strong) = node.upgrade() {
-        if let Err(error) = strong.advance_timeline().await {
+pub(crate) async fn run(metadata: Arc<Metadata>) {
+    loop {
+        if let Err(error) = metadata.advance_timeline().await {
             tracing::debug!(%error, "cannot start or record the timeline");
         }
-        let pause = strong.lull(LOOP_PAUSE);
-        drop(strong);
-        pause.await;
+        metadata.ctx.lull(LOOP_PAUSE).await;
     }
 }

@@ -10,13 +10,14 @@
 //! What lies behind a snapshot is read by a start and not applied. It stays for followers that were down for a while or take
 //! a snapshot in ([`stoa_raft::CutBounds`]), as long as the node's log has room for it.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use stoa_protocol::versions::{PLACEMENT_VERSION, WRITES_VERSION};
 use stoa_raft::CutBounds;
 
-use crate::replicas::upkeep::FirstCatchUp;
-use crate::{HostedReplica, Services};
+use super::hosted::HostedReplica;
+use super::upkeep::FirstCatchUp;
+use crate::maintenance::gc::GarbageCollector;
 
 /// Without deltas a group's log must have grown by this share of what its last snapshot wrote before it takes another for the budget's sake.
 const WRITTEN_SHARE: u64 = 16;
@@ -31,34 +32,31 @@ const KEPT_BYTES: u64 = 1 << 20;
 const LAGGING_SHARE: u64 = 4;
 
 /// Takes snapshots of groups whose log has grown, and of those that keep old segments of the log from going.
-pub(crate) async fn cut_logs(node: Weak<Services>) {
-    let mut first = FirstCatchUp::of(&node);
+pub(crate) async fn cut_logs(gc: Arc<GarbageCollector>) {
+    let mut first = FirstCatchUp::of(&gc.table);
     loop {
-        let Some(strong) = node.upgrade() else { return };
-        strong.cut_logs_once(&mut first).await;
-        let pause = strong.lull_of_scan(strong.long_pause());
-        drop(strong);
-        pause.await;
+        gc.cut_logs_once(&mut first).await;
+        gc.ctx.lull_of_scan(gc.table.long_pause()).await;
     }
 }
 
-impl Services {
+impl GarbageCollector {
     /// Cuts the logs of groups that have grown.
     async fn cut_logs_once(&self, first: &mut FirstCatchUp) {
-        let hosted = self.all_hosted();
-        self.hold_logs(&hosted);
+        let hosted = self.table.all_hosted();
+        self.streams.hold_logs(&hosted);
         let room = self.log_room(&hosted);
-        let bounds = room.bounds(self.options.snapshot_log_bytes);
+        let bounds = room.bounds(self.ctx.options.snapshot_log_bytes);
         let fair_share = room.fair_share(hosted.iter().map(|hosted| hosted.replica.lagging_bytes()).collect());
-        let version = self.state().cluster_version;
+        let version = self.ctx.state().cluster_version;
         if version >= PLACEMENT_VERSION {
-            self.env.enable_flow_control();
+            self.ctx.env.enable_flow_control();
         }
         let logs: Vec<Logged> = hosted.iter().map(|hosted| logged(hosted, version)).collect();
         // A full log would block writes, and a long one would slow down a restart.
-        let (log, replay_bytes) = (self.env.wal.stats(), logs.iter().map(|log| log.after).sum::<u64>());
-        let is_filling = log.full || log.live_bytes > self.options.wal.max_live_bytes / 2;
-        self.background().set_snapshots_urgent(is_filling || replay_bytes / 2 > self.options.replay_log_bytes);
+        let (log, replay_bytes) = (self.ctx.env.wal.stats(), logs.iter().map(|log| log.after).sum::<u64>());
+        let is_filling = log.full || log.live_bytes > self.ctx.options.wal.max_live_bytes / 2;
+        self.ctx.background().set_snapshots_urgent(is_filling || replay_bytes / 2 > self.ctx.options.replay_log_bytes);
         let over = over_budget(&logs, self.replay_budget(first));
         for (hosted, over) in hosted.iter().zip(over) {
             let after_max = if over { 0 } else { bounds.after_max };
@@ -66,16 +64,16 @@ impl Services {
             let lagging_max = bounds.lagging_max.max(fair_share.min(size / LAGGING_SHARE));
             hosted.replica.cut_log(CutBounds { after_max, lagging_max, ..bounds }).await;
         }
-        if let Some(root) = self.root_replica() {
+        if let Some(root) = self.table.root_replica() {
             root.cut_log(bounds).await;
         }
     }
 
     fn log_room(&self, hosted: &[Arc<HostedReplica>]) -> LogRoom {
-        let stats = self.env.wal.stats();
+        let stats = self.ctx.env.wal.stats();
         LogRoom {
             live_bytes: stats.live_bytes,
-            live_bytes_max: self.options.wal.max_live_bytes,
+            live_bytes_max: self.ctx.options.wal.max_live_bytes,
             is_full: stats.full,
             // And the root group's.
             replicas: hosted.len() as u64 + 1,
@@ -86,7 +84,7 @@ impl Services {
     /// What all groups may have logged since their last snapshots: as much as they like while replicas catch up after a start,
     /// since snapshots would take the processor and the device from them.
     pub(crate) fn replay_budget(&self, first: &mut FirstCatchUp) -> u64 {
-        if first.is_over(self) { self.options.replay_log_bytes } else { u64::MAX }
+        if first.is_over(&self.table) { self.ctx.options.replay_log_bytes } else { u64::MAX }
     }
 }
 

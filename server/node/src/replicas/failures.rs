@@ -6,7 +6,7 @@ use stoa_env::BootTime;
 use stoa_protocol::{PartitionId, ReplicaId};
 use stoa_raft::wal::RecoveredGroup;
 
-use crate::Services;
+use crate::replicas::table::ReplicaTable;
 
 /// The pause after a start that failed for a reason that may pass.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -64,12 +64,7 @@ impl Failure {
     }
 }
 
-impl Services {
-    /// The present moment, in boot time.
-    pub(crate) fn now(&self) -> BootTime {
-        self.env.context.clock.boot()
-    }
-
+impl ReplicaTable {
     /// What recovery found of a group, or has left to find.
     pub(crate) fn recovered_of(&self, partition: PartitionId) -> RecoveredGroup {
         let recovered = self.recovered.lock().unwrap_or_else(|e| e.into_inner());
@@ -111,7 +106,7 @@ impl Services {
     pub(crate) fn refuse_data(&self, why: String) {
         let mut refused = self.refused.lock().unwrap_or_else(|e| e.into_inner());
         if refused.is_none() {
-            let id = self.info.id;
+            let id = self.ctx.info.id;
             let why = format!(
                 "{why}: this node's data is missing, so none of its replicas were started. Restore its data \
                  directory, or rebuild the replicas in this one with `stoa replica replace --node {id}`"

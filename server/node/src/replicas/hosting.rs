@@ -20,7 +20,7 @@
 //! starts the voter once more if it is needed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_catalog::KnownView;
@@ -34,11 +34,13 @@ use stoa_raft::root::moves::NO_INCARNATION;
 use stoa_raft::{Life, PartitionMachine, Replica};
 use stoa_store::{LaneOrders, StoreOptions};
 
-use crate::placement::repartition::Gone;
+use super::Replicas;
+use super::failures::Failure;
+use super::hosted::HostedReplica;
+use crate::context::HELD_CALLS;
+use crate::context::tasks::each;
+use crate::placement::repartition::gone::Gone;
 use crate::recovery::restart::forced_membership;
-use crate::replicas::failures::Failure;
-use crate::replicas::upkeep::each;
-use crate::{HELD_CALLS, HostedReplica, Services};
 
 /// How long a voter that is not the preferred leader waits before it forms a group that nobody has formed.
 const FORM_PATIENCE: Duration = Duration::from_secs(3);
@@ -119,27 +121,24 @@ fn orders_of(state: &RootState) -> LaneOrders {
 }
 
 /// Keeps the replicas on this node as the root state says.
-pub(crate) async fn host_partitions(node: Weak<Services>) {
+pub(crate) async fn host_partitions(replicas: Arc<Replicas>) {
     let mut looks = Looks::default();
     loop {
-        let Some(strong) = node.upgrade() else { return };
-        host_placed(&strong, &mut looks).await;
-        let pause = strong.lull_of_scan(strong.long_pause());
-        drop(strong);
-        pause.await;
+        host_placed(&replicas, &mut looks).await;
+        replicas.ctx.lull_of_scan(replicas.table.long_pause()).await;
     }
 }
 
 /// One look at the map: starts what is placed here and has not been started, forms what nobody has formed, stops and
 /// erases what has been replaced.
-pub(crate) async fn host_placed(node: &Arc<Services>, looks: &mut Looks) {
-    let state = node.state();
+pub(crate) async fn host_placed(replicas: &Arc<Replicas>, looks: &mut Looks) {
+    let state = replicas.ctx.state();
     // Nothing is placed on a removed node, so it stops and erases what it still has.
-    if state.map.node(node.info.id).is_none() && !state.placement().was_removed(&node.info) {
+    if state.map.node(replicas.ctx.info.id).is_none() && !state.placement().was_removed(&replicas.ctx.info) {
         return;
     }
-    if let Some(known) = state.map.node(node.info.id)
-        && known.incarnation != node.info.incarnation
+    if let Some(known) = state.map.node(replicas.ctx.info.id)
+        && known.incarnation != replicas.ctx.info.incarnation
         && !planted!(ReuseNodeId)
     {
         // Its data was given up: it joins anew, and then its replicas are built anew.
@@ -148,37 +147,37 @@ pub(crate) async fn host_placed(node: &Arc<Services>, looks: &mut Looks) {
         }
         let why = format!(
             "node {} is registered with data directory {:016x}, but this one is {:016x}",
-            known.id, known.incarnation, node.info.incarnation
+            known.id, known.incarnation, replicas.ctx.info.incarnation
         );
-        return match node.all_hosted().is_empty() {
-            true => node.refuse_data(why),
-            false => node.fail(format!("{why}: another process has taken this node ID")),
+        return match replicas.table.all_hosted().is_empty() {
+            true => replicas.table.refuse_data(why),
+            false => replicas.ctx.fail(format!("{why}: another process has taken this node ID")),
         };
     }
-    node.accept_data();
+    replicas.table.accept_data();
     looks.asking = false;
-    let served = node.stop_earlier_incarnations(&state).await;
+    let served = replicas.stop_earlier_incarnations(&state).await;
     // Other nodes start their replicas at about the same time, and a vote that is asked for too early costs an election.
-    looks.forms_left = if start_plain(node, &state, looks).await { 0 } else { FORMS_MAX };
-    node.resume_reads(served);
+    looks.forms_left = if start_plain(replicas, &state, looks).await { 0 } else { FORMS_MAX };
+    replicas.resume_reads(served);
     for set in &state.map.sets {
         for partition in &set.partitions {
-            host_one(node, &state, set, partition, looks).await;
+            host_one(replicas, &state, set, partition, looks).await;
         }
     }
     each(std::mem::take(&mut looks.forming), drop).await;
-    looks.gone.erase(node, &state).await;
+    looks.gone.erase(replicas, &state).await;
 }
 
 /// Starts side by side those replicas that go on with their own files, as all do after a restart, and those that find none. Says whether
 /// there were any. All other cases are for [`host_one`].
-async fn start_plain(node: &Arc<Services>, state: &Arc<RootState>, looks: &mut Looks) -> bool {
+async fn start_plain(replicas: &Arc<Replicas>, state: &Arc<RootState>, looks: &mut Looks) -> bool {
     let threads = tokio::runtime::Handle::current().metrics().num_workers();
     let (mut starts, mut begun) = (JoinSet::new(), Vec::new());
-    for (incarnation, partition) in missing(node, state) {
+    for (incarnation, partition) in missing(replicas, state) {
         let id = partition.id;
-        let Some(replica) = state.replica_on(partition, node.info.id) else { continue };
-        let at_once = match node.env.life_of(id).await {
+        let Some(replica) = state.replica_on(partition, replicas.ctx.info.id) else { continue };
+        let at_once = match replicas.ctx.env.life_of(id).await {
             Ok(None) => FIRST_STARTS_AT_ONCE,
             Ok(Some(Life::Lives(found))) if found == replica => STARTS_AT_ONCE.max(threads),
             _ => continue,
@@ -191,45 +190,49 @@ async fn start_plain(node: &Arc<Services>, state: &Arc<RootState>, looks: &mut L
             }
         }
         begun.push((partition, replica));
-        let (node, state, orders) = (node.clone(), state.clone(), looks.lane_orders(state));
+        let (replicas, state, orders) = (replicas.clone(), state.clone(), looks.lane_orders(state));
         starts.spawn(async move {
-            match start_one(&node, &state, incarnation, (id, replica), orders).await {
-                Ok(hosted) => node.add_hosted(hosted),
-                Err(error) => node.fail_replica(id, Failure::of_start(replica, &error, node.now())),
+            match start_one(&replicas, &state, incarnation, (id, replica), orders).await {
+                Ok(hosted) => replicas.add_hosted(hosted),
+                Err(error) => replicas.table.fail_replica(id, Failure::of_start(replica, &error, replicas.ctx.now())),
             }
         });
     }
     each(starts, |()| {}).await;
-    begun.retain(|(partition, _)| node.hosted(partition.id).is_some());
+    begun.retain(|(partition, _)| replicas.table.hosted(partition.id).is_some());
     for (partition, replica) in &begun {
-        looks.note_start(partition, *replica, begun.len(), node.now());
+        looks.note_start(partition, *replica, begun.len(), replicas.ctx.now());
     }
     !begun.is_empty()
 }
 
 /// The partitions of which no replica runs here, and none has failed or is damaged; each with the incarnation of its set.
-fn missing<'a>(node: &Services, state: &'a RootState) -> Vec<(u32, &'a PartitionInfo)> {
+fn missing<'a>(replicas: &Replicas, state: &'a RootState) -> Vec<(u32, &'a PartitionInfo)> {
     let all = state.map.sets.iter().flat_map(|set| set.partitions.iter().map(|of| (set.incarnation, of)));
-    let is_missing = |id| node.hosted(id).is_none() && node.failure(id).is_none() && node.damaged(id, false).is_none();
+    let is_missing = |id| {
+        replicas.table.hosted(id).is_none()
+            && replicas.table.failure(id).is_none()
+            && replicas.table.damaged(id, false).is_none()
+    };
     all.filter(|(_, partition)| is_missing(partition.id)).collect()
 }
 
 async fn host_one(
-    node: &Arc<Services>,
+    replicas: &Arc<Replicas>,
     state: &RootState,
     set: &PartitionSet,
     partition: &PartitionInfo,
     looks: &mut Looks,
 ) {
-    let placed = state.replica_on(partition, node.info.id);
-    if let Some(hosted) = node.hosted(partition.id) {
+    let placed = state.replica_on(partition, replicas.ctx.info.id);
+    if let Some(hosted) = replicas.table.hosted(partition.id) {
         if placed == Some(hosted.replica.id()) {
-            return form_if_nobody_has(node, partition, &hosted, looks).await;
+            return form_if_nobody_has(replicas, partition, &hosted, looks).await;
         }
-        if !is_spared(node, state, partition, hosted.replica.id(), looks).await {
+        if !is_spared(replicas, state, partition, hosted.replica.id(), looks).await {
             return;
         }
-        if !stop_replaced(node, &hosted, looks).await {
+        if !stop_replaced(replicas, &hosted, looks).await {
             // The next look asks at once whether it can be spared still: an election takes less than the pause.
             looks.asked.remove(&partition.id);
             return;
@@ -237,23 +240,25 @@ async fn host_one(
         looks.asked.remove(&partition.id);
     }
     let done = match placed {
-        Some(replica) => start_placed(node, state, set, partition, replica, looks).await,
-        None => erase_replaced(node, state, partition, looks).await,
+        Some(replica) => start_placed(replicas, state, set, partition, replica, looks).await,
+        None => erase_replaced(replicas, state, partition, looks).await,
     };
     if let Err(error) = done {
         let replica = placed.unwrap_or_default();
-        node.fail_replica(partition.id, Failure::of_start(replica, &error, node.env.context.clock.boot()));
+        replicas
+            .table
+            .fail_replica(partition.id, Failure::of_start(replica, &error, replicas.ctx.env.context.clock.boot()));
     }
 }
 
 /// Stops a replica that the root state does not place here any more; false if it should wait for another one to lead: the
 /// vote that it gives may be the one that counts.
-async fn stop_replaced(node: &Arc<Services>, hosted: &Arc<HostedReplica>, looks: &mut Looks) -> bool {
+async fn stop_replaced(replicas: &Arc<Replicas>, hosted: &Arc<HostedReplica>, looks: &mut Looks) -> bool {
     let partition = hosted.replica.partition();
-    let now = node.env.context.clock.boot();
+    let now = replicas.ctx.env.context.clock.boot();
     let since = *looks.leaving.entry(partition).or_insert(now);
     let leads = hosted.replica.leads();
-    let follows = hosted.replica.leader().is_some_and(|leader| leader != node.info.id);
+    let follows = hosted.replica.leader().is_some_and(|leader| leader != replicas.ctx.info.id);
     // One that is no member has no vote to give.
     let waits = leads || !follows && hosted.replica.is_member();
     if waits && now.since(since) < HANDOVER_LIMIT {
@@ -270,16 +275,16 @@ async fn stop_replaced(node: &Arc<Services>, hosted: &Arc<HostedReplica>, looks:
     looks.leaving.remove(&partition);
     looks.forget_forming(partition);
     looks.stopped.insert(partition);
-    node.partitions.write().unwrap_or_else(|e| e.into_inner()).remove(&partition);
+    replicas.table.partitions.write().unwrap_or_else(|e| e.into_inner()).remove(&partition);
     // What it has written is to be erased, now or at the next attempt.
-    node.recovered.lock().unwrap_or_else(|e| e.into_inner()).entry(partition.0).or_default();
+    replicas.table.recovered.lock().unwrap_or_else(|e| e.into_inner()).entry(partition.0).or_default();
     hosted.replica.shutdown().await;
     true
 }
 
 /// Whether a replica's data may go: it is no voter of its group any more, or the group can do without it.
 async fn is_spared(
-    node: &Arc<Services>,
+    replicas: &Arc<Replicas>,
     state: &RootState,
     partition: &PartitionInfo,
     replica: ReplicaId,
@@ -288,26 +293,26 @@ async fn is_spared(
     if state.move_of(partition.id).is_none_or(|moved| moved.from.id != replica) {
         return true;
     }
-    let now = node.now();
+    let now = replicas.ctx.now();
     // One group a look: the other partitions must not wait for nodes that do not answer.
     if looks.asking || looks.asked.get(&partition.id).is_some_and(|asked| now.since(*asked) < SPARE_PAUSE) {
         return false;
     }
     looks.asking = true;
     looks.asked.insert(partition.id, now);
-    node.ask_to_spare(state, partition, replica).await
+    replicas.ask_to_spare(state, partition, replica).await
 }
 
-impl Services {
+impl Replicas {
     fn add_hosted(&self, hosted: HostedReplica) {
         let partition = hosted.replica.partition();
-        self.forget_recovered(partition);
-        self.partitions.write().unwrap_or_else(|e| e.into_inner()).insert(partition, Arc::new(hosted));
+        self.table.forget_recovered(partition);
+        self.table.partitions.write().unwrap_or_else(|e| e.into_inner()).insert(partition, Arc::new(hosted));
     }
 
     /// Whether the leader of a group says that it can do without a voter: all others have everything.
     pub(crate) async fn ask_to_spare(&self, state: &RootState, partition: &PartitionInfo, replica: ReplicaId) -> bool {
-        if let Some(hosted) = self.hosted(partition.id).filter(|hosted| hosted.replica.leads()) {
+        if let Some(hosted) = self.table.hosted(partition.id).filter(|hosted| hosted.replica.leads()) {
             return hosted.replica.can_spare(replica, SPARE_LIMIT).await.is_ok();
         }
         let request = SpareRequest { partition: partition.id, replica };
@@ -315,8 +320,8 @@ impl Services {
         let mut nodes: BTreeSet<NodeId> = partition.replicas.iter().map(|replica| replica.node).collect();
         nodes.extend(state.move_of(partition.id).map(|moved| moved.to.node));
         let mut asks = JoinSet::new();
-        for to in nodes.into_iter().filter(|to| *to != self.info.id) {
-            let (peers, body) = (self.env.peers.clone(), body.clone());
+        for to in nodes.into_iter().filter(|to| *to != self.ctx.info.id) {
+            let (peers, body) = (self.ctx.env.peers.clone(), body.clone());
             asks.spawn(async move { peers.call(to, HELD_CALLS, Kind::Spare, &body, SPARE_LIMIT).await });
         }
         // The leader alone answers with yes.
@@ -335,32 +340,32 @@ impl Services {
 
 /// Erases what a replica left that the root state does not place here any more, if it left anything.
 async fn erase_replaced(
-    node: &Arc<Services>,
+    replicas: &Arc<Replicas>,
     state: &RootState,
     info: &PartitionInfo,
     looks: &mut Looks,
 ) -> std::io::Result<()> {
     let partition = info.id;
-    let found = node.recovered.lock().unwrap_or_else(|e| e.into_inner()).contains_key(&partition.0);
-    let failed = node.failure(partition);
+    let found = replicas.table.recovered.lock().unwrap_or_else(|e| e.into_inner()).contains_key(&partition.0);
+    let failed = replicas.table.failure(partition);
     if (!found && failed.is_none())
-        || failed.as_ref().is_some_and(|failure| !failure.may_pass(ReplicaId(0), node.now()))
+        || failed.as_ref().is_some_and(|failure| !failure.may_pass(ReplicaId(0), replicas.ctx.now()))
     {
         return Ok(());
     }
-    match node.env.life_of(partition).await? {
+    match replicas.ctx.env.life_of(partition).await? {
         // A replica that this copy of the root state has not heard of yet may be placed here.
         Some(life) if !state.knows_replica(life.id()) => return Ok(()),
-        Some(Life::Lives(id)) if !is_spared(node, state, info, id, looks).await => return Ok(()),
+        Some(Life::Lives(id)) if !is_spared(replicas, state, info, id, looks).await => return Ok(()),
         Some(life) => {
-            node.env.end_life(partition, life.id()).await?;
-            node.forget_recovered(partition);
+            replicas.ctx.env.end_life(partition, life.id()).await?;
+            replicas.table.forget_recovered(partition);
         }
         // Nobody has spoken here; what the log has may stay until somebody does.
         None => {
-            node.recovered.lock().unwrap_or_else(|e| e.into_inner()).remove(&partition.0);
+            replicas.table.recovered.lock().unwrap_or_else(|e| e.into_inner()).remove(&partition.0);
             if let Some(failure) = failed {
-                node.fail_replica(partition, Failure::of_replica(ReplicaId(0), failure.why));
+                replicas.table.fail_replica(partition, Failure::of_replica(ReplicaId(0), failure.why));
             }
         }
     }
@@ -369,58 +374,60 @@ async fn erase_replaced(
 
 /// Starts the replica that the root state places here; the table above.
 async fn start_placed(
-    node: &Arc<Services>,
+    replicas: &Arc<Replicas>,
     state: &RootState,
     set: &PartitionSet,
     partition: &PartitionInfo,
     replica: ReplicaId,
     looks: &mut Looks,
 ) -> std::io::Result<()> {
-    let failed = node.failure(partition.id);
-    if failed.as_ref().is_some_and(|failure| !failure.may_pass(replica, node.now())) {
+    let failed = replicas.table.failure(partition.id);
+    if failed.as_ref().is_some_and(|failure| !failure.may_pass(replica, replicas.ctx.now())) {
         return Ok(());
     }
-    let life = node.env.life_of(partition.id).await?;
+    let life = replicas.ctx.env.life_of(partition.id).await?;
     match life {
         Some(Life::Lives(found)) if found == replica => {}
         Some(Life::Gone(found)) if found == replica => return Ok(()),
         Some(life) if life.id() > replica => return Ok(()),
-        Some(Life::Lives(id)) if !is_spared(node, state, partition, id, looks).await => {
+        Some(Life::Lives(id)) if !is_spared(replicas, state, partition, id, looks).await => {
             // It is a voter by its own files, and needed. One that has doubts about them waits until it is not.
             let stopped = looks.stopped.contains(&partition.id);
-            let failed = failed.is_some_and(|failure| !failure.may_pass(id, node.now()));
-            if stopped || failed || node.damaged(partition.id, false).is_some() {
+            let failed = failed.is_some_and(|failure| !failure.may_pass(id, replicas.ctx.now()));
+            if stopped || failed || replicas.table.damaged(partition.id, false).is_some() {
                 return Ok(());
             }
             let hosted =
-                match start_one(node, state, set.incarnation, (partition.id, id), looks.lane_orders(state)).await {
+                match start_one(replicas, state, set.incarnation, (partition.id, id), looks.lane_orders(state)).await {
                     Ok(hosted) => hosted,
                     // It is this one that failed, and not the one that is to take its place.
                     Err(error) => {
-                        node.fail_replica(partition.id, Failure::of_start(id, &error, node.now()));
+                        replicas.table.fail_replica(partition.id, Failure::of_start(id, &error, replicas.ctx.now()));
                         return Ok(());
                     }
                 };
-            node.add_hosted(hosted);
+            replicas.add_hosted(hosted);
             return Ok(());
         }
         Some(_) => {
-            node.env.begin_life(partition.id, replica).await?;
-            node.forget_recovered(partition.id);
+            replicas.ctx.env.begin_life(partition.id, replica).await?;
+            replicas.table.forget_recovered(partition.id);
         }
         None => {}
     }
     // What was erased has no damage any more; all else that recovery has doubts about does not start.
-    if let Some(damage) = node.damaged(partition.id, life.is_some_and(|life| life != Life::Lives(replica))) {
+    if let Some(damage) = replicas.table.damaged(partition.id, life.is_some_and(|life| life != Life::Lives(replica))) {
         return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, damage));
     }
-    node.add_hosted(start_one(node, state, set.incarnation, (partition.id, replica), looks.lane_orders(state)).await?);
-    looks.note_start(partition, replica, 1, node.now());
+    replicas.add_hosted(
+        start_one(replicas, state, set.incarnation, (partition.id, replica), looks.lane_orders(state)).await?,
+    );
+    looks.note_start(partition, replica, 1, replicas.ctx.now());
     Ok(())
 }
 
 async fn form_if_nobody_has(
-    node: &Arc<Services>,
+    replicas: &Arc<Replicas>,
     partition: &PartitionInfo,
     hosted: &HostedReplica,
     looks: &mut Looks,
@@ -429,24 +436,24 @@ async fn form_if_nobody_has(
     if !hosted.replica.voters().is_empty() || partition.replicas.iter().any(|other| other.id.0 > FIRST_REPLICAS) {
         return looks.forget_forming(partition.id);
     }
-    let preferred = partition.replicas.first().map(|replica| replica.node) == Some(node.info.id);
+    let preferred = partition.replicas.first().map(|replica| replica.node) == Some(replicas.ctx.info.id);
     // A request for votes goes to no node that has yet to vouch for this one, and the group would wait for a second election.
-    let is_heard = |of: &&ReplicaInfo| of.node == node.info.id || node.env.vouched.by(of.node);
+    let is_heard = |of: &&ReplicaInfo| of.node == replicas.ctx.info.id || replicas.ctx.env.vouched.by(of.node);
     let has_quorum = partition.replicas.iter().filter(is_heard).count() > partition.replicas.len() / 2;
-    if looks.forms_left > 0 && (preferred && has_quorum || node.now() > overdue) {
+    if looks.forms_left > 0 && (preferred && has_quorum || replicas.ctx.now() > overdue) {
         let has_voted = hosted.replica.is_formed().await;
         if has_voted {
             // For one that has formed the group, and sends the first entry unless it is lost.
-            let due = *looks.voted.entry(partition.id).or_insert_with(|| node.now().plus(FORM_PATIENCE));
-            if node.now() < due || hosted.replica.receives_snapshot() {
+            let due = *looks.voted.entry(partition.id).or_insert_with(|| replicas.ctx.now().plus(FORM_PATIENCE));
+            if replicas.ctx.now() < due || hosted.replica.receives_snapshot() {
                 return;
             }
         }
         looks.forms_left -= 1;
         let mut members: Vec<_> = partition.replicas.iter().map(|replica| (replica.id, replica.node)).collect();
-        let mate = |other: &&NodeInfo| other.zone == node.info.zone && other.id != node.info.id;
+        let mate = |other: &&NodeInfo| other.zone == replicas.ctx.info.zone && other.id != replicas.ctx.info.id;
         if planted!(TwoReplicasInOneZone)
-            && let Some(mate) = node.state().map.nodes.iter().find(mate)
+            && let Some(mate) = replicas.ctx.state().map.nodes.iter().find(mate)
         {
             members[2].1 = mate.id;
         }
@@ -456,9 +463,9 @@ async fn form_if_nobody_has(
                 "a replica has voted but received no log entries; it will initialize its Raft group itself"
             );
             looks.forget_forming(partition.id);
-            node.partitions.write().unwrap_or_else(|e| e.into_inner()).remove(&partition.id);
+            replicas.table.partitions.write().unwrap_or_else(|e| e.into_inner()).remove(&partition.id);
             // The next look starts it again.
-            node.keep_recovered(partition.id, hosted.replica.end_formed(&members).await);
+            replicas.table.keep_recovered(partition.id, hosted.replica.end_formed(&members).await);
         } else {
             let replica = hosted.replica.clone();
             looks.forming.spawn(async move {
@@ -473,7 +480,7 @@ async fn form_if_nobody_has(
 /// Starts a replica by what recovery found of it. That stays until the start has succeeded: a start that fails for a
 /// reason that passes must not make the next one begin empty.
 async fn start_one(
-    node: &Arc<Services>,
+    replicas: &Arc<Replicas>,
     state: &RootState,
     incarnation: u32,
     (partition, replica): (PartitionId, ReplicaId),
@@ -484,21 +491,21 @@ async fn start_one(
     let options = StoreOptions {
         index_seed: seed.ok_or_else(|| std::io::Error::other("its partition set has no seed"))?,
         incarnation,
-        logical_bytes_max: Some(node.options.partition_bytes_max),
+        logical_bytes_max: Some(replicas.ctx.options.partition_bytes_max),
         lane_orders,
         ..StoreOptions::default()
     };
-    let clock = node.env.context.clock.clone();
-    let (machine, view) = PartitionMachine::new(options, node.options.versions.1, clock);
-    let states = node.state.subscribe();
+    let clock = replicas.ctx.env.context.clock.clone();
+    let (machine, view) = PartitionMachine::new(options, replicas.ctx.options.versions.1, clock);
+    let states = replicas.ctx.state.subscribe();
     let machine = machine.in_cluster(move || states.borrow().cluster_version);
-    let mut recovered = node.recovered_of(partition);
+    let mut recovered = replicas.table.recovered_of(partition);
     let forced = forced_membership(state, partition, replica);
-    let started = Replica::start_with(&node.env, partition, replica, machine, &mut recovered, forced).await;
-    let replica = started.inspect_err(|_| node.keep_recovered(partition, recovered))?;
+    let started = Replica::start_with(&replicas.ctx.env, partition, replica, machine, &mut recovered, forced).await;
+    let replica = started.inspect_err(|_| replicas.table.keep_recovered(partition, recovered))?;
     Ok(HostedReplica {
         was_coming: state.is_coming(partition),
         incarnation,
-        ..HostedReplica::new(replica, view, node.now(), &node.gauges)
+        ..HostedReplica::new(replica, view, replicas.ctx.now(), &replicas.ctx.gauges)
     })
 }

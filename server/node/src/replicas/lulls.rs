@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use tokio::sync::{Mutex, watch};
 
-use crate::{LOOP_PAUSE, Services};
+use crate::context::NodeContext;
 
 /// Pulses between two looks of a calm node.
 const CALM_PULSES: u64 = 8;
 /// What a loop that looks at every replica adds to its pause for each of them.
-const PAUSE_EACH: Duration = Duration::from_micros(200);
+pub(crate) const PAUSE_EACH: Duration = Duration::from_micros(200);
 /// What lies between two turns for each replica that rests, and at the most: a loop has its turn within half a second.
 const TURN_EACH: Duration = Duration::from_micros(50);
 const TURN_MAX: Duration = Duration::from_millis(50);
@@ -85,7 +85,7 @@ impl Lulls {
     }
 }
 
-impl Services {
+impl NodeContext {
     /// The pause of a loop that has nothing to do while all groups rest: `usual`, or longer for as long as they do.
     pub(crate) fn lull(&self, usual: Duration) -> impl Future<Output = ()> + use<> {
         self.lulls.pause(usual, 0, self.state.subscribe())
@@ -99,12 +99,6 @@ impl Services {
     /// The [`lull`](Self::lull) of a loop that looks at every replica, and can wait where many rest.
     pub(crate) fn lull_of_scan(&self, usual: Duration) -> impl Future<Output = ()> + use<> {
         self.lulls.pause_of_scan(usual, self.state.subscribe())
-    }
-
-    /// The usual pause of a loop that looks at every replica.
-    pub(crate) fn long_pause(&self) -> Duration {
-        let replicas = self.partitions.read().unwrap_or_else(|e| e.into_inner()).len();
-        LOOP_PAUSE.max(PAUSE_EACH * replicas as u32)
     }
 }
 

@@ -2,8 +2,63 @@
 
 pub(crate) mod cuts;
 pub(crate) mod failures;
+pub(crate) mod hosted;
 pub mod hosting;
+pub(crate) mod leader;
 pub(crate) mod lulls;
 pub(crate) mod pulses;
+pub(crate) mod raft_messages;
 pub(crate) mod sweeps;
+pub(crate) mod table;
 pub(crate) mod upkeep;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use self::hosting::host_partitions;
+use self::pulses::send;
+use self::table::ReplicaTable;
+use self::upkeep::{catch_up, teach_schemas};
+use crate::context::NodeContext;
+use crate::startup::witness::{Witness, tell, write_down};
+use crate::time::ClusterTime;
+
+/// Starts and stops the replicas that the metadata assigns to this node, and keeps them connected to their peers.
+pub(crate) struct Replicas {
+    pub(crate) ctx: Arc<NodeContext>,
+    pub(crate) table: Arc<ReplicaTable>,
+    pub(crate) clock: Arc<ClusterTime>,
+    pub(crate) witness: Witness,
+    /// Whether this node has checked that it did not miss a recovery while it was down.
+    pub(crate) epoch_checked: AtomicBool,
+}
+
+impl Replicas {
+    pub(crate) fn new(clock: &Arc<ClusterTime>, witness: Witness) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            witness,
+            epoch_checked: AtomicBool::default(),
+        })
+    }
+
+    /// Starts the background loops.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.ctx.spawn_vital("host partitions", host_partitions(self.clone()));
+        self.ctx.spawn_vital("teach schemas", teach_schemas(self.clone()));
+        self.ctx.spawn_vital("catch up", catch_up(self.clone()));
+        self.ctx.spawn_vital("send pulses", send(self.clone()));
+        self.clock.start();
+    }
+
+    /// Starts the loops that must run before any replica does: the disk rollback check, and the watch on the log.
+    pub(crate) fn start_checks(self: &Arc<Self>) {
+        self.ctx.spawn_vital("tell witnesses", tell(self.clone()));
+        self.ctx.spawn_vital("write down sightings", write_down(self.clone()));
+        let ctx = self.ctx.clone();
+        // A node whose log has failed could still lead, and would reject every write.
+        self.ctx.spawn_vital("watch the log", async move { ctx.fail(ctx.env.wal.ended().await.to_string()) });
+    }
+}

@@ -1,8 +1,8 @@
 //! One message to each other node stands for the heartbeats of all groups that rest, and tells how fresh their replicas are.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use stoa_env::{BootTime, Channel, JoinSet};
@@ -14,7 +14,8 @@ use stoa_protocol::versions::WRITES_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, ROOT_PARTITION};
 use stoa_raft::{CallError, Peers, Replica};
 
-use crate::{HostedReplica, Services};
+use super::Replicas;
+use super::hosted::HostedReplica;
 
 /// Elections that a node begins in one pulse: a bundle of votes. More would wait until they are too late.
 const ELECTIONS_MAX: usize = 256;
@@ -33,8 +34,9 @@ struct Roll {
 }
 
 impl Roll {
-    fn of(node: &Services, last: Option<Arc<Self>>) -> Arc<Self> {
-        let (root, all) = (node.root_replica(), node.partitions.read().unwrap_or_else(|e| e.into_inner()));
+    fn of(replicas: &Replicas, last: Option<Arc<Self>>) -> Arc<Self> {
+        let (root, all) =
+            (replicas.table.root_replica(), replicas.table.partitions.read().unwrap_or_else(|e| e.into_inner()));
         let is_same = |last: &Arc<Self>| {
             last.root.as_ref().map(Arc::as_ptr) == root.as_ref().map(Arc::as_ptr)
                 && last.hosted.iter().map(Arc::as_ptr).eq(all.values().map(Arc::as_ptr))
@@ -113,32 +115,29 @@ impl Tally {
 }
 
 /// Sends pulses. None waits for the one before: a node that is silent must not make this one seem so.
-pub(crate) async fn send(node: Weak<Services>) {
+pub(crate) async fn send(replicas: Arc<Replicas>) {
     let mut sent = JoinSet::new();
     let (mut last_roll, mut last, mut seen) = (None, Tally::default(), None);
     for number in 0_u64.. {
-        let Some(strong) = node.upgrade() else { return };
         while let Some(ended) = sent.try_join_next() {
             ended.unwrap_or_else(|error: tokio::task::JoinError| std::panic::resume_unwind(error.into_panic()));
         }
-        let (clock, timing) = (strong.env.context.clock.clone(), strong.options.timing);
+        let (clock, timing) = (replicas.ctx.env.context.clock.clone(), replicas.ctx.options.timing);
         let (began, calendar) = (clock.boot(), clock.wall());
-        let (roll, mut tally) = (Roll::of(&strong, last_roll.take()), Tally::default());
-        strong.serving.renew(&roll.hosted);
-        let parts = if strong.lulls.is_calm() && seen == Some(strong.standing()) { 1 } else { roll.parts() };
-        drop(strong);
+        let (roll, mut tally) = (Roll::of(&replicas, last_roll.take()), Tally::default());
+        replicas.table.serving.renew(&roll.hosted);
+        let parts = if replicas.ctx.lulls.is_calm() && seen == Some(replicas.standing()) { 1 } else { roll.parts() };
         for part in 0..parts {
             let pause = began.plus(timing.pulse() / 3 * part as u32 / parts as u32).since(clock.boot());
             if !pause.is_zero() {
                 stoa_env::sleep(pause).await;
             }
-            let Some(strong) = node.upgrade() else { return };
             // Before any log is looked at: ages count from here.
-            let asked = strong.now();
+            let asked = replicas.ctx.now();
             let requests = tally.look(&roll, (part, parts), last).await;
-            for (to, (places, request)) in requests.into_iter().filter(|(to, _)| strong.is_vouched_by(*to)) {
+            for (to, (places, request)) in requests.into_iter().filter(|(to, _)| replicas.is_vouched_by(*to)) {
                 sent.spawn(pulse(
-                    strong.env.peers.clone(),
+                    replicas.ctx.env.peers.clone(),
                     (to, timing.lease()),
                     (roll.clone(), places),
                     request,
@@ -146,9 +145,9 @@ pub(crate) async fn send(node: Weak<Services>) {
                 ));
             }
             let is_crowded = last.is_crowded() || tally.is_crowded();
-            strong.env.couriers.set_slack(if is_crowded { timing.crowd_slack() } else { Duration::ZERO });
+            replicas.ctx.env.couriers.set_slack(if is_crowded { timing.crowd_slack() } else { Duration::ZERO });
         }
-        let Some(calm) = node.upgrade().map(|node| node.end_pulse(number, tally, &mut seen)) else { return };
+        let calm = replicas.end_pulse(number, tally, &mut seen);
         (last_roll, last) = (Some(roll), tally);
         // Calm nodes pulse at the same moment, so each wakes once for its own and for those of the others, and finds its replicas in the cache.
         let period = if calm { calendar.until_step(timing.pulse(), timing.pulse() / 16) } else { timing.pulse() };
@@ -156,17 +155,17 @@ pub(crate) async fn send(node: Weak<Services>) {
     }
 }
 
-impl Services {
+impl Replicas {
     /// Where the root state and the log stand.
     fn standing(&self) -> (MapVersion, LogHeight) {
-        (self.map_version(), self.env.wal.height())
+        (self.ctx.map_version(), self.ctx.env.wal.height())
     }
 
     /// Says whether the node is calm. `seen` is its standing at the last pulse.
     fn end_pulse(&self, number: u64, tally: Tally, seen: &mut Option<(MapVersion, LogHeight)>) -> bool {
-        let state = self.state();
+        let state = self.ctx.state();
         if state.cluster_version >= WRITES_VERSION {
-            self.env.couriers.begin_bundles();
+            self.ctx.env.couriers.begin_bundles();
         }
         // A group may wake and rest again between two pulses.
         let found = self.standing();
@@ -175,7 +174,7 @@ impl Services {
             && tally.replicas > 0
             && state.moves.is_empty()
             && state.unended().all(Repartition::has_switched);
-        self.lulls.note(number, calm, tally.resting as u32);
+        self.ctx.lulls.note(number, calm, tally.resting as u32);
         calm
     }
 
@@ -187,8 +186,8 @@ impl Services {
                 format!("node {from} has not yet confirmed that this data directory is up to date"),
             ));
         }
-        let (now, root) = (self.now(), self.root_replica());
-        let all = self.partitions.read().unwrap_or_else(|e| e.into_inner());
+        let (now, root) = (self.ctx.now(), self.table.root_replica());
+        let all = self.table.partitions.read().unwrap_or_else(|e| e.into_inner());
         let echo = |beat: &Beat| {
             if beat.partition == ROOT_PARTITION {
                 return Some(root.as_ref()?.echo(from, beat));

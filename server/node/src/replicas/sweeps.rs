@@ -21,7 +21,7 @@
 //! Their steps pause only for [`DROPPED_PAUSE`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -34,10 +34,9 @@ use stoa_raft::partition_entry;
 use stoa_raft::root::state::RootState;
 use stoa_store::{Command, Sweep};
 
-use crate::{HostedReplica, LOOP_PAUSE, NODE_CALL_LIMIT, Services};
-
-/// How far the log's time of a partition that is asked for may be behind.
-const STAMP_BEHIND_US_MAX: i64 = 1_000_000;
+use super::hosted::HostedReplica;
+use crate::context::{LOOP_PAUSE, NODE_CALL_LIMIT};
+use crate::maintenance::gc::GarbageCollector;
 
 /// How long sweeps pause after partition time has leapt, so that clocks that were wrong at startup can be corrected.
 const LEAP_PAUSE_US_MAX: i64 = 3_600_000_000;
@@ -74,32 +73,30 @@ struct Pass {
 }
 
 /// Goes through what this node leads, one step at a time.
-pub(crate) async fn sweep(node: Weak<Services>) {
+pub(crate) async fn sweep(gc: Arc<GarbageCollector>) {
     let mut passes = BTreeMap::new();
     let mut last = None;
     loop {
-        let Some(strong) = node.upgrade() else { return };
-        last = strong.sweep_step(&mut passes, last).await;
-        let lull = strong.lull_of_scan(strong.long_pause());
-        drop(strong);
+        last = gc.sweep_step(&mut passes, last).await;
+        let lull = gc.ctx.lull_of_scan(gc.table.long_pause());
         let pause = if passes.values().any(|pass| pass.is_freeing) { DROPPED_PAUSE } else { LOOP_PAUSE };
         if last.is_some() { stoa_env::sleep(pause).await } else { lull.await }
     }
 }
 
-impl Services {
+impl GarbageCollector {
     /// Takes a step in the next partitions after `last` that are due, and in more if their passes end. Returns the last.
     async fn sweep_step(
         &self,
         passes: &mut BTreeMap<PartitionId, Pass>,
         last: Option<PartitionId>,
     ) -> Option<PartitionId> {
-        let state = self.state();
+        let state = self.ctx.state();
         if state.cluster_version < EXPIRY_VERSION {
             return None;
         }
-        let now = self.now();
-        let led: BTreeMap<PartitionId, Arc<HostedReplica>> = { self.all_leading().into_iter() }
+        let now = self.ctx.now();
+        let led: BTreeMap<PartitionId, Arc<HostedReplica>> = { self.table.all_leading().into_iter() }
             .filter(|hosted| hosted.replica.is_caught_up() && hosted.view.reader().leaving().is_none())
             .map(|hosted| (hosted.replica.partition(), hosted))
             .collect();
@@ -124,7 +121,7 @@ impl Services {
         let mut due: Vec<_> = passes.iter_mut().filter(|(_, pass)| is_due(pass)).collect();
         let before = due.partition_point(|(partition, _)| Some(**partition) <= last);
         due.rotate_left(before);
-        let (began, mut stepped) = (self.now(), None);
+        let (began, mut stepped) = (self.ctx.now(), None);
         for batch in due.chunks_mut(stoa_env::background::parallelism()) {
             let mut steps = Vec::new();
             for (partition, pass) in batch {
@@ -132,7 +129,7 @@ impl Services {
                 steps.push(self.advance_pass(&led[*partition], pass));
             }
             // A pass that has ended has looked at no row in this step.
-            if join_all(steps).await.contains(&false) || self.now().since(began) >= STEP_MAX {
+            if join_all(steps).await.contains(&false) || self.ctx.now().since(began) >= STEP_MAX {
                 break;
             }
         }
@@ -144,20 +141,20 @@ impl Services {
         pass.is_freeing = false;
         let Err(error) = self.sweep_on(hosted, pass).await else { return pass.at.is_none() };
         tracing::debug!(partition = hosted.replica.partition().0, %error, "expiry sweep failed");
-        (pass.due, pass.at) = (self.now().plus(PASS_EVERY_MIN), None);
+        (pass.due, pass.at) = (self.ctx.now().plus(PASS_EVERY_MIN), None);
         false
     }
 
     /// Looks at the next rows of a partition, and has removed what has had its time.
     async fn sweep_on(&self, hosted: &HostedReplica, pass: &mut Pass) -> Result<(), ErrorBody> {
-        let Some(now_us) = self.cluster_clock().map(|clock| clock.time_us(self.now())) else {
-            pass.due = self.now().plus(PASS_EVERY_MIN);
+        let Some(now_us) = self.clock.cluster_clock().map(|clock| clock.time_us(self.ctx.now())) else {
+            pass.due = self.ctx.now().plus(PASS_EVERY_MIN);
             pass.at = None;
             return Ok(());
         };
         let reader = hosted.view.reader();
         let definitions = hosted.view.definitions();
-        let state = self.state();
+        let state = self.ctx.state();
         if pass.at.is_none() {
             // A group whose life changes is taken into memory whole, which no writer is to wait for.
             let to_end: Vec<_> = dropped(&state, &definitions).filter(|group| !reader.is_cold(group.id)).collect();
@@ -165,7 +162,7 @@ impl Services {
                 self.end(hosted, group).await?;
             }
             if !to_end.is_empty() {
-                pass.due = self.now().plus(PASS_EVERY_MIN);
+                pass.due = self.ctx.now().plus(PASS_EVERY_MIN);
                 return Ok(());
             }
         }
@@ -179,7 +176,7 @@ impl Services {
         let Some(group) = definitions.iter().filter(worth_it).find(|group| group.id >= from) else {
             let has_dropped = dropped(&state, &definitions).next().is_some();
             let every = if has_dropped { PASS_EVERY_MIN } else { pass_every(definitions.iter().filter(is_there)) };
-            let due = self.now().plus(every);
+            let due = self.ctx.now().plus(every);
             if pass.removed > 0 {
                 let partition = hosted.replica.partition().0;
                 tracing::info!(partition, removed = pass.removed, "removed expired rows and tombstones");
@@ -189,15 +186,15 @@ impl Services {
         };
         let first_hash = if group.id == from { first_hash } else { 0 };
         let after = Some((FeatureGroupId(group.id.0.saturating_add(1)), 0));
-        if hosted.view.would_leap(now_us, self.now()) {
+        if hosted.view.would_leap(now_us, self.ctx.now()) {
             // This starts the pause on every replica.
             hosted.replica.propose(Command::Stamp { stamp_us: now_us }.encode(), NODE_CALL_LIMIT).await?;
         }
-        let (id, time_us, background) = (group.id, self.sweep_time(hosted, group, now_us), self.background());
+        let (id, time_us, background) = (group.id, self.sweep_time(hosted, group, now_us), self.ctx.background());
         let look = background.run(move || reader.look_for_sweep(id, first_hash, LOOK_ROWS, time_us?)).await;
         // The clock or the TTL may have changed during the wait.
         let current_us =
-            self.cluster_clock().and_then(|clock| self.sweep_time(hosted, group, clock.time_us(self.now())));
+            self.clock.cluster_clock().and_then(|clock| self.sweep_time(hosted, group, clock.time_us(self.ctx.now())));
         let Some((stamp_us, look)) = time_us.min(current_us).zip(look) else {
             pass.at = after;
             return Ok(());
@@ -229,57 +226,25 @@ impl Services {
         if group.has_ended() {
             return Some(now_us);
         }
-        let state = self.state();
+        let state = self.ctx.state();
         // The partition may have a shorter TTL before this node has its grace period.
         state.catalog.group(group.id).filter(|known| known.group.schema_version == group.schema_version)?;
         // A longer pause would save nothing: by then, the rows from before the leap are due by any clock.
-        if hosted.view.since_leap_us(self.now()) < LEAP_PAUSE_US_MAX.min(retention_us(group)) {
+        if hosted.view.since_leap_us(self.ctx.now()) < LEAP_PAUSE_US_MAX.min(retention_us(group)) {
             return None;
         }
         // If the clocks have jumped back, they may be right.
-        let earliest_us = now_us.saturating_add(self.cluster_clock()?.ignored_jump_us().min(0));
+        let earliest_us = now_us.saturating_add(self.clock.cluster_clock()?.ignored_jump_us().min(0));
         Some(earliest_us.saturating_sub(state.ttl_graces().extension_us(group)))
     }
 
     /// Ends the life of a group's rows.
     async fn end(&self, hosted: &HostedReplica, group: &FeatureGroup) -> Result<(), ErrorBody> {
-        let entry = partition_entry(Command::Define(group.ended()), self.state().cluster_version);
+        let entry = partition_entry(Command::Define(group.ended()), self.ctx.state().cluster_version);
         hosted.replica.propose(entry, NODE_CALL_LIMIT).await?.outcome.transpose()?;
         let partition = hosted.replica.partition().0;
         tracing::info!(partition, group = group.full_name(), "removing the rows of a dropped feature group");
         Ok(())
-    }
-
-    /// Whether a replica that has just begun knows the time of its partition: as near as its leader keeps the log to
-    /// cluster time. A leader that has heard nobody yet, or whose log is slow, gives its
-    /// replicas an index and no stamp; they ask again then.
-    pub(crate) fn knows_time(&self, hosted: &HostedReplica) -> bool {
-        if !hosted.view.expires() {
-            return true;
-        }
-        let expected = self.cluster_clock().map(|clock| clock.time_us(self.now()));
-        let known_us = hosted.view.time_us(self.now());
-        expected.is_some_and(|us| us.saturating_sub(known_us) <= STAMP_BEHIND_US_MAX)
-    }
-
-    /// Stamps the time into the log of a partition that this node leads, whose rows expire, and where it is not known well
-    /// enough. Other nodes' calendars are waited for, since a log that has stood still says nothing. It need not succeed:
-    /// what is read then goes by the time that is known.
-    pub(crate) async fn stamp_if_due(&self, hosted: &HostedReplica, limit: Duration) {
-        let end = self.now().plus(limit);
-        if !hosted.view.expires() || !hosted.replica.leads() {
-            return;
-        }
-        _ = self.wait_for_time(limit).await;
-        let stamp = self.stamp(hosted);
-        let behind_us = stamp.us.saturating_sub(hosted.view.reader().time_us());
-        if behind_us <= STAMP_BEHIND_US_MAX {
-            return;
-        }
-        let command = Command::Stamp { stamp_us: stamp.us }.encode();
-        if let Err(error) = hosted.replica.propose(command, end.since(self.now())).await {
-            tracing::debug!(partition = hosted.replica.partition().0, %error, "cannot advance partition time");
-        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! one up; and within each, no partition waits for another: one whose quorum is gone must not keep the others from serving.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +19,11 @@ use stoa_raft::root::RootState;
 use stoa_raft::{Replica, partition_entry};
 use stoa_store::Command;
 
-use crate::{HELD_CALLS, HostedReplica, LOOP_PAUSE, NODE_CALL_LIMIT, Services};
+use super::Replicas;
+use super::hosted::HostedReplica;
+use super::table::ReplicaTable;
+use crate::context::tasks::each;
+use crate::context::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT};
 
 /// How long one replica may take to reach its barrier before the barrier is asked again.
 const CATCH_UP_STEP: Duration = Duration::from_millis(500);
@@ -30,16 +34,15 @@ const TIME_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Partitions that this node leads learn what has become of the groups that they know, as soon as this node has heard of it. Each has
 /// its lesson by itself: one without a quorum keeps no other from learning.
-pub(crate) async fn teach_schemas(node: Weak<Services>) {
-    let Some(mut catalog) = node.upgrade().map(|node| node.state.subscribe()) else { return };
+pub(crate) async fn teach_schemas(replicas: Arc<Replicas>) {
+    let mut catalog = replicas.ctx.state.subscribe();
     let mut lessons: JoinSet<PartitionId> = JoinSet::new();
     let mut in_lesson: BTreeSet<PartitionId> = BTreeSet::new();
     // What was looked at: the catalog, and what the partition knew then. A first write may teach it a group as it was before.
     let mut learnt: BTreeMap<PartitionId, (MapVersion, Arc<Vec<FeatureGroup>>)> = BTreeMap::new();
     loop {
-        let Some(strong) = node.upgrade() else { return };
         let state = catalog.borrow_and_update().clone();
-        for hosted in strong.hosted_where(|hosted| hosted.replica.leads() && !hosted.replica.is_out()) {
+        for hosted in replicas.table.hosted_where(|hosted| hosted.replica.leads() && !hosted.replica.is_out()) {
             let partition = hosted.replica.partition();
             let known = hosted.view.definitions();
             let is_same = |(version, then): &(MapVersion, Arc<Vec<FeatureGroup>>)| {
@@ -56,8 +59,7 @@ pub(crate) async fn teach_schemas(node: Weak<Services>) {
                 lessons.spawn(teach_all(hosted, outdated, state.cluster_version));
             }
         }
-        let pause = strong.lull_of_scan(strong.long_pause());
-        drop(strong);
+        let pause = replicas.ctx.lull_of_scan(replicas.table.long_pause());
         tokio::select! {
             biased;
             Some(ended) = lessons.join_next(), if !lessons.is_empty() => {
@@ -133,20 +135,6 @@ fn is_known(known: &[FeatureGroup], group: &FeatureGroup) -> bool {
     known.iter().any(|known| known.id == group.id && known.schema_version >= group.schema_version)
 }
 
-/// Waits for all tasks of a set; a panic in one is one here.
-pub(crate) async fn each<V: Send + 'static>(mut tasks: JoinSet<V>, mut done: impl FnMut(V)) {
-    while let Some(ended) = tasks.join_next().await {
-        match ended {
-            Ok(value) => done(value),
-            Err(error) => {
-                if let Ok(panic) = error.try_into_panic() {
-                    std::panic::resume_unwind(panic);
-                }
-            }
-        }
-    }
-}
-
 /// How long what can wait leaves the processor to replicas of a node that has started and are not caught up.
 pub(crate) const THAW_WAITS_MAX: Duration = Duration::from_secs(30);
 
@@ -159,60 +147,45 @@ pub(crate) struct FirstCatchUp {
 
 impl FirstCatchUp {
     /// Of a node that has just started.
-    pub(crate) fn of(node: &Weak<Services>) -> Self {
-        Self { until: node.upgrade().map(|node| node.now().plus(THAW_WAITS_MAX)) }
+    pub(crate) fn of(table: &ReplicaTable) -> Self {
+        Self { until: Some(table.ctx.now().plus(THAW_WAITS_MAX)) }
     }
 
     /// Whether all replicas that may have caught up for once, or had their time for it.
-    pub(crate) fn is_over(&mut self, node: &Services) -> bool {
-        self.until = self.until.filter(|until| node.is_catching_up() && node.now() < *until);
+    pub(crate) fn is_over(&mut self, table: &ReplicaTable) -> bool {
+        self.until = self.until.filter(|until| table.is_catching_up() && table.ctx.now() < *until);
         self.until.is_none()
     }
 }
 
 /// Replicas that do not serve yet ask their leaders for a confirmed commit index, one message per node, and serve once
 /// they have applied it. When all do, rows are taken into memory.
-pub(crate) async fn catch_up(node: Weak<Services>) {
-    let (mut first, mut thaws) = (FirstCatchUp::of(&node), false);
+pub(crate) async fn catch_up(replicas: Arc<Replicas>) {
+    let (mut first, mut thaws) = (FirstCatchUp::of(&replicas.table), false);
     loop {
-        let Some(strong) = node.upgrade() else { return };
-        if !thaws && first.is_over(&strong) {
-            strong.env.thawing.add_permits(stoa_env::background::parallelism());
+        if !thaws && first.is_over(&replicas.table) {
+            replicas.ctx.env.thawing.add_permits(stoa_env::background::parallelism());
             thaws = true;
         }
         let mut asked = JoinSet::new();
-        for (leader, waiting) in strong.without_barrier() {
-            asked.spawn(strong.clone().ask_barriers(leader, waiting));
+        for (leader, waiting) in replicas.without_barrier() {
+            asked.spawn(replicas.clone().ask_barriers(leader, waiting));
         }
-        let pause = strong.lull_of_scan(strong.long_pause());
-        drop(strong);
+        let pause = replicas.ctx.lull_of_scan(replicas.table.long_pause());
         each(asked, |()| {}).await;
         pause.await;
     }
 }
 
-impl Services {
-    /// Whether a replica that the map gives to this node does not serve yet, and may come to.
-    fn is_catching_up(&self) -> bool {
-        let state = self.state();
-        let partitions = state.map.sets.iter().flat_map(|set| &set.partitions);
-        let mut ours = partitions.filter(|partition| partition.replicas.iter().any(|r| r.node == self.info.id));
-        ours.any(|partition| {
-            let hosted = self.hosted(partition.id);
-            // One that could not be started is nobody's reason to wait.
-            let may_come = self.failure(partition.id).is_none();
-            may_come && hosted.is_none_or(|hosted| !hosted.replica.is_caught_up() && hosted.replica.trouble().is_none())
-        })
-    }
-
+impl Replicas {
     /// Lets replicas serve that have reached their barriers, and gives those that have none, by their leaders.
     fn without_barrier(&self) -> BTreeMap<NodeId, Vec<Arc<HostedReplica>>> {
         let mut waiting: BTreeMap<NodeId, Vec<Arc<HostedReplica>>> = BTreeMap::new();
-        for hosted in self.hosted_where(|hosted| !hosted.replica.is_caught_up() && !hosted.replica.is_out()) {
+        for hosted in self.table.hosted_where(|hosted| !hosted.replica.is_caught_up() && !hosted.replica.is_out()) {
             let replica: &Replica = &hosted.replica;
             let barrier = hosted.barrier.lock().unwrap_or_else(|e| e.into_inner()).index;
             if barrier.is_some_and(|index| hosted.view.reader().applied() >= index) {
-                if self.knows_time(&hosted) || !self.is_patient(&hosted) {
+                if self.clock.knows_time(&hosted) || !self.is_patient(&hosted) {
                     replica.set_caught_up();
                     continue;
                 }
@@ -231,18 +204,18 @@ impl Services {
     /// Whether a replica that has reached its barrier waits for the time still.
     fn is_patient(&self, hosted: &HostedReplica) -> bool {
         let mut barrier = hosted.barrier.lock().unwrap_or_else(|e| e.into_inner());
-        let now = self.now();
+        let now = self.ctx.now();
         now.since(*barrier.timeless.get_or_insert(now)) < TIME_PATIENCE
     }
 
     async fn ask_barriers(self: Arc<Self>, leader: NodeId, waiting: Vec<Arc<HostedReplica>>) {
         let partitions: Vec<PartitionId> = waiting.iter().map(|hosted| hosted.replica.partition()).collect();
         let request = BarrierRequest { by: ConfirmBy::ReadIndex, partitions };
-        let answer = match leader == self.info.id {
+        let answer = match leader == self.ctx.info.id {
             true => Some(self.barriers(&request, CATCH_UP_STEP).await),
             false => {
                 let body = encode_request(&Caller::default(), &request);
-                let sent = self.env.peers.call(leader, HELD_CALLS, Kind::Barrier, &body, CATCH_UP_STEP).await;
+                let sent = self.ctx.env.peers.call(leader, HELD_CALLS, Kind::Barrier, &body, CATCH_UP_STEP).await;
                 sent.ok().and_then(|bytes| BarrierAnswer::from_bytes(&bytes).ok())
             }
         };
@@ -255,46 +228,22 @@ impl Services {
     /// within three quarters of the caller's time, stamps and all, are left out, so that the others reach it within its time.
     pub(crate) async fn barriers(&self, request: &BarrierRequest, limit: Duration) -> BarrierAnswer {
         let limit = limit / 4 * 3;
-        let end = self.now().plus(limit);
+        let end = self.ctx.now().plus(limit);
         // Each once, and none that is not here: the request is foreign.
-        let wanted: BTreeMap<PartitionId, Arc<HostedReplica>> =
-            request.partitions.iter().filter_map(|partition| Some((*partition, self.hosted(*partition)?))).collect();
+        let wanted: BTreeMap<PartitionId, Arc<HostedReplica>> = request
+            .partitions
+            .iter()
+            .filter_map(|partition| Some((*partition, self.table.hosted(*partition)?)))
+            .collect();
         let by = request.by;
         let asked = wanted.into_iter().map(|(partition, hosted)| async move {
             // First, so that whoever has applied the index knows the time.
-            self.stamp_if_due(&hosted, limit / 2).await;
-            Some((partition, hosted.replica.confirm(by, end.since(self.now())).await.ok()?))
+            self.clock.stamp_if_due(&hosted, limit / 2).await;
+            Some((partition, hosted.replica.confirm(by, end.since(self.ctx.now())).await.ok()?))
         });
         let asked: FuturesUnordered<_> = asked.collect();
         let confirmed: BTreeMap<PartitionId, LogIndex> = asked.filter_map(std::future::ready).collect().await;
         let index = |partition| confirmed.get(partition).copied();
         BarrierAnswer { committed: request.partitions.iter().map(index).collect() }
-    }
-}
-
-/// How long one replica may take for a part of its tidying before the others go on without it.
-const TIDY_LIMIT: Duration = Duration::from_secs(1);
-
-/// Partitions to which no command comes give memory back that has come out of use; where commands come, they do that.
-pub(crate) async fn tidy_up(node: Weak<Services>) {
-    let mut seen: BTreeMap<PartitionId, LogIndex> = BTreeMap::new();
-    loop {
-        let Some(strong) = node.upgrade() else { return };
-        let mut tidied = JoinSet::new();
-        let mut now = BTreeMap::new();
-        for hosted in strong.all_hosted() {
-            let reader = hosted.view.reader();
-            let (partition, applied) = (hosted.replica.partition(), reader.applied());
-            if reader.is_untidy() && seen.get(&partition) == Some(&applied) {
-                tidied.spawn(async move { stoa_env::timeout(TIDY_LIMIT, hosted.replica.tidy()).await.is_ok() });
-            }
-            now.insert(partition, applied);
-        }
-        seen = now;
-        let pause = strong.long_pause();
-        let (is_tidy, lull) = (tidied.is_empty(), strong.lull_of_scan(pause));
-        drop(strong);
-        each(tidied, drop).await;
-        if is_tidy { lull.await } else { stoa_env::sleep(pause).await }
     }
 }

@@ -11,12 +11,12 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use stoa_cluster::state::nowhere;
-use stoa_env::{Channel, JoinSet, planted};
+use stoa_env::{Channel, JoinSet};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::map::{NodeInfo, ReplicaInfo, SHARED_POOL};
 use stoa_protocol::message::{Caller, HelloAnswer, HelloRequest, JoinRequest, Kind, encode_request};
@@ -24,10 +24,12 @@ use stoa_protocol::versions::CATALOG_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ReplicaId};
 use stoa_raft::CallError;
 use stoa_raft::root::command::{CreateSet, Form};
-use stoa_raft::root::{RootCommand, RootMachine, RootState};
+use stoa_raft::root::{RootCommand, RootState};
 
-use crate::replicas::upkeep::each;
-use crate::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT, RootMember, Services};
+use crate::context::options::RootMember;
+use crate::context::tasks::each;
+use crate::context::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT};
+use crate::metadata::Metadata;
 
 /// How long a node that was refused waits before it asks again: each time costs the root group an entry.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
@@ -35,59 +37,23 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// The name of the set that projects share unless they have one of their own.
 pub const DEFAULT_SET: &str = SHARED_POOL;
 
-impl Services {
-    /// Puts a command to the root group: here if this node leads it, else at the node that does.
-    pub(crate) async fn propose_to_root(&self, command: RootCommand, limit: Duration) -> Result<Bytes, ErrorBody> {
-        let Some(root) = self.root_replica() else {
-            return Err(ErrorBody::new(ErrorCode::NotLeader, "this node has no metadata group replica"));
-        };
-        if self.state().check_version(&command).is_err() && !planted!(ProposeUngated) {
-            // This node's copy may be old, or not the leader's: what the group has committed decides.
-            let applied = root.barrier(limit).await?;
-            root.wait_applied(applied, limit).await?;
-            let asked = command.clone();
-            root.ask_machine(move |machine: &RootMachine| machine.state().check_version(&asked)).await??;
-        }
-        Box::pin(self.ensure_timeline(limit)).await?;
-        let command = command.to_bytes();
-        // A committed command that cannot be read halts every replica: what goes beyond a limit of its form stops here.
-        RootCommand::from_bytes(&command)?;
-        let reply = root.propose(command.into(), limit).await?;
-        reply.outcome.unwrap_or(Ok(Bytes::new()))
-    }
-
-    /// The nodes to ask about the root group: the known leader first, then this zone's, then the others.
-    pub(crate) fn root_nodes(&self) -> Vec<NodeId> {
-        let state = self.state();
-        let mut nodes: Vec<NodeId> = match state.map.root.is_empty() {
-            true => self.options.root.iter().map(|member| member.node).collect(),
-            false => state.map.root.iter().map(|replica| replica.node).collect(),
-        };
-        let zone_of = |id: &NodeId| {
-            let known = state.map.node(*id).map(|n| n.zone.clone());
-            known.or_else(|| self.options.root.iter().find(|m| m.node == *id).map(|m| m.zone.clone()))
-        };
-        nodes.sort_by_key(|id| zone_of(id).as_deref() != Some(self.info.zone.as_str()));
-        if let Some(leader) = self.root_replica().and_then(|root| root.leader()) {
-            nodes.sort_by_key(|id| *id != leader);
-        }
-        nodes
-    }
-
+impl Metadata {
     /// Answers a greeting. A node that cannot know whether a cluster was formed does not say that none was.
     pub(crate) fn hello(&self, _request: &HelloRequest) -> Result<HelloAnswer, ErrorBody> {
-        let state = self.state();
+        let state = self.ctx.state();
         let mut formed = state.map.root.clone();
         if formed.is_empty() {
-            let Some(root) = self.root_replica() else {
-                let message =
-                    format!("node {} has no metadata group replica and no copy of the cluster metadata", self.info.id);
+            let Some(root) = self.table.root_replica() else {
+                let message = format!(
+                    "node {} has no metadata group replica and no copy of the cluster metadata",
+                    self.ctx.info.id
+                );
                 return Err(ErrorBody::new(ErrorCode::NotReady, message));
             };
             // Formed, but not written down yet.
             formed = root.voters().into_iter().map(|(id, node)| ReplicaInfo { id, node }).collect();
         }
-        Ok(HelloAnswer { node: self.current_info(), formed })
+        Ok(HelloAnswer { node: self.ctx.current_info(), formed })
     }
 
     /// For who answers a request: what answers may ask, and what asks may be answered here, so that the type must end.
@@ -96,38 +62,36 @@ impl Services {
     }
 
     async fn greet(&self, node: NodeId) -> Result<HelloAnswer, CallError> {
-        let body = encode_request(&Caller::default(), &HelloRequest { node: self.current_info() });
-        let answer = self.env.peers.call(node, Channel::Liveness, Kind::Hello, &body, NODE_CALL_LIMIT).await?;
+        let body = encode_request(&Caller::default(), &HelloRequest { node: self.ctx.current_info() });
+        let answer = self.ctx.env.peers.call(node, Channel::Liveness, Kind::Hello, &body, NODE_CALL_LIMIT).await?;
         HelloAnswer::from_bytes(&answer).map_err(|e| CallError::BadAnswer { node, why: e.to_string() })
     }
 }
 
 /// Forms the cluster, makes its default set. Runs on every first member; ends when the default set exists.
-pub(crate) async fn form(node: Weak<Services>) {
+pub(crate) async fn form(metadata: Arc<Metadata>) {
     loop {
-        let Some(strong) = node.upgrade() else { return };
-        if !strong.state().map.sets.is_empty() {
+        if !metadata.ctx.state().map.sets.is_empty() {
             return;
         }
-        if let Err(why) = form_step(&strong).await {
+        if let Err(why) = form_step(&metadata).await {
             tracing::debug!(why, "the cluster is not formed yet");
         }
-        drop(strong);
         stoa_env::sleep(LOOP_PAUSE).await;
     }
 }
 
-pub(crate) async fn form_step(node: &Arc<Services>) -> Result<(), String> {
-    let root = node.root_replica().ok_or("this node has no metadata group replica")?;
-    let first = node.options.root.iter().map(|m| m.node).min() == Some(node.info.id);
-    let state = node.state();
+pub(crate) async fn form_step(metadata: &Arc<Metadata>) -> Result<(), String> {
+    let root = metadata.table.root_replica().ok_or("this node has no metadata group replica")?;
+    let first = metadata.ctx.options.root.iter().map(|m| m.node).min() == Some(metadata.ctx.info.id);
+    let state = metadata.ctx.state();
     if state.map.root.is_empty() {
         // Every member asks, whatever its part: the one whose data is gone must hear of the cluster that it was in.
-        let infos = node.greet_members().await?;
+        let infos = metadata.greet_members().await?;
         if root.leads() {
-            return node.write_down(infos, &root.voters()).await;
+            return metadata.write_down(infos, &root.voters()).await;
         }
-        if !first || node.options.nodes_expected == 0 || root.is_formed().await {
+        if !first || metadata.ctx.options.nodes_expected == 0 || root.is_formed().await {
             return Ok(());
         }
         let members: Vec<(ReplicaId, NodeId)> = infos.iter().map(|i| (ReplicaId(i.incarnation), i.id)).collect();
@@ -136,16 +100,16 @@ pub(crate) async fn form_step(node: &Arc<Services>) -> Result<(), String> {
     if !root.leads() {
         return Ok(());
     }
-    let enough = state.map.nodes.len() >= node.options.nodes_expected as usize && state.zones().len() >= 3;
+    let enough = state.map.nodes.len() >= metadata.ctx.options.nodes_expected as usize && state.zones().len() >= 3;
     if enough {
-        let seed = node.env.context.entropy.next_u64();
-        let create = CreateSet { name: DEFAULT_SET.into(), partitions: node.options.partitions, seed };
-        node.propose_to_root(RootCommand::CreateSet(create), NODE_CALL_LIMIT).await.map_err(|e| e.to_string())?;
+        let seed = metadata.ctx.env.context.entropy.next_u64();
+        let create = CreateSet { name: DEFAULT_SET.into(), partitions: metadata.ctx.options.partitions, seed };
+        metadata.propose_to_root(RootCommand::CreateSet(create), NODE_CALL_LIMIT).await.map_err(|e| e.to_string())?;
     }
     Ok(())
 }
 
-impl Services {
+impl Metadata {
     /// Whoever was elected first writes down who the members are: those of the group, and no others.
     async fn write_down(&self, infos: Vec<NodeInfo>, voters: &[(ReplicaId, NodeId)]) -> Result<(), String> {
         let replicas: Vec<ReplicaInfo> =
@@ -160,15 +124,15 @@ impl Services {
     /// Asks all first members who they are, all at once: any of them may be the one that knows that this node must not go
     /// on, and the others may be silent. Gives them all, or says who is missing.
     async fn greet_members(self: &Arc<Self>) -> Result<Vec<NodeInfo>, String> {
-        let others: Vec<_> = self.options.root.iter().filter(|m| m.node != self.info.id).cloned().collect();
+        let others: Vec<_> = self.ctx.options.root.iter().filter(|m| m.node != self.ctx.info.id).cloned().collect();
         let mut asked = JoinSet::new();
         for member in others.clone() {
-            let node = self.clone();
-            asked.spawn(async move { (member.node, node.greet(member.node).await) });
+            let metadata = self.clone();
+            asked.spawn(async move { (member.node, metadata.greet(member.node).await) });
         }
         let mut answers = BTreeMap::new();
         each(asked, |(member, answer)| drop(answers.insert(member, answer))).await;
-        let mut infos = vec![self.current_info()];
+        let mut infos = vec![self.ctx.current_info()];
         let mut missing = None;
         for member in &others {
             match answers.remove(&member.node).ok_or("no handshake was sent to a member")? {
@@ -178,7 +142,7 @@ impl Services {
                     infos.push(answer.node);
                 }
                 Err(error) => {
-                    self.neighbours.failed(member.node, &error, self.env.context.clock.boot());
+                    self.neighbours.failed(member.node, &error, self.ctx.env.context.clock.boot());
                     missing = Some(error.to_string());
                 }
             }
@@ -188,19 +152,19 @@ impl Services {
 
     /// Fails if a member knows a cluster that was formed without this node. Stops the node if a member is not who it should be.
     fn check_greeting(&self, member: &RootMember, answer: &HelloAnswer) -> Result<(), String> {
-        let (me, mine) = (self.info.id, ReplicaId(self.info.incarnation));
+        let (me, mine) = (self.ctx.info.id, ReplicaId(self.ctx.info.incarnation));
         if !answer.formed.is_empty() && answer.formed.iter().all(|replica| replica.id != mine) {
             // It forms nothing, and joins once it has fetched the metadata.
             let why = format!("node {} belongs to a cluster that was formed without this data directory", member.node);
             if answer.formed.iter().any(|replica| replica.node == me) {
-                self.refuse_data(why.clone());
+                self.table.refuse_data(why.clone());
             }
             return Err(why);
         }
         let why = if answer.node.zone != member.zone || answer.node.id != member.node {
             format!(
                 "{} identifies as node {} in zone {}, but the local configuration expects node {} in zone {}",
-                self.env.peers.addr(member.node).map_or_else(|| "a node".to_owned(), |addr| addr.to_string()),
+                self.ctx.env.peers.addr(member.node).map_or_else(|| "a node".to_owned(), |addr| addr.to_string()),
                 answer.node.id,
                 answer.node.zone,
                 member.node,
@@ -209,22 +173,25 @@ impl Services {
         } else {
             return Ok(());
         };
-        self.fail(why.clone());
+        self.ctx.fail(why.clone());
         Err(why)
     }
 
     fn join_request(&self) -> JoinRequest {
-        JoinRequest { cluster: self.options.cluster, node: self.current_info(), versions: self.options.versions }
+        JoinRequest {
+            cluster: self.ctx.options.cluster,
+            node: self.ctx.current_info(),
+            versions: self.ctx.options.versions,
+        }
     }
 }
 
 /// Joins the cluster, and again whenever the root state has this node at another address or with other versions.
-pub(crate) async fn join(node: Weak<Services>) {
+pub(crate) async fn join(metadata: Arc<Metadata>) {
     let mut has_waited = false;
     loop {
-        let Some(strong) = node.upgrade() else { return };
-        let state = strong.state();
-        let (id, pool) = (strong.info.id, &strong.options.pool);
+        let state = metadata.ctx.state();
+        let (id, pool) = (metadata.ctx.info.id, &metadata.ctx.options.pool);
         let is_early = pool != SHARED_POOL && !has_pools(&state);
         if is_early && !std::mem::replace(&mut has_waited, true) {
             tracing::info!(
@@ -232,20 +199,21 @@ pub(crate) async fn join(node: Weak<Services>) {
                  {CATALOG_VERSION}"
             );
         }
-        let known = state.map.node(id) == Some(&strong.current_info())
-            && state.spoken_by(id) == Some(strong.options.versions)
+        let known = state.map.node(id) == Some(&metadata.ctx.current_info())
+            && state.spoken_by(id) == Some(metadata.ctx.options.versions)
             && (is_early || state.pool_of(id) == pool);
         // A new one would count as shared. One that has joined before must say what it speaks now, or the version is never raised.
-        let waits = is_early && state.map.node(id).is_none() || !known && state.placement().was_removed(&strong.info);
+        let waits =
+            is_early && state.map.node(id).is_none() || !known && state.placement().was_removed(&metadata.ctx.info);
         if !known
             && !waits
-            && (!state.map.root.is_empty() || !strong.options.root.iter().any(|m| m.node == strong.info.id))
+            && (!state.map.root.is_empty() || !metadata.ctx.options.root.iter().any(|m| m.node == metadata.ctx.info.id))
         {
-            join_step(&strong).await;
+            join_step(&metadata).await;
         }
-        let refused = strong.refused.lock().unwrap_or_else(|e| e.into_inner()).is_some();
-        let pause = strong.lull(if refused { REFUSED_PAUSE } else { LOOP_PAUSE });
-        drop((strong, state));
+        let refused = metadata.table.refused.lock().unwrap_or_else(|e| e.into_inner()).is_some();
+        let pause = metadata.ctx.lull(if refused { REFUSED_PAUSE } else { LOOP_PAUSE });
+        drop(state);
         pause.await;
     }
 }
@@ -254,43 +222,44 @@ fn has_pools(state: &RootState) -> bool {
     !state.map.sets.is_empty() && state.cluster_version >= CATALOG_VERSION
 }
 
-async fn join_step(node: &Arc<Services>) {
-    let (pool, state) = (&node.options.pool, node.state());
-    let request = node.join_request();
-    let (kind, body) = match !has_pools(&state) || state.pool_of(node.info.id) == pool {
+async fn join_step(metadata: &Arc<Metadata>) {
+    let (pool, state) = (&metadata.ctx.options.pool, metadata.ctx.state());
+    let request = metadata.join_request();
+    let (kind, body) = match !has_pools(&state) || state.pool_of(metadata.ctx.info.id) == pool {
         true => (Kind::Join, encode_request(&Caller::default(), &request)),
         false => (Kind::JoinPool, encode_request(&Caller::default(), &(request.clone(), pool.clone()))),
     };
-    let mut ask = node.root_nodes();
+    let mut ask = metadata.table.root_nodes();
     let mut at = 0;
     // Each root node may point at one more; a bound against pointing in circles.
     while at < ask.len() && at < 8 {
         let to = ask[at];
         at += 1;
-        let answer = match to == node.info.id {
-            true => node.take_join(&request, None, NODE_CALL_LIMIT).await.map(drop),
-            false => match node.env.peers.call(to, HELD_CALLS, kind, &body, NODE_CALL_LIMIT).await {
+        let answer = match to == metadata.ctx.info.id {
+            true => metadata.take_join(&request, None, NODE_CALL_LIMIT).await.map(drop),
+            false => match metadata.ctx.env.peers.call(to, HELD_CALLS, kind, &body, NODE_CALL_LIMIT).await {
                 Ok(_) => Ok(()),
                 Err(CallError::Refused(error)) if error.code != ErrorCode::WrongCluster => Err(error),
                 Err(error) => {
-                    node.neighbours.failed(to, &error, node.env.context.clock.boot());
+                    metadata.neighbours.failed(to, &error, metadata.ctx.env.context.clock.boot());
                     Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string()))
                 }
             },
         };
         match answer {
-            Ok(()) => return node.neighbours.know(to),
+            Ok(()) => return metadata.neighbours.know(to),
             Err(error) => match error.code {
-                ErrorCode::WrongIdentity => return node.refuse_data(error.message),
+                ErrorCode::WrongIdentity => return metadata.table.refuse_data(error.message),
                 // A stale DNS record can hold an address that another node has taken over.
                 ErrorCode::Conflict
-                    if node.resolved_addr().is_some() && error.message.starts_with(&request.node.addr.to_string()) =>
+                    if metadata.ctx.resolved_addr().is_some()
+                        && error.message.starts_with(&request.node.addr.to_string()) =>
                 {
                     tracing::warn!(%error, "this node's host name resolves to another node; waiting for DNS to change");
                     return stoa_env::sleep(REFUSED_PAUSE).await;
                 }
                 ErrorCode::WrongVersion | ErrorCode::Conflict => {
-                    return node.fail(format!("the cluster rejected this node: {}", error.message));
+                    return metadata.ctx.fail(format!("the cluster rejected this node: {}", error.message));
                 }
                 ErrorCode::NotLeader => ask.extend(error.leader),
                 _ => tracing::debug!(to = to.0, %error, "join request failed"),
@@ -299,7 +268,7 @@ async fn join_step(node: &Arc<Services>) {
     }
 }
 
-impl Services {
+impl Metadata {
     /// Takes a node into the cluster; only the root leader can. Its address counts once the root group has committed it,
     /// and not before: whoever is refused must not have changed the address of the node that it says it is.
     pub(crate) async fn take_join(
@@ -308,10 +277,10 @@ impl Services {
         pool: Option<String>,
         limit: Duration,
     ) -> Result<Bytes, ErrorBody> {
-        if request.cluster != self.options.cluster {
+        if request.cluster != self.ctx.options.cluster {
             let message = format!(
                 "node {} belongs to cluster {}, not {}",
-                request.node.id, request.cluster, self.options.cluster
+                request.node.id, request.cluster, self.ctx.options.cluster
             );
             return Err(ErrorBody::new(ErrorCode::WrongCluster, message));
         }
@@ -320,7 +289,7 @@ impl Services {
             version_min: request.versions.0,
             version_max: request.versions.1,
         };
-        let state = self.state();
+        let state = self.ctx.state();
         if state.has_other_data(&request.node)
             && state.spoken_by(request.node.id) != Some(request.versions)
             && let Some(known) = state.map.node(request.node.id)
@@ -346,14 +315,14 @@ impl Services {
     async fn free_address(&self, node: &NodeInfo, limit: Duration) -> Result<(), ErrorBody> {
         // As of `greet_boxed`.
         let is_at = |node: NodeId, addr| -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
-            Box::pin(self.env.peers.is_at(Some(node), addr, limit / 2))
+            Box::pin(self.ctx.env.peers.is_at(Some(node), addr, limit / 2))
         };
-        let state = self.state();
+        let state = self.ctx.state();
         let Some(gone) = state.map.nodes.iter().find(|other| other.addr == node.addr && other.id != node.id) else {
             return Ok(());
         };
         let Some((version_min, version_max)) = state.spoken_by(gone.id) else { return Ok(()) };
-        let is_here = node.id == self.info.id || is_at(node.id, node.addr).await;
+        let is_here = node.id == self.ctx.info.id || is_at(node.id, node.addr).await;
         if !is_here {
             return Ok(());
         }

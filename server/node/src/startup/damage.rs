@@ -12,8 +12,8 @@ use stoa_env::{BoxedDisk, Disk};
 use stoa_protocol::PartitionId;
 use stoa_raft::wal::Recovered;
 
-use crate::NodeError;
-use crate::startup::identity::write_whole;
+use crate::context::error::NodeError;
+use crate::context::files::write_whole;
 
 /// The file that remembers damage without an owner: text, for people as well.
 const FILE: &str = "damage";

@@ -5,11 +5,13 @@
 //! "STOAID01", u128 cluster, u64 node, u64 incarnation, string zone, u32 CRC-32 of all before
 //! ```
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use stoa_env::{Disk, DiskFile, Entropy};
+use stoa_env::{Disk, Entropy};
 use stoa_protocol::codec::{Reader, Wire};
 use stoa_protocol::{ClusterId, NodeId};
+
+use crate::context::files::write_whole;
 
 const MAGIC: &[u8; 8] = b"STOAID01";
 const FILE: &str = "identity";
@@ -137,35 +139,6 @@ impl Identity {
             Err(error) => Err(error.to_string()),
         }
     }
-}
-
-/// Writes a small file durably, whole or not at all:
-/// 1. under another name, synced;
-/// 2. renamed;
-/// 3. the directory synced.
-pub(crate) async fn write_whole<D: Disk>(disk: &D, name: &str, bytes: Vec<u8>) -> std::io::Result<()> {
-    write_pieces(disk, name, std::iter::once(bytes)).await
-}
-
-/// The same of what is made bit by bit.
-pub(crate) async fn write_pieces<D: Disk>(
-    disk: &D,
-    name: &str,
-    pieces: impl Iterator<Item = Vec<u8>>,
-) -> std::io::Result<()> {
-    let new = PathBuf::from(format!("{name}.new"));
-    match disk.remove(&new).await {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = disk.create(&new).await?;
-    for bytes in pieces {
-        file.append(bytes.into()).await?;
-    }
-    file.sync().await?;
-    drop(file);
-    disk.rename(&new, Path::new(name)).await?;
-    disk.sync_dir(Path::new("")).await
 }
 
 #[cfg(test)]

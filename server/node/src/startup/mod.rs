@@ -2,6 +2,7 @@
 
 pub mod bootstrap;
 pub(crate) mod damage;
+pub(crate) mod data_directory;
 pub mod identity;
 pub(crate) mod preflight;
 pub(crate) mod strangers;

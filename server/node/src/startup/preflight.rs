@@ -12,7 +12,8 @@ use stoa_protocol::message::Kind;
 use stoa_protocol::{ErrorCode, NodeId};
 use stoa_raft::{CallError, Peers};
 
-use crate::{NodeError, RootMember};
+use crate::context::error::NodeError;
+use crate::context::options::RootMember;
 
 /// How long a start waits for a sign of a neighbour: handshakes between zones take some ten milliseconds. Nobody may be
 /// there yet, or any more, so this is short.

@@ -9,16 +9,17 @@
 //!    found for [`ALONE_MAX`]: whoever is silent for so long cannot speak for this node.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use stoa_env::{BootTime, JoinSet};
 use stoa_protocol::NodeId;
 use stoa_raft::CallError;
 
-use crate::replicas::upkeep::each;
-use crate::startup::preflight::{greet, stranger};
-use crate::{NodeError, Services};
+use super::preflight::{greet, stranger};
+use crate::context::error::NodeError;
+use crate::context::tasks::each;
+use crate::metadata::Metadata;
 
 /// How long a node that has met a stranger may look for a neighbour of its own cluster. Nodes that are started together
 /// meet within a second or two; a supervisor that starts the node again gives it as long once more.
@@ -94,27 +95,26 @@ impl Known {
 
 /// Asks the neighbours until one is of this cluster, or the node has to end. What was found out before the start, and what
 /// others find out meanwhile, counts too.
-pub(crate) async fn look_around(node: Weak<Services>) {
+pub(crate) async fn look_around(metadata: Arc<Metadata>) {
     loop {
-        let Some(strong) = node.upgrade() else { return };
-        let neighbours: Vec<NodeId> = strong.root_nodes().into_iter().filter(|id| *id != strong.info.id).collect();
+        let neighbours: Vec<NodeId> =
+            metadata.table.root_nodes().into_iter().filter(|id| *id != metadata.ctx.info.id).collect();
         let mut asked = JoinSet::new();
         for to in neighbours.iter().copied() {
-            let peers = strong.env.peers.clone();
+            let peers = metadata.ctx.env.peers.clone();
             asked.spawn(async move { (to, greet(&peers, to, PING_LIMIT).await) });
         }
         each(asked, |(to, answer)| match answer {
-            Ok(()) => strong.neighbours.know(to),
-            Err(error) => strong.neighbours.failed(to, &error, strong.env.context.clock.boot()),
+            Ok(()) => metadata.neighbours.know(to),
+            Err(error) => metadata.neighbours.failed(to, &error, metadata.ctx.env.context.clock.boot()),
         })
         .await;
-        if strong.neighbours.acquainted() {
+        if metadata.neighbours.acquainted() {
             return;
         }
-        if let Some(why) = strong.neighbours.verdict(neighbours.len(), strong.env.context.clock.boot()) {
-            return strong.fail(why.to_string());
+        if let Some(why) = metadata.neighbours.verdict(neighbours.len(), metadata.ctx.env.context.clock.boot()) {
+            return metadata.ctx.fail(why.to_string());
         }
-        drop(strong);
         stoa_env::sleep(ROUND_PAUSE).await;
     }
 }

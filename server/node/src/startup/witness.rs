@@ -22,7 +22,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use stoa_env::{Bounds, BoxedDisk, Channel, Disk, Gauge, JoinSet, planted};
@@ -32,9 +32,11 @@ use stoa_protocol::message::{Caller, Kind, LogHeight, WitnessAnswer, WitnessRequ
 use stoa_protocol::{ErrorCode, NodeId};
 use stoa_raft::CallError;
 
-use crate::replicas::upkeep::each;
-use crate::startup::identity::write_whole;
-use crate::{LOOP_PAUSE, NodeError, Services};
+use crate::context::LOOP_PAUSE;
+use crate::context::error::NodeError;
+use crate::context::files::write_whole;
+use crate::context::tasks::each;
+use crate::replicas::Replicas;
 
 /// How often others are told of a log that has risen.
 const TELL_PAUSE: Duration = Duration::from_millis(250);
@@ -62,6 +64,7 @@ struct Sighting {
     incarnation: u64,
     height: LogHeight,
 }
+
 stoa_protocol::wire_struct!(Sighting { incarnation, height });
 
 /// What is remembered of one node, the oldest first.
@@ -208,16 +211,16 @@ fn decode(bytes: &[u8]) -> Option<BTreeMap<NodeId, Vec<Sighting>>> {
     Some(list.into_iter().map(|node| (node.node, node.of)).collect())
 }
 
-impl Services {
+impl Replicas {
     /// Answers as a witness.
     pub(crate) fn bear_witness(&self, from: NodeId, told: &WitnessRequest) -> WitnessAnswer {
-        let current = self.state().map.node(from).map(|node| node.incarnation);
+        let current = self.ctx.state().map.node(from).map(|node| node.incarnation);
         WitnessAnswer { seen: self.witness.hear(from, told, current) }
     }
 
     /// Whether a node has vouched for this one's data directory; if not, it will be asked.
     pub(crate) fn is_vouched_by(&self, node: NodeId) -> bool {
-        let vouched = self.env.vouched.by(node);
+        let vouched = self.ctx.env.vouched.by(node);
         if !vouched {
             self.witness.miss(node);
         }
@@ -226,8 +229,8 @@ impl Services {
 
     /// The nodes that this one shares groups with, or will.
     fn witnesses(&self) -> BTreeSet<NodeId> {
-        let me = self.info.id;
-        let state = self.state();
+        let me = self.ctx.info.id;
+        let state = self.ctx.state();
         let mut nodes = std::mem::take(&mut self.witness.lock().unknown);
         for partition in state.map.sets.iter().flat_map(|set| &set.partitions) {
             let coming = state.move_of(partition.id).map(|moved| moved.to);
@@ -237,15 +240,15 @@ impl Services {
             }
         }
         let root: Vec<NodeId> = match state.map.root.is_empty() {
-            true => self.options.root.iter().map(|member| member.node).collect(),
+            true => self.ctx.options.root.iter().map(|member| member.node).collect(),
             false => state.map.root.iter().map(|replica| replica.node).collect(),
         };
-        if root.contains(&me) || self.root_replica().is_some() {
+        if root.contains(&me) || self.table.root_replica().is_some() {
             nodes.extend(root);
         }
         // Groups may be ahead of this copy of the root state.
-        self.all_hosted().iter().for_each(|hosted| hosted.replica.add_nodes_to(&mut nodes));
-        self.root_replica().iter().for_each(|root| root.add_nodes_to(&mut nodes));
+        self.table.all_hosted().iter().for_each(|hosted| hosted.replica.add_nodes_to(&mut nodes));
+        self.table.root_replica().iter().for_each(|root| root.add_nodes_to(&mut nodes));
         nodes.remove(&me);
         nodes
     }
@@ -256,12 +259,12 @@ impl Services {
         let mut asked = JoinSet::new();
         for to in witnesses.iter().copied() {
             // Until it has vouched, what counts is what was found: the start itself has raised the log.
-            let vouched = self.env.vouched.by(to);
-            let height = if vouched { self.env.wal.height() } else { self.env.wal.found_height() };
+            let vouched = self.ctx.env.vouched.by(to);
+            let height = if vouched { self.ctx.env.wal.height() } else { self.ctx.env.wal.found_height() };
             if vouched && self.witness.lock().told.get(&to) == Some(&height) {
                 continue;
             }
-            let (peers, incarnation) = (self.env.peers.clone(), self.info.incarnation);
+            let (peers, incarnation) = (self.ctx.env.peers.clone(), self.ctx.info.incarnation);
             asked.spawn(async move {
                 let body = encode_request(&Caller::default(), &WitnessRequest { incarnation, height });
                 (to, height, peers.call(to, Channel::Liveness, Kind::Witness, &body, WITNESS_LIMIT).await)
@@ -272,15 +275,15 @@ impl Services {
         if let Some(why) = old {
             self.stop_as_outdated(why).await;
         }
-        witnesses.iter().all(|node| self.env.vouched.by(*node))
+        witnesses.iter().all(|node| self.ctx.env.vouched.by(*node))
     }
 
     /// Stops the node, and marks its data directory so that it does not start again.
     pub(crate) async fn stop_as_outdated(&self, why: String) {
-        if let Err(error) = write_whole(&self.env.disk, OLD_FILE, why.clone().into_bytes()).await {
+        if let Err(error) = write_whole(&self.ctx.env.disk, OLD_FILE, why.clone().into_bytes()).await {
             tracing::error!(%error, "cannot mark the data directory as outdated");
         }
-        self.fail(why);
+        self.ctx.fail(why);
     }
 
     /// What a witness said to the height that it was told.
@@ -293,8 +296,8 @@ impl Services {
             Err(error) => return tracing::debug!(by = by.0, %error, "disk rollback check with a peer failed"),
         };
         if seen > told && !planted!(BelieveOldDisk) {
-            let error = NodeError::OldDisk { node: self.info.id, by, seen, found: self.env.wal.found_height() };
-            self.env.vouched.withdraw();
+            let error = NodeError::OldDisk { node: self.ctx.info.id, by, seen, found: self.ctx.env.wal.found_height() };
+            self.ctx.env.vouched.withdraw();
             self.witness.lock().old = Some(error.to_string());
             return;
         }
@@ -302,7 +305,7 @@ impl Services {
             return;
         }
         self.witness.lock().told.insert(by, told);
-        if self.env.vouched.add(by) {
+        if self.ctx.env.vouched.add(by) {
             tracing::debug!(by = by.0, "a peer confirmed that this data directory is up to date");
         }
     }
@@ -316,7 +319,7 @@ impl Services {
             }
             encode(&known.seen)
         };
-        if let Err(error) = write_whole(&self.env.disk, FILE, bytes).await {
+        if let Err(error) = write_whole(&self.ctx.env.disk, FILE, bytes).await {
             // A device that is full or fails ends the log, or has its writes refused; this is written once it can be.
             tracing::warn!(%error, "cannot save the log positions of other nodes");
             self.witness.lock().changed = true;
@@ -325,28 +328,22 @@ impl Services {
 }
 
 /// Tells witnesses how far this node's log reaches: at once after the start, and whenever it has risen.
-pub(crate) async fn tell(node: Weak<Services>) {
+pub(crate) async fn tell(replicas: Arc<Replicas>) {
     // Raft exchanges no messages until witnesses have responded, so this holds it back too.
-    if let Some(node) = node.upgrade() {
-        node.check_for_missed_recovery().await;
-    }
+    replicas.check_for_missed_recovery().await;
     loop {
-        let Some(strong) = node.upgrade() else { return };
-        let all_vouch = strong.tell_witnesses().await;
-        let lull = strong.lull(TELL_PAUSE);
-        drop(strong);
+        let all_vouch = replicas.tell_witnesses().await;
+        let lull = replicas.ctx.lull(TELL_PAUSE);
         if all_vouch { lull.await } else { stoa_env::sleep(LOOP_PAUSE).await }
     }
 }
 
 /// Writes down what others told.
-pub(crate) async fn write_down(node: Weak<Services>) {
+pub(crate) async fn write_down(replicas: Arc<Replicas>) {
     loop {
-        let Some(strong) = node.upgrade() else { return };
-        let began = strong.now();
-        strong.write_sightings().await;
-        let took = strong.now().since(began);
-        drop(strong);
+        let began = replicas.ctx.now();
+        replicas.write_sightings().await;
+        let took = replicas.ctx.now().since(began);
         // The log comes first where the device is slow.
         stoa_env::sleep(WRITE_PAUSE.max(took * WRITE_SHARE)).await;
     }

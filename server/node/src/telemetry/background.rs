@@ -5,7 +5,7 @@ use stoa_env::background::Usage;
 
 use super::metrics::register;
 
-pub(super) fn report(registry: &Registry, usage: Usage) {
+pub(crate) fn report(registry: &Registry, usage: Usage) {
     let counter = |name, help, value| register(registry, Counter::new(name, help)).inc_by(value);
     let help = "CPU time charged to the background budget.";
     counter("stoa_background_cpu_seconds_total", help, usage.cpu.as_secs_f64());

@@ -11,7 +11,7 @@ use stoa_protocol::message::{GroupRequest, ViewRequest};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, PartitionId};
 use stoa_raft::root::RootState;
 
-use crate::Services;
+use crate::read::Reads;
 
 /// Rows of a group that are looked at for nulls, over all partitions: shares are then right within 2 in 100, 99 times in 100.
 const SAMPLE_ROWS: usize = 4_096;
@@ -20,7 +20,7 @@ const VALUES_AT_ONCE: usize = 1 << 17;
 /// Readers that are told, the busiest first.
 const READERS_TOLD_MAX: usize = 1_000;
 
-impl Services {
+impl Reads {
     pub(crate) async fn facts(
         &self,
         asked: &FactsRequest,
@@ -45,13 +45,13 @@ impl Services {
                     .zip(&mut rows.nulls)
                     .filter(|(at, _)| !readable.contains(at))
                     .for_each(|(_, nulls)| *nulls = None);
-                let readers = self.gate.readers.told(|reader| reader.groups.contains(&group.id), self.now());
+                let readers = self.access.gate.readers.told(|reader| reader.groups.contains(&group.id), self.ctx.now());
                 Ok(FactsAnswer { about, partitions, rows, readers: shown(readers, catalog, who, &group.project) })
             }
             Subject::View(FullName { project, name, version }) => {
                 let view = catalog.open_view(who, &ViewRequest { project, name, version })?.view;
                 let name = view.full_name();
-                let readers = self.gate.readers.told(|reader| reader.view == name, self.now());
+                let readers = self.access.gate.readers.told(|reader| reader.view == name, self.ctx.now());
                 let readers = shown(readers, catalog, who, &view.project);
                 Ok(FactsAnswer { about, partitions: Vec::new(), rows: RowFacts::default(), readers })
             }
@@ -76,11 +76,11 @@ impl Services {
         catalog.may_read(who, id, &group.live_features().map(|(at, _)| at).collect::<Vec<_>>())?;
         catalog.check_readable(id, &[])?;
         let partitions = state.map.set(group.set).into_iter().flat_map(|set| &set.partitions);
-        let hosted: Vec<_> = partitions.filter_map(|partition| self.hosted(partition.id)).collect();
+        let hosted: Vec<_> = partitions.filter_map(|partition| self.table.hosted(partition.id)).collect();
         if hosted.is_empty() {
             return Err(ErrorBody::new(
                 ErrorCode::NotHere,
-                format!("node {} has no rows of {}", self.info.id, group.full_name()),
+                format!("node {} has no rows of {}", self.ctx.info.id, group.full_name()),
             ));
         }
         let mut keys = KeyBlock::new();
@@ -100,10 +100,10 @@ impl Services {
         let sample = SAMPLE_ROWS.div_ceil(of_set).min(VALUES_AT_ONCE / group.features.len().max(1));
         let (mut partitions, mut rows) = (Vec::new(), RowFacts::default());
         for partition in asked.iter().take(of_set).collect::<BTreeSet<_>>() {
-            let Some(hosted) = self.hosted(*partition) else { continue };
+            let Some(hosted) = self.table.hosted(*partition) else { continue };
             let reader = hosted.view.reader();
             if hosted.replica.is_caught_up() && hosted.replica.trouble().is_none() && !reader.is_cold(group.id) {
-                rows.add(self.background().run_unpaced(|| reader.facts(group.id, sample)));
+                rows.add(self.ctx.background().run_unpaced(|| reader.facts(group.id, sample)));
                 partitions.push(*partition);
                 tokio::task::yield_now().await;
             }

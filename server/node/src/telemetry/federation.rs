@@ -4,14 +4,14 @@ use prometheus::proto::MetricFamily;
 use prometheus::{GaugeVec, Opts, Registry};
 use stoa_protocol::federation_status::{FederationStatus, MirrorState};
 
-use crate::Services;
-use crate::telemetry::metrics::register;
-use crate::telemetry::sources::WAIT_MAX;
+use super::metrics::register;
+use super::sources::WAIT_MAX;
+use crate::telemetry::Telemetry;
 
-impl Services {
+impl Telemetry {
     /// The metrics of the federation if this node leads the metadata group, and none otherwise.
     pub(crate) async fn gather_federation(&self) -> Vec<MetricFamily> {
-        let status = stoa_env::timeout(WAIT_MAX, self.local_federation()).await;
+        let status = stoa_env::timeout(WAIT_MAX, self.federation.local_federation()).await;
         status.ok().flatten().as_ref().map(metrics).unwrap_or_default()
     }
 }

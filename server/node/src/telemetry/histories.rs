@@ -4,14 +4,14 @@ use prometheus::proto::MetricFamily;
 use prometheus::{GaugeVec, Opts, Registry};
 use stoa_protocol::history::{HistoryState, HistoryStatus};
 
-use crate::Services;
-use crate::telemetry::metrics::register;
-use crate::telemetry::sources::WAIT_MAX;
+use super::metrics::register;
+use super::sources::WAIT_MAX;
+use crate::telemetry::Telemetry;
 
-impl Services {
+impl Telemetry {
     /// The metrics of all histories if this node leads the metadata group, and none otherwise.
     pub(crate) async fn gather_histories(&self) -> Vec<MetricFamily> {
-        let histories = stoa_env::timeout(WAIT_MAX, self.local_histories()).await;
+        let histories = stoa_env::timeout(WAIT_MAX, self.catalog.local_histories()).await;
         histories.ok().flatten().as_deref().map(metrics).unwrap_or_default()
     }
 }

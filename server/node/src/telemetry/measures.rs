@@ -18,7 +18,7 @@ const VECTOR_ITEMS_MAX: usize = 2_048;
 
 /// Builds a [`FeatureSample`].
 #[derive(Default)]
-pub(super) struct Tally {
+pub(crate) struct Tally {
     sample: FeatureSample,
     counts: BTreeMap<String, u32>,
 }
@@ -60,7 +60,7 @@ impl Tally {
 
 /// Builds [`FeatureDetails`].
 #[derive(Default)]
-pub(super) struct DetailTally {
+pub(crate) struct DetailTally {
     lists: u64,
     items: Tally,
     codes: Tally,

@@ -6,17 +6,17 @@ use stoa_protocol::FeatureGroupId;
 use stoa_protocol::message::{GroupMemory, MemoryUse, NodeMemory, PartitionMemory};
 use stoa_store::MemoryReport;
 
-use crate::Services;
+use crate::write::memory::MemoryAdmission;
 
-impl Services {
+impl MemoryAdmission {
     /// What this node's memory is used for: the rows of each group over all replicas, and what groups share.
     pub(crate) fn memory(&self) -> NodeMemory {
         let mut groups: BTreeMap<FeatureGroupId, (String, MemoryReport)> = BTreeMap::new();
         let mut shared = MemoryReport::default();
         let mut partitions = Vec::new();
-        let state = self.state();
+        let state = self.ctx.state();
         let in_use: BTreeSet<_> = state.map.partitions_in_use().map(|of| of.id).collect();
-        for hosted in self.all_hosted() {
+        for hosted in self.table.all_hosted() {
             let reader = hosted.view.reader();
             let (whole, by_group) = reader.memory_by_group();
             shared.add(&whole);

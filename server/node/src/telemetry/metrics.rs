@@ -1,7 +1,7 @@
 //! What a node counts as it goes. No label comes from a request: views are those of the catalog, up to [`NAMED_MAX`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use prometheus::core::Collector;
@@ -12,6 +12,8 @@ use stoa_env::Sharded;
 use stoa_protocol::ErrorCode;
 use stoa_protocol::read::{ReadLevel, ReadRequest, SectionResult};
 use stoa_protocol::traffic::{AGES_S, DURATIONS_S, INTERVALS_MAX, Interval, TrafficAnswer};
+
+use crate::context::tasks::lock;
 
 pub use crate::data_health::coverage::RowCounters;
 
@@ -288,10 +290,6 @@ impl Metrics {
     pub(crate) fn traffic(&self) -> TrafficAnswer {
         TrafficAnswer { intervals: lock(&self.past).0.clone().into() }
     }
-}
-
-fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The count of each bucket by itself, over the selected series.

@@ -13,8 +13,8 @@ use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{FeatureGroupId, MapVersion};
 use stoa_raft::root::RootState;
 
-use crate::Services;
-use crate::health::lock;
+use crate::context::tasks::lock;
+use crate::write::memory::MemoryAdmission;
 
 /// A blocked project accepts upserts again below this percentage of its quota.
 const RESUME_PERCENT: u64 = 95;
@@ -77,7 +77,7 @@ impl MirrorBudget {
     }
 }
 
-impl Services {
+impl MemoryAdmission {
     /// The memory on this node of each project that has rows or a quota.
     pub(crate) fn project_memory(&self) -> Vec<ProjectMemory> {
         self.measure_projects().projects.values().cloned().collect()
@@ -85,7 +85,7 @@ impl Services {
 
     /// The response to [`WANTS_USAGE`](stoa_protocol::memory_quota::WANTS_USAGE).
     pub(crate) fn usage_for(&self, who: &Who, is_detailed: bool) -> NodeUsage {
-        let (catalog, mut usage) = (&self.state().catalog, NodeUsage::default());
+        let (catalog, mut usage) = (&self.ctx.state().catalog, NodeUsage::default());
         let sees = |id| catalog.group(id).is_some_and(|known| catalog.sight(who, &known.group) != Sight::Nothing);
         usage.projects = self.project_memory();
         usage.projects.retain_mut(|of| {
@@ -97,7 +97,7 @@ impl Services {
 
     pub(crate) fn measure_projects(&self) -> Arc<Measurement> {
         let mut last = lock(&self.meter.last);
-        let (state, began) = (self.state(), self.now());
+        let (state, began) = (self.ctx.state(), self.ctx.now());
         let (catalog, version) = (&state.catalog, state.map.version);
         if let Some(last) = last.as_ref().filter(|last| began < last.valid_until && last.version == version) {
             return last.clone();
@@ -111,7 +111,7 @@ impl Services {
         let mirrored = projects.values().filter(|of| of.groups.iter().any(|group| group.is_mirror)).count();
         let (budget, is_starting) = (self.mirror_budget(&state, rows, mirrored), self.is_replaying_logs(&state));
         for (name, of) in &mut projects {
-            (of.project, of.node, of.quota) = (name.clone(), self.info.id, catalog.memory_quota(name));
+            (of.project, of.node, of.quota) = (name.clone(), self.ctx.info.id, catalog.memory_quota(name));
             of.groups.sort_by_key(|group| Reverse(group.bytes));
             of.used = of.groups.iter().map(|group| group.bytes).sum();
             let before = last.as_ref().and_then(|last| last.projects.get(name));
@@ -124,7 +124,7 @@ impl Services {
                 _ => {}
             }
         }
-        let valid_until = began.plus((self.now().since(began) * REUSE_FACTOR).min(Duration::from_millis(200)));
+        let valid_until = began.plus((self.ctx.now().since(began) * REUSE_FACTOR).min(Duration::from_millis(200)));
         last.insert(Arc::new(Measurement { projects, tombstones, valid_until, version })).clone()
     }
 
@@ -134,7 +134,7 @@ impl Services {
         let (catalog, mut totals) = (&state.catalog, Totals::default());
         let in_use: BTreeSet<_> = state.map.partitions_in_use().map(|of| of.id).collect();
         let mut generations = BTreeMap::<FeatureGroupId, (u64, u64, u64)>::new();
-        for hosted in self.all_hosted() {
+        for hosted in self.table.all_hosted() {
             let reader = hosted.view.reader();
             let (whole, by_group) = reader.memory_by_group();
             totals.rows += whole.total;
@@ -173,20 +173,22 @@ impl Services {
         if projects == 0 || room.max == 0 || state.cluster_version < QUALITY_VERSION {
             return None;
         }
-        let sets = Vec::from_iter(state.map.sets.iter().filter(|of| of.share_of(self.info.id) > 0.0).map(|of| of.id));
+        let sets =
+            Vec::from_iter(state.map.sets.iter().filter(|of| of.share_of(self.ctx.info.id) > 0.0).map(|of| of.id));
         let mut local = catalog.groups().map(|known| &known.group).filter(|group| sets.contains(&group.set));
         local.any(|group| catalog.is_primary(&group.project) && !catalog.is_offline(group)).then(|| MirrorBudget {
             // The process was measured up to half a second ago.
-            node_used: (room.used + rows + self.env.wal.bytes_in_memory()).saturating_sub(room.rows + room.log),
+            node_used: (room.used + rows + self.ctx.env.wal.bytes_in_memory()).saturating_sub(room.rows + room.log),
             node_max: room.max,
             projects: projects as u64,
         })
     }
 
     fn is_replaying_logs(&self, state: &RootState) -> bool {
-        let mut local = state.map.partitions_in_use().filter(|of| of.replicas.iter().any(|of| of.node == self.info.id));
-        self.meter.uptime(self.now()) < STARTUP
-            && local.any(|of| self.hosted(of.id).is_none_or(|hosted| !hosted.replica.is_caught_up()))
+        let mut local =
+            state.map.partitions_in_use().filter(|of| of.replicas.iter().any(|of| of.node == self.ctx.info.id));
+        self.meter.uptime(self.ctx.now()) < STARTUP
+            && local.any(|of| self.table.hosted(of.id).is_none_or(|hosted| !hosted.replica.is_caught_up()))
     }
 }
 

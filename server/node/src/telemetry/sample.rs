@@ -22,8 +22,9 @@ use stoa_raft::root::RootState;
 use stoa_store::{SectionSource, read_sections};
 
 use super::measures::{DetailTally, Tally};
-use crate::Services;
-use crate::changes::known_group;
+use crate::auth::generations::check_scan;
+use crate::auth::visibility::known_group;
+use crate::read::Reads;
 
 /// The most bytes that are read at once: half a frame.
 const STEP_BYTES_MAX: usize = stoa_protocol::limits::FRAME_BYTES_MAX / 2;
@@ -32,7 +33,7 @@ const STEP_ROWS_MAX: usize = 32;
 /// Bytes of values that one request may read. Beyond this, the sample is smaller than requested.
 const SAMPLE_BYTES_MAX: usize = 128 << 20;
 
-impl Services {
+impl Reads {
     pub(crate) async fn sample(
         &self,
         (from, caller): (&PeerIdentity, Caller),
@@ -49,9 +50,9 @@ impl Services {
             let message = format!("a sample is limited to {DETAILED_FEATURES_MAX} features with details");
             return Err(ErrorBody::new(ErrorCode::TooLarge, message));
         }
-        let who = self.gate.who(from, &caller, &state.catalog)?;
+        let who = self.access.gate.who(from, &caller, &state.catalog)?;
         let group = known_group(state, request.group)?;
-        crate::generations::check_scan(state, &caller, group)?;
+        check_scan(state, &caller, group)?;
         let readable = state.catalog.readable(&who, group.id);
         let live = group.live_features().map(|(at, _)| at);
         let features: Vec<u16> = live.filter(|at| readable.contains(at) && request.features.contains(at)).collect();
@@ -72,9 +73,9 @@ impl Services {
             state.catalog.check_readable(group.id, &projection.features)?;
             None
         } else {
-            Some(self.gate.admit_rows(from, &read, state, request.rows as usize)?)
+            Some(self.access.gate.admit_rows(from, &read, state, request.rows as usize)?)
         };
-        admitted.iter().for_each(|admitted| self.audit_read(admitted, request.rows as usize));
+        admitted.iter().for_each(|admitted| self.access.audit_read(admitted, request.rows as usize));
 
         let mut collector = Collector::new(&projection.features, detailed);
         let drawn = self.draw(group, &projection, request, &mut collector).await;
@@ -98,18 +99,23 @@ impl Services {
     ) -> SampleAnswer {
         let mut sources = Vec::new();
         for partition in request.partitions.iter().collect::<BTreeSet<_>>() {
-            let Some(hosted) = self.hosted(*partition) else { continue };
+            let Some(hosted) = self.table.hosted(*partition) else { continue };
             let reader = hosted.view.reader();
             let is_serving =
                 hosted.replica.is_caught_up() && hosted.replica.trouble().is_none() && hosted.is_open(&reader);
             if is_serving && !reader.is_cold(group.id) {
-                sources.push((*partition, reader.facts(group.id, 0).rows, self.time_of(&hosted, self.now()), reader));
+                sources.push((
+                    *partition,
+                    reader.facts(group.id, 0).rows,
+                    self.time_of(&hosted, self.ctx.now()),
+                    reader,
+                ));
             }
         }
         let stored: u64 = sources.iter().map(|(_, rows, ..)| rows).sum();
         let wanted = u64::from(request.rows).min(stored);
         // Once per request: waiting after every step could exceed its deadline.
-        self.background().pay_cpu(std::time::Duration::ZERO).await;
+        self.ctx.background().pay_cpu(std::time::Duration::ZERO).await;
         let mut answer = SampleAnswer::default();
         let (step, mut before) = (rows_per_step(group, projection), 0);
         'partitions: for (partition, rows, time_us, reader) in sources {
@@ -124,6 +130,7 @@ impl Services {
                 let source = SectionSource { reader: &reader, at_least: LogIndex(0), time_us, keys };
                 let serves_last = group.ttl.is_some_and(|ttl| ttl.on_expired == OnExpired::ServeLast);
                 match self
+                    .ctx
                     .background()
                     .run_unpaced(|| read(projection, source).map(|rows| collector.add(&rows, serves_last)))
                 {

@@ -7,16 +7,16 @@ use prometheus::{GaugeVec, IntCounterVec, Opts, Registry};
 use stoa_protocol::source_counts::SourceDetails;
 use stoa_protocol::source_status::{SourceState, SourcesAnswer};
 
-use crate::Services;
-use crate::telemetry::metrics::register;
+use super::metrics::register;
+use crate::telemetry::Telemetry;
 
 /// A blocked metadata replica must not cost a scrape the node's other metrics.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(2);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(2);
 
-impl Services {
+impl Telemetry {
     /// The metrics of all sources if this node leads the metadata group, and none otherwise.
     pub(crate) async fn gather_sources(&self) -> Vec<MetricFamily> {
-        let sources = stoa_env::timeout(WAIT_MAX, self.local_source_counts()).await;
+        let sources = stoa_env::timeout(WAIT_MAX, self.catalog.local_source_counts()).await;
         sources.ok().flatten().as_ref().map(metrics).unwrap_or_default()
     }
 }

@@ -11,12 +11,12 @@ use stoa_protocol::message::Kind;
 use stoa_protocol::traffic::TraceHead;
 use stoa_protocol::{Reader, Wire};
 
-use crate::Services;
 use crate::requests::LateOptions;
+use crate::services::Services;
 
 impl Services {
     pub(crate) async fn answer_traced(
-        self: &Arc<Self>,
+        &self,
         late: LateOptions<'_>,
         from: &PeerIdentity,
         header: FrameHeader,

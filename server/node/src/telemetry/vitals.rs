@@ -6,8 +6,9 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Gauge, GaugeVec, Opts, Registry};
 use stoa_protocol::health::{Cause, ClusterSummary, Fault};
 
-use crate::Services;
-use crate::telemetry::metrics::{NAMED_MAX, OTHER, register};
+use super::background::report;
+use super::metrics::{NAMED_MAX, OTHER, register};
+use crate::telemetry::Telemetry;
 
 #[derive(Default)]
 struct Gauges(Registry);
@@ -23,7 +24,7 @@ impl Gauges {
     }
 }
 
-impl Services {
+impl Telemetry {
     /// All metrics.
     pub(crate) fn gather(&self) -> Vec<MetricFamily> {
         let gauges = Gauges::default();
@@ -35,8 +36,8 @@ impl Services {
         self.of_purges(&gauges);
         self.of_cluster(&gauges);
         self.of_backups(&gauges);
-        super::background::report(&gauges.0, self.background().usage());
-        let (log, bounds) = (self.env.wal.stats(), self.bounds());
+        report(&gauges.0, self.ctx.background().usage());
+        let (log, bounds) = (self.ctx.env.wal.stats(), self.table.bounds());
         gauges.one("stoa_log_bytes", "Size of the write-ahead log files in bytes.", log.live_bytes);
         gauges.one("stoa_log_queued_bytes", "Bytes queued for writing to the write-ahead log disk.", log.queue_bytes);
         gauges.one(
@@ -48,7 +49,7 @@ impl Services {
             "queue",
             "stoa_queue_held",
             "Current depth of each node-wide queue; 0 for queues that track only their peak.",
-            self.env.context.bounds.held(),
+            self.ctx.env.context.bounds.held(),
         );
         gauges.by(
             "queue",
@@ -62,14 +63,14 @@ impl Services {
             "Maximum allowed depth of each queue.",
             bounds.iter().map(|of| (of.name, of.bound)),
         );
-        [self.metrics.gather(), self.data_health.coverage.gather(), gauges.0.gather()].concat()
+        [self.ctx.metrics.gather(), self.ctx.coverage.gather(), gauges.0.gather()].concat()
     }
 
     fn of_replicas(&self, gauges: &Gauges) {
-        let (status, hosted) = (self.status(), self.all_hosted());
+        let (status, hosted) = (self.health.status(), self.table.all_hosted());
         let info = Opts::new("stoa_node_info", "Always 1. The labels give the node's ID, zone and release version.")
-            .const_label("node", self.info.id.to_string())
-            .const_label("zone", &self.info.zone);
+            .const_label("node", self.ctx.info.id.to_string())
+            .const_label("zone", &self.ctx.info.zone);
         register(&gauges.0, Gauge::with_opts(info.const_label("version", &status.build))).set(1.0);
         let all = || status.replicas.iter();
         let led_by = |leader| all().filter(|replica| replica.leader == leader).count() as u64;
@@ -82,7 +83,7 @@ impl Services {
         gauges.one(
             "stoa_replicas_leading",
             "Number of replicas on this node that are leaders.",
-            led_by(Some(self.info.id)),
+            led_by(Some(self.ctx.info.id)),
         );
         gauges.one(
             "stoa_replicas_leaderless",
@@ -107,7 +108,7 @@ impl Services {
             "Largest number of committed log entries that a replica on this node has not yet applied.",
             unapplied,
         );
-        let alone = hosted.iter().map(|of| of.alone_for(self.now())).max().unwrap_or_default();
+        let alone = hosted.iter().map(|of| of.alone_for(self.ctx.now())).max().unwrap_or_default();
         gauges.one(
             "stoa_leader_silence_seconds",
             "Longest time since a replica on this node last heard from its leader.",
@@ -116,7 +117,7 @@ impl Services {
     }
 
     fn of_health(&self, gauges: &Gauges) {
-        let (faults, placement) = (self.faults(), self.state().placement());
+        let (faults, placement) = (self.health.faults(), self.ctx.state().placement());
         gauges.one("stoa_node_healthy", "1 if this node has no faults, otherwise 0.", faults.is_empty().into());
         // Only an observer of several nodes can tell the others.
         let local = Cause::ALL.iter().filter(|cause| !matches!(cause, Cause::Unreachable | Cause::Other));
@@ -125,11 +126,11 @@ impl Services {
         gauges.by("cause", "stoa_node_fault", "1 while this node is unhealthy for this cause, otherwise 0.", present);
         let help = "How far this node's clock is ahead of cluster time. Negative if it is behind.";
         register(&gauges.0, prometheus::Gauge::new("stoa_clock_skew_seconds", help))
-            .set(self.clock_skew_us() as f64 / 1e6);
+            .set(self.clock.clock_skew_us() as f64 / 1e6);
         gauges.one(
             "stoa_peers_unreachable",
             "Number of nodes that this node shares a partition with and cannot reach.",
-            self.unreachable_peers().len() as u64,
+            self.health.unreachable_peers().len() as u64,
         );
         gauges.one(
             "stoa_placement_paused",
@@ -141,7 +142,7 @@ impl Services {
     }
 
     fn of_hydration(&self, gauges: &Gauges) {
-        let hydration = self.hydration();
+        let hydration = self.health.hydration();
         let help = "Number of replicas on this node that have rows left to load from a snapshot into memory.";
         gauges.one("stoa_hydration_replicas_left", help, hydration.partitions.len() as u64);
         let help = "Number of rows that this node has yet to load from snapshots into memory.";
@@ -149,12 +150,12 @@ impl Services {
     }
 
     fn of_backups(&self, gauges: &Gauges) {
-        let (backups, now_us) = (self.state().backups(), self.cluster_time_us());
+        let (backups, now_us) = (self.ctx.state().backups(), self.clock.cluster_time_us());
         let help = "Time since the last complete backup of the whole cluster began. +Inf if there has been none.";
         let age = backups.last_us.map_or(f64::INFINITY, |us| now_us.saturating_sub(us).max(0) as f64 / 1e6);
         register(&gauges.0, prometheus::Gauge::new("stoa_backup_age_seconds", help)).set(age);
         let help = "Number of feature groups whose restore has started and not finished.";
-        let state = self.state();
+        let state = self.ctx.state();
         let staged = state.catalog.all_generations().filter(|of| of.is_restoring()).map(|of| of.current.id);
         let pending = std::collections::BTreeSet::from_iter(staged.chain(backups.restoring.iter().map(|(id, _)| *id)));
         gauges.one("stoa_restore_pending_groups", help, pending.len() as u64);
@@ -162,16 +163,16 @@ impl Services {
 
     fn of_purges(&self, gauges: &Gauges) {
         let help = "Time by which a purge of erased values has missed its deadline, or 0.";
-        gauges.one("stoa_purge_overdue_seconds", help, self.purge_overdue_s());
+        gauges.one("stoa_purge_overdue_seconds", help, self.erasure.purge_overdue_s());
         let help = "1 while the files of any node may hold erased values, otherwise 0.";
-        gauges.one("stoa_purge_pending", help, self.state().has_unpurged_erasures().into());
+        gauges.one("stoa_purge_pending", help, self.ctx.state().has_unpurged_erasures().into());
         let help = "1 while this node has not finished the running purge, otherwise 0.";
-        gauges.one("stoa_purge_waiting", help, self.purging.is_waiting().into());
+        gauges.one("stoa_purge_waiting", help, self.erasure.purging.is_waiting().into());
     }
 
     /// Every node exports the metadata leader's summary, so that series do not move at a failover.
     fn of_cluster(&self, gauges: &Gauges) {
-        let summary = self.summary();
+        let summary = self.health.summary();
         gauges.one(
             "stoa_cluster_healthy",
             "1 if no node in service has a fault and any one node can stop. 0 otherwise, or if this node has had no \
@@ -196,7 +197,7 @@ impl Services {
     }
 
     fn of_projects(&self, gauges: &Gauges) {
-        let mut projects = self.project_memory();
+        let mut projects = self.memory.project_memory();
         projects.sort_by_key(|of| Reverse((of.blocked, of.limit.map(|limit| of.used * 100 / limit.max(1)), of.used)));
         let all = || projects.iter().enumerate().map(|(at, of)| (if at < NAMED_MAX { &of.project } else { OTHER }, of));
         gauges.by(
@@ -220,7 +221,7 @@ impl Services {
     }
 
     fn of_memory(&self, gauges: &Gauges) {
-        let (room, mut groups) = (self.room(), self.memory().groups);
+        let (room, mut groups) = (self.memory.room(), self.memory.memory().groups);
         gauges.one(
             "stoa_memory_used_bytes",
             "Memory in use on this node that counts toward the memory limit.",

@@ -11,7 +11,8 @@ use stoa_protocol::versions::PLACEMENT_VERSION;
 
 use super::cluster::{Cluster, until};
 use super::schemas::{LIMIT, client};
-use crate::audit::{AuditOptions, COPIES, check_line};
+use crate::auth::audit::copies::COPIES;
+use crate::auth::audit::{AuditOptions, check_line};
 
 /// Nodes 4 and 5 have no replicas.
 async fn with_spare_nodes() -> Cluster {
@@ -27,14 +28,14 @@ async fn with_spare_nodes() -> Cluster {
 }
 
 async fn record(cluster: &Cluster, node: u64, what: &str) {
-    cluster.node(node).audit(&Who::Node, what, json!({})).await.unwrap();
+    cluster.node(node).services.access.audit(&Who::Node, what, json!({})).await.unwrap();
 }
 
 /// The `what` of each record in a node's copies.
 async fn copies(cluster: &Cluster, node: u64) -> Vec<String> {
     let (mut request, mut found) = (AuditRequest { chain: AuditChain::Changes, from: COPIES.start }, Vec::new());
     loop {
-        let page = cluster.node(node).tell_audit(&request).await.unwrap();
+        let page = cluster.node(node).services.access.tell_audit(&request).await.unwrap();
         for line in String::from_utf8_lossy(&page.lines).lines() {
             found.push(check_line(line).unwrap().0["what"].as_str().unwrap().to_owned());
         }
@@ -50,7 +51,7 @@ async fn records_outlive_their_node_and_the_node_that_copied_them() {
     let mut cluster = with_spare_nodes().await;
     for what in ["first", "second"] {
         record(&cluster, 5, what).await;
-        cluster.node(4).copy_audit_log(&Who::Node, NodeId(5)).await.unwrap();
+        cluster.node(4).services.placement.copy_audit_log(&Who::Node, NodeId(5)).await.unwrap();
     }
     assert_eq!(copies(&cluster, 4).await, ["first", "second"]);
     record(&cluster, 4, "third").await;
@@ -73,7 +74,7 @@ async fn copies_survive_a_restart_within_the_retention_limits() {
     for limit in limits {
         let mut cluster = with_spare_nodes().await;
         record(&cluster, 5, "first").await;
-        cluster.node(4).copy_audit_log(&Who::Node, NodeId(5)).await.unwrap();
+        cluster.node(4).services.placement.copy_audit_log(&Who::Node, NodeId(5)).await.unwrap();
         for (audit, expected) in [(default, 1), (limit, 0)] {
             cluster.stop(4).await;
             let mut options = cluster.options(4);

@@ -8,33 +8,54 @@ use super::cluster::{Cluster, MemoryTransport, until};
 use super::schemas::{LIMIT, TestClient, apply, client, write};
 
 const USERS: &str = "
+
 kind: project
+
 name: shop
+
 ---
+
 kind: entity
+
 name: user
+
 keys: [{name: user_id, type: Int64}]
+
 ---
+
 kind: feature_group
+
 project: shop
+
 name: stats
+
 version: 1
+
 entity: user
+
 features:
   - {name: rating, type: Float64}
+
 ";
 
 const ORDER: &str = "
+
 kind: feature_view
+
 project: shop
+
 name: order
+
 version: 1
+
 entities:
   - {entity: user, as: buyer}
   - {entity: user, as: seller, keys: {user_id: seller_id}}
+
 features:
   - {group: shop/stats@1, feature: rating, of: seller, as: seller_rating}
   - {group: shop/stats@1, feature: rating, of: buyer, as: buyer_rating}
+
 ";
 
 async fn started() -> (Cluster, TestClient) {
@@ -89,7 +110,15 @@ async fn what_somebody_reads_is_not_dropped_and_a_namesake_has_none_of_the_old_r
     assert_eq!(client.drop(&view, LIMIT).await.unwrap().dropped, 1);
     assert!(client.drop(&view, LIMIT).await.unwrap_err().to_string().contains("there is no feature view shop/order@1"));
     let rows = |node| {
-        cluster.node(node).services.all_hosted().iter().map(|hosted| hosted.view.reader().memory().rows).sum::<u64>()
+        cluster
+            .node(node)
+            .services
+            .replicas
+            .table
+            .all_hosted()
+            .iter()
+            .map(|hosted| hosted.view.reader().memory().rows)
+            .sum::<u64>()
     };
     until("all replicas have the row", || (1..=3).all(|node| rows(node) == 1)).await;
     assert_eq!(client.drop(&group, LIMIT).await.unwrap().dropped, 1);

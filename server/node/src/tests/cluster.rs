@@ -19,22 +19,26 @@ use stoa_protocol::{ClusterId, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
 use stoa_raft::wal::WalOptions;
 use stoa_raft::{RaftCall, RaftTiming, Replica};
 
-use crate::{Node, NodeError, NodeOptions, RootMember, World};
+use crate::auth::audit::AuditOptions;
+use crate::context::error::NodeError;
+use crate::context::options::{NodeOptions, RootMember, World};
+use crate::node::Node;
+use crate::placement::repartition::RepartitionOptions;
 
-pub(super) type TestNode = Node<RealDisk, MemoryTransport>;
+pub(crate) type TestNode = Node<RealDisk, MemoryTransport>;
 
-pub(super) const CLUSTER: ClusterId = ClusterId(0x17);
+pub(crate) const CLUSTER: ClusterId = ClusterId(0x17);
 
 /// Far above what anything here takes: a machine that is busy must not fail a test.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Where a node listens, in the network of these tests.
-pub(super) fn addr(node: u64) -> SocketAddr {
+pub(crate) fn addr(node: u64) -> SocketAddr {
     ([127, 0, 0, 1], 7_000 + node as u16).into()
 }
 
 /// Waits until `holds`.
-pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let waited = tokio::time::timeout(PATIENCE, async {
         while !holds() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -44,12 +48,12 @@ pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// Waits until the node cannot go on, and says why.
-pub(super) async fn end_of(node: &TestNode) -> String {
+pub(crate) async fn end_of(node: &TestNode) -> String {
     tokio::time::timeout(PATIENCE, node.wait_fatal()).await.expect("the node goes on as if nothing were wrong")
 }
 
 /// Whether the node reports a lagging replica.
-pub(super) fn lags(node: &TestNode) -> bool {
+pub(crate) fn lags(node: &TestNode) -> bool {
     node.faults().iter().any(|fault| fault.cause == Cause::Lagging)
 }
 
@@ -150,7 +154,7 @@ impl Net {
 
 /// One node's way into the network.
 #[derive(Clone)]
-pub(super) struct MemoryTransport {
+pub(crate) struct MemoryTransport {
     net: Arc<Net>,
     me: u64,
 }
@@ -239,7 +243,7 @@ impl Clock for AheadClock {
 }
 
 /// Nodes 1, 2 and 3 in zones a, b and c, the first members; a node 4 in zone a, 5 in b, and so on.
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     pub net: Arc<Net>,
     pub partitions: u32,
     pub nodes_expected: u32,
@@ -282,10 +286,12 @@ impl Cluster {
                     .iter()
                     .flat_map(|set| &set.partitions)
                     .filter(|p| p.replicas.iter().any(|replica| replica.node == node.info().id));
-                let told = state.spoken_by(node.info().id) == Some(node.options.versions);
-                let has_timeline = !node.needs_timeline() && state.timelines().pending().next().is_none();
-                told && has_timeline && state.version_ahead().is_none() && !state.map.sets.is_empty() && { placed }
-                    .all(|p| node.services.hosted(p.id).is_some_and(|hosted| hosted.replica.is_caught_up()))
+                let told = state.spoken_by(node.info().id) == Some(node.services.ctx.options.versions);
+                let has_timeline =
+                    !node.services.metadata.needs_timeline() && state.timelines().pending().next().is_none();
+                told && has_timeline && state.version_ahead().is_none() && !state.map.sets.is_empty() && { placed }.all(
+                    |p| node.services.replicas.table.hosted(p.id).is_some_and(|hosted| hosted.replica.is_caught_up()),
+                )
             })
         })
         .await;
@@ -312,8 +318,8 @@ impl Cluster {
             partition_bytes_max: 1 << 30,
             rebuild_after: None,
             lead_after: None,
-            repartition: crate::RepartitionOptions { keep: Duration::from_millis(200), fit: None },
-            audit: crate::auth::audit::AuditOptions::default(),
+            repartition: RepartitionOptions { keep: Duration::from_millis(200), fit: None },
+            audit: AuditOptions::default(),
         }
     }
 
@@ -380,7 +386,8 @@ impl Cluster {
         replica: impl Fn(&TestNode) -> Option<Arc<Replica>>,
     ) -> Arc<TestNode> {
         let find = || {
-            let mut idle = self.nodes.values().filter(|node| node.lulls.is_calm() && node.faults().is_empty());
+            let mut idle =
+                self.nodes.values().filter(|node| node.services.ctx.lulls.is_calm() && node.faults().is_empty());
             idle.find_map(|node| Some((node, replica(node).filter(|replica| replica.rests() && !replica.leads())?)))
         };
         let mut found = None;
@@ -399,13 +406,5 @@ impl Cluster {
         let leader = || self.nodes.values().find(|node| node.root_replica().is_some_and(|root| root.leads())).cloned();
         until("the root group has a leader", || leader().is_some()).await;
         leader().expect("it was there a line ago")
-    }
-}
-
-impl std::ops::Deref for TestNode {
-    type Target = Arc<crate::Services>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.services
     }
 }

@@ -1,7 +1,5 @@
 //! When whole nodes cut their logs.
 
-use std::sync::Arc;
-
 use super::cluster::Cluster;
 use crate::replicas::upkeep::FirstCatchUp;
 
@@ -14,11 +12,11 @@ async fn there_is_no_budget_while_replicas_catch_up_after_a_start() {
     }
     // Alone it finds nobody to catch up with.
     let node = cluster.start(1).await;
-    let mut first = FirstCatchUp::of(&Arc::downgrade(&node.services));
-    assert_eq!(node.replay_budget(&mut first), u64::MAX);
+    let mut first = FirstCatchUp::of(&node.services.replicas.table);
+    assert_eq!(node.services.maintenance.gc.replay_budget(&mut first), u64::MAX);
     for other in 2..=3 {
         cluster.start(other).await;
     }
     cluster.settle().await;
-    assert_eq!(node.replay_budget(&mut first), budget);
+    assert_eq!(node.services.maintenance.gc.replay_budget(&mut first), budget);
 }

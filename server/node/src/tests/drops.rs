@@ -53,7 +53,7 @@ async fn a_node_whose_catalog_lags_learns_of_a_drop_from_the_partition() {
     define(&client, 1).await;
     let group = client.group(GROUP).await.unwrap().definition().id;
     let root_leader = cluster.root_leader().await.info().id;
-    let follows = |id: &u64| *id != root_leader.0 && cluster.node(*id).all_leading().is_empty();
+    let follows = |id: &u64| *id != root_leader.0 && cluster.node(*id).services.replicas.table.all_leading().is_empty();
     let id = (1..=3).find(follows).unwrap();
     let node = cluster.node(id);
     let (transport, clock, entropy) = (cluster.transport(id), Arc::new(RealClock), Arc::new(OsEntropy));
@@ -63,7 +63,8 @@ async fn a_node_whose_catalog_lags_learns_of_a_drop_from_the_partition() {
     cluster.net.lose(id, Kind::Follow);
 
     drop_both(&client).await;
-    let has_ended = || node.services.all_hosted()[0].view.definition(group).is_some_and(|group| group.has_ended());
+    let has_ended =
+        || node.services.replicas.table.all_hosted()[0].view.definition(group).is_some_and(|group| group.has_ended());
     until("the partition's log has the drop", has_ended).await;
     assert!(!node.state().was_dropped(group));
     assert_eq!(read(&view, ReadOptions::default()).await.unwrap_err().code(), Some(ErrorCode::NotFound));

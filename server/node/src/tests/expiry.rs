@@ -29,10 +29,10 @@ async fn define(cluster: &Cluster, lines: &str) -> (FeatureGroup, PartitionId) {
     let text = format!("{}event_time: event_time\n{lines}", shop!());
     let definitions = stoa_definitions::parse_definitions("catalog", &text).unwrap();
     let command = RootCommand::Define(Definitions { definitions });
-    cluster.root_leader().await.propose_to_root(command, LIMIT).await.unwrap();
+    cluster.root_leader().await.services.metadata.propose_to_root(command, LIMIT).await.unwrap();
     let known = |node| cluster.node(node).state().catalog.groups().next().map(|known| known.group.clone());
     until("all nodes know the group", || (1..=3).all(|node| known(node).is_some())).await;
-    (known(1).unwrap(), cluster.node(1).services.all_hosted()[0].replica.partition())
+    (known(1).unwrap(), cluster.node(1).services.replicas.table.all_hosted()[0].replica.partition())
 }
 
 fn key(id: i64) -> Vec<u8> {
@@ -42,21 +42,22 @@ fn key(id: i64) -> Vec<u8> {
 }
 
 async fn leader(cluster: &Cluster) -> Arc<TestNode> {
-    let led =
-        |node: &u64| cluster.node(*node).services.all_hosted().first().is_some_and(|hosted| hosted.replica.leads());
+    let led = |node: &u64| {
+        cluster.node(*node).services.replicas.table.all_hosted().first().is_some_and(|hosted| hosted.replica.leads())
+    };
     until("the partition has a leader", || (1..=3).any(|node| led(&node))).await;
     cluster.node((1..=3).find(led).unwrap())
 }
 
 /// Has a node lead the partition.
 async fn let_lead(cluster: &Cluster, partition: PartitionId, node: &Arc<TestNode>) {
-    let heir = node.services.hosted(partition).unwrap().replica.id();
+    let heir = node.services.replicas.table.hosted(partition).unwrap().replica.id();
     loop {
         let leader = leader(cluster).await;
         if leader.info().id == node.info().id {
             return;
         }
-        leader.services.hosted(partition).unwrap().replica.transfer_leader(heir).await;
+        leader.services.replicas.table.hosted(partition).unwrap().replica.transfer_leader(heir).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -68,7 +69,7 @@ async fn write(cluster: &Cluster, group: &FeatureGroup, partition: PartitionId, 
     let batch = batch.finish().unwrap().bytes().to_vec();
     loop {
         let request = WriteRequest { partition, step: None, batch: batch.clone() };
-        if leader(cluster).await.write(request, &Who::Node, "", MapVersion(0), LIMIT).await.is_ok() {
+        if leader(cluster).await.services.writes.write(request, &Who::Node, "", MapVersion(0), LIMIT).await.is_ok() {
             return;
         }
     }
@@ -90,7 +91,7 @@ async fn read(
         keys,
         sections: vec![ReadSection { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 1 }],
     };
-    let answer = node.read(&request, &vec![Default::default(); request.projections.len()], LIMIT).await;
+    let answer = node.services.reads.read(&request, &vec![Default::default(); request.projections.len()], LIMIT).await;
     let rows = parse_answer(answer.0.into_body().into()).unwrap().remove(0).ok()?;
     Some((rows.status(0), rows.value(0, 0).is_some()))
 }
@@ -111,14 +112,14 @@ async fn a_leader_whose_calendar_is_a_year_ahead_expires_nothing_and_takes_no_ev
     write(&cluster, &group, partition, 1, now_us()).await;
     for node in (1..=3).map(|node| cluster.node(node)) {
         assert_eq!(read(&node, &group, partition, 1, STRONG).await, Some((RowStatus::Found, true)));
-        let time = node.services.hosted(partition).unwrap().view.time_us(node.now());
+        let time = node.services.replicas.table.hosted(partition).unwrap().view.time_us(node.services.ctx.now());
         assert!(time < now_us() + 3 * SECOND, "{time}");
     }
     let mut batch = RowBatchBuilder::new(&group, &[0]);
     batch.upsert(&key(2), now_us() + YEAR, 0, &[Value::Int(2)]).unwrap();
     let request = WriteRequest { partition, step: None, batch: batch.finish().unwrap().bytes().to_vec() };
-    if wrong.services.hosted(partition).unwrap().replica.leads() {
-        let refused = wrong.write(request, &Who::Node, "", MapVersion(0), LIMIT).await.unwrap_err();
+    if wrong.services.replicas.table.hosted(partition).unwrap().replica.leads() {
+        let refused = wrong.services.writes.write(request, &Who::Node, "", MapVersion(0), LIMIT).await.unwrap_err();
         // It may have lost its lead since it was asked.
         assert!(
             [ErrorCode::EventInFuture, ErrorCode::NotLeader, ErrorCode::NoQuorum].contains(&refused.code),
@@ -141,13 +142,13 @@ async fn a_replica_that_starts_again_comes_to_know_the_time_of_a_leader_whose_ca
     write(&cluster, &group, partition, 1, now_us()).await;
     cluster.stop(2).await;
     let node = cluster.start(2).await;
-    until("the replica starts", || node.services.hosted(partition).is_some()).await;
-    let hosted = node.services.hosted(partition).unwrap();
+    until("the replica starts", || node.services.replicas.table.hosted(partition).is_some()).await;
+    let hosted = node.services.replicas.table.hosted(partition).unwrap();
     for _ in 0..1_000 {
         let_lead(&cluster, partition, &wrong).await;
         let leader = hosted.replica.leader().filter(|leader| *leader == wrong.info().id);
-        let is_told = leader.is_some() && node.cluster_clock().is_some();
-        if is_told && hosted.view.expires() && node.knows_time(&hosted) {
+        let is_told = leader.is_some() && node.services.replicas.clock.cluster_clock().is_some();
+        if is_told && hosted.view.expires() && node.services.replicas.clock.knows_time(&hosted) {
             return;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -173,7 +174,10 @@ async fn two_hours_down() -> (Cluster, FeatureGroup, PartitionId) {
 /// The first thing that each replica says of the row.
 async fn expect_expired(cluster: &Cluster, group: &FeatureGroup, partition: PartitionId) {
     for node in (1..=3).map(|node| cluster.node(node)) {
-        until("a replica serves", || node.services.hosted(partition).is_some_and(|h| h.replica.is_caught_up())).await;
+        until("a replica serves", || {
+            node.services.replicas.table.hosted(partition).is_some_and(|h| h.replica.is_caught_up())
+        })
+        .await;
         let seen = read(&node, group, partition, 1, ReadLevel::default()).await;
         assert_eq!(seen, Some((RowStatus::Expired, true)), "node {}", node.info().id);
     }
@@ -198,7 +202,7 @@ async fn replicas_that_start_again_wait_for_the_time_if_their_leader_cannot_tell
     // It has heard no calendar but its own, and stamps nothing.
     let leader = leader(&cluster).await;
     until("an index was confirmed", || {
-        leader.services.hosted(partition).is_some_and(|hosted| hosted.has_reached_barrier())
+        leader.services.replicas.table.hosted(partition).is_some_and(|hosted| hosted.has_reached_barrier())
     })
     .await;
     cluster.net.lose_nothing_more();
@@ -213,8 +217,8 @@ async fn rows_that_have_had_their_time_are_removed_by_themselves() {
         let age = if id % 2 == 0 { 2 * 3_600 * SECOND } else { 0 };
         write(&cluster, &group, partition, id, now_us() - age).await;
     }
-    let rows = |node| cluster.node(node).services.hosted(partition).unwrap().view.reader().rows();
-    assert_eq!(leader(&cluster).await.services.hosted(partition).unwrap().view.reader().rows(), 20);
+    let rows = |node| cluster.node(node).services.replicas.table.hosted(partition).unwrap().view.reader().rows();
+    assert_eq!(leader(&cluster).await.services.replicas.table.hosted(partition).unwrap().view.reader().rows(), 20);
     until("half of the rows are gone on every replica", || (1..=3).all(|node| rows(node) == 10)).await;
     for (id, wanted) in [(0, RowStatus::NotFound), (1, RowStatus::Found)] {
         assert_eq!(read(&cluster.node(2), &group, partition, id, STRONG).await.unwrap().0, wanted);

@@ -163,7 +163,7 @@ async fn every_added_operation_checks_the_callers_permissions() {
     let change = plan(&client, "b").await;
     apply(&client, "{kind: project, name: shop, access: {owners: [anna], writers: [bert], readers: [rita]}}").await;
     let leader = cluster.root_leader().await;
-    leader.wait_version(client.catalog_version(), LIMIT).await.unwrap();
+    leader.services.ctx.wait_version(client.catalog_version(), LIMIT).await.unwrap();
     let group = leader.state().catalog.groups().next().unwrap().group.clone();
     let name = stoa_protocol::about::FullName::parse("", &group.full_name()).unwrap();
     for &kind in AddedKind::ALL {
@@ -238,8 +238,10 @@ async fn every_added_operation_checks_the_callers_permissions() {
             remaining_us: 30_000_000,
         };
         let body = encode_request(&Caller::default(), &Encoded(request));
-        let answer =
-            leader.answer(Default::default(), &PeerIdentity::Client(caller.into()), &header, body.into()).await;
+        let answer = leader
+            .services
+            .answer(Default::default(), &PeerIdentity::Client(caller.into()), &header, body.into())
+            .await;
         assert_eq!(answer.unwrap_err().code, ErrorCode::Forbidden, "{kind:?}");
     }
 }
@@ -253,12 +255,16 @@ async fn checks_stop_the_backfill_of_an_older_client() {
     let change = Changes::find_extended(&client, wanted, Delete::Nothing).await.unwrap().request_extended();
     client.change_extended(&change, LIMIT).await.unwrap();
     let leader = cluster.root_leader().await;
-    leader.wait_version(client.catalog_version(), LIMIT).await.unwrap();
+    leader.services.ctx.wait_version(client.catalog_version(), LIMIT).await.unwrap();
     let is_served = async |caller: &str, kind: u16, request: Vec<u8>| {
         let header =
             FrameHeader { kind, request_id: 1, cluster: CLUSTER, map_version: MapVersion(0), remaining_us: 30_000_000 };
         let body = encode_request(&Caller::default(), &Encoded(request));
-        leader.answer(Default::default(), &PeerIdentity::Client(caller.into()), &header, body.into()).await.is_ok()
+        leader
+            .services
+            .answer(Default::default(), &PeerIdentity::Client(caller.into()), &header, body.into())
+            .await
+            .is_ok()
     };
     let mut load = Load::new(client.group("shop/row@1").await.unwrap().definition(), LoadMode::Backfill, "a frame");
     for outcome in [LoadOutcome::Running, LoadOutcome::Failed] {

@@ -28,8 +28,9 @@ async fn a_leader_whose_catalog_lacks_a_logged_fence_acknowledges_no_write() {
 
     // An earlier leader has logged the fence.
     let (partition, definition) = (client.map().sets[0].partitions[0].id, group.definition());
-    let leaders =
-        (1..=3).map(|id| cluster.node(id)).filter_map(|node| Some((node.hosted_leader(partition).ok()?, node)));
+    let leaders = (1..=3)
+        .map(|id| cluster.node(id))
+        .filter_map(|node| Some((node.services.replicas.table.hosted_leader(partition).ok()?, node)));
     let (hosted, leader) = { leaders }.next().unwrap();
     let fenced = FeatureGroup { schema_version: definition.schema_version + 1, ..definition.clone() };
     teach(&hosted, &fenced, leader.state().cluster_version, LIMIT).await.unwrap();
@@ -39,7 +40,11 @@ async fn a_leader_whose_catalog_lacks_a_logged_fence_acknowledges_no_write() {
     until("the leader has the promotion", || leader.state().catalog.promotion("shop").is_some()).await;
     assert!(!is_acknowledged().await);
     // A write that was checked before the fence, and applied after it.
-    let late = leader.confirm_write(&hosted, (definition.id, definition.schema_version), None, leader.now()).await;
+    let late = leader
+        .services
+        .writes
+        .confirm_write(&hosted, (definition.id, definition.schema_version), None, leader.services.ctx.now())
+        .await;
     assert_eq!(late.unwrap_err().code, ErrorCode::OutcomeUnknown);
 
     client.federate(&FederationCommand::AbortPromotion(("shop".into(), id))).await.unwrap();

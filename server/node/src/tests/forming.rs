@@ -10,7 +10,8 @@ use stoa_protocol::{ClusterId, ErrorCode, NodeId};
 
 use super::cluster::{CLUSTER, Cluster, addr, end_of, until};
 use super::hosting::refusal;
-use crate::NODE_CALL_LIMIT;
+use crate::context::NODE_CALL_LIMIT;
+use crate::context::options::{NodeOptions, RootMember};
 
 #[tokio::test]
 async fn a_first_member_without_its_data_learns_from_any_other_that_it_must_form_nothing() {
@@ -38,7 +39,8 @@ async fn a_partition_gets_a_leader_though_the_node_that_formed_it_is_lost_betwee
         cluster.start(node).await;
     }
     let nodes = [2, 3].map(|node| cluster.node(node));
-    let replicas = || nodes.iter().flat_map(|node| node.services.all_hosted()).map(|hosted| hosted.replica.clone());
+    let replicas =
+        || nodes.iter().flat_map(|node| node.services.replicas.table.all_hosted()).map(|hosted| hosted.replica.clone());
     until("both have voted", || replicas().filter(|replica| replica.standing().term > 0).count() == 2).await;
     cluster.wipe(1).await;
     until("both serve", || replicas().filter(|replica| replica.is_caught_up()).count() == 2).await;
@@ -48,7 +50,7 @@ async fn a_partition_gets_a_leader_though_the_node_that_formed_it_is_lost_betwee
         cluster.stop(node).await;
         let node = cluster.start(node).await;
         until("its log is whole", || {
-            node.services.all_hosted().iter().any(|hosted| hosted.replica.log_size().last > 0)
+            node.services.replicas.table.all_hosted().iter().any(|hosted| hosted.replica.log_size().last > 0)
         })
         .await;
     }
@@ -59,7 +61,7 @@ async fn a_node_that_was_not_among_the_first_members_joins_without_a_metadata_re
     let mut cluster = Cluster::formed(1, 3).await;
     cluster.stop(3).await;
     let mut options = cluster.options(6);
-    options.root[2] = crate::RootMember { node: NodeId(6), zone: "c".into(), addr: Some(addr(6)) };
+    options.root[2] = RootMember { node: NodeId(6), zone: "c".into(), addr: Some(addr(6)) };
     let node = cluster.start_with(options).await.unwrap();
     until("it has joined", || node.lack().is_none() && node.root_replica().is_none()).await;
     assert_eq!(node.state().replica_count(NodeId(6)), 0);
@@ -74,9 +76,9 @@ async fn a_join_that_is_refused_changes_no_address() {
     let known = leader.state().map.node(other).cloned().unwrap();
     let node = NodeInfo { incarnation: known.incarnation ^ 1, addr: elsewhere, ..known };
     let request = JoinRequest { cluster: CLUSTER, node, versions: SPOKEN_VERSIONS };
-    let error = leader.take_join(&request, None, NODE_CALL_LIMIT).await.unwrap_err();
+    let error = leader.services.metadata.take_join(&request, None, NODE_CALL_LIMIT).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::WrongIdentity);
-    assert_eq!(leader.env.peers.addr(other), Some(addr(other.0)));
+    assert_eq!(leader.services.ctx.env.peers.addr(other), Some(addr(other.0)));
 }
 
 #[tokio::test]
@@ -90,7 +92,7 @@ async fn a_node_whose_authority_nobody_else_has_ends_and_says_so() {
     }
     let why = end_of(&stranger).await;
     assert!(why.contains("another authority's") && why.contains(&addr(1).to_string()), "{why}");
-    assert!(cluster.node(1).fatal.borrow().is_none(), "one stranger is no reason for the others to end");
+    assert!(cluster.node(1).services.ctx.fatal.borrow().is_none(), "one stranger is no reason for the others to end");
 }
 
 #[tokio::test]
@@ -123,10 +125,10 @@ async fn one_stranger_does_not_keep_the_others_apart() {
     cluster.net.estrange(3);
     cluster.start(3).await;
     let good = cluster.start(1).await;
-    until("it has met the stranger", || good.neighbours.trouble().is_some()).await;
+    until("it has met the stranger", || good.services.metadata.neighbours.trouble().is_some()).await;
     cluster.start(2).await;
-    until("it has met the other one", || good.neighbours.trouble().is_none()).await;
-    assert!(good.fatal.borrow().is_none());
+    until("it has met the other one", || good.services.metadata.neighbours.trouble().is_none()).await;
+    assert!(good.services.ctx.fatal.borrow().is_none());
 }
 
 #[tokio::test]
@@ -139,7 +141,7 @@ async fn a_node_whose_neighbours_are_strangers_touches_no_file() {
     assert!(error.to_string().contains("the same CA (tls)"), "{error}");
     assert_eq!(files(&cluster.dir(3)), before);
     // Another cluster's id is as strange.
-    let options = crate::NodeOptions { cluster: ClusterId(0x99), ..cluster.options(4) };
+    let options = NodeOptions { cluster: ClusterId(0x99), ..cluster.options(4) };
     let Err(error) = cluster.start_with(options).await else { panic!("it started") };
     let error = error.to_string();
     assert!(

@@ -17,9 +17,9 @@ use stoa_raft::root::RootState;
 use stoa_raft::root::command::{CreateSet, Form, Join, RootCommand};
 
 use super::cluster::{CLUSTER, Cluster, TestNode, addr, end_of, until};
+use crate::context::{HELD_CALLS, NODE_CALL_LIMIT};
 use crate::metadata::propose::Attempt;
 use crate::replicas::hosting::{Looks, host_placed};
-use crate::{HELD_CALLS, NODE_CALL_LIMIT};
 
 /// A root state with a set of `partitions` on nodes 4, 5 and 6, the first of which is `first`.
 fn placed(first: &NodeInfo, partitions: u32) -> RootState {
@@ -41,7 +41,7 @@ fn placed(first: &NodeInfo, partitions: u32) -> RootState {
 }
 
 fn ids(node: &TestNode) -> Vec<u64> {
-    node.services.all_hosted().iter().map(|hosted| hosted.replica.partition().0).collect()
+    node.services.replicas.table.all_hosted().iter().map(|hosted| hosted.replica.partition().0).collect()
 }
 
 #[tokio::test]
@@ -57,7 +57,7 @@ async fn a_node_without_its_data_starts_none_of_the_replicas_that_it_had() {
 }
 
 /// Why the cluster does not take the node, if so.
-pub(super) fn refusal(node: &TestNode) -> String {
+pub(crate) fn refusal(node: &TestNode) -> String {
     let troubles = node.status().replicas.into_iter().map(|replica| replica.trouble);
     troubles.filter(|trouble| trouble.contains("data is missing")).collect()
 }
@@ -66,15 +66,21 @@ pub(super) fn refusal(node: &TestNode) -> String {
 async fn a_node_without_its_data_is_built_anew_by_one_command_the_root_groups_replica_too() {
     let mut cluster = Cluster::formed(3, 3).await;
     let before = cluster.node(2).info().incarnation;
-    let replicas =
-        |node: &TestNode| -> Vec<u64> { node.services.all_hosted().iter().map(|h| h.replica.id().0).collect() };
+    let replicas = |node: &TestNode| -> Vec<u64> {
+        node.services.replicas.table.all_hosted().iter().map(|h| h.replica.id().0).collect()
+    };
     let old = replicas(&cluster.node(2));
     cluster.wipe(2).await;
     let node = cluster.start(2).await;
     until("it is refused", || !refusal(&node).is_empty()).await;
     let leader = cluster.root_leader().await;
     let asked = ReplaceNode { node: NodeId(2), incarnation: before };
-    leader.place(PlacementRequest::Node(asked), Attempt { limit: NODE_CALL_LIMIT, id: None }).await.unwrap();
+    leader
+        .services
+        .placement
+        .place(PlacementRequest::Node(asked), Attempt { limit: NODE_CALL_LIMIT, id: None })
+        .await
+        .unwrap();
     until("all has come to its end", || {
         let state = node.state();
         state.moves.is_empty() && state.retired.is_empty() && replicas(&node).len() == 3 && refusal(&node).is_empty()
@@ -102,11 +108,16 @@ async fn a_replica_moves_within_its_zone_and_the_old_one_is_erased_for_good() {
     let partition = state.map.sets[0].partitions.iter().find(|p| p.replicas.iter().any(|r| r.node.0 == 1)).unwrap();
     let from = *partition.replicas.iter().find(|r| r.node.0 == 1).unwrap();
     let id = partition.id;
-    let old = cluster.node(1).services.hosted(id).unwrap();
+    let old = cluster.node(1).services.replicas.table.hosted(id).unwrap();
     let asked = ReplaceReplica { partition: id, replica: from.id, to: NodeId(4) };
-    leader.place(PlacementRequest::Replica(asked), Attempt { limit: NODE_CALL_LIMIT, id: None }).await.unwrap();
+    leader
+        .services
+        .placement
+        .place(PlacementRequest::Replica(asked), Attempt { limit: NODE_CALL_LIMIT, id: None })
+        .await
+        .unwrap();
     until("it has moved", || {
-        let here = |node: u64| cluster.node(node).services.hosted(id).is_some();
+        let here = |node: u64| cluster.node(node).services.replicas.table.hosted(id).is_some();
         cluster.node(1).state().moves.is_empty() && here(4) && !here(1)
     })
     .await;
@@ -116,11 +127,11 @@ async fn a_replica_moves_within_its_zone_and_the_old_one_is_erased_for_good() {
     assert_eq!(old.replica.propose(Default::default(), NODE_CALL_LIMIT).await.unwrap_err().code, ErrorCode::ReplicaOut);
     let node = cluster.node(1);
     until("what it left is erased", || {
-        let recovered = node.recovered.lock().unwrap();
+        let recovered = node.services.replicas.table.recovered.lock().unwrap();
         !recovered.contains_key(&id.0)
     })
     .await;
-    assert_eq!(node.env.life_of(id).await.unwrap(), Some(Life::Gone(from.id)));
+    assert_eq!(node.services.ctx.env.life_of(id).await.unwrap(), Some(Life::Gone(from.id)));
     // A copy of the root state from before does not bring it back.
     drop((node, old, leader));
     cluster.stop(1).await;
@@ -131,10 +142,10 @@ async fn a_replica_moves_within_its_zone_and_the_old_one_is_erased_for_good() {
     [2, 3, 4].iter().for_each(|other| cluster.net.cut(1, *other));
     let node = cluster.start(1).await;
     assert_eq!(node.state().map.version, state.map.version);
-    host_placed(&node.services, &mut Looks::default()).await;
-    host_placed(&node.services, &mut Looks::default()).await;
+    host_placed(&node.services.replicas, &mut Looks::default()).await;
+    host_placed(&node.services.replicas, &mut Looks::default()).await;
     assert!(
-        node.services.hosted(id).is_none(),
+        node.services.replicas.table.hosted(id).is_none(),
         "an old copy says that it is placed here, its files say that it is gone"
     );
 }
@@ -145,26 +156,28 @@ async fn a_start_that_fails_for_a_reason_that_passes_is_tried_again_with_what_it
     let node = cluster.start(4).await;
     let state = placed(node.info(), 1);
     let id = state.map.sets[0].partitions[0].id;
-    node.take_state(Arc::new(state)).await;
-    until("the replica has written", || node.services.hosted(id).is_some_and(|h| h.replica.log_size().entries > 0))
-        .await;
-    let entries = node.services.hosted(id).unwrap().replica.log_size();
+    node.services.metadata.take_state(Arc::new(state)).await;
+    until("the replica has written", || {
+        node.services.replicas.table.hosted(id).is_some_and(|h| h.replica.log_size().entries > 0)
+    })
+    .await;
+    let entries = node.services.replicas.table.hosted(id).unwrap().replica.log_size();
     drop(node);
     cluster.stop(4).await;
     // A directory in the way of a snapshot's manifest: reading it gives no answer, which may pass.
     let way = cluster.dir(4).join(format!("snapshots/{id}/9-1-1/manifest"));
     std::fs::create_dir_all(&way).unwrap();
     let node = cluster.start(4).await;
-    until("the start fails", || node.failure(id).is_some()).await;
-    assert!(node.services.hosted(id).is_none());
+    until("the start fails", || node.services.replicas.table.failure(id).is_some()).await;
+    assert!(node.services.replicas.table.hosted(id).is_none());
     std::fs::remove_dir_all(way.parent().unwrap()).unwrap();
-    until("it starts", || node.services.hosted(id).is_some()).await;
+    until("it starts", || node.services.replicas.table.hosted(id).is_some()).await;
     assert_eq!(
-        node.services.hosted(id).unwrap().replica.log_size(),
+        node.services.replicas.table.hosted(id).unwrap().replica.log_size(),
         entries,
         "nothing is forgotten by a start that failed"
     );
-    assert!(node.failure(id).is_none());
+    assert!(node.services.replicas.table.failure(id).is_none());
 }
 
 #[tokio::test]
@@ -173,13 +186,13 @@ async fn a_node_that_is_not_in_the_map_starts_nothing_that_is_placed_on_it() {
     let node = cluster.start(4).await;
     let mut state = placed(node.info(), 2);
     state.map.nodes.retain(|known| known.id != node.info().id);
-    node.take_state(Arc::new(state)).await;
-    host_placed(&node.services, &mut Looks::default()).await;
+    node.services.metadata.take_state(Arc::new(state)).await;
+    host_placed(&node.services.replicas, &mut Looks::default()).await;
     assert_eq!(ids(&node), Vec::<u64>::new());
     // Once it is there, they start.
     let mut state = placed(node.info(), 2);
     state.map.version.0 = 9;
-    node.take_state(Arc::new(state)).await;
+    node.services.metadata.take_state(Arc::new(state)).await;
     until("the replicas start", || ids(&node).len() == 2).await;
 }
 
@@ -193,8 +206,8 @@ async fn older_metadata_that_arrives_during_a_save_does_not_restore_old_addresse
     let moved = new.map.nodes.iter_mut().find(|other| other.id != node.info().id).unwrap();
     moved.addr = addr(99);
     let moved = moved.id;
-    tokio::join!(node.take_state(Arc::new(new)), node.take_state(Arc::new(old)));
-    assert_eq!(node.env.peers.addr(moved), Some(addr(99)));
+    tokio::join!(node.services.metadata.take_state(Arc::new(new)), node.services.metadata.take_state(Arc::new(old)));
+    assert_eq!(node.services.ctx.env.peers.addr(moved), Some(addr(99)));
 }
 
 /// The node's segments, oldest first.
@@ -210,12 +223,14 @@ async fn damage_that_no_group_owns_keeps_every_group_out_that_the_log_does_not_k
     let mut cluster = Cluster::new(1, 3);
     let node = cluster.start(4).await;
     let info = node.info().clone();
-    node.take_state(Arc::new(placed(&info, 1))).await;
-    until("the replica has written", || node.services.all_hosted().iter().any(|h| h.replica.log_size().entries > 0))
-        .await;
+    node.services.metadata.take_state(Arc::new(placed(&info, 1))).await;
+    until("the replica has written", || {
+        node.services.replicas.table.all_hosted().iter().any(|h| h.replica.log_size().entries > 0)
+    })
+    .await;
     let first = ids(&node);
     // By the copy of the root state a second partition was here as well; where the log had it is damaged now.
-    node.take_state(Arc::new(placed(&info, 2))).await;
+    node.services.metadata.take_state(Arc::new(placed(&info, 2))).await;
     drop(node);
     cluster.stop(4).await;
     let dir = cluster.dir(4);
@@ -228,7 +243,7 @@ async fn damage_that_no_group_owns_keeps_every_group_out_that_the_log_does_not_k
     let expected: Vec<PartitionId> = placed(&info, 2).map.sets[0].partitions.iter().map(|p| p.id).collect();
     for start in 0..2 {
         let node = cluster.start(4).await;
-        host_placed(&node.services, &mut Looks::default()).await;
+        host_placed(&node.services.replicas, &mut Looks::default()).await;
         assert_eq!(ids(&node), Vec::<u64>::new(), "start {start}, {first:?} was there before");
         let status = node.status();
         for partition in &expected {
@@ -259,9 +274,11 @@ async fn a_log_without_segments_is_gone_whatever_else_lies_beside_it() {
 async fn a_log_without_its_identity_is_nobodys() {
     let mut cluster = Cluster::new(1, 3);
     let node = cluster.start(4).await;
-    node.take_state(Arc::new(placed(node.info(), 1))).await;
-    until("the replica has written", || node.services.all_hosted().iter().any(|h| h.replica.log_size().entries > 0))
-        .await;
+    node.services.metadata.take_state(Arc::new(placed(node.info(), 1))).await;
+    until("the replica has written", || {
+        node.services.replicas.table.all_hosted().iter().any(|h| h.replica.log_size().entries > 0)
+    })
+    .await;
     drop(node);
     cluster.stop(4).await;
     std::fs::remove_file(cluster.dir(4).join("identity")).unwrap();
@@ -274,7 +291,14 @@ async fn a_log_without_its_identity_is_nobodys() {
 async fn a_barrier_of_one_partition_waits_for_no_dead_one() {
     let cluster = Cluster::formed(12, 3).await;
     let led = |node: &TestNode| -> Vec<PartitionId> {
-        node.services.all_hosted().iter().filter(|h| h.replica.leads()).map(|h| h.replica.partition()).collect()
+        node.services
+            .replicas
+            .table
+            .all_hosted()
+            .iter()
+            .filter(|h| h.replica.leads())
+            .map(|h| h.replica.partition())
+            .collect()
     };
     let leader = || (1..=3).map(|id| cluster.node(id)).find(|node| led(node).len() >= 4);
     until("a node leads four partitions", || leader().is_some()).await;
@@ -289,7 +313,7 @@ async fn a_barrier_of_one_partition_waits_for_no_dead_one() {
     let limit = Duration::from_millis(800);
     let to = leader.info().id;
     for _ in 0..20 {
-        let answer = others[0].env.peers.call(to, HELD_CALLS, Kind::Barrier, &body, limit).await;
+        let answer = others[0].services.ctx.env.peers.call(to, HELD_CALLS, Kind::Barrier, &body, limit).await;
         let answer = answer.ok().map(|bytes| BarrierAnswer::from_bytes(&bytes).unwrap());
         let committed = answer.map(|answer| answer.committed).unwrap_or_default();
         assert!(committed.iter().take(dead.len()).all(Option::is_none), "{committed:?}");
@@ -304,7 +328,7 @@ async fn a_barrier_of_one_partition_waits_for_no_dead_one() {
 async fn a_panic_in_a_task_of_the_node_ends_the_node() {
     let mut cluster = Cluster::new(1, 3);
     let node = cluster.start(4).await;
-    node.spawn_vital("count sheep", async { panic!("the wolf") });
+    node.services.ctx.spawn_vital("count sheep", async { panic!("the wolf") });
     let why = end_of(&node).await;
     assert!(why.contains("count sheep") && why.contains("the wolf"), "{why}");
 }
@@ -316,15 +340,16 @@ async fn a_follower_without_a_leader_says_so_and_serves_on() {
         let replicas = cluster.node(node).status().replicas;
         replicas.into_iter().filter(|r| r.partition != ROOT_PARTITION).map(|r| r.trouble).collect()
     };
-    let leads = |id: u64| cluster.node(id).services.all_hosted().iter().any(|hosted| hosted.replica.leads());
+    let leads =
+        |id: u64| cluster.node(id).services.replicas.table.all_hosted().iter().any(|hosted| hosted.replica.leads());
     until("the partition has a leader", || (1..=3).any(leads)).await;
     let follower = (1..=3).find(|id| !leads(*id)).unwrap();
-    let followed = || cluster.node(follower).services.all_hosted()[0].followed.load(Ordering::Relaxed);
+    let followed = || cluster.node(follower).services.replicas.table.all_hosted()[0].followed.load(Ordering::Relaxed);
     let before = followed();
     until("it hears from its leader", || followed() > before).await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != follower).collect();
     others.iter().for_each(|other| cluster.net.cut(follower, *other));
     until("it says so", || trouble(follower)[0].contains("has had no leader")).await;
     until("the others are as they were", || others.iter().all(|other| trouble(*other)[0].is_empty())).await;
-    assert!(cluster.node(follower).services.all_hosted()[0].replica.is_caught_up(), "it serves on");
+    assert!(cluster.node(follower).services.replicas.table.all_hosted()[0].replica.is_caught_up(), "it serves on");
 }

@@ -49,7 +49,7 @@ async fn client(cluster: &Cluster) -> Client<MemoryTransport> {
 /// The bytes that a node answers with when one of its replicas is asked for what the view reads of one key. Validity bits of
 /// features that lie together are in one byte, and so this says whether they do.
 fn answer_bytes(node: &TestNode, group: FeatureGroupId) -> usize {
-    let hosted = &node.services.all_hosted()[0];
+    let hosted = &node.services.replicas.table.all_hosted()[0];
     let reader = hosted.view.reader();
     let (mut keys, mut key) = (KeyBlock::new(), Vec::new());
     encode_key(&[KeyType::Int64], &[0.into()], &mut key).unwrap();
@@ -112,7 +112,7 @@ async fn a_node_that_starts_again_lays_columns_out_by_the_views_that_came_meanwh
 
     let id = group.definition().id;
     let knows = |node: &TestNode| {
-        let hosted = node.services.all_hosted();
+        let hosted = node.services.replicas.table.all_hosted();
         node.state().catalog.views().next().is_some() && hosted.iter().all(|h| h.view.definition(id).is_some())
     };
     until("node 3 knows all", || knows(&cluster.node(3))).await;
@@ -126,8 +126,14 @@ async fn a_node_that_starts_again_lays_columns_out_by_the_views_that_came_meanwh
     assert_eq!(answer_bytes(&cluster.node(2), id), apart, "nothing changes in a node that goes on");
     check_rows(&view, &position).await;
     let digest = |node: &TestNode| {
-        let mut all: Vec<_> =
-            node.services.all_hosted().iter().map(|h| (h.replica.partition(), h.view.digest())).collect();
+        let mut all: Vec<_> = node
+            .services
+            .replicas
+            .table
+            .all_hosted()
+            .iter()
+            .map(|h| (h.replica.partition(), h.view.digest()))
+            .collect();
         all.sort_unstable_by_key(|(partition, _)| *partition);
         all
     };

@@ -19,27 +19,49 @@ use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, Position, Value, Wire};
 use super::cluster::{CLUSTER, Cluster, MemoryTransport, addr, until};
 
 const CATALOG: &str = "
+
 kind: project
+
 name: shop
+
 ---
+
 kind: entity
+
 name: shelf
+
 keys: [{name: item, type: Int32}, {name: store, type: String}]
+
 partition_by: [item]
+
 ---
+
 kind: feature_group
+
 project: shop
+
 name: stock
+
 version: 1
+
 entity: shelf
+
 features: [{name: units, type: Int64}]
+
 ---
+
 kind: feature_view
+
 project: shop
+
 name: stock
+
 version: 1
+
 entities: [shelf]
+
 features: [{group: shop/stock@1, feature: units}]
+
 ";
 
 const PARTITIONS: usize = 8;
@@ -70,8 +92,11 @@ impl Shop {
         client.apply(definitions, Duration::from_secs(30)).await.unwrap();
         let view = client.view("shop/stock@1").await.unwrap();
         let node = cluster.node(1);
-        until("all serve", || node.serving.table().len() == PARTITIONS && node.state().catalog.groups().count() == 1)
-            .await;
+        until("all serve", || {
+            node.services.replicas.table.serving.table().len() == PARTITIONS
+                && node.state().catalog.groups().count() == 1
+        })
+        .await;
         Self { cluster, client, view }
     }
 
@@ -93,7 +118,7 @@ impl Shop {
         for batch in writer.write_rows(&items.map(row).collect::<Vec<_>>()).await.unwrap() {
             let index = batch.result.unwrap().index;
             for node in nodes {
-                let hosted = self.cluster.node(*node).services.hosted(batch.partition).unwrap();
+                let hosted = self.cluster.node(*node).services.replicas.table.hosted(batch.partition).unwrap();
                 until("the node has applied it", || hosted.view.reader().applied() >= index).await;
             }
         }
@@ -144,7 +169,8 @@ async fn reads_of_a_turn_find_their_rows_in_partitions_that_all_some_or_none_hav
     let frames = asked.clone().map(|items| shop.frame(&rows(items), ReadLevel::default()));
     for (written, more) in [(0, 0), (2, 1_000), (70, 2_000)] {
         shop.write(0..written, more).await;
-        let applied = |partition| shop.cluster.node(1).services.hosted(partition).unwrap().view.reader().applied();
+        let applied =
+            |partition| shop.cluster.node(1).services.replicas.table.hosted(partition).unwrap().view.reader().applied();
         let all = shop.client.map().sets[0].partitions.clone().into_iter();
         let before: BTreeMap<_, _> = all.map(|partition| (partition.id, applied(partition.id))).collect();
         for (items, answer) in asked.clone().into_iter().zip(shop.turn(&frames)) {
@@ -173,10 +199,10 @@ async fn each_partition_has_its_own_age_and_that_of_a_node_that_is_cut_off_grows
     until("all know their ages", || ages().iter().all(Option::is_some)).await;
     let node = shop.cluster.node(1);
     [2, 3].into_iter().for_each(|other| shop.cluster.net.cut(1, other));
-    let cut = node.now();
-    until("time has passed", || node.now().since(cut) > Duration::from_secs(1)).await;
-    let fresh = node.services.all_hosted().remove(3);
-    fresh.freshness.note(node.now(), fresh.view.reader().applied());
+    let cut = node.services.ctx.now();
+    until("time has passed", || node.services.ctx.now().since(cut) > Duration::from_secs(1)).await;
+    let fresh = node.services.replicas.table.all_hosted().remove(3);
+    fresh.freshness.note(node.services.ctx.now(), fresh.view.reader().applied());
     let answer = shop.turn(&frames).remove(0).unwrap();
     let young = answer.reaches().filter(|reach| reach.age() < Some(Duration::from_secs(1)));
     assert!(young.map(|reach| reach.partition()).eq([fresh.replica.partition()]), "{answer:?}");
@@ -229,6 +255,8 @@ async fn what_would_have_to_wait_or_fail_is_declined_and_other_reads_of_its_turn
         .cluster
         .node(1)
         .services
+        .replicas
+        .table
         .all_hosted()
         .into_iter()
         .find(|hosted| hosted.replica.partition() != own)
@@ -252,7 +280,9 @@ async fn rights_and_quotas_hold_for_mixed_sections_and_what_is_declined_costs_no
         let (from, body) =
             (PeerIdentity::Client(who.into()), decode_frame(&shop.frame(&rows(0..100), level)).unwrap().1);
         let read = ReadBody::decode(&body).unwrap();
-        let answer = node.with_shelves(|shelves| node.read_at_once(shelves, &from, &read, Form::Short, Duration::ZERO));
+        let answer = node.services.reads.with_shelves(|shelves| {
+            node.services.reads.read_at_once(shelves, &from, &read, Form::Short, Duration::ZERO)
+        });
         answer.unwrap().map(|_| node.metrics.declined.get()).map_err(|error| error.code)
     };
     let strong = ReadLevel::Linearizable { by: ConfirmBy::ReadIndex };
@@ -277,15 +307,17 @@ async fn a_read_finds_what_was_written_since_its_stay_began_and_is_not_declined_
             assert_eq!(units(&ask(answer, &any_age).remove(0).unwrap()), wanted, "{written} rows");
         }
         let (node, frames) = (shop.cluster.node(1), [shop.frame(&rows(0..100), young)]);
-        let stocked = node.now();
-        until("the shelf is too old", || node.now().since(stocked) > Duration::from_secs(2)).await;
+        let stocked = node.services.ctx.now();
+        until("the shelf is too old", || node.services.ctx.now().since(stocked) > Duration::from_secs(2)).await;
         node.services
+            .replicas
+            .table
             .all_hosted()
             .iter()
-            .for_each(|hosted| hosted.freshness.note(node.now(), hosted.view.reader().applied()));
+            .for_each(|hosted| hosted.freshness.note(node.services.ctx.now(), hosted.view.reader().applied()));
         assert!(ask(answer, &frames[0])[0].is_ok());
         assert!(ask(answer, &any_age)[0].is_ok());
-        node.services.all_hosted()[3].view.reader().supersede();
+        node.services.replicas.table.all_hosted()[3].view.reader().supersede();
         assert!(ask(answer, &any_age)[0].is_err(), "the shelf has rows whose place others have taken");
     });
 }
@@ -298,7 +330,7 @@ async fn rows_expire_during_a_stay() {
     shop.client.apply(definitions, Duration::from_secs(30)).await.unwrap();
     let node = shop.cluster.node(1);
     shop.write(0..100, 0).await;
-    until("all expire", || node.services.all_hosted().iter().all(|hosted| hosted.view.expires())).await;
+    until("all expire", || node.services.replicas.table.all_hosted().iter().all(|hosted| hosted.view.expires())).await;
     shop.write(0..100, RealClock.wall().0).await;
     let frame = shop.frame(&rows(0..100), ReadLevel::default());
     shop.stay(async |answer| {
@@ -315,7 +347,7 @@ async fn rows_expire_during_a_stay() {
 async fn the_thread_for_reads_says_itself_that_a_replica_does_not_serve() {
     let shop = Shop::open().await;
     shop.write(0..100, 0).await;
-    shop.cluster.node(1).services.all_hosted()[3].replica.shutdown().await;
+    shop.cluster.node(1).services.replicas.table.all_hosted()[3].replica.shutdown().await;
     let split = Split::new(shop.view.plan(), &rows(0..100), &shop.client.map(), None).unwrap();
     shop.cluster.node(1).during_stay(|answer| {
         let sections = ask(answer, &shop.frame_of(&split, ReadLevel::default()));
@@ -339,8 +371,10 @@ async fn default_reads_leave_an_isolated_replica_while_another_is_reachable() {
     until("the staleness is known", || shop.turn(&frame).remove(0).unwrap().head.age.is_some()).await;
 
     (2..=3).for_each(|other| shop.cluster.net.cut(1, other));
-    until("node 1 notices", || node.services.all_hosted().iter().all(|hosted| hosted.behind.load(Ordering::Relaxed)))
-        .await;
+    until("node 1 notices", || {
+        node.services.replicas.table.all_hosted().iter().all(|hosted| hosted.behind.load(Ordering::Relaxed))
+    })
+    .await;
     assert_eq!(flags(ReadLevel::REPORT_LAG), [true; 2]);
     assert_eq!(flags(ReadLevel::default()), [false; 2], "earlier clients see no change");
     shop.write_to(&[2, 3], 0..50, 2_000).await;
@@ -368,7 +402,7 @@ async fn every_read_path_counts_keys_for_the_replica_that_holds_them() {
     let node = shop.cluster.node(1);
     // Nothing yields between a read and this check, so the health monitor cannot reset the counters.
     let check = || {
-        for hosted in node.services.all_hosted() {
+        for hosted in node.services.replicas.table.all_hosted() {
             let expected = if hosted.replica.partition() == apart.sections[0].partition { 512 } else { 0 };
             assert_eq!(hosted.keys_read.swap(0, Ordering::Relaxed), expected);
         }
@@ -384,6 +418,8 @@ async fn every_read_path_counts_keys_for_the_replica_that_holds_them() {
         // A read that no leader confirms in time fails, and counts no keys.
         let served = async {
             while node
+                .services
+                .reads
                 .read(&request, &vec![Default::default(); request.projections.len()], limit)
                 .await
                 .1

@@ -13,23 +13,33 @@ use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, Value};
 use stoa_raft::root::RootCommand;
 use stoa_raft::root::command::Definitions;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, until};
 use super::schemas::{CATALOG, LIMIT, apply, client};
 use super::sources::untagged;
 
 const VIEW: &str = "
+
 kind: feature_view
+
 project: shop
+
 name: priced
+
 version: 1
+
 owner: ranking
+
 entities: [item]
+
 features: [{group: shop/row@1, feature: number}]
+
 inputs: [{name: n, type: Int8}]
+
 on_demand:
   - {name: filled, expression: 'coalesce(number, n)'}
   - {name: twice, expression: n * 2}
   - {name: chained, expression: filled + twice}
+
 ";
 
 fn replacement(text: &str) -> ChangeRequest {
@@ -92,7 +102,7 @@ async fn reads_follow_new_expressions_and_never_hide_an_outage() {
     let replace = async |old, new| {
         let version = client.change(&replacement(&VIEW.replace::<&str>(old, new)), LIMIT).await.unwrap().version;
         let is_applied = || (1..=3).all(|node| cluster.node(node).state().map.version >= version);
-        super::cluster::until("all nodes have the new view", is_applied).await;
+        until("all nodes have the new view", is_applied).await;
     };
     replace("n * 2", "n * 3").await;
     assert_eq!(read(&view, LIMIT).await.unwrap(), [5, 15, 20].map(present));

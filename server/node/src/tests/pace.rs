@@ -28,7 +28,8 @@ async fn a_writer_that_outruns_a_follower_is_held_until_that_is_gone() {
     for id in 0..32 {
         batch.upsert(&encode_number(KeyType::Int64, id).unwrap(), 1, 0, &[Value::Binary(vec![7; 8 << 10])]).unwrap();
     }
-    let (batch, replica) = (batch.finish().unwrap(), cluster.node(1).services.all_hosted()[0].replica.clone());
+    let (batch, replica) =
+        (batch.finish().unwrap(), cluster.node(1).services.replicas.table.all_hosted()[0].replica.clone());
     let options = WriteOptions { deadline: LIMIT, ..WriteOptions::default() };
     let write = async || drop(client.write(replica.partition(), &batch, &options).await.unwrap());
     write().await;
@@ -37,7 +38,7 @@ async fn a_writer_that_outruns_a_follower_is_held_until_that_is_gone() {
     let slow = leader.info().id.0 % 3 + 1;
     cluster.net.narrow(slow);
     let until_held = async {
-        while leader.metrics.held.get() < 3 || !leader.pace.lags(NodeId(slow)) {
+        while leader.metrics.held.get() < 3 || !leader.services.writes.pace.lags(NodeId(slow)) {
             write().await;
         }
     };
@@ -45,7 +46,7 @@ async fn a_writer_that_outruns_a_follower_is_held_until_that_is_gone() {
 
     (1..=3).for_each(|node| cluster.net.cut(node, slow));
     let until_let_go = async {
-        while leader.pace.lags(NodeId(slow)) {
+        while leader.services.writes.pace.lags(NodeId(slow)) {
             write().await;
         }
     };

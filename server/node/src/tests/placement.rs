@@ -8,7 +8,8 @@ use stoa_protocol::{NodeId, Value};
 use super::cluster::{Cluster, lags, until};
 use super::fixture::shop;
 use super::schemas::{LIMIT, apply, client, write};
-use crate::PlacementOptions;
+use crate::placement::controller::PlacementOptions;
+use crate::startup::bootstrap::form_step;
 
 #[tokio::test]
 async fn an_idle_client_learns_of_new_nodes() {
@@ -26,7 +27,7 @@ async fn an_emptied_node_is_found_and_rebuilt_although_its_seeds_are_gone() {
     options.root.iter_mut().for_each(|seed| (seed.node.0, seed.addr) = (seed.node.0 + 90, None));
     let node = cluster.start_with(options).await.unwrap();
     node.start_placement(PlacementOptions { rebuild_empty_disk: true, ..PlacementOptions::default() });
-    until("it serves again", || node.lack().is_none() && node.services.all_hosted().len() == 3).await;
+    until("it serves again", || node.lack().is_none() && node.services.replicas.table.all_hosted().len() == 3).await;
 }
 
 #[tokio::test]
@@ -35,7 +36,7 @@ async fn initial_nodes_with_bootstrapping_off_form_no_cluster() {
     for node in 1..=3 {
         cluster.start(node).await;
     }
-    crate::bootstrap::form_step(&cluster.node(1)).await.unwrap();
+    form_step(&cluster.node(1).services.metadata).await.unwrap();
     assert!(!cluster.node(1).root_replica().unwrap().is_formed().await);
 }
 
@@ -47,8 +48,10 @@ async fn a_metadata_replica_moves_away_and_back_and_survives_a_restart() {
     for node in [1, 4] {
         client.lifecycle(Drain(NodeId(node)), LIMIT).await.unwrap();
         let drained = cluster.node(node);
-        until("the node is empty", || drained.root_replica().is_none() && drained.services.all_hosted().is_empty())
-            .await;
+        until("the node is empty", || {
+            drained.root_replica().is_none() && drained.services.replicas.table.all_hosted().is_empty()
+        })
+        .await;
         client.lifecycle(Undrain(NodeId(node)), LIMIT).await.unwrap();
     }
     for node in [1, 2] {
@@ -83,7 +86,9 @@ async fn a_quiescent_replica_that_gets_heartbeats_but_no_entries_reports_lag() {
     apply(&client, shop!()).await;
     let group = client.group("shop/row@1").await.unwrap();
     let writer = group.writer(&["number"], WriterOptions { deadline: LIMIT, ..Default::default() }).unwrap();
-    let stuck = cluster.stall_quiescent_follower(|node| Some(node.services.all_hosted().pop()?.replica.clone())).await;
+    let stuck = cluster
+        .stall_quiescent_follower(|node| Some(node.services.replicas.table.all_hosted().pop()?.replica.clone()))
+        .await;
     write(&writer, &client, 1, 1, vec![Value::Null]).await;
     until("the lag is a fault", || lags(&stuck)).await;
 }

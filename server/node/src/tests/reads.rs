@@ -8,7 +8,6 @@ use stoa_protocol::read::{ConfirmBy, OnStale, Projection, ReadLevel, ReadRequest
 use stoa_protocol::row_block::parse_answer;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, LogIndex, PartitionId};
-
 use stoa_raft::root::RootCommand;
 use stoa_raft::root::command::Definitions;
 
@@ -21,11 +20,11 @@ async fn a_section_that_is_late_takes_no_other_one_with_it() {
     let cluster = Cluster::formed(2, 3).await;
     let node = cluster.node(1);
     until("both replicas serve", || {
-        node.services.all_hosted().iter().filter(|h| h.replica.is_caught_up()).count() == 2
+        node.services.replicas.table.all_hosted().iter().filter(|h| h.replica.is_caught_up()).count() == 2
     })
     .await;
     let partitions: Vec<PartitionId> =
-        node.services.all_hosted().iter().map(|hosted| hosted.replica.partition()).collect();
+        node.services.replicas.table.all_hosted().iter().map(|hosted| hosted.replica.partition()).collect();
     let section = |at: usize, at_least: u64| ReadSection {
         partition: partitions[at],
         at_least: LogIndex(at_least),
@@ -40,8 +39,11 @@ async fn a_section_that_is_late_takes_no_other_one_with_it() {
         keys: KeyBlock::new(),
         sections: vec![section(0, u64::MAX), section(1, 0), section(1, u64::MAX)],
     };
-    let answer =
-        node.read(&request, &vec![Default::default(); request.projections.len()], Duration::from_millis(200)).await;
+    let answer = node
+        .services
+        .reads
+        .read(&request, &vec![Default::default(); request.projections.len()], Duration::from_millis(200))
+        .await;
     let answer = parse_answer(answer.0.into_body().into()).unwrap();
     let codes: Vec<_> = answer.into_iter().map(|result| result.expect_err("there are no rows").code).collect();
     assert_eq!(codes, [ErrorCode::NotCaughtUp, ErrorCode::SchemaNotReady, ErrorCode::NotCaughtUp]);
@@ -55,10 +57,10 @@ async fn cluster_with_group() -> (Cluster, ReadRequest) {
     let definitions = stoa_definitions::parse_definitions("catalog", CATALOG).unwrap();
     let root = cluster.root_leader().await;
     let command = RootCommand::Define(Definitions { definitions });
-    root.propose_to_root(command, Duration::from_secs(10)).await.unwrap();
+    root.services.metadata.propose_to_root(command, Duration::from_secs(10)).await.unwrap();
     let known = |node| cluster.node(node).state().catalog.groups().next().map(|known| known.group.id);
     until("all nodes know the group", || (1..=3).all(|node| known(node).is_some())).await;
-    let hosted = cluster.node(1).services.all_hosted().remove(0);
+    let hosted = cluster.node(1).services.replicas.table.all_hosted().remove(0);
     let group = known(1).unwrap();
     let partition = hosted.replica.partition();
     let request = ReadRequest {
@@ -78,6 +80,8 @@ async fn read(
 ) -> Result<SectionHead, ErrorBody> {
     let request = ReadRequest { level, ..request.clone() };
     let answer = node
+        .services
+        .reads
         .read(&request, &vec![Default::default(); request.projections.len()], Duration::from_millis(limit_ms))
         .await;
     parse_answer(answer.0.into_body().into()).unwrap().remove(0).map(|rows| rows.head)
@@ -114,7 +118,7 @@ async fn every_replica_answers_at_every_level_and_says_how_old_it_is() {
 #[tokio::test]
 async fn a_replica_without_its_leader_grows_old_says_so_and_refuses_what_it_cannot_promise() {
     let (cluster, request) = cluster_with_group().await;
-    let led = |node: &u64| cluster.node(*node).services.all_hosted()[0].replica.leads();
+    let led = |node: &u64| cluster.node(*node).services.replicas.table.all_hosted()[0].replica.leads();
     until("the partition has a leader", || (1..=3).any(|node| led(&node))).await;
     let alone = (1..=3).find(|node| !led(node)).unwrap();
     let node = cluster.node(alone);
@@ -140,7 +144,7 @@ async fn a_replica_without_its_leader_grows_old_says_so_and_refuses_what_it_cann
 #[tokio::test]
 async fn a_leader_that_no_quorum_answers_says_so_and_gives_no_strong_read() {
     let (cluster, request) = cluster_with_group().await;
-    let led = |node: &u64| cluster.node(*node).services.all_hosted()[0].replica.leads();
+    let led = |node: &u64| cluster.node(*node).services.replicas.table.all_hosted()[0].replica.leads();
     until("the partition has a leader", || (1..=3).any(|node| led(&node))).await;
     let leader = (1..=3).find(led).unwrap();
     (1..=3).filter(|other| *other != leader).for_each(|other| cluster.net.cut(leader, other));
@@ -158,11 +162,12 @@ async fn a_leader_that_no_quorum_answers_says_so_and_gives_no_strong_read() {
 async fn a_node_says_what_its_memory_is_used_for_by_group_and_by_partition() {
     let (cluster, request) = cluster_with_group().await;
     let group = cluster.node(1).state().catalog.groups().next().unwrap().group.clone();
-    let known = |node: u64| !cluster.node(node).services.all_hosted()[0].view.definitions().is_empty();
+    let known = |node: u64| !cluster.node(node).services.replicas.table.all_hosted()[0].view.definitions().is_empty();
     while !known(2) {
         for node in (1..=3).map(|node| cluster.node(node)) {
             let _one_leads =
-                teach(&node.services.all_hosted()[0], &group, SPOKEN_VERSIONS.1, Duration::from_secs(1)).await;
+                teach(&node.services.replicas.table.all_hosted()[0], &group, SPOKEN_VERSIONS.1, Duration::from_secs(1))
+                    .await;
         }
     }
     let memory = cluster.node(2).memory();

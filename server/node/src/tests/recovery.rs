@@ -13,8 +13,9 @@ async fn log_positions_from_before_a_recovery_do_not_count_as_lag() {
     let client = client(&cluster).await;
     apply(&client, CATALOG).await;
     let partition = client.map().sets[0].partitions[0].id;
-    let survivor =
-        cluster.stall_quiescent_follower(|node| Some(node.services.hosted(partition)?.replica.clone())).await;
+    let survivor = cluster
+        .stall_quiescent_follower(|node| Some(node.services.replicas.table.hosted(partition)?.replica.clone()))
+        .await;
     let group = client.group("shop/row@1").await.unwrap();
     let writer = group.writer(&["number"], WriterOptions { deadline: LIMIT, ..Default::default() }).unwrap();
     for id in 0..60 {

@@ -18,7 +18,8 @@ use stoa_raft::{Life, Scan};
 use super::cluster::{Cluster, MemoryTransport, TestNode, until};
 use super::schemas::{CATALOG, LIMIT, apply, client};
 use crate::changes::may_be_of_set;
-use crate::{NODE_CALL_LIMIT, ProcessMemory};
+use crate::context::NODE_CALL_LIMIT;
+use crate::write::room::ProcessMemory;
 
 /// A cluster that can split, and its one partition.
 async fn cluster_of_one_partition() -> (Cluster, PartitionId) {
@@ -31,7 +32,8 @@ async fn cluster_of_one_partition() -> (Cluster, PartitionId) {
 async fn begin_split(cluster: &Cluster, source: PartitionId) {
     let split =
         RootCommand::Repartition(Repartitioning { asked: RepartitionRequest::Split(source), answering: Vec::new() });
-    while cluster.root_leader().await.propose_to_root(split.clone(), NODE_CALL_LIMIT).await.is_err() {}
+    while cluster.root_leader().await.services.metadata.propose_to_root(split.clone(), NODE_CALL_LIMIT).await.is_err() {
+    }
 }
 
 /// Why a read of a partition gives no rows. No group is defined, so one that serves says that.
@@ -42,7 +44,7 @@ async fn refusal(node: &Arc<TestNode>, partition: PartitionId) -> ErrorCode {
         keys: KeyBlock::new(),
         sections: vec![ReadSection { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 0 }],
     };
-    let answer = node.read(&request, &[std::sync::Arc::default()], NODE_CALL_LIMIT).await;
+    let answer = node.services.reads.read(&request, &[std::sync::Arc::default()], NODE_CALL_LIMIT).await;
     parse_answer(answer.0.into_body().into()).unwrap().remove(0).expect_err("there are no rows").code
 }
 
@@ -55,14 +57,14 @@ async fn a_new_partition_answers_no_read_before_it_has_its_rows() {
     let node = cluster.node(1);
     let mut targets = Vec::new();
     until("both targets have all of their logs", || {
-        let all = node.services.all_hosted().into_iter().filter(|of| of.replica.is_caught_up());
+        let all = node.services.replicas.table.all_hosted().into_iter().filter(|of| of.replica.is_caught_up());
         targets = all.map(|of| of.replica.partition()).filter(|partition| *partition != source).collect();
         targets.len() == 2
     })
     .await;
-    node.serving.renew(&node.services.all_hosted());
+    node.services.replicas.table.serving.renew(&node.services.replicas.table.all_hosted());
     for target in targets {
-        assert!(node.serving.table().get(target).is_none(), "{target} is read at once");
+        assert!(node.services.replicas.table.serving.table().get(target).is_none(), "{target} is read at once");
         assert_eq!(refusal(&node, target).await, ErrorCode::NotReady);
     }
 }
@@ -76,15 +78,20 @@ async fn a_node_that_missed_a_whole_split_erases_the_source_and_serves_the_targe
     let back = cluster.start(3).await;
     let serve = || {
         back.services
+            .replicas
+            .table
             .all_hosted()
             .iter()
             .filter(|of| of.replica.is_caught_up() && of.view.reader().opened().is_some())
             .count()
     };
-    until("both targets serve, and nothing else", || serve() == 2 && back.services.hosted(source).is_none()).await;
+    until("both targets serve, and nothing else", || {
+        serve() == 2 && back.services.replicas.table.hosted(source).is_none()
+    })
+    .await;
     for node in (1..=3).map(|node| cluster.node(node)) {
-        while node.env.life_of(source).await.unwrap() != Some(Life::Gone(ReplicaId(u64::MAX))) {
-            until("the source is stopped", || node.services.hosted(source).is_none()).await;
+        while node.services.ctx.env.life_of(source).await.unwrap() != Some(Life::Gone(ReplicaId(u64::MAX))) {
+            until("the source is stopped", || node.services.replicas.table.hosted(source).is_none()).await;
             tokio::task::yield_now().await;
         }
     }
@@ -128,8 +135,15 @@ async fn a_request_that_passed_the_seal_while_it_waited_is_told_so_and_one_that_
     let node = cluster.node(1);
     let state = node.state();
     let seal = state.repartition_from(source).unwrap().source(source).unwrap().0.index;
-    let look =
-        |asked| node.changes_of(&state, changes.definition(), (source, Some(seal)), Some(asked), &mut Scan::default());
+    let look = |asked| {
+        node.services.reads.streams.changes_of(
+            &state,
+            changes.definition(),
+            (source, Some(seal)),
+            Some(asked),
+            &mut Scan::default(),
+        )
+    };
     assert!(matches!(look(LogIndex(seal.0 - 1)), PartitionChanges::Found(stretch) if stretch.through == seal));
     assert!(matches!(look(seal), PartitionChanges::Unavailable));
 }
@@ -156,7 +170,8 @@ async fn an_old_partition_is_kept_for_a_stalled_follower_until_one_of_its_nodes_
     let is_kept = || nodes[0].state().map.partition(source).is_some();
     assert!(is_kept(), "the follower has not read it");
 
-    let full = nodes.iter().position(|node| !node.services.hosted(source).unwrap().replica.leads()).unwrap();
+    let full =
+        nodes.iter().position(|node| !node.services.replicas.table.hosted(source).unwrap().replica.leads()).unwrap();
     let erased = async {
         while is_kept() {
             for (at, node) in nodes.iter().enumerate() {

@@ -6,7 +6,7 @@ use stoa_raft::root::RootCommand;
 use stoa_raft::root::command::Definitions;
 
 use super::cluster::{Cluster, until};
-use crate::NODE_CALL_LIMIT;
+use crate::context::{LOOP_PAUSE, NODE_CALL_LIMIT};
 
 /// Defines a project at the root leader, whichever of the running nodes that is.
 async fn define(cluster: &Cluster, nodes: &[u64], name: &str) -> u64 {
@@ -16,7 +16,7 @@ async fn define(cluster: &Cluster, nodes: &[u64], name: &str) -> u64 {
         for node in nodes {
             let command = RootCommand::Define(Definitions { definitions: definitions.clone() });
             let node = cluster.node(*node);
-            match node.propose_to_root(command, NODE_CALL_LIMIT).await {
+            match node.services.metadata.propose_to_root(command, NODE_CALL_LIMIT).await {
                 Ok(_) => {
                     let root = node.root_replica().unwrap();
                     until("the leader's own copy", || node.state().catalog.projects().any(|p| p.name == name)).await;
@@ -26,7 +26,7 @@ async fn define(cluster: &Cluster, nodes: &[u64], name: &str) -> u64 {
                 Err(error) => assert_ne!(error.code, ErrorCode::Conflict, "{error}"),
             }
         }
-        tokio::time::sleep(crate::LOOP_PAUSE).await;
+        tokio::time::sleep(LOOP_PAUSE).await;
     }
     panic!("nobody takes a definition");
 }
@@ -59,5 +59,5 @@ async fn a_node_whose_root_replica_is_out_serves_its_partitions_and_follows_the_
     assert!(root.len() == 1 && root[0].trouble.contains("damaged"), "{root:?}");
     let version = define(&cluster, &[1, 2], "later").await;
     until("node 3 has heard of it", || node.map_version().0 >= version).await;
-    assert!(node.fatal.borrow().is_none());
+    assert!(node.services.ctx.fatal.borrow().is_none());
 }

@@ -16,67 +16,89 @@ use stoa_protocol::{ErrorClass, FeatureType, Position, Value};
 use super::cluster::{Cluster, MemoryTransport, addr, until};
 use super::fixture::shop;
 
-pub(super) const LIMIT: Duration = Duration::from_secs(30);
+pub(crate) const LIMIT: Duration = Duration::from_secs(30);
 
-pub(super) const CATALOG: &str = shop!(
+pub(crate) const CATALOG: &str = shop!(
     "features:
   - {name: number, type: Int16}
   - {name: share, type: Float32}
   - {name: gone, type: String}
+
 ---
+
 kind: feature_view
+
 project: shop
+
 name: row
+
 version: 1
+
 entities: [item]
+
 features:
   - {group: shop/row@1, feature: number}
   - {group: shop/row@1, feature: share}
+
 "
 );
 
 const CHANGED: &str = "
+
 kind: feature_group
+
 project: shop
+
 name: row
+
 version: 1
+
 entity: item
+
 features:
   - {name: number, type: Int64, aliases: [count]}
   - {name: share, type: Float64}
   - {name: gone, type: String, dropped: true}
   - {name: level, type: Int8, default: 3}
   - {name: label, type: String, default: none yet}
+
 ---
+
 kind: feature_view
+
 project: shop
+
 name: row
+
 version: 2
+
 entities: [item]
+
 features:
   - {group: shop/row@1, feature: count}
   - {group: shop/row@1, feature: number, as: number}
   - {group: shop/row@1, feature: share}
   - {group: shop/row@1, feature: level}
   - {group: shop/row@1, feature: label}
+
 ";
 
-pub(super) type TestClient = Client<MemoryTransport>;
+pub(crate) type TestClient = Client<MemoryTransport>;
 
-pub(super) async fn client(cluster: &Cluster) -> TestClient {
+pub(crate) async fn client(cluster: &Cluster) -> TestClient {
     let caller = Caller { project: "shop".into(), principal: String::new() };
     let seeds = (1..=3).map(addr).collect();
     let transport = cluster.transport(1);
     Client::with(transport, seeds, "a", caller, Arc::new(RealClock), Arc::new(OsEntropy)).await.unwrap()
 }
 
-pub(super) async fn apply(client: &TestClient, text: &str) {
+pub(crate) async fn apply(client: &TestClient, text: &str) {
     let definitions = stoa_definitions::parse_definitions("catalog", text).unwrap();
     client.apply(definitions, LIMIT).await.unwrap();
 }
 
 /// Writes one row, and gives the position at which it can be read.
-pub(super) async fn write(
+pub(crate) async fn write(
     writer: &GroupWriter<MemoryTransport>,
     client: &TestClient,
     id: i64,
@@ -153,6 +175,8 @@ async fn clients_of_the_earlier_schema_work_on_while_features_are_widened_droppe
         cluster
             .node(node)
             .services
+            .replicas
+            .table
             .all_hosted()
             .iter()
             .all(|hosted| hosted.view.definitions().first().is_some_and(|group| group.schema_version == 2))
@@ -191,16 +215,24 @@ const NARROW: &str = shop!(
   - {name: share, type: Float32, storage: float16}
   - {name: taste, type: 'FixedArray<Float32, 3>', storage: int8_scaled}
   - {name: mood, type: 'FixedArray<Float32, 3>', storage: float16, default: [0.1, 0, 1]}
+
 ---
+
 kind: feature_view
+
 project: shop
+
 name: row
+
 version: 1
+
 entities: [item]
+
 features:
   - {group: shop/row@1, feature: mood}
   - {group: shop/row@1, feature: taste}
   - {group: shop/row@1, feature: share}
+
 "
 );
 
@@ -257,19 +289,33 @@ async fn a_change_that_would_break_a_view_is_refused_by_name_and_a_new_version_s
 
     // The same features in other types and another order: a version of its own.
     let second = "
+
 kind: feature_group
+
 project: shop
+
 name: row
+
 version: 2
+
 entity: item
+
 features: [{name: share, type: String}, {name: number, type: Float64}]
+
 ---
+
 kind: feature_view
+
 project: shop
+
 name: row
+
 version: 2
+
 entities: [item]
+
 features: [{group: shop/row@2, feature: share}, {group: shop/row@1, feature: share, as: share_1}]
+
 ";
     apply(&client, second).await;
     let mut position = Position::new();

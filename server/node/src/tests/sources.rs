@@ -74,7 +74,7 @@ async fn audit_log(cluster: &Cluster) -> String {
     let mut lines = Vec::new();
     for node in 1..=3 {
         let request = AuditRequest { chain: AuditChain::Changes, from: 0 };
-        lines.extend(cluster.node(node).tell_audit(&request).await.unwrap().lines);
+        lines.extend(cluster.node(node).services.access.tell_audit(&request).await.unwrap().lines);
     }
     String::from_utf8(lines).unwrap()
 }
@@ -148,14 +148,17 @@ async fn a_retry_that_overlaps_the_first_attempt_gets_its_response() {
     let client = client(&cluster).await;
     let counted = shop!(
         "event_time: at
+
 features: [{name: number, type: Int64}]
+
 aggregates: [{name: events, function: count, window: 1h}]
+
 "
     );
     apply(&client, &format!("{counted}---\n{SOURCE}")).await;
     let map_version = send(&client, progress(status(&client).await.epoch, Stop, &[])).await;
     let leader = cluster.root_leader().await;
-    leader.wait_version(map_version, LIMIT).await.unwrap();
+    leader.services.ctx.wait_version(map_version, LIMIT).await.unwrap();
     let (admin, kind) = (PeerIdentity::Client("admin".into()), Kind::ControlSource as u16);
     let rewind = async |id: u128| {
         let action = SourceAction::Rewind(StartPosition::Latest);
@@ -239,7 +242,7 @@ async fn plans_count_the_checkpoints_that_they_delete() {
 }
 
 /// A request without tagged fields, as released clients send it.
-pub(super) async fn untagged<A: Wire>(
+pub(crate) async fn untagged<A: Wire>(
     cluster: &Cluster,
     map_version: MapVersion,
     kind: Kind,

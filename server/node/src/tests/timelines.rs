@@ -91,7 +91,10 @@ async fn positions_survive_a_restart_and_are_lost_in_a_rollback_that_overtakes_t
     for position in [&kept, &released] {
         assert_eq!(next(&mut resume(&new, position).await).await.unwrap(), Some(3));
     }
-    assert_eq!([&kept, &lost].map(|position| cluster.node(1).keeps_position(position)), [true, false]);
+    assert_eq!(
+        [&kept, &lost].map(|position| cluster.node(1).services.metadata.keeps_position(position)),
+        [true, false]
+    );
     assert!(read(&new, &kept_write).await.is_ok());
     assert!(matches!(read(&new, &lost_write).await, Err(ReadError::PositionLost { .. })));
     let refusal = new.resume_scan(NAME, lost_cursor).await.unwrap().next().await.unwrap_err();
@@ -114,7 +117,7 @@ async fn a_writer_goes_by_name_when_its_schema_version_has_come_to_mean_other_fe
     let reordered =
         shop!("features: [{name: n, type: Int64}, {name: visits, type: Int64}, {name: salary, type: Int64}]");
     apply(&new, reordered).await;
-    assert!(cluster.node(1).check_timeline(Kind::Write.into(), lost_version).is_err());
+    assert!(cluster.node(1).services.metadata.check_timeline(Kind::Write.into(), lost_version).is_err());
     let mut changes = new.changes(NAME, After::Start).await.unwrap();
     for writer in [plain.unwrap(), writer] {
         write(&writer, &old, 1, 1, vec![Value::Int(9)]).await;

@@ -19,8 +19,10 @@ use super::cluster::{CLUSTER, Cluster, TestNode, end_of, until};
 use super::fixture::shop;
 use super::hosting::refusal;
 use super::schemas::{LIMIT, client};
+use crate::context::error::NodeError;
+use crate::context::options::NodeOptions;
+use crate::context::{HELD_CALLS, NODE_CALL_LIMIT};
 use crate::metadata::propose::Attempt;
-use crate::{HELD_CALLS, NODE_CALL_LIMIT, NodeError, NodeOptions};
 
 /// A node as a program starts it that speaks up to this version.
 async fn start(cluster: &mut Cluster, node: u64, speaks: u32) -> Result<std::sync::Arc<TestNode>, NodeError> {
@@ -38,7 +40,7 @@ async fn restart(cluster: &mut Cluster, node: u64, speaks: u32) {
 }
 
 /// A cluster whose nodes support no later version.
-pub(super) async fn formed_at(version: u32) -> Cluster {
+pub(crate) async fn formed_at(version: u32) -> Cluster {
     let mut cluster = Cluster::new(1, 3);
     for node in 1..=3 {
         start(&mut cluster, node, version).await.unwrap();
@@ -87,6 +89,8 @@ async fn a_cluster_is_raised_once_every_node_speaks_the_next_version_and_not_low
             let leader = nodes.iter().find(|node| node.root_replica().is_some_and(|root| root.leads()));
             leader
                 .expect("somebody leads")
+                .services
+                .placement
                 .place(asked, Attempt { limit: NODE_CALL_LIMIT, id: None })
                 .await
                 .unwrap_err()
@@ -123,7 +127,7 @@ async fn a_leader_is_asked_for_what_its_program_knows_as_long_as_the_cluster_has
     }
     cluster.settle().await;
     let node = cluster.node(3);
-    let hosted = node.services.all_hosted().remove(0);
+    let hosted = node.services.replicas.table.all_hosted().remove(0);
     let (partition, mut heirs) = (hosted.replica.partition(), hosted.replica.voters().into_iter().cycle());
     while hosted.replica.leader().is_none_or(|leader| leader == node.info().id) {
         hosted.replica.transfer_leader(heirs.next().expect("three voters, for ever").0).await;
@@ -138,12 +142,12 @@ async fn a_leader_is_asked_for_what_its_program_knows_as_long_as_the_cluster_has
     };
     let by_heartbeat = || request(ReadLevel::Linearizable { by: ConfirmBy::Heartbeat });
     until("it knows its age", || {
-        hosted.freshness.note_read(node.now());
+        hosted.freshness.note_read(node.services.ctx.now());
         hosted.freshness.reached(hosted.view.reader().applied()).is_some()
     })
     .await;
     // No group is defined, so what is confirmed is answered with that.
-    let answer = node.read(&by_heartbeat(), &[std::sync::Arc::default()], NODE_CALL_LIMIT).await;
+    let answer = node.services.reads.read(&by_heartbeat(), &[std::sync::Arc::default()], NODE_CALL_LIMIT).await;
     let error = parse_answer(answer.0.into_body().into()).unwrap().remove(0).expect_err("there are no rows");
     assert_eq!(error.code, ErrorCode::SchemaNotReady, "{error}");
 
@@ -154,7 +158,8 @@ async fn a_leader_is_asked_for_what_its_program_knows_as_long_as_the_cluster_has
     ];
     let mut codes = Vec::new();
     for (kind, body) in asked {
-        let call = async |to| node.env.peers.call(NodeId(to), HELD_CALLS, kind, &body, NODE_CALL_LIMIT).await;
+        let call =
+            async |to| node.services.ctx.env.peers.call(NodeId(to), HELD_CALLS, kind, &body, NODE_CALL_LIMIT).await;
         codes.push(match call(1).await {
             Err(CallError::Refused(error)) => Some(error.code),
             Err(error) => panic!("{error}"),
@@ -178,7 +183,7 @@ async fn a_node_whose_data_is_gone_speaks_for_itself_so_that_it_can_be_replaced(
     let stray = NodeInfo { incarnation: lost + 1, ..cluster.node(2).info().clone() };
     let stray = JoinRequest { cluster: CLUSTER, node: stray, versions: SPOKEN_VERSIONS };
     let leader = cluster.root_leader().await;
-    let refused = leader.take_join(&stray, None, NODE_CALL_LIMIT).await.unwrap_err();
+    let refused = leader.services.metadata.take_join(&stray, None, NODE_CALL_LIMIT).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::WrongIdentity);
     assert!(refused.message.contains("node 2 is already running at"), "{}", refused.message);
     assert_eq!(leader.state().spoken_by(NodeId(2)), Some((FIRST_VERSION, FIRST_VERSION)));
@@ -190,8 +195,14 @@ async fn a_node_whose_data_is_gone_speaks_for_itself_so_that_it_can_be_replaced(
     let node = start(&mut cluster, 2, FIRST_VERSION).await.unwrap();
     until("it is refused", || !refusal(&node).is_empty()).await;
     let asked = || PlacementRequest::Node(ReplaceNode { node: NodeId(2), incarnation: lost });
-    let refused =
-        cluster.root_leader().await.place(asked(), Attempt { limit: NODE_CALL_LIMIT, id: None }).await.unwrap_err();
+    let refused = cluster
+        .root_leader()
+        .await
+        .services
+        .placement
+        .place(asked(), Attempt { limit: NODE_CALL_LIMIT, id: None })
+        .await
+        .unwrap_err();
     assert_eq!(refused.code, ErrorCode::WrongVersion);
     assert!(refused.message.contains("2 (up to 1)"), "{}", refused.message);
 
@@ -200,7 +211,14 @@ async fn a_node_whose_data_is_gone_speaks_for_itself_so_that_it_can_be_replaced(
     let node = start(&mut cluster, 2, MOVES_VERSION).await.unwrap();
     until("the cluster is raised", || cluster.node(1).state().cluster_version == MOVES_VERSION).await;
     until("it is refused", || !refusal(&node).is_empty()).await;
-    cluster.root_leader().await.place(asked(), Attempt { limit: NODE_CALL_LIMIT, id: None }).await.unwrap();
+    cluster
+        .root_leader()
+        .await
+        .services
+        .placement
+        .place(asked(), Attempt { limit: NODE_CALL_LIMIT, id: None })
+        .await
+        .unwrap();
     until("it is built anew", || {
         let state = node.state();
         state.map.node(NodeId(2)) == Some(node.info()) && state.moves.is_empty() && refusal(&node).is_empty()

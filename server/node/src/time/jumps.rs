@@ -8,8 +8,8 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, RowBatch, RowOp};
 use super::cluster_clock::{ClusterClock, SKEW_US_MAX};
 use super::skew::ACCEPTED_FOR;
 use super::sync::Time;
-use crate::Services;
-use crate::health::lock;
+use crate::context::tasks::lock;
+use crate::time::ClusterTime;
 
 /// Clients of all releases ask every 10 s.
 const CLIENT_LAG_MAX: Duration = Duration::from_secs(11);
@@ -32,10 +32,10 @@ impl Time {
     }
 }
 
-impl Services {
+impl ClusterTime {
     /// Refuses a batch that takes its event times from cluster time if it could hide a later write.
     pub(crate) fn check_jump(&self, group: &FeatureGroup, batch: &RowBatch, stamp_us: i64) -> Result<(), ErrorBody> {
-        let (Time { jump, accepted_until, .. }, now) = (*lock(&self.time), self.now());
+        let (Time { jump, accepted_until, .. }, now) = (*lock(&self.time), self.ctx.now());
         let Some(Jump { at, by_us }) = jump.filter(|_| now < accepted_until) else { return Ok(()) };
         // Where writers supply event times, a delete has at least the time of its client's own clock.
         if by_us > 0 && group.event_time.is_none() && now.since(at) < CLIENT_LAG_MAX {

@@ -12,22 +12,24 @@ use stoa_store::Command;
 
 use super::cluster_clock::{ClusterClock, SKEW_US_MAX};
 use super::sync::Time;
-use crate::health::lock;
-use crate::{HostedReplica, NODE_CALL_LIMIT, Services};
+use crate::context::NODE_CALL_LIMIT;
+use crate::context::tasks::lock;
+use crate::replicas::hosted::HostedReplica;
+use crate::time::ClusterTime;
 
 const REMEDY: &str = "correct the clocks, or if they are right, run `stoa clock accept`";
 
 /// How long leaders rewind partitions after the clocks were accepted. It covers elections and commands in flight.
-pub(super) const ACCEPTED_FOR: Duration = Duration::from_secs(60);
+pub(crate) const ACCEPTED_FOR: Duration = Duration::from_secs(60);
 
 /// How far the operator's clock may be from the accepted ones.
 const OPERATOR_SKEW_US_MAX: u64 = 60_000_000;
 
-impl Services {
+impl ClusterTime {
     /// How far this node's wall clock is ahead of cluster time.
     pub(crate) fn clock_skew_us(&self) -> i64 {
         let Some(clock) = self.cluster_clock() else { return 0 };
-        self.env.context.clock.wall().0.saturating_sub(clock.time_us(self.now()))
+        self.ctx.env.context.clock.wall().0.saturating_sub(clock.time_us(self.ctx.now()))
     }
 
     pub(crate) fn clock_fault(&self) -> Option<Fault> {
@@ -37,7 +39,7 @@ impl Services {
             let remedy = if clock.ignored_jump_us() == 0 { "correct the clock" } else { REMEDY };
             return Some(Fault::clock_skew(skew_us, &format!("cluster time; {remedy}")));
         }
-        let behind_us = excess(logged_us, clock.time_us(self.now()))?;
+        let behind_us = excess(logged_us, clock.time_us(self.ctx.now()))?;
         Some(Fault::clock_skew(-behind_us, &format!("the timestamps in its data; {REMEDY}")))
     }
 
@@ -45,7 +47,7 @@ impl Services {
     pub(crate) fn check_time(&self, hosted: &HostedReplica) -> Result<(), ErrorBody> {
         match excess(hosted.logged_us(), self.cluster_time_us()) {
             // Older clusters cannot follow the remedy.
-            Some(behind_us) if self.state().cluster_version >= GENERATIONS_VERSION => {
+            Some(behind_us) if self.ctx.state().cluster_version >= GENERATIONS_VERSION => {
                 let (seconds, partition) = (behind_us / 1_000_000, hosted.replica.partition());
                 let message =
                     format!("the clocks are {seconds} s behind the timestamps in partition {partition}; {REMEDY}");
@@ -57,19 +59,19 @@ impl Services {
 
     /// Sets cluster time on this node to the median wall clock, if that matches the operator's.
     pub(crate) async fn accept_clocks(&self, (who, expected_us): (Who, Option<i64>)) -> Result<Vec<u8>, ErrorBody> {
-        let Some(clock) = ClusterClock::from_wall_clocks(&self.sample_clocks().await, self.now()) else {
+        let Some(clock) = ClusterClock::from_wall_clocks(&self.sample_clocks().await, self.ctx.now()) else {
             let message = "no majority of the reachable clocks agrees on the time; correct the clocks first";
             return Err(ErrorBody::new(ErrorCode::Conflict, message));
         };
-        let time_us = clock.time_us(self.now());
+        let time_us = clock.time_us(self.ctx.now());
         if let Some(expected_us) = expected_us.filter(|us| us.abs_diff(time_us) > OPERATOR_SKEW_US_MAX) {
             let [theirs, yours] = [time_us, expected_us].map(timestamp);
             let message = format!("the nodes' clocks show {theirs}, but yours shows {yours}; correct the wrong ones");
             return Err(ErrorBody::new(ErrorCode::Conflict, message));
         }
         let details = serde_json::json!({"from": timestamp(self.cluster_time_us()), "to": timestamp(time_us)});
-        self.audit(&who, "accept clocks", details).await?;
-        let (mut time, now) = (lock(&self.time), self.now());
+        self.access.audit(&who, "accept clocks", details).await?;
+        let (mut time, now) = (lock(&self.time), self.ctx.now());
         // Slewing covers a smaller difference without reordering writes.
         let settled_us = time.clock.and_then(|old| old.settled_us(now));
         if settled_us.is_none_or(|us| us.saturating_sub(clock.time_us(now)).saturating_abs() > SKEW_US_MAX) {
@@ -81,16 +83,16 @@ impl Services {
 
     /// Sets the partitions that this node leads back to cluster time. The next round repeats what fails.
     pub(super) async fn rewind_if_accepted(&self) {
-        if self.now() >= lock(&self.time).accepted_until || self.state().cluster_version < GENERATIONS_VERSION {
+        if self.ctx.now() >= lock(&self.time).accepted_until || self.ctx.state().cluster_version < GENERATIONS_VERSION {
             return;
         }
-        join_all(self.all_leading().iter().map(|hosted| self.rewind(hosted))).await;
+        join_all(self.table.all_leading().iter().map(|hosted| self.rewind(hosted))).await;
     }
 
     async fn rewind(&self, hosted: &HostedReplica) {
         let (stamp_us, partition) = (self.cluster_time_us(), hosted.replica.partition().0);
         let Some(by_us) = excess(hosted.logged_us(), stamp_us) else { return };
-        let command = match self.state().cluster_version >= LOADS_VERSION {
+        let command = match self.ctx.state().cluster_version >= LOADS_VERSION {
             true => Command::RewindClock { stamp_us },
             false => Command::Rewind { stamp_us },
         };

@@ -1,7 +1,7 @@
 //! Samples the clocks of other nodes to keep this node's [`ClusterClock`].
 
 use std::collections::BTreeSet;
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
@@ -12,10 +12,11 @@ use stoa_protocol::tagged::{Tag, Tagged};
 use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 
+use super::ClusterTime;
 use super::cluster_clock::{ClusterClock, Offset, Samples};
 use super::jumps::Jump;
-use crate::health::lock;
-use crate::{LOOP_PAUSE, Services};
+use crate::context::LOOP_PAUSE;
+use crate::context::tasks::lock;
 
 /// In a `Clock` response: the node's cluster time, once it has settled.
 const CLUSTER_TIME: Tag<i64> = Tag::new(40);
@@ -48,16 +49,15 @@ pub(crate) struct Time {
     pub follows_jumps: bool,
 }
 
-pub(crate) async fn run(node: Weak<Services>) {
-    while let Some(node) = node.upgrade() {
-        let samples = node.sample_clocks().await;
+pub(crate) async fn run(clock: Arc<ClusterTime>) {
+    loop {
+        let samples = clock.sample_clocks().await;
         let answered = !samples.peer_walls.is_empty();
         if answered {
-            node.update_time(&samples);
-            node.rewind_if_accepted().await;
+            clock.update_time(&samples);
+            clock.rewind_if_accepted().await;
         }
-        let lull = (answered && node.lull_max() <= IDLE_SYNC_EVERY_MAX).then(|| node.lull(SYNC_EVERY));
-        drop(node);
+        let lull = (answered && clock.ctx.lull_max() <= IDLE_SYNC_EVERY_MAX).then(|| clock.ctx.lull(SYNC_EVERY));
         match lull {
             Some(lull) => lull.await,
             None => stoa_env::sleep(if answered { SYNC_EVERY } else { LOOP_PAUSE }).await,
@@ -65,16 +65,16 @@ pub(crate) async fn run(node: Weak<Services>) {
     }
 }
 
-impl Services {
+impl ClusterTime {
     /// Cluster time in microseconds since 1970.
     ///
     /// # Errors
     /// If no peer has responded since the node started, and none does within `limit`.
     pub(crate) async fn wait_for_time(&self, limit: Duration) -> Result<i64, ErrorBody> {
-        let end = self.now().plus(limit);
+        let end = self.ctx.now().plus(limit);
         while self.cluster_clock().is_none() {
-            if self.now() >= end {
-                let message = format!("node {} has not compared its clock with another node's yet", self.info.id);
+            if self.ctx.now() >= end {
+                let message = format!("node {} has not compared its clock with another node's yet", self.ctx.info.id);
                 return Err(ErrorBody::new(ErrorCode::NotReady, message));
             }
             stoa_env::sleep(POLL_EVERY).await;
@@ -84,11 +84,11 @@ impl Services {
 
     /// Cluster time, or the wall clock until a peer has responded.
     pub(crate) fn cluster_time_us(&self) -> i64 {
-        self.cluster_clock().map_or_else(|| self.env.context.clock.wall().0, |clock| clock.time_us(self.now()))
+        self.cluster_clock().map_or_else(|| self.ctx.env.context.clock.wall().0, |clock| clock.time_us(self.ctx.now()))
     }
 
     pub(crate) fn settled_time_us(&self) -> Option<i64> {
-        self.cluster_clock()?.settled_us(self.now())
+        self.cluster_clock()?.settled_us(self.ctx.now())
     }
 
     pub(crate) fn cluster_clock(&self) -> Option<ClusterClock> {
@@ -96,9 +96,9 @@ impl Services {
     }
 
     pub(crate) fn tell_clock(&self) -> Tagged<ClockAnswer> {
-        let mut answer = Tagged::from(ClockAnswer { wall_us: self.env.context.clock.wall().0 });
+        let mut answer = Tagged::from(ClockAnswer { wall_us: self.ctx.env.context.clock.wall().0 });
         // Older releases reject trailing bytes.
-        if self.state().cluster_version >= GENERATIONS_VERSION {
+        if self.ctx.state().cluster_version >= GENERATIONS_VERSION {
             answer.fields.set(CLUSTER_TIME, self.settled_time_us().as_ref());
         }
         answer
@@ -111,18 +111,18 @@ impl Services {
 
     pub(super) async fn sample_clocks(&self) -> Samples {
         let peers = self.sample_peers().await;
-        let (before, wall_us) = (self.now(), self.env.context.clock.wall().0);
+        let (before, wall_us) = (self.ctx.now(), self.ctx.env.context.clock.wall().0);
         Samples {
-            own_wall: Offset::between(wall_us, [before, self.now()]),
+            own_wall: Offset::between(wall_us, [before, self.ctx.now()]),
             peer_walls: peers.iter().flatten().map(|(wall, _)| *wall).collect(),
             peer_times: peers.iter().flatten().filter_map(|(_, time)| *time).collect(),
         }
     }
 
     async fn sample_clock(&self, peer: NodeId) -> Option<PeerSample> {
-        let (body, sent) = (encode_request(&Caller::default(), &Empty), self.now());
-        let answer = self.env.peers.call(peer, Channel::Liveness, Kind::Clock, &body, SAMPLE_LIMIT).await.ok()?;
-        let (answer, received) = (Tagged::<ClockAnswer>::from_bytes(&answer).ok()?, self.now());
+        let (body, sent) = (encode_request(&Caller::default(), &Empty), self.ctx.now());
+        let answer = self.ctx.env.peers.call(peer, Channel::Liveness, Kind::Clock, &body, SAMPLE_LIMIT).await.ok()?;
+        let (answer, received) = (Tagged::<ClockAnswer>::from_bytes(&answer).ok()?, self.ctx.now());
         let offset = |time_us| Offset::between(time_us, [sent, received]);
         let sample = (offset(answer.message.wall_us), answer.fields.value(CLUSTER_TIME).ok()?.map(offset));
         // A suspend stops the timeout, but not the boot clock.
@@ -130,7 +130,8 @@ impl Services {
     }
 
     fn update_time(&self, samples: &Samples) {
-        let (logged_us, now) = (self.all_hosted().iter().filter_map(|hosted| hosted.logged_us()).max(), self.now());
+        let (logged_us, now) =
+            (self.table.all_hosted().iter().filter_map(|hosted| hosted.logged_us()).max(), self.ctx.now());
         let mut time = lock(&self.time);
         let floor_us = logged_us.filter(|_| now >= time.accepted_until).unwrap_or(i64::MIN);
         let clock = ClusterClock::next(time.clock, samples, floor_us, now);
@@ -148,18 +149,18 @@ impl Services {
 
     /// Nodes that this one shares partitions with, or else the metadata nodes.
     fn clock_peers(&self) -> BTreeSet<NodeId> {
-        let (state, mut peers, mut leaders) = (self.state(), BTreeSet::new(), BTreeSet::new());
+        let (state, mut peers, mut leaders) = (self.ctx.state(), BTreeSet::new(), BTreeSet::new());
         for partition in state.map.sets.iter().flat_map(|set| &set.partitions) {
-            if partition.replicas.iter().any(|replica| replica.node == self.info.id) {
+            if partition.replicas.iter().any(|replica| replica.node == self.ctx.info.id) {
                 peers.extend(partition.replicas.iter().map(|replica| replica.node));
             }
         }
         if peers.is_empty() {
             peers.extend(state.map.root.iter().map(|replica| replica.node));
         }
-        peers.remove(&self.info.id);
+        peers.remove(&self.ctx.info.id);
         if peers.len() > PEERS_MAX {
-            leaders.extend(self.all_hosted().iter().filter_map(|hosted| hosted.replica.leader()));
+            leaders.extend(self.table.all_hosted().iter().filter_map(|hosted| hosted.replica.leader()));
         }
         leaders_first(peers, &leaders)
     }

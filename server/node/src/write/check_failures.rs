@@ -11,7 +11,7 @@ use stoa_protocol::added_operations::{AddedOperation, ReportChecks};
 use stoa_protocol::checks::{Check, CheckResult, CheckResults, Checker};
 use stoa_protocol::{ErrorBody, FeatureGroupId};
 
-use crate::Services;
+use crate::write::Writes;
 
 /// How long a failure is reported.
 const KEPT: Duration = Duration::from_secs(15 * 60);
@@ -31,10 +31,10 @@ struct Tally {
     last_failure: Option<(BootTime, CheckResult)>,
 }
 
-impl Services {
+impl Writes {
     /// The checks that have failed on this node in the last 15 minutes, and are unchanged since.
     pub(crate) fn failing_checks(&self) -> Vec<(FullName, CheckResult)> {
-        let (state, now, mut failing) = (self.state(), self.now(), Vec::new());
+        let (state, now, mut failing) = (self.ctx.state(), self.ctx.now(), Vec::new());
         self.check_failures.0.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, tallies| {
             let Some(group) = state.catalog.stored_group(*id).map(|known| &known.group) else { return false };
             let Some((checker, _)) = self.compiled_checks.of(&state, *id) else { return false };
@@ -57,7 +57,7 @@ impl Services {
         &self,
         (who, ((id, fingerprint), results)): (Who, <ReportChecks as AddedOperation>::Request),
     ) -> Result<Vec<u8>, ErrorBody> {
-        let (state, now) = (self.state(), self.now());
+        let (state, now) = (self.ctx.state(), self.ctx.now());
         state.catalog.may_write(&who, id)?;
         if let Some((checker, _)) = self.compiled_checks.of(&state, id).filter(|(_, current)| *current == fingerprint) {
             self.update_tallies(id, &checker, |_, tally| {
@@ -74,7 +74,7 @@ impl Services {
     }
 
     pub(super) fn count_checks(&self, id: FeatureGroupId, checker: &Checker, results: &CheckResults) {
-        let now = self.now();
+        let now = self.ctx.now();
         self.update_tallies(id, checker, |at, tally| tally.add(&results.all[at], now));
     }
 
@@ -84,7 +84,7 @@ impl Services {
         if !tallies.iter().map(|tally| &tally.check).eq(checks) {
             let kept = |check: &Check| tallies.iter().find(|tally| tally.check == *check).cloned();
             *tallies =
-                checks.iter().map(|check| kept(check).unwrap_or_else(|| Tally::new(check, self.now()))).collect();
+                checks.iter().map(|check| kept(check).unwrap_or_else(|| Tally::new(check, self.ctx.now()))).collect();
         }
         tallies.iter_mut().enumerate().for_each(|(at, tally)| update(at, tally));
     }

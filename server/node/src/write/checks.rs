@@ -10,7 +10,7 @@ use stoa_protocol::message::{SessionRequest, SessionStep};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, MapVersion, PartitionId, RowBatch};
 use stoa_raft::root::RootState;
 
-use crate::Services;
+use crate::write::Writes;
 
 /// The checks of the generations that were written under one version of the catalog.
 #[derive(Default)]
@@ -37,10 +37,10 @@ impl CompiledChecks {
     }
 }
 
-impl Services {
+impl Writes {
     /// The checks that a write to a generation has yet to pass.
     pub(super) fn pending_checks(&self, id: FeatureGroupId, mark: Option<WriteMark>) -> Option<Arc<Checker>> {
-        let state = self.state();
+        let state = self.ctx.state();
         let (checker, fingerprint) = self.compiled_checks.of(&state, id)?;
         let is_copy = mark == Some(WriteMark::Accepted) || staged_by(&state, id).is_some_and(|of| of != Cause::Replace);
         (!is_copy && mark != Some(WriteMark::Checked(fingerprint))).then_some(checker)
@@ -61,15 +61,15 @@ impl Services {
         };
         // The batch may have been applied before the check existed. The log then responds, and applies nothing.
         if let Some(SessionStep { session, sequence }) = step
-            && self.session(SessionRequest { partition, session }, end.since(self.now())).await?.last >= sequence
+            && self.session(SessionRequest { partition, session }, end.since(self.ctx.now())).await?.last >= sequence
         {
             return Ok(());
         }
         // The writer may know that the check has been removed.
-        self.wait_version(heard, end.since(self.now()) / 2).await?;
+        self.ctx.wait_version(heard, end.since(self.ctx.now()) / 2).await?;
         if self.pending_checks(batch.group(), None).is_none_or(|current| current.checks() != checker.checks()) {
             let changed = ErrorBody::new(ErrorCode::NotReady, "the feature group's checks have just changed");
-            return Err(ErrorBody { leader: Some(self.info.id), ..changed });
+            return Err(ErrorBody { leader: Some(self.ctx.info.id), ..changed });
         }
         self.count_checks(batch.group(), checker, &verdict.results);
         Err(ErrorBody::new(ErrorCode::BadValue, format!("row {row} of the batch {}", first.reason)))

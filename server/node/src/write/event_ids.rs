@@ -8,16 +8,17 @@ use stoa_protocol::{ErrorBody, ErrorCode, RowBatch};
 use stoa_raft::PartitionMachine;
 use stoa_store::Partition;
 
-use crate::changes::known_group;
-use crate::{HostedReplica, Services};
+use crate::auth::visibility::known_group;
+use crate::replicas::hosted::HostedReplica;
+use crate::write::Writes;
 
-impl Services {
+impl Writes {
     pub(crate) async fn check_events(
         &self,
         (who, ((partition, id), bytes)): (Who, <CheckEvents as AddedOperation>::Request),
         limit: Duration,
     ) -> Result<Option<i64>, ErrorBody> {
-        let root = self.state();
+        let root = self.ctx.state();
         let group = known_group(&root, id)?;
         root.catalog.may_write(&who, id)?;
         if !group.has_event_id() {
@@ -28,8 +29,8 @@ impl Services {
             return Err(ErrorBody::new(ErrorCode::BadRequest, "the batch belongs to another feature group"));
         }
         batch.check(group, i64::MAX)?;
-        self.commit_index(partition, limit).await?;
-        self.hosted_leader(partition)?.with_loaded_rows(move |rows| rows.newest_forgotten(&batch)).await
+        self.table.commit_index(partition, limit).await?;
+        self.table.hosted_leader(partition)?.with_loaded_rows(move |rows| rows.newest_forgotten(&batch)).await
     }
 }
 

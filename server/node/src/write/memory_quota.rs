@@ -5,7 +5,8 @@
 //! and then measures again. Rounds are therefore rare far from the limit, and precede every batch close to it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -19,9 +20,9 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, MapVersion, NodeId, RowB
 use stoa_store::Fate;
 
 use super::room::{ASK_LIMIT, REMEMBERED, nodes_of};
-use crate::health::lock;
-use crate::replicas::upkeep::each;
-use crate::{HostedReplica, Services};
+use crate::context::tasks::{each, lock};
+use crate::replicas::hosted::HostedReplica;
+use crate::write::memory::MemoryAdmission;
 
 /// A leader admits one of this many parts of the free memory per round. The rest covers other leaders, and copies to a
 /// staged generation.
@@ -103,7 +104,7 @@ impl Ledger {
     }
 }
 
-impl Services {
+impl MemoryAdmission {
     /// Admits a write. A delete of a key without a row adds a tombstone, which is as wide as a row.
     pub(crate) async fn reserve_for_batch(
         &self,
@@ -118,7 +119,7 @@ impl Services {
             false => batch.rows(),
         };
         // A mirror needs no allowance, because it repeats the refused deletes for the rows that it has.
-        if only_deletes && self.state().catalog.is_primary(&group.project) {
+        if only_deletes && self.ctx.state().catalog.is_primary(&group.project) {
             return self.check_tombstones(group, new_rows).map(|()| None);
         }
         self.reserve_memory(hosted, group, || (new_rows(), batch.bytes().len()), end).await
@@ -126,7 +127,7 @@ impl Services {
 
     /// Decides by this node's usage, so that a delete never waits for another node.
     fn check_tombstones(&self, group: &FeatureGroup, count: impl FnOnce() -> usize) -> Result<(), ErrorBody> {
-        let Some(quota) = self.state().catalog.memory_quota(&group.project) else { return Ok(()) };
+        let Some(quota) = self.ctx.state().catalog.memory_quota(&group.project) else { return Ok(()) };
         let keys @ 1.. = count() else { return Ok(()) };
         let (measured, allowance) = (self.measure_projects(), quota / 100 * TOMBSTONE_PERCENT);
         let growth = (keys * fixed_bytes(group)) as u64;
@@ -147,16 +148,16 @@ impl Services {
         size: impl FnOnce() -> (usize, usize),
         end: BootTime,
     ) -> Result<Option<Reservation>, ErrorBody> {
-        let (state, project) = (self.state(), group.project.as_str());
+        let (state, project) = (self.ctx.state(), group.project.as_str());
         let quota = state.catalog.memory_quota(project);
         if quota.is_none() && (state.catalog.is_primary(project) || state.cluster_version < QUALITY_VERSION) {
             return Ok(None);
         }
         let (rows @ 1.., bytes) = size() else { return Ok(None) };
         let (growth, nodes) = ((rows * row_bytes(group) + bytes) as u64, nodes_of(hosted));
-        let until = self.now().plus(end.since(self.now()) / 2);
+        let until = self.ctx.now().plus(end.since(self.ctx.now()) / 2);
         loop {
-            let now = self.now();
+            let now = self.ctx.now();
             let skipped = {
                 let mut ledger = lock(&self.admission.0);
                 if let Some(decision) = ledger.decide((project, quota), &nodes, growth, (now, state.map.version)) {
@@ -165,7 +166,7 @@ impl Services {
                 if now >= until {
                     let message = format!("the memory usage of project {project} is still being measured");
                     let error = ErrorBody::new(ErrorCode::NotReady, message);
-                    return Err(ErrorBody { leader: Some(self.info.id), ..error });
+                    return Err(ErrorBody { leader: Some(self.ctx.info.id), ..error });
                 }
                 (ledger.next_round <= Some(now)).then(|| {
                     ledger.next_round = Some(now.plus(ASK_LIMIT));
@@ -188,14 +189,14 @@ impl Services {
 
     /// Measures this node, and those with replicas of the partitions that it leads.
     async fn measure_round(&self, skipped: &BTreeSet<NodeId>) {
-        let (state, began) = (self.state(), self.now());
+        let (state, began) = (self.ctx.state(), self.ctx.now());
         let finished = |(name, of): (&String, &Account)| (name.clone(), of.finished.load(Relaxed));
         let finished = Vec::from_iter(lock(&self.admission.0).accounts.iter().map(finished));
-        let nodes = self.all_leading().into_iter().flat_map(|hosted| nodes_of(&hosted));
+        let nodes = self.table.all_leading().into_iter().flat_map(|hosted| nodes_of(&hosted));
         let responses = self.ask_usage(nodes.filter(|node| !skipped.contains(node)).collect()).await;
         let valid_until = self.measure_projects().valid_until;
 
-        let (mut ledger, now) = (lock(&self.admission.0), self.now());
+        let (mut ledger, now) = (lock(&self.admission.0), self.ctx.now());
         ledger.reports.retain(|_, (_, at)| now.since(*at) < REMEMBERED);
         for (node, projects) in responses {
             let Some(projects) = projects else {
@@ -220,8 +221,8 @@ impl Services {
     pub(crate) async fn ask_usage(&self, nodes: BTreeSet<NodeId>) -> Vec<(NodeId, Option<Vec<ProjectMemory>>)> {
         let (mut request, mut asked, mut responses) = (Tagged::from(Empty), JoinSet::new(), Vec::new());
         request.fields.set(WANTS_USAGE, Some(&false));
-        for node in nodes.into_iter().filter(|node| *node != self.info.id) {
-            let (peers, body) = (self.env.peers.clone(), encode_request(&Caller::default(), &request));
+        for node in nodes.into_iter().filter(|node| *node != self.ctx.info.id) {
+            let (peers, body) = (self.ctx.env.peers.clone(), encode_request(&Caller::default(), &request));
             asked.spawn(async move { (node, peers.call(node, Channel::Liveness, Kind::Room, &body, ASK_LIMIT).await) });
         }
         let decode = |bytes: &[u8]| Tagged::<RoomAnswer>::from_bytes(bytes).ok()?.fields.value(USAGE).ok()?;
@@ -229,7 +230,7 @@ impl Services {
             responses.push((node, response.ok().and_then(|bytes| Some(decode(&bytes)?.projects))));
         })
         .await;
-        responses.push((self.info.id, Some(self.usage_for(&stoa_catalog::Who::Node, false).projects)));
+        responses.push((self.ctx.info.id, Some(self.usage_for(&stoa_catalog::Who::Node, false).projects)));
         responses
     }
 }

@@ -8,7 +8,7 @@
 //! `log.hold_ms_max`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -18,9 +18,12 @@ use stoa_protocol::message::{Caller, Empty, Kind, NodeStatus, encode_request};
 use stoa_protocol::{LogIndex, NodeId, PartitionId};
 use tokio::sync::{Notify, Semaphore};
 
-use crate::write::lag::{Lag, Place};
-use crate::write::rates::{Rates, Traffic};
-use crate::{HELD_CALLS, HostedReplica, Services};
+use super::Writes;
+use super::lag::{Lag, Place};
+use super::rates::{Rates, Traffic};
+use crate::context::HELD_CALLS;
+use crate::context::tasks::lock;
+use crate::replicas::hosted::HostedReplica;
 
 /// Of its time a write keeps a third for itself, and no less than this.
 const LEFT_MIN: Duration = Duration::from_millis(200);
@@ -81,22 +84,17 @@ impl Pace {
     }
 }
 
-fn lock<V>(shared: &Mutex<V>) -> MutexGuard<'_, V> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Finds out who lags, for as long as writes are heavy.
-pub(crate) async fn watch_followers(node: Weak<Services>) {
-    let Some(heavy) = node.upgrade().map(|node| node.pace.heavy.clone()) else { return };
+pub(crate) async fn watch_followers(writes: Arc<Writes>) {
+    let heavy = writes.pace.heavy.clone();
     let mut told: BTreeMap<NodeId, BootTime> = BTreeMap::new();
     loop {
         heavy.notified().await;
         let mut lags = BTreeMap::new();
         loop {
-            let Some(strong) = node.upgrade() else { return };
-            let is_heavy = lock(&strong.pace.rates).exceed_free_rate(strong.now());
-            let lagging = if is_heavy { strong.ask_followers(&mut lags).await } else { BTreeSet::new() };
-            let now = strong.now();
+            let is_heavy = lock(&writes.pace.rates).exceed_free_rate(writes.ctx.now());
+            let lagging = if is_heavy { writes.ask_followers(&mut lags).await } else { BTreeSet::new() };
+            let now = writes.ctx.now();
             told.retain(|_, when| now.since(*when) < TELL_PAUSE);
             for node in &lagging {
                 told.entry(*node).or_insert_with(|| {
@@ -104,22 +102,21 @@ pub(crate) async fn watch_followers(node: Weak<Services>) {
                     now
                 });
             }
-            strong.pace.set_lagging(lagging);
+            writes.pace.set_lagging(lagging);
             if !is_heavy {
                 break;
             }
-            let pause = ASK_PAUSE.max(strong.long_pause());
-            drop(strong);
+            let pause = ASK_PAUSE.max(writes.table.long_pause());
             stoa_env::sleep(pause).await;
         }
     }
 }
 
-impl Services {
+impl Writes {
     /// Holds a batch back while a voter of its partition lags, for a part of `limit`.
     pub(crate) async fn keep_pace(&self, hosted: &HostedReplica, traffic: Traffic, bytes: usize, limit: Duration) {
         let wait = lock(&self.pace.rates)
-            .count(traffic, bytes, self.options.hold_max, self.now())
+            .count(traffic, bytes, self.ctx.options.hold_max, self.ctx.now())
             .min(limit.saturating_sub(LEFT_MIN.max(limit / 3)));
         if wait.is_zero() || planted!(OutrunFollowers) {
             return;
@@ -130,22 +127,22 @@ impl Services {
         }
         let voters: Vec<_> = hosted.replica.voters().into_iter().map(|(_, node)| node).collect();
         if self.pace.hold(&voters, bytes, wait).await {
-            self.metrics.held.inc();
-            self.metrics.held_bulk.inc_by(u64::from(traffic == Traffic::Bulk));
+            self.ctx.metrics.held.inc();
+            self.ctx.metrics.held_bulk.inc_by(u64::from(traffic == Traffic::Bulk));
         }
     }
 
     /// The nodes that lag. One that gives no answer holds nobody up.
     async fn ask_followers(&self, lags: &mut BTreeMap<NodeId, Lag>) -> BTreeSet<NodeId> {
         let mut led: BTreeMap<NodeId, Vec<(PartitionId, LogIndex)>> = BTreeMap::new();
-        for hosted in self.all_leading() {
-            for (_, node) in hosted.replica.voters().into_iter().filter(|(_, node)| *node != self.info.id) {
+        for hosted in self.table.all_leading() {
+            for (_, node) in hosted.replica.voters().into_iter().filter(|(_, node)| *node != self.ctx.info.id) {
                 led.entry(node).or_default().push((hosted.replica.partition(), hosted.view.reader().applied()));
             }
         }
-        let (asked, body) = (self.now(), encode_request(&Caller::default(), &Empty));
+        let (asked, body) = (self.ctx.now(), encode_request(&Caller::default(), &Empty));
         let answers =
-            join_all(led.keys().map(|to| self.env.peers.call(*to, HELD_CALLS, Kind::Status, &body, ASK_LIMIT)));
+            join_all(led.keys().map(|to| self.ctx.env.peers.call(*to, HELD_CALLS, Kind::Status, &body, ASK_LIMIT)));
         let (answers, mut lagging) = (answers.await, BTreeSet::new());
         lags.retain(|node, _| led.contains_key(node));
         for ((node, led), answer) in led.into_iter().zip(answers) {

@@ -26,7 +26,7 @@ pub(crate) enum Traffic {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Rates {
+pub(crate) struct Rates {
     all: Bucket,
     streaming: Bucket,
     /// Recent bulk bytes that streaming writes have not matched yet.
@@ -78,8 +78,9 @@ impl Bucket {
 
 #[cfg(test)]
 mod tests {
-    use super::Traffic::{Bulk, Streaming};
     use super::*;
+    use crate::write::rates::Traffic::Bulk;
+    use crate::write::rates::Traffic::Streaming;
 
     const QUARTER: usize = FREE_RATE as usize / 4;
 

@@ -7,16 +7,16 @@ use stoa_protocol::recent_writes::RecentWritesRequest;
 use stoa_protocol::{ErrorBody, Wire};
 use stoa_raft::PartitionMachine;
 
-use crate::Services;
+use crate::write::Writes;
 
-impl Services {
+impl Writes {
     pub(crate) async fn recent_writes(
         &self,
         (who, ((partition, group), session)): (Who, RecentWritesRequest),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        self.state().catalog.may_write(&who, group)?;
-        let hosted = self.hosted_leader(partition)?;
+        self.ctx.state().catalog.may_write(&who, group)?;
+        let hosted = self.table.hosted_leader(partition)?;
         hosted.replica.wait_applied(hosted.replica.barrier(limit).await?, limit).await?;
         hosted.check_whole()?;
         let ask = move |machine: &PartitionMachine| machine.recent_writes(group, session);

@@ -17,14 +17,15 @@ use stoa_protocol::codec::Wire;
 use stoa_protocol::message::{Caller, Empty, Kind, RoomAnswer, encode_request};
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, RowBatch, RowOp};
 
-use crate::replicas::upkeep::each;
-use crate::{HostedReplica, Services};
+use crate::context::tasks::each;
+use crate::replicas::hosted::HostedReplica;
+use crate::write::memory::MemoryAdmission;
 
 /// How long another node may take to say how full it is.
-pub(super) const ASK_LIMIT: Duration = Duration::from_millis(300);
+pub(crate) const ASK_LIMIT: Duration = Duration::from_millis(300);
 
 /// How long a node counts as full that was, and gives no answer.
-pub(super) const REMEMBERED: Duration = Duration::from_secs(10);
+pub(crate) const REMEMBERED: Duration = Duration::from_secs(10);
 
 /// How long who was refused should pause: as long as it takes until all have heard of room.
 const PAUSE_MS: u32 = 1_000;
@@ -91,7 +92,7 @@ impl Room {
     }
 }
 
-impl Services {
+impl MemoryAdmission {
     /// How full this node's memory is.
     pub(crate) fn room(&self) -> RoomAnswer {
         self.room.lock().own
@@ -104,8 +105,8 @@ impl Services {
 
     /// Takes note of what the process has, and asks other nodes if that matters.
     pub(crate) async fn note_memory(&self, process: ProcessMemory) {
-        let rows: u64 = self.all_hosted().iter().map(|hosted| hosted.view.reader().memory().total).sum();
-        let log = self.env.wal.bytes_in_memory();
+        let rows: u64 = self.table.all_hosted().iter().map(|hosted| hosted.view.reader().memory().total).sum();
+        let log = self.ctx.env.wal.bytes_in_memory();
         let ProcessMemory { max, own, mapped } = process;
         {
             let mut known = self.room.lock();
@@ -125,7 +126,7 @@ impl Services {
                 }
             }
         }
-        self.meter.uptime(self.now());
+        self.meter.uptime(self.ctx.now());
         if self.room.is_wanted.swap(false, Ordering::Relaxed) {
             futures_util::future::join(self.ask_for_room(), self.refresh_quotas()).await;
         }
@@ -133,18 +134,18 @@ impl Services {
 
     /// Asks the nodes with replicas of what this one leads. Who gives no answer stops nobody: the others may be a quorum.
     async fn ask_for_room(&self) {
-        let led = self.all_leading().into_iter();
+        let led = self.table.all_leading().into_iter();
         let mut nodes: BTreeSet<NodeId> = led.flat_map(|hosted| nodes_of(&hosted)).collect();
-        nodes.remove(&self.info.id);
+        nodes.remove(&self.ctx.info.id);
         let mut asked = JoinSet::new();
         for to in nodes {
-            let peers = self.env.peers.clone();
+            let peers = self.ctx.env.peers.clone();
             asked.spawn(async move {
                 let body = encode_request(&Caller::default(), &Empty);
                 (to, peers.call(to, Channel::Liveness, Kind::Room, &body, ASK_LIMIT).await)
             });
         }
-        let (now, mut answered) = (self.now(), BTreeMap::new());
+        let (now, mut answered) = (self.ctx.now(), BTreeMap::new());
         each(asked, |(node, answer)| {
             // A node of an earlier version does not know the question, and has no budget.
             if let Ok(Ok(room)) = answer.map(|bytes| RoomAnswer::from_bytes(&bytes)) {
@@ -173,7 +174,7 @@ impl Services {
         }
         let known = self.room.lock();
         let full = match is_full(&known.own) {
-            true => Some((self.info.id, known.own)),
+            true => Some((self.ctx.info.id, known.own)),
             false => nodes_of(hosted).into_iter().find_map(|node| Some((node, known.full.get(&node)?.0))),
         };
         let Some((node, room)) = full else { return Ok(()) };
@@ -188,7 +189,7 @@ impl Services {
 }
 
 /// The nodes with replicas of a partition.
-pub(super) fn nodes_of(hosted: &HostedReplica) -> Vec<NodeId> {
+pub(crate) fn nodes_of(hosted: &HostedReplica) -> Vec<NodeId> {
     let members = hosted.replica.members();
     members.voters.into_iter().flatten().chain(members.learners).map(|(_, node)| node).collect()
 }

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use stoa_catalog::Who;
 use stoa_env::trace::{Span, SpanKind};
 use stoa_env::{BootTime, PeerIdentity};
-use stoa_protocol::catalog::Definition;
 use stoa_protocol::checks::WriteMark;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::frame::{FrameHeader, FramedBody};
@@ -22,14 +21,16 @@ use stoa_raft::PartitionMachine;
 use stoa_raft::root::RootState;
 use stoa_store::Command;
 
+use super::rates::Traffic;
+use crate::auth::mirrors::mirror_epoch;
+use crate::context::request_limits::BEHIND_LIMIT;
 use crate::erasure::filter::Filter;
-use crate::federation::mirror_epoch;
-use crate::generations::{PendingWrite, check_fill, logged_schema};
+use crate::generations::writes::{PendingWrite, check_fill};
 use crate::metadata::dropped::{dropped, refuse_dropped};
+use crate::replicas::hosted::HostedReplica;
+use crate::replicas::leader::logged_schema;
 use crate::replicas::upkeep::{lesson, teach};
-use crate::requests::BEHIND_LIMIT;
-use crate::write::rates::Traffic;
-use crate::{HostedReplica, Services};
+use crate::write::Writes;
 
 /// How long a write waits here for an election, so that its writer need not ask again and again. Not longer: it may be this node that is
 /// cut off.
@@ -43,7 +44,7 @@ const UPPER_HALVES_MAX: usize = 4_096;
 /// How long it waits here for the end of a split or merge, likewise.
 const SEAL_WAIT_MAX: Duration = Duration::from_millis(200);
 
-impl Services {
+impl Writes {
     pub(crate) async fn answer_write(
         &self,
         from: &PeerIdentity,
@@ -51,7 +52,7 @@ impl Services {
         body: &Bytes,
     ) -> Result<FramedBody, ErrorBody> {
         let (caller, request) = WriteRequest::of_body(body)?;
-        let who = self.gate.who(from, &caller, &self.state().catalog)?;
+        let who = self.access.gate.who(from, &caller, &self.ctx.state().catalog)?;
         let limit = Duration::from_micros(header.remaining_us);
         Ok(self.write(request, &who, &caller.project, header.map_version, limit).await?.to_bytes()[..].into())
     }
@@ -66,31 +67,31 @@ impl Services {
         heard: MapVersion,
         limit: Duration,
     ) -> Result<WriteAnswer, ErrorBody> {
-        let came = self.now();
+        let came = self.ctx.now();
         let end = came.plus(limit);
-        if let Some(hosted) = self.hosted(request.partition).filter(|hosted| !hosted.replica.leads()) {
-            let of_many = (self.long_pause() * ELECTION_WAIT_PAUSES).min(self.options.timing.lease());
+        if let Some(hosted) = self.table.hosted(request.partition).filter(|hosted| !hosted.replica.leads()) {
+            let of_many = (self.table.long_pause() * ELECTION_WAIT_PAUSES).min(self.ctx.options.timing.lease());
             hosted.replica.wait_for_leader(ELECTION_WAIT_MAX.max(of_many).min(limit / 2)).await;
         }
-        let hosted = self.hosted_leader(request.partition)?;
+        let hosted = self.table.hosted_leader(request.partition)?;
         let mut batch = RowBatch::parse(request.batch.into())?;
         let (project, mark) = WriteMark::split(project);
         let epoch = mirror_epoch(who, project);
         if epoch.is_some() {
-            Box::pin(self.wait_version(heard, limit / 2)).await?;
+            Box::pin(self.ctx.wait_version(heard, limit / 2)).await?;
         }
-        check_fill(&self.state(), &batch)?;
+        check_fill(&self.ctx.state(), &batch)?;
         let mut sent = None;
-        if self.state().catalog.hidden(batch.group()).is_some() {
+        if self.ctx.state().catalog.hidden(batch.group()).is_some() {
             let redirected = Box::pin(self.redirect(&batch, who, heard, end)).await?;
             sent = redirected.map(|redirected| Box::new(std::mem::replace(&mut batch, redirected)));
         }
-        refuse_dropped(&self.state(), batch.group())?;
-        if self.state().catalog.may_write(who, batch.group()).is_ok() {
+        refuse_dropped(&self.ctx.state(), batch.group())?;
+        if self.ctx.state().catalog.may_write(who, batch.group()).is_ok() {
             let traffic = if mark.is_some() { Traffic::Bulk } else { Traffic::Streaming };
-            self.keep_pace(&hosted, traffic, batch.bytes().len(), end.since(self.now())).await;
+            self.keep_pace(&hosted, traffic, batch.bytes().len(), end.since(self.ctx.now())).await;
         }
-        let has_left = self.check_seal(&hosted, request.step, end.since(self.now())).await?;
+        let has_left = self.check_seal(&hosted, request.step, end.since(self.ctx.now())).await?;
         let definitions = hosted.view.definitions();
         let (first, lesson) = self.first_lesson(&hosted, &definitions, &batch, who).unzip();
         let group = match fitting(&definitions, &batch).or(first.as_ref()) {
@@ -103,29 +104,30 @@ impl Services {
         }
         // After a rollback, a later event of a stream would make aggregates skip the replay of the lost ones.
         if request.step.is_none() && group.has_aggregates() {
-            self.check_same_timeline(heard)?;
+            self.metadata.check_same_timeline(heard)?;
         }
         // By now this node knows whose the group is.
-        self.state().catalog.may_write(who, batch.group())?;
-        if epoch.is_none() && self.state().catalog.is_offline(group) {
+        self.ctx.state().catalog.may_write(who, batch.group())?;
+        if epoch.is_none() && self.ctx.state().catalog.is_offline(group) {
             // The writer may know that the feature group is online again.
-            Box::pin(self.wait_version(heard, limit / 2)).await?;
-            self.state().catalog.check_online(group)?;
+            Box::pin(self.ctx.wait_version(heard, limit / 2)).await?;
+            self.ctx.state().catalog.check_online(group)?;
         }
-        let _charged = self.gate.charge(&self.state().catalog, who, project, batch.rows(), batch.bytes().len())?;
-        let limit = end.since(self.now());
+        let _charged =
+            self.access.gate.charge(&self.ctx.state().catalog, who, project, batch.rows(), batch.bytes().len())?;
+        let limit = end.since(self.ctx.now());
         // The leader's stamp: everything that depends on time is decided here, once, for all replicas.
-        let stamp = self.first_stamp(&hosted, limit).await;
+        let stamp = self.clock.first_stamp(&hosted, limit).await;
         batch.check(group, stamp.events_until_us).map_err(|error| self.with_time_hint(error))?;
         if group.event_time.is_none() || (0..batch.rows()).any(|row| batch.op(row) == RowOp::Delete) {
-            self.check_time(&hosted)?;
+            self.clock.check_time(&hosted)?;
             if epoch.is_none() {
-                self.check_jump(group, &batch, stamp.us)?;
+                self.clock.check_jump(group, &batch, stamp.us)?;
             }
         }
         check_json(&batch, group)?;
         // A restored row cannot be merged with one that has counted other events.
-        if group.has_aggregates() && self.state().is_restoring(group.id) {
+        if group.has_aggregates() && self.ctx.state().is_restoring(group.id) {
             let message = format!("{} accepts no events until its restore has finished", group.full_name());
             return Err(ErrorBody::new(ErrorCode::NotReady, message));
         }
@@ -139,18 +141,19 @@ impl Services {
             if first.is_none() {
                 hosted.view.reader().admits(&batch)?;
             }
-            self.check_room(&hosted, &batch)?;
+            self.memory.check_room(&hosted, &batch)?;
         }
-        let _reserved = if has_left { None } else { self.reserve_for_batch(&hosted, group, &batch, end).await? };
+        let _reserved =
+            if has_left { None } else { self.memory.reserve_for_batch(&hosted, group, &batch, end).await? };
         let mut span = Span::begin(SpanKind::Internal, || "replicate and apply".into());
         span.iter_mut().for_each(|span| span.attributes.push(("stoa.partition", request.partition.to_string())));
         let rows = batch.rows();
         let _filtered = hosted.filtered_writes.read().await;
-        let checked = match self.state().catalog.federation() {
+        let checked = match self.ctx.state().catalog.federation() {
             Some(_) => Some((group.id, Box::pin(self.check_writable(&hosted, group.id, epoch, end)).await?)),
             None => None,
         };
-        let state = self.state();
+        let state = self.ctx.state();
         let divided = Filter::of(&state.erasures, group).and_then(|filter| filter.divide(&batch));
         let mut command = match divided.as_ref().map(|divided| batch.select(&divided.kept)) {
             None if sent.is_none() => Command::Write { stamp_us: stamp.us, step: request.step, batch },
@@ -173,8 +176,8 @@ impl Services {
             }
         }
         let proposed = hosted.replica.propose_write(lesson, command, &state, limit).await?;
-        self.metrics.batches_proposed.inc();
-        self.metrics.entries_proposed.inc_by(u64::from(proposed.position == 0));
+        self.ctx.metrics.batches_proposed.inc();
+        self.ctx.metrics.entries_proposed.inc_by(u64::from(proposed.position == 0));
         match proposed.reply.outcome {
             Some(Ok(bytes)) => {
                 if let Some(checked) = checked {
@@ -186,7 +189,7 @@ impl Services {
                 {
                     Box::pin(self.complete_copy(&hosted, write, end)).await?;
                 }
-                self.metrics.written(rows, self.now().since(came));
+                self.ctx.metrics.written(rows, self.ctx.now().since(came));
                 let logged = divided.as_ref().map_or(rows, |divided| divided.kept.len());
                 // A rebuild has removed all duplicates before it fills its generation.
                 let staged = || state.catalog.generations(group.id)?.staged.as_ref().filter(|of| of.id == group.id);
@@ -194,7 +197,7 @@ impl Services {
                     && group.has_event_id()
                     && !staged().is_some_and(|of| of.is_rebuild())
                 {
-                    self.metrics.checked_ids(&group.full_name(), answer.older.len(), answer.unchecked(logged));
+                    self.ctx.metrics.checked_ids(&group.full_name(), answer.older.len(), answer.unchecked(logged));
                 }
                 Ok(match divided {
                     None => answer,
@@ -221,12 +224,12 @@ impl Services {
         if hosted.view.reader().sealed().is_none() {
             return Ok(false);
         }
-        let (partition, mut states) = (hosted.replica.partition(), self.state.subscribe());
+        let (partition, mut states) = (hosted.replica.partition(), self.ctx.state.subscribe());
         let has_left =
             |state: &Arc<RootState>| state.repartition_from(partition).is_some_and(Repartition::has_switched);
         if stoa_env::timeout(SEAL_WAIT_MAX.min(limit / 2), states.wait_for(has_left)).await.is_err() {
             let paused = ErrorBody::new(ErrorCode::NotReady, format!("partition {partition} is being split or merged"));
-            return Err(ErrorBody { leader: Some(self.info.id), ..paused });
+            return Err(ErrorBody { leader: Some(self.ctx.info.id), ..paused });
         }
         step.map_or_else(|| hosted.check_whole(), |_| Ok(())).map(|()| true)
     }
@@ -243,7 +246,7 @@ impl Services {
         if known.iter().any(|group| group.id == batch.group()) {
             return None;
         }
-        let (state, reader) = (self.state(), hosted.view.reader());
+        let (state, reader) = (self.ctx.state(), hosted.view.reader());
         let group = &state.catalog.stored_group(batch.group())?.group;
         let is_plain = group.schema_version >= batch.schema_version()
             && reader.sealed().is_none()
@@ -262,20 +265,20 @@ impl Services {
         end: BootTime,
     ) -> Result<FeatureGroup, ErrorBody> {
         let in_catalog = || {
-            let state = self.state();
+            let state = self.ctx.state();
             let group = state.catalog.stored_group(batch.group()).map(|known| &known.group);
             group.filter(|group| group.schema_version >= batch.schema_version()).cloned()
         };
         if in_catalog().is_none() {
             // Who writes rows of a group has heard of a catalog that has it, and this node may be behind.
-            let _place = self.requests.take_behind()?;
-            self.wait_version(heard, end.since(self.now()).min(BEHIND_LIMIT)).await?;
+            let _place = self.ctx.requests.take_behind()?;
+            self.ctx.wait_version(heard, end.since(self.ctx.now()).min(BEHIND_LIMIT)).await?;
         }
         let why = match in_catalog() {
             // Nothing of the batch has been proposed, so that no failure here leaves open what became of it.
             Some(group) => {
                 self.may_teach(who, &group, hosted.replica.partition())?;
-                let taught = teach(hosted, &group, self.state().cluster_version, end.since(self.now())).await;
+                let taught = teach(hosted, &group, self.ctx.state().cluster_version, end.since(self.ctx.now())).await;
                 taught.err().map(|error| error.message)
             }
             None => Some("it is also missing from this node's copy of the catalog".to_owned()),
@@ -291,7 +294,7 @@ impl Services {
 
     /// A partition keeps what it has learnt, so it learns from writers alone, and no group of another pool.
     pub(crate) fn may_teach(&self, who: &Who, group: &FeatureGroup, partition: PartitionId) -> Result<(), ErrorBody> {
-        let state = self.state();
+        let state = self.ctx.state();
         state.catalog.may_write(who, group.id)?;
         let is_in_set = state.map.set(group.set).is_some_and(|set| set.partitions.iter().any(|of| of.id == partition));
         match is_in_set || state.repartition_from(partition).is_some_and(|of| of.set == group.set) {
@@ -305,7 +308,7 @@ impl Services {
 
     /// How far a writer session has come, confirmed by a quorum: a leader that has been deposed must not answer.
     pub(crate) async fn session(&self, request: SessionRequest, limit: Duration) -> Result<SessionAnswer, ErrorBody> {
-        let hosted = self.hosted_leader(request.partition)?;
+        let hosted = self.table.hosted_leader(request.partition)?;
         let index = hosted.replica.barrier(limit).await?;
         hosted.replica.wait_applied(index, limit).await?;
         hosted.replica.ask_machine(move |machine: &PartitionMachine| machine.session(request.session)).await
@@ -323,9 +326,9 @@ impl Services {
                 format!("a request can look up at most {UPPER_HALVES_MAX} session ID prefixes"),
             ));
         }
-        let hosted = self.hosted_leader(request.partition)?;
-        let time_us = self.wait_for_time(limit / 2).await?;
-        self.check_time(&hosted)?;
+        let hosted = self.table.hosted_leader(request.partition)?;
+        let time_us = self.clock.wait_for_time(limit / 2).await?;
+        self.clock.check_time(&hosted)?;
         let index = hosted.replica.barrier(limit).await?;
         hosted.replica.wait_applied(index, limit).await?;
         let session = hosted
@@ -338,36 +341,18 @@ impl Services {
         Ok(NewestSessionAnswer { session, time_us })
     }
 
-    pub(crate) fn hosted_leader(&self, partition: PartitionId) -> Result<Arc<HostedReplica>, ErrorBody> {
-        let Some(hosted) = self.hosted(partition) else {
-            let (code, message) = match self.failure(partition) {
-                Some(failure) => (ErrorCode::ReplicaOut, format!("partition {partition}: {}", failure.why)),
-                None => (ErrorCode::NotHere, format!("node {} has no replica of partition {partition}", self.info.id)),
-            };
-            return Err(ErrorBody::new(code, message));
-        };
-        if !hosted.replica.leads() {
-            let message = format!("node {} is not the leader of partition {partition}", self.info.id);
-            return Err(ErrorBody {
-                leader: hosted.replica.heard_leader(),
-                ..ErrorBody::new(ErrorCode::NotLeader, message)
-            });
-        }
-        Ok(hosted)
-    }
-
     /// The usual cause of an event in the future is a local time east of Greenwich that was taken for UTC.
     fn with_time_hint(&self, mut error: ErrorBody) -> ErrorBody {
         if error.code == ErrorCode::EventInFuture {
             error.message.push_str(". Check the time zone: times without an offset are read as UTC");
-            error.message.extend(self.clock_fault().map(|fault| format!(". Node {}: {fault}", self.info.id)));
+            error.message.extend(self.clock.clock_fault().map(|fault| format!(". Node {}: {fault}", self.ctx.info.id)));
         }
         error
     }
 
     /// Every key must lie in the partition's range: a caller with an old map is told so.
     fn check_range(&self, partition: PartitionId, batch: &RowBatch, group: &FeatureGroup) -> Result<(), ErrorBody> {
-        let state = self.state();
+        let state = self.ctx.state();
         let Some(set) = state.map.set(group.set) else {
             return Err(ErrorBody::new(
                 ErrorCode::NotHere,
@@ -395,22 +380,6 @@ fn schema_not_ready(message: String) -> ErrorBody {
 /// A group as a partition knows it, if that is enough for a batch.
 fn fitting<'a>(known: &'a [FeatureGroup], batch: &RowBatch) -> Option<&'a FeatureGroup> {
     known.iter().find(|group| group.id == batch.group() && group.schema_version >= batch.schema_version())
-}
-
-/// As of values, of the defaults of Json features.
-pub(crate) fn check_json_defaults(definitions: &[Definition]) -> Result<(), ErrorBody> {
-    let groups = definitions.iter().filter_map(|definition| match definition {
-        Definition::Group(group) => Some(group),
-        _ => None,
-    });
-    for feature in groups.flat_map(|group| &group.features).filter(|feature| feature.ty == FeatureType::Json) {
-        let parsed = feature.default.as_ref().map(|bytes| serde_json::from_slice::<serde::de::IgnoredAny>(bytes));
-        if let Some(Err(error)) = parsed {
-            let message = format!("the default of feature {}: not JSON: {error}", feature.name);
-            return Err(ErrorBody::new(ErrorCode::BadRequest, message));
-        }
-    }
-    Ok(())
 }
 
 /// Values of Json features must be JSON: the store keeps them as text and never looks again.

@@ -15,11 +15,10 @@ use stoa_env::{BoxedDisk, Disk, DiskFile};
 use stoa_protocol::access::{AuditAnswer, AuditChain, AuditRequest};
 use stoa_protocol::message::Kind;
 use stoa_protocol::text::timestamp;
-use stoa_protocol::versions::PLACEMENT_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 
 use super::{ANSWER_BYTES_MAX, CHAINS, RECORD_BYTES_MAX, check_line};
-use crate::Services;
+use crate::auth::Access;
 
 /// These values of [`AuditRequest::from`] number the pages of the copies. Earlier releases return no records for them.
 pub const COPIES: Range<u64> = (1 << 52)..(1 << 53);
@@ -31,29 +30,19 @@ const PAGE_BYTES_MAX: usize = ANSWER_BYTES_MAX + RECORD_BYTES_MAX;
 
 /// Lets a repeated removal request continue where the previous one timed out.
 #[derive(Default)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     /// The node and its incarnation.
     source: Option<(NodeId, u64)>,
     /// Of the last page that was stored from each of its chains and copies. That page may still grow.
     requests: Vec<AuditRequest>,
 }
 
-impl Services {
-    /// Copies the log of a node that can be removed. A node that is down is skipped, because it may never return.
-    pub(crate) async fn copy_audit_log(&self, who: &Who, node: NodeId) -> Result<(), ErrorBody> {
-        let state = self.state();
-        let is_removable = state.cluster_version >= PLACEMENT_VERSION && state.replica_count(node) == 0;
-        let Some(incarnation) = state.map.node(node).filter(|_| is_removable).map(|info| info.incarnation) else {
-            return Ok(());
-        };
-        let (_, reports) = self.survey(None).await?;
-        if !reports.get(&node).is_some_and(Result::is_ok) {
-            tracing::warn!(node = node.0, "removing a node that is down; its audit log is only on its own disk");
-            return self.audit(who, "audit log not copied", json!({"from": node.0})).await.map(drop);
-        }
+impl Access {
+    /// Copies the audit log of a running node, and the copies that it holds. A repeated call resumes the copy.
+    pub(crate) async fn copy_log_of(&self, who: &Who, node: NodeId, incarnation: u64) -> Result<(), ErrorBody> {
         let mut progress = self.audit.copying.lock().await;
         // An earlier attempt may have finished meanwhile.
-        if self.state().map.node(node).is_none() {
+        if self.ctx.state().map.node(node).is_none() {
             return Ok(());
         }
         if progress.source.replace((node, incarnation)) != Some((node, incarnation)) {
@@ -74,17 +63,17 @@ impl Services {
         self.audit(who, COPIED, json!({"from": node.0, "ends": ends})).await.map(drop)
     }
 
-    pub(super) async fn read_audit_copy(&self, asked: &AuditRequest) -> io::Result<AuditAnswer> {
+    pub(crate) async fn read_audit_copy(&self, asked: &AuditRequest) -> io::Result<AuditAnswer> {
         let _files = self.audit.copying.lock().await;
         let at = usize::try_from(asked.from - COPIES.start).unwrap_or(usize::MAX);
         if at == 0 {
             self.prune_copies(asked.chain).await?;
         }
-        let pages = pages(&self.env.disk, asked.chain).await?;
+        let pages = pages(&self.ctx.env.disk, asked.chain).await?;
         let Some(page) = pages.get(at) else {
             return Ok(AuditAnswer { lines: Vec::new(), next: asked.from, more: false });
         };
-        let lines = self.env.disk.read(page, PAGE_BYTES_MAX).await?.to_vec();
+        let lines = self.ctx.env.disk.read(page, PAGE_BYTES_MAX).await?.to_vec();
         Ok(AuditAnswer { lines, next: asked.from + 1, more: at + 1 < pages.len() })
     }
 
@@ -92,11 +81,12 @@ impl Services {
     async fn copy_pages(&self, node: NodeId, stored: &mut AuditRequest) -> io::Result<Option<String>> {
         let (mut request, mut end, nodes) = (*stored, None, [node]);
         loop {
-            let mut answers = self.ask_others_within::<AuditAnswer>(&nodes, Kind::Audit, &request, PAGE_LIMIT).await;
+            let mut answers =
+                self.ctx.ask_others_within::<AuditAnswer>(&nodes, Kind::Audit, &request, PAGE_LIMIT).await;
             let answer = answers.remove(&node).ok_or_else(|| io::Error::other("it still leads the metadata group"))?;
             let AuditAnswer { lines, next, more } = answer.map_err(io::Error::other)?;
             if let Some(summary) = Summary::of(&lines) {
-                store(&self.env.disk, &directory(request.chain), &summary.name, lines).await?;
+                store(&self.ctx.env.disk, &directory(request.chain), &summary.name, lines).await?;
                 (*stored, end) = (request, Some(summary.last_hash));
             }
             if !more {
@@ -109,9 +99,9 @@ impl Services {
 
     /// Applies the retention period and the size limit of the node's own log, oldest page first.
     async fn prune_copies(&self, chain: AuditChain) -> io::Result<()> {
-        let (disk, options) = (&self.env.disk, self.options.audit);
+        let (disk, options) = (&self.ctx.env.disk, self.ctx.options.audit);
         let keep_us = i64::try_from(options.keep.as_micros()).unwrap_or(i64::MAX);
-        let cutoff = timestamp(self.env.context.clock.wall().0.saturating_sub(keep_us).max(0));
+        let cutoff = timestamp(self.ctx.env.context.clock.wall().0.saturating_sub(keep_us).max(0));
         let (pages, mut bytes) = (pages(disk, chain).await?, 0_u64);
         for page in &pages {
             bytes += disk.open(page).await?.len().await?;

@@ -19,7 +19,7 @@ pub struct ClaimRules {
     pub assume_email_verified: bool,
 }
 
-pub(super) struct Claims<'a> {
+pub(crate) struct Claims<'a> {
     pub values: &'a Map<String, Value>,
     pub options: &'a IssuerOptions,
     pub rules: &'a ClaimRules,

@@ -4,14 +4,14 @@
 //! - `quotas.rs`: what projects use; `readers.rs`: who reads what.
 //! - `tokens.rs`, `claims.rs`: what an issuer says of who somebody is; `key_fetches.rs`: signing key rotation.
 
-mod claims;
-mod key_fetches;
-mod passes;
-mod quotas;
-mod readers;
+pub(crate) mod claims;
+pub(crate) mod key_fetches;
+pub(crate) mod passes;
+pub(crate) mod quotas;
+pub(crate) mod readers;
 #[cfg(test)]
 mod tests;
-mod tokens;
+pub(crate) mod tokens;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -23,14 +23,15 @@ use stoa_protocol::access::{ApiKey, KEY_MARK, KEY_PREFIX_BYTES, TOKEN_MARK};
 use stoa_protocol::message::Caller;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, Reader, Wire};
 
-pub use claims::ClaimRules;
-pub use key_fetches::KeyFetches;
-pub use passes::Admitted;
-use passes::Passes;
-use quotas::{Charged, Quotas};
-use readers::Readers;
-use tokens::BadToken;
-pub use tokens::{Issuer, IssuerOptions};
+use self::passes::Passes;
+use self::quotas::{Charged, Quotas};
+use self::readers::Readers;
+use self::tokens::BadToken;
+
+pub use self::claims::ClaimRules;
+pub use self::key_fetches::KeyFetches;
+pub use self::passes::Admitted;
+pub use self::tokens::{Issuer, IssuerOptions};
 
 /// The retry delay for a token whose key is being fetched: about one request to the issuer.
 const KEY_FETCH_RETRY_MS: u32 = 100;

@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::quotas::{Account, Charged};
 use super::readers::{Meter, Reader};
 use super::{Gate, Proven};
+use crate::auth::generations::check_read;
 use crate::data_health::coverage::{CoverageTable, RowCounters};
 use crate::metadata::dropped::{refuse_dropped, refuse_dropped_view};
 use crate::telemetry::metrics::{Answered, Metrics, ViewMetrics};
@@ -29,7 +30,7 @@ const PASS_BYTES_MAX: usize = 128 << 10;
 
 /// The passes that were given. A pass is validated on every use, whichever cache it comes from.
 #[derive(Default)]
-pub(super) struct Passes {
+pub(crate) struct Passes {
     shared: Cache<Arc<Pass>, PASSES_BYTES_MAX>,
     local: Sharded<Cache<Arc<LocalPass>, LOCAL_BYTES_MAX>>,
 }
@@ -250,7 +251,7 @@ impl Gate {
         let who = &proven.who;
         let (named, view) = read.caller.behalf();
         asked.iter().try_for_each(|asked| refuse_dropped(state, asked.group))?;
-        asked.iter().try_for_each(|asked| crate::generations::check_read(state, asked))?;
+        asked.iter().try_for_each(|asked| check_read(state, asked))?;
         refuse_dropped_view(state, &read.caller)?;
         // Any other view that was dropped, or is newer than this catalog, is as none: the features decide.
         let view = view.and_then(|id| catalog.view(id)).map(|known| &known.view);

@@ -201,7 +201,7 @@ impl Drop for Charged {
 
 /// Where the requests of a project with a quota are counted.
 #[derive(Debug)]
-pub(super) struct Account {
+pub(crate) struct Account {
     project: String,
     quota: Quota,
     used: Arc<Mutex<Used>>,

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use stoa_env::{BootTime, Sharded};
 use stoa_protocol::FeatureGroupId;
 use stoa_protocol::facts::ReaderFacts;
+
+use crate::context::tasks::lock;
 
 /// Bytes of the readers that are remembered: some 60,000, and twice what passes hold. Beyond, the half that has been silent longest
 /// is forgotten.
@@ -71,7 +73,7 @@ impl Readers {
 
 /// Counts the reads of one reader.
 #[derive(Debug, Default)]
-pub(super) struct Meter {
+pub(crate) struct Meter {
     paces: Sharded<Mutex<Pace>>,
     audited: AtomicU64,
 }
@@ -117,10 +119,6 @@ impl Pace {
         self.turn(now);
         (self.reads[0] + self.reads[1]) * 60_000 / (WINDOW + now.since(self.began)).as_millis() as u64
     }
-}
-
-fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

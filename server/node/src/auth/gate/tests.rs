@@ -1,6 +1,7 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use stoa_catalog::Around;
+use stoa_definitions::parse_definitions;
 use stoa_env::{BootTime, WallTime};
 use stoa_protocol::access::{KeysRequest, Role};
 use stoa_protocol::key::KeyBlock;
@@ -11,21 +12,26 @@ use stoa_protocol::{ClusterId, FeatureGroupId, PartitionSetId, ViewId};
 use stoa_raft::root::RootState;
 
 use super::*;
-use stoa_definitions::parse_definitions;
 
 const CATALOG: &str = "
 {kind: project, name: crm, access: {readers: [analyst], audit_reads: 0.25}}
+
 ---
 {kind: project, name: shop, access: {readers: [ranker]}}
+
 ---
 {kind: entity, name: customer, keys: [{name: id, type: Int64}]}
+
 ---
 {kind: feature_group, project: crm, name: profile, version: 1, entity: customer, event_time: none,
  features: [{name: age, type: Int32}, {name: size, type: Int32}, {name: income, type: Int32}]}
+
 ---
 {kind: grant, project: crm, group: profile@1, features: [age, size], to: shop}
+
 ---
 {kind: feature_view, project: shop, name: rank, version: 1, entities: [customer], features: [{group: crm/profile@1, feature: age}]}
+
 ";
 const AGE: u16 = 0;
 const SIZE: u16 = 1;

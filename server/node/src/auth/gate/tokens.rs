@@ -39,7 +39,7 @@ pub struct Issuer {
 
 /// Why a token is not taken.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum BadToken {
+pub(crate) enum BadToken {
     #[error("the signature does not match any of the issuer's keys")]
     Unsigned,
     #[error("the issuer is not {0}")]

@@ -21,7 +21,9 @@ use stoa_raft::{COMMAND_BYTES_MAX, CallError, PartitionMachine};
 use stoa_store::{Command, Export, ExportPart, Finish, Round, Transfer};
 
 use super::SEALED_MAX;
-use crate::{HostedReplica, LOOP_PAUSE, NODE_CALL_LIMIT, Services};
+use crate::context::{LOOP_PAUSE, NODE_CALL_LIMIT};
+use crate::placement::Placement;
+use crate::replicas::hosted::HostedReplica;
 
 /// After a round of so few bytes the next one is short enough to hold writes up for.
 const SMALL_BYTES: usize = 1 << 20;
@@ -39,7 +41,7 @@ const WAIT: Duration = Duration::from_millis(200);
 const ALL: LogIndex = LogIndex(u64::MAX);
 
 struct Copier<'a> {
-    node: &'a Services,
+    placement: &'a Placement,
     source: &'a HostedReplica,
     plan: Repartition,
     /// For each target: as of which index it has all rows.
@@ -50,20 +52,26 @@ struct Copier<'a> {
     leaders: Mutex<BTreeMap<PartitionId, NodeId>>,
 }
 
-impl Services {
+impl Placement {
     /// Brings a source that this node leads to the switch, from wherever it is.
     pub(super) async fn copy(&self, source: &HostedReplica, id: PartitionSetId) -> Result<(), ErrorBody> {
         let partition = source.replica.partition();
         let plan = under_way(self, id)?;
         self.propose_transfer(source, Transfer::Leave(id.0)).await?;
-        let mut copier =
-            Copier { node: self, source, plan, whole: Vec::new(), taught: BTreeSet::new(), leaders: Mutex::default() };
+        let mut copier = Copier {
+            placement: self,
+            source,
+            plan,
+            whole: Vec::new(),
+            taught: BTreeSet::new(),
+            leaders: Mutex::default(),
+        };
         copier.whole = copier.tell_all(|_| Transfer::Mark(Round { source: partition, as_of: LogIndex(0) })).await?;
-        let mut states = self.state.subscribe();
+        let mut states = self.ctx.state.subscribe();
         for rounds in 1.. {
-            let start = self.now();
+            let start = self.ctx.now();
             let (Finish { round, .. }, bytes) = copier.round().await?;
-            let took = self.now().since(start);
+            let took = self.ctx.now().since(start);
             let asked = Round { as_of: LogIndex(0), ..round };
             copier.whole =
                 copier.tell_all(|at| Transfer::Mark(if copier.whole[at] == ALL { asked } else { round })).await?;
@@ -100,8 +108,8 @@ fn may_seal(rounds: u32, bytes: usize, took: Duration) -> Result<bool, ErrorBody
     }
 }
 
-fn under_way(node: &Services, id: PartitionSetId) -> Result<Repartition, ErrorBody> {
-    let plan = node.state().repartition(id).filter(|of| !of.has_switched()).cloned();
+fn under_way(placement: &Placement, id: PartitionSetId) -> Result<Repartition, ErrorBody> {
+    let plan = placement.ctx.state().repartition(id).filter(|of| !of.has_switched()).cloned();
     plan.ok_or_else(|| ErrorBody::new(ErrorCode::NotFound, format!("split or merge {id} is no longer in progress")))
 }
 
@@ -112,7 +120,7 @@ impl Copier<'_> {
         let (finish, mut bytes, mut taught) = (export.finish(self.plan.sources.len() as u8), 0, Vec::new());
         let mut sent = FuturesUnordered::new();
         let is_left_out = planted!(MergeOneHalf) && self.plan.sources[0].0.partition != self.source.replica.partition();
-        while let Some(part) = self.node.background().run_unpaced(|| export.next()) {
+        while let Some(part) = self.placement.ctx.background().run_unpaced(|| export.next()) {
             match part.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))? {
                 ExportPart::Group(group) if !self.taught.contains(&(group.id, group.schema_version)) => {
                     taught.push((group.id, group.schema_version));
@@ -127,7 +135,7 @@ impl Copier<'_> {
                     sent.push(self.send(&self.plan.targets[at], self.entry(Transfer::Rows(import))));
                     // Later rounds race against writes, and the last one blocks them.
                     if self.whole[at] == LogIndex(0) {
-                        let mut quota = Box::pin(self.node.env.wait_to_send(size));
+                        let mut quota = Box::pin(self.placement.ctx.env.wait_to_send(size));
                         loop {
                             tokio::select! {
                                 biased;
@@ -149,7 +157,7 @@ impl Copier<'_> {
     }
 
     async fn export(&self) -> Result<Export, ErrorBody> {
-        let (state, source) = (self.node.state(), self.source.replica.partition());
+        let (state, source) = (self.placement.ctx.state(), self.source.replica.partition());
         let after = self.whole.iter().copied().min().unwrap_or_default();
         let targets = self.plan.targets.iter().map(Part::hashes).collect();
         let export = move |machine: &PartitionMachine| {
@@ -167,7 +175,7 @@ impl Copier<'_> {
 
     /// With the time of the source: that of a target is never behind it.
     fn entry(&self, transfer: Transfer) -> Bytes {
-        let stamp_us = self.node.stamp(self.source).us.max(self.source.view.reader().time_us());
+        let stamp_us = self.placement.clock.stamp(self.source).us.max(self.source.view.reader().time_us());
         Command::Transfer { stamp_us, transfer }.encode()
     }
 
@@ -205,21 +213,25 @@ impl Copier<'_> {
 
     /// The leader of a target as far as it is known here, or else its replicas in turn.
     fn whom(&self, target: PartitionId, attempt: usize) -> Result<NodeId, ErrorBody> {
-        under_way(self.node, self.plan.id)?;
+        under_way(self.placement, self.plan.id)?;
         let known = self.leaders.lock().unwrap_or_else(PoisonError::into_inner).get(&target).copied();
-        let here = self.node.hosted(target).map(|hosted| hosted.replica.heard_leader().unwrap_or(self.node.info.id));
-        let state = self.node.state();
+        let here = self
+            .placement
+            .table
+            .hosted(target)
+            .map(|hosted| hosted.replica.heard_leader().unwrap_or(self.placement.ctx.info.id));
+        let state = self.placement.ctx.state();
         let in_turn = || state.map.partition(target).map(|of| of.replicas[(attempt - 1) % of.replicas.len()].node);
         let to = here.filter(|_| !attempt.is_multiple_of(4)).or(known).or_else(in_turn);
         to.ok_or_else(|| ErrorBody::new(ErrorCode::NotFound, format!("there is no partition {target}")))
     }
 
     async fn call(&self, to: NodeId, request: &TransferRequest) -> Result<LogIndex, ErrorBody> {
-        if to == self.node.info.id {
-            return self.node.take_transfer(request.clone(), NODE_CALL_LIMIT).await;
+        if to == self.placement.ctx.info.id {
+            return self.placement.take_transfer(request.clone(), NODE_CALL_LIMIT).await;
         }
         let body = encode_request(&Caller::default(), request);
-        match self.node.env.peers.call(to, Channel::Snapshot, Kind::Transfer, &body, NODE_CALL_LIMIT).await {
+        match self.placement.ctx.env.peers.call(to, Channel::Snapshot, Kind::Transfer, &body, NODE_CALL_LIMIT).await {
             Ok(answer) => Ok(LogIndex::from_bytes(&answer)?),
             Err(CallError::Refused(error)) => Err(error),
             Err(error) => Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string())),

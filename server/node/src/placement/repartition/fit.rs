@@ -1,7 +1,7 @@
 //! Each node requests the splits and merges that [`Sizing`] finds due among the partitions it leads, one at a time.
 
 use std::collections::BTreeMap;
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_cluster::health::Survey;
@@ -14,7 +14,8 @@ use stoa_protocol::versions::REPARTITION_VERSION;
 use stoa_raft::root::RootState;
 use stoa_raft::root::repartitions::UNENDED_MAX;
 
-use crate::{Scaling, Services};
+use crate::placement::Placement;
+use crate::placement::scaling::Scaling;
 
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 
@@ -34,13 +35,11 @@ pub struct Fit {
 }
 
 /// Asks for what is due, second by second.
-pub(crate) async fn fit(node: Weak<Services>, fit: Fit) {
+pub(crate) async fn fit(placement: Arc<Placement>, fit: Fit) {
     let mut fitter = Fitter::default();
-    while let Some(node) = node.upgrade() {
-        Box::pin(fitter.step(&node, fit)).await;
-        let pause = node.lull_of_scan(LOOK_PAUSE);
-        drop(node);
-        pause.await;
+    loop {
+        Box::pin(fitter.step(&placement, fit)).await;
+        placement.ctx.lull_of_scan(LOOK_PAUSE).await;
     }
 }
 
@@ -53,25 +52,26 @@ struct Fitter {
 }
 
 impl Fitter {
-    async fn step(&mut self, node: &Services, fit: Fit) {
-        let (state, now, load) = (node.state(), node.now(), node.load());
+    async fn step(&mut self, placement: &Placement, fit: Fit) {
+        let (state, now, load) = (placement.ctx.state(), placement.ctx.now(), placement.health.load());
         self.paused.retain(|_, (since, pause)| now.since(*since) < *pause);
-        self.observe(node, &state, now);
-        let Scaling { default_split_size, default_minimum, .. } = node.scaling();
+        self.observe(placement, &state, now);
+        let Scaling { default_split_size, default_minimum, .. } = placement.scaling();
         let Fit { bytes_max: split_bytes, partitions_min } = fit;
         let settings = SizeSettings { split_bytes, default_split_size, partitions_min, default_minimum };
         let candidate = |partition| {
             Some(Candidate {
-                bytes: node.bytes_to_copy(partition).filter(|_| state.move_of(partition).is_none())?,
+                bytes: placement.bytes_to_copy(partition).filter(|_| state.move_of(partition).is_none())?,
                 apply_load: self.loads.get(&partition)?.average(),
-                may_request: node.hosted(partition)?.replica.leads() && !self.paused.contains_key(&partition),
+                may_request: placement.table.hosted(partition)?.replica.leads()
+                    && !self.paused.contains_key(&partition),
             })
         };
         let mut sets = state.map.sets.iter().filter(|set| takes_another(&state, set));
         let due = sets.find_map(|set| Sizing::new(&state, set, settings, &load).due(candidate));
         let Some((partition, asked, reason)) = due else { return };
         if state.has_large_partitions() && matches!(asked, RepartitionRequest::Split(_)) {
-            let Ok((state, reports)) = node.survey(None).await else { return };
+            let Ok((state, reports)) = placement.health.survey(None).await else { return };
             if let Some(full) = Survey::new(&state, &reports).split_blocker(partition) {
                 tracing::info!(
                     partition = partition.0,
@@ -82,7 +82,7 @@ impl Fitter {
                 return;
             }
         }
-        match node.ask_repartition(asked).await {
+        match placement.ask_repartition(asked).await {
             Ok(()) => {
                 tracing::info!(?asked, reason, "requested a split or merge");
                 self.paused.insert(partition, (now, AGAIN_AFTER));
@@ -92,10 +92,10 @@ impl Fitter {
     }
 
     /// Filling a new partition and catching up do not count as load.
-    fn observe(&mut self, node: &Services, state: &RootState, now: BootTime) {
+    fn observe(&mut self, placement: &Placement, state: &RootState, now: BootTime) {
         let elapsed = self.last_step.replace(now).map_or(Duration::ZERO, |last| now.since(last));
         let before = std::mem::take(&mut self.loads);
-        let hosted = state.map.partitions_in_use().filter_map(|of| node.hosted(of.id));
+        let hosted = state.map.partitions_in_use().filter_map(|of| placement.table.hosted(of.id));
         for hosted in hosted.filter(|of| of.replica.is_caught_up()) {
             let partition = hosted.replica.partition();
             let mut load = before.get(&partition).copied().unwrap_or_default();
@@ -111,11 +111,11 @@ fn takes_another(state: &RootState, set: &PartitionSet) -> bool {
     is_free && !set.is_aside() && state.cluster_version >= REPARTITION_VERSION
 }
 
-impl Services {
+impl Placement {
     /// The logical bytes of a partition, if a replica of it serves here and the node has room for it once more.
     fn bytes_to_copy(&self, partition: PartitionId) -> Option<u64> {
-        let hosted = self.hosted(partition).filter(|of| of.replica.is_caught_up() && !of.replica.is_out())?;
-        let (reader, room) = (hosted.view.reader(), self.room());
+        let hosted = self.table.hosted(partition).filter(|of| of.replica.is_caught_up() && !of.replica.is_out())?;
+        let (reader, room) = (hosted.view.reader(), self.memory.room());
         let memory = hosted.is_open(&reader).then(|| reader.memory())?;
         (room.max == 0 || room.used + memory.total < room.max).then_some(memory.logical_bytes)
     }

@@ -8,14 +8,15 @@ use stoa_protocol::repartition::TransferRequest;
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
 use stoa_store::{Command, Transfer};
 
-use crate::{HostedReplica, Services};
+use crate::placement::Placement;
+use crate::replicas::hosted::HostedReplica;
 
-impl Services {
+impl Placement {
     /// Answers what the log does.
     pub(crate) async fn take_transfer(&self, request: TransferRequest, limit: Duration) -> Result<LogIndex, ErrorBody> {
         let (partition, entry) = (request.partition, Bytes::from(request.command));
-        let hosted = self.hosted_leader(partition)?;
-        if !self.state().is_coming(partition) {
+        let hosted = self.table.hosted_leader(partition)?;
+        if !self.ctx.state().is_coming(partition) {
             return Err(ErrorBody::new(
                 ErrorCode::Conflict,
                 format!("partition {partition} is not accepting rows from other partitions"),
@@ -27,7 +28,7 @@ impl Services {
         }
         // A committed command that cannot be read halts every replica.
         match Command::decode(&entry)? {
-            Command::Transfer { transfer: Transfer::Rows(_), .. } => self.check_room_for_rows(&hosted)?,
+            Command::Transfer { transfer: Transfer::Rows(_), .. } => self.memory.check_room_for_rows(&hosted)?,
             Command::Define(_) | Command::Transfer { transfer: Transfer::Mark(_) | Transfer::Finish(_), .. } => {}
             _ => {
                 return Err(ErrorBody::new(
@@ -41,7 +42,7 @@ impl Services {
 }
 
 /// The answer to a command of a split or merge; the index of a definition, which has none.
-pub(super) async fn propose(hosted: &HostedReplica, entry: Bytes, limit: Duration) -> Result<LogIndex, ErrorBody> {
+pub(crate) async fn propose(hosted: &HostedReplica, entry: Bytes, limit: Duration) -> Result<LogIndex, ErrorBody> {
     let reply = hosted.replica.propose(entry, limit).await?;
     let answer =
         reply.outcome.ok_or_else(|| ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command"))??;

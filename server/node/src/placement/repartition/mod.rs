@@ -6,13 +6,13 @@
 //! - `fit.rs`: which partitions should split or merge.
 //! - `gone.rs`: replicas of partitions that have left the map are erased.
 
-mod copy;
-mod fit;
-mod gone;
-mod intake;
+pub(crate) mod copy;
+pub(crate) mod fit;
+pub(crate) mod gone;
+pub(crate) mod intake;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -29,12 +29,12 @@ use stoa_raft::root::repartitions::Repartitioning;
 use stoa_raft::root::{RootCommand, RootState};
 use stoa_store::{Command, Transfer};
 
-pub use fit::Fit;
-pub(crate) use fit::fit;
-pub(crate) use gone::Gone;
-
+use super::Placement;
+use crate::context::{LOOP_PAUSE, NODE_CALL_LIMIT};
 use crate::metadata::propose::Attempt;
-use crate::{HostedReplica, LOOP_PAUSE, NODE_CALL_LIMIT, Services};
+use crate::replicas::hosted::HostedReplica;
+
+pub use self::fit::Fit;
 
 /// How long a source may refuse writes before its repartition is given up: less than a write waits by default, and time for two elections.
 const SEALED_MAX: Duration = Duration::from_secs(4);
@@ -80,34 +80,33 @@ enum Duty {
 type Seen = BTreeMap<PartitionSetId, (Stage, BootTime)>;
 
 /// Does the duties of all sources that this node leads.
-pub(crate) async fn drive(node: Weak<Services>) {
-    let Some(mut states) = node.upgrade().map(|node| node.state.subscribe()) else { return };
+pub(crate) async fn drive(placement: Arc<Placement>) {
+    let mut states = placement.ctx.state.subscribe();
     let (mut tasks, mut busy, mut seen) = (JoinSet::new(), BTreeSet::new(), Seen::new());
     loop {
-        let Some(strong) = node.upgrade() else { return };
         while let Some(ended) = tasks.try_join_next() {
             busy.remove(
                 &ended.unwrap_or_else(|error: tokio::task::JoinError| std::panic::resume_unwind(error.into_panic())),
             );
         }
-        let (state, now) = (states.borrow_and_update().clone(), strong.now());
+        let (state, now) = (states.borrow_and_update().clone(), placement.ctx.now());
         let since = |of: &Repartition| seen.get(&of.id).copied().filter(|(stage, _)| *stage == of.stage());
         seen = state.unended().map(|of| (of.id, since(of).unwrap_or((of.stage(), now)))).collect();
-        for hosted in strong.all_leading() {
-            for (id, duty) in strong.duties(&state, &seen, &hosted) {
+        for hosted in placement.table.all_leading() {
+            for (id, duty) in placement.duties(&state, &seen, &hosted) {
                 let key = (hosted.replica.partition(), id, duty);
                 if busy.insert(key) {
-                    let (node, hosted) = (strong.clone(), hosted.clone());
+                    let (placement, hosted) = (placement.clone(), hosted.clone());
                     tasks.spawn(async move {
-                        node.carry_out(&hosted, id, duty).await;
+                        placement.carry_out(&hosted, id, duty).await;
                         key
                     });
                 }
             }
         }
-        let (is_idle, lull) = (seen.is_empty() && tasks.is_empty(), strong.lull_of_scan(IDLE_PAUSE));
-        let pause = strong.long_pause();
-        drop((strong, state));
+        let (is_idle, lull) = (seen.is_empty() && tasks.is_empty(), placement.ctx.lull_of_scan(IDLE_PAUSE));
+        let pause = placement.table.long_pause();
+        drop(state);
         tokio::select! {
             biased;
             _ = states.changed() => {}
@@ -117,28 +116,28 @@ pub(crate) async fn drive(node: Weak<Services>) {
     }
 }
 
-impl Services {
+impl Placement {
     /// Has the root group begin a split or merge, or give one up.
     pub(crate) async fn repartition(
         &self,
         (who, asked): (Who, RepartitionRequest),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let number = self.audit(&who, "placement", serde_json::json!({"asked": format!("{asked:?}")})).await?;
-        let done = self.change_catalog(self.repartition_command(asked).await, attempt).await;
-        self.audit_outcome(&who, number, &done).await;
+        let number = self.access.audit(&who, "placement", serde_json::json!({"asked": format!("{asked:?}")})).await?;
+        let done = self.metadata.change_catalog(self.repartition_command(asked).await, attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
         done
     }
 
     /// Those that are remembered.
     pub(crate) fn tell_repartitions(&self) -> Vec<u8> {
-        let state = self.state();
+        let state = self.ctx.state();
         RepartitionsAnswer { version: state.map.version, repartitions: state.repartitions.clone() }.to_bytes()
     }
 
     /// Takes a report, if this node leads the root group.
     pub(crate) async fn take_repartition_report(&self, report: RepartitionReport) -> Result<Vec<u8>, ErrorBody> {
-        self.propose_to_root(RootCommand::ReportRepartition(report), NODE_CALL_LIMIT).await.map(|_| Vec::new())
+        self.metadata.propose_to_root(RootCommand::ReportRepartition(report), NODE_CALL_LIMIT).await.map(|_| Vec::new())
     }
 
     fn duties(&self, state: &RootState, seen: &Seen, hosted: &HostedReplica) -> Vec<(PartitionSetId, Duty)> {
@@ -148,7 +147,7 @@ impl Services {
             return given_up.into_iter().map(|id| (id, Duty::Stay)).collect();
         };
         let (source, own) = repartition.source(partition).expect("it was found by this source");
-        let waited = self.now().since(seen[&repartition.id].1);
+        let waited = self.ctx.now().since(seen[&repartition.id].1);
         let duties = match repartition.stage() {
             Stage::Copying => vec![Duty::Copy],
             Stage::Sealing => {
@@ -159,10 +158,10 @@ impl Services {
                     .chain(is_late.then_some(Duty::GiveUp))
                     .collect()
             }
-            _ if *own == Stage::Ended || waited < self.options.repartition.keep => Vec::new(),
+            _ if *own == Stage::Ended || waited < self.ctx.options.repartition.keep => Vec::new(),
             _ if waited < FOLLOWED_MAX
-                && (!self.is_purge_urgent(state) || waited < self.purging.period() / 8)
-                && self.is_followed(state, hosted, source.index) =>
+                && (!self.erasure.is_purge_urgent(state) || waited < self.erasure.purging.period() / 8)
+                && self.streams.is_followed(state, hosted, source.index) =>
             {
                 Vec::new()
             }
@@ -189,11 +188,11 @@ impl Services {
         let mut first_failure = None;
         loop {
             let Err(error) = self.copy(hosted, id).await else { return Ok(()) };
-            if !hosted.replica.leads() || self.state().repartition(id).is_none_or(Repartition::has_switched) {
+            if !hosted.replica.leads() || self.ctx.state().repartition(id).is_none_or(Repartition::has_switched) {
                 return Err(error);
             }
             let is_hopeless = matches!(error.code, ErrorCode::MemoryFull | ErrorCode::TooLarge);
-            if is_hopeless || self.now().since(*first_failure.get_or_insert(self.now())) > FAILING_MAX {
+            if is_hopeless || self.ctx.now().since(*first_failure.get_or_insert(self.ctx.now())) > FAILING_MAX {
                 return self.give_up(id, &error.message).await;
             }
             tracing::debug!(partition = hosted.replica.partition().0, %error, "cannot copy rows");
@@ -213,19 +212,21 @@ impl Services {
         asked
     }
 
-    async fn ask_repartition(&self, asked: RepartitionRequest) -> Result<(), ErrorBody> {
+    pub(crate) async fn ask_repartition(&self, asked: RepartitionRequest) -> Result<(), ErrorBody> {
         let command = self.repartition_command(asked).await;
-        self.ask_root(Kind::Repartition, &encode_request(&Caller::default(), &asked), &command).await
+        self.metadata.ask_root(Kind::Repartition, &encode_request(&Caller::default(), &asked), &command).await
     }
 
     /// A split may place replicas on nodes that answer now: one that was shut down for good stays in the map, and has the fewest.
     async fn repartition_command(&self, asked: RepartitionRequest) -> RootCommand {
-        let state = self.state();
+        let state = self.ctx.state();
         let has_choice = matches!(asked, RepartitionRequest::Split(_)) && state.map.nodes.len() > state.zones().len();
         let ping = |node: &NodeInfo| {
             let (id, addr) = (node.id, node.addr);
-            async move { (id == self.info.id || self.env.peers.is_at(Some(id), addr, PING_LIMIT).await).then_some(id) }
-                .boxed()
+            async move {
+                (id == self.ctx.info.id || self.ctx.env.peers.is_at(Some(id), addr, PING_LIMIT).await).then_some(id)
+            }
+            .boxed()
         };
         let pings: Vec<_> = state.map.nodes.iter().filter(|_| has_choice).map(ping).collect();
         RootCommand::Repartition(Repartitioning {
@@ -234,7 +235,7 @@ impl Services {
         })
     }
 
-    async fn report_stage(
+    pub(crate) async fn report_stage(
         &self,
         id: PartitionSetId,
         source: PartitionId,
@@ -243,12 +244,16 @@ impl Services {
     ) -> Result<(), ErrorBody> {
         let report = RepartitionReport { id, source, stage, indices };
         let body = encode_request(&Caller::default(), &report);
-        self.ask_root(Kind::ReportRepartition, &body, &RootCommand::ReportRepartition(report)).await
+        self.metadata.ask_root(Kind::ReportRepartition, &body, &RootCommand::ReportRepartition(report)).await
     }
 
     /// A command for the log of a source that this node leads.
-    async fn propose_transfer(&self, hosted: &HostedReplica, transfer: Transfer) -> Result<LogIndex, ErrorBody> {
-        let command = Command::Transfer { stamp_us: self.stamp(hosted).us, transfer };
+    pub(crate) async fn propose_transfer(
+        &self,
+        hosted: &HostedReplica,
+        transfer: Transfer,
+    ) -> Result<LogIndex, ErrorBody> {
+        let command = Command::Transfer { stamp_us: self.clock.stamp(hosted).us, transfer };
         intake::propose(hosted, command.encode(), NODE_CALL_LIMIT).await
     }
 }

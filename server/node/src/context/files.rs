@@ -1,0 +1,34 @@
+//! Replaces small files in the data directory atomically.
+
+use std::path::{Path, PathBuf};
+
+use stoa_env::{Disk, DiskFile};
+
+/// Writes a small file durably, whole or not at all:
+/// 1. under another name, synced;
+/// 2. renamed;
+/// 3. the directory synced.
+pub(crate) async fn write_whole<D: Disk>(disk: &D, name: &str, bytes: Vec<u8>) -> std::io::Result<()> {
+    write_pieces(disk, name, std::iter::once(bytes)).await
+}
+
+/// The same of what is made bit by bit.
+pub(crate) async fn write_pieces<D: Disk>(
+    disk: &D,
+    name: &str,
+    pieces: impl Iterator<Item = Vec<u8>>,
+) -> std::io::Result<()> {
+    let new = PathBuf::from(format!("{name}.new"));
+    match disk.remove(&new).await {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut file = disk.create(&new).await?;
+    for bytes in pieces {
+        file.append(bytes.into()).await?;
+    }
+    file.sync().await?;
+    drop(file);
+    disk.rename(&new, Path::new(name)).await?;
+    disk.sync_dir(Path::new("")).await
+}

@@ -1,0 +1,68 @@
+//! Reading the local copy of the cluster metadata, and waiting for a newer one.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId};
+use stoa_raft::root::RootState;
+use tokio::sync::{Notify, watch};
+
+use super::tasks::lock;
+use crate::context::NodeContext;
+
+impl NodeContext {
+    /// The node's copy of the root group's state.
+    pub(crate) fn state(&self) -> Arc<RootState> {
+        self.state.borrow().clone()
+    }
+
+    /// Subscribes to changes of the cluster metadata.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<RootState>> {
+        self.state.subscribe()
+    }
+
+    /// The version of the map that this node has.
+    pub(crate) fn map_version(&self) -> MapVersion {
+        MapVersion(self.state_version.load(Ordering::Acquire))
+    }
+}
+
+/// A request to fetch the metadata even though this node has a metadata replica, which may be stuck.
+#[derive(Debug, Default)]
+pub(crate) struct Fetch {
+    pub wake: Arc<Notify>,
+    /// A node that is known to have a newer version.
+    pub from: Mutex<Option<NodeId>>,
+}
+
+impl NodeContext {
+    /// Asks the metadata nodes, and `from` if given, for a newer version.
+    pub(crate) fn fetch_metadata(&self, from: Option<NodeId>) {
+        if from.is_some() {
+            *lock(&self.fetch.from) = from;
+        }
+        self.fetch.wake.notify_one();
+    }
+
+    /// Waits until this node's copy of the catalog is as new as what the caller has heard of: what one node has accepted,
+    /// another must not deny.
+    pub(crate) async fn wait_version(&self, version: MapVersion, limit: Duration) -> Result<(), ErrorBody> {
+        if self.map_version() < version {
+            self.fetch_metadata(None);
+        }
+        let mut watch = self.state.subscribe();
+        let waited = stoa_env::timeout(limit, watch.wait_for(|state| state.map.version >= version)).await;
+        match waited {
+            Ok(Ok(_)) => Ok(()),
+            _ => {
+                let message = format!(
+                    "node {} has catalog version {}, but the client has already seen {version}",
+                    self.info.id,
+                    self.map_version()
+                );
+                Err(ErrorBody::new(ErrorCode::NotReady, message))
+            }
+        }
+    }
+}

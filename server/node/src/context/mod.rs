@@ -1,0 +1,192 @@
+//! What all services of a node share. It knows none of them. Start at [`NodeContext`].
+
+pub(crate) mod error;
+pub(crate) mod files;
+pub(crate) mod gauges;
+pub(crate) mod metadata_cache;
+pub(crate) mod options;
+pub(crate) mod peers;
+pub(crate) mod request_limits;
+pub(crate) mod tasks;
+
+use std::future::Future;
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use stoa_env::{BootTime, Channel, TaskGroup};
+use stoa_protocol::map::NodeInfo;
+use stoa_protocol::read::ConfirmBy;
+use stoa_protocol::versions::HEARTBEAT_VERSION;
+use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
+use stoa_raft::ReplicaEnvironment;
+use stoa_raft::root::RootState;
+use tokio::sync::watch;
+
+use self::gauges::NodeGauges;
+use self::metadata_cache::Fetch;
+use self::options::NodeOptions;
+use self::request_limits::ClientRequests;
+use crate::data_health::coverage::CoverageTable;
+use crate::replicas::lulls::Lulls;
+use crate::telemetry::metrics::Metrics;
+
+/// What all services share: this node's identity and options, its environment, and its copy of the cluster metadata.
+pub(crate) struct NodeContext {
+    pub options: NodeOptions,
+    /// Holds the address at startup. Send [`Self::current_info`] to others.
+    pub info: NodeInfo,
+    /// The latest address of the advertised host name; `None` if the node advertises an IP address.
+    resolved_addr: Mutex<Option<SocketAddr>>,
+    pub env: ReplicaEnvironment,
+    /// The local copy of the cluster metadata. Only the metadata service changes it.
+    pub state: watch::Sender<Arc<RootState>>,
+    /// The map version of `state`, which reads load without its lock.
+    pub state_version: AtomicU64,
+    pub fetch: Fetch,
+    pub lulls: Lulls,
+    pub requests: ClientRequests,
+    pub gauges: NodeGauges,
+    pub metrics: Metrics,
+    pub coverage: CoverageTable,
+    /// Why the node cannot continue, once that is so.
+    pub fatal: watch::Sender<Option<String>>,
+    pub tasks: TaskGroup,
+}
+
+impl NodeContext {
+    pub(crate) fn new(options: NodeOptions, incarnation: u64, env: ReplicaEnvironment, state: RootState) -> Arc<Self> {
+        let (metrics, bounds) = (Metrics::default(), &env.context.bounds);
+        let syncs = metrics.syncs.clone();
+        env.wal.on_sync(move |took| syncs.observe(took.as_secs_f64()));
+        Arc::new(Self {
+            info: NodeInfo { id: options.node, zone: options.zone.clone(), addr: options.advertise, incarnation },
+            options,
+            resolved_addr: Mutex::default(),
+            state_version: AtomicU64::new(state.map.version.0),
+            state: watch::Sender::new(Arc::new(state)),
+            fetch: Fetch::default(),
+            lulls: Lulls::default(),
+            requests: ClientRequests::new(bounds),
+            gauges: NodeGauges::new(bounds),
+            env,
+            metrics,
+            coverage: CoverageTable::default(),
+            fatal: watch::Sender::new(None),
+            tasks: TaskGroup::new(),
+        })
+    }
+
+    /// For how long a follower may be without a leader before that is worth a word: twice the time that an election takes.
+    pub(crate) fn alone_max(&self) -> Duration {
+        (self.options.timing.lease() + self.options.timing.election_max) * 2
+    }
+
+    /// The budget for background work.
+    pub(crate) fn background(&self) -> &stoa_env::Background {
+        &self.env.budget.background
+    }
+
+    /// Learns where a node is by what the configuration calls it.
+    pub(crate) fn learn_named(&self, node: NodeId, addr: SocketAddr) {
+        self.env.peers.learn_configured(node, addr);
+    }
+
+    /// Records what this node's advertised host name resolves to. The node registers again if the address has changed.
+    pub(crate) fn set_resolved_addr(&self, addr: SocketAddr) {
+        *self.resolved_addr.lock().unwrap_or_else(|e| e.into_inner()) = Some(addr);
+    }
+
+    pub(crate) fn resolved_addr(&self) -> Option<SocketAddr> {
+        *self.resolved_addr.lock().unwrap_or_else(|e| e.into_inner())
+    }
+
+    /// This node's identity, with the address that it advertises now.
+    pub(crate) fn current_info(&self) -> NodeInfo {
+        NodeInfo { addr: self.resolved_addr().unwrap_or(self.info.addr), ..self.info.clone() }
+    }
+
+    /// This node's identity, with the address that it had at startup.
+    pub(crate) fn info(&self) -> &NodeInfo {
+        &self.info
+    }
+
+    /// Waits until the node cannot go on, and says why.
+    pub(crate) async fn wait_fatal(&self) -> String {
+        let mut watch = self.fatal.subscribe();
+        loop {
+            if let Some(why) = watch.borrow_and_update().clone() {
+                return why;
+            }
+            if watch.changed().await.is_err() {
+                return "the node has stopped".into();
+            }
+        }
+    }
+
+    /// Spawns a task that the node cannot do without: if it panics, the node ends, and says so.
+    pub(crate) fn spawn_vital<F>(self: &Arc<Self>, name: &'static str, future: F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let ctx = self.clone();
+        self.tasks.spawn_vital(name, future, move |why| ctx.fail(why));
+    }
+
+    /// Ends the node; the first reason counts.
+    pub(crate) fn fail(&self, why: String) {
+        self.fatal.send_if_modified(|fatal| {
+            let first = fatal.is_none();
+            if first {
+                tracing::error!(why, "fatal error; the node cannot continue");
+                *fatal = Some(why);
+            }
+            first
+        });
+    }
+}
+
+/// How long anything between nodes may take unless a caller's deadline is shorter.
+pub(crate) const NODE_CALL_LIMIT: Duration = Duration::from_secs(2);
+
+/// What another node may hold before it answers (watches, barriers, joins) goes by a channel on which no vote waits.
+pub(crate) const HELD_CALLS: Channel = Channel::Client;
+
+/// How often loops look again when nothing told them to.
+pub(crate) const LOOP_PAUSE: Duration = Duration::from_millis(50);
+
+impl NodeContext {
+    /// Why this node can be no part of a cluster with that state, if so.
+    pub(crate) fn cannot_speak(&self, state: &RootState) -> Option<String> {
+        let (low, high) = self.options.versions;
+        let formed = !state.map.root.is_empty();
+        (formed && !(low..=high).contains(&state.cluster_version)).then(|| {
+            format!(
+                "the cluster is at version {}, but this node supports versions {low} to {high}: run a release that \
+                 supports the cluster version, or raise cluster.version_max if that is the limit",
+                state.cluster_version
+            )
+        })
+    }
+
+    /// Refuses a way to confirm that no program knows which speaks no later version than this node says it does. One that is
+    /// held back is so to others what it says it is.
+    pub(crate) fn check_known(&self, by: ConfirmBy) -> Result<(), ErrorBody> {
+        let speaks = self.options.versions.1;
+        if by != ConfirmBy::Heartbeat || speaks >= HEARTBEAT_VERSION {
+            return Ok(());
+        }
+        let message = format!(
+            "confirmation by heartbeat requires cluster version {HEARTBEAT_VERSION}, but node {} only supports up to \
+             {speaks}; use confirmation by read index",
+            self.info.id
+        );
+        Err(ErrorBody::new(ErrorCode::BadRequest, message))
+    }
+
+    /// The present moment, in boot time.
+    pub(crate) fn now(&self) -> BootTime {
+        self.env.context.clock.boot()
+    }
+}

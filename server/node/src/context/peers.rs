@@ -1,0 +1,40 @@
+//! Sends one request to several nodes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
+use stoa_protocol::NodeId;
+use stoa_protocol::added_operations::AnyKind;
+use stoa_protocol::codec::Wire;
+use stoa_protocol::message::{Caller, encode_request};
+use stoa_protocol::tagged::Tagged;
+use stoa_raft::CallError;
+
+use super::HELD_CALLS;
+use crate::context::NodeContext;
+
+impl NodeContext {
+    pub(crate) fn ask_others_within<A: Wire + Send + 'static>(
+        &self,
+        nodes: &[NodeId],
+        kind: impl Into<AnyKind>,
+        request: &impl Wire,
+        limit: Duration,
+    ) -> BoxFuture<'_, BTreeMap<NodeId, Result<A, CallError>>> {
+        let kind: AnyKind = kind.into();
+        let body = bytes::Bytes::from(encode_request(&Caller::default(), request));
+        let ask = |&node: &NodeId| {
+            let body = body.clone();
+            async move {
+                let answer = self.env.peers.call(node, HELD_CALLS, kind, &body, limit).await;
+                let decoded = answer.and_then(|bytes| {
+                    Tagged::from_bytes(&bytes).map_err(|error| CallError::BadAnswer { node, why: error.to_string() })
+                });
+                (node, decoded.map(|tagged| tagged.message))
+            }
+        };
+        join_all(nodes.iter().filter(|node| **node != self.info.id).map(ask)).map(BTreeMap::from_iter).boxed()
+    }
+}

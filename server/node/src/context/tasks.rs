@@ -1,0 +1,37 @@
+//! Helpers for locks and tasks.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use stoa_env::JoinSet;
+use stoa_protocol::{ErrorBody, ErrorCode};
+
+pub(crate) fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Works on a thread where nobody waits for reads: a large catalog takes its time.
+pub(crate) async fn apart<V: Send + 'static>(
+    work: impl FnOnce() -> Result<V, ErrorBody> + Send + 'static,
+) -> Result<V, ErrorBody> {
+    // Only a simulated node runs in a `Process`, and a second thread would make its run irreproducible.
+    if stoa_env::Process::current().is_some() {
+        return work();
+    }
+    #[expect(clippy::disallowed_methods, reason = "not simulated, and reads would wait for it")]
+    let done = tokio::task::spawn_blocking(work);
+    done.await.unwrap_or_else(|_| Err(ErrorBody::new(ErrorCode::NotReady, "the request handler panicked")))
+}
+
+/// Waits for all tasks of a set; a panic in one is one here.
+pub(crate) async fn each<V: Send + 'static>(mut tasks: JoinSet<V>, mut done: impl FnMut(V)) {
+    while let Some(ended) = tasks.join_next().await {
+        match ended {
+            Ok(value) => done(value),
+            Err(error) => {
+                if let Ok(panic) = error.try_into_panic() {
+                    std::panic::resume_unwind(panic);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Garbage collection: log compaction, removal of expired rows, and memory compaction.
+
+pub(crate) mod memory;
+
+use std::sync::Arc;
+
+use self::memory::tidy_up;
+use crate::changes::ChangeStreams;
+use crate::context::NodeContext;
+use crate::replicas::cuts::cut_logs;
+use crate::replicas::sweeps::sweep;
+use crate::replicas::table::ReplicaTable;
+use crate::time::ClusterTime;
+
+/// Reclaims space: compacts logs and memory, and removes expired rows.
+pub(crate) struct GarbageCollector {
+    pub(crate) ctx: Arc<NodeContext>,
+    pub(crate) table: Arc<ReplicaTable>,
+    pub(crate) clock: Arc<ClusterTime>,
+    pub(crate) streams: Arc<ChangeStreams>,
+}
+
+impl GarbageCollector {
+    pub(crate) fn new(clock: &Arc<ClusterTime>, streams: &Arc<ChangeStreams>) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            streams: streams.clone(),
+        })
+    }
+
+    /// Starts the background loops.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.ctx.spawn_vital("sweep", sweep(self.clone()));
+        self.ctx.spawn_vital("cut logs", cut_logs(self.clone()));
+        self.ctx.spawn_vital("tidy up", tidy_up(self.clone()));
+    }
+}

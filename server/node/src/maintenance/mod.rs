@@ -1,0 +1,64 @@
+//! Maintenance: health, garbage collection, erasure, backups, generations, federation and recovery.
+
+pub(crate) mod gc;
+
+use std::sync::Arc;
+
+use self::gc::GarbageCollector;
+use crate::auth::Access;
+use crate::backup::Backups;
+use crate::data_health::DataHealthMonitor;
+use crate::erasure::Eraser;
+use crate::federation::FederationEndpoint;
+use crate::generations::GenerationManager;
+use crate::health::Health;
+use crate::metadata::Metadata;
+use crate::metadata::catalog::CatalogRequests;
+use crate::read::Reads;
+use crate::recovery::Recovery;
+use crate::replicas::Replicas;
+use crate::telemetry::Telemetry;
+use crate::write::Writes;
+
+/// The services that keep the data and the cluster in order, apart from placement.
+pub(crate) struct Maintenance {
+    pub gc: Arc<GarbageCollector>,
+    pub backups: Arc<Backups>,
+    pub generations: Arc<GenerationManager>,
+    pub erasure: Arc<Eraser>,
+    pub federation: Arc<FederationEndpoint>,
+    pub recovery: Arc<Recovery>,
+    pub health: Arc<Health>,
+    pub data_health: Arc<DataHealthMonitor>,
+    pub telemetry: Arc<Telemetry>,
+}
+
+impl Maintenance {
+    pub(crate) fn new(
+        access: &Arc<Access>,
+        replicas: &Replicas,
+        metadata: &Arc<Metadata>,
+        catalog: &Arc<CatalogRequests>,
+        writes: &Arc<Writes>,
+        reads: &Arc<Reads>,
+    ) -> Self {
+        let gc = GarbageCollector::new(&replicas.clock, &reads.streams);
+        let backups = Backups::new(access, &replicas.clock, metadata);
+        let generations = GenerationManager::new(access, &replicas.clock, metadata, &writes.memory);
+        let erasure = Eraser::new(access, &replicas.clock, metadata, writes, &reads.streams);
+        let federation = FederationEndpoint::new(access, &replicas.clock, metadata, reads);
+        let recovery = Recovery::new(access, &replicas.clock, metadata);
+        let health = Health::new(&replicas.clock, metadata, &writes.memory, &federation, &recovery);
+        let data_health = DataHealthMonitor::new(&replicas.clock, metadata, &writes.memory, writes, &federation);
+        let telemetry = Telemetry::new(&replicas.clock, catalog, &writes.memory, &erasure, &federation, &health);
+        Self { gc, backups, generations, erasure, federation, recovery, health, data_health, telemetry }
+    }
+
+    /// Starts the background loops.
+    pub(crate) fn start(&self) {
+        self.health.start();
+        self.gc.start();
+        self.erasure.start();
+        self.generations.start();
+    }
+}

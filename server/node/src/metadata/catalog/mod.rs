@@ -1,0 +1,41 @@
+//! Requests about the catalog and the records beside it.
+
+pub(crate) mod defaults;
+
+use std::sync::Arc;
+
+use super::Metadata;
+use super::offline::run;
+use super::questions::Searched;
+use crate::auth::Access;
+use crate::context::NodeContext;
+use crate::replicas::table::ReplicaTable;
+use crate::time::ClusterTime;
+
+/// Serves requests about definitions, sources, loads, histories and training sets.
+pub(crate) struct CatalogRequests {
+    pub(crate) ctx: Arc<NodeContext>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) table: Arc<ReplicaTable>,
+    pub(crate) clock: Arc<ClusterTime>,
+    pub(crate) metadata: Arc<Metadata>,
+    pub(crate) searched: Searched,
+}
+
+impl CatalogRequests {
+    pub(crate) fn new(access: &Arc<Access>, clock: &Arc<ClusterTime>, metadata: &Arc<Metadata>) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            access: access.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            metadata: metadata.clone(),
+            searched: Searched::default(),
+        })
+    }
+
+    /// Starts the background loop.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.ctx.spawn_vital("empty offline groups", run(self.clone()));
+    }
+}

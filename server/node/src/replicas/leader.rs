@@ -1,0 +1,110 @@
+//! Steps that other services take on a replica that leads its partition.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use stoa_env::BootTime;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, PartitionId};
+use stoa_raft::Replica;
+use stoa_raft::root::RootState;
+use stoa_store::Command;
+
+use super::hosted::HostedReplica;
+use super::upkeep::teach;
+use crate::replicas::table::ReplicaTable;
+
+impl ReplicaTable {
+    /// An index that covers every acknowledged write to the partition's keys.
+    pub(crate) async fn commit_index(&self, partition: PartitionId, limit: Duration) -> Result<LogIndex, ErrorBody> {
+        let hosted = self.hosted_leader(partition)?;
+        let index = hosted.replica.barrier(limit).await?;
+        hosted.replica.wait_applied(index, limit).await?;
+        hosted.check_whole().map(|()| index)
+    }
+
+    pub(crate) async fn commit(
+        &self,
+        hosted: &HostedReplica,
+        command: Command,
+        end: BootTime,
+    ) -> Result<(), ErrorBody> {
+        let outcome = hosted.replica.propose(command.encode(), end.since(self.ctx.now())).await?.outcome;
+        outcome.transpose().map(drop)
+    }
+
+    /// This node's metadata, once its schema of a feature group is as new as the partition's.
+    pub(crate) async fn catalog_for(
+        &self,
+        hosted: &HostedReplica,
+        id: FeatureGroupId,
+        end: BootTime,
+    ) -> Result<Arc<RootState>, ErrorBody> {
+        let logged = logged_schema(hosted, id);
+        let is_current =
+            |state: &Arc<RootState>| state.catalog.stored_group(id).is_none_or(|of| of.group.schema_version >= logged);
+        if !is_current(&self.ctx.state()) {
+            self.ctx.fetch_metadata(None);
+            let mut states = self.ctx.subscribe();
+            _ = stoa_env::timeout(end.since(self.ctx.now()) / 2, states.wait_for(is_current)).await;
+        }
+        let behind = || ErrorBody::new(ErrorCode::SchemaNotReady, "this node's catalog is behind");
+        Some(self.ctx.state()).filter(is_current).ok_or_else(behind)
+    }
+
+    /// Returns once the partition has this schema or a newer one.
+    pub(crate) async fn log_schema(
+        &self,
+        hosted: &HostedReplica,
+        group: &FeatureGroup,
+        end: BootTime,
+    ) -> Result<(), ErrorBody> {
+        let is_logged = || logged_schema(hosted, group.id) >= group.schema_version;
+        if is_logged() {
+            return Ok(());
+        }
+        let taught = teach(hosted, group, self.ctx.state().cluster_version, end.since(self.ctx.now())).await;
+        let why = taught.map_or_else(|error| error.message, |()| "the partition has not logged the schema".to_owned());
+        if is_logged() { Ok(()) } else { Err(ErrorBody::new(ErrorCode::SchemaNotReady, why)) }
+    }
+}
+
+/// The schema version of a generation in a partition, or 0.
+pub(crate) fn logged_schema(hosted: &HostedReplica, id: FeatureGroupId) -> u32 {
+    let known = hosted.view.definitions();
+    known.binary_search_by_key(&id, |group| group.id).map_or(0, |at| known[at].schema_version)
+}
+
+impl ReplicaTable {
+    /// Returns whether a transfer to another voter has started.
+    pub(crate) async fn hand_over_one(&self, replica: &Replica, attempt: usize) -> bool {
+        let others = replica.successors(self.ctx.info.id);
+        for turn in attempt..attempt + others.len() {
+            let to = others[turn % others.len()];
+            if replica.hand_over(to).await {
+                tracing::info!(partition = replica.partition().0, to = to.0, "leadership transfer started");
+                return true;
+            }
+        }
+        false
+    }
+
+    pub(crate) fn hosted_leader(&self, partition: PartitionId) -> Result<Arc<HostedReplica>, ErrorBody> {
+        let Some(hosted) = self.hosted(partition) else {
+            let (code, message) = match self.failure(partition) {
+                Some(failure) => (ErrorCode::ReplicaOut, format!("partition {partition}: {}", failure.why)),
+                None => {
+                    (ErrorCode::NotHere, format!("node {} has no replica of partition {partition}", self.ctx.info.id))
+                }
+            };
+            return Err(ErrorBody::new(code, message));
+        };
+        if !hosted.replica.leads() {
+            let message = format!("node {} is not the leader of partition {partition}", self.ctx.info.id);
+            return Err(ErrorBody {
+                leader: hosted.replica.heard_leader(),
+                ..ErrorBody::new(ErrorCode::NotLeader, message)
+            });
+        }
+        Ok(hosted)
+    }
+}

@@ -1,0 +1,51 @@
+//! Delivers Raft messages from peers to the local replicas.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use stoa_protocol::{ErrorBody, NodeId, ROOT_PARTITION};
+use stoa_raft::{RaftAnswer, RaftCall, open_envelope, open_message, seal};
+
+use crate::replicas::Replicas;
+
+impl Replicas {
+    pub(crate) async fn answer_raft(&self, from: u64, body: Bytes) -> Result<Vec<u8>, ErrorBody> {
+        let (envelope, message) = open_envelope(&body)?;
+        let call: RaftCall = open_message(&message)?;
+        let back = stoa_raft::Envelope { to: envelope.from, from: envelope.to, partition: envelope.partition };
+        let refused = |why: String| {
+            tracing::debug!(from, partition = envelope.partition.0, why, "a Raft message was rejected");
+            Ok(seal(&back, &RaftAnswer::Refused(why)))
+        };
+        if !self.is_vouched_by(NodeId(from)) {
+            return refused(format!(
+                "node {from} has not verified the data directory of node {} yet",
+                self.ctx.info.id
+            ));
+        }
+        // A message for another life of this replica must change nothing here.
+        let answer = if envelope.partition == ROOT_PARTITION {
+            match self.table.root_replica() {
+                Some(root) if root.id() == envelope.to => root.handle(call).await,
+                _ => return refused(format!("node {} has no metadata replica {}", self.ctx.info.id, envelope.to)),
+            }
+        } else {
+            match self.table.hosted(envelope.partition) {
+                Some(hosted) if hosted.replica.id() == envelope.to => {
+                    let answer = hosted.replica.handle(call).await;
+                    if answer.is_followed() {
+                        hosted.followed.store(self.ctx.env.context.clock.boot().0, Ordering::Relaxed);
+                    }
+                    answer
+                }
+                _ => {
+                    return refused(format!(
+                        "node {} has no replica {} of this partition",
+                        self.ctx.info.id, envelope.to
+                    ));
+                }
+            }
+        };
+        Ok(seal(&back, &answer))
+    }
+}

@@ -1,0 +1,168 @@
+//! The table of this node's replicas, and what other services look up in it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, RwLock};
+use std::time::Duration;
+
+use stoa_env::{BootTime, Bounded};
+use stoa_protocol::health::{Cause, Fault};
+use stoa_protocol::{NodeId, PartitionId, ROOT_PARTITION};
+use stoa_raft::Replica;
+use stoa_raft::wal::RecoveredGroup;
+
+use super::failures::Failure;
+use super::hosted::HostedReplica;
+use super::lulls::PAUSE_EACH;
+use crate::context::tasks::lock;
+use crate::context::{LOOP_PAUSE, NodeContext};
+use crate::read::serving::Serving;
+use crate::startup::damage::Damage;
+
+/// The replicas that run on this node, and the reasons why others do not.
+pub(crate) struct ReplicaTable {
+    pub(crate) ctx: Arc<NodeContext>,
+    /// The replica of the metadata group.
+    pub(crate) root: RwLock<Option<Arc<Replica>>>,
+    pub(crate) partitions: RwLock<BTreeMap<PartitionId, Arc<HostedReplica>>>,
+    pub(crate) serving: Serving,
+    /// The logs that were found at startup, until their replicas start.
+    pub(crate) recovered: Mutex<BTreeMap<u64, RecoveredGroup>>,
+    pub(crate) failures: Mutex<BTreeMap<PartitionId, Failure>>,
+    /// Why the cluster rejects this node's data directory, if it does.
+    pub(crate) refused: Mutex<Option<String>>,
+    /// Why replicas that are missing from the write-ahead log must not start, if it is damaged.
+    pub(super) lost: Option<String>,
+    /// The log's syncs and size when a write began to wait for it, and when that was.
+    log_wait: Mutex<Option<([u64; 2], BootTime)>>,
+}
+
+impl ReplicaTable {
+    pub(crate) fn new(ctx: &Arc<NodeContext>, recovered: BTreeMap<u64, RecoveredGroup>, damage: Damage) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: ctx.clone(),
+            root: RwLock::default(),
+            partitions: RwLock::default(),
+            serving: Serving::new(),
+            recovered: Mutex::new(recovered),
+            failures: Mutex::new(damage.groups.into_iter().map(|(id, why)| (id, Failure::of_log(why))).collect()),
+            refused: Mutex::default(),
+            lost: damage.unknown,
+            log_wait: Mutex::default(),
+        })
+    }
+}
+
+/// How long entries may wait for a sync before the disk counts as stalled.
+const SYNC_WAIT_MAX: Duration = Duration::from_secs(2);
+
+impl ReplicaTable {
+    /// Detecting a stall takes two calls, [`SYNC_WAIT_MAX`] apart.
+    pub(crate) fn disk_fault(&self) -> Option<Fault> {
+        let mut waiting = lock(&self.log_wait);
+        let (log, now) = (self.ctx.env.wal.stats(), self.ctx.now());
+        let done = [log.syncs, log.live_bytes];
+        let since = waiting.filter(|(then, _)| *then == done).map_or(now, |(_, since)| since);
+        *waiting = (log.queue_bytes > 0).then_some((done, since));
+        let stalled = waiting.is_some() && now.since(since) >= SYNC_WAIT_MAX;
+        match log.full {
+            true => Some(Fault::new(Cause::DiskFull, "the disk is full")),
+            false => stalled.then(|| Fault::new(Cause::DiskStalled, "the disk is unresponsive")),
+        }
+    }
+
+    /// What this node bounds, and the most of each that it has held since it started; of replicas, of what they remember, and
+    /// of nodes that it knows, the most that was there when this was asked.
+    pub(crate) fn bounds(&self) -> Vec<Bounded> {
+        let all_hosted = self.all_hosted();
+        self.ctx.gauges.replicas.note_len(all_hosted.len());
+        for hosted in all_hosted {
+            self.ctx.gauges.sessions.note_len(hosted.view.reader().sessions());
+        }
+        self.ctx.gauges.addresses.note_len(self.ctx.env.peers.known());
+        self.ctx.gauges.vouched.note_len(self.ctx.env.vouched.count());
+        let mut table = self.ctx.env.context.bounds.table();
+        table.extend(self.ctx.env.wal.bounded());
+        table
+    }
+
+    /// The root group's replica on this node, if it hosts one.
+    pub(crate) fn root_replica(&self) -> Option<Arc<Replica>> {
+        self.root.read().unwrap_or_else(|e| e.into_inner()).clone()
+    }
+
+    /// Whether this node gets the root state by its own replica of the root group: one that works, is a member, and knows a
+    /// leader. One that was replaced while it was down has none.
+    pub(crate) fn has_root(&self) -> bool {
+        let works = |root: &Replica| root.trouble().is_none() && root.is_member();
+        self.root_replica().is_some_and(|root| works(&root) && root.heard_leader().is_some())
+    }
+
+    /// This node's replica of a partition.
+    pub(crate) fn hosted(&self, partition: PartitionId) -> Option<Arc<HostedReplica>> {
+        self.partitions.read().unwrap_or_else(|e| e.into_inner()).get(&partition).cloned()
+    }
+
+    /// All replicas of partitions on this node.
+    pub(crate) fn all_hosted(&self) -> Vec<Arc<HostedReplica>> {
+        self.partitions.read().unwrap_or_else(|e| e.into_inner()).values().cloned().collect()
+    }
+
+    /// Those of them of which something holds, which must not ask the node for replicas.
+    pub(crate) fn hosted_where(&self, holds: impl Fn(&HostedReplica) -> bool) -> Vec<Arc<HostedReplica>> {
+        let all = self.partitions.read().unwrap_or_else(|e| e.into_inner());
+        all.values().filter(|hosted| holds(hosted)).cloned().collect()
+    }
+
+    /// Those that lead, as far as they know.
+    pub(crate) fn all_leading(&self) -> Vec<Arc<HostedReplica>> {
+        self.hosted_where(|hosted| hosted.replica.leads())
+    }
+
+    /// Whether this node leads the metadata group and has recently heard from a quorum.
+    pub(crate) fn leads_metadata(&self) -> bool {
+        let acked = self.root_replica().filter(|root| root.leads()).and_then(|root| root.quorum_acked());
+        acked.is_some_and(|acked| self.ctx.now().since(acked) < self.ctx.alone_max())
+    }
+
+    /// A directory that holds replicas may be a volume mounted by mistake, and is left to the operator.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all_hosted().is_empty() && lock(&self.recovered).keys().all(|group| *group == ROOT_PARTITION.0)
+    }
+
+    /// The usual pause of a loop that looks at every replica.
+    pub(crate) fn long_pause(&self) -> Duration {
+        let replicas = self.partitions.read().unwrap_or_else(|e| e.into_inner()).len();
+        LOOP_PAUSE.max(PAUSE_EACH * replicas as u32)
+    }
+
+    /// Whether a replica that the map gives to this node does not serve yet, and may come to.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        let state = self.ctx.state();
+        let partitions = state.map.sets.iter().flat_map(|set| &set.partitions);
+        let mut ours = partitions.filter(|partition| partition.replicas.iter().any(|r| r.node == self.ctx.info.id));
+        ours.any(|partition| {
+            let hosted = self.hosted(partition.id);
+            // One that could not be started is nobody's reason to wait.
+            let may_come = self.failure(partition.id).is_none();
+            may_come && hosted.is_none_or(|hosted| !hosted.replica.is_caught_up() && hosted.replica.trouble().is_none())
+        })
+    }
+
+    /// The nodes to ask about the root group: the known leader first, then this zone's, then the others.
+    pub(crate) fn root_nodes(&self) -> Vec<NodeId> {
+        let state = self.ctx.state();
+        let mut nodes: Vec<NodeId> = match state.map.root.is_empty() {
+            true => self.ctx.options.root.iter().map(|member| member.node).collect(),
+            false => state.map.root.iter().map(|replica| replica.node).collect(),
+        };
+        let zone_of = |id: &NodeId| {
+            let known = state.map.node(*id).map(|n| n.zone.clone());
+            known.or_else(|| self.ctx.options.root.iter().find(|m| m.node == *id).map(|m| m.zone.clone()))
+        };
+        nodes.sort_by_key(|id| zone_of(id).as_deref() != Some(self.ctx.info.zone.as_str()));
+        if let Some(leader) = self.root_replica().and_then(|root| root.leader()) {
+            nodes.sort_by_key(|id| *id != leader);
+        }
+        nodes
+    }
+}

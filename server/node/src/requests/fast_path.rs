@@ -1,0 +1,97 @@
+//! The read fast path. Nearly all reads need no waiting, and are served on the thread that received them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use stoa_env::{AnswerNow, Haste, PeerIdentity};
+use stoa_protocol::frame::{decode_frame, glance, readdress};
+use stoa_protocol::limits::READ_DEADLINE_US_DEFAULT;
+use stoa_protocol::message::Kind;
+use stoa_protocol::read::{DEADLINE_URGENT_MAX, ReadBody};
+use stoa_protocol::row_block::Form;
+use stoa_protocol::{ErrorBody, ErrorCode};
+
+use crate::read::mixed::Shelves;
+use crate::services::Services;
+
+/// When a read that was turned away may come again: one with the usual deadline does not, so overload does not feed itself.
+const RETRY_AFTER_MS: u32 = (READ_DEADLINE_US_DEFAULT / 1_000) as u32;
+
+/// Values of a read behind which others may wait: half a millisecond of work.
+const VALUES_MAX: usize = 128 << 10;
+
+pub(crate) fn haste(request: &[u8]) -> Option<Haste> {
+    let header = glance(request).filter(|header| header.kind == Kind::Read as u16)?;
+    let patience = Duration::from_micros(header.remaining_us);
+    Some(if patience <= DEADLINE_URGENT_MAX { Haste::Urgent(patience) } else { Haste::Patient })
+}
+
+pub(crate) fn shares_task(request: &[u8]) -> bool {
+    glance(request).is_some_and(|header| header.kind == Kind::Write as u16)
+}
+
+pub(crate) fn is_bulk(request: &[u8]) -> bool {
+    let kinds = [Kind::Scan, Kind::Changes, Kind::Restore, Kind::Replace].map(|kind| kind as u16);
+    glance(request).is_some_and(|header| kinds.contains(&header.kind))
+}
+
+impl Services {
+    pub(crate) fn answer_now(&self, from: &PeerIdentity, request: &Bytes, waited: Duration) -> Option<Bytes> {
+        self.reads.with_shelves(|shelves| self.answer_with(shelves, from, request, waited))
+    }
+
+    pub(crate) fn during_stay(&self, stay: impl FnOnce(&mut AnswerNow<'_>)) {
+        self.reads.with_shelves(|shelves| {
+            stay(&mut |from, request, waited| self.answer_with(shelves, from, request, waited))
+        });
+    }
+
+    pub(crate) fn refuse(&self, request: &[u8], refusal: &mut Vec<u8>) {
+        self.ctx.metrics.refused(ErrorCode::Overloaded);
+        let request_id = glance(request).map_or(0, |header| header.request_id);
+        if !refusal.is_empty() {
+            return readdress(refusal, request_id);
+        }
+        *refusal = self.error_frame(request_id, too_many_reads()).into();
+    }
+}
+
+/// The error for a read that is shed.
+pub fn too_many_reads() -> ErrorBody {
+    let error = ErrorBody::new(ErrorCode::Overloaded, "this node is receiving more reads than it can serve");
+    ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..error }
+}
+
+impl Services {
+    fn answer_with(
+        &self,
+        shelves: &mut Shelves<'_, '_>,
+        from: &PeerIdentity,
+        request: &Bytes,
+        waited: Duration,
+    ) -> Option<Bytes> {
+        haste(request)?;
+        // What is wrong with a request is told on the long way.
+        let (header, body) =
+            decode_frame(request).ok().filter(|(header, _)| header.cluster == self.ctx.options.cluster)?;
+        let answer = match waited > Duration::from_micros(header.remaining_us) {
+            true => Err(ErrorBody::new(ErrorCode::DeadlineExceeded, "the deadline expired while the read was queued")),
+            false => self.reads.read_at_once(
+                shelves,
+                from,
+                &ReadBody::decode(&body).ok().filter(is_small)?,
+                Form::Short,
+                waited,
+            )?,
+        };
+        Some(self.answer_frame(from, &header, &body, answer))
+    }
+}
+
+fn is_small(ReadBody { request, .. }: &ReadBody<'_>) -> bool {
+    let values = request
+        .sections
+        .iter()
+        .map(|of| of.keys as usize * request.projections[usize::from(of.projection)].features.len().max(1));
+    values.sum::<usize>() <= VALUES_MAX
+}
