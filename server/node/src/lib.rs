@@ -3,54 +3,40 @@
 //!
 //! It has no sockets, files or configuration of its own. Start at [`Node::start`] and [`requests`].
 
-mod added_requests;
-mod auth;
-mod backup;
-mod changes;
+mod access;
 mod context;
-mod data_health;
-mod erasure;
-mod federation;
-mod generations;
-mod health;
+mod data_directory;
 mod maintenance;
 mod metadata;
 mod node;
 mod placement;
-mod purge;
-mod read;
-mod recovery;
+pub mod reads;
 mod replicas;
 pub mod requests;
 mod services;
-mod startup;
-mod telemetry;
 #[cfg(test)]
 mod tests;
-mod time;
-mod write;
+pub mod writes;
 
-pub use auth::{audit, gate};
+pub use access::{audit, gate};
 pub use context::error::NodeError;
 pub use context::options::{NodeOptions, RootMember, World};
-pub use metadata::listing;
+pub use context::{identity, metrics};
+pub use maintenance::erasure::purge::PURGE_PERIOD;
+pub use metadata::bootstrap;
+pub use metadata::catalog::listing;
 pub use node::{Hosted, Node};
 pub use placement::controller::PlacementOptions;
 pub use placement::repartition::RepartitionOptions;
 pub use placement::repartition::fit::Fit;
 pub use placement::scaling::Scaling;
-pub use purge::PURGE_PERIOD;
-pub use read::reads;
 pub use replicas::hosting;
 pub use requests::fast_path::too_many_reads;
-pub use startup::{bootstrap, identity};
 pub use stoa_cluster::capacity::{CapacityPolicy, KEYS_PER_CORE_PER_S, ScheduledMinimum};
 pub use stoa_cluster::planner::Policy as PlannerPolicy;
 pub use stoa_cluster::sizing::default_partitions;
 pub use stoa_store::reserve_readers;
-pub use telemetry::metrics;
-pub use write::room::ProcessMemory;
-pub use write::writes;
+pub use writes::memory::node_limit::ProcessMemory;
 
 /// The highest cluster version that this program speaks.
 pub const CLUSTER_VERSION: u32 = stoa_protocol::versions::SPOKEN_VERSIONS.1;

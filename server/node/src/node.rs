@@ -28,16 +28,16 @@ use stoa_raft::root::RootState;
 use stoa_raft::{PartitionView, Replica};
 use tokio::sync::watch;
 
-use crate::auth::gate::Gate;
+use crate::access::gate::Gate;
 use crate::context::error::NodeError;
+use crate::context::metrics::Metrics;
 use crate::context::options::{NodeOptions, World};
 use crate::placement::controller::PlacementOptions;
 use crate::placement::scaling::Scaling;
 use crate::replicas::hosted::HostedReplica;
 use crate::requests::{LateOptions, fast_path};
 use crate::services::Services;
-use crate::telemetry::metrics::Metrics;
-use crate::write::room::ProcessMemory;
+use crate::writes::memory::node_limit::ProcessMemory;
 
 /// A running node. The type parameters only record the [`World`] that it was started in: the node boxes its disk and
 /// transport, so that it compiles once.

@@ -5,22 +5,22 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use stoa_env::{BoxedDisk, BoxedTransport};
 
-use crate::auth::Access;
-use crate::changes::ChangeStreams;
+use crate::access::Access;
 use crate::context::NodeContext;
 use crate::context::error::NodeError;
 use crate::context::options::{NodeOptions, World};
+use crate::data_directory::DataDirectory;
 use crate::maintenance::Maintenance;
 use crate::metadata::Metadata;
 use crate::metadata::catalog::CatalogRequests;
 use crate::placement::Placement;
-use crate::read::Reads;
+use crate::reads::Reads;
+use crate::reads::streams::ChangeStreams;
 use crate::replicas::Replicas;
 use crate::replicas::table::ReplicaTable;
-use crate::startup::data_directory::DataDirectory;
-use crate::time::ClusterTime;
-use crate::write::Writes;
-use crate::write::memory::MemoryAdmission;
+use crate::replicas::time::ClusterTime;
+use crate::writes::Writes;
+use crate::writes::memory::MemoryAdmission;
 
 /// The services of a node. Each holds handles only to those listed before it.
 pub(crate) struct Services {

@@ -3,7 +3,7 @@
 use stoa_protocol::NodeId;
 use stoa_protocol::message::LogHeight;
 
-use crate::startup::identity::IdentityError;
+use super::identity::IdentityError;
 
 /// Why a node does not start, or stopped.
 #[derive(Debug, thiserror::Error)]

@@ -3,7 +3,7 @@
 use stoa_env::{Bounds, Gauge};
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX, WRITER_SESSIONS_MAX};
 
-use crate::read::freshness::AWAITED_MAX;
+use crate::replicas::freshness::AWAITED_MAX;
 
 /// Counts what a node bounds in many places.
 #[derive(Debug)]

@@ -8,8 +8,8 @@ use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId};
 use stoa_raft::root::RootState;
 use tokio::sync::{Notify, watch};
 
+use super::NodeContext;
 use super::tasks::lock;
-use crate::context::NodeContext;
 
 impl NodeContext {
     /// The node's copy of the root group's state.

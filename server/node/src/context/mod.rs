@@ -1,9 +1,14 @@
 //! What all services of a node share. It knows none of them. Start at [`NodeContext`].
 
+pub(crate) mod baseline;
+pub(crate) mod coverage;
 pub(crate) mod error;
 pub(crate) mod files;
 pub(crate) mod gauges;
+pub mod identity;
+pub(crate) mod idle_backoff;
 pub(crate) mod metadata_cache;
+pub mod metrics;
 pub(crate) mod options;
 pub(crate) mod peers;
 pub(crate) mod request_limits;
@@ -24,13 +29,13 @@ use stoa_raft::ReplicaEnvironment;
 use stoa_raft::root::RootState;
 use tokio::sync::watch;
 
+use self::coverage::CoverageTable;
 use self::gauges::NodeGauges;
+use self::idle_backoff::Lulls;
 use self::metadata_cache::Fetch;
+use self::metrics::Metrics;
 use self::options::NodeOptions;
 use self::request_limits::ClientRequests;
-use crate::data_health::coverage::CoverageTable;
-use crate::replicas::lulls::Lulls;
-use crate::telemetry::metrics::Metrics;
 
 /// What all services share: this node's identity and options, its environment, and its copy of the cluster metadata.
 pub(crate) struct NodeContext {

@@ -9,7 +9,7 @@ use stoa_protocol::{ClusterId, NodeId};
 use stoa_raft::RaftTiming;
 use stoa_raft::wal::WalOptions;
 
-use crate::auth::audit::AuditOptions;
+use crate::access::audit::AuditOptions;
 use crate::placement::repartition::RepartitionOptions;
 
 /// What a node is told at its start.

@@ -12,8 +12,7 @@ use stoa_protocol::message::{Caller, encode_request};
 use stoa_protocol::tagged::Tagged;
 use stoa_raft::CallError;
 
-use super::HELD_CALLS;
-use crate::context::NodeContext;
+use super::{HELD_CALLS, NodeContext};
 
 impl NodeContext {
     pub(crate) fn ask_others_within<A: Wire + Send + 'static>(

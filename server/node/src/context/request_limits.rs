@@ -7,7 +7,7 @@ use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_raft::NODE_BYTES_MAX;
 
-use crate::context::NodeContext;
+use super::NodeContext;
 
 /// Requests of clients that this node answers at once, over all connections. A read that waits for nothing takes some
 /// hundred microseconds, so that so many are there only if they wait: for other nodes, for a commit, for a device. Each

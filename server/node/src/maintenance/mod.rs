@@ -1,24 +1,32 @@
 //! Maintenance: health, garbage collection, erasure, backups, generations, federation and recovery.
 
+pub(crate) mod backup;
+pub(crate) mod data_health;
+pub(crate) mod erasure;
+pub(crate) mod federation;
 pub(crate) mod gc;
+pub(crate) mod generations;
+pub(crate) mod health;
+pub(crate) mod recovery;
+pub(crate) mod telemetry;
 
 use std::sync::Arc;
 
+use self::backup::Backups;
+use self::data_health::DataHealthMonitor;
+use self::erasure::Eraser;
+use self::federation::FederationEndpoint;
 use self::gc::GarbageCollector;
-use crate::auth::Access;
-use crate::backup::Backups;
-use crate::data_health::DataHealthMonitor;
-use crate::erasure::Eraser;
-use crate::federation::FederationEndpoint;
-use crate::generations::GenerationManager;
-use crate::health::Health;
+use self::generations::GenerationManager;
+use self::health::Health;
+use self::recovery::Recovery;
+use self::telemetry::Telemetry;
+use crate::access::Access;
 use crate::metadata::Metadata;
 use crate::metadata::catalog::CatalogRequests;
-use crate::read::Reads;
-use crate::recovery::Recovery;
+use crate::reads::Reads;
 use crate::replicas::Replicas;
-use crate::telemetry::Telemetry;
-use crate::write::Writes;
+use crate::writes::Writes;
 
 /// The services that keep the data and the cluster in order, apart from placement.
 pub(crate) struct Maintenance {

@@ -12,8 +12,8 @@ use stoa_protocol::message::Kind;
 use stoa_protocol::{ErrorBody, LogIndex};
 use stoa_raft::root::{RootCommand, RootState};
 
+use super::Metadata;
 use super::propose::Attempt;
-use crate::metadata::Metadata;
 
 /// How long a definition waits for a node to report its indexes. One replica of each partition is enough.
 const PROBE_LIMIT: Duration = Duration::from_millis(500);

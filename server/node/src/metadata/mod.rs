@@ -1,21 +1,18 @@
 //! The node's copy of the cluster metadata, and catalog queries.
 
+pub mod bootstrap;
 pub(crate) mod catalog;
-pub(crate) mod dropped;
-pub(crate) mod follow;
-pub(crate) mod histories;
-pub mod listing;
-pub(crate) mod loads;
+pub(crate) mod cluster_identity;
+pub(crate) mod holds;
 pub(crate) mod log_marks;
-pub(crate) mod offline;
-pub(crate) mod older_clients;
+pub(crate) mod open_projects;
+pub(crate) mod preflight;
 pub(crate) mod propose;
-pub(crate) mod questions;
 pub(crate) mod replica;
-pub(crate) mod sources;
 pub(crate) mod state_file;
-pub(crate) mod tell;
-pub(crate) mod training;
+pub(crate) mod sync_client;
+pub(crate) mod sync_server;
+pub(crate) mod timeline;
 pub(crate) mod ttl_grace;
 pub(crate) mod versions;
 
@@ -26,22 +23,22 @@ use std::sync::{Arc, Mutex};
 use stoa_env::BootTime;
 use stoa_protocol::federation::MemberReport;
 
-use self::follow::follow;
+use self::bootstrap::join;
+use self::cluster_identity::{Neighbours, look_around};
+use self::holds::Holds;
 use self::replica::host;
 use self::state_file::{Written, keep};
-use self::tell::Told;
+use self::sync_client::follow;
+use self::sync_server::Told;
+use self::timeline::{NodeTimeline, run};
 use self::ttl_grace::advance;
 use self::versions::raise;
-use crate::auth::Access;
+use crate::access::Access;
 use crate::context::NodeContext;
 use crate::context::tasks::lock;
-use crate::generations::holds::Holds;
-use crate::recovery::timeline::{NodeTimeline, run};
 use crate::replicas::Replicas;
 use crate::replicas::table::ReplicaTable;
-use crate::startup::bootstrap::join;
-use crate::startup::strangers::{Neighbours, look_around};
-use crate::time::ClusterTime;
+use crate::replicas::time::ClusterTime;
 
 /// Takes part in the metadata group: joins the cluster, keeps the local copy current, and proposes changes.
 pub(crate) struct Metadata {

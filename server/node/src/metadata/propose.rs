@@ -14,8 +14,8 @@ use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode};
 use stoa_raft::CallError;
 use stoa_raft::root::{RootCommand, RootMachine, RootState};
 
+use super::Metadata;
 use crate::context::{HELD_CALLS, NODE_CALL_LIMIT};
-use crate::metadata::Metadata;
 
 /// How long a change of the catalog waits for the cluster to be raised to a version that all its nodes speak.
 const RAISE_LIMIT: Duration = Duration::from_secs(5);

@@ -9,11 +9,10 @@ use stoa_protocol::{ROOT_PARTITION, ReplicaId};
 use stoa_raft::root::RootMachine;
 use stoa_raft::{Life, Replica};
 
-use super::{Metadata, follow};
+use super::{Metadata, bootstrap};
 use crate::context::tasks::lock;
-use crate::recovery::restart::forced_membership;
 use crate::replicas::failures::Failure;
-use crate::startup::bootstrap;
+use crate::replicas::restart::forced_membership;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -99,7 +98,7 @@ impl Metadata {
         })?;
         self.table.forget_recovered(ROOT_PARTITION);
         *self.table.root.write().unwrap_or_else(|e| e.into_inner()) = Some(replica);
-        self.ctx.spawn_vital("copy the root state", follow::copy(self.clone(), watch));
+        self.ctx.spawn_vital("copy the root state", super::sync_client::copy(self.clone(), watch));
         self.ctx.spawn_vital("form the cluster", bootstrap::form(self.clone()));
         Ok(())
     }

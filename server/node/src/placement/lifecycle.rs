@@ -10,9 +10,9 @@ use stoa_protocol::versions::PLACEMENT_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 use stoa_raft::root::{RootCommand, RootState};
 
+use super::Placement;
 use crate::context::NODE_CALL_LIMIT;
 use crate::metadata::propose::Attempt;
-use crate::placement::Placement;
 
 impl Placement {
     pub(crate) async fn lifecycle(

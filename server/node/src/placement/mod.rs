@@ -17,16 +17,16 @@ use self::rebuild::rebuild;
 use self::repartition::drive;
 use self::repartition::fit::fit;
 use self::scaling::Scaling;
-use crate::auth::Access;
-use crate::changes::ChangeStreams;
+use crate::access::Access;
 use crate::context::NodeContext;
-use crate::erasure::Eraser;
-use crate::health::Health;
+use crate::maintenance::erasure::Eraser;
+use crate::maintenance::health::Health;
 use crate::metadata::Metadata;
+use crate::reads::streams::ChangeStreams;
 use crate::replicas::Replicas;
 use crate::replicas::table::ReplicaTable;
-use crate::time::ClusterTime;
-use crate::write::memory::MemoryAdmission;
+use crate::replicas::time::ClusterTime;
+use crate::writes::memory::MemoryAdmission;
 
 /// Moves replicas and leaders between nodes, and splits and merges partitions.
 pub(crate) struct Placement {

@@ -1,7 +1,7 @@
 //! Settings that follow the size of the node.
 
+use super::Placement;
 use crate::context::tasks::lock;
-use crate::placement::Placement;
 
 /// Which fixed settings give way to ones that follow the size of the node. By default, none do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -6,7 +6,7 @@ use stoa_env::BootTime;
 use stoa_protocol::{PartitionId, ReplicaId};
 use stoa_raft::wal::RecoveredGroup;
 
-use crate::replicas::table::ReplicaTable;
+use super::table::ReplicaTable;
 
 /// The pause after a start that failed for a reason that may pass.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

@@ -9,8 +9,8 @@ use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
 use stoa_raft::{PartitionView, Replica};
 use stoa_store::PartitionReader;
 
+use super::freshness::Freshness;
 use crate::context::gauges::NodeGauges;
-use crate::read::freshness::Freshness;
 
 /// What a replica has to reach before it serves.
 #[derive(Debug, Clone, Copy, Default)]

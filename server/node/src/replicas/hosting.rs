@@ -37,10 +37,10 @@ use stoa_store::{LaneOrders, StoreOptions};
 use super::Replicas;
 use super::failures::Failure;
 use super::hosted::HostedReplica;
+use super::removed::Gone;
+use super::restart::forced_membership;
 use crate::context::HELD_CALLS;
 use crate::context::tasks::each;
-use crate::placement::repartition::gone::Gone;
-use crate::recovery::restart::forced_membership;
 
 /// How long a voter that is not the preferred leader waits before it forms a group that nobody has formed.
 const FORM_PATIENCE: Duration = Duration::from_secs(3);

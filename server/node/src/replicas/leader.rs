@@ -10,8 +10,8 @@ use stoa_raft::root::RootState;
 use stoa_store::Command;
 
 use super::hosted::HostedReplica;
+use super::table::ReplicaTable;
 use super::upkeep::teach;
-use crate::replicas::table::ReplicaTable;
 
 impl ReplicaTable {
     /// An index that covers every acknowledged write to the partition's keys.

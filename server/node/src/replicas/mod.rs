@@ -1,27 +1,32 @@
 //! Replica lifecycle and background work: heartbeats, snapshots and expiry.
 
-pub(crate) mod cuts;
+pub(crate) mod damage;
+pub(crate) mod epoch_fence;
 pub(crate) mod failures;
+pub(crate) mod freshness;
+pub(crate) mod heartbeats;
 pub(crate) mod hosted;
 pub mod hosting;
 pub(crate) mod leader;
-pub(crate) mod lulls;
-pub(crate) mod pulses;
 pub(crate) mod raft_messages;
-pub(crate) mod sweeps;
+pub(crate) mod removed;
+pub(crate) mod restart;
+pub(crate) mod rollback_check;
+pub(crate) mod serving;
 pub(crate) mod table;
+pub(crate) mod time;
 pub(crate) mod upkeep;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use self::heartbeats::send;
 use self::hosting::host_partitions;
-use self::pulses::send;
+use self::rollback_check::{Witness, tell, write_down};
 use self::table::ReplicaTable;
+use self::time::ClusterTime;
 use self::upkeep::{catch_up, teach_schemas};
 use crate::context::NodeContext;
-use crate::startup::witness::{Witness, tell, write_down};
-use crate::time::ClusterTime;
 
 /// Starts and stops the replicas that the metadata assigns to this node, and keeps them connected to their peers.
 pub(crate) struct Replicas {

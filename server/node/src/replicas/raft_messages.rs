@@ -6,7 +6,7 @@ use bytes::Bytes;
 use stoa_protocol::{ErrorBody, NodeId, ROOT_PARTITION};
 use stoa_raft::{RaftAnswer, RaftCall, open_envelope, open_message, seal};
 
-use crate::replicas::Replicas;
+use super::Replicas;
 
 impl Replicas {
     pub(crate) async fn answer_raft(&self, from: u64, body: Bytes) -> Result<Vec<u8>, ErrorBody> {

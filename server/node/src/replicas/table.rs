@@ -10,13 +10,13 @@ use stoa_protocol::{NodeId, PartitionId, ROOT_PARTITION};
 use stoa_raft::Replica;
 use stoa_raft::wal::RecoveredGroup;
 
+use super::damage::Damage;
 use super::failures::Failure;
 use super::hosted::HostedReplica;
-use super::lulls::PAUSE_EACH;
+use super::serving::Serving;
+use crate::context::idle_backoff::PAUSE_EACH;
 use crate::context::tasks::lock;
 use crate::context::{LOOP_PAUSE, NodeContext};
-use crate::read::serving::Serving;
-use crate::startup::damage::Damage;
 
 /// The replicas that run on this node, and the reasons why others do not.
 pub(crate) struct ReplicaTable {

@@ -11,7 +11,7 @@ use stoa_protocol::read::{DEADLINE_URGENT_MAX, ReadBody};
 use stoa_protocol::row_block::Form;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::read::mixed::Shelves;
+use crate::reads::multi_partition::Shelves;
 use crate::services::Services;
 
 /// When a read that was turned away may come again: one with the usual deadline does not, so overload does not feed itself.

@@ -11,8 +11,8 @@ use stoa_protocol::versions::PLACEMENT_VERSION;
 
 use super::cluster::{Cluster, until};
 use super::schemas::{LIMIT, client};
-use crate::auth::audit::copies::COPIES;
-use crate::auth::audit::{AuditOptions, check_line};
+use crate::access::audit::copies::COPIES;
+use crate::access::audit::{AuditOptions, check_line};
 
 /// Nodes 4 and 5 have no replicas.
 async fn with_spare_nodes() -> Cluster {

@@ -19,7 +19,7 @@ use stoa_protocol::{ClusterId, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
 use stoa_raft::wal::WalOptions;
 use stoa_raft::{RaftCall, RaftTiming, Replica};
 
-use crate::auth::audit::AuditOptions;
+use crate::access::audit::AuditOptions;
 use crate::context::error::NodeError;
 use crate::context::options::{NodeOptions, RootMember, World};
 use crate::node::Node;

@@ -8,8 +8,8 @@ use stoa_protocol::{NodeId, Value};
 use super::cluster::{Cluster, lags, until};
 use super::fixture::shop;
 use super::schemas::{LIMIT, apply, client, write};
+use crate::metadata::bootstrap::form_step;
 use crate::placement::controller::PlacementOptions;
-use crate::startup::bootstrap::form_step;
 
 #[tokio::test]
 async fn an_idle_client_learns_of_new_nodes() {

@@ -17,9 +17,9 @@ use stoa_raft::{Life, Scan};
 
 use super::cluster::{Cluster, MemoryTransport, TestNode, until};
 use super::schemas::{CATALOG, LIMIT, apply, client};
-use crate::changes::may_be_of_set;
 use crate::context::NODE_CALL_LIMIT;
-use crate::write::room::ProcessMemory;
+use crate::reads::streams::may_be_of_set;
+use crate::writes::memory::node_limit::ProcessMemory;
 
 /// A cluster that can split, and its one partition.
 async fn cluster_of_one_partition() -> (Cluster, PartitionId) {

@@ -1,16 +1,18 @@
 //! Garbage collection: log compaction, removal of expired rows, and memory compaction.
 
+pub(crate) mod expiry;
+pub(crate) mod logs;
 pub(crate) mod memory;
 
 use std::sync::Arc;
 
+use self::expiry::sweep;
+use self::logs::cut_logs;
 use self::memory::tidy_up;
-use crate::changes::ChangeStreams;
 use crate::context::NodeContext;
-use crate::replicas::cuts::cut_logs;
-use crate::replicas::sweeps::sweep;
+use crate::reads::streams::ChangeStreams;
 use crate::replicas::table::ReplicaTable;
-use crate::time::ClusterTime;
+use crate::replicas::time::ClusterTime;
 
 /// Reclaims space: compacts logs and memory, and removes expired rows.
 pub(crate) struct GarbageCollector {

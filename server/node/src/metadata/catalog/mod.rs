@@ -1,16 +1,24 @@
 //! Requests about the catalog and the records beside it.
 
 pub(crate) mod defaults;
+pub(crate) mod definitions;
+pub(crate) mod histories;
+pub mod listing;
+pub(crate) mod loads;
+pub(crate) mod offline;
+pub(crate) mod older_clients;
+pub(crate) mod sources;
+pub(crate) mod training;
 
 use std::sync::Arc;
 
+use self::definitions::Searched;
+use self::offline::run;
 use super::Metadata;
-use super::offline::run;
-use super::questions::Searched;
-use crate::auth::Access;
+use crate::access::Access;
 use crate::context::NodeContext;
 use crate::replicas::table::ReplicaTable;
-use crate::time::ClusterTime;
+use crate::replicas::time::ClusterTime;
 
 /// Serves requests about definitions, sources, loads, histories and training sets.
 pub(crate) struct CatalogRequests {

@@ -8,7 +8,6 @@
 
 pub(crate) mod copy;
 pub(crate) mod fit;
-pub(crate) mod gone;
 pub(crate) mod intake;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,0 +1,502 @@
+//! Who changed what, who was refused, and, where a project wants it, who read: a chain of records on this node's disk.
+//!
+//! ```text
+//! audit/changes/<number of the first record>-<its time, s>.jsonl     one JSON object a line, of FILE_BYTES_MAX or a little more
+//! audit/reads/…                                                      the same, of reads and refusals
+//! {"chain":"changes","hash":"…","node":1,"number":7,"prev":"…","time":"2026-12-24T12:00:00Z","what":"change","who":"anna", …}
+//! ```
+//!
+//! `hash` is SHA-256 of the line without it, `prev` that of the record before: whoever takes one away, or changes it, has to change all
+//! after it. A change is on disk before it is proposed, and a second record says so if nothing came of it. Records go when they are old, or
+//! too many; reads push out no changes.
+
+pub(crate) mod bulk;
+pub(crate) mod copies;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use ring::digest::{SHA256, digest};
+use serde_json::{Value, json};
+use stoa_catalog::{Catalog, Who, write_definition, write_extensions};
+use stoa_env::{BoxedDisk, BoxedFile, Disk, DiskFile};
+use stoa_protocol::about::{About, DefinitionId};
+use stoa_protocol::access::{AuditAnswer, AuditChain, AuditRequest};
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::ExtensionMap;
+use stoa_protocol::history::HistorySetting;
+use stoa_protocol::text::timestamp;
+use stoa_protocol::{ErrorBody, ErrorCode};
+
+use self::copies::Progress;
+use super::Access;
+use crate::access::gate::cache::Admitted;
+
+pub use self::copies::{COPIED, COPIES};
+
+/// The directories, and what records call the chains.
+const CHAINS: [(AuditChain, &str); 2] = [(AuditChain::Changes, "changes"), (AuditChain::Reads, "reads")];
+
+const FILE_BYTES_MAX: u64 = 4 << 20;
+/// Bytes of one answer.
+const ANSWER_BYTES_MAX: usize = 4 << 20;
+/// Records of reads and refusals that wait to be written; beyond, they are counted alone.
+const WAITING_MAX: usize = 10_000;
+/// How often they are written.
+const WRITE_EVERY: Duration = Duration::from_millis(500);
+/// Bytes of a definition before or after a change, and of all in a record; what is more is cut, or counted alone.
+const TEXT_BYTES_MAX: usize = 16 << 10;
+const TEXTS_BYTES_MAX: usize = 512 << 10;
+/// Bytes of a record at the most: in JSON a byte may take six.
+const RECORD_BYTES_MAX: usize = 7 * TEXTS_BYTES_MAX;
+/// Refusals that are recorded in a second: one who tries all day must not push out what others have done.
+const REFUSALS_A_SECOND: u64 = 250;
+
+/// How long records are kept, and how many bytes of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AuditOptions {
+    /// The time.
+    pub keep: Duration,
+    /// The bytes.
+    pub bytes_max: u64,
+}
+
+impl Default for AuditOptions {
+    fn default() -> Self {
+        Self { keep: Duration::from_secs(400 * 86_400), bytes_max: 256 << 20 }
+    }
+}
+
+/// A file of records.
+#[derive(Debug, Clone)]
+struct Part {
+    path: PathBuf,
+    first: u64,
+    /// When it began, in seconds since 1970.
+    begun: i64,
+    bytes: u64,
+}
+
+impl Part {
+    fn parse(path: PathBuf) -> Option<Self> {
+        let (first, begun) = path.file_stem()?.to_str()?.split_once('-')?;
+        Some(Self { first: first.parse().ok()?, begun: begun.parse().ok()?, bytes: 0, path })
+    }
+}
+
+/// The end of a chain.
+struct Trail {
+    dir: PathBuf,
+    parts: VecDeque<Part>,
+    file: Option<BoxedFile>,
+    next: u64,
+    last: String,
+}
+
+/// The records of a node.
+pub(crate) struct Audit {
+    trails: [tokio::sync::Mutex<Option<Trail>>; CHAINS.len()],
+    /// Also guards the files of the copies.
+    copying: tokio::sync::Mutex<Progress>,
+    waiting: Mutex<Vec<Value>>,
+    lost: AtomicU64,
+    refusals: AtomicU64,
+}
+
+impl Default for Audit {
+    fn default() -> Self {
+        let zero = AtomicU64::default;
+        Self {
+            trails: Default::default(),
+            copying: Default::default(),
+            waiting: Mutex::default(),
+            lost: zero(),
+            refusals: zero(),
+        }
+    }
+}
+
+impl Trail {
+    /// Finds the end of a chain. A line that was half written when the node ended is no record, and a file without one is none.
+    async fn open(disk: &BoxedDisk, dir: &Path) -> std::io::Result<Self> {
+        disk.create_dir(dir).await?;
+        let names = disk.list(dir).await?;
+        let inside = |name: PathBuf| if name.starts_with(dir) { name } else { dir.join(name) };
+        let mut parts: Vec<Part> = names.into_iter().filter_map(|name| Part::parse(inside(name))).collect();
+        parts.sort_by_key(|part| part.first);
+        for part in &mut parts {
+            part.bytes = disk.open(&part.path).await?.len().await?;
+        }
+        let (mut next, mut last) = (1, String::new());
+        while let Some(part) = parts.last() {
+            let bytes = disk.read(&part.path, usize::try_from(part.bytes).unwrap_or(usize::MAX)).await?;
+            let text = String::from_utf8_lossy(&bytes);
+            let whole: Vec<&str> = text.split_inclusive('\n').filter(|line| line.ends_with('\n')).collect();
+            if let Some(line) = whole.last() {
+                next = part.first + whole.len() as u64;
+                last = line.get(HASH_AT..HASH_AT + 64).unwrap_or_default().to_owned();
+                break;
+            }
+            disk.remove(&part.path).await?;
+            parts.pop();
+        }
+        Ok(Self { dir: dir.to_owned(), parts: parts.into(), file: None, next, last })
+    }
+
+    async fn put(
+        &mut self,
+        disk: &BoxedDisk,
+        options: AuditOptions,
+        now_us: i64,
+        mut record: Value,
+    ) -> std::io::Result<()> {
+        record["number"] = self.next.into();
+        record["prev"] = self.last.clone().into();
+        let (line, hash) = seal(&record.to_string());
+        let is_full = self.parts.back().is_some_and(|part| part.bytes >= FILE_BYTES_MAX);
+        if self.file.is_none() || is_full {
+            let begun = now_us.div_euclid(1_000_000);
+            if let Some(full) = self.file.as_mut() {
+                full.sync().await?;
+            }
+            let path = self.dir.join(format!("{:016}-{begun}.jsonl", self.next));
+            // One of that name has no whole record, or the next one would have another number.
+            match disk.remove(&path).await {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+                _ => self.parts.retain(|part| part.path != path),
+            }
+            let file = disk.create(&path).await?;
+            disk.sync_dir(&self.dir).await?;
+            // Together, and after all that may fail: a file is written to only once its name is durable.
+            self.file = Some(file);
+            self.parts.push_back(Part { path, first: self.next, begun, bytes: 0 });
+            self.clear(disk, options, begun).await?;
+        }
+        let file = self.file.as_mut().expect("it was opened above");
+        let bytes = line.len() as u64;
+        if let Err(error) = file.append(line.into_bytes().into()).await {
+            // Where that one ends nobody knows: the next record begins a file.
+            self.file = None;
+            return Err(error);
+        }
+        self.parts.back_mut().expect("it was opened above").bytes += bytes;
+        (self.next, self.last) = (self.next + 1, hash);
+        Ok(())
+    }
+
+    /// Removes what is too old or too much, the oldest first.
+    async fn clear(&mut self, disk: &BoxedDisk, options: AuditOptions, now: i64) -> std::io::Result<()> {
+        loop {
+            let bytes: u64 = self.parts.iter().map(|part| part.bytes).sum();
+            let ends = self.parts.get(1).map_or(i64::MAX, |next| next.begun);
+            let is_old = now.saturating_sub(ends) > i64::try_from(options.keep.as_secs()).unwrap_or(i64::MAX);
+            if self.parts.len() < 2 || !(is_old || bytes > options.bytes_max) {
+                return Ok(());
+            }
+            let gone = self.parts.pop_front().expect("there are two");
+            disk.remove(&gone.path).await?;
+        }
+    }
+}
+
+/// Where the hash stands in a line.
+const HASH_AT: usize = r#"{"hash":""#.len();
+
+/// A record as a line, and its hash.
+fn seal(record: &str) -> (String, String) {
+    let hash: String = digest(&SHA256, record.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    (format!("{{\"hash\":\"{hash}\",{}\n", &record[1..]), hash)
+}
+
+/// The record of a line, and whether its hash is right.
+pub fn check_line(line: &str) -> Option<(Value, String, bool)> {
+    let hash = line.get(HASH_AT..HASH_AT + 64)?;
+    let record = format!("{{{}", line.get(HASH_AT + 64 + r#"","#.len()..)?.trim_end());
+    let is_right = seal(&record).1 == hash;
+    Some((serde_json::from_str(&record).ok()?, hash.to_owned(), is_right))
+}
+
+impl Access {
+    fn record(&self, who: &dyn std::fmt::Display, what: &str, more: Value) -> Value {
+        let mut record = json!({
+            "node": self.ctx.info.id.0, "time": timestamp(self.ctx.env.context.clock.wall().0), "who": who.to_string(), "what": what,
+        });
+        if let (Value::Object(record), Value::Object(more)) = (&mut record, more) {
+            record.extend(more);
+        }
+        record
+    }
+
+    /// Writes down what is to be done, before it is. Gives the record's number, to say if nothing came of it.
+    ///
+    /// # Errors
+    /// [`ErrorCode::DiskFull`] if that cannot be written: then it is not to be done.
+    pub(crate) async fn audit(&self, who: &Who, what: &str, more: Value) -> Result<u64, ErrorBody> {
+        let record = self.record(who, what, more);
+        self.write_audit(AuditChain::Changes, vec![record], true).await.map_err(|error| {
+            let message = format!("cannot record the operation in the audit log: {error}");
+            ErrorBody::new(ErrorCode::DiskFull, message)
+        })
+    }
+
+    /// Writes down that nothing came of a record, or that nobody knows.
+    pub(crate) async fn audit_outcome<V>(&self, who: &Who, number: u64, outcome: &Result<V, ErrorBody>) {
+        let Err(error) = outcome else { return };
+        let what = if error.code == ErrorCode::OutcomeUnknown { "may be done" } else { "not done" };
+        let record = self.record(who, what, json!({"of": number, "why": error.message}));
+        if let Err(error) = self.write_audit(AuditChain::Changes, vec![record], false).await {
+            tracing::error!(%error, "cannot record a failed change in the audit log");
+        }
+    }
+
+    /// Writes down what a request was refused, soon.
+    pub(crate) fn audit_refusal(&self, who: &str, what: &str, why: &str) {
+        // The second, and how many there were in it.
+        let now = Duration::from_nanos(self.ctx.now().0).as_secs();
+        let before = self.audit.refusals.load(Ordering::Relaxed);
+        let count = if before >> 8 == now & (u64::MAX >> 8) { (before & 0xff).min(0xfe) + 1 } else { 1 };
+        self.audit.refusals.store(now << 8 | count, Ordering::Relaxed);
+        if count <= REFUSALS_A_SECOND {
+            self.audit_soon(self.record(&who, "refused", json!({"request": what, "why": why})));
+        } else {
+            self.audit.lost.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Writes down a read of so many keys, if the projects that are read want it.
+    pub(crate) fn audit_read(&self, admitted: &Admitted, keys: usize) {
+        if let Some((who, mut more)) = admitted.record() {
+            more["keys"] = keys.into();
+            self.audit_soon(self.record(who, "read", more));
+        }
+    }
+
+    fn audit_soon(&self, record: Value) {
+        let mut waiting = self.audit.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        match waiting.len() < WAITING_MAX {
+            true => waiting.push(record),
+            false => _ = self.audit.lost.fetch_add(1, Ordering::Relaxed),
+        }
+    }
+
+    /// Appends to a chain; gives the number of the last record.
+    async fn write_audit(&self, chain: AuditChain, records: Vec<Value>, sync: bool) -> std::io::Result<u64> {
+        let (at, name) = (chain as usize, CHAINS[chain as usize].1);
+        let mut trail = self.audit.trails[at].lock().await;
+        if trail.is_none() {
+            *trail = Some(Trail::open(&self.ctx.env.disk, &Path::new("audit").join(name)).await?);
+        }
+        let trail = trail.as_mut().expect("it was opened above");
+        let now_us = self.ctx.env.context.clock.wall().0;
+        let AuditOptions { keep, bytes_max } = self.ctx.options.audit;
+        let options = AuditOptions { keep, bytes_max: bytes_max / CHAINS.len() as u64 };
+        for mut record in records {
+            record["chain"] = name.into();
+            trail.put(&self.ctx.env.disk, options, now_us, record).await?;
+        }
+        if let Some(file) = trail.file.as_mut().filter(|_| sync) {
+            file.sync().await?;
+        }
+        Ok(trail.next - 1)
+    }
+
+    /// Writes what waits of reads and refusals.
+    async fn write_waiting(&self) {
+        let mut all = std::mem::take(&mut *self.audit.waiting.lock().unwrap_or_else(PoisonError::into_inner));
+        let lost = self.audit.lost.swap(0, Ordering::Relaxed);
+        if lost > 0 {
+            all.push(self.record(&"the node", "not recorded", json!({"records": lost})));
+        }
+        if all.is_empty() {
+            return;
+        }
+        if let Err(error) = self.write_audit(AuditChain::Reads, all, false).await {
+            tracing::error!(%error, "cannot record reads and denied requests in the audit log");
+        }
+    }
+
+    /// Records from a number on, as many as an answer takes.
+    pub(crate) async fn tell_audit(&self, asked: &AuditRequest) -> Result<AuditAnswer, ErrorBody> {
+        self.write_waiting().await;
+        let failed =
+            |error: std::io::Error| ErrorBody::new(ErrorCode::NotReady, format!("cannot read the audit log: {error}"));
+        if COPIES.contains(&asked.from) {
+            return Box::pin(self.read_audit_copy(asked)).await.map_err(failed);
+        }
+        self.write_audit(asked.chain, Vec::new(), false).await.map_err(failed)?;
+        let parts = {
+            let trail = self.audit.trails[asked.chain as usize].lock().await;
+            trail.as_ref().map(|trail| trail.parts.clone()).unwrap_or_default()
+        };
+        let at = parts.iter().rposition(|part| part.first <= asked.from).unwrap_or(0);
+        let Some(part) = parts.get(at) else {
+            return Ok(AuditAnswer { lines: Vec::new(), next: asked.from, more: false });
+        };
+        let read = self.ctx.env.disk.read(&part.path, FILE_BYTES_MAX as usize + 2 * RECORD_BYTES_MAX);
+        let bytes = read.await.map_err(failed)?;
+        let (mut lines, mut next) = (Vec::new(), part.first);
+        for line in bytes.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n")) {
+            if next >= asked.from {
+                if !lines.is_empty() && lines.len() + line.len() > ANSWER_BYTES_MAX {
+                    return Ok(AuditAnswer { lines, next, more: true });
+                }
+                lines.extend_from_slice(line);
+            }
+            next += 1;
+        }
+        let next = next.max(parts.get(at + 1).map_or(next, |part| part.first));
+        Ok(AuditAnswer { lines, next, more: at + 1 < parts.len() })
+    }
+}
+
+/// What documents were and become, of those that change; `None` if none does.
+pub(crate) fn differences<'a>(
+    catalog: &Catalog,
+    definitions: impl IntoIterator<Item = &'a Definition>,
+    extensions: &ExtensionMap,
+    gone: &[DefinitionId],
+) -> Option<Value> {
+    // A definition and what is said of it are one document.
+    let mut after: BTreeMap<DefinitionId, (Option<&Definition>, Option<About>)> = BTreeMap::new();
+    for definition in definitions {
+        match definition {
+            Definition::About(about) => {
+                let said = about.over(catalog.about(&about.subject));
+                after.entry(DefinitionId::Of(about.subject.clone())).or_default().1 = Some(said);
+            }
+            Definition::History(history)
+                if history.setting == HistorySetting::Off && catalog.definition(&definition.id()).is_none() => {}
+            _ => after.entry(definition.id()).or_default().0 = Some(definition),
+        }
+    }
+    let said = |id: &DefinitionId| match id {
+        DefinitionId::Of(subject) => catalog.about(subject),
+        _ => None,
+    };
+    let options = |id: &DefinitionId, replaced: &ExtensionMap| {
+        let DefinitionId::Of(subject) = id else { return String::new() };
+        replaced.get(subject).or(catalog.extensions(subject)).map(write_extensions).unwrap_or_default()
+    };
+    let before = |id: &DefinitionId| {
+        Some(write_definition(&catalog.definition(id)?, said(id)) + &options(id, &ExtensionMap::new()))
+    };
+    let changed = after.iter().filter_map(|(id, (definition, about))| {
+        let known = catalog.definition(id);
+        let definition = definition.cloned().or(known)?;
+        let text = write_definition(&definition, about.as_ref().or(said(id))) + &options(id, extensions);
+        let before = before(id);
+        (before.as_ref() != Some(&text)).then(|| (id.to_string(), before, Some(text)))
+    });
+    let gone = gone.iter().filter_map(|id| Some((id.to_string(), Some(before(id)?), None)));
+    let (mut told, mut bytes, mut more) = (Vec::new(), 0, 0);
+    for (name, before, after) in changed.chain(gone) {
+        let [before, after] = [before, after].map(|text| text.map(cut));
+        bytes += name.len() + [&before, &after].into_iter().flatten().map(String::len).sum::<usize>();
+        match bytes <= TEXTS_BYTES_MAX {
+            true => told.push(json!({"name": name, "before": before, "after": after})),
+            false => more += 1,
+        }
+    }
+    (!told.is_empty() || more > 0).then(|| json!({"definitions": told, "more": more}))
+}
+
+fn cut(mut text: String) -> String {
+    if text.len() > TEXT_BYTES_MAX {
+        let end = (0..=TEXT_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+        text.truncate(end);
+        text += "… (cut)";
+    }
+    text
+}
+
+/// Writes down what waits.
+pub(crate) async fn write(access: Arc<Access>) {
+    loop {
+        stoa_env::sleep(WRITE_EVERY).await;
+        access.write_waiting().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Poll;
+
+    use stoa_env::RealDisk;
+
+    use super::*;
+
+    async fn lines(disk: &BoxedDisk) -> Vec<String> {
+        let mut out = Vec::new();
+        let trail: Trail = Trail::open(disk, Path::new("audit")).await.unwrap();
+        for part in &trail.parts {
+            let bytes = disk.read(&part.path, 1 << 30).await.unwrap();
+            out.extend(String::from_utf8_lossy(&bytes).lines().map(ToOwned::to_owned));
+        }
+        out
+    }
+
+    /// As a failure of the disk at that step leaves it.
+    #[tokio::test]
+    async fn a_record_that_ends_at_any_step_leaves_no_file_open_that_is_no_part() {
+        let options = AuditOptions { keep: Duration::from_secs(1_000), bytes_max: FILE_BYTES_MAX };
+        for steps in 0.. {
+            let dir = tempfile::tempdir().unwrap();
+            let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
+            let mut trail: Trail = Trail::open(&disk, Path::new("audit")).await.unwrap();
+            let (mut put, mut waits) = (Box::pin(trail.put(&disk, options, 0, json!({}))), 0..steps);
+            let step = std::future::poll_fn(|context| match put.as_mut().poll(context) {
+                Poll::Pending if waits.next().is_some() => Poll::Pending,
+                polled => Poll::Ready(polled.is_ready()),
+            });
+            let is_written = step.await;
+            drop(put);
+            assert!(trail.file.is_none() || trail.parts.len() == 1, "after {steps} steps");
+            if is_written {
+                break;
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn the_chain_goes_on_after_a_start_shows_what_was_changed_and_stays_in_its_bounds() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
+        let options = AuditOptions { keep: Duration::from_secs(1_000), bytes_max: 3 * FILE_BYTES_MAX };
+        for start in 0..3 {
+            let mut trail: Trail = Trail::open(&disk, Path::new("audit")).await.unwrap();
+            assert_eq!(trail.next, 1 + start * 4);
+            for at in 0..4 {
+                trail.put(&disk, options, at, json!({"who": format!("anna {at}")})).await.unwrap();
+            }
+            // The node ends in the middle of a line, and once in that of the first one of a file.
+            trail.file.unwrap().append((&b"{\"hash\":\"00"[..]).into()).await.unwrap();
+            if start == 1 {
+                let torn = Path::new("audit").join(format!("{:016}-9.jsonl", trail.next));
+                disk.create(&torn).await.unwrap().append((&b"{"[..]).into()).await.unwrap();
+            }
+        }
+        let whole: Vec<String> = lines(&disk).await.into_iter().filter(|line| line.ends_with('}')).collect();
+        let mut prev = String::new();
+        for (at, line) in whole.iter().enumerate() {
+            let (record, hash, is_right) = check_line(line).unwrap();
+            assert!(is_right && record["number"] == at + 1 && record["prev"] == prev.as_str(), "{line}");
+            prev = hash;
+        }
+        assert_eq!(whole.len(), 12);
+        assert!(!check_line(&whole[3].replace("anna", "bert")).unwrap().2);
+
+        let mut trail: Trail = Trail::open(&disk, Path::new("audit")).await.unwrap();
+        let long = "x".repeat(1 << 20);
+        for at in 0..30 {
+            trail.put(&disk, options, at * 1_000_000, json!({"who": long})).await.unwrap();
+        }
+        let bytes: u64 = trail.parts.iter().map(|part| part.bytes).sum();
+        assert!(bytes <= options.bytes_max + FILE_BYTES_MAX + (1 << 21), "{bytes}");
+        trail.parts.back_mut().unwrap().bytes = FILE_BYTES_MAX;
+        trail.put(&disk, options, 5_000 * 1_000_000, json!({})).await.unwrap();
+        assert!(trail.parts.len() <= 2, "what is old is gone: {:?}", trail.parts);
+    }
+}

@@ -1,0 +1,224 @@
+//! What stands between a request and its answer: who asks, whether that one may, and whether there is quota left.
+//!
+//! - `passes.rs`: reads are judged once for each caller, view and version of the catalog.
+//! - `quotas.rs`: what projects use; `readers.rs`: who reads what.
+//! - `tokens.rs`, `claims.rs`: what an issuer says of who somebody is; `key_fetches.rs`: signing key rotation.
+
+pub(crate) mod cache;
+pub(crate) mod claims;
+pub(crate) mod key_fetches;
+pub(crate) mod quotas;
+pub(crate) mod readers;
+#[cfg(test)]
+mod tests;
+pub(crate) mod tokens;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use ring::digest::{SHA256, digest};
+use stoa_catalog::{Catalog, Who};
+use stoa_env::{Clock, PeerIdentity};
+use stoa_protocol::access::{ApiKey, KEY_MARK, KEY_PREFIX_BYTES, TOKEN_MARK};
+use stoa_protocol::message::Caller;
+use stoa_protocol::{ErrorBody, ErrorCode, NodeId, Reader, Wire};
+
+use self::cache::Passes;
+use self::quotas::{Charged, Quotas};
+use self::readers::Readers;
+use self::tokens::BadToken;
+
+pub use self::cache::Admitted;
+pub use self::claims::ClaimRules;
+pub use self::key_fetches::KeyFetches;
+pub use self::tokens::{Issuer, IssuerOptions};
+
+/// The retry delay for a token whose key is being fetched: about one request to the issuer.
+const KEY_FETCH_RETRY_MS: u32 = 100;
+
+/// The gate of one node.
+#[derive(Clone)]
+pub struct Gate {
+    node: NodeId,
+    clock: Arc<dyn Clock>,
+    passes: Arc<Passes>,
+    /// Whose tokens are believed, or what those are told who bring one.
+    issuer: Arc<RwLock<Result<Issuer, ErrorBody>>>,
+    /// How often that has changed.
+    issuers: Arc<AtomicU64>,
+    /// Whether a token has come that none of the keys has signed.
+    lacks_key: Arc<AtomicBool>,
+    /// The progress of fetching the issuer's keys.
+    pub key_fetches: Arc<KeyFetches>,
+    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) readers: Arc<Readers>,
+}
+
+/// Who asks, as it was proven.
+#[derive(Debug)]
+struct Proven {
+    who: Who,
+    /// When the proof ends, in microseconds since 1970-01-01T00:00:00Z.
+    until_us: Option<i64>,
+    /// Why the caller may have fewer permissions than expected.
+    hint: Option<String>,
+}
+
+fn forbidden<T>(message: String) -> Result<T, ErrorBody> {
+    Err(ErrorBody::new(ErrorCode::Forbidden, message))
+}
+
+/// A node of another cluster. Only those of the home cluster may act for a principal, as their HTTP API does.
+fn of_cluster(from: &PeerIdentity, named: &str, catalog: &Catalog) -> Result<Who, ErrorBody> {
+    let found = catalog.federation().and_then(|federation| {
+        let cluster = federation.clusters.iter().find(|cluster| Some(cluster.id.0) == from.cluster())?;
+        Some((&cluster.name, cluster.name == federation.home))
+    });
+    match found {
+        None => forbidden("the caller's cluster is not part of this cluster's federation".into()),
+        Some((name, _)) if named.is_empty() => Ok(Who::Cluster(name.clone())),
+        Some((_, true)) => Ok(Who::Principal(named.to_owned())),
+        Some((name, false)) => forbidden(format!("the principals of cluster {name} are not valid in other clusters")),
+    }
+}
+
+impl Gate {
+    /// One that nobody has come through yet.
+    pub fn new(node: NodeId, clock: Arc<dyn Clock>) -> Self {
+        Self {
+            node,
+            clock,
+            passes: Arc::default(),
+            issuer: Arc::new(RwLock::new(forbidden(format!(
+                "node {node} does not accept tokens: `oidc` is not configured"
+            )))),
+            issuers: Arc::default(),
+            lacks_key: Arc::default(),
+            key_fetches: Arc::default(),
+            quotas: Arc::default(),
+            readers: Arc::default(),
+        }
+    }
+
+    /// Believes an issuer with these keys from now on; or says why its keys are not known, so that callers ask another node.
+    pub fn trust(&self, issuer: Result<Issuer, String>) {
+        let unknown = |why| {
+            ErrorBody::new(
+                ErrorCode::NotReady,
+                format!("node {} has no signing keys to verify tokens: {why}", self.node),
+            )
+        };
+        *self.issuer.write().unwrap_or_else(PoisonError::into_inner) = issuer.map_err(unknown);
+        self.issuers.fetch_add(1, Ordering::Release);
+    }
+
+    /// Whether the issuer may have a new key, by the tokens that have come since this was asked last.
+    pub fn take_lacks_key(&self) -> bool {
+        self.lacks_key.swap(false, Ordering::Relaxed)
+    }
+
+    /// Who asks: a caller speaks for itself, and nodes for anybody. A key or a token counts for what it stands for, whoever brings it.
+    pub fn who(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Who, ErrorBody> {
+        self.prove(from, caller, catalog).map(|proven| proven.who)
+    }
+
+    /// If a request was denied and its token has no groups, adds the reason to the message.
+    pub(crate) fn explain(&self, body: &[u8], mut error: ErrorBody) -> ErrorBody {
+        if error.code == ErrorCode::Forbidden
+            && let Ok(caller) = Caller::get(&mut Reader::new(body))
+            && let Some(token) = caller.principal.strip_prefix(TOKEN_MARK)
+            && let Ok(Proven { hint: Some(hint), .. }) = self.bearer(token)
+        {
+            error.message = format!("{} ({hint})", error.message);
+        }
+        error
+    }
+
+    /// Takes a request for the project that it counts for, if that has a quota. `named` is the project that the caller names.
+    pub(crate) fn charge(
+        &self,
+        catalog: &Catalog,
+        who: &Who,
+        named: &str,
+        rows: usize,
+        bytes: usize,
+    ) -> Result<Option<Charged>, ErrorBody> {
+        let account = catalog.quota_of(who, named).map(|quota| self.quotas.account(quota));
+        account.map(|account| account.charge(rows, bytes, self.node, self.clock.boot())).transpose()
+    }
+
+    fn prove(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Proven, ErrorBody> {
+        let proven = self.identify(from, caller, catalog)?;
+        match catalog.federation().filter(|federation| federation.denies(&proven.who)) {
+            Some(federation) => {
+                forbidden(format!("an operator has blocked {} in cluster {}", proven.who, federation.name))
+            }
+            None => Ok(proven),
+        }
+    }
+
+    fn identify(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Proven, ErrorBody> {
+        let named = caller.principal.as_str();
+        if let Some(key) = named.strip_prefix(KEY_MARK) {
+            return self.holder(named, key, catalog);
+        }
+        if let Some(token) = named.strip_prefix(TOKEN_MARK) {
+            return self.bearer(token);
+        }
+        let who = match from {
+            _ if from.is_anonymous() => {
+                return forbidden("a client without a certificate must send an API key or token".into());
+            }
+            _ if from.cluster().is_some() => of_cluster(from, named, catalog)?,
+            PeerIdentity::Node(_) if named.is_empty() => Who::Node,
+            PeerIdentity::Node(_) => Who::Principal(named.to_owned()),
+            PeerIdentity::Client(principal) if named.is_empty() || named == principal => {
+                Who::Principal(principal.clone())
+            }
+            PeerIdentity::Client(principal) => {
+                return forbidden(format!(
+                    "the certificate belongs to {principal}, but the request names a different principal"
+                ));
+            }
+        };
+        Ok(Proven { who, until_us: None, hint: None })
+    }
+
+    fn holder(&self, whole: &str, key: &str, catalog: &Catalog) -> Result<Proven, ErrorBody> {
+        let known = key.get(..KEY_PREFIX_BYTES).and_then(|prefix| catalog.key(prefix));
+        let hash = digest(&SHA256, whole.as_bytes());
+        // What is compared is no secret: who knows a hash does not know the key.
+        let Some(ApiKey { name, project, role, expires_us, .. }) = known.filter(|known| known.hash == hash.as_ref())
+        else {
+            return forbidden("unknown API key; it may have been revoked".into());
+        };
+        if self.is_over(*expires_us) {
+            return forbidden(format!("API key {name} of project {project} has expired"));
+        }
+        Ok(Proven {
+            who: Who::Key { name: name.clone(), project: project.clone(), role: *role },
+            until_us: *expires_us,
+            hint: None,
+        })
+    }
+
+    fn bearer(&self, token: &str) -> Result<Proven, ErrorBody> {
+        let issuer = self.issuer.read().unwrap_or_else(PoisonError::into_inner);
+        let issuer = issuer.as_ref().map_err(Clone::clone)?;
+        issuer.holder(token, self.clock.wall().0).or_else(|why| {
+            if why == BadToken::Unsigned && issuer.lacks_key_of(token) && self.key_fetches.request(token) {
+                let message = format!("cannot verify the token yet: {why}; node {} is fetching them again", self.node);
+                return Err(ErrorBody {
+                    retry_after_ms: KEY_FETCH_RETRY_MS,
+                    ..ErrorBody::new(ErrorCode::NotReady, message)
+                });
+            }
+            self.lacks_key.fetch_or(why == BadToken::Unsigned, Ordering::Relaxed);
+            forbidden(format!("invalid token: {why}"))
+        })
+    }
+
+    fn is_over(&self, until_us: Option<i64>) -> bool {
+        until_us.is_some_and(|end| self.clock.wall().0 >= end)
+    }
+}

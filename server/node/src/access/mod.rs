@@ -1,0 +1,40 @@
+//! Authentication, authorization, quotas and the audit log.
+
+pub(crate) mod anonymous;
+pub mod audit;
+pub(crate) mod dropped;
+pub mod gate;
+pub(crate) mod generations;
+pub(crate) mod mirrors;
+pub(crate) mod visibility;
+
+use std::sync::Arc;
+
+use self::audit::bulk::BulkAudit;
+use self::audit::{Audit, write};
+use self::gate::Gate;
+use crate::context::NodeContext;
+
+/// Authenticates and authorizes callers, charges their quotas, and keeps the audit log.
+pub(crate) struct Access {
+    pub(crate) ctx: Arc<NodeContext>,
+    pub(crate) gate: Gate,
+    audit: Audit,
+    bulk_audit: BulkAudit,
+}
+
+impl Access {
+    pub(crate) fn new(ctx: &Arc<NodeContext>) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: ctx.clone(),
+            gate: Gate::new(ctx.info.id, ctx.env.context.clock.clone()),
+            audit: Audit::default(),
+            bulk_audit: BulkAudit::default(),
+        })
+    }
+
+    /// Starts the background loop.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.ctx.spawn_vital("write down who did what", write(self.clone()));
+    }
+}

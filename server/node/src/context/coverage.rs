@@ -1,0 +1,244 @@
+//! Counts the found, missing and expired rows per view and feature group, and compares them with their baselines.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use prometheus::proto::MetricFamily;
+use prometheus::{IntCounterVec, Opts, Registry};
+use stoa_catalog::Catalog;
+use stoa_env::Sharded;
+use stoa_protocol::about::{FullName, Subject};
+use stoa_protocol::codec::{Reader, get_list, put_list};
+use stoa_protocol::data_health::{Coverage, NodeFindings, Problem, RowCounts, kind};
+use stoa_protocol::traffic::INTERVAL_US;
+
+use super::NodeContext;
+use super::baseline::{Baseline, threshold};
+use super::metrics::{OTHER, register};
+use super::tasks::lock;
+use crate::maintenance::data_health::findings::Findings;
+use crate::maintenance::data_health::percent;
+
+/// The pairs of a view and a feature group that a node watches. Their findings fit one frame.
+const WATCHED_MAX: usize = 20_000;
+/// The pairs with series of their own. A rise in any other is still reported by name.
+const NAMED_MAX: usize = 1_000;
+/// A window stays open until it has this many rows.
+const WINDOW_ROWS_MIN: u64 = 200;
+/// A pair is left out of reports after this long without a read.
+const IDLE_US_MAX: i64 = 3_600_000_000;
+/// How often baselines are saved while none appears, rises or recovers.
+const SAVE_EVERY_US: i64 = 600_000_000;
+
+/// The rows read of one pair: found, missing and expired.
+#[derive(Debug, Default)]
+pub struct RowCounters(Sharded<[AtomicU64; 3]>);
+
+impl RowCounters {
+    /// Counts the rows of one response.
+    #[inline]
+    pub fn add(&self, counts: RowCounts) {
+        for (counter, count) in self.0.local().iter().zip([counts.found, counts.missing, counts.expired]) {
+            if count > 0 {
+                counter.fetch_add(count, Ordering::Relaxed);
+            }
+        }
+    }
+
+    fn get(&self) -> [u64; 3] {
+        std::array::from_fn(|at| self.0.iter().map(|counters| counters[at].load(Ordering::Relaxed)).sum())
+    }
+}
+
+/// A view and a feature group. Names, unlike IDs, outlast a replacement or rollback.
+type Pair = (String, String);
+
+#[derive(Default)]
+pub(crate) struct CoverageTable(Mutex<Table>);
+
+#[derive(Default)]
+struct Table {
+    watched: BTreeMap<Pair, Watch>,
+    named: usize,
+    /// Reads without a view, and of pairs that are not or no longer watched.
+    other: Arc<RowCounters>,
+    /// The time since a baseline first changed after the last save.
+    unsaved_us: Option<i64>,
+}
+
+#[derive(Default)]
+struct Watch {
+    counters: Arc<RowCounters>,
+    is_named: bool,
+    /// The counters at the end of the last interval.
+    seen: [u64; 3],
+    idle_us: i64,
+    /// The rows and the length of the open window, and of the one before.
+    open: (RowCounts, i64),
+    closed: (RowCounts, i64),
+    baseline: Baseline,
+}
+
+impl Table {
+    fn watch(&mut self, pair: Pair) -> Option<&mut Watch> {
+        if pair.0.is_empty() || (self.watched.len() >= WATCHED_MAX && !self.watched.contains_key(&pair)) {
+            return None;
+        }
+        Some(self.watched.entry(pair).or_insert_with(|| {
+            let is_named = self.named < NAMED_MAX;
+            self.named += usize::from(is_named);
+            Watch { is_named, ..Watch::default() }
+        }))
+    }
+
+    fn remove_dropped(&mut self, catalog: &Catalog) {
+        let exists = |view: &str| {
+            FullName::parse("a view", view)
+                .is_ok_and(|of| catalog.view_named(&of.project, &of.name, of.version).is_some())
+        };
+        for (_, watch) in self.watched.extract_if(.., |(view, _), _| !exists(view)) {
+            match watch.is_named {
+                true => self.named -= 1,
+                false => self.other.add(watch.counters.get().into()),
+            }
+        }
+    }
+}
+
+impl Watch {
+    /// Ends an interval.
+    fn turn(&mut self) {
+        let before = std::mem::replace(&mut self.seen, self.counters.get());
+        self.idle_us = if self.seen == before { self.idle_us + INTERVAL_US } else { 0 };
+        self.open.0 += std::array::from_fn(|at| self.seen[at] - before[at]).into();
+        self.open.1 += INTERVAL_US;
+        if self.open.0.total() >= WINDOW_ROWS_MIN {
+            self.closed = std::mem::take(&mut self.open);
+            self.baseline.observe(self.closed.0.miss_share(), self.closed.0.total(), self.closed.1);
+        }
+    }
+}
+
+impl CoverageTable {
+    /// Where to count the rows that a view reads from a feature group. `view` is empty for reads without one.
+    pub fn counters(&self, view: &str, group: Option<String>) -> Arc<RowCounters> {
+        let mut table = lock(&self.0);
+        let own = group.and_then(|group| Some(table.watch((view.into(), group))?.counters.clone()));
+        own.unwrap_or_else(|| table.other.clone())
+    }
+
+    pub(crate) fn report(&self, subject: Option<&Subject>, findings: &mut NodeFindings) {
+        let (view, group) = match subject {
+            Some(Subject::View(name)) => (Some(name.to_string()), None),
+            Some(Subject::Group(name)) => (None, Some(name.to_string())),
+            _ => (None, None),
+        };
+        let table = lock(&self.0);
+        for (pair, watch) in &table.watched {
+            let is_wanted = view.iter().all(|view| *view == pair.0) && group.iter().all(|group| *group == pair.1);
+            if is_wanted && watch.closed.1 > 0 && watch.idle_us < IDLE_US_MAX {
+                let mut coverage = Coverage::default();
+                (coverage.view, coverage.group) = pair.clone();
+                (coverage.recent, coverage.age_us) = (watch.closed.0, watch.closed.1 + watch.open.1);
+                (coverage.usual_share, coverage.has_risen) = (watch.baseline.usual(), watch.baseline.has_risen());
+                coverage.observed_us = watch.baseline.observed_us();
+                findings.coverage.push(coverage);
+            }
+        }
+        if table.watched.len() >= WATCHED_MAX {
+            let cause = format!("A node watches only the first {WATCHED_MAX} pairs of a view and a feature group.");
+            findings.unknown.push(Problem::new(kind::MISSING_ROWS, "", None, cause));
+        }
+    }
+
+    pub fn gather(&self) -> Vec<MetricFamily> {
+        let (registry, table) = (Registry::new(), lock(&self.0));
+        let options = Opts::new(
+            "stoa_read_rows_total",
+            "Number of rows read on this node, by status: `found`, `missing` or `expired`. Reads without a view, and \
+             pairs of a view and a feature group beyond the first 1,000, are summed as `other`.",
+        );
+        let rows = register(&registry, IntCounterVec::new(options, &["view", "group", "status"]));
+        let watched = table.watched.iter().map(|((view, group), watch)| match watch.is_named {
+            true => (view.as_str(), group.as_str(), &watch.counters),
+            false => (OTHER, OTHER, &watch.counters),
+        });
+        for (view, group, counters) in watched.chain([(OTHER, OTHER, &table.other)]) {
+            for (status, count) in ["found", "missing", "expired"].into_iter().zip(counters.get()) {
+                rows.with_label_values(&[view, group, status]).inc_by(count);
+            }
+        }
+        registry.gather()
+    }
+}
+
+impl NodeContext {
+    /// Ends an interval of reads. Returns the encoded baselines if they should be saved.
+    pub(crate) fn turn_coverage(&self) -> Option<Vec<u8>> {
+        let table = &mut *lock(&self.coverage.0);
+        table.remove_dropped(&self.state().catalog);
+        let verdict = |baseline: Baseline| (baseline.usual().is_some(), baseline.has_risen());
+        for watch in table.watched.values_mut() {
+            let before = watch.baseline;
+            watch.turn();
+            if watch.baseline != before {
+                let due_us = if verdict(watch.baseline) == verdict(before) { 0 } else { SAVE_EVERY_US };
+                table.unsaved_us = table.unsaved_us.max(Some(due_us));
+            }
+        }
+        *table.unsaved_us.as_mut()? += INTERVAL_US;
+        table.unsaved_us.take_if(|us| *us >= SAVE_EVERY_US)?;
+        let mut bytes = Vec::new();
+        put_list(&Vec::from_iter(table.watched.iter().map(|(pair, of)| (pair.clone(), of.baseline))), &mut bytes);
+        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+        Some(bytes)
+    }
+
+    /// Continues with saved baselines. Returns `None` if they are damaged.
+    pub(crate) fn restore_coverage(&self, saved: &[u8]) -> Option<()> {
+        let (bytes, _) =
+            saved.split_last_chunk().filter(|(bytes, sum)| crc32fast::hash(bytes).to_le_bytes() == **sum)?;
+        let baselines: Vec<(Pair, Baseline)> = get_list(&mut Reader::new(bytes), "baselines").ok()?;
+        let mut table = lock(&self.coverage.0);
+        for (pair, baseline) in baselines {
+            table.watch(pair).into_iter().for_each(|watch| watch.baseline = baseline);
+        }
+        Some(())
+    }
+}
+
+/// Combines the nodes' results. A rise on one node counts only if the cluster's share has risen too, because reads of a
+/// missing key may merely have moved between replicas.
+pub(crate) fn evaluate(mut all: Vec<Coverage>, findings: &mut Findings) {
+    all.sort_by(|one, other| (&one.view, &one.group).cmp(&(&other.view, &other.group)));
+    for nodes in all.chunk_by(|one, other| (&one.view, &one.group) == (&other.view, &other.group)) {
+        let (mut sum, mut rate, mut usual, mut share) = (nodes[0].clone(), 0.0, 0.0, 0.0);
+        nodes[1..].iter().for_each(|node| sum.recent += node.recent);
+        let rise_us = |node: &&Coverage| node.observed_us + node.age_us;
+        let first = nodes.iter().filter(|node| node.has_risen).max_by_key(rise_us);
+        for node in nodes {
+            // A node that got its first reads during the rise has learned the wrong baseline.
+            let witness = first.filter(|first| !node.has_risen && node.observed_us <= rise_us(first));
+            let Some(own) = witness.unwrap_or(node).usual_share else { continue };
+            let weight = node.recent.total() as f64 / node.age_us.max(1) as f64;
+            (rate, usual, share) = (rate + weight, usual + weight * own, share + weight * node.recent.miss_share());
+        }
+        if rate > 0.0 {
+            let (usual, share) = (usual / rate, share / rate);
+            let subject = FullName::parse("a view", &sum.view).ok().map(Subject::View);
+            findings.add_evaluated(kind::MISSING_ROWS, subject.clone(), Some(("group", &sum.group)));
+            sum.usual_share = Some(usual);
+            sum.has_risen = first.is_some() && share > usual + threshold(usual) / 2.0;
+            if sum.has_risen {
+                let (group, now, before) = (&sum.group, percent(share), percent(usual));
+                let cause = format!("{now} of the rows read from {group} are missing or expired, up from {before}.");
+                let remedy = format!("Check `stoa loads {group}`, its TTL, and the keys that callers send.");
+                let problem = Problem::new(kind::MISSING_ROWS, "rise", subject, cause).with_remedy(&remedy);
+                let problem = problem.with_figure("share", share).with_figure("usual_share", usual);
+                findings.problems.push(problem.with_label("group", group));
+            }
+        }
+        findings.coverage.push(sum);
+    }
+}

@@ -1,0 +1,35 @@
+//! Backup and restore requests. Rows are read by a [scan](crate::changes).
+
+pub(crate) mod catalog;
+pub(crate) mod destinations;
+pub(crate) mod older_clients;
+pub(crate) mod revocations;
+
+use std::sync::Arc;
+
+use self::older_clients::OlderLeases;
+use crate::access::Access;
+use crate::context::NodeContext;
+use crate::metadata::Metadata;
+use crate::replicas::time::ClusterTime;
+
+/// Exports and restores the catalog.
+pub(crate) struct Backups {
+    ctx: Arc<NodeContext>,
+    access: Arc<Access>,
+    clock: Arc<ClusterTime>,
+    metadata: Arc<Metadata>,
+    older_leases: OlderLeases,
+}
+
+impl Backups {
+    pub(crate) fn new(access: &Arc<Access>, clock: &Arc<ClusterTime>, metadata: &Arc<Metadata>) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            access: access.clone(),
+            clock: clock.clone(),
+            metadata: metadata.clone(),
+            older_leases: OlderLeases::default(),
+        })
+    }
+}

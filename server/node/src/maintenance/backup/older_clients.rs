@@ -1,0 +1,51 @@
+//! Keeps the restores of clients from before cluster version 15 from undoing revocations.
+//!
+//! Later clients apply the revocation list themselves, unless `--restore-access` is given. They state their version from
+//! 16 on. Those of version 15 are recognized by the lease that they hold throughout a restore.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use stoa_catalog::Who;
+use stoa_env::BootTime;
+use stoa_protocol::ErrorBody;
+use stoa_protocol::backup::RestoreCatalog;
+use stoa_protocol::generation::{HOLD_US, Hold};
+
+use super::Backups;
+use crate::context::tasks::lock;
+
+/// The lease of each operator with a client of version 15: its end, and whether it covers feature groups.
+#[derive(Default)]
+pub(crate) struct OlderLeases(Mutex<BTreeMap<String, (BootTime, bool)>>);
+
+impl Backups {
+    pub(crate) fn note_older_lease(&self, (who, hold): &(Who, Hold), client_version: Option<u32>) {
+        if client_version.is_some() || self.ctx.state().catalog.may_operate(who).is_err() {
+            return;
+        }
+        let (mut leases, now, has_groups) = (lock(&self.older_leases.0), self.ctx.now(), !hold.groups.is_empty());
+        leases.retain(|_, (end, _)| now < *end);
+        // A release looks like the lease of a restore without feature groups.
+        let had_groups = leases.remove(&who.to_string()).is_some_and(|(_, had_groups)| had_groups);
+        if has_groups || !had_groups {
+            leases.insert(who.to_string(), (now.plus(Duration::from_micros(HOLD_US)), has_groups));
+        }
+    }
+
+    /// For a client that states no version. Returns whether anything was withheld.
+    pub(super) async fn withhold_revoked(
+        &self,
+        who: &Who,
+        restore: &mut RestoreCatalog,
+        limit: Duration,
+    ) -> Result<bool, ErrorBody> {
+        if lock(&self.older_leases.0).get(&who.to_string()).is_some_and(|(end, _)| self.ctx.now() < *end) {
+            return Ok(false);
+        }
+        let catalog = self.metadata.read_metadata(limit, |machine| machine.state().catalog.clone()).await?;
+        let allowed = catalog.without_revoked(&restore.entries);
+        Ok(std::mem::replace(&mut restore.entries, allowed) != restore.entries)
+    }
+}

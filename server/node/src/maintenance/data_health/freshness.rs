@@ -1,0 +1,201 @@
+//! Finds stale and empty feature groups. The verdict comes from the stored rows, so it follows restarts, splits,
+//! restores and rollbacks without any state of its own.
+
+use std::collections::BTreeSet;
+
+use stoa_catalog::Catalog;
+use stoa_protocol::about::Subject;
+use stoa_protocol::data_health::{Freshness, Problem, kind};
+use stoa_protocol::freshness::{FeatureFreshness, FreshnessShare, GroupProbe, TimeSample};
+use stoa_protocol::loads::{Load, LoadOutcome};
+use stoa_protocol::{FeatureGroup, NodeId};
+use stoa_raft::root::RootState;
+
+use super::findings::Findings;
+use super::{DataHealthMonitor, duration, name_of, pace, percent, subject_of};
+
+/// Low enough for incremental jobs, and too high for a few manual corrections.
+const SHARE_DEFAULT: f64 = 0.01;
+/// The rows sampled per feature group. About 41 of them then make up the default share.
+const SAMPLE_ROWS: usize = 4_096;
+/// The times returned for all targets of a feature group, if its sample can be small enough.
+const TIMES_MAX: f64 = 4_096.0;
+/// The feature groups per request, which then has a response of about 2 MiB at most.
+const PAGE_GROUPS: usize = 64;
+
+/// A target, and the position of its feature.
+type Target = (Option<u16>, Freshness);
+
+impl DataHealthMonitor {
+    pub(super) async fn evaluate_rows(
+        &self,
+        state: &RootState,
+        groups: &[&FeatureGroup],
+        mut responsive: BTreeSet<NodeId>,
+        findings: &mut Findings,
+    ) {
+        let (catalog, mut online) = (&state.catalog, Vec::new());
+        let streamed = BTreeSet::from_iter(catalog.sources().map(|source| source.group));
+        for (at, &group) in groups.iter().enumerate() {
+            pace(at).await;
+            let is_primary = catalog.is_primary(&group.project);
+            if !is_primary && (catalog.is_offline(group) || !catalog.wants_mirror(group)) {
+                continue;
+            }
+            let targets = targets(catalog, group, streamed.contains(&group.id));
+            if catalog.is_offline(group) {
+                judge_offline(state, group, targets, findings);
+            } else if state.is_restoring(group.id) || catalog.check_readable(group.id, &[]).is_err() {
+                add_unknown(group, &targets, "Its rows are still being restored or copied.", findings);
+            } else {
+                online.push((group, targets));
+            }
+        }
+        for set in &state.map.sets {
+            let in_set = Vec::from_iter(online.iter().filter(|(group, _)| group.set == set.id));
+            for page in in_set.chunks(PAGE_GROUPS) {
+                let probes = Vec::from_iter(page.iter().map(|(of, targets)| probe(of, targets, set.partitions.len())));
+                let found = self.sample_set(set, &probes, &mut responsive).await;
+                for (at, (group, targets)) in page.iter().enumerate() {
+                    let Some(times) = found.as_ref().map(|found| &found[at]) else {
+                        add_unknown(group, targets, "Some of its partitions have no available replica.", findings);
+                        continue;
+                    };
+                    findings.add_evaluated(kind::EMPTY, Some(subject_of(group)), None);
+                    if !times.has_rows || state.unserved(group).is_some() {
+                        findings.problems.extend(empty(state, group));
+                    }
+                    for ((_, target), sample) in targets.iter().zip(&times.targets) {
+                        let basis = match target.share > 0.0 {
+                            true => format!("Fewer than {} of the rows have", percent(target.share)),
+                            false => "No row has".into(),
+                        };
+                        judge(target.clone(), as_of(sample, target.share), sample.newest_us, &basis, findings);
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn targets(catalog: &Catalog, group: &FeatureGroup, has_source: bool) -> Vec<Target> {
+    let (subject, mut targets) = (subject_of(group), Vec::new());
+    let options = catalog.extensions(&subject);
+    if let Some(target_us) = catalog.about(&subject).and_then(|about| about.fresh_us) {
+        // A member that only has a grant does not know the sources. The project's own cluster is stricter.
+        let may_stream = group.has_aggregates()
+            || has_source
+            || catalog.federation().is_some_and(|of| !of.is_home() && !catalog.hosts(&of.name, &group.project));
+        let share = options.and_then(|options| options.value::<FreshnessShare>().ok()?);
+        let share = share.map_or(if may_stream { 0.0 } else { SHARE_DEFAULT }, FreshnessShare::value);
+        targets.push((None, Freshness::new(name_of(group), None, target_us, share)));
+    }
+    let features = options.and_then(|options| options.value::<FeatureFreshness>().ok()?).unwrap_or_default();
+    for (name, (target_us, share)) in features.targets {
+        let Some((at, _)) = group.live_features().find(|(_, feature)| feature.name == name) else { continue };
+        if catalog.check_readable(group.id, &[at]).is_ok() {
+            let share = share.map_or(if group.has_aggregates() { 0.0 } else { SHARE_DEFAULT }, FreshnessShare::value);
+            targets.push((Some(at), Freshness::new(name_of(group), Some(name), target_us, share)));
+        }
+    }
+    targets
+}
+
+fn probe(group: &FeatureGroup, targets: &[Target], partitions: usize) -> GroupProbe {
+    let shares: f64 = targets.iter().map(|(_, target)| target.share).sum();
+    let needs_sample = targets.iter().any(|(feature, target)| feature.is_some() || target.share > 0.0);
+    let rows = if needs_sample { SAMPLE_ROWS.min((TIMES_MAX / shares.max(1.0)).ceil() as usize) } else { 0 };
+    let rows = rows.div_ceil(partitions.max(1));
+    let wanted = |(feature, target): &Target| (*feature, rank(rows * partitions, target.share) as u32);
+    GroupProbe::new(group.id, rows as u32, targets.iter().map(wanted).collect())
+}
+
+/// How many of the sampled rows make up a share. One row is not enough, unless it is the only one.
+fn rank(sampled: usize, share: f64) -> usize {
+    if share > 0.0 { ((sampled as f64 * share).ceil() as usize).max(2).min(sampled) } else { 0 }
+}
+
+fn as_of(sample: &TimeSample, share: f64) -> Option<i64> {
+    match rank(sample.sampled as usize, share).checked_sub(1) {
+        Some(at) => sample.times_us.get(at).copied(),
+        None => sample.newest_us,
+    }
+}
+
+/// `basis` begins the sentence that states the cause.
+fn judge(mut target: Freshness, as_of_us: Option<i64>, newest_us: Option<i64>, basis: &str, findings: &mut Findings) {
+    let age_us = as_of_us.map(|us| findings.now_us.saturating_sub(us));
+    (target.as_of_us, target.is_met) = (as_of_us, age_us.is_some_and(|us| us <= target.target_us));
+    let (subject, feature) = (Some(Subject::Group(target.group.clone())), target.feature.as_deref());
+    findings.add_evaluated(kind::STALE, subject.clone(), feature.map(|name| ("feature", name)));
+    if !target.is_met {
+        let (what, limit) = (feature.map_or("data".into(), |name| format!("`{name}`")), duration(target.target_us));
+        let cause = match age_us {
+            Some(us) => format!("{basis} {what} from the last {}; the target is {limit}.", duration(us)),
+            None => format!("No {what} has been written; the freshness target is {limit}."),
+        };
+        let remedy = match newest_us.is_some_and(|us| findings.now_us.saturating_sub(us) <= target.target_us) {
+            true => "Restart the job that writes it. If that job updates only a few rows, set `freshness_share: 0`.",
+            false => "Start the job or source that writes it.",
+        };
+        let mut problem = Problem::new(kind::STALE, feature.map_or("group", |_| "feature"), subject, cause)
+            .with_remedy(remedy)
+            .with_figure("target_seconds", target.target_us as f64 / 1e6);
+        problem.figures.extend(age_us.map(|us| ("age_seconds".into(), us as f64 / 1e6)));
+        problem.labels.extend(feature.map(|name| ("feature".into(), name.into())));
+        findings.problems.push(problem);
+    }
+    findings.freshness.push(target);
+}
+
+/// Nodes have no rows of an offline-only feature group, so its load records stand in for them.
+fn judge_offline(state: &RootState, group: &FeatureGroup, targets: Vec<Target>, findings: &mut Findings) {
+    let rows = |load: &Load| load.counts.written.max(load.counts.history_only) as f64;
+    let mut loads = state.loads.list(group, &state.catalog, findings.now_us).loads;
+    loads.retain(|load| load.outcome == LoadOutcome::Finished && rows(load) > 0.0);
+    let history = state.catalog.history(group.id).map(|history| state.records.status(history, findings.now_us));
+    let is_new = history.is_none_or(|history| history.from_creation && history.report.rows == 0);
+    findings.add_evaluated(kind::EMPTY, Some(subject_of(group)), None);
+    if loads.is_empty() && is_new {
+        findings.problems.extend(empty(state, group));
+    }
+    let largest = loads.iter().map(rows).fold(0.0, f64::max);
+    for (_, target) in targets {
+        if let Some(feature) = &target.feature {
+            let cause = format!("It is offline-only, so the freshness of `{feature}` is not measured.");
+            findings
+                .unknown
+                .push(Problem::new(kind::STALE, "", Some(subject_of(group)), cause).with_label("feature", feature));
+        } else if loads.is_empty() && !is_new {
+            let cause = "It is offline-only, and this cluster has no record of a finished load.";
+            findings.add_unknown(kind::STALE, Some(subject_of(group)), cause.into());
+        } else {
+            let large = loads.iter().filter(|load| rows(load) >= largest * target.share);
+            let as_of_us = large.map(|load| load.updated_us).max();
+            let newest_us = loads.iter().map(|load| load.updated_us).max();
+            judge(target, as_of_us, newest_us, "No load of the usual size has added", findings);
+        }
+    }
+}
+
+fn empty(state: &RootState, group: &FeatureGroup) -> Option<Problem> {
+    let (subject, is_read) = (subject_of(group), state.catalog.readers(group.id).next().is_some());
+    if !is_read && state.catalog.about(&subject).is_some_and(|about| about.deprecated.is_some()) {
+        return None;
+    }
+    let (reason, cause, remedy) = match is_read {
+        true => ("no_rows", "It has no rows to serve, but views use it.", "Load it, or start its source."),
+        false => ("unused", "It has no rows, and no view uses it.", "Load it, or drop it."),
+    };
+    let unfilled = state.unserved(group).filter(|why| !why.is_offline()).map(|why| why.explain(&group.full_name()));
+    let mut problem = Problem::new(kind::EMPTY, reason, Some(subject), cause.into());
+    problem.is_warning = !is_read;
+    Some(problem.with_remedy(unfilled.as_deref().unwrap_or(remedy)))
+}
+
+fn add_unknown(group: &FeatureGroup, targets: &[Target], cause: &str, findings: &mut Findings) {
+    findings.add_unknown(kind::EMPTY, Some(subject_of(group)), cause.into());
+    if !targets.is_empty() {
+        findings.add_unknown(kind::STALE, Some(subject_of(group)), cause.into());
+    }
+}

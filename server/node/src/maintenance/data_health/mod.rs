@@ -1,0 +1,210 @@
+//! The data health report. The metadata leader evaluates it when it is requested or scraped, so an idle cluster does
+//! nothing. See `docs/internals/data-health.md`.
+
+pub(crate) mod drift;
+pub(crate) mod findings;
+pub(crate) mod freshness;
+pub(crate) mod local;
+pub(crate) mod metrics;
+pub(crate) mod pipelines;
+pub(crate) mod sampling;
+pub(crate) mod scope;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use prometheus::proto::MetricFamily;
+use stoa_catalog::Who;
+use stoa_env::BootTime;
+use stoa_protocol::about::{FullName, Subject};
+use stoa_protocol::added_operations::{AddedKind, AnyKind};
+use stoa_protocol::data_health::{DataHealth, NodeFindings};
+use stoa_protocol::versions::QUALITY_VERSION;
+use stoa_protocol::{ErrorBody, FeatureGroup, NodeId};
+use stoa_raft::root::RootState;
+
+use self::drift::Comparisons;
+use self::findings::Findings;
+use self::scope::Scope;
+use super::federation::FederationEndpoint;
+use crate::context::tasks::lock;
+use crate::context::{NodeContext, coverage};
+use crate::metadata::Metadata;
+use crate::replicas::table::ReplicaTable;
+use crate::replicas::time::ClusterTime;
+use crate::writes::Writes;
+use crate::writes::memory::MemoryAdmission;
+
+/// How long a node has to send its findings.
+const NODE_LIMIT: Duration = Duration::from_secs(2);
+/// How long a scrape waits for an evaluation before it uses the previous one.
+const SCRAPE_LIMIT: Duration = Duration::from_secs(1);
+/// The same without a previous one. A new leader usually waits `NODE_LIMIT` for the node that it replaced.
+const FIRST_SCRAPE_LIMIT: Duration = Duration::from_secs(4);
+/// The feature groups or findings that are handled before reads get a turn.
+const STEP_ITEMS: usize = 256;
+/// An evaluation is reused for this long per freshness target, which keeps sampling to a few percent of a core.
+const REUSE_PER_TARGET: Duration = Duration::from_millis(50);
+const REUSE_PER_GROUP: Duration = Duration::from_millis(2);
+const REUSE_MAX: Duration = Duration::from_secs(60);
+/// An older evaluation is not exported.
+const EXPORTED_AGE_MAX: Duration = Duration::from_secs(180);
+
+/// Evaluates the freshness, missing rows, drift and pipelines of feature groups.
+pub(crate) struct DataHealthMonitor {
+    ctx: Arc<NodeContext>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    metadata: Arc<Metadata>,
+    memory: Arc<MemoryAdmission>,
+    writes: Arc<Writes>,
+    federation: Arc<FederationEndpoint>,
+    drift: Mutex<Comparisons>,
+    /// Held while the whole cluster is evaluated.
+    evaluating: tokio::sync::Mutex<()>,
+    /// The last such evaluation, and when it began.
+    last: Mutex<Option<(Arc<Findings>, BootTime)>>,
+}
+
+impl DataHealthMonitor {
+    pub(crate) fn new(
+        clock: &Arc<ClusterTime>,
+        metadata: &Arc<Metadata>,
+        memory: &Arc<MemoryAdmission>,
+        writes: &Arc<Writes>,
+        federation: &Arc<FederationEndpoint>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            metadata: metadata.clone(),
+            memory: memory.clone(),
+            writes: writes.clone(),
+            federation: federation.clone(),
+            drift: Mutex::default(),
+            evaluating: tokio::sync::Mutex::default(),
+            last: Mutex::default(),
+        })
+    }
+
+    /// The data health metrics if this node leads the metadata group, and none otherwise.
+    pub(crate) async fn gather_data_health(self: Arc<Self>) -> Vec<MetricFamily> {
+        // Before that version, other nodes cannot be asked, and the remedies of the alerts are refused.
+        if !self.table.root_replica().is_some_and(|root| root.leads())
+            || self.ctx.state().cluster_version < QUALITY_VERSION
+        {
+            return Vec::new();
+        }
+        let (data_health, (done, finished)) = (self.clone(), tokio::sync::oneshot::channel());
+        // The evaluation outlives a scrape that cannot wait for it, and serves the next one.
+        stoa_env::spawn("evaluate data health", async move {
+            _ = done.send(data_health.evaluate_all(NODE_LIMIT).await);
+        });
+        let previous = self.recent_findings();
+        _ = stoa_env::timeout(if previous.is_some() { SCRAPE_LIMIT } else { FIRST_SCRAPE_LIMIT }, finished).await;
+        let findings = self.recent_findings().or(previous);
+        findings.map(|findings| metrics::export(&findings, &self.ctx.state().catalog)).unwrap_or_default()
+    }
+
+    fn recent_findings(&self) -> Option<Arc<Findings>> {
+        let (findings, began) = lock(&self.last).clone()?;
+        (self.ctx.now().since(began) < EXPORTED_AGE_MAX).then_some(findings)
+    }
+
+    pub(crate) async fn report_data_health(
+        &self,
+        (who, subject): (Who, Option<Subject>),
+        limit: Duration,
+    ) -> Result<DataHealth, ErrorBody> {
+        let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
+        let scope = Scope::open(&state.catalog, &who, subject)?;
+        let findings = match scope.is_narrow() {
+            true => Arc::new(self.evaluate(&state, &scope).await),
+            false => self.evaluate_all(limit).await?,
+        };
+        Ok(findings.report(&state.catalog, &who, &scope).await)
+    }
+
+    async fn evaluate_all(&self, limit: Duration) -> Result<Arc<Findings>, ErrorBody> {
+        let asked = self.ctx.now();
+        let _evaluating = self.evaluating.lock().await;
+        let last = lock(&self.last).clone();
+        if let Some((findings, began)) = last {
+            let groups = self.ctx.state().catalog.groups().count();
+            let reuse = REUSE_PER_TARGET * findings.freshness.len() as u32 + REUSE_PER_GROUP * groups as u32;
+            if began.plus(reuse.min(REUSE_MAX)) > asked {
+                return Ok(findings);
+            }
+        }
+        let began = self.ctx.now();
+        let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
+        let findings = Arc::new(self.evaluate(&state, &Scope::default()).await);
+        *lock(&self.last) = Some((findings.clone(), began));
+        Ok(findings)
+    }
+
+    async fn evaluate(&self, state: &RootState, scope: &Scope) -> Findings {
+        let mut findings = Findings::new(self.clock.cluster_time_us());
+        let responsive = self.survey_nodes(state, scope, &mut findings).await;
+        let groups = scope.evaluated_groups(&state.catalog);
+        self.evaluate_rows(state, &groups, responsive, &mut findings).await;
+        self.evaluate_pipelines(state, &groups, &mut findings).await;
+        self.evaluate_drift(state, &mut findings);
+        findings.finish(&state.catalog);
+        findings
+    }
+
+    /// Collects what each node knows by itself. Returns the nodes that responded.
+    async fn survey_nodes(&self, state: &RootState, scope: &Scope, findings: &mut Findings) -> BTreeSet<NodeId> {
+        let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
+        let kind = AnyKind::Added(AddedKind::ListFindings);
+        let mut answers = self.ctx.ask_others_within::<NodeFindings>(&nodes, kind, &scope.subject, NODE_LIMIT).await;
+        answers.insert(self.ctx.info.id, Ok(self.local_findings(scope.subject.as_ref())));
+        let (mut responsive, mut problems, mut reads) = (BTreeSet::new(), Vec::new(), Vec::new());
+        for (node, answer) in answers {
+            let Ok(answer) = answer else {
+                let cause = format!(
+                    "Node {node} did not respond or runs an older release, so its reads, writes and memory are left out."
+                );
+                findings.add_unknown("all", None, cause);
+                continue;
+            };
+            responsive.insert(node);
+            problems.extend(answer.problems);
+            reads.extend(answer.coverage);
+            findings.unknown.extend(answer.unknown);
+        }
+        local::merge(problems, state, findings);
+        coverage::evaluate(reads, findings);
+        responsive
+    }
+}
+
+/// Lets other tasks run at regular positions of a long loop.
+async fn pace(position: usize) {
+    if (position + 1).is_multiple_of(STEP_ITEMS) {
+        tokio::task::yield_now().await;
+    }
+}
+
+fn name_of(group: &FeatureGroup) -> FullName {
+    FullName { project: group.project.clone(), name: group.name.clone(), version: group.version }
+}
+
+fn subject_of(group: &FeatureGroup) -> Subject {
+    Subject::Group(name_of(group))
+}
+
+/// A duration, rounded down to a unit that leaves at least two digits or a whole number.
+fn duration(us: i64) -> String {
+    let seconds = us.max(0) / 1_000_000;
+    let fits = |(_, unit): &(&str, i64)| seconds >= 10 * unit || (seconds > 0 && seconds % unit == 0);
+    let (name, unit) = [("d", 86_400), ("h", 3_600), ("m", 60)].into_iter().find(fits).unwrap_or(("s", 1));
+    format!("{}{name}", seconds / unit)
+}
+
+pub(crate) fn percent(share: f64) -> String {
+    format!("{}%", (share * 1_000.0).round() / 10.0)
+}

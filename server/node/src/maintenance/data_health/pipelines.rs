@@ -1,0 +1,153 @@
+//! The problems that the metadata leader knows of by itself.
+
+use stoa_protocol::FeatureGroup;
+use stoa_protocol::about::Subject;
+use stoa_protocol::checks::CheckOutcome;
+use stoa_protocol::data_health::{Problem, kind};
+use stoa_protocol::federation_status::MirrorStatus;
+use stoa_protocol::history::{HistoryState, HistoryStatus};
+use stoa_protocol::loads::{Load, LoadOutcome};
+use stoa_protocol::source_status::{SourceState, SourceStatus};
+use stoa_raft::root::RootState;
+
+use super::findings::Findings;
+use super::local::of_check;
+use super::{DataHealthMonitor, duration, subject_of};
+
+/// A failed load is reported until the next one ends, or for this long: a weekend.
+const FAILED_LOAD_US_MAX: i64 = 3 * 86_400_000_000;
+/// The overdue erasures that are counted. Their states are costly to compute.
+const ERASURES_MAX: usize = 100;
+/// The threshold of the alert `StoaMirrorLagging`.
+const MIRROR_LAG_US_MAX: i64 = 30_000_000;
+
+impl DataHealthMonitor {
+    pub(super) async fn evaluate_pipelines(
+        &self,
+        state: &RootState,
+        groups: &[&FeatureGroup],
+        findings: &mut Findings,
+    ) {
+        let (catalog, now_us) = (&state.catalog, findings.now_us);
+        for page in groups.chunks(64) {
+            for group in page.iter().filter(|group| catalog.is_primary(&group.project)) {
+                findings.add_evaluated(kind::FAILING, Some(subject_of(group)), None);
+                evaluate_loads(state, group, findings);
+                let history = catalog.history(group.id).filter(|_| !state.is_restoring(group.id));
+                findings.problems.extend(history.and_then(|of| of_history(&state.records.status(of, now_us))));
+            }
+            tokio::task::yield_now().await;
+        }
+        for source in catalog.sources().filter(|source| catalog.is_primary(&source.definition.project)) {
+            let mismatches = state.progress.counts(source.epoch).mismatches().len();
+            findings.problems.extend(of_source(&state.progress.status(source, now_us), mismatches));
+        }
+        findings
+            .problems
+            .extend(self.federation.status_of(state, &stoa_catalog::Who::Node).mirrors.iter().filter_map(of_mirror));
+        if !state.erasures.is_empty() {
+            findings.add_evaluated(kind::ERASURE, None, None);
+        }
+        findings.problems.extend(of_erasures(state, now_us));
+    }
+}
+
+/// Each check is judged by the last load that it applied to, so that one job cannot hide the failure of another.
+fn evaluate_loads(state: &RootState, group: &FeatureGroup, findings: &mut Findings) {
+    let now_us = findings.now_us;
+    let mut loads = state.loads.list(group, &state.catalog, now_us).loads;
+    loads.retain(|load| load.outcome != LoadOutcome::Running && now_us - load.updated_us < FAILED_LOAD_US_MAX);
+    loads.sort_by_key(|load| std::cmp::Reverse(load.updated_us));
+    let mut failure = loads.first().and_then(|load| of_load(load, now_us));
+    let mut unjudged = state.catalog.checks(group).all;
+    for (at, load) in loads.iter().enumerate().filter(|(_, load)| load.outcome != LoadOutcome::RolledBack) {
+        for result in load.checks().iter().filter(|result| result.outcome() != CheckOutcome::Skipped) {
+            let is_last = unjudged.extract_if(.., |check| check.name == result.name).count() > 0;
+            if !is_last || result.outcome() == CheckOutcome::Passed {
+                continue;
+            }
+            // The check says why the load was refused.
+            failure.take_if(|_| at == 0 && !result.warns && load.counts.written == 0);
+            let writes = format!("the load of {} {} ago", load.input, duration(now_us - load.updated_us));
+            let problem = of_check(load.group.clone(), result, &writes);
+            findings.problems.retain(|other| (&other.subject, &other.labels) != (&problem.subject, &problem.labels));
+            findings.problems.push(problem);
+        }
+    }
+    findings.problems.extend(failure);
+}
+
+fn of_load(load: &Load, now_us: i64) -> Option<Problem> {
+    let outcome = match load.outcome {
+        LoadOutcome::Failed => "failed",
+        LoadOutcome::Interrupted => "was interrupted",
+        _ => return None,
+    };
+    let cause = format!("The last load, of {}, {outcome} {} ago.", load.input, duration(now_us - load.updated_us));
+    let problem = Problem::new(kind::FAILING, "load", Some(Subject::Group(load.group.clone())), cause)
+        .with_remedy(&format!("See `stoa loads {}` and the job's output, then run it again.", load.group))
+        .with_figure("rows_read", load.counts.read as f64)
+        .with_figure("rows_written", load.counts.written as f64);
+    Some(problem)
+}
+
+fn of_history(history: &HistoryStatus) -> Option<Problem> {
+    let (cause, remedy) = match history.state() {
+        HistoryState::NoArchiver => ("Its history has no archiver.".into(), "Start `stoa archive`."),
+        HistoryState::Stalled => (
+            format!("Its archiver is stalled: {}", history.report.problem),
+            "Fix the cause; the archiver then continues.",
+        ),
+        HistoryState::Archiving if history.report.open_gaps == 0 => return None,
+        HistoryState::Archiving => ("Its history has an open gap.".into(), "Review it with `stoa history gaps`."),
+    };
+    let mut problem = Problem::new(kind::FAILING, "history", Some(Subject::Group(history.group.clone())), cause);
+    problem.is_warning = history.state() == HistoryState::Archiving;
+    Some(problem.with_remedy(remedy).with_figure("open_gaps", history.report.open_gaps as f64))
+}
+
+fn of_source(source: &SourceStatus, mismatches: usize) -> Option<Problem> {
+    let name = source.definition.full_name();
+    let status = format!("See `stoa source status {name}`.");
+    let (cause, remedy) = match source.state() {
+        SourceState::NoWorker => ("No worker runs this source.".into(), "Start `stoa ingest`."),
+        SourceState::Stopped => (format!("It has stopped: {}", source.stopped.as_ref()?), status.as_str()),
+        SourceState::Stalled => (format!("It is stalled: {}", source.problem()?), status.as_str()),
+        SourceState::Running if mismatches > 0 => ("A path or its filter matches nothing.".into(), status.as_str()),
+        SourceState::Running | SourceState::Paused => return None,
+    };
+    let mut problem = Problem::new(kind::FAILING, "source", Some(Subject::Source(name)), cause).with_remedy(remedy);
+    problem.is_warning = source.state() == SourceState::Running;
+    Some(
+        problem
+            .with_label("group", &source.definition.group.to_string())
+            .with_figure("lag_records", source.lag() as f64),
+    )
+}
+
+/// Every caller sees this, so it names no erasure, entity or table.
+fn of_erasures(state: &RootState, now_us: i64) -> Option<Problem> {
+    let deadlines = Vec::from_iter(state.overdue_erasures(now_us).take(ERASURES_MAX).map(|of| of.deadline_us));
+    let late_us = now_us.saturating_sub(*deadlines.iter().min()?);
+    let cause = match deadlines.len() {
+        1 => format!("An erasure is {} past its deadline.", duration(late_us)),
+        count => format!("At least {count} erasures are up to {} past their deadlines.", duration(late_us)),
+    };
+    let problem = Problem::new(kind::ERASURE, "overdue", None, cause)
+        .with_remedy("Run `stoa forget --purge`, which names what it is waiting for.");
+    Some(problem.with_figure("erasures", deadlines.len() as f64).with_figure("overdue_seconds", late_us as f64 / 1e6))
+}
+
+fn of_mirror(mirror: &MirrorStatus) -> Option<Problem> {
+    let cause = match (&mirror.problem, mirror.lag_us) {
+        (Some(problem), _) => format!("Its mirror is stalled: {problem}"),
+        (None, Some(us)) if us > MIRROR_LAG_US_MAX => {
+            format!("Its mirror is {} behind cluster {}.", duration(us), mirror.source)
+        }
+        _ => return None,
+    };
+    let mut problem = Problem::new(kind::FAILING, "mirror", Some(Subject::Group(mirror.group.clone())), cause);
+    problem.is_warning = mirror.problem.is_none();
+    problem.figures.extend(mirror.lag_us.map(|us| ("lag_seconds".into(), us as f64 / 1e6)));
+    Some(problem.with_remedy("See `stoa federation status`."))
+}

@@ -1,0 +1,164 @@
+//! Erasure: the requests about the lists, the [filter](filter) that enforces them on writes, and the deletion of rows.
+
+pub(crate) mod purge;
+pub(crate) mod records;
+pub(crate) mod rows;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use stoa_catalog::Who;
+use stoa_protocol::erasure::{
+    CHANGE_KEYS_MAX, ErasureChange, ErasurePlan, ErasurePlanRequest, ErasureScope, ListPage, ListPageRequest,
+    ListSummary, ListsAnswer,
+};
+use stoa_protocol::limits::{EVENT_FUTURE_US_MAX, KEY_COLUMNS_MAX};
+use stoa_protocol::{Entity, ErrorBody, ErrorCode, text};
+use stoa_raft::root::{RootCommand, RootState};
+
+use self::purge::Purging;
+use self::purge::schedule::run;
+use crate::access::Access;
+use crate::context::NodeContext;
+use crate::metadata::Metadata;
+use crate::metadata::propose::Attempt;
+use crate::reads::streams::ChangeStreams;
+use crate::replicas::table::ReplicaTable;
+use crate::replicas::time::ClusterTime;
+use crate::writes::Writes;
+
+/// The most entities that a scope can exclude.
+const EXCLUDED_MAX: usize = 256;
+
+/// Records erasures, deletes their rows, and purges the values from logs and snapshots.
+pub(crate) struct Eraser {
+    pub(crate) ctx: Arc<NodeContext>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) table: Arc<ReplicaTable>,
+    pub(crate) clock: Arc<ClusterTime>,
+    pub(crate) metadata: Arc<Metadata>,
+    pub(crate) writes: Arc<Writes>,
+    pub(crate) streams: Arc<ChangeStreams>,
+    pub(crate) purging: Purging,
+}
+
+impl Eraser {
+    pub(crate) fn new(
+        access: &Arc<Access>,
+        clock: &Arc<ClusterTime>,
+        metadata: &Arc<Metadata>,
+        writes: &Arc<Writes>,
+        streams: &Arc<ChangeStreams>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            access: access.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            metadata: metadata.clone(),
+            writes: writes.clone(),
+            streams: streams.clone(),
+            purging: Purging::default(),
+        })
+    }
+
+    /// Starts the background loops.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.ctx.spawn_vital("schedule purges", run(self.clone()));
+        self.ctx.spawn_vital("purge files", crate::maintenance::erasure::purge::files::run(self.clone()));
+    }
+
+    /// Adds to an erasure list. The audit record has neither keys nor hashes.
+    pub(crate) async fn erase(
+        &self,
+        (who, change): (Who, ErasureChange),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let ErasureChange { list, erased, lifted } = &change;
+        check_scope(&list.scope)?;
+        self.ctx.state().catalog.may_erase(&who, &list.scope)?;
+        if self.ctx.state().catalog.may_operate(&who).is_err() {
+            self.ctx.state().erasures.check_reserve(&change)?;
+        }
+        if erased.len() + lifted.len() > CHANGE_KEYS_MAX {
+            return Err(ErrorBody::new(
+                ErrorCode::TooLarge,
+                format!("a request can erase up to {CHANGE_KEYS_MAX} keys"),
+            ));
+        }
+        // A cutoff far in the future would block its key until then. The leaders' clocks may be ahead of this one.
+        let latest_us = self.clock.cluster_time_us().saturating_add(2 * EVENT_FUTURE_US_MAX);
+        let newest_us = erased.iter().map(|(_, erasure)| erasure.until_us.max(erasure.erased_us)).max();
+        if let Some(us) = newest_us.filter(|us| *us > latest_us) {
+            let message = format!("the erasure is dated {}; check the clocks", text::timestamp(us));
+            return Err(ErrorBody::new(ErrorCode::EventInFuture, message));
+        }
+        let columns: Vec<&String> = list.scope.columns.iter().map(|column| &column.name).collect();
+        let details = serde_json::json!({
+            "columns": columns, "excluded": list.scope.excluded, "erased": erased.len(), "lifted": lifted.len(),
+        });
+        let number = self.access.audit(&who, "erase", details).await?;
+        let done = self.metadata.change_catalog(RootCommand::Erase(change), attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
+        done
+    }
+}
+
+fn check_scope(scope: &ErasureScope) -> Result<(), ErrorBody> {
+    if !(1..=KEY_COLUMNS_MAX).contains(&scope.columns.len()) || scope.excluded.len() > EXCLUDED_MAX {
+        let message = format!(
+            "an erasure needs 1 to {KEY_COLUMNS_MAX} key columns, and can exclude up to {EXCLUDED_MAX} entities"
+        );
+        return Err(ErrorBody::new(ErrorCode::BadRequest, message));
+    }
+    let mut names = scope.columns.iter().map(|column| &column.name).chain(&scope.excluded);
+    Ok(names.try_for_each(|name| stoa_protocol::codec::check_name("a key column or entity", name))?)
+}
+
+pub(crate) fn lists(state: &RootState, who: &Who) -> ListsAnswer {
+    let visible = state.erasures.lists().filter(|list| state.catalog.sees_erasures(who, &list.id().scope));
+    let lists = visible.map(|list| ListSummary { id: list.id().clone(), revision: list.revision() }).collect();
+    ListsAnswer { version: state.map.version, lists }
+}
+
+pub(crate) fn page(state: &RootState, (who, request): (Who, ListPageRequest)) -> Result<ListPage, ErrorBody> {
+    let list = state.erasures.list(request.salt)?;
+    match state.catalog.sees_erasures(&who, &list.id().scope) {
+        true => Ok(list.page(&request)),
+        false => Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not read this erasure list"))),
+    }
+}
+
+pub(crate) fn plan(state: &RootState, (who, request): (Who, ErasurePlanRequest)) -> Result<ErasurePlan, ErrorBody> {
+    let catalog = &state.catalog;
+    let find = |name: &String| {
+        let message = || format!("there is no entity {name}; see `stoa list --kind entity`");
+        catalog.entity(name).ok_or_else(|| ErrorBody::new(ErrorCode::NotFound, message()))
+    };
+    let columns = find(&request.entity)?.keys.clone();
+    let excluded = BTreeSet::from_iter(request.excluded);
+    excluded.iter().try_for_each(|name| find(name).map(drop))?;
+    if excluded.contains(&request.entity) {
+        return Err(ErrorBody::new(ErrorCode::BadRequest, format!("cannot exclude {} itself", request.entity)));
+    }
+    let scope = ErasureScope { columns, excluded: excluded.into_iter().collect() };
+    check_scope(&scope)?;
+    catalog.may_erase(&who, &scope)?;
+
+    let groups = || catalog.groups_in(&scope);
+    let views = groups().flat_map(|group| catalog.readers(group.id)).map(|known| known.view.full_name());
+    let is_mismatched = |entity: &&Entity| {
+        let has_names = scope.columns.iter().all(|wanted| entity.keys.iter().any(|key| key.name == wanted.name));
+        has_names && scope.positions(entity).is_none() && !scope.excluded.contains(&entity.name)
+    };
+    let used = catalog.groups().map(|known| &known.group.entity);
+    let distinct = |names: BTreeSet<String>| Vec::from_iter(names);
+    Ok(ErasurePlan {
+        groups: distinct(groups().map(|group| group.full_name()).collect()),
+        views: distinct(views.collect()),
+        entities: distinct(groups().map(|group| group.entity.name.clone()).collect()),
+        mismatched: distinct(used.filter(is_mismatched).map(|entity| entity.name.clone()).collect()),
+        last_backup_us: state.backups().last_us,
+        scope,
+    })
+}

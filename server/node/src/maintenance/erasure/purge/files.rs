@@ -1,0 +1,282 @@
+//! A node's part of a purge. It stores no progress: after a restart, the same checks find out what is left.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use stoa_env::BootTime;
+use stoa_protocol::history::HISTORY_CONSUMER;
+use stoa_protocol::purge::PurgeRound;
+use stoa_protocol::{LogIndex, MapVersion, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
+use stoa_raft::root::{RootMachine, RootState};
+use stoa_raft::{Life, Replica};
+
+use super::{ASK_LIMIT, between, pause_after};
+use crate::context::tasks::lock;
+use crate::maintenance::erasure::Eraser;
+use crate::replicas::hosted::HostedReplica;
+use crate::replicas::upkeep::FirstCatchUp;
+
+/// Snapshots that a purge writes at a time. Each takes up to half a core.
+const SNAPSHOTS_MAX: usize = 4;
+/// Marks that are proposed at a time.
+const MARKS_MAX: usize = 64;
+/// How long entries stay after the mark in any case, for consumers that are not registered.
+const KEEP_MIN: Duration = Duration::from_secs(1);
+/// How long followers and registered consumers are waited for even in an overdue purge, as after a long downtime.
+const GRACE_MAX: Duration = Duration::from_secs(300);
+/// A follower is not waited for once its node has been silent for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// The error says what the purge waits for.
+type Step = Result<(), String>;
+
+#[derive(Default)]
+struct Purge {
+    round: PurgeRound,
+    /// When this process learned of it.
+    began: BootTime,
+    /// When it last started a snapshot or finished a replica.
+    advanced: BootTime,
+    /// The index of each replica's mark, and when it was found.
+    marks: BTreeMap<(PartitionId, ReplicaId), (LogIndex, BootTime)>,
+    /// These stay purged: a replica accepts no entry or snapshot from before what it has applied.
+    purged: BTreeSet<(PartitionId, ReplicaId)>,
+    /// The numbers of purged and of deleted replicas when the write-ahead log was last rewritten.
+    rewritten: Option<(usize, u64)>,
+    /// When the node of a lagging follower last responded.
+    heard: BTreeMap<NodeId, BootTime>,
+    pass: Pass,
+}
+
+/// What one pass over the replicas has found.
+#[derive(Default)]
+struct Pass {
+    snapshots: usize,
+    consumers: BTreeSet<u64>,
+    pinged: BTreeSet<NodeId>,
+}
+
+pub(crate) async fn run(erasure: Arc<Eraser>) {
+    let mut states = erasure.ctx.subscribe();
+    let (mut first, mut purge) = (FirstCatchUp::of(&erasure.table), Purge::default());
+    loop {
+        let (state, now) = (states.borrow_and_update().clone(), erasure.ctx.now());
+        let running = state.purges().running;
+        // No purge waits for a removed node, so it may have missed one.
+        let is_removed = !state.erasures.is_empty() && state.placement().was_removed(&erasure.ctx.info);
+        let is_idle = running.is_none() && !is_removed;
+        let round = running.unwrap_or_default();
+        if round != purge.round {
+            purge = Purge { round, began: now, advanced: now, ..Purge::default() };
+        }
+        let step = match is_idle {
+            true => Ok(()),
+            false if is_removed => erasure.purge_shared_files(&state, &mut purge).await,
+            false if !first.is_over(&erasure.table) => Err("the node is catching up".to_owned()),
+            false => Box::pin(erasure.purge_files(&state, &mut purge)).await,
+        };
+        *lock(&erasure.purging.progress) = (state.map.version, step.err());
+        *lock(&erasure.streams.blocking_purge) = std::mem::take(&mut purge.pass).consumers;
+        let pause = pause_after(erasure.ctx.now().since(purge.advanced)).max(erasure.table.long_pause());
+        drop(state);
+        tokio::select! {
+            biased;
+            _ = states.changed() => {}
+            () = stoa_env::sleep(pause), if !is_idle => {}
+        }
+    }
+}
+
+impl Eraser {
+    async fn purge_files(&self, state: &RootState, purge: &mut Purge) -> Step {
+        let mut unmarked = self.mark_led_partitions(state, purge.round.id).await;
+        let (consumers, mut waiting) = (self.streams.consumer_positions(state), Vec::new());
+        for partition in state.map.sets.iter().flat_map(|set| &set.partitions) {
+            let Some(placed) = state.replica_on(partition, self.ctx.info.id) else { continue };
+            let step = match self.table.hosted(partition.id).filter(|hosted| hosted.replica.id() == placed) {
+                None => Err("its replica is not running".to_owned()),
+                Some(_) if purge.purged.contains(&(partition.id, placed)) => Ok(()),
+                Some(hosted) => match mark_of(&hosted, purge.round.id) {
+                    Ok(mark) => {
+                        let consumers = consumers.get(&partition.id).map_or(&[][..], Vec::as_slice);
+                        self.purge_replica(state, &hosted.replica, mark, consumers, purge).await
+                    }
+                    Err(reason) => Err(unmarked.remove(&partition.id).unwrap_or(reason)),
+                },
+            };
+            waiting.extend(step.err().map(|reason| format!("partition {}: {reason}", partition.id)));
+        }
+        waiting.extend(self.purge_metadata(state, purge).await.err().map(|reason| format!("metadata: {reason}")));
+        // A replica that is stuck must not keep the values of the others beyond the deadline.
+        if !waiting.is_empty() && purge.pass.snapshots == 0 && self.is_purge_urgent(state) {
+            _ = self.rewrite_log(purge).await;
+        }
+        match &waiting[..] {
+            [] => self.purge_shared_files(state, purge).await,
+            [only] => Err(only.clone()),
+            [first, ..] => Err(format!("{first} ({} replicas are left)", waiting.len())),
+        }
+    }
+
+    /// Returns why marks could not be logged.
+    async fn mark_led_partitions(&self, state: &RootState, round: MapVersion) -> BTreeMap<PartitionId, String> {
+        let unmarked = self.table.hosted_where(|hosted| {
+            // A later mark shows that this node's metadata is behind.
+            hosted.replica.leads() && is_in_use(hosted) && hosted.view.reader().purge_mark().round < round
+        });
+        let mut reasons = BTreeMap::new();
+        for some in unmarked.chunks(MARKS_MAX) {
+            let steps = join_all(Vec::from_iter(some.iter().map(|hosted| self.mark_purge(state, hosted, round)))).await;
+            reasons.extend(some.iter().zip(steps).filter_map(|(of, step)| Some((of.replica.partition(), step.err()?))));
+        }
+        reasons
+    }
+
+    /// The metadata log holds the profiles of dropped training sets. Its snapshots reuse no files, so it needs no mark.
+    async fn purge_metadata(&self, state: &RootState, purge: &mut Purge) -> Step {
+        let Some(root) = self.table.root_replica().filter(|root| !purge.purged.contains(&(ROOT_PARTITION, root.id())))
+        else {
+            return Ok(());
+        };
+        let version = root.ask_machine(|machine: &RootMachine| machine.state().map.version).await;
+        if version.map_err(|error| error.message)? < purge.round.id {
+            return Err("its replica is catching up".to_owned());
+        }
+        self.purge_replica(state, &root, root.status().applied, &[], purge).await
+    }
+
+    /// `consumers` has the ID of each registered consumer, and the index that it has acknowledged.
+    async fn purge_replica(
+        &self,
+        state: &RootState,
+        replica: &Replica,
+        mark: LogIndex,
+        consumers: &[(u64, LogIndex)],
+        purge: &mut Purge,
+    ) -> Step {
+        let (key, now) = ((replica.partition(), replica.id()), self.ctx.now());
+        let (mark, marked) = *purge.marks.entry(key).or_insert((mark, now));
+        if let Some(trouble) = replica.trouble() {
+            return Err(format!("its replica has halted: {trouble}"));
+        }
+        if mark > LogIndex(0) && !replica.is_compacted_through(mark) {
+            let lagging = Vec::from_iter(consumers.iter().filter(|(_, index)| *index < mark).map(|(id, _)| *id));
+            purge.pass.consumers.extend(&lagging);
+            if !replica.has_snapshot_of(mark) {
+                if purge.pass.snapshots < SNAPSHOTS_MAX && replica.can_snapshot() {
+                    replica.start_snapshot().await;
+                    (purge.pass.snapshots, purge.advanced) = (purge.pass.snapshots + 1, now);
+                }
+                return Err("rewriting its snapshot".to_owned());
+            }
+            if self.can_wait(state, purge, marked) {
+                if let Some(consumer) = state.followers.iter().find(|of| lagging.contains(&of.id)) {
+                    let group = state.catalog.stored_group(consumer.group);
+                    let group = group.filter(|of| state.catalog.open_projects().any(|open| open == of.group.project));
+                    let group = group.map_or_else(|| consumer.group.to_string(), |known| known.group.full_name());
+                    let name = &consumer.name;
+                    let remedy = if name == HISTORY_CONSUMER {
+                        // This copy of the metadata lacks the archivers' reports.
+                        "run `stoa archive`, or see `stoa history status` if it is running"
+                    } else {
+                        "start or remove it"
+                    };
+                    return Err(format!(
+                        "consumer {name} of feature group {group} has not acknowledged its changes; {remedy}"
+                    ));
+                }
+                self.await_followers(replica, mark, purge).await?;
+            }
+            if now.since(marked) >= KEEP_MIN {
+                replica.compact_through(mark).await;
+            }
+            return Err("compacting its log".to_owned());
+        }
+        replica.discard_snapshots_before(mark).await;
+        if self.ctx.env.has_snapshot_before(key.0, mark).await.map_err(|error| error.to_string())? {
+            return Err("an earlier snapshot is being sent, or has not been deleted yet".to_owned());
+        }
+        purge.purged.insert(key);
+        purge.advanced = now;
+        Ok(())
+    }
+
+    /// Whether there is time to wait for followers and consumers. The monotonic clock bounds it on both sides.
+    fn can_wait(&self, state: &RootState, Purge { round, began, .. }: &Purge, marked: BootTime) -> bool {
+        let (now, reserve) = (self.ctx.now(), self.purging.period() / 8);
+        let has_time = now.since(*began) + reserve < between(round.started_us, round.deadline_us);
+        (has_time && !self.is_purge_urgent(state)) || now.since(marked) < reserve.min(GRACE_MAX)
+    }
+
+    async fn await_followers(&self, replica: &Replica, mark: LogIndex, purge: &mut Purge) -> Step {
+        for node in replica.nodes_lacking(mark) {
+            let heard = purge.heard.entry(node).or_insert(self.ctx.now());
+            if let Some(addr) = self.ctx.env.peers.addr(node).filter(|_| purge.pass.pinged.insert(node))
+                && self.ctx.env.peers.is_at(Some(node), addr, ASK_LIMIT / 4).await
+            {
+                *heard = self.ctx.now();
+            }
+            if self.ctx.now().since(*heard) < SILENCE_MAX {
+                return Err(format!("its replica on node {node} still needs the log"));
+            }
+        }
+        Ok(())
+    }
+
+    /// The last step, once the replicas that belong here are purged.
+    async fn purge_shared_files(&self, state: &RootState, purge: &mut Purge) -> Step {
+        let failed = |error: std::io::Error| format!("cannot list the snapshots: {error}");
+        let is_placed = |id| state.map.partition(id).is_some_and(|of| state.replica_on(of, self.ctx.info.id).is_some());
+        let mut left = BTreeSet::from_iter(self.ctx.env.wal.groups_with_entries().into_iter().map(PartitionId));
+        left.extend(self.table.all_hosted().iter().map(|hosted| hosted.replica.partition()));
+        let listed = self.ctx.env.groups_with_files().await.map_err(failed)?;
+        for partition in Vec::from_iter(listed.difference(&left).copied()) {
+            if is_placed(partition) || partition == ROOT_PARTITION {
+                continue;
+            }
+            if self.ctx.env.has_snapshot_before(partition, LogIndex(u64::MAX)).await.map_err(failed)? {
+                left.insert(partition);
+                if let Ok(Some(Life::Gone(_) | Life::Begins(_))) = self.ctx.env.life_of(partition).await {
+                    // A crash has interrupted its deletion. This makes the hosting task repeat it.
+                    lock(&self.table.recovered).entry(partition.0).or_default();
+                }
+            }
+        }
+        match left.into_iter().find(|id| *id != ROOT_PARTITION && !is_placed(*id)) {
+            Some(partition) => Err(format!("partition {partition}: a removed replica has not been deleted yet")),
+            None => self.rewrite_log(purge).await,
+        }
+    }
+
+    async fn rewrite_log(&self, purge: &mut Purge) -> Step {
+        let stats = self.ctx.env.wal.stats();
+        let wanted = Some((purge.purged.len(), stats.groups_forgotten));
+        if purge.rewritten != wanted && !stats.full {
+            self.ctx.env.wal.rewrite().await.map_err(|error| error.to_string())?;
+            purge.rewritten = wanted;
+        }
+        let reason = match self.ctx.env.wal.stats() {
+            stats if purge.rewritten == wanted && !stats.is_rewriting => return Ok(()),
+            stats if stats.is_rewrite_blocked => "the write-ahead log is damaged; replace the node",
+            stats if stats.full => "the disk is full",
+            _ => "rewriting the write-ahead log",
+        };
+        Err(reason.to_owned())
+    }
+}
+
+/// A sealed partition keeps the rows that are erased in its successors, and an unopened one is still receiving rows.
+fn is_in_use(hosted: &HostedReplica) -> bool {
+    let reader = hosted.view.reader();
+    hosted.is_open(&reader) && reader.sealed().is_none()
+}
+
+fn mark_of(hosted: &HostedReplica, round: MapVersion) -> Result<LogIndex, String> {
+    match hosted.view.reader().purge_mark() {
+        _ if !is_in_use(hosted) => Err("a split or merge has not ended".to_owned()),
+        mark if mark.round == round => Ok(mark.index),
+        _ => Err("its replica has not received the purge from a leader".to_owned()),
+    }
+}

@@ -1,0 +1,51 @@
+//! A partition's leader logs the mark of a purge, with the feature groups that its replicas must rewrite.
+
+use std::collections::BTreeSet;
+
+use stoa_protocol::{FeatureGroup, MapVersion};
+use stoa_raft::root::RootState;
+use stoa_store::Command;
+
+use crate::context::NODE_CALL_LIMIT;
+use crate::maintenance::erasure::Eraser;
+use crate::replicas::hosted::HostedReplica;
+
+impl Eraser {
+    /// The error says what it waits for.
+    pub(super) async fn mark_purge(
+        &self,
+        state: &RootState,
+        hosted: &HostedReplica,
+        round: MapVersion,
+    ) -> Result<(), String> {
+        let (end, purges) = (self.ctx.now().plus(NODE_CALL_LIMIT), state.purges());
+        let lists = state.erasures.lists().filter(|list| !purges.has_purged(list.id().salt, list.revision()));
+        let scopes = Vec::from_iter(lists.map(|list| &list.id().scope));
+        let is_covered = |group: &&FeatureGroup| scopes.iter().any(|scope| scope.positions(&group.entity).is_some());
+        let check_dropped = || {
+            // An erasure does not delete from a dropped feature group or a discarded generation.
+            let (definitions, reader) = (hosted.view.definitions(), hosted.view.reader());
+            let mut dropped = definitions.iter().filter(is_covered).filter(|group| state.was_dropped(group.id));
+            match dropped.any(|group| reader.facts(group.id, 0).rows > 0) {
+                true => Err("removing the rows of a dropped feature group".to_owned()),
+                false => Ok(()),
+            }
+        };
+        // The first check keeps a long wait from filling the log.
+        check_dropped()?;
+        self.writes.await_filtered_writes(hosted, end).await.map_err(|error| error.message)?;
+        // It has no timestamp, so that a purge under wrong clocks does not move the partition's time.
+        self.table.commit(hosted, Command::Noop, end).await.map_err(|error| error.message)?;
+        check_dropped()?;
+
+        // The log can hold a rejected write to a feature group that the partition does not know.
+        let partition = hosted.replica.partition();
+        let set =
+            state.map.sets.iter().find(|set| set.partitions.iter().any(|of| of.id == partition)).map(|set| set.id);
+        let placed = state.catalog.groups().map(|known| &known.group).filter(|group| Some(group.set) == set);
+        let definitions = hosted.view.definitions();
+        let groups = BTreeSet::from_iter(definitions.iter().chain(placed).filter(is_covered).map(|group| group.id));
+        let command = Command::Purge { round, groups: Vec::from_iter(groups) };
+        self.table.commit(hosted, command, end).await.map_err(|error| error.message)
+    }
+}

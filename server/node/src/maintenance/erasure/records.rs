@@ -1,0 +1,191 @@
+//! Requests about the [records of erasures](stoa_protocol::erasure_status). The metadata leader serves them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::json;
+use stoa_catalog::{ErasureRecord, KnownTable, Who};
+use stoa_cluster::erasures::{ErasureCommand, ErasureView};
+use stoa_cluster::records::RecordChange;
+use stoa_protocol::access::Role;
+use stoa_protocol::erasure::ErasureScope;
+use stoa_protocol::erasure_status::{
+    Destinations, ErasureQuery, ErasureStatuses, ErasureStep, ErasureUpdate, STATUS_PAGE_MAX, TableUpdate,
+    destination_of,
+};
+use stoa_protocol::history::check_location;
+use stoa_protocol::source_status::PROBLEM_BYTES_MAX;
+use stoa_protocol::versions::QUALITY_VERSION;
+use stoa_protocol::{ErrorBody, ErrorCode, Wire};
+use stoa_raft::root::{RootMachine, RootState};
+
+use super::{Eraser, check_scope};
+use crate::context::NODE_CALL_LIMIT;
+use crate::metadata::propose::Attempt;
+
+/// The size of an update. It has room for the names of several hundred entities.
+const UPDATE_BYTES_MAX: usize = 32 << 10;
+
+impl Eraser {
+    /// On the metadata leader, finishes the erasures that are done. Returns the metadata with its records, and the
+    /// cluster time, if others are pending.
+    pub(crate) async fn pending_erasures(&self) -> Option<(RootState, i64)> {
+        let root = self.table.root_replica().filter(|root| root.leads())?;
+        let state = root.ask_machine(|machine: &RootMachine| machine.state().clone()).await.ok()?;
+        let state = self.settle_erasures(state, NODE_CALL_LIMIT).await.ok()?;
+        let is_pending = state.erasure_log.pending().next().is_some();
+        is_pending.then(|| (state, self.clock.cluster_time_us()))
+    }
+
+    pub(crate) async fn update_erasures(
+        &self,
+        (who, mut update): (Who, ErasureUpdate),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        if let ErasureUpdate::Step((_, ErasureStep::Failed(why)))
+        | ErasureUpdate::Table((_, TableUpdate::Failed(why))) = &mut update
+        {
+            *why = why.replace(char::is_control, " ").chars().take(PROBLEM_BYTES_MAX).collect();
+        }
+        if update.to_bytes().len() > UPDATE_BYTES_MAX {
+            let message = format!("the record of an erasure can have up to {UPDATE_BYTES_MAX} bytes");
+            return Err(ErrorBody::new(ErrorCode::TooLarge, message));
+        }
+        let state = self.erasure_state(attempt.limit).await?;
+        check_update(&state, &who, &update)?;
+        let (action, details) = match &update {
+            _ if state.cluster_version < QUALITY_VERSION => return self.propose_update(&who, update, attempt).await,
+            ErasureUpdate::Begin(new) | ErasureUpdate::Adopt(new) => {
+                ("request erasure", json!({"id": new.1.id.to_string(), "entity": new.1.entity, "keys": new.1.keys}))
+            }
+            ErasureUpdate::Expedite(_) => ("expedite erasures", json!({})),
+            ErasureUpdate::Table((location, TableUpdate::Untrack)) => {
+                ("untrack history", json!({"location": location}))
+            }
+            _ => return self.propose_update(&who, update, attempt).await,
+        };
+        let number = self.access.audit(&who, action, details).await?;
+        let done = self.propose_update(&who, update, attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
+        done
+    }
+
+    pub(crate) async fn list_erasures(
+        &self,
+        (who, query): (Who, ErasureQuery),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.settle_erasures(self.erasure_state(limit).await?, limit).await?;
+        if state.cluster_version < QUALITY_VERSION {
+            let message = format!("this needs cluster version {QUALITY_VERSION}; upgrade all nodes first");
+            return Err(ErrorBody::new(ErrorCode::WrongVersion, message));
+        }
+        let (log, name, mut allowed) = (&state.erasure_log, who.to_string(), BTreeMap::new());
+        let is_wanted = |of: &&Arc<ErasureRecord>| {
+            let may_erase = || is_home(&state, &who) || state.catalog.may_erase(&who, &of.list.scope).is_ok();
+            !(query.pending_only && of.progress.finished_us.is_some())
+                && (*allowed.entry(of.list.salt).or_insert_with(may_erase) || of.progress.requested_by == name)
+        };
+        let newest = log.before(query.before).take_while(|_| query.ids.is_empty());
+        let records = query.ids.iter().filter_map(|id| log.get(*id)).chain(newest).filter(is_wanted);
+        let (view, mut answer) = (ErasureView::new(&state, self.clock.cluster_time_us()), ErasureStatuses::default());
+        answer.erasures = records.take(STATUS_PAGE_MAX).map(|record| view.status(record)).collect();
+        Ok(answer.to_bytes())
+    }
+
+    pub(crate) async fn list_history_work(&self, who: Who, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.erasure_state(limit).await?;
+        let view = ErasureView::new(&state, self.clock.cluster_time_us());
+        Ok(view.history_work(|table| may_rewrite(&state, &who, table)).to_bytes())
+    }
+
+    pub(crate) async fn list_history_destinations(
+        &self,
+        (who, scope): (Who, ErasureScope),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let RootState { catalog, erasure_log: log, .. } = self.erasure_state(limit).await?;
+        catalog.may_erase(&who, &scope)?;
+        let tables = log.tables.iter().filter(|(_, table)| scope.positions(&table.entity).is_some());
+        let mut found = BTreeSet::from_iter(tables.filter_map(|(location, _)| destination_of(location)));
+        // An owner may have no access to the destinations of other projects.
+        let own = log.tables.iter().filter(|(_, table)| catalog.may_define(&who, &table.project).is_ok());
+        let own = own.filter_map(|(location, _)| destination_of(location));
+        found.extend(own.filter(|destination| log.destinations.get(*destination) == Some(&false)));
+        let mut answer = Destinations::default();
+        answer.locations = found.into_iter().map(str::to_owned).collect();
+        Ok(answer.to_bytes())
+    }
+
+    async fn settle_erasures(&self, state: RootState, limit: Duration) -> Result<RootState, ErrorBody> {
+        if !state.has_unsettled_erasures() {
+            return Ok(state);
+        }
+        self.propose_update(&Who::Node, ErasureUpdate::Settle, Attempt { limit, id: None }).await?;
+        self.erasure_state(limit).await
+    }
+
+    async fn erasure_state(&self, limit: Duration) -> Result<RootState, ErrorBody> {
+        self.metadata.read_metadata(limit, |machine| machine.state().clone()).await
+    }
+
+    async fn propose_update(&self, who: &Who, update: ErasureUpdate, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
+        let period_us = self.purging.period().as_micros().try_into().unwrap_or(i64::MAX);
+        let command = ErasureCommand { update, by: who.to_string(), period_us };
+        Box::pin(self.metadata.propose_record(RecordChange::Erasure(command.into()), attempt)).await
+    }
+}
+
+fn check_update(state: &RootState, who: &Who, update: &ErasureUpdate) -> Result<(), ErrorBody> {
+    let (catalog, log) = (&state.catalog, &state.erasure_log);
+    let require = |is_allowed: bool| {
+        let denied = || ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not change this erasure record"));
+        is_allowed.then_some(()).ok_or_else(denied)
+    };
+    match update {
+        ErasureUpdate::Begin(new) => {
+            check_scope(&new.0.scope)?;
+            stoa_protocol::codec::check_name("the entity", &new.1.entity)?;
+            require(state.erasures.list(new.0.salt).ok().is_none_or(|list| *list.id() == new.0))?;
+            catalog.may_erase(who, &new.0.scope)
+        }
+        ErasureUpdate::Adopt(_) => require(is_home(state, who)),
+        ErasureUpdate::Step((_, ErasureStep::Abandoned | ErasureStep::MemberFinished(_))) => require(*who == Who::Node),
+        ErasureUpdate::Step((id, _)) => match log.get(*id) {
+            Some(record) => catalog.may_erase(who, &record.list.scope),
+            None => Err(ErrorBody::new(ErrorCode::NotFound, format!("the cluster has no record of erasure {id}"))),
+        },
+        ErasureUpdate::Expedite(salt) => {
+            let record = log.pending().find(|record| record.list.salt == *salt).filter(|_| !is_home(state, who));
+            record.map_or(Ok(()), |record| catalog.may_erase(who, &record.list.scope))
+        }
+        ErasureUpdate::Table((location, update)) => {
+            check_location("the location of a history", location)?;
+            let uses = |destination: Option<&str>| {
+                log.tables.iter().any(|(at, table)| destination_of(at) == destination && may_rewrite(state, who, table))
+            };
+            let is_allowed = match (update, log.tables.get(location)) {
+                (TableUpdate::Found(_), _) => uses(destination_of(location)),
+                (TableUpdate::Searched, _) => uses(Some(location)),
+                (TableUpdate::Untrack, None) if !log.destinations.contains_key(location) => {
+                    let message = format!("the cluster tracks no history table or destination at {location}");
+                    return Err(ErrorBody::new(ErrorCode::NotFound, message));
+                }
+                (_, table) => table.is_some_and(|table| may_rewrite(state, who, table)),
+            };
+            if is_allowed { Ok(()) } else { catalog.may_operate(who) }
+        }
+        _ => require(*who == Who::Node),
+    }
+}
+
+fn may_rewrite(state: &RootState, who: &Who, table: &KnownTable) -> bool {
+    who.is_administrator() || state.catalog.role(who, &table.project) >= Some(Role::Writer)
+}
+
+/// A home cluster that has diverged is not trusted until the next join.
+fn is_home(state: &RootState, who: &Who) -> bool {
+    let federation = state.catalog.federation().filter(|federation| !federation.has_diverged);
+    matches!(who, Who::Cluster(name) if federation.is_some_and(|federation| federation.home == *name))
+}

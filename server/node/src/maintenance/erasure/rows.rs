@@ -1,0 +1,200 @@
+//! Deletes the stored rows of erased keys. The leader finds them itself, so the caller needs no permission to read.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use stoa_catalog::{ErasureList, Who};
+use stoa_env::BootTime;
+use stoa_protocol::erasure::{
+    ALL_ERASURES, ERASURE_SEQUENCE, KeyHash, KeyHasher, PURGE_KEYS_MAX, PurgeRequest, PurgeRows, Purged,
+};
+use stoa_protocol::key::KeyBlock;
+use stoa_protocol::message::Kind;
+use stoa_protocol::stored_rows::{RowLayout, StoredRow};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, RowBatchBuilder};
+use stoa_raft::PartitionMachine;
+use stoa_store::{Command, Fate};
+
+use super::Eraser;
+use crate::access::visibility::known_group;
+use crate::replicas::hosted::HostedReplica;
+use crate::writes::erasure_filter::has_erased_values;
+
+/// A request stops scanning after this long, or once it has found this many rows.
+const SCAN_LIMIT: Duration = Duration::from_millis(500);
+const FOUND_MAX: usize = 2_048;
+
+/// Recognizes the keys of one erasure.
+struct Examiner {
+    list: ErasureList,
+    hasher: KeyHasher,
+    erased_us: i64,
+}
+
+/// A row or tombstone of an erased key.
+struct Found {
+    key: Vec<u8>,
+    hash: KeyHash,
+    until_us: i64,
+    event_us: i64,
+    is_row: bool,
+}
+
+impl Eraser {
+    pub(crate) async fn purge(
+        &self,
+        (who, request): (Who, PurgeRequest),
+        kind: Kind,
+        limit: Duration,
+    ) -> Result<Purged, ErrorBody> {
+        let PurgeRequest { partition, group, salt, erased_us, rows } = request;
+        let (hosted, state, end) = (self.table.hosted_leader(partition)?, self.ctx.state(), self.ctx.now().plus(limit));
+        let group = known_group(&state, group)?;
+        state.catalog.may_define(&who, &group.project)?;
+        if kind != Kind::PurgeMirror {
+            state.catalog.check_primary(&group.project)?;
+        }
+        let list = state.erasures.list(salt)?.clone();
+        let hasher = list.id().hasher(group).ok_or_else(|| {
+            ErrorBody::new(ErrorCode::BadRequest, format!("the erasure list does not cover {}", group.full_name()))
+        })?;
+        self.clock.check_time(&hosted)?;
+        self.access.audit_bulk(&who, "erase rows", &group.project).await?;
+        self.writes.settle_writes(&hosted, end).await?;
+
+        let examiner = Arc::new(Examiner { list, hasher, erased_us });
+        let (mut later, mut deleted, mut next) = (BTreeMap::new(), 0, None);
+        // All generations order their keys alike, so the others are scanned as far as the named one.
+        for id in Vec::from_iter([group].into_iter().chain(state.catalog.other_generations(group.id)).map(|of| of.id)) {
+            let mut from = None;
+            loop {
+                let (found, rest) = match &rows {
+                    PurgeRows::Keys(keys) => (look_up(&hosted, id, keys, &examiner)?, None),
+                    PurgeRows::Scan(first) => self.find(&hosted, id, from.unwrap_or(*first), examiner.clone()).await?,
+                };
+                for row in found.iter().filter(|row| row.event_us > row.until_us) {
+                    later.entry(row.hash).and_modify(|us| *us = row.event_us.max(*us)).or_insert(row.event_us);
+                }
+                self.delete_found(&hosted, id, &found, end).await?;
+                if id == group.id {
+                    // Tombstones of this erasure are from an attempt whose response was lost.
+                    deleted = found.iter().filter(|row| row.is_row || row.event_us == erased_us).count() as u64;
+                    next = rest;
+                }
+                from = rest.filter(|rest| next.is_none_or(|next| *rest < next));
+                if from.is_none() {
+                    break;
+                }
+            }
+        }
+        self.ensure_later_purge(&hosted, salt).await?;
+        // Deletes after a fence do not reach the next primary.
+        if state.catalog.is_primary(&group.project) {
+            self.ctx.state().catalog.check_writable(group, None)?;
+        }
+        Ok(Purged { deleted, later: later.into_iter().collect(), next })
+    }
+
+    async fn delete_found(
+        &self,
+        hosted: &HostedReplica,
+        group: FeatureGroupId,
+        found: &[Found],
+        end: BootTime,
+    ) -> Result<(), ErrorBody> {
+        let Some(known) = hosted.view.definition(group) else { return Ok(()) };
+        let (mut builder, mut batches) = (RowBatchBuilder::new(&known, &[]), Vec::new());
+        for row in found.iter().filter(|row| row.is_row) {
+            if builder.is_full(row.key.len()) {
+                batches.extend(std::mem::replace(&mut builder, RowBatchBuilder::new(&known, &[])).finish());
+            }
+            builder.delete(&row.key, row.until_us.max(row.event_us), ERASURE_SEQUENCE);
+        }
+        for batch in batches.into_iter().chain(builder.finish()) {
+            self.table
+                .commit(hosted, Command::Write { stamp_us: self.clock.stamp(hosted).us, step: None, batch }, end)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Scans from an index position on, one page between two commands. Also returns where to continue.
+    async fn find(
+        &self,
+        hosted: &HostedReplica,
+        group: FeatureGroupId,
+        first: u64,
+        examiner: Arc<Examiner>,
+    ) -> Result<(Vec<Found>, Option<u64>), ErrorBody> {
+        let (mut found, mut from, end) = (Vec::new(), first, self.ctx.now().plus(SCAN_LIMIT));
+        loop {
+            let examiner = examiner.clone();
+            let read = move |machine: &PartitionMachine| {
+                let mut page = Vec::new();
+                let schema = machine.partition().group(group).filter(|_| examiner.erased_us == ALL_ERASURES);
+                let visit = |key: &[u8], event_us, row: Option<(&[u8], &RowLayout)>| match schema {
+                    Some(schema) => page.extend(row.and_then(|row| examiner.examine_row(schema, key, event_us, row))),
+                    None => page.extend(examiner.examine(key, event_us, row.is_some())),
+                };
+                machine.partition().scan_keys(group, from, visit).map(|next| (page, next))
+            };
+            let scanned = hosted.replica.ask_in_background(read).await?;
+            let (page, next) = scanned.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))?;
+            found.extend(page);
+            match next {
+                Some(next) if found.len() < FOUND_MAX && self.ctx.now() < end => from = next,
+                _ => return Ok((found, next)),
+            }
+        }
+    }
+}
+
+fn look_up(
+    hosted: &HostedReplica,
+    group: FeatureGroupId,
+    keys: &KeyBlock,
+    examiner: &Examiner,
+) -> Result<Vec<Found>, ErrorBody> {
+    if keys.len() > PURGE_KEYS_MAX {
+        return Err(ErrorBody::new(ErrorCode::TooLarge, format!("a request can purge up to {PURGE_KEYS_MAX} keys")));
+    }
+    let reader = hosted.view.reader();
+    let damaged = || ErrorBody::new(ErrorCode::ReplicaOut, "the leader's snapshot of these rows is damaged");
+    let mut found = Vec::new();
+    for key in keys.iter() {
+        found.extend(match reader.try_fate(group, key).ok_or_else(damaged)? {
+            Fate::None => None,
+            Fate::Row { event_time } => examiner.examine(key, event_time, true),
+            Fate::Deleted { event_time, .. } => examiner.examine(key, event_time, false),
+        });
+    }
+    Ok(found)
+}
+
+impl Examiner {
+    /// For erasures that arrived late. A delete at the time of the erasure leaves the newer values of a row.
+    fn examine_row(
+        &self,
+        group: &FeatureGroup,
+        key: &[u8],
+        event_us: i64,
+        (row, layout): (&[u8], &RowLayout),
+    ) -> Option<Found> {
+        let hash = self.hasher.hash(key);
+        let erasure = self.list.get(hash)?;
+        let (until_us, cutoff_us) = (erasure.until_us, erasure.cutoff_us(group.event_time.is_some()));
+        let is_erased = event_us <= cutoff_us
+            || StoredRow::decode(row, layout).ok().is_none_or(|row| has_erased_values(group, row, cutoff_us));
+        is_erased.then(|| Found { key: key.to_vec(), hash, until_us, event_us: event_us.min(cutoff_us), is_row: true })
+    }
+
+    fn examine(&self, key: &[u8], event_us: i64, is_row: bool) -> Option<Found> {
+        let hash = self.hasher.hash(key);
+        let erasure = self.list.get(hash)?;
+        // A later erasure may have finished, and its keys may have new rows since.
+        let is_erased =
+            erasure.erased_us == self.erased_us || (erasure.erased_us > self.erased_us && event_us <= erasure.until_us);
+        is_erased.then(|| Found { key: key.to_vec(), hash, until_us: erasure.until_us, event_us, is_row })
+    }
+}

@@ -1,0 +1,82 @@
+//! A mirror's cluster may take a project over by itself only while it cannot ask anyone with rights on the project.
+
+use std::time::Duration;
+
+use stoa_catalog::Catalog;
+use stoa_cluster::member_checks::MemberCheck;
+use stoa_protocol::failover::Takeover;
+use stoa_protocol::federation_status::DISCONNECTED_AFTER_US;
+use stoa_protocol::versions::LOADS_VERSION;
+use stoa_protocol::{ErrorBody, ErrorCode};
+use stoa_raft::root::{RootCommand, RootState};
+
+use super::FederationEndpoint;
+use crate::context::tasks::lock;
+use crate::metadata::propose::Attempt;
+
+/// Somewhat less than the silence after which the CLI takes a project over in a member.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
+/// A member reports a takeover after its first synchronization. The others allow for reports that fail.
+const REPORT_ROUNDS_MAX: u32 = 5;
+
+impl FederationEndpoint {
+    /// Counts a member's synchronizations since it was last cut off. Call it before its report is stored.
+    pub(super) fn count_round(&self, member: &str) {
+        let heard = lock(&self.metadata.member_reports).get(member).map(|(at, _)| *at);
+        let was_cut_off = heard.is_none_or(|at| self.ctx.now().since(at) > CUT_OFF_AFTER);
+        let mut all = lock(&self.sync_rounds);
+        let rounds = all.entry(member.to_owned()).or_default();
+        *rounds = if was_cut_off { 0 } else { rounds.saturating_add(1) };
+    }
+
+    /// At home, refuses the report of a member that was connected. The refusal is stored, so that it outlasts an outage.
+    pub(super) async fn check_reported(&self, takeover: &Takeover, limit: Duration) -> Result<(), ErrorBody> {
+        let state = self.metadata.read_metadata(limit, |machine| machine.state().versioned()).await?;
+        let Takeover { project, cluster, .. } = takeover;
+        let known = state.catalog.location(project);
+        if state.cluster_version < LOADS_VERSION || takeover.term <= known.term || known.definition.cluster == *cluster
+        {
+            return Ok(());
+        }
+        if !state.refused_takeovers(cluster).contains(project) {
+            // Older CLIs fail over in the member even if it can reach home.
+            let owner = &known.definition.cluster;
+            let heard = lock(&self.metadata.member_reports).get(owner).map(|(at, _)| *at);
+            let is_owner_lost = state.catalog.federation().is_some_and(|of| of.home != *owner)
+                && heard.is_none_or(|at| self.ctx.now().since(at) > CUT_OFF_AFTER);
+            if is_owner_lost || lock(&self.sync_rounds).get(cluster).is_none_or(|rounds| *rounds < REPORT_ROUNDS_MAX) {
+                return Ok(());
+            }
+            let check = MemberCheck::Refused(Takeover::new(project, cluster, known.term));
+            self.metadata.propose_once(RootCommand::CheckMember(check), Attempt { limit, id: None }).await?;
+        }
+        Err(ErrorBody::new(ErrorCode::Conflict, refusal(&state, project, cluster)))
+    }
+
+    /// In a member that is cut off from home, refuses to depose a primary that it still mirrors.
+    pub(super) fn check_owner_lost(&self, catalog: &Catalog, takeover: &Takeover) -> Result<(), ErrorBody> {
+        let (project, owner) = (&takeover.project, catalog.primary(&takeover.project));
+        if catalog.federation().is_none_or(|of| of.is_home() || of.name != takeover.cluster || of.home == owner) {
+            return Ok(());
+        }
+        let (agent, now_us) = (lock(&self.agent), self.ctx.env.context.clock.wall().0);
+        let is_recent = |us: Option<i64>| us.is_some_and(|us| (now_us - us).abs() < DISCONNECTED_AFTER_US);
+        let mut mirrors = catalog.groups_of_project(project).filter_map(|group| agent.mirrors.get(&group.id));
+        if is_recent(agent.synced_us) || !mirrors.any(|of| of.problem.is_none() && is_recent(of.complete_us)) {
+            return Ok(());
+        }
+        let message = format!(
+            "cluster {owner} still serves project {project}, so only the home cluster may move it. If it has just \
+             failed, try again in a few seconds"
+        );
+        Err(ErrorBody::new(ErrorCode::Conflict, message))
+    }
+}
+
+pub(crate) fn refusal(state: &RootState, project: &str, member: &str) -> String {
+    format!(
+        "cluster {member} has taken over project {project} without consent. At home, undo that with `stoa federation \
+         promote {project} --to {} --force`, or accept it with --to {member}",
+        state.catalog.primary(project)
+    )
+}

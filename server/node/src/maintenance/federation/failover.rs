@@ -1,0 +1,89 @@
+//! Requests that follow the loss of a cluster, and the checks that protect a last copy.
+
+use std::time::Duration;
+
+use serde_json::json;
+use stoa_catalog::{Catalog, Who};
+use stoa_protocol::about::FullName;
+use stoa_protocol::failover::{FailoverCommand, GroupCopy, ProjectCopy, Takeover};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire};
+use stoa_raft::root::RootCommand;
+
+use super::{AUDITED_STEPS_MAX, FederationEndpoint};
+use crate::context::tasks::lock;
+use crate::metadata::propose::Attempt;
+
+/// The highest term that a member can report. It leaves room for an operator to take the project back.
+const REPORTED_TERM_MAX: u64 = 1 << 62;
+
+impl FederationEndpoint {
+    pub(crate) async fn failover(
+        &self,
+        (who, command): (Who, FailoverCommand),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let catalog = self.metadata.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
+        if !matches!(&command, FailoverCommand::TakeOver(takeover) if may_report(&catalog, &who, takeover)) {
+            catalog.may_operate(&who)?;
+        }
+        match (&command, &who) {
+            (FailoverCommand::TakeOver(of), Who::Cluster(_)) => self.check_reported(of, attempt.limit).await?,
+            (FailoverCommand::TakeOver(of), _) => self.check_owner_lost(&catalog, of)?,
+            _ => {}
+        }
+        let name = |id| catalog.group(id).map(|known| known.group.full_name());
+        let details = match &command {
+            FailoverCommand::TakeOver(of) => json!({"promoted": of.project, "to": of.cluster, "forced": true}),
+            FailoverCommand::Assign(assignment) => {
+                let locations = assignment.locations.iter().take(AUDITED_STEPS_MAX).map(|of| &of.definition);
+                let first = Vec::from_iter(locations.map(|of| format!("{} to {}", of.project, of.cluster)));
+                json!({"assigned": {"count": assignment.locations.len(), "first": first}})
+            }
+            FailoverCommand::Discard(project) => json!({"discarded": project}),
+            FailoverCommand::Overwrite(id) => json!({"overwritten": name(*id)}),
+            FailoverCommand::Recreate(id) => json!({"recreated": name(*id)}),
+            _ => return Err(ErrorBody::new(ErrorCode::BadRequest, "unknown failover command")),
+        };
+        let number = self.access.audit(&who, "federation", details).await?;
+        let done = self.metadata.change_catalog(RootCommand::Failover(command.into()), attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
+        done
+    }
+
+    pub(crate) async fn describe_copy(
+        &self,
+        (who, project): (Who, String),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
+        let catalog = &state.catalog;
+        let is_member = matches!(who, Who::Cluster(_)) && catalog.federation().is_some_and(|of| of.is_home());
+        if !is_member {
+            catalog.may_back_up(&who, Some(&project))?;
+        }
+        if catalog.project(&project).is_none() {
+            return Err(ErrorBody::new(ErrorCode::NotFound, format!("there is no project {project} in this cluster")));
+        }
+        let agent = lock(&self.agent).clone();
+        let describe = |group: &FeatureGroup| {
+            let name = FullName { project: project.clone(), name: group.name.clone(), version: group.version };
+            if catalog.is_fenced(group.id) {
+                return GroupCopy::fenced(name);
+            }
+            let features = catalog.federation().and_then(|of| of.mirror(group.id)).map(|of| of.readable.clone());
+            let saved_us = state.mirroring.checkpoint(group.id).and_then(|checkpoint| checkpoint.complete_us);
+            let complete_us = agent.mirrors.get(&group.id).and_then(|report| report.complete_us).or(saved_us);
+            GroupCopy::mirror(name, features.unwrap_or_default(), complete_us)
+        };
+        let groups = catalog.groups_of_project(&project).filter(|_| !is_member && !catalog.is_primary(&project));
+        Ok(ProjectCopy::new(catalog.location(&project), groups.map(describe).collect()).to_bytes())
+    }
+}
+
+/// A member may tell its home that it has taken over a project, but only one of which it may hold all rows.
+fn may_report(catalog: &Catalog, who: &Who, takeover: &Takeover) -> bool {
+    matches!(who, Who::Cluster(name) if *name == takeover.cluster)
+        && catalog.federation().is_some_and(|federation| federation.is_home())
+        && catalog.hosts(&takeover.cluster, &takeover.project)
+        && takeover.term <= REPORTED_TERM_MAX
+}

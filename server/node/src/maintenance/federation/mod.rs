@@ -1,0 +1,186 @@
+//! Requests about the federation, and what the nodes of other clusters may ask.
+
+pub(crate) mod consent;
+pub(crate) mod failover;
+pub(crate) mod status;
+pub(crate) mod sync;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use stoa_catalog::{Catalog, Who};
+use stoa_cluster::federation::AgentReport;
+use stoa_cluster::records::RecordChange;
+use stoa_env::transport::share_authority;
+use stoa_protocol::extension::Extended;
+use stoa_protocol::federation::{ClusterInfo, Contact, FederationCommand, ProgressRequest, Step};
+use stoa_protocol::{ErrorBody, ErrorCode, Wire};
+use stoa_raft::root::RootCommand;
+
+use crate::access::Access;
+use crate::context::NodeContext;
+use crate::metadata::Metadata;
+use crate::metadata::propose::Attempt;
+use crate::reads::Reads;
+use crate::replicas::table::ReplicaTable;
+use crate::replicas::time::ClusterTime;
+
+/// Steps that one audit record lists.
+const AUDITED_STEPS_MAX: usize = 200;
+/// A metadata leader that has heard no quorum for this long may have been replaced.
+const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// Serves the requests about the federation, from operators and from other clusters.
+pub(crate) struct FederationEndpoint {
+    ctx: Arc<NodeContext>,
+    access: Arc<Access>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    metadata: Arc<Metadata>,
+    reads: Arc<Reads>,
+    agent: Arc<Mutex<AgentReport>>,
+    /// In the home cluster, how often each member has synchronized since it was last disconnected.
+    sync_rounds: Mutex<BTreeMap<String, u32>>,
+}
+
+impl FederationEndpoint {
+    pub(crate) fn new(
+        access: &Arc<Access>,
+        clock: &Arc<ClusterTime>,
+        metadata: &Arc<Metadata>,
+        reads: &Arc<Reads>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            access: access.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            metadata: metadata.clone(),
+            reads: reads.clone(),
+            agent: Arc::default(),
+            sync_rounds: Mutex::default(),
+        })
+    }
+}
+
+/// The primary of a project, if this cluster is federated and knows the project. For no project, a home names itself.
+pub(crate) fn locate(catalog: &Catalog, (who, project): (Who, String)) -> Option<ClusterInfo> {
+    let federation = catalog.federation()?;
+    let is_known = catalog.project(&project).is_some() || (project.is_empty() && federation.is_home());
+    federation.cluster(catalog.primary(&project)).filter(|_| is_known).map(|cluster| shown_to(catalog, &who, cluster))
+}
+
+/// A cluster that must not get the caller's secret is shown without addresses, so that no client sends it there.
+fn shown_to(catalog: &Catalog, who: &Who, cluster: &ClusterInfo) -> ClusterInfo {
+    match catalog.may_present(who, &cluster.name) {
+        true => cluster.clone(),
+        false => ClusterInfo { seeds: Vec::new(), contact: Contact::default(), ..cluster.clone() },
+    }
+}
+
+impl FederationEndpoint {
+    /// Where the federation agent reports to this node.
+    pub(crate) fn agent_report(&self) -> Arc<Mutex<AgentReport>> {
+        self.agent.clone()
+    }
+
+    /// Whether this node should run the federation agent.
+    pub(crate) fn runs_agent(&self) -> bool {
+        let acked = self.table.root_replica().filter(|root| root.leads()).and_then(|root| root.quorum_acked());
+        acked.is_some_and(|at| self.ctx.now().since(at) < LEADER_SILENCE_MAX)
+    }
+
+    pub(crate) async fn federate(
+        &self,
+        (who, Extended { base: command, extensions, .. }): (Who, Extended<FederationCommand>),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        use FederationCommand as C;
+        // Only the leader is sure to have the current permissions, and only it writes the audit record.
+        let catalog = self.metadata.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
+        match &command {
+            C::FinishPromotion((project, _)) if catalog.is_moving_to(&who, project) => {}
+            C::FinishPromotion(_) | C::Acknowledge(_) | C::Sync(_) | C::Claim(_) | C::Ready(_) | C::Diverge(_) => {
+                need_node(&who)?
+            }
+            // These decide whom the cluster trusts, so open projects are not enough.
+            C::Create(_) | C::Import(_) | C::AddCluster(_) | C::Join(_) if !who.is_administrator() => {
+                return Err(ErrorBody::new(
+                    ErrorCode::Forbidden,
+                    format!("{who} may not join clusters; only admin may"),
+                ));
+            }
+            _ => catalog.may_operate(&who)?,
+        }
+        if let C::AddCluster(cluster) = &command {
+            check_authorities(&catalog, &cluster.name, &cluster.contact)?;
+        }
+        let details = audit_details(&command);
+        let command = RootCommand::Federate(command.into()).with(extensions);
+        let Some(details) = details else { return self.metadata.change_catalog(command, attempt).await };
+        let number = self.access.audit(&who, "federation", details).await?;
+        let done = self.metadata.change_catalog(command, attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
+        done
+    }
+
+    pub(crate) async fn progress(
+        &self,
+        (who, request): (Who, ProgressRequest),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        need_node(&who)?;
+        let checkpoint = match request {
+            ProgressRequest::Load(group) => {
+                let progress =
+                    self.metadata.read_metadata(attempt.limit, |machine| machine.state().mirroring.clone()).await?;
+                progress.checkpoint(group).cloned()
+            }
+            other => self.metadata.propose_record(RecordChange::Federation(other), attempt).await.map(|_| None)?,
+        };
+        Ok(checkpoint.to_bytes())
+    }
+}
+
+fn need_node(who: &Who) -> Result<(), ErrorBody> {
+    match who {
+        Who::Node => Ok(()),
+        _ => Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not act as this cluster's federation agent"))),
+    }
+}
+
+/// Node certificates name no cluster, so clusters that share a CA could act as each other.
+fn check_authorities(catalog: &Catalog, name: &str, contact: &Contact) -> Result<(), ErrorBody> {
+    let mut others = catalog.federation().into_iter().flat_map(|of| &of.clusters).filter(|other| other.name != name);
+    others.find(|other| share_authority(&other.contact.authorities, &contact.authorities)).map_or(Ok(()), |other| {
+        let message = format!("clusters {name} and {} trust the same CA; each cluster needs its own", other.name);
+        Err(ErrorBody::new(ErrorCode::Conflict, message))
+    })
+}
+
+fn audit_details(command: &FederationCommand) -> Option<Value> {
+    use FederationCommand as C;
+    let listed = |steps: &[Step]| {
+        let steps = steps.iter().filter(|step| **step != Step::Advance);
+        json!({"count": steps.clone().count(), "first": Vec::from_iter(steps.take(AUDITED_STEPS_MAX).map(Step::to_string))})
+    };
+    Some(match command {
+        C::Create((_, home)) => json!({"created": home.name}),
+        C::Import(import) => json!({"imported": listed(&import.steps)}),
+        C::AddCluster(cluster) => json!({"added": cluster.name, "seeds": cluster.seeds}),
+        C::RemoveCluster(name) => json!({"removed": name}),
+        C::Promote((project, to)) => json!({"promoting": project, "to": to}),
+        C::FinishPromotion((project, _)) => json!({"promoted": project}),
+        C::AbortPromotion((project, _)) => json!({"cancelled": project}),
+        C::Join(membership) => json!({"joined": membership.home.name, "as": membership.member.name}),
+        C::Leave => json!({"left": true}),
+        C::Sync(sync) if sync.steps == [Step::Advance] => return None,
+        C::Sync(sync) => json!({"synchronized": listed(&sync.steps), "revision": sync.revision.0}),
+        C::Diverge(revision) => json!({"refused_revision": revision.0}),
+        C::Deny(name) => json!({"denied": name}),
+        C::Allow(name) => json!({"allowed": name}),
+        C::Acknowledge(_) | C::Claim(_) | C::Ready(_) => return None,
+    })
+}

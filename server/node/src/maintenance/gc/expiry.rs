@@ -1,0 +1,290 @@
+//! What expires: leaders keep the time of their partitions going while somebody needs it, and have removed what has had
+//! its time.
+//!
+//! **Stamps.** Every write carries one. A partition whose rows expire and that nobody writes to gets a stamp by itself when
+//! a replica asks its leader for a commit index ([`Node::stamp_if_due`]), and the newest one is older than
+//! [`STAMP_BEHIND_US_MAX`]: replicas ask while they are read, and before they serve anything after a start, until they know
+//! the time ([`Node::knows_time`]). So what is read knows the time, and what nobody reads costs nothing.
+//!
+//! **Sweeps.** A leader goes through the rows of its groups from time to time, in steps: it looks at up to
+//! [`LOOK_ROWS`] rows ([`PartitionReader::look_for_sweep`](stoa_store::PartitionReader::look_for_sweep)), and if some of
+//! them have had their time, it proposes to remove them from that range of hashes. Every [`LOOP_PAUSE`], a node takes one
+//! step for every two cores, each in another partition and within the background budget.
+//! Groups whose rows live for ever are looked at only where there
+//! are tombstones. A pass begins again after a part of the time that rows stay, so that what has had its time takes little
+//! more room than what has not.
+//!
+//! A leader whose clock nobody else has confirmed sweeps nothing: what is removed does not come back.
+//!
+//! **Dropped groups.** A pass begins with the groups that the catalog has no more, and at once if there are some after it has changed.
+//! They get the shortest life there is ([`FeatureGroup::ended`]), and passes follow one another until their rows are gone.
+//! Their steps pause only for [`DROPPED_PAUSE`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use stoa_env::BootTime;
+use stoa_protocol::codec::Wire;
+use stoa_protocol::limits::SWEEP_ROWS_MAX;
+use stoa_protocol::versions::{EXPIRY_VERSION, GENERATIONS_VERSION};
+use stoa_protocol::{ErrorBody, FeatureGroup, FeatureGroupId, MapVersion, PartitionId};
+use stoa_raft::partition_entry;
+use stoa_raft::root::state::RootState;
+use stoa_store::{Command, Sweep};
+
+use super::GarbageCollector;
+use crate::context::{LOOP_PAUSE, NODE_CALL_LIMIT};
+use crate::replicas::hosted::HostedReplica;
+
+/// How long sweeps pause after partition time has leapt, so that clocks that were wrong at startup can be corrected.
+const LEAP_PAUSE_US_MAX: i64 = 3_600_000_000;
+
+/// Rows that are looked at in one step, some milliseconds' work.
+const LOOK_ROWS: usize = SWEEP_ROWS_MAX as usize;
+
+/// For how long a step goes on to further partitions where passes end. Each step looks at every replica, which is too much for so little.
+const STEP_MAX: Duration = Duration::from_millis(2);
+
+/// The pause after removing rows of a dropped feature group. Writes to the partition are applied meanwhile.
+const DROPPED_PAUSE: Duration = Duration::from_millis(5);
+
+/// An estimate of the CPU time that apply takes to remove a row.
+const REMOVAL_COST: Duration = Duration::from_nanos(500);
+
+/// A pass begins again after this part of the time that rows stay: they take up to so much more room.
+const PASS_SHARE: i64 = 16;
+/// The shortest time between passes through one partition, and the longest.
+const PASS_EVERY_MIN: Duration = Duration::from_secs(5);
+const PASS_EVERY_MAX: Duration = Duration::from_secs(3_600);
+
+/// How far the passes through a partition have come.
+struct Pass {
+    /// When the next one begins.
+    due: BootTime,
+    /// Where the one that is under way goes on.
+    at: Option<(FeatureGroupId, u64)>,
+    removed: u64,
+    /// Whether its last step removed rows of a dropped feature group.
+    is_freeing: bool,
+    /// The version of the catalog that was looked at for dropped groups.
+    catalog: MapVersion,
+}
+
+/// Goes through what this node leads, one step at a time.
+pub(crate) async fn sweep(gc: Arc<GarbageCollector>) {
+    let mut passes = BTreeMap::new();
+    let mut last = None;
+    loop {
+        last = gc.sweep_step(&mut passes, last).await;
+        let lull = gc.ctx.lull_of_scan(gc.table.long_pause());
+        let pause = if passes.values().any(|pass| pass.is_freeing) { DROPPED_PAUSE } else { LOOP_PAUSE };
+        if last.is_some() { stoa_env::sleep(pause).await } else { lull.await }
+    }
+}
+
+impl GarbageCollector {
+    /// Takes a step in the next partitions after `last` that are due, and in more if their passes end. Returns the last.
+    async fn sweep_step(
+        &self,
+        passes: &mut BTreeMap<PartitionId, Pass>,
+        last: Option<PartitionId>,
+    ) -> Option<PartitionId> {
+        let state = self.ctx.state();
+        if state.cluster_version < EXPIRY_VERSION {
+            return None;
+        }
+        let now = self.ctx.now();
+        let led: BTreeMap<PartitionId, Arc<HostedReplica>> = { self.table.all_leading().into_iter() }
+            .filter(|hosted| hosted.replica.is_caught_up() && hosted.view.reader().leaving().is_none())
+            .map(|hosted| (hosted.replica.partition(), hosted))
+            .collect();
+        passes.retain(|partition, _| led.contains_key(partition));
+        for (partition, hosted) in &led {
+            let first = || Pass {
+                due: now.plus(PASS_EVERY_MIN),
+                at: None,
+                removed: 0,
+                is_freeing: false,
+                catalog: MapVersion(0),
+            };
+            let pass = passes.entry(*partition).or_insert_with(first);
+            if pass.catalog < state.map.version {
+                pass.catalog = state.map.version;
+                if dropped(&state, &hosted.view.definitions()).next().is_some() {
+                    pass.due = now;
+                }
+            }
+        }
+        let is_due = |pass: &Pass| pass.at.is_some() || pass.due <= now;
+        let mut due: Vec<_> = passes.iter_mut().filter(|(_, pass)| is_due(pass)).collect();
+        let before = due.partition_point(|(partition, _)| Some(**partition) <= last);
+        due.rotate_left(before);
+        let (began, mut stepped) = (self.ctx.now(), None);
+        for batch in due.chunks_mut(stoa_env::background::parallelism()) {
+            let mut steps = Vec::new();
+            for (partition, pass) in batch {
+                stepped = Some(**partition);
+                steps.push(self.advance_pass(&led[*partition], pass));
+            }
+            // A pass that has ended has looked at no row in this step.
+            if join_all(steps).await.contains(&false) || self.ctx.now().since(began) >= STEP_MAX {
+                break;
+            }
+        }
+        stepped
+    }
+
+    /// Takes one step, and returns whether the pass has completed.
+    async fn advance_pass(&self, hosted: &HostedReplica, pass: &mut Pass) -> bool {
+        pass.is_freeing = false;
+        let Err(error) = self.sweep_on(hosted, pass).await else { return pass.at.is_none() };
+        tracing::debug!(partition = hosted.replica.partition().0, %error, "expiry sweep failed");
+        (pass.due, pass.at) = (self.ctx.now().plus(PASS_EVERY_MIN), None);
+        false
+    }
+
+    /// Looks at the next rows of a partition, and has removed what has had its time.
+    async fn sweep_on(&self, hosted: &HostedReplica, pass: &mut Pass) -> Result<(), ErrorBody> {
+        let Some(now_us) = self.clock.cluster_clock().map(|clock| clock.time_us(self.ctx.now())) else {
+            pass.due = self.ctx.now().plus(PASS_EVERY_MIN);
+            pass.at = None;
+            return Ok(());
+        };
+        let reader = hosted.view.reader();
+        let definitions = hosted.view.definitions();
+        let state = self.ctx.state();
+        if pass.at.is_none() {
+            // A group whose life changes is taken into memory whole, which no writer is to wait for.
+            let to_end: Vec<_> = dropped(&state, &definitions).filter(|group| !reader.is_cold(group.id)).collect();
+            for group in &to_end {
+                self.end(hosted, group).await?;
+            }
+            if !to_end.is_empty() {
+                pass.due = self.ctx.now().plus(PASS_EVERY_MIN);
+                return Ok(());
+            }
+        }
+        let (memory, by_group) = reader.memory_by_group();
+        let has_tombstones = memory.tombstones > 0;
+        let filled = by_group.iter().filter(|(_, memory)| memory.rows + memory.tombstones > 0);
+        let filled: BTreeSet<FeatureGroupId> = filled.map(|(group, _)| *group).collect();
+        let is_there = |group: &&FeatureGroup| !group.has_ended() || filled.contains(&group.id);
+        let worth_it = |group: &&FeatureGroup| is_there(group) && (group.ttl.is_some() || has_tombstones);
+        let (from, first_hash) = pass.at.unwrap_or((FeatureGroupId(0), 0));
+        let Some(group) = definitions.iter().filter(worth_it).find(|group| group.id >= from) else {
+            let has_dropped = dropped(&state, &definitions).next().is_some();
+            let every = if has_dropped { PASS_EVERY_MIN } else { pass_every(definitions.iter().filter(is_there)) };
+            let due = self.ctx.now().plus(every);
+            if pass.removed > 0 {
+                let partition = hosted.replica.partition().0;
+                tracing::info!(partition, removed = pass.removed, "removed expired rows and tombstones");
+            }
+            (pass.due, pass.at, pass.removed) = (due, None, 0);
+            return Ok(());
+        };
+        let first_hash = if group.id == from { first_hash } else { 0 };
+        let after = Some((FeatureGroupId(group.id.0.saturating_add(1)), 0));
+        if hosted.view.would_leap(now_us, self.ctx.now()) {
+            // This starts the pause on every replica.
+            hosted.replica.propose(Command::Stamp { stamp_us: now_us }.encode(), NODE_CALL_LIMIT).await?;
+        }
+        let (id, time_us, background) = (group.id, self.sweep_time(hosted, group, now_us), self.ctx.background());
+        let look = background.run(move || reader.look_for_sweep(id, first_hash, LOOK_ROWS, time_us?)).await;
+        // The clock or the TTL may have changed during the wait.
+        let current_us =
+            self.clock.cluster_clock().and_then(|clock| self.sweep_time(hosted, group, clock.time_us(self.ctx.now())));
+        let Some((stamp_us, look)) = time_us.min(current_us).zip(look) else {
+            pass.at = after;
+            return Ok(());
+        };
+        if look.removable > 0 {
+            let sweep =
+                Sweep { stamp_us, group: group.id, first_hash, last_hash: look.last_hash, rows_max: SWEEP_ROWS_MAX };
+            let command = match state.cluster_version >= GENERATIONS_VERSION {
+                true => Command::GuardedSweep { sweep, schema_version: group.schema_version },
+                false => Command::Sweep(sweep),
+            };
+            let reply = hosted.replica.propose(command.encode(), NODE_CALL_LIMIT).await?;
+            let removed = reply.outcome.transpose()?.and_then(|bytes| u32::from_bytes(&bytes).ok()).unwrap_or(0);
+            pass.removed += u64::from(removed);
+            pass.is_freeing = group.has_ended() && removed > 0;
+            background.pay_cpu(REMOVAL_COST * removed).await;
+            if removed == SWEEP_ROWS_MAX {
+                // There may be more.
+                pass.at = Some((group.id, first_hash));
+                return Ok(());
+            }
+        }
+        pass.at = look.last_hash.checked_add(1).map_or(after, |next| Some((group.id, next)));
+        Ok(())
+    }
+
+    /// The time as of which a feature group's rows may be removed, or `None` if they must all stay for now.
+    fn sweep_time(&self, hosted: &HostedReplica, group: &FeatureGroup, now_us: i64) -> Option<i64> {
+        if group.has_ended() {
+            return Some(now_us);
+        }
+        let state = self.ctx.state();
+        // The partition may have a shorter TTL before this node has its grace period.
+        state.catalog.group(group.id).filter(|known| known.group.schema_version == group.schema_version)?;
+        // A longer pause would save nothing: by then, the rows from before the leap are due by any clock.
+        if hosted.view.since_leap_us(self.ctx.now()) < LEAP_PAUSE_US_MAX.min(retention_us(group)) {
+            return None;
+        }
+        // If the clocks have jumped back, they may be right.
+        let earliest_us = now_us.saturating_add(self.clock.cluster_clock()?.ignored_jump_us().min(0));
+        Some(earliest_us.saturating_sub(state.ttl_graces().extension_us(group)))
+    }
+
+    /// Ends the life of a group's rows.
+    async fn end(&self, hosted: &HostedReplica, group: &FeatureGroup) -> Result<(), ErrorBody> {
+        let entry = partition_entry(Command::Define(group.ended()), self.ctx.state().cluster_version);
+        hosted.replica.propose(entry, NODE_CALL_LIMIT).await?.outcome.transpose()?;
+        let partition = hosted.replica.partition().0;
+        tracing::info!(partition, group = group.full_name(), "removing the rows of a dropped feature group");
+        Ok(())
+    }
+}
+
+/// The groups of a partition that the catalog has no more, and whose rows have yet to end.
+fn dropped<'d>(state: &'d RootState, definitions: &'d [FeatureGroup]) -> impl Iterator<Item = &'d FeatureGroup> {
+    definitions.iter().filter(|group| !group.has_ended() && state.was_dropped(group.id))
+}
+
+/// The time from the end of one pass to the beginning of the next: a part of the shortest time that a row or a tombstone
+/// stays.
+fn pass_every<'g>(groups: impl Iterator<Item = &'g FeatureGroup>) -> Duration {
+    let shortest = groups.map(retention_us).min().unwrap_or(i64::MAX);
+    let share = Duration::from_micros((shortest / PASS_SHARE).unsigned_abs());
+    share.clamp(PASS_EVERY_MIN, PASS_EVERY_MAX)
+}
+
+/// How long after its event a row is removed.
+fn retention_us(group: &FeatureGroup) -> i64 {
+    group.late_horizon_us.saturating_add(group.ttl.map_or(0, |ttl| ttl.after_us))
+}
+
+#[cfg(test)]
+mod tests {
+    use stoa_protocol::{FeatureType, KeyType, OnExpired, Ttl};
+
+    use super::*;
+
+    #[test]
+    fn passes_come_as_often_as_the_shortest_life_asks_for_within_bounds() {
+        let group = |late_horizon_us, ttl: Option<i64>| FeatureGroup {
+            late_horizon_us,
+            ttl: ttl.map(|after_us| Ttl { after_us, on_expired: OnExpired::Expire }),
+            ..FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &[("x", FeatureType::Int64)])
+        };
+        let (second, hour, week) = (1_000_000, 3_600_000_000, 604_800_000_000);
+        let every = |groups: &[FeatureGroup]| pass_every(groups.iter());
+        assert_eq!(every(&[]), PASS_EVERY_MAX);
+        assert_eq!(every(&[group(week, None)]), PASS_EVERY_MAX);
+        assert_eq!(every(&[group(week, None), group(hour, Some(hour))]), Duration::from_secs(450));
+        assert_eq!(every(&[group(0, Some(second))]), PASS_EVERY_MIN);
+        assert_eq!(every(&[group(week, None).ended()]), PASS_EVERY_MIN, "while it has rows");
+    }
+}

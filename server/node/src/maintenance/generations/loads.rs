@@ -1,0 +1,70 @@
+//! The rules for generations that loads fill.
+
+use stoa_catalog::Who;
+use stoa_protocol::generation::{Activation, Cause, Fill, GenerationCommand, Generations};
+use stoa_protocol::rebuild::RebuildCommand;
+use stoa_protocol::versions::{LOADS_VERSION, STREAMS_VERSION};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
+use stoa_raft::root::RootState;
+
+use crate::access::visibility::known_group;
+
+/// Writers may replace rows, and owners may also roll back. Whatever can carry a definition needs an operator.
+pub(crate) fn may_change(state: &RootState, who: &Who, command: &GenerationCommand) -> Result<(), ErrorBody> {
+    let catalog = &state.catalog;
+    let as_owner = |id| catalog.may_define(who, &known_group(state, id)?.project);
+    let staged = |id: FeatureGroupId| {
+        let staged = catalog.generations(id)?.staged.as_ref().filter(|staged| staged.id == id)?;
+        Some(staged.fill?.cause)
+    };
+    let misused = || Err(ErrorBody::new(ErrorCode::BadRequest, "a rebuild is staged and switched by its own commands"));
+    let (id, cause) = match command {
+        GenerationCommand::Rollback(id) => return as_owner(*id),
+        GenerationCommand::Rebuild(step) => {
+            if let RebuildCommand::Stage((_, change)) = &step.1 {
+                catalog.may_change(who, &change.definitions, &[])?;
+            }
+            return as_owner(step.0);
+        }
+        GenerationCommand::Stage((_, fill))
+        | GenerationCommand::StageLoad((_, fill))
+        | GenerationCommand::Describe((_, fill))
+            if fill.cause == Cause::Rebuild =>
+        {
+            return misused();
+        }
+        GenerationCommand::Switch(of) if of.generations.iter().any(|(id, _)| staged(*id) == Some(Cause::Rebuild)) => {
+            return misused();
+        }
+        GenerationCommand::Discard(id) if staged(*id) != Some(Cause::Replace) => return as_owner(*id),
+        GenerationCommand::StageLoad((id, fill)) => (*id, Some(fill.cause)),
+        GenerationCommand::Discard(id) | GenerationCommand::Seal(id) | GenerationCommand::Describe((id, _)) => {
+            (*id, staged(*id))
+        }
+        GenerationCommand::Switch(Activation { generations, entries, extensions, .. }) => match generations[..] {
+            [(id, Some(_))] if entries.is_empty() && extensions.is_empty() => (id, staged(id)),
+            _ => return catalog.may_operate(who),
+        },
+        _ => return catalog.may_operate(who),
+    };
+    match cause {
+        Some(Cause::Replace) => as_owner(id).or_else(|_| catalog.may_write(who, id)),
+        Some(Cause::History | Cause::Rebuild) => as_owner(id),
+        _ => catalog.may_operate(who).or_else(|forbidden| known_group(state, id).and(Err(forbidden))),
+    }
+}
+
+/// Older clients cannot decode the causes of loads. They see a restore of unknown origin, after which an
+/// archiver takes a new baseline. A staged load has no cause for them, because a staged restore would stop their backups.
+pub(crate) fn hide_causes(of: &mut Generations, client_version: Option<u32>) {
+    let is_unknown = |cause: Cause| {
+        cause.is_load() && client_version < Some(if cause == Cause::Rebuild { STREAMS_VERSION } else { LOADS_VERSION })
+    };
+    of.staged.iter_mut().for_each(|staged| _ = staged.fill.take_if(|fill| is_unknown(fill.cause)));
+    let stored = of.previous.iter_mut().chain([&mut of.current]).filter_map(|one| one.fill.as_mut());
+    for Fill { cause, origin, .. } in stored.chain(of.switches.iter_mut().map(|switch| &mut switch.fill)) {
+        if is_unknown(*cause) {
+            (*cause, *origin) = (Cause::Restore, None);
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Requests about [generations](stoa_protocol::generation).
+
+pub(crate) mod cleanup;
+pub(crate) mod loads;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::json;
+use stoa_catalog::Who;
+use stoa_protocol::about::{FullName, Subject};
+use stoa_protocol::generation::{GenerationCommand, GenerationList, Generations};
+use stoa_protocol::message::GroupRequest;
+use stoa_protocol::rebuild::RebuildCommand;
+use stoa_protocol::{ErrorBody, FeatureGroupId, Wire};
+use stoa_raft::root::RootCommand;
+
+use self::cleanup::run;
+use crate::access::Access;
+use crate::access::audit::differences;
+use crate::access::visibility::known_group;
+use crate::context::NodeContext;
+use crate::metadata::Metadata;
+use crate::metadata::catalog::defaults::check_json_defaults;
+use crate::metadata::propose::Attempt;
+use crate::replicas::table::ReplicaTable;
+use crate::replicas::time::ClusterTime;
+use crate::writes::checks::check_replacement;
+use crate::writes::memory::MemoryAdmission;
+
+/// Stages, switches and discards the generations of feature groups.
+pub(crate) struct GenerationManager {
+    ctx: Arc<NodeContext>,
+    access: Arc<Access>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    metadata: Arc<Metadata>,
+    memory: Arc<MemoryAdmission>,
+}
+
+impl GenerationManager {
+    pub(crate) fn new(
+        access: &Arc<Access>,
+        clock: &Arc<ClusterTime>,
+        metadata: &Arc<Metadata>,
+        memory: &Arc<MemoryAdmission>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            access: access.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            metadata: metadata.clone(),
+            memory: memory.clone(),
+        })
+    }
+
+    /// Starts the background loop.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.ctx.spawn_vital("discard generations", run(self.clone()));
+    }
+
+    pub(crate) async fn list_generations(
+        &self,
+        (who, name): (Who, Option<FullName>),
+        client_version: Option<u32>,
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.metadata.read_metadata(limit, |machine| machine.state().versioned()).await?;
+        let (catalog, mut list) = (&state.catalog, GenerationList::default());
+        list.version = state.map.version;
+        let encode = |mut list: GenerationList| {
+            list.groups.iter_mut().for_each(|of| loads::hide_causes(of, client_version));
+            list.to_bytes()
+        };
+        if let Some(full) = name {
+            let FullName { project, name, version } = full.clone();
+            let id = catalog.open_group(&who, &GroupRequest { project, name, version })?.id;
+            list.groups.push(catalog.generations(id).cloned().unwrap_or_else(|| Generations::new(full, id)));
+            return Ok(encode(list));
+        }
+        let all =
+            catalog.all_generations().filter(|of| of.staged.is_some() || of.previous.is_some() || of.is_unfinished);
+        list.groups.extend(all.cloned());
+        // Feature groups that a restore has created, and is still filling.
+        for (id, _) in state.backups().restoring.into_iter().filter(|(id, _)| catalog.generations(*id).is_none()) {
+            let mut created = Generations::new(FullName::parse("", &known_group(&state, id)?.full_name())?, id);
+            created.is_unfinished = true;
+            list.groups.push(created);
+        }
+        list.groups.retain(|of| catalog.sees(&who, &Subject::Group(of.name.clone())));
+        for group in &mut list.groups {
+            group.previous.iter_mut().chain([&mut group.current]).for_each(|generation| generation.start = None);
+            group.switches = Vec::from_iter(group.switches.pop());
+        }
+        Ok(encode(list))
+    }
+
+    pub(crate) async fn change_generation(
+        &self,
+        (who, command): (Who, GenerationCommand),
+        checked_against: Option<u64>,
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        self.ctx.wait_version(self.metadata.newest_version(attempt.limit).await?.version, attempt.limit).await?;
+        let state = self.ctx.state();
+        loads::may_change(&state, &who, &command)?;
+        check_replacement(&state, &command, checked_against)?;
+        let name = |id: &FeatureGroupId| state.catalog.generations(*id).map(|of| of.name.to_string());
+        let (what, details) = match &command {
+            GenerationCommand::Stage((entry, fill)) => {
+                check_json_defaults(std::slice::from_ref(&entry.definition))?;
+                (
+                    "stage generation",
+                    json!({"definition": entry.definition.id().to_string(), "cause": fill.cause.name()}),
+                )
+            }
+            GenerationCommand::StageLoad((id, fill)) => (
+                "stage generation",
+                json!({"group": known_group(&state, *id)?.full_name(), "cause": fill.cause.name()}),
+            ),
+            GenerationCommand::Switch(activation) => {
+                let groups = Vec::from_iter(activation.generations.iter().map(|(id, _)| name(id)));
+                ("switch generation", json!({"groups": groups}))
+            }
+            GenerationCommand::Rebuild(step) => match &step.1 {
+                RebuildCommand::Stage((_, change)) => {
+                    check_json_defaults(&change.definitions)?;
+                    let changes = differences(&state.catalog, &change.definitions, &change.extensions, &[]);
+                    let group = known_group(&state, step.0)?.full_name();
+                    ("stage generation", json!({"group": group, "cause": "rebuild", "changes": changes}))
+                }
+                RebuildCommand::Pause(_) => ("pause for rebuild", json!({"group": name(&step.0)})),
+                _ => ("switch generation", json!({"groups": [name(&step.0)]})),
+            },
+            GenerationCommand::Describe((id, _)) => ("describe generation", json!({"group": name(id), "id": id.0})),
+            GenerationCommand::Seal(id) => ("seal generation", json!({"group": name(id)})),
+            GenerationCommand::Rollback(id) => ("rollback", json!({"group": name(id)})),
+            GenerationCommand::Discard(id) => ("discard generation", json!({"group": name(id), "id": id.0})),
+            _ => unreachable!("the protocol crate is from the same release"),
+        };
+        let number = self.access.audit(&who, what, details).await?;
+        let done = self
+            .metadata
+            .change_catalog(RootCommand::Generation((command, self.clock.cluster_time_us())), attempt)
+            .await;
+        self.access.audit_outcome(&who, number, &done).await;
+        done
+    }
+}

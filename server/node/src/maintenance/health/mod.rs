@@ -1,0 +1,86 @@
+//! Health. [`monitor`] compares this node with its peers, [`report`] turns the findings into faults and readiness, and
+//! [`survey`] collects the reports of all nodes.
+
+pub(crate) mod backlog;
+pub(crate) mod hydration;
+pub(crate) mod monitor;
+pub(crate) mod older_nodes;
+pub(crate) mod report;
+pub(crate) mod status;
+pub(crate) mod survey;
+pub(crate) mod udp;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
+
+use stoa_env::BootTime;
+use stoa_protocol::NodeId;
+use stoa_protocol::health::{ClusterHealth, ClusterSummary, Load};
+
+use self::hydration::Progress;
+use self::monitor::{Findings, run};
+use super::federation::FederationEndpoint;
+use super::recovery::Recovery;
+use crate::context::NodeContext;
+use crate::metadata::Metadata;
+use crate::replicas::table::ReplicaTable;
+use crate::replicas::time::ClusterTime;
+use crate::writes::memory::MemoryAdmission;
+
+/// Assesses the health of this node and of the cluster.
+pub(crate) struct Health {
+    ctx: Arc<NodeContext>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    metadata: Arc<Metadata>,
+    memory: Arc<MemoryAdmission>,
+    federation: Arc<FederationEndpoint>,
+    recovery: Arc<Recovery>,
+    findings: Mutex<Findings>,
+    load: Mutex<Load>,
+    hydration: Mutex<Progress>,
+    /// The nodes that did not answer this node's last survey, and when that was.
+    unreported: Mutex<Vec<(NodeId, BootTime)>>,
+    /// Peers that answer on TCP but not on UDP.
+    tcp_only: Mutex<BTreeMap<NodeId, SocketAddr>>,
+    stopping: AtomicBool,
+    /// The metadata leader's latest summary, and when it arrived.
+    summary: Mutex<Option<(ClusterSummary, BootTime)>>,
+    /// The last assessment for a client, and when it began. Concurrent requests share one.
+    assessed: tokio::sync::Mutex<Option<(ClusterHealth, BootTime)>>,
+}
+
+impl Health {
+    pub(crate) fn new(
+        clock: &Arc<ClusterTime>,
+        metadata: &Arc<Metadata>,
+        memory: &Arc<MemoryAdmission>,
+        federation: &Arc<FederationEndpoint>,
+        recovery: &Arc<Recovery>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            metadata: metadata.clone(),
+            memory: memory.clone(),
+            federation: federation.clone(),
+            recovery: recovery.clone(),
+            findings: Mutex::default(),
+            load: Mutex::default(),
+            hydration: Mutex::default(),
+            unreported: Mutex::default(),
+            tcp_only: Mutex::default(),
+            stopping: AtomicBool::default(),
+            summary: Mutex::default(),
+            assessed: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// Starts the background loop.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.ctx.spawn_vital("check health", run(self.clone()));
+    }
+}

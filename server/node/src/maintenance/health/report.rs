@@ -1,0 +1,195 @@
+//! This node's faults, its readiness and its report.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use stoa_protocol::health::{Cause, Fault, Load, NodeReport, ReplicaReport};
+use stoa_protocol::{PartitionId, ROOT_PARTITION, ReplicaId};
+use stoa_raft::Replica;
+use stoa_raft::root::RootState;
+
+use super::Health;
+use super::monitor::Finding;
+use crate::context::tasks::lock;
+
+const DISK_FREE_MIN: u64 = 1 << 20;
+
+impl Health {
+    /// Why this node is unhealthy, sorted by cause; empty if it is healthy.
+    pub(crate) fn faults(&self) -> Vec<Fault> {
+        let state = self.ctx.state();
+        if let Some(fault) = self.membership_fault(&state) {
+            return vec![fault];
+        }
+        // An idle log does not notice that its disk has filled up.
+        let no_space = lock(&self.load).disk_free_bytes.is_some_and(|free| free < DISK_FREE_MIN);
+        let disk =
+            self.table.disk_fault().or_else(|| no_space.then(|| Fault::new(Cause::DiskFull, "the disk is full")));
+        let mut faults: Vec<Fault> = disk.into_iter().chain(self.data_faults(&state)).collect();
+        if self.stopping.load(Ordering::Relaxed) {
+            faults.push(Fault::new(Cause::ShuttingDown, "it is shutting down"));
+        }
+        let room = self.memory.room();
+        if room.max > 0 && room.used >= room.max {
+            let detail = format!("it uses {} MiB of memory, and its limit is {} MiB", room.used >> 20, room.max >> 20);
+            faults.push(Fault::new(Cause::MemoryFull, detail));
+        }
+        if let Some(assigned) = state.map.root.iter().find(|replica| replica.node == self.ctx.info.id) {
+            let fault = self.replica_fault(ROOT_PARTITION, assigned.id, self.table.root_replica().as_deref());
+            faults.extend(fault.map(|fault| Fault::new(fault.cause, format!("its metadata replica {fault}"))));
+        }
+        faults.extend(self.metadata_fault());
+        faults.extend(self.clock.clock_fault());
+        faults.extend(self.udp_fault());
+        faults.sort_by_key(|fault| fault.cause);
+        faults
+    }
+
+    /// Why this node should not receive requests, if so.
+    ///
+    /// A node that is behind stays ready unless it knows of a healthy peer. A fault that affects every node must not
+    /// empty the load balancer, and an isolated zone keeps serving reads with their staleness.
+    pub(crate) fn lack(&self) -> Option<String> {
+        let state = self.ctx.state();
+        if let Some(fault) = self.membership_fault(&state) {
+            return Some(fault.detail);
+        }
+        let has_healthy_peer = lock(&self.findings).has_healthy_peer;
+        let faults = self.table.disk_fault().into_iter().chain(self.data_faults(&state)).chain(self.metadata_fault());
+        let unready = |fault: &Fault| match fault.cause {
+            Cause::ReplicaFailed | Cause::CatchingUp => true,
+            // Losing two nodes can leave a third without a quorum. It is then no worse than any other.
+            Cause::NoQuorum => false,
+            _ => has_healthy_peer,
+        };
+        faults.into_iter().find(unready).map(|fault| fault.detail)
+    }
+
+    /// This node's health, replicas and load.
+    pub(crate) fn report(&self) -> NodeReport {
+        let probed = lock(&self.findings).probed;
+        let describe = |replica: &Replica, bytes| {
+            let (partition, id) = (replica.partition(), replica.id());
+            (!replica.is_out()).then(|| ReplicaReport {
+                partition,
+                id,
+                in_sync: probed && self.replica_fault(partition, id, Some(replica)).is_none(),
+                leads: replica.leads(),
+                bytes,
+                keys_per_s: self.finding(replica).keys_per_s,
+            })
+        };
+        let data = self.table.all_hosted().into_iter().filter_map(|hosted| {
+            // Rows that are still mapped from a snapshot do not count in `total`.
+            let memory = hosted.view.reader().memory();
+            describe(&hosted.replica, memory.total.max(memory.logical_bytes))
+        });
+        let (faults, unreachable) = (self.faults(), self.unreachable_peers());
+        NodeReport {
+            incarnation: self.ctx.info.incarnation,
+            faults,
+            unreachable,
+            replicas: self.table.root_replica().and_then(|root| describe(&root, 0)).into_iter().chain(data).collect(),
+            load: self.load(),
+            planner: self.summary().filter(|_| self.table.leads_metadata()).map(|summary| summary.planner),
+            map_version: self.ctx.map_version(),
+        }
+    }
+
+    /// Reports this node as shutting down, so that no other is told it can stop.
+    pub(crate) fn note_stopping(&self) {
+        self.stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// Records recent traffic, CPU use and free disk space. The memory fields are ignored; see [`Node::note_memory`].
+    pub(crate) fn note_load(&self, load: Load) {
+        *lock(&self.load) = load;
+    }
+
+    pub(crate) fn load(&self) -> Load {
+        let room = self.memory.room();
+        Load { memory_bytes: room.used, memory_limit_bytes: room.max, ..*lock(&self.load) }
+    }
+
+    pub(crate) fn unreachable_peers(&self) -> Vec<stoa_protocol::NodeId> {
+        lock(&self.findings).unreachable.clone()
+    }
+
+    fn metadata_fault(&self) -> Option<Fault> {
+        lock(&self.findings).stale_metadata.clone().map(|detail| Fault::new(Cause::MetadataStale, detail))
+    }
+
+    fn membership_fault(&self, state: &RootState) -> Option<Fault> {
+        let registered =
+            state.map.node(self.ctx.info.id).is_some_and(|known| known.incarnation == self.ctx.info.incarnation);
+        let (cause, detail) = match self.metadata.neighbours.trouble() {
+            Some(mismatch) => return Some(Fault::new(Cause::NotJoined, mismatch)),
+            None if state.map.sets.is_empty() => (Cause::NotJoined, "the cluster has not been formed yet"),
+            None if registered => return None,
+            None if state.placement().was_removed(&self.ctx.info) => {
+                (Cause::Removed, "it was removed from the cluster; to add it again, empty its data directory")
+            }
+            None if state.has_other_data(&self.ctx.info) => {
+                let why = lock(&self.table.refused).clone();
+                return Some(Fault::new(Cause::DataMissing, why.as_deref().unwrap_or("this node's data is missing")));
+            }
+            None => (Cause::NotJoined, "it has not joined the cluster"),
+        };
+        let udp = self.udp_fault().map(|fault| format!("; {fault}")).unwrap_or_default();
+        Some(Fault::new(cause, format!("{detail}{udp}")))
+    }
+
+    /// One fault per cause, over the voters assigned to this node. An incoming replica is expected to be behind.
+    fn data_faults(&self, state: &RootState) -> Vec<Fault> {
+        let (mut assigned, mut found) = (0, BTreeMap::new());
+        for partition in state.map.partitions_in_use() {
+            let Some(replica) = partition.replicas.iter().find(|replica| replica.node == self.ctx.info.id) else {
+                continue;
+            };
+            assigned += 1;
+            let hosted = self.table.hosted(partition.id);
+            if let Some(fault) = self.replica_fault(partition.id, replica.id, hosted.as_ref().map(|of| &*of.replica)) {
+                found.entry(fault.cause).or_insert((0, partition.id, fault)).0 += 1;
+            }
+        }
+        let summarize = |(count, partition, fault): (usize, PartitionId, Fault)| {
+            let what = if matches!(fault.cause, Cause::NoQuorum | Cause::Lagging) { "stale" } else { "not serving" };
+            Fault::new(
+                fault.cause,
+                format!("{count} of its {assigned} replicas are {what}: partition {partition} {fault}"),
+            )
+        };
+        found.into_values().map(summarize).collect()
+    }
+
+    pub(super) fn finding(&self, replica: &Replica) -> Finding {
+        lock(&self.findings).replicas.get(&(replica.partition(), replica.id())).copied().unwrap_or_default()
+    }
+
+    /// The description is a predicate, such as "is catching up".
+    pub(super) fn replica_fault(
+        &self,
+        partition: PartitionId,
+        id: ReplicaId,
+        running: Option<&Replica>,
+    ) -> Option<Fault> {
+        let failure =
+            running.map_or_else(|| self.table.failure(partition).map(|failure| failure.why), Replica::trouble);
+        let replica = match (failure, running) {
+            (Some(why), _) => return Some(Fault::new(Cause::ReplicaFailed, format!("has failed: {why}"))),
+            (None, None) => return Some(Fault::new(Cause::CatchingUp, "has not started")),
+            (None, Some(replica)) if replica.id() != id => {
+                return Some(Fault::new(Cause::CatchingUp, "is being rebuilt"));
+            }
+            (None, Some(replica)) => replica,
+        };
+        let finding = self.finding(replica);
+        if !(if partition == ROOT_PARTITION { finding.was_level } else { replica.is_caught_up() }) {
+            return Some(Fault::new(Cause::CatchingUp, "is catching up"));
+        }
+        finding.behind.map(|(cause, time)| match cause {
+            Cause::Lagging => Fault::new(cause, format!("is {} s behind", time.as_secs())),
+            _ => Fault::new(cause, format!("has had no quorum for {} s", time.as_secs())),
+        })
+    }
+}

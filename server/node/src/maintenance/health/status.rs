@@ -1,0 +1,87 @@
+//! The position of each replica, for `stoa status`.
+
+use stoa_protocol::ROOT_PARTITION;
+use stoa_protocol::health::Cause;
+use stoa_protocol::message::{NodeStatus, ReplicaStatus};
+use stoa_raft::Replica;
+
+use super::Health;
+
+impl Health {
+    /// Includes lag and disk faults, because earlier releases of the CLI judge health by this text alone.
+    fn replica_status(&self, replica: &Replica, disk: Option<&str>) -> ReplicaStatus {
+        let mut status = replica.status();
+        if status.trouble.is_empty() {
+            let lag = self.finding(replica).behind.filter(|(cause, _)| *cause == Cause::Lagging);
+            let lag = lag.map(|(_, lag)| format!("is {} s behind", lag.as_secs()));
+            status.trouble = disk.map(str::to_owned).or(lag).unwrap_or_default();
+        }
+        status
+    }
+
+    /// What this node knows of itself.
+    pub(crate) fn status(&self) -> NodeStatus {
+        let (state, disk) = (self.ctx.state(), self.table.disk_fault().map(|fault| fault.detail));
+        let mut replicas = Vec::new();
+        if let Some(root) = self.table.root_replica() {
+            root.set_caught_up();
+            replicas.push(self.replica_status(&root, disk.as_deref()));
+        }
+        for hosted in self.table.all_hosted() {
+            let reader = hosted.view.reader();
+            let mut status = self.replica_status(&hosted.replica, disk.as_deref());
+            // Raft hears of it when all of a long row of entries is applied.
+            status.applied = status.applied.max(reader.applied().min(status.committed));
+            status.rows = reader.rows();
+            status.bytes = reader.memory().total;
+            let alone = hosted.alone_for(self.ctx.env.context.clock.boot());
+            let unheard = hosted.replica.quorum_acked().map(|at| self.ctx.env.context.clock.boot().since(at));
+            if let Some(unheard) =
+                unheard.filter(|unheard| status.trouble.is_empty() && *unheard > self.ctx.alone_max())
+            {
+                status.trouble = format!(
+                    "is the leader but has had no quorum for {} s; writes are rejected and reads may be that stale",
+                    unheard.as_secs()
+                );
+            }
+            if status.trouble.is_empty() && alone > self.ctx.alone_max() {
+                status.trouble =
+                    format!("has had no leader for {} s; reads are served but may be that stale", alone.as_secs());
+            }
+            replicas.push(status);
+        }
+        if let Some(doubt) = self.metadata.neighbours.trouble() {
+            // Whatever a replica says of itself, it is not of the cluster that its neighbours are of.
+            replicas.iter_mut().for_each(|replica| replica.trouble.clone_from(&doubt));
+        }
+        for (partition, failure) in self.table.failures.lock().unwrap_or_else(|e| e.into_inner()).iter() {
+            replicas.push(failed_status(*partition, failure.why.clone()));
+        }
+        if let Some(why) = self.table.refused.lock().unwrap_or_else(|e| e.into_inner()).clone() {
+            replicas.push(failed_status(ROOT_PARTITION, why));
+        }
+        NodeStatus {
+            node: self.ctx.current_info(),
+            build: env!("CARGO_PKG_VERSION").into(),
+            map_version: state.map.version,
+            cluster_version: state.cluster_version,
+            replicas,
+            moves: state.moves.clone(),
+        }
+    }
+}
+
+fn failed_status(partition: stoa_protocol::PartitionId, trouble: String) -> ReplicaStatus {
+    let zero = stoa_protocol::LogIndex(0);
+    ReplicaStatus {
+        partition,
+        leader: None,
+        term: 0,
+        last: zero,
+        committed: zero,
+        applied: zero,
+        rows: 0,
+        bytes: 0,
+        trouble,
+    }
+}

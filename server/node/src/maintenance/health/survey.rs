@@ -1,0 +1,118 @@
+//! Collects the reports of all nodes. Any node can, so health is available without a metadata leader.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use stoa_cluster::health::{Hydrations, Reports, Survey};
+use stoa_protocol::codec::Wire;
+use stoa_protocol::health::{ClusterHealth, ClusterSummary, NodeReport};
+use stoa_protocol::hydration::{HYDRATION, WANTS_HYDRATION};
+use stoa_protocol::message::Kind;
+use stoa_protocol::tagged::Tagged;
+use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, NodeId};
+use stoa_raft::CallError;
+use stoa_raft::root::RootState;
+
+use super::Health;
+use crate::context::tasks::lock;
+use crate::reads::stopped_mirrors::STOPPED_MIRRORS;
+
+/// How long a node has to send its report.
+const REPORT_LIMIT: Duration = Duration::from_secs(1);
+/// How long the metadata leader's summary stays valid.
+const SUMMARY_VALID: Duration = Duration::from_secs(30);
+
+impl Health {
+    /// Assesses the cluster from reports made after this call began.
+    ///
+    /// # Errors
+    /// If another node has newer metadata and this one cannot fetch it.
+    pub(crate) async fn cluster_health(&self) -> Result<ClusterHealth, ErrorBody> {
+        let asked = self.ctx.now();
+        let mut assessed = self.assessed.lock().await;
+        if let Some((health, _)) = assessed.as_ref().filter(|(_, began)| *began > asked) {
+            return Ok(health.clone());
+        }
+        let began = self.ctx.now();
+        let (state, reports, hydrations) = self.survey_with_hydration(None).await?;
+        Ok(assessed.insert((Survey::new(&state, &reports).assess_with(&hydrations), began)).0.clone())
+    }
+
+    /// The reports of all nodes, and metadata that is at least as new. Passes `summary` on to them.
+    pub(crate) async fn survey(&self, summary: Option<ClusterSummary>) -> Result<(Arc<RootState>, Reports), ErrorBody> {
+        self.survey_with_hydration(summary).await.map(|(state, reports, _)| (state, reports))
+    }
+
+    async fn survey_with_hydration(
+        &self,
+        summary: Option<ClusterSummary>,
+    ) -> Result<(Arc<RootState>, Reports, Hydrations), ErrorBody> {
+        let state = self.ctx.state();
+        let nodes: Vec<NodeId> = self.formed_map(&state)?.nodes.iter().map(|node| node.id).collect();
+        let (mut reports, mut hydrations, mut legacy) = (Reports::new(), Hydrations::new(), Vec::new());
+        let stopped = summary.as_ref().and_then(|_| self.federation.find_stopped_mirrors());
+        let mut request = Tagged::from(summary);
+        request.fields.set(STOPPED_MIRRORS, stopped.as_ref());
+        request.fields.set(WANTS_HYDRATION, Some(&true));
+        for (node, answer) in self.ask_others::<Tagged<NodeReport>>(&nodes, Kind::Report, &request).await {
+            match answer {
+                Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => legacy.push(node),
+                Err(error) => _ = reports.insert(node, Err(error.to_string())),
+                Ok(Tagged { message, fields }) => {
+                    hydrations.extend(fields.value(HYDRATION)?.map(|hydration| (node, hydration)));
+                    reports.insert(node, Ok(message));
+                }
+            }
+        }
+        if !legacy.is_empty() {
+            self.add_legacy_reports(&state, &legacy, &mut reports).await;
+        }
+        self.explain_missing(&mut reports);
+        reports.insert(self.ctx.info.id, Ok(self.report()));
+        hydrations.insert(self.ctx.info.id, self.hydration());
+        let newest = reports.values().flatten().map(|report| report.map_version).max().unwrap_or_default();
+        self.ctx.wait_version(newest, REPORT_LIMIT).await?;
+        Ok((self.ctx.state(), reports, hydrations))
+    }
+
+    /// Boxed, because a request handler that calls other nodes would otherwise have a recursive type.
+    pub(super) fn ask_others<A: Wire + Send + 'static>(
+        &self,
+        nodes: &[NodeId],
+        kind: Kind,
+        request: &impl Wire,
+    ) -> BoxFuture<'_, BTreeMap<NodeId, Result<A, CallError>>> {
+        self.ctx.ask_others_within(nodes, kind, request, REPORT_LIMIT)
+    }
+
+    pub(crate) fn note_summary(&self, summary: ClusterSummary) {
+        *lock(&self.summary) = Some((summary, self.ctx.now()));
+    }
+
+    /// The metadata leader's latest summary, unless it is outdated.
+    pub(crate) fn summary(&self) -> Option<ClusterSummary> {
+        let summary = lock(&self.summary).clone();
+        summary.filter(|(_, at)| self.ctx.now().since(*at) < SUMMARY_VALID).map(|(summary, _)| summary)
+    }
+
+    /// The map, once there is one.
+    pub(crate) fn formed_map<'s>(&self, state: &'s RootState) -> Result<&'s ClusterMap, ErrorBody> {
+        if !state.map.sets.is_empty() {
+            return Ok(&state.map);
+        }
+        let cause = if self.ctx.options.nodes_expected == 0 {
+            "this node has not reached an existing cluster, and forms no new one because bootstrap.nodes is 0; \
+             remove that setting only to start over without data, such as before a restore"
+        } else {
+            "not all initial members are connected, or fewer than bootstrap.nodes nodes have joined"
+        };
+        let mut message = format!("the cluster has not been formed yet: {cause}");
+        if let Some(trouble) = self.metadata.neighbours.trouble().or_else(|| self.udp_fault().map(|fault| fault.detail))
+        {
+            message += &format!("; {trouble}");
+        }
+        Err(ErrorBody { retry_after_ms: 100, ..ErrorBody::new(ErrorCode::NotFormed, message) })
+    }
+}

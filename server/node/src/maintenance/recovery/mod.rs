@@ -1,0 +1,49 @@
+//! Recovery from the permanent loss of a quorum. `docs/internals/recovery.md` describes the protocol.
+//!
+//! - `inventory.rs`: what each node holds.
+//! - `coordinator.rs`: plans a recovery and commits it to the metadata.
+//! - `restart.rs`: replicas act on it.
+//! - `fence.rs`: keeps the lost nodes out.
+//! - `timeline.rs`: detects rebuilds and volume rollbacks.
+
+pub(crate) mod coordinator;
+pub(crate) mod inventory;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use stoa_protocol::NodeId;
+
+use crate::access::Access;
+use crate::context::NodeContext;
+use crate::metadata::Metadata;
+use crate::replicas::table::ReplicaTable;
+use crate::replicas::time::ClusterTime;
+
+/// Coordinates the recovery from a lost quorum.
+pub(crate) struct Recovery {
+    ctx: Arc<NodeContext>,
+    access: Arc<Access>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    metadata: Arc<Metadata>,
+    /// Held while this node coordinates a recovery.
+    coordinating: tokio::sync::Mutex<()>,
+    /// Nodes that have sent probes from an unregistered address. Without a quorum, they cannot join.
+    unregistered: Mutex<BTreeMap<NodeId, SocketAddr>>,
+}
+
+impl Recovery {
+    pub(crate) fn new(access: &Arc<Access>, clock: &Arc<ClusterTime>, metadata: &Arc<Metadata>) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            access: access.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            metadata: metadata.clone(),
+            coordinating: tokio::sync::Mutex::default(),
+            unregistered: Mutex::default(),
+        })
+    }
+}

@@ -1,0 +1,52 @@
+//! Metrics, statistics and traces.
+
+pub(crate) mod background;
+pub(crate) mod federation;
+pub(crate) mod gauges;
+pub(crate) mod histories;
+pub(crate) mod sources;
+
+use std::sync::Arc;
+
+use super::erasure::Eraser;
+use super::federation::FederationEndpoint;
+use super::health::Health;
+use crate::context::NodeContext;
+use crate::metadata::catalog::CatalogRequests;
+use crate::replicas::table::ReplicaTable;
+use crate::replicas::time::ClusterTime;
+use crate::writes::memory::MemoryAdmission;
+
+/// Gathers the metrics that are computed when they are scraped.
+pub(crate) struct Telemetry {
+    ctx: Arc<NodeContext>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    catalog: Arc<CatalogRequests>,
+    memory: Arc<MemoryAdmission>,
+    erasure: Arc<Eraser>,
+    federation: Arc<FederationEndpoint>,
+    health: Arc<Health>,
+}
+
+impl Telemetry {
+    pub(crate) fn new(
+        clock: &Arc<ClusterTime>,
+        catalog: &Arc<CatalogRequests>,
+        memory: &Arc<MemoryAdmission>,
+        erasure: &Arc<Eraser>,
+        federation: &Arc<FederationEndpoint>,
+        health: &Arc<Health>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            catalog: catalog.clone(),
+            memory: memory.clone(),
+            erasure: erasure.clone(),
+            federation: federation.clone(),
+            health: health.clone(),
+        })
+    }
+}

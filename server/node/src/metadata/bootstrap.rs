@@ -1,0 +1,333 @@
+//! How a cluster comes to be, and how a node becomes part of it.
+//!
+//! Forming, once in a cluster's life:
+//! 1. Every first member starts an empty root replica whose number is its own incarnation. It does nothing by itself.
+//! 2. Each asks the two others who they are. If one of them knows of a cluster that was formed without the asker, the asker
+//!    forms none: its data is gone, and it waits until the cluster takes it with its new data directory.
+//! 3. The one with the lowest number forms the root group of the three incarnations; whoever is elected writes down who they are.
+//! 4. When the expected nodes have joined, the root leader makes the default partition set.
+//!
+//! A crash at any point is safe: forming again with other incarnations is refused by Raft and by the root state.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use stoa_cluster::state::nowhere;
+use stoa_env::{Channel, JoinSet};
+use stoa_protocol::codec::Wire;
+use stoa_protocol::map::{NodeInfo, ReplicaInfo, SHARED_POOL};
+use stoa_protocol::message::{Caller, HelloAnswer, HelloRequest, JoinRequest, Kind, encode_request};
+use stoa_protocol::versions::CATALOG_VERSION;
+use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ReplicaId};
+use stoa_raft::CallError;
+use stoa_raft::root::command::{CreateSet, Form};
+use stoa_raft::root::{RootCommand, RootState};
+
+use super::Metadata;
+use crate::context::options::RootMember;
+use crate::context::tasks::each;
+use crate::context::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT};
+
+/// How long a node that was refused waits before it asks again: each time costs the root group an entry.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+
+/// The name of the set that projects share unless they have one of their own.
+pub const DEFAULT_SET: &str = SHARED_POOL;
+
+impl Metadata {
+    /// Answers a greeting. A node that cannot know whether a cluster was formed does not say that none was.
+    pub(crate) fn hello(&self, _request: &HelloRequest) -> Result<HelloAnswer, ErrorBody> {
+        let state = self.ctx.state();
+        let mut formed = state.map.root.clone();
+        if formed.is_empty() {
+            let Some(root) = self.table.root_replica() else {
+                let message = format!(
+                    "node {} has no metadata group replica and no copy of the cluster metadata",
+                    self.ctx.info.id
+                );
+                return Err(ErrorBody::new(ErrorCode::NotReady, message));
+            };
+            // Formed, but not written down yet.
+            formed = root.voters().into_iter().map(|(id, node)| ReplicaInfo { id, node }).collect();
+        }
+        Ok(HelloAnswer { node: self.ctx.current_info(), formed })
+    }
+
+    /// For who answers a request: what answers may ask, and what asks may be answered here, so that the type must end.
+    fn greet_boxed(&self, node: NodeId) -> Pin<Box<dyn Future<Output = Result<HelloAnswer, CallError>> + Send + '_>> {
+        Box::pin(self.greet(node))
+    }
+
+    async fn greet(&self, node: NodeId) -> Result<HelloAnswer, CallError> {
+        let body = encode_request(&Caller::default(), &HelloRequest { node: self.ctx.current_info() });
+        let answer = self.ctx.env.peers.call(node, Channel::Liveness, Kind::Hello, &body, NODE_CALL_LIMIT).await?;
+        HelloAnswer::from_bytes(&answer).map_err(|e| CallError::BadAnswer { node, why: e.to_string() })
+    }
+}
+
+/// Forms the cluster, makes its default set. Runs on every first member; ends when the default set exists.
+pub(crate) async fn form(metadata: Arc<Metadata>) {
+    loop {
+        if !metadata.ctx.state().map.sets.is_empty() {
+            return;
+        }
+        if let Err(why) = form_step(&metadata).await {
+            tracing::debug!(why, "the cluster is not formed yet");
+        }
+        stoa_env::sleep(LOOP_PAUSE).await;
+    }
+}
+
+pub(crate) async fn form_step(metadata: &Arc<Metadata>) -> Result<(), String> {
+    let root = metadata.table.root_replica().ok_or("this node has no metadata group replica")?;
+    let first = metadata.ctx.options.root.iter().map(|m| m.node).min() == Some(metadata.ctx.info.id);
+    let state = metadata.ctx.state();
+    if state.map.root.is_empty() {
+        // Every member asks, whatever its part: the one whose data is gone must hear of the cluster that it was in.
+        let infos = metadata.greet_members().await?;
+        if root.leads() {
+            return metadata.write_down(infos, &root.voters()).await;
+        }
+        if !first || metadata.ctx.options.nodes_expected == 0 || root.is_formed().await {
+            return Ok(());
+        }
+        let members: Vec<(ReplicaId, NodeId)> = infos.iter().map(|i| (ReplicaId(i.incarnation), i.id)).collect();
+        return root.form(&members).await.map_err(|e| e.to_string());
+    }
+    if !root.leads() {
+        return Ok(());
+    }
+    let enough = state.map.nodes.len() >= metadata.ctx.options.nodes_expected as usize && state.zones().len() >= 3;
+    if enough {
+        let seed = metadata.ctx.env.context.entropy.next_u64();
+        let create = CreateSet { name: DEFAULT_SET.into(), partitions: metadata.ctx.options.partitions, seed };
+        metadata.propose_to_root(RootCommand::CreateSet(create), NODE_CALL_LIMIT).await.map_err(|e| e.to_string())?;
+    }
+    Ok(())
+}
+
+impl Metadata {
+    /// Whoever was elected first writes down who the members are: those of the group, and no others.
+    async fn write_down(&self, infos: Vec<NodeInfo>, voters: &[(ReplicaId, NodeId)]) -> Result<(), String> {
+        let replicas: Vec<ReplicaInfo> =
+            infos.iter().map(|info| ReplicaInfo { id: ReplicaId(info.incarnation), node: info.id }).collect();
+        if !replicas.iter().all(|replica| voters.contains(&(replica.id, replica.node))) {
+            return Err("a metadata group member differs from the initial member".into());
+        }
+        let form = RootCommand::Form(Form { replicas, nodes: infos });
+        self.propose_to_root(form, NODE_CALL_LIMIT).await.map(drop).map_err(|e| e.to_string())
+    }
+
+    /// Asks all first members who they are, all at once: any of them may be the one that knows that this node must not go
+    /// on, and the others may be silent. Gives them all, or says who is missing.
+    async fn greet_members(self: &Arc<Self>) -> Result<Vec<NodeInfo>, String> {
+        let others: Vec<_> = self.ctx.options.root.iter().filter(|m| m.node != self.ctx.info.id).cloned().collect();
+        let mut asked = JoinSet::new();
+        for member in others.clone() {
+            let metadata = self.clone();
+            asked.spawn(async move { (member.node, metadata.greet(member.node).await) });
+        }
+        let mut answers = BTreeMap::new();
+        each(asked, |(member, answer)| drop(answers.insert(member, answer))).await;
+        let mut infos = vec![self.ctx.current_info()];
+        let mut missing = None;
+        for member in &others {
+            match answers.remove(&member.node).ok_or("no handshake was sent to a member")? {
+                Ok(answer) => {
+                    self.check_greeting(member, &answer)?;
+                    self.neighbours.know(member.node);
+                    infos.push(answer.node);
+                }
+                Err(error) => {
+                    self.neighbours.failed(member.node, &error, self.ctx.env.context.clock.boot());
+                    missing = Some(error.to_string());
+                }
+            }
+        }
+        missing.map_or(Ok(infos), Err)
+    }
+
+    /// Fails if a member knows a cluster that was formed without this node. Stops the node if a member is not who it should be.
+    fn check_greeting(&self, member: &RootMember, answer: &HelloAnswer) -> Result<(), String> {
+        let (me, mine) = (self.ctx.info.id, ReplicaId(self.ctx.info.incarnation));
+        if !answer.formed.is_empty() && answer.formed.iter().all(|replica| replica.id != mine) {
+            // It forms nothing, and joins once it has fetched the metadata.
+            let why = format!("node {} belongs to a cluster that was formed without this data directory", member.node);
+            if answer.formed.iter().any(|replica| replica.node == me) {
+                self.table.refuse_data(why.clone());
+            }
+            return Err(why);
+        }
+        let why = if answer.node.zone != member.zone || answer.node.id != member.node {
+            format!(
+                "{} identifies as node {} in zone {}, but the local configuration expects node {} in zone {}",
+                self.ctx.env.peers.addr(member.node).map_or_else(|| "a node".to_owned(), |addr| addr.to_string()),
+                answer.node.id,
+                answer.node.zone,
+                member.node,
+                member.zone
+            )
+        } else {
+            return Ok(());
+        };
+        self.ctx.fail(why.clone());
+        Err(why)
+    }
+
+    fn join_request(&self) -> JoinRequest {
+        JoinRequest {
+            cluster: self.ctx.options.cluster,
+            node: self.ctx.current_info(),
+            versions: self.ctx.options.versions,
+        }
+    }
+}
+
+/// Joins the cluster, and again whenever the root state has this node at another address or with other versions.
+pub(crate) async fn join(metadata: Arc<Metadata>) {
+    let mut has_waited = false;
+    loop {
+        let state = metadata.ctx.state();
+        let (id, pool) = (metadata.ctx.info.id, &metadata.ctx.options.pool);
+        let is_early = pool != SHARED_POOL && !has_pools(&state);
+        if is_early && !std::mem::replace(&mut has_waited, true) {
+            tracing::info!(
+                "this node will join its pool once the nodes of the shared pool have formed a cluster at version \
+                 {CATALOG_VERSION}"
+            );
+        }
+        let known = state.map.node(id) == Some(&metadata.ctx.current_info())
+            && state.spoken_by(id) == Some(metadata.ctx.options.versions)
+            && (is_early || state.pool_of(id) == pool);
+        // A new one would count as shared. One that has joined before must say what it speaks now, or the version is never raised.
+        let waits =
+            is_early && state.map.node(id).is_none() || !known && state.placement().was_removed(&metadata.ctx.info);
+        if !known
+            && !waits
+            && (!state.map.root.is_empty() || !metadata.ctx.options.root.iter().any(|m| m.node == metadata.ctx.info.id))
+        {
+            join_step(&metadata).await;
+        }
+        let refused = metadata.table.refused.lock().unwrap_or_else(|e| e.into_inner()).is_some();
+        let pause = metadata.ctx.lull(if refused { REFUSED_PAUSE } else { LOOP_PAUSE });
+        drop(state);
+        pause.await;
+    }
+}
+
+fn has_pools(state: &RootState) -> bool {
+    !state.map.sets.is_empty() && state.cluster_version >= CATALOG_VERSION
+}
+
+async fn join_step(metadata: &Arc<Metadata>) {
+    let (pool, state) = (&metadata.ctx.options.pool, metadata.ctx.state());
+    let request = metadata.join_request();
+    let (kind, body) = match !has_pools(&state) || state.pool_of(metadata.ctx.info.id) == pool {
+        true => (Kind::Join, encode_request(&Caller::default(), &request)),
+        false => (Kind::JoinPool, encode_request(&Caller::default(), &(request.clone(), pool.clone()))),
+    };
+    let mut ask = metadata.table.root_nodes();
+    let mut at = 0;
+    // Each root node may point at one more; a bound against pointing in circles.
+    while at < ask.len() && at < 8 {
+        let to = ask[at];
+        at += 1;
+        let answer = match to == metadata.ctx.info.id {
+            true => metadata.take_join(&request, None, NODE_CALL_LIMIT).await.map(drop),
+            false => match metadata.ctx.env.peers.call(to, HELD_CALLS, kind, &body, NODE_CALL_LIMIT).await {
+                Ok(_) => Ok(()),
+                Err(CallError::Refused(error)) if error.code != ErrorCode::WrongCluster => Err(error),
+                Err(error) => {
+                    metadata.neighbours.failed(to, &error, metadata.ctx.env.context.clock.boot());
+                    Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string()))
+                }
+            },
+        };
+        match answer {
+            Ok(()) => return metadata.neighbours.know(to),
+            Err(error) => match error.code {
+                ErrorCode::WrongIdentity => return metadata.table.refuse_data(error.message),
+                // A stale DNS record can hold an address that another node has taken over.
+                ErrorCode::Conflict
+                    if metadata.ctx.resolved_addr().is_some()
+                        && error.message.starts_with(&request.node.addr.to_string()) =>
+                {
+                    tracing::warn!(%error, "this node's host name resolves to another node; waiting for DNS to change");
+                    return stoa_env::sleep(REFUSED_PAUSE).await;
+                }
+                ErrorCode::WrongVersion | ErrorCode::Conflict => {
+                    return metadata.ctx.fail(format!("the cluster rejected this node: {}", error.message));
+                }
+                ErrorCode::NotLeader => ask.extend(error.leader),
+                _ => tracing::debug!(to = to.0, %error, "join request failed"),
+            },
+        }
+    }
+}
+
+impl Metadata {
+    /// Takes a node into the cluster; only the root leader can. Its address counts once the root group has committed it,
+    /// and not before: whoever is refused must not have changed the address of the node that it says it is.
+    pub(crate) async fn take_join(
+        &self,
+        request: &JoinRequest,
+        pool: Option<String>,
+        limit: Duration,
+    ) -> Result<Bytes, ErrorBody> {
+        if request.cluster != self.ctx.options.cluster {
+            let message = format!(
+                "node {} belongs to cluster {}, not {}",
+                request.node.id, request.cluster, self.ctx.options.cluster
+            );
+            return Err(ErrorBody::new(ErrorCode::WrongCluster, message));
+        }
+        let join = stoa_raft::root::command::Join {
+            node: request.node.clone(),
+            version_min: request.versions.0,
+            version_max: request.versions.1,
+        };
+        let state = self.ctx.state();
+        if state.has_other_data(&request.node)
+            && state.spoken_by(request.node.id) != Some(request.versions)
+            && let Some(known) = state.map.node(request.node.id)
+            && let Ok(Ok(answer)) = stoa_env::timeout(limit, self.greet_boxed(known.id)).await
+            && answer.node.incarnation == known.incarnation
+        {
+            let message = format!(
+                "node {} is already running at {} with its registered data directory {:016x}; this one is {:016x}",
+                known.id, known.addr, known.incarnation, request.node.incarnation
+            );
+            return Err(ErrorBody::new(ErrorCode::WrongIdentity, message));
+        }
+        self.free_address(&request.node, limit).await?;
+        let command = match pool {
+            Some(pool) => RootCommand::JoinPool((join, pool)),
+            None => RootCommand::Join(join),
+        };
+        self.propose_to_root(command, limit).await
+    }
+
+    /// Addresses are given again: one that comes back may have that of another node, which is gone from there and has not come back
+    /// yet. Its address is then one where nobody is, until it says where it is.
+    async fn free_address(&self, node: &NodeInfo, limit: Duration) -> Result<(), ErrorBody> {
+        // As of `greet_boxed`.
+        let is_at = |node: NodeId, addr| -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
+            Box::pin(self.ctx.env.peers.is_at(Some(node), addr, limit / 2))
+        };
+        let state = self.ctx.state();
+        let Some(gone) = state.map.nodes.iter().find(|other| other.addr == node.addr && other.id != node.id) else {
+            return Ok(());
+        };
+        let Some((version_min, version_max)) = state.spoken_by(gone.id) else { return Ok(()) };
+        let is_here = node.id == self.ctx.info.id || is_at(node.id, node.addr).await;
+        if !is_here {
+            return Ok(());
+        }
+        let node = NodeInfo { addr: nowhere(gone.id), ..gone.clone() };
+        let join = stoa_raft::root::command::Join { node, version_min, version_max };
+        self.propose_to_root(RootCommand::Join(join), limit / 2).await.map(drop)
+    }
+}

@@ -1,0 +1,235 @@
+//! What people ask of the catalog, answered from this node's copy of it.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use stoa_catalog::{Catalog, SearchIndex, Who};
+use stoa_protocol::about::{DefinitionId, Subject};
+use stoa_protocol::access::{ApiKey, KeysRequest};
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::change::{ChangeRequest, DEFINITIONS_ANSWER_BYTES_MAX, DefinitionsAnswer, DefinitionsRequest};
+use stoa_protocol::extension::{Extended, ExtensionMap};
+use stoa_protocol::limits::NAME_BYTES_MAX;
+use stoa_protocol::memory_quota::MemoryQuota;
+use stoa_protocol::message::ApplyRequest;
+use stoa_protocol::search::{SearchAnswer, SearchRequest};
+use stoa_protocol::{ErrorBody, ErrorCode, Wire};
+use stoa_raft::COMMAND_BYTES_MAX;
+use stoa_raft::root::command::Definitions;
+use stoa_raft::root::{RootCommand, RootState};
+
+use super::CatalogRequests;
+use super::defaults::check_json_defaults;
+use crate::access::audit::differences;
+use crate::context::tasks::{apart, lock};
+use crate::metadata::propose::Attempt;
+
+/// Definitions that are looked at between two chances for others to run.
+const LOOKED_AT_ONCE: u32 = 256;
+/// What an entry has beside a change.
+const ENTRY_OVERHEAD_BYTES: usize = 64;
+
+/// The words of the catalog, made at the first search.
+pub(crate) type Searched = Arc<Mutex<SearchIndex>>;
+
+impl CatalogRequests {
+    /// Definitions as they were given, as many as an answer takes. Who may see them is decided by the rights of now, however old they are.
+    pub(crate) async fn definitions(
+        &self,
+        asked: &DefinitionsRequest,
+        who: &Who,
+    ) -> Result<Extended<DefinitionsAnswer>, ErrorBody> {
+        let now = self.ctx.state();
+        let (state, skip) = match asked.after {
+            None => (now.clone(), 0),
+            Some((version, skip)) => {
+                let known = self.metadata.told.history().get(version).cloned();
+                let forgotten = || {
+                    let message = format!(
+                        "catalog version {version} is not available on this node; start again from the beginning"
+                    );
+                    ErrorBody::new(ErrorCode::NotReady, message)
+                };
+                (known.ok_or_else(forgotten)?, skip as usize)
+            }
+        };
+        let only: BTreeSet<&DefinitionId> = asked.only.iter().collect();
+        let all: Box<dyn Iterator<Item = Option<Definition>> + Send> = match only.is_empty() {
+            true => Box::new(state.catalog.definitions_from(skip).map(Some)),
+            false => Box::new(only.into_iter().skip(skip).map(|id| state.catalog.definition(id))),
+        };
+        let (mut definitions, mut extensions, mut bytes, mut next) = (Vec::new(), ExtensionMap::new(), 0, None);
+        for (at, definition) in (skip as u32..).zip(all) {
+            if bytes >= DEFINITIONS_ANSWER_BYTES_MAX {
+                next = Some(at);
+                break;
+            }
+            if at % LOOKED_AT_ONCE == 0 {
+                tokio::task::yield_now().await;
+            }
+            if let Some(definition) = definition.filter(|definition| now.catalog.sees_definition(who, definition)) {
+                let extended = state.catalog.extension_entry(&definition);
+                bytes += definition.to_bytes().len() + extended.as_ref().map_or(0, |of| of.to_bytes().len());
+                extensions.extend(extended);
+                definitions.push(definition);
+            }
+        }
+        Ok(Extended::new(DefinitionsAnswer { version: state.map.version, definitions, next }, extensions))
+    }
+
+    /// What a change would come to, if nobody else changed anything before.
+    pub(crate) async fn plan(
+        &self,
+        (who, request): (Who, Extended<ChangeRequest>),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        check_change(&self.ctx.state().catalog, &who, &request)?;
+        let command = RootCommand::Change(request.base).with(request.extensions);
+        self.metadata.wait_raised(&command, limit / 4 * 3).await;
+        let mut next = RootState::clone(&self.ctx.state());
+        apart(move || next.apply(&command)).await
+    }
+
+    /// Checks, audits and commits a change.
+    pub(crate) async fn change(
+        &self,
+        (who, request): (Who, Extended<ChangeRequest>),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.ctx.state();
+        check_change(&state.catalog, &who, &request)?;
+        self.check_removed_mirrors(&request.base.definitions, attempt.limit).await?;
+        let changes = differences(&state.catalog, &request.base.definitions, &request.extensions, &request.base.gone);
+        let command = RootCommand::Change(request.base).with(request.extensions);
+        let Some(changes) = changes else { return self.metadata.change_catalog(command, attempt).await };
+        let number = self.access.audit(&who, "change", changes).await?;
+        let done = self.metadata.change_catalog(command, attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
+        done
+    }
+
+    /// Lists, adds or ends the keys of a project, for those who may change it.
+    pub(crate) async fn keys(&self, asked: KeysRequest, who: &Who, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
+        let project = match &asked {
+            KeysRequest::List(project) | KeysRequest::Add(ApiKey { project, .. }) => project,
+            KeysRequest::Remove(of) => &of.project,
+        };
+        self.ctx.state().catalog.may_define(who, project)?;
+        if let KeysRequest::Remove(of) = &asked
+            && of.name.len() > NAME_BYTES_MAX
+        {
+            return Err(ErrorBody::new(ErrorCode::BadRequest, "the API key name is too long"));
+        }
+        let told = match &asked {
+            KeysRequest::List(_) => None,
+            KeysRequest::Add(ApiKey { name, prefix, project, role, .. }) => Some(serde_json::json!({
+                "key": name, "prefix": prefix, "project": project, "role": role.to_string(),
+            })),
+            KeysRequest::Remove(of) => Some(serde_json::json!({"ended": of.name, "project": of.project})),
+        };
+        let Some(told) = told else { return self.metadata.change_catalog(RootCommand::Keys(asked), attempt).await };
+        let number = self.access.audit(who, "key", told).await?;
+        let done = self.metadata.change_catalog(RootCommand::Keys(asked), attempt).await;
+        self.access.audit_outcome(who, number, &done).await;
+        done
+    }
+
+    /// Searches, if there is time left when its turn comes.
+    pub(crate) async fn search(
+        &self,
+        asked: SearchRequest,
+        who: Who,
+        limit: Duration,
+    ) -> Result<SearchAnswer, ErrorBody> {
+        let (searched, state, clock) = (self.searched.clone(), self.ctx.state(), self.ctx.env.context.clock.clone());
+        let end = self.ctx.now().plus(limit);
+        apart(move || {
+            let mut index = searched.lock().unwrap_or_else(|e| e.into_inner());
+            if clock.boot() >= end {
+                return Err(ErrorBody::new(
+                    ErrorCode::DeadlineExceeded,
+                    "the deadline expired while waiting for other searches",
+                ));
+            }
+            index.follow(&state.catalog);
+            index.search(&asked, &who)
+        })
+        .await
+    }
+}
+
+fn check_change(catalog: &Catalog, who: &Who, request: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
+    catalog.may_change(who, &request.base.definitions, &request.base.gone)?;
+    // `may_change` lets anyone repeat an unchanged definition.
+    for project in request.extensions.keys().filter_map(Subject::project) {
+        catalog.may_define(who, project)?;
+    }
+    for (subject, options) in &request.extensions {
+        if matches!(subject, Subject::Project(name) if MemoryQuota::bytes_of(options) != catalog.memory_quota(name)) {
+            catalog.may_operate(who)?;
+        }
+    }
+    check_json_defaults(&request.base.definitions)?;
+    check_size(request)
+}
+
+/// Refuses a change that no entry of the log holds, as long as it can be divided.
+fn check_size(asked: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
+    let bytes = asked.to_bytes().len();
+    if bytes + ENTRY_OVERHEAD_BYTES <= COMMAND_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "the change is {bytes} bytes, but the limit is {}: apply the files in smaller batches, starting with projects \
+         and entities",
+        COMMAND_BYTES_MAX - ENTRY_OVERHEAD_BYTES
+    );
+    Err(ErrorBody::new(ErrorCode::TooLarge, message))
+}
+
+/// A member polls its home once a second. After this long without a request it may be lost.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+
+const SILENCE_RETRY_MS: u32 = 200;
+
+impl CatalogRequests {
+    /// Refuses to remove a mirror while its primary is silent, because the mirror may be the last copy.
+    pub(crate) async fn check_removed_mirrors(&self, wanted: &[Definition], limit: Duration) -> Result<(), ErrorBody> {
+        let state = self.ctx.state();
+        let catalog = &state.catalog;
+        for definition in wanted.iter().filter(|_| catalog.federation().is_some_and(|of| of.is_home())) {
+            let Definition::Location(wanted) = definition else { continue };
+            let (project, known) = (&wanted.project, catalog.location(&wanted.project).definition);
+            let Some(removed) = known.mirrors.iter().find(|name| !wanted.clusters().any(|kept| kept == *name)) else {
+                continue;
+            };
+            if catalog.is_primary(project) || catalog.groups_of_project(project).next().is_none() {
+                continue;
+            }
+            // Members report only to the leader.
+            self.metadata.newest_version(limit).await?;
+            let heard = lock(&self.metadata.member_reports).get(&known.cluster).map(|(at, _)| *at);
+            if heard.is_none_or(|at| self.ctx.now().since(at) > SILENCE_MAX) {
+                let message = format!(
+                    "cluster {} is unreachable, so the mirror of project {project} in cluster {removed} may be its last \
+                     copy. If the cluster is lost, first run `stoa federation promote {project} --to {removed} --force`",
+                    known.cluster
+                );
+                return Err(ErrorBody {
+                    retry_after_ms: SILENCE_RETRY_MS,
+                    ..ErrorBody::new(ErrorCode::NotReady, message)
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes definitions into the catalog, and answers once this node's copy has them.
+    pub(crate) async fn define(&self, request: ApplyRequest, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
+        check_json_defaults(&request.definitions)?;
+        self.metadata
+            .change_catalog(RootCommand::Define(Definitions { definitions: request.definitions }), attempt)
+            .await
+    }
+}

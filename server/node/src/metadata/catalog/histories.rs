@@ -1,0 +1,136 @@
+//! The status of histories. Only the metadata group's replicas have it, so its leader serves these requests.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use stoa_catalog::{Catalog, Records, Who};
+use stoa_cluster::records::RecordChange;
+use stoa_protocol::about::Subject;
+use stoa_protocol::history::{HistoriesAnswer, HistoryReport, HistoryStatus, check_location};
+use stoa_protocol::message::GroupRequest;
+use stoa_protocol::source_status::{PROBLEM_BYTES_MAX, WORKER_NAME_BYTES_MAX};
+use stoa_protocol::versions::QUALITY_VERSION;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion, Wire};
+use stoa_raft::root::RootMachine;
+
+use super::CatalogRequests;
+use super::older_clients::refuse_unchecked_load;
+use super::sources::truncate;
+use crate::metadata::propose::Attempt;
+
+/// The catalog and the records at one log index.
+pub(crate) struct Recorded {
+    pub catalog: Catalog,
+    pub records: Records,
+    version: MapVersion,
+    restoring: Vec<(FeatureGroupId, u64)>,
+}
+
+impl Recorded {
+    pub(super) fn of(machine: &RootMachine) -> Self {
+        let state = machine.state();
+        let (catalog, records) = (state.catalog.clone(), state.records.clone());
+        Self { catalog, records, version: state.map.version, restoring: state.backups().restoring }
+    }
+
+    /// Feature groups that are being restored are left out, so that an archiver copies their rows only once they are
+    /// complete.
+    fn histories(&self, who: &Who, now_us: i64) -> Vec<HistoryStatus> {
+        let restoring: BTreeSet<_> = self.restoring.iter().map(|(group, _)| group).collect();
+        let local =
+            self.catalog.histories().filter(|history| self.catalog.is_primary(&history.definition.group.project));
+        let complete = local.filter(|history| !restoring.contains(&history.group));
+        let seen = complete.filter(|history| self.catalog.sees(who, &Subject::Group(history.definition.group.clone())));
+        let seen = seen.filter(|history| !self.is_bystander(who, &history.definition.group.project));
+        let mut all: Vec<_> = seen.map(|history| self.records.status(history, now_us)).collect();
+        all.iter_mut().for_each(|status| status.may_archive = self.catalog.may_archive(who, status.group_id).is_ok());
+        all.sort_by(|one, other| one.group.cmp(&other.group));
+        all
+    }
+
+    /// Another cluster deals with a project's histories only while it takes the project over.
+    fn is_bystander(&self, who: &Who, project: &str) -> bool {
+        matches!(who, Who::Cluster(_)) && !self.catalog.is_moving_to(who, project)
+    }
+
+    fn group(&self, id: FeatureGroupId) -> Result<&FeatureGroup, ErrorBody> {
+        let missing = || ErrorBody::new(ErrorCode::NotFound, format!("feature group {id} does not exist"));
+        self.catalog.group(id).map(|known| &known.group).ok_or_else(missing)
+    }
+}
+
+impl CatalogRequests {
+    /// The status of all histories if this node leads the metadata group. It contacts no other node.
+    pub(crate) async fn local_histories(&self) -> Option<Vec<HistoryStatus>> {
+        let root = self.table.root_replica().filter(|root| root.leads())?;
+        let recorded = root.ask_machine(Recorded::of).await.ok()?;
+        Some(recorded.histories(&Who::Node, self.clock.cluster_time_us()))
+    }
+
+    pub(crate) async fn histories(
+        &self,
+        who: &Who,
+        client_version: Option<u32>,
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let (recorded, loads) =
+            self.metadata.read_metadata(limit, |of| (Recorded::of(of), of.state().loads.clone())).await?;
+        let (catalog, now_us) = (&recorded.catalog, self.clock.cluster_time_us());
+        let histories = recorded.histories(who, now_us);
+        if client_version < Some(QUALITY_VERSION) {
+            let groups = histories.iter().filter_map(|status| recorded.group(status.group_id).ok());
+            for group in groups.filter(|group| catalog.checks(group).fingerprint() != 0) {
+                refuse_unchecked_load(&loads.list(group, catalog, now_us).loads, who, now_us)?;
+            }
+        }
+        Ok(HistoriesAnswer { version: recorded.version, histories }.to_bytes())
+    }
+
+    pub(crate) async fn report_history(
+        &self,
+        (who, (group, mut report)): (Who, (FeatureGroupId, HistoryReport)),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let recorded = self.metadata.read_metadata(attempt.limit, Recorded::of).await?;
+        let catalog = &recorded.catalog;
+        // An operator who moves a project tells its mirror where the table is.
+        if catalog.is_primary(&recorded.group(group)?.project) || catalog.may_operate(&who).is_err() {
+            catalog.may_archive(&who, group)?;
+        }
+        if !report.location.is_empty() {
+            check_location("the location of a history", &report.location)?;
+        }
+        for (text, bytes_max) in
+            [(&mut report.archiver, WORKER_NAME_BYTES_MAX), (&mut report.problem, PROBLEM_BYTES_MAX)]
+        {
+            truncate(text, bytes_max);
+            *text = text.replace(char::is_control, " ");
+        }
+        self.metadata.propose_record(RecordChange::Report((group, report)), attempt).await
+    }
+
+    pub(crate) async fn flush_history(
+        &self,
+        (who, group): (Who, FeatureGroupId),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let recorded = self.metadata.read_metadata(attempt.limit, Recorded::of).await?;
+        let FeatureGroup { project, name, version, .. } = recorded.group(group)?;
+        if recorded.is_bystander(&who, project) {
+            return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not flush this history")));
+        }
+        let request = GroupRequest { project: project.clone(), name: name.clone(), version: *version };
+        recorded.catalog.open_group(&who, &request)?;
+        self.metadata.propose_record(RecordChange::Flush(group), attempt).await
+    }
+
+    pub(crate) async fn moved_after(
+        &self,
+        (who, group): (Who, FeatureGroupId),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
+        state.catalog.may_archive(&who, group)?;
+        Ok(state.mirroring.checkpoint(group).map(|checkpoint| checkpoint.position.clone()).to_bytes())
+    }
+}

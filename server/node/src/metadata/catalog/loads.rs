@@ -1,0 +1,108 @@
+//! The records of loads, served by the leader of the metadata group.
+
+use std::time::Duration;
+
+use stoa_catalog::Who;
+use stoa_cluster::records::RecordChange;
+use stoa_protocol::about::{FullName, Subject};
+use stoa_protocol::checks::{CHECKS_MAX, CheckResult, CheckResults};
+use stoa_protocol::codec::check_name;
+use stoa_protocol::loads::{FIELD_BYTES_MAX, Load, LoadMode, LoadOutcome, TablePosition, public_location};
+use stoa_protocol::message::GroupRequest;
+use stoa_protocol::versions::QUALITY_VERSION;
+use stoa_protocol::{ErrorBody, ErrorCode, Wire};
+
+use super::CatalogRequests;
+use super::older_clients::mark_unchecked;
+use crate::access::dropped::dropped;
+use crate::metadata::propose::Attempt;
+
+impl CatalogRequests {
+    pub(crate) async fn list_loads(
+        &self,
+        (who, FullName { project, name, version }): (Who, FullName),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let (catalog, loads) =
+            self.metadata.read_metadata(limit, |of| (of.state().catalog.clone(), of.state().loads.clone())).await?;
+        let group = catalog.open_group(&who, &GroupRequest { project, name, version })?;
+        // A grant does not reveal who writes a feature group, or from where.
+        if !catalog.sees(&who, &Subject::Project(group.project.clone())) {
+            let message = format!("{who} needs a role in project {} to list its loads", group.project);
+            return Err(ErrorBody::new(ErrorCode::Forbidden, message));
+        }
+        Ok(loads.list(&group, &catalog, self.clock.cluster_time_us()).to_bytes())
+    }
+
+    pub(crate) async fn record_load(
+        &self,
+        (who, (mut load, elapsed_us)): (Who, (Load, u64)),
+        client_version: Option<u32>,
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let (state, FullName { project, name, version }) = (self.ctx.state(), load.group.clone());
+        let group = state.catalog.open_group(&who, &GroupRequest { project, name, version })?;
+        state.catalog.may_write(&who, group.id)?;
+        check_details(&load)?;
+        // Leaders cannot judge a whole load, and never see the rows that go straight to history.
+        let is_offline = load.mode == LoadMode::Backfill || state.catalog.is_offline(&group);
+        let mut unchecked = CheckResults::default();
+        // This is how older clients name the deletes of an offline-only feature group.
+        let skips_checks =
+            client_version < Some(QUALITY_VERSION) && (load.mode, &*load.input) != (LoadMode::Merge, "deletes");
+        if skips_checks
+            && is_offline
+            && load.outcome == LoadOutcome::Running
+            && state.catalog.checks(&group).fingerprint() != 0
+        {
+            mark_unchecked(&mut load);
+        }
+        if skips_checks && elapsed_us > 0 && (is_offline || load.mode != LoadMode::Replace) {
+            let checks = state.catalog.checks(&group).all;
+            unchecked.extend(checks.iter().filter(|check| is_offline || !check.rejects_rows()).map(CheckResult::new));
+        }
+        let warning = unchecked.all.first().filter(|_| load.outcome == LoadOutcome::Finished).map(|first| {
+            load.set_checks(&unchecked);
+            let message = format!("this client has not applied check {} to the load; upgrade it", first.name);
+            ErrorBody::new(ErrorCode::Conflict, message)
+        });
+        load.sanitize();
+        (load.principal, load.updated_us) = (who.to_string(), self.clock.cluster_time_us());
+        load.started_us = load.updated_us.saturating_sub_unsigned(elapsed_us).max(0);
+        let response = self.metadata.propose_record(RecordChange::Load(load.into()), attempt).await?;
+        // Older clients show this error as a warning.
+        warning.map_or(Ok(response), Err)
+    }
+
+    pub(crate) async fn set_table_position(
+        &self,
+        (who, mut position): (Who, TablePosition),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let catalog = self.metadata.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
+        if catalog.stored_group(position.generation).is_none() {
+            return Err(dropped(position.generation));
+        }
+        catalog.may_write(&who, position.generation)?;
+        check_size("the location and ID of a table", position.location.len() + position.table_id.len())?;
+        position.location = public_location(&position.location);
+        self.metadata.propose_record(RecordChange::Table(position), attempt).await
+    }
+}
+
+/// The results of checks have their own limits.
+fn check_details(load: &Load) -> Result<(), ErrorBody> {
+    let (results, mut rest) = (load.checks(), load.clone());
+    if (1..=CHECKS_MAX).contains(&results.len()) {
+        rest.set_checks(&CheckResults::default());
+    }
+    results.iter().try_for_each(|result| check_name("the name of a check", &result.name))?;
+    check_size("the details of a load", rest.details.len())
+}
+
+fn check_size(what: &str, bytes: usize) -> Result<(), ErrorBody> {
+    match bytes <= FIELD_BYTES_MAX {
+        true => Ok(()),
+        false => Err(ErrorBody::new(ErrorCode::TooLarge, format!("{what} can have up to {FIELD_BYTES_MAX} bytes"))),
+    }
+}

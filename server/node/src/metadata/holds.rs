@@ -1,0 +1,66 @@
+//! The leases of running restores, replacements and rollbacks. The metadata leader keeps them in memory.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use stoa_catalog::{CATALOG_ITEMS_MAX, Who};
+use stoa_env::BootTime;
+use stoa_protocol::about::{DefinitionId, FullName, Subject};
+use stoa_protocol::generation::{HOLD_US, Hold};
+use stoa_protocol::{ErrorBody, ErrorCode};
+use stoa_raft::root::RootCommand;
+
+use super::Metadata;
+use crate::context::tasks::lock;
+
+/// The holder of each feature group, and the end of its lease.
+#[derive(Default)]
+pub(crate) struct Holds(Mutex<BTreeMap<FullName, (u64, BootTime)>>);
+
+impl Metadata {
+    pub(crate) async fn hold_groups(&self, (who, hold): (Who, Hold), limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+        self.newest_version(limit).await?;
+        let (state, now) = (self.ctx.state(), self.ctx.now());
+        for FullName { project, name, version } in &hold.groups {
+            let group = state.catalog.find_group(project, name, *version);
+            let may_write = group.and_then(|group| state.catalog.may_write(&who, group.id));
+            may_write.or_else(|_| state.catalog.may_define(&who, project))?;
+        }
+        let mut holds = lock(&self.holds.0);
+        holds.retain(|_, (holder, end)| *holder != hold.holder && now < *end);
+        if let Some(name) = hold.groups.iter().find(|name| holds.contains_key(*name)) {
+            return Err(busy(name));
+        }
+        if holds.len() + hold.groups.len() > CATALOG_ITEMS_MAX {
+            return Err(ErrorBody::new(ErrorCode::TooLarge, "too many feature groups are being restored"));
+        }
+        let lease = (hold.holder, now.plus(Duration::from_micros(HOLD_US)));
+        holds.extend(hold.groups.into_iter().map(|name| (name, lease)));
+        Ok(Vec::new())
+    }
+
+    pub(crate) fn is_held(&self, name: &FullName) -> bool {
+        lock(&self.holds.0).get(name).is_some_and(|(_, end)| self.ctx.now() < *end)
+    }
+
+    /// Refuses a command that would drop a held feature group.
+    pub(crate) fn check_holds(&self, command: &RootCommand) -> Result<(), ErrorBody> {
+        let gone = match command.split().0 {
+            RootCommand::Drop(request) => &self.ctx.state().catalog.ids_of(request),
+            RootCommand::Change(change) => &change.gone,
+            _ => return Ok(()),
+        };
+        gone.iter().try_for_each(|id| match id {
+            DefinitionId::Of(Subject::Group(name)) if self.is_held(name) => Err(busy(name)),
+            _ => Ok(()),
+        })
+    }
+}
+
+fn busy(name: &FullName) -> ErrorBody {
+    ErrorBody::new(
+        ErrorCode::Conflict,
+        format!("a replacement, restore or rollback of {name} is running; wait for it or stop it"),
+    )
+}

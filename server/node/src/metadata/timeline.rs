@@ -1,0 +1,257 @@
+//! A node cannot tell a restart from a volume rollback, so it trusts the [timeline](stoa_protocol::timeline) on its disk
+//! only once a running peer confirms it. If none does, the metadata leader starts a new one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use stoa_cluster::timelines::{BeginTimeline, LogEnds};
+use stoa_protocol::added_operations::AnyKind;
+use stoa_protocol::change_position::ChangePosition;
+use stoa_protocol::message::{Empty, Kind};
+use stoa_protocol::operations::Right;
+use stoa_protocol::tagged::{Tag, Tagged, TaggedFields};
+use stoa_protocol::timeline::{SKIPPED_VERSIONS_MIN, TimelineId, Verdict};
+use stoa_protocol::versions::{FIRST_VERSION, GENERATIONS_VERSION};
+use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, MapVersion, PartitionId, Wire};
+use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::wal::RecoveredGroup;
+
+use super::Metadata;
+use crate::context::{LOOP_PAUSE, NODE_CALL_LIMIT};
+
+/// In an `Epoch` request, and in its response.
+const WANTS_LOG_ENDS: Tag<TimelineId> = Tag::new(24);
+const LOG_ENDS: Tag<LogEnds> = Tag::new(24);
+
+/// How long a request waits for this node to enter a timeline, and this node for its peers.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(10);
+
+/// This process's place among the timelines.
+#[derive(Debug, Default)]
+pub(crate) struct NodeTimeline {
+    /// The newest timeline in this node's metadata, and its first map version.
+    current: AtomicU64,
+    first_version: AtomicU64,
+    /// The first timeline that this process has confirmed. All later ones follow from it.
+    confirmed: AtomicU64,
+    proposed: AtomicU64,
+    proposing: tokio::sync::Mutex<()>,
+    ends_at_start: BTreeMap<PartitionId, LogIndex>,
+}
+
+impl NodeTimeline {
+    pub(crate) fn new(state: &RootState, logs: &BTreeMap<u64, RecoveredGroup>) -> Self {
+        let end =
+            |log: &RecoveredGroup| log.entries.keys().next_back().copied().max(log.purged.as_ref().map(|of| of.0));
+        let ends = logs.iter().filter_map(|(id, log)| Some((PartitionId(*id), LogIndex(end(log)?))));
+        let timeline = Self { ends_at_start: ends.collect(), ..Self::default() };
+        timeline.note(state);
+        timeline
+    }
+
+    /// Call before the metadata becomes visible.
+    pub(crate) fn note(&self, state: &RootState) {
+        let timelines = state.timelines();
+        self.first_version.store(timelines.first_version().0, Ordering::Release);
+        self.current.store(timelines.current().bits(), Ordering::Release);
+    }
+}
+
+#[inline]
+fn load(id: &AtomicU64) -> TimelineId {
+    TimelineId::from_bits(id.load(Ordering::Acquire))
+}
+
+impl Metadata {
+    /// The current timeline, or `NONE` until it is confirmed.
+    #[inline]
+    pub(crate) fn confirmed_timeline(&self) -> TimelineId {
+        let NodeTimeline { current, confirmed, proposed, .. } = &self.timeline;
+        let current = load(current);
+        if load(confirmed) == TimelineId::NONE {
+            if current != self.ctx.env.peers.epochs().peer_timeline() && current != load(proposed) {
+                return TimelineId::NONE;
+            }
+            _ = confirmed.compare_exchange(0, current.bits(), Ordering::AcqRel, Ordering::Acquire);
+        }
+        current
+    }
+
+    /// Refuses a request that its sender may have prepared in a lost history. The response tells it the timeline.
+    /// Reads pass: clients check their responses, and lost IDs are not reused.
+    pub(crate) fn check_timeline(&self, kind: AnyKind, heard: MapVersion) -> Result<(), ErrorBody> {
+        let has_positions =
+            matches!(kind, AnyKind::Base(Kind::Changes | Kind::Scan | Kind::CommitIndex | Kind::ReportSources));
+        // The survivors of a lost quorum may have missed a timeline.
+        let is_change = matches!(kind.right(), Right::Write | Right::Define | Right::Operate) && kind != Kind::Recover;
+        if !has_positions && !is_change {
+            return Ok(());
+        }
+        if self.is_far_behind(heard) || (self.predates_timeline(heard) && self.ctx.state().timelines().skipped(heard)) {
+            let message = format!(
+                "the client has seen catalog version {heard}, which node {} does not know; if the cluster was rebuilt \
+                 or rolled back and this error persists, restart the client",
+                self.ctx.info.id
+            );
+            return Err(ErrorBody::new(ErrorCode::NotReady, message));
+        }
+        if has_positions { self.check_same_timeline(heard) } else { Ok(()) }
+    }
+
+    /// Refuses a request that continues from a position, unless its sender knows of every possible rollback.
+    pub(crate) fn check_same_timeline(&self, heard: MapVersion) -> Result<(), ErrorBody> {
+        let message = if self.is_unconfirmed() {
+            "all nodes have restarted, and the metadata group has not started a new timeline yet"
+        } else if self.predates_timeline(heard) {
+            "the cluster has started a new timeline; retry"
+        } else {
+            return Ok(());
+        };
+        Err(ErrorBody::new(ErrorCode::NotReady, message))
+    }
+
+    /// Repeats [`Self::check_timeline`] after giving this node a moment to catch up.
+    pub(crate) async fn await_timeline(
+        &self,
+        kind: AnyKind,
+        heard: MapVersion,
+        limit: Duration,
+    ) -> Result<(), ErrorBody> {
+        let _place = self.ctx.requests.take_behind()?;
+        self.ctx.fetch_metadata(None);
+        self.wait_while(limit, || self.is_unconfirmed() || self.is_far_behind(heard)).await;
+        self.check_timeline(kind, heard)
+    }
+
+    /// Keeps a cluster that is just forming from issuing the same first IDs as its predecessor.
+    pub(crate) async fn await_first_timeline(&self, limit: Duration) {
+        let is_forming = || {
+            let state = self.ctx.state();
+            state.cluster_version == FIRST_VERSION && state.catalog.groups().next().is_none()
+        };
+        self.wait_while(limit, || self.ctx.options.versions.1 >= GENERATIONS_VERSION && is_forming()).await;
+    }
+
+    /// Whether a position is known not to come from a lost history.
+    pub(crate) fn keeps_position(&self, position: &ChangePosition) -> bool {
+        [TimelineId::NONE, self.confirmed_timeline()].contains(&position.timeline())
+            || (!self.is_unconfirmed() && self.ctx.state().timelines().judge_position(position) == Verdict::Kept)
+    }
+
+    /// Starts a timeline unless one is confirmed. It precedes every metadata command, so none reuses an ID or a version.
+    pub(crate) async fn ensure_timeline(&self, limit: Duration) -> Result<(), ErrorBody> {
+        let Some(root) = self.table.root_replica().filter(|_| self.needs_timeline()) else { return Ok(()) };
+        let begin = async {
+            let _proposing = self.timeline.proposing.lock().await;
+            // The responses of the quorum also confirm the timeline, if any of its nodes can.
+            self.ctx.wait_version(self.newest_version(limit).await?.version, limit).await?;
+            if !self.needs_timeline() {
+                return Ok(());
+            }
+            let (entropy, state) = (&self.ctx.env.context.entropy, self.ctx.state());
+            let (after, id) = (state.timelines().current(), TimelineId::from_bits(entropy.next_u64()));
+            self.timeline.proposed.store(id.bits(), Ordering::Release);
+            let command = RootCommand::BeginTimeline(BeginTimeline { after, id, random: entropy.next_u64() });
+            root.propose(command.to_bytes().into(), limit).await?.outcome.transpose()?;
+            tracing::info!(timeline = id.bits(), "started a timeline");
+            self.ctx.wait_version(MapVersion(state.map.version.0 + 1), limit).await
+        };
+        match stoa_env::timeout(limit, begin).await {
+            // The caller's own command has not been proposed, so its outcome is known.
+            Err(_) | Ok(Err(ErrorBody { code: ErrorCode::OutcomeUnknown, .. })) => {
+                Err(ErrorBody::new(ErrorCode::NoQuorum, "the metadata group could not start a timeline in time"))
+            }
+            Ok(outcome) => outcome,
+        }
+    }
+
+    pub(crate) fn answer_epoch(&self, asked: &TaggedFields) -> Result<Vec<u8>, ErrorBody> {
+        let mut answer = Tagged::from(self.replicas.has_checked_epoch());
+        answer.fields.set(LOG_ENDS, asked.value(WANTS_LOG_ENDS)?.map(|before| self.log_ends(before)).as_ref());
+        Ok(answer.to_bytes())
+    }
+
+    /// For a replica that is newer than this process, or that ran before the timeline, this is an upper bound.
+    fn log_ends(&self, before: TimelineId) -> LogEnds {
+        let serving = self.table.hosted_where(|hosted| hosted.replica.is_caught_up());
+        let mut ends: BTreeMap<_, _> =
+            serving.iter().map(|of| (of.replica.partition(), LogIndex(of.replica.log_size().last))).collect();
+        if [TimelineId::NONE, before].contains(&load(&self.timeline.confirmed)) {
+            ends.extend(&self.timeline.ends_at_start);
+        }
+        LogEnds { before, ends: ends.into_iter().collect() }
+    }
+
+    async fn record_log_ends(&self, state: &RootState) -> Result<(), ErrorBody> {
+        let (before, mut request) = (state.timelines().current(), Tagged::from(Empty));
+        request.fields.set(WANTS_LOG_ENDS, Some(&before));
+        let nodes: Vec<_> = state.map.nodes.iter().map(|node| node.id).collect();
+        let answers = self.ctx.ask_others_within::<Tagged<bool>>(&nodes, Kind::Epoch, &request, WAIT_MAX).await;
+        let others = answers.into_iter().filter_map(|(node, of)| Some((node, of.ok()?.fields.value(LOG_ENDS).ok()??)));
+        let mut reports = BTreeMap::new();
+        for (node, report) in others.chain([(self.ctx.info.id, self.log_ends(before))]) {
+            reports.extend(report.ends.into_iter().map(|(partition, end)| ((partition, node), end)));
+        }
+        let settled = state.settle_log_ends(&reports);
+        if settled.ends.is_empty() {
+            stoa_env::sleep(WAIT_MAX).await;
+            return Ok(());
+        }
+        self.propose_to_root(RootCommand::RecordLogEnds(settled), NODE_CALL_LIMIT).await.map(drop)
+    }
+
+    async fn advance_timeline(&self) -> Result<(), ErrorBody> {
+        if self.table.root_replica().is_some_and(|root| root.leads()) {
+            self.ensure_timeline(NODE_CALL_LIMIT).await?;
+            let state = self.ctx.state();
+            if state.timelines().pending().next().is_some() {
+                self.record_log_ends(&state).await?;
+            }
+        } else if self.is_unconfirmed() {
+            // Any response would confirm it, but a follower sends few requests.
+            self.ctx.ask_others_within::<bool>(&self.table.root_nodes(), Kind::Epoch, &Empty, WAIT_MAX).await;
+        }
+        Ok(())
+    }
+
+    /// The first timeline waits for the default partition set, whose IDs stay small.
+    pub(crate) fn needs_timeline(&self) -> bool {
+        let state = self.ctx.state();
+        self.confirmed_timeline() == TimelineId::NONE
+            && state.cluster_version >= GENERATIONS_VERSION
+            && !state.map.sets.is_empty()
+    }
+
+    fn is_unconfirmed(&self) -> bool {
+        self.confirmed_timeline() != load(&self.timeline.current)
+    }
+
+    fn is_far_behind(&self, heard: MapVersion) -> bool {
+        heard.0.saturating_sub(self.ctx.map_version().0) >= SKIPPED_VERSIONS_MIN
+    }
+
+    /// A sender without a map has cached nothing.
+    fn predates_timeline(&self, heard: MapVersion) -> bool {
+        (1..self.timeline.first_version.load(Ordering::Acquire)).contains(&heard.0)
+    }
+
+    async fn wait_while(&self, limit: Duration, holds: impl Fn() -> bool) {
+        let end = self.ctx.now().plus(WAIT_MAX.min(limit / 2));
+        while holds() && self.ctx.now() < end {
+            stoa_env::sleep(POLL).await;
+        }
+    }
+}
+
+/// Confirms or starts the timeline, and completes its record.
+pub(crate) async fn run(metadata: Arc<Metadata>) {
+    loop {
+        if let Err(error) = metadata.advance_timeline().await {
+            tracing::debug!(%error, "cannot start or record the timeline");
+        }
+        metadata.ctx.lull(LOOP_PAUSE).await;
+    }
+}

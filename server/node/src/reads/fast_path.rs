@@ -1,0 +1,48 @@
+//! The node as its transport sees it. Reads that need no waiting, which are nearly all, are answered by the thread that has them.
+
+use std::time::Duration;
+
+use stoa_env::PeerIdentity;
+use stoa_protocol::ErrorBody;
+use stoa_protocol::frame::FramedBody;
+use stoa_protocol::read::ReadBody;
+use stoa_protocol::row_block::Form;
+
+use super::Reads;
+use super::multi_partition::{Shelves, declined};
+
+impl Reads {
+    /// `None`, and nothing is counted or charged, unless every section can be answered or refused now, or all are mixed.
+    pub(crate) fn read_at_once(
+        &self,
+        shelves: &mut Shelves<'_, '_>,
+        from: &PeerIdentity,
+        read: &ReadBody<'_>,
+        form: Form,
+        waited: Duration,
+    ) -> Option<Result<FramedBody, ErrorBody>> {
+        let request = &read.request;
+        let ready = if request.is_mixed() { None } else { Some(self.all_settled(shelves.table, request)?) };
+        // A revocation applies from the next read on, even within a stay.
+        let newer = (self.ctx.map_version() != shelves.state.map.version).then(|| self.ctx.state());
+        let state = newer.as_deref().unwrap_or(shelves.state);
+        Some(self.access.gate.admit(from, read, state).map(|admitted| {
+            let counters = admitted.row_counters(&self.ctx.coverage, request, &state.catalog);
+            let answer = match ready {
+                Some(ready) => Some(self.read_all(request, counters, ready, form)),
+                None => self.read_mixed(shelves, request, counters, form),
+            };
+            let Some((answer, answered)) = answer else {
+                self.ctx.metrics.declined.inc();
+                admitted.refund(read);
+                return declined(request, form);
+            };
+            self.access.audit_read(&admitted, request.keys.len());
+            let now = self.ctx.now();
+            self.ctx.background().note_read(now, waited);
+            admitted.count(&self.ctx.metrics, request, answered, now.plus(waited));
+            admitted.answered(answer.len());
+            answer
+        }))
+    }
+}

@@ -1,0 +1,24 @@
+//! Keeps readers away from generations that are retired or incomplete.
+
+use std::time::Duration;
+
+use stoa_protocol::ErrorBody;
+use stoa_protocol::read::ReadRequest;
+
+use super::Reads;
+
+impl Reads {
+    /// After a linearizable read, waits for any switch that its partitions have logged. The read may lack writes then.
+    pub(crate) async fn await_switches(&self, request: &ReadRequest, limit: Duration) -> Result<(), ErrorBody> {
+        let (state, end) = (self.ctx.state(), self.ctx.now().plus(limit));
+        for section in &request.sections {
+            let id = request.projections[usize::from(section.projection)].group;
+            if state.catalog.other_generations(id).next().is_some()
+                && let Some(hosted) = self.table.hosted(section.partition)
+            {
+                self.table.catalog_for(&hosted, id, end).await?;
+            }
+        }
+        Ok(())
+    }
+}

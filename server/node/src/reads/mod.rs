@@ -1,0 +1,62 @@
+//! The read path: multi-gets, consistency levels and staleness.
+
+pub(crate) mod fast_path;
+pub(crate) mod generations;
+pub(crate) mod key_status;
+pub(crate) mod multi_get;
+pub(crate) mod multi_partition;
+pub(crate) mod read_index;
+pub(crate) mod refresh;
+pub(crate) mod sampling;
+pub(crate) mod statistics;
+pub(crate) mod stopped_mirrors;
+pub(crate) mod streams;
+pub(crate) mod unwritten;
+
+use std::sync::Arc;
+
+use self::read_index::Rounds;
+use self::refresh::keep_fresh;
+use self::stopped_mirrors::Stopped;
+use self::streams::ChangeStreams;
+use self::unwritten::Unwritten;
+use crate::access::Access;
+use crate::context::NodeContext;
+use crate::replicas::Replicas;
+use crate::replicas::table::ReplicaTable;
+use crate::replicas::time::ClusterTime;
+
+/// Serves multi-gets at the requested consistency level, and samples of the stored rows.
+pub(crate) struct Reads {
+    pub(crate) ctx: Arc<NodeContext>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) table: Arc<ReplicaTable>,
+    pub(crate) clock: Arc<ClusterTime>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) streams: Arc<ChangeStreams>,
+    rounds: Rounds,
+    unwritten: Unwritten,
+    pub(crate) stopped_mirrors: Stopped,
+}
+
+impl Reads {
+    pub(crate) fn new(access: &Arc<Access>, replicas: &Arc<Replicas>, streams: &Arc<ChangeStreams>) -> Arc<Self> {
+        let ctx = &replicas.ctx;
+        Arc::new(Self {
+            ctx: replicas.ctx.clone(),
+            access: access.clone(),
+            table: replicas.table.clone(),
+            clock: replicas.clock.clone(),
+            replicas: replicas.clone(),
+            streams: streams.clone(),
+            rounds: Rounds::new(&ctx.env.context.bounds),
+            unwritten: Unwritten::new(ctx.options.versions.1, ctx.env.context.clock.clone()),
+            stopped_mirrors: Stopped::default(),
+        })
+    }
+
+    /// Starts the background loop.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.ctx.spawn_vital("keep fresh", keep_fresh(self.clone()));
+    }
+}

@@ -1,0 +1,460 @@
+//! Multi-gets: each section is answered by this node's replica of its partition, or fails by itself.
+//!
+//! A local read is answered at once by what is here. Whatever needs another node, a commit index that a leader has to
+//! confirm, or time, a position that is not applied yet, is waited for, and answered afterwards. Sections that can be
+//! answered at the same time are read together ([`read_sections`]).
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use stoa_env::trace::{Span, SpanKind};
+use stoa_env::{BootTime, PeerIdentity, planted};
+use stoa_protocol::data_health::RowCounts;
+use stoa_protocol::frame::FramedBody;
+use stoa_protocol::read::{
+    ConfirmBy, OnStale, ReadBody, ReadLevel, ReadRequest, ReadSection, SectionHead, SectionResult,
+};
+use stoa_protocol::repartition::Repartition;
+use stoa_protocol::row_block::{AnswerWriter, Form};
+use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
+use stoa_store::{PartitionReader, SectionSource, read_sections};
+
+use super::Reads;
+use super::read_index::Confirmed;
+use super::sampling::KeySampler;
+use crate::access::generations::check_complete;
+use crate::context::coverage::RowCounters;
+use crate::context::metrics::Answered;
+use crate::replicas::hosted::HostedReplica;
+use crate::replicas::serving::Table;
+
+/// What a local read allows.
+#[derive(Clone, Copy)]
+pub(crate) struct Bound {
+    pub max_staleness: Option<Duration>,
+    pub on_stale: OnStale,
+    /// When the request came: staleness is counted from here, so that time spent on the read itself is none.
+    pub came: BootTime,
+}
+
+impl Bound {
+    /// Whether a replica may be behind further than allowed that has everything up to `reached`.
+    pub fn is_broken(&self, reached: Option<BootTime>) -> bool {
+        match (self.max_staleness, reached) {
+            (Some(max), Some(reached)) => self.came.since(reached) > max,
+            (Some(_), None) => true,
+            (None, _) => false,
+        }
+    }
+}
+
+/// The sections of a read that need not wait.
+pub(crate) struct Settled<'a> {
+    ready: Vec<Ready<'a>>,
+    failed: Vec<(usize, ErrorBody)>,
+}
+
+/// A section that can be answered now.
+pub(crate) struct Ready<'a> {
+    /// Its place in the request.
+    pub at: usize,
+    pub reader: Cow<'a, PartitionReader>,
+    /// How old its rows may be; `None` if the replica does not know.
+    pub age: Option<Duration>,
+    /// Whether that is older than the read allows.
+    pub is_broken: bool,
+    /// Whether the replica lags or has no quorum.
+    pub is_behind: bool,
+    /// The partition's time, by which its rows expire.
+    pub time_us: i64,
+    /// The index that a leader has confirmed, for a strong read.
+    pub confirmed: Option<LogIndex>,
+}
+
+impl Ready<'_> {
+    /// The value of [`SectionHead::stale`].
+    pub fn is_stale(&self, level: ReadLevel) -> bool {
+        self.is_broken || (self.is_behind && level == ReadLevel::REPORT_LAG)
+    }
+}
+
+/// The answer to a request as it comes about.
+pub(crate) struct Answering<'a> {
+    pub request: &'a ReadRequest,
+    /// By projection.
+    counters: &'a [Arc<RowCounters>],
+    pub writer: AnswerWriter,
+    pub results: Vec<Option<SectionResult>>,
+}
+
+impl<'a> Answering<'a> {
+    fn new(request: &'a ReadRequest, counters: &'a [Arc<RowCounters>]) -> Self {
+        let results = request.sections.iter().map(|_| None).collect();
+        Self { request, counters, writer: AnswerWriter::new(request.sections.len()), results }
+    }
+
+    pub(crate) fn fail(&mut self, at: usize, error: ErrorBody) {
+        self.results[at] = Some(SectionResult::Failed(error));
+    }
+
+    /// Counts the rows of one projection that were just read.
+    pub(crate) fn count_rows(&mut self, projection: u16, heads: &[Result<SectionHead, ErrorBody>]) {
+        let mut counts = RowCounts::default();
+        std::iter::from_fn(|| self.writer.count_block()).for_each(|block| counts += block);
+        // The rows of a failed section look like missing ones.
+        if counts.missing > 0 {
+            let served: u64 = heads.iter().flatten().map(|head| u64::from(head.rows)).sum();
+            counts.missing = served.saturating_sub(counts.found + counts.expired);
+        }
+        self.counters[usize::from(projection)].add(counts);
+    }
+
+    /// Reads sections, all of a projection together. Gives those back whose partitions do not know the group, or not as it is by now.
+    fn read<'r>(&mut self, mut ready: Vec<Ready<'r>>) -> Vec<Ready<'r>> {
+        let request = self.request;
+        let section = |ready: &Ready| &request.sections[ready.at];
+        ready.sort_unstable_by_key(|ready| (section(ready).projection, ready.at));
+        for same in ready.chunk_by(|a, b| section(a).projection == section(b).projection) {
+            let sources = same.iter().map(|ready| {
+                let ReadSection { at_least, first_key, keys, .. } = *section(ready);
+                let keys = request.keys.range(first_key as usize, keys as usize);
+                SectionSource {
+                    reader: &ready.reader,
+                    at_least: at_least.max(ready.confirmed.unwrap_or_default()),
+                    time_us: ready.time_us,
+                    keys,
+                }
+            });
+            let projection = &request.projections[usize::from(section(&same[0]).projection)];
+            let heads = read_sections(projection, &sources.collect::<Vec<_>>(), &mut self.writer);
+            self.count_rows(section(&same[0]).projection, &heads);
+            for (ready, head) in same.iter().zip(heads) {
+                let head =
+                    head.map(|head| SectionHead { age: ready.age, stale: ready.is_stale(request.level), ..head });
+                self.results[ready.at] = Some(head.map_or_else(SectionResult::Failed, SectionResult::Rows));
+            }
+        }
+        let is_unknown = |at: usize| matches!(&self.results[at], Some(SectionResult::Failed(error)) if error.code == ErrorCode::SchemaNotReady);
+        ready.retain(|ready| is_unknown(ready.at));
+        ready
+    }
+
+    fn finish(self, form: Form, node: impl Fn(&mut ErrorBody)) -> (FramedBody, Answered) {
+        let mut answered = Answered::default();
+        let result = |result: Option<SectionResult>| {
+            let mut result = result.expect("every section was answered, or failed");
+            if let SectionResult::Failed(error) = &mut result {
+                node(error);
+            }
+            answered.note(&result);
+            result
+        };
+        let results: Vec<_> = self.results.into_iter().map(result).collect();
+        (self.writer.finish_as(form, &results), answered)
+    }
+}
+
+impl Reads {
+    /// Answers all sections, in order, within `limit`; gives the answer's bytes. What can be answered at once is; then
+    /// sections that have to wait are waited for, all within three quarters of the caller's time, so that the answer still
+    /// reaches it in time with everything else in it.
+    pub(crate) async fn read(
+        self: &Arc<Self>,
+        request: &ReadRequest,
+        counters: &[Arc<RowCounters>],
+        limit: Duration,
+    ) -> (FramedBody, Answered) {
+        let came = self.ctx.env.context.clock.boot();
+        let end = came.plus(limit / 4 * 3);
+        let mut answering = Answering::new(request, counters);
+        match request.level {
+            ReadLevel::Local { max_staleness, on_stale } => {
+                self.read_local(&mut answering, Bound { max_staleness, on_stale, came }, end).await;
+            }
+            ReadLevel::Linearizable { by } => self.read_strong(&mut answering, by, end).await,
+        }
+        answering.finish(Form::Full, |error| error.map_version = self.ctx.map_version())
+    }
+
+    /// All sections, unless one would have to wait. That a replica does not serve is said at once, too: the node is busiest while its replicas
+    /// catch up, and the reader needs its time to ask another.
+    pub(crate) fn all_settled<'t>(&self, table: &'t Table, request: &ReadRequest) -> Option<Settled<'t>> {
+        let ReadLevel::Local { max_staleness, on_stale } = request.level else { return None };
+        let bound = Bound { max_staleness, on_stale, came: self.ctx.now() };
+        let mut all = Settled { ready: Vec::with_capacity(request.sections.len()), failed: Vec::new() };
+        for (at, section) in request.sections.iter().enumerate() {
+            let ready = match table.get(section.partition) {
+                Some(served) => {
+                    self.look_by(&served.hosted, Cow::Borrowed(&served.reader), at, Some(bound), bound.came)
+                }
+                None => match self.serving(section) {
+                    Ok(hosted) => self.look(&hosted, at, Some(bound), bound.came),
+                    Err(error) => {
+                        all.failed.push((at, error));
+                        continue;
+                    }
+                },
+            };
+            if ready.is_broken || section.at_least > ready.reader.applied() {
+                return None;
+            }
+            all.ready.push(ready);
+        }
+        Some(all)
+    }
+
+    /// Answers what [`all_settled`](Self::all_settled) has given.
+    pub(crate) fn read_all(
+        &self,
+        request: &ReadRequest,
+        counters: &[Arc<RowCounters>],
+        all: Settled<'_>,
+        form: Form,
+    ) -> (FramedBody, Answered) {
+        let mut answering = Answering::new(request, counters);
+        all.failed.into_iter().for_each(|(at, error)| answering.fail(at, error));
+        self.read_ready(&mut answering, all.ready);
+        answering.finish(form, |error| error.map_version = self.ctx.map_version())
+    }
+
+    fn read_ready(&self, answering: &mut Answering<'_>, mut ready: Vec<Ready>) {
+        let (request, state) = (answering.request, self.ctx.state());
+        for (number, projection) in (0..).zip(&request.projections) {
+            if let Err(error) = check_complete(&state, projection.group) {
+                let incomplete = ready.extract_if(.., |ready| request.sections[ready.at].projection == number);
+                incomplete.for_each(|ready| answering.fail(ready.at, error.clone()));
+            }
+        }
+        if self.reads_stopped_mirror(request) {
+            self.age_stopped_mirrors(answering, &mut ready);
+        }
+        let mut sampler = KeySampler::new(self.ctx.now());
+        for section in ready.iter().map(|ready| &answering.request.sections[ready.at]) {
+            let sampled = sampler.advance(section.keys as usize).filter_map(|_| self.table.hosted(section.partition));
+            sampled.for_each(|hosted| KeySampler::record(&hosted.keys_read));
+        }
+        let unknown = answering.read(ready);
+        if !unknown.is_empty() {
+            self.read_unwritten(answering, unknown);
+        }
+    }
+
+    async fn read_local(self: &Arc<Self>, answering: &mut Answering<'_>, bound: Bound, end: BootTime) {
+        let sections = &answering.request.sections;
+        let mut ready = Vec::with_capacity(sections.len());
+        let (mut late, mut asked) = (Vec::new(), BTreeSet::new());
+        for (at, section) in sections.iter().enumerate() {
+            let hosted = match self.serving(section) {
+                Ok(hosted) => hosted,
+                Err(error) => {
+                    answering.fail(at, error);
+                    continue;
+                }
+            };
+            let now = self.look(&hosted, at, Some(bound), bound.came);
+            // A leader that did not answer a moment ago is not waited for by those who would rather have an old answer than
+            // none.
+            let better_later = now.is_broken && (bound.on_stale == OnStale::Refuse || !hosted.freshness.is_in_doubt());
+            if section.at_least > now.reader.applied() {
+                late.push(at);
+                asked.extend(bound.max_staleness.map(|_| section.partition));
+            } else if better_later {
+                late.push(at);
+                asked.insert(section.partition);
+            } else {
+                ready.push(now);
+            }
+        }
+        self.read_ready(answering, ready);
+        if late.is_empty() {
+            return;
+        }
+        let confirmed = match asked.is_empty() {
+            true => Confirmed::new(),
+            false => self.confirmed(asked, ConfirmBy::ReadIndex, end).await,
+        };
+        let mut ready = Vec::with_capacity(late.len());
+        // One after the other is side by side: nothing is done but waiting, and they have one end.
+        for at in late {
+            let section = &answering.request.sections[at];
+            let index = confirmed.get(&section.partition).copied().unwrap_or_default();
+            match self.wait_local(at, section, index, bound, end).await {
+                Ok(now) => ready.push(now),
+                Err(error) => answering.fail(at, error),
+            }
+        }
+        self.read_ready(answering, ready);
+    }
+
+    /// A local read that waits: for its position, and for an index that makes the replica young enough. The index may come
+    /// too late, the position must not.
+    async fn wait_local(
+        &self,
+        at: usize,
+        section: &ReadSection,
+        index: LogIndex,
+        bound: Bound,
+        end: BootTime,
+    ) -> Result<Ready<'static>, ErrorBody> {
+        let hosted = self.serving(section)?;
+        let waited = self.wait_applied(&hosted, section.at_least.max(index), end).await;
+        if hosted.view.reader().applied() < section.at_least {
+            waited?;
+        }
+        let now = self.look(&hosted, at, Some(bound), self.ctx.env.context.clock.boot());
+        if now.is_broken && self.ctx.state().repartition_from(section.partition).is_some_and(Repartition::has_switched)
+        {
+            hosted.check_whole()?;
+        }
+        if !now.is_broken || bound.on_stale == OnStale::Serve {
+            return Ok(now);
+        }
+        let age = now.age.map_or_else(|| "by an unknown amount".into(), |age| format!("by up to {age:?}"));
+        let allowed = bound.max_staleness.unwrap_or_default();
+        let message =
+            format!("the replica on node {} is behind {age}; the maximum staleness is {allowed:?}", self.ctx.info.id);
+        Err(ErrorBody::new(ErrorCode::Stale, message))
+    }
+
+    /// Strong reads: the leaders of all partitions are asked, each once; then what they have confirmed is waited for. Where
+    /// leaders cannot confirm by a heartbeat, they do by read index: the reader has asked for nothing less.
+    async fn read_strong(self: &Arc<Self>, answering: &mut Answering<'_>, by: ConfirmBy, end: BootTime) {
+        let by = if by == ConfirmBy::Heartbeat { self.confirms_by() } else { by };
+        let sections = &answering.request.sections;
+        let served = sections.iter().filter(|section| self.serving(section).is_ok());
+        let asked: BTreeSet<_> = served.map(|section| section.partition).collect();
+        let confirmed = self.confirmed(asked, by, end).await;
+        let mut ready = Vec::with_capacity(sections.len());
+        for (at, section) in sections.iter().enumerate() {
+            match self.wait_confirmed(at, section, &confirmed, end).await {
+                Ok(now) => ready.push(now),
+                Err(error) => answering.fail(at, error),
+            }
+        }
+        self.read_ready(answering, ready);
+    }
+
+    async fn wait_confirmed(
+        &self,
+        at: usize,
+        section: &ReadSection,
+        confirmed: &Confirmed,
+        end: BootTime,
+    ) -> Result<Ready<'static>, ErrorBody> {
+        let hosted = self.serving(section)?;
+        let Some(index) = confirmed.get(&section.partition).copied() else {
+            let message =
+                format!("partition {}: leadership could not be confirmed before the deadline", section.partition);
+            return Err(ErrorBody { leader: hosted.replica.leader(), ..ErrorBody::new(ErrorCode::NoQuorum, message) });
+        };
+        let index = index.max(section.at_least);
+        self.wait_applied(&hosted, index, end).await?;
+        hosted.check_whole()?;
+        let now = self.look(&hosted, at, None, self.ctx.env.context.clock.boot());
+        // Whatever was acknowledged before the request came is in it.
+        Ok(Ready { age: Some(Duration::ZERO), is_broken: false, confirmed: Some(index), ..now })
+    }
+
+    async fn wait_applied(&self, hosted: &HostedReplica, index: LogIndex, end: BootTime) -> Result<(), ErrorBody> {
+        let left = end.since(self.ctx.env.context.clock.boot());
+        if hosted.view.reader().applied() >= index || left.is_zero() {
+            return Ok(());
+        }
+        hosted.replica.wait_applied(index, left).await
+    }
+
+    /// What a replica can answer a section with, and how old that may be at `now`.
+    fn look(&self, hosted: &HostedReplica, at: usize, bound: Option<Bound>, now: BootTime) -> Ready<'static> {
+        self.look_by(hosted, Cow::Owned(hosted.view.reader()), at, bound, now)
+    }
+
+    #[inline(always)]
+    fn look_by<'r>(
+        &self,
+        hosted: &HostedReplica,
+        reader: Cow<'r, PartitionReader>,
+        at: usize,
+        bound: Option<Bound>,
+        now: BootTime,
+    ) -> Ready<'r> {
+        hosted.freshness.note_read(now);
+        // Before the rows are read: they may then be newer, never older.
+        let reached = hosted.reached(&reader, reader.applied());
+        Ready {
+            at,
+            reader,
+            age: reached.map(|reached| now.since(reached)),
+            is_broken: bound.is_some_and(|bound| bound.is_broken(reached)),
+            is_behind: hosted.behind.load(Ordering::Relaxed),
+            time_us: self.time_of(hosted, now),
+            confirmed: None,
+        }
+    }
+
+    /// The time of a partition, where that matters to anything.
+    pub(crate) fn time_of(&self, hosted: &HostedReplica, now: BootTime) -> i64 {
+        match hosted.view.expires() {
+            false => i64::MIN,
+            true if planted!(TimeByOwnCalendar) => self.ctx.env.context.clock.wall().0,
+            true => hosted.view.time_us(now),
+        }
+    }
+
+    /// The replica that answers a section, if it is here and serves.
+    fn serving(&self, section: &ReadSection) -> Result<Arc<HostedReplica>, ErrorBody> {
+        let partition = section.partition;
+        let Some(hosted) = self.table.hosted(partition) else {
+            let (code, message) = match self.table.failure(partition) {
+                Some(failure) => (ErrorCode::ReplicaOut, format!("partition {partition}: {}", failure.why)),
+                None => {
+                    (ErrorCode::NotHere, format!("node {} has no replica of partition {partition}", self.ctx.info.id))
+                }
+            };
+            return Err(ErrorBody::new(code, message));
+        };
+        if let Some(why) = hosted.replica.trouble() {
+            return Err(ErrorBody::new(ErrorCode::Halted, format!("partition {partition}: {why}")));
+        }
+        if !hosted.replica.is_caught_up() || !hosted.is_open(&hosted.view.reader()) {
+            let message = format!("partition {partition} on node {} is catching up", self.ctx.info.id);
+            return Err(ErrorBody::new(ErrorCode::NotReady, message));
+        }
+        Ok(hosted)
+    }
+
+    pub(crate) async fn answer_read(
+        self: &Arc<Self>,
+        from: &PeerIdentity,
+        body: &[u8],
+        limit: Duration,
+    ) -> Result<FramedBody, ErrorBody> {
+        let (read, state) = (ReadBody::decode(body)?, self.ctx.state());
+        let _span = Span::begin(SpanKind::Internal, || "read replicas".into());
+        if let Some(answer) =
+            self.with_shelves(|shelves| self.read_at_once(shelves, from, &read, Form::Full, Duration::ZERO))
+        {
+            return answer;
+        }
+        let admitted = self.access.gate.admit(from, &read, &state)?;
+        self.access.audit_read(&admitted, read.request.keys.len());
+        if let ReadLevel::Linearizable { by } = read.request.level {
+            self.ctx.check_known(by)?;
+        }
+        let counters = admitted.row_counters(&self.ctx.coverage, &read.request, &state.catalog);
+        self.ctx.background().note_read(self.ctx.now(), Duration::ZERO);
+        let (answer, answered) = self.read(&read.request, counters, limit).await;
+        admitted.count(&self.ctx.metrics, &read.request, answered, self.ctx.now());
+        admitted.answered(answer.len());
+        if state.catalog.has_hidden() && matches!(read.request.level, ReadLevel::Linearizable { .. }) {
+            Box::pin(self.await_switches(&read.request, limit)).await?;
+        }
+        if self.ctx.map_version() != state.map.version {
+            // It may have waited for long, and a right that it began with may be gone.
+            self.access.gate.may_read(from, &read, &self.ctx.state())?;
+        }
+        Ok(answer)
+    }
+}

@@ -1,0 +1,126 @@
+//! The facts of a group or view, as far as this node has them and the asker may know them. Whoever finds a group learns how many rows it
+//! has and how new they are; whoever may read a feature, how often it is null; its owners, who reads it.
+
+pub(crate) mod measures;
+pub(crate) mod row_count;
+pub(crate) mod sample;
+
+use std::collections::BTreeSet;
+
+use stoa_catalog::{Catalog, Who};
+use stoa_protocol::about::{FullName, Subject};
+use stoa_protocol::facts::{EXAMPLES_MAX, FactsAnswer, FactsRequest, ReaderFacts, RowFacts};
+use stoa_protocol::key::KeyBlock;
+use stoa_protocol::message::{GroupRequest, ViewRequest};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, PartitionId};
+use stoa_raft::root::RootState;
+
+use super::Reads;
+
+/// Rows of a group that are looked at for nulls, over all partitions: shares are then right within 2 in 100, 99 times in 100.
+const SAMPLE_ROWS: usize = 4_096;
+/// Values that are looked at between two chances for reads to run: about a millisecond's work.
+const VALUES_AT_ONCE: usize = 1 << 17;
+/// Readers that are told, the busiest first.
+const READERS_TOLD_MAX: usize = 1_000;
+
+impl Reads {
+    pub(crate) async fn facts(
+        &self,
+        asked: &FactsRequest,
+        who: &Who,
+        state: &RootState,
+    ) -> Result<FactsAnswer, ErrorBody> {
+        let catalog = &state.catalog;
+        let mut about = catalog.about(&asked.of).cloned();
+        match asked.of.clone() {
+            Subject::Group(FullName { project, name, version }) => {
+                let group = catalog.open_group(who, &GroupRequest { project, name, version })?;
+                if let Some(about) = &mut about {
+                    let seen = group.places();
+                    about.features.retain(|said| seen.contains_key(said.name.as_str()));
+                }
+                let is_here = |features: &[u16]| catalog.check_readable(group.id, features).is_ok();
+                let wanted = if is_here(&[]) { &asked.partitions[..] } else { &[] };
+                let (partitions, mut rows) = self.look_at_rows(&group, wanted, state).await;
+                let mut readable = catalog.readable(who, group.id);
+                readable.retain(|at| is_here(&[*at]));
+                (0..)
+                    .zip(&mut rows.nulls)
+                    .filter(|(at, _)| !readable.contains(at))
+                    .for_each(|(_, nulls)| *nulls = None);
+                let readers = self.access.gate.readers.told(|reader| reader.groups.contains(&group.id), self.ctx.now());
+                Ok(FactsAnswer { about, partitions, rows, readers: shown(readers, catalog, who, &group.project) })
+            }
+            Subject::View(FullName { project, name, version }) => {
+                let view = catalog.open_view(who, &ViewRequest { project, name, version })?.view;
+                let name = view.full_name();
+                let readers = self.access.gate.readers.told(|reader| reader.view == name, self.ctx.now());
+                let readers = shown(readers, catalog, who, &view.project);
+                Ok(FactsAnswer { about, partitions: Vec::new(), rows: RowFacts::default(), readers })
+            }
+            other => Err(ErrorBody::new(
+                ErrorCode::BadRequest,
+                format!("{other} has no statistics; only feature groups and views do"),
+            )),
+        }
+    }
+
+    /// Keys say who has a row, so they are for those of the group's project from whom nothing of it is kept.
+    pub(crate) fn examples(&self, id: FeatureGroupId, who: &Who, state: &RootState) -> Result<KeyBlock, ErrorBody> {
+        let catalog = &state.catalog;
+        let Some(group) =
+            catalog.group(id).map(|known| &known.group).filter(|group| catalog.role(who, &group.project).is_some())
+        else {
+            return Err(ErrorBody::new(
+                ErrorCode::Forbidden,
+                format!("listing a feature group's keys requires a role in its project, where {who} has no role"),
+            ));
+        };
+        catalog.may_read(who, id, &group.live_features().map(|(at, _)| at).collect::<Vec<_>>())?;
+        catalog.check_readable(id, &[])?;
+        let partitions = state.map.set(group.set).into_iter().flat_map(|set| &set.partitions);
+        let hosted: Vec<_> = partitions.filter_map(|partition| self.table.hosted(partition.id)).collect();
+        if hosted.is_empty() {
+            return Err(ErrorBody::new(
+                ErrorCode::NotHere,
+                format!("node {} has no rows of {}", self.ctx.info.id, group.full_name()),
+            ));
+        }
+        let mut keys = KeyBlock::new();
+        for hosted in hosted {
+            hosted.view.reader().examples(id, EXAMPLES_MAX - keys.len(), &mut keys);
+        }
+        Ok(keys)
+    }
+
+    async fn look_at_rows(
+        &self,
+        group: &FeatureGroup,
+        asked: &[PartitionId],
+        state: &RootState,
+    ) -> (Vec<PartitionId>, RowFacts) {
+        let of_set = state.map.set(group.set).map_or(1, |set| set.partitions.len());
+        let sample = SAMPLE_ROWS.div_ceil(of_set).min(VALUES_AT_ONCE / group.features.len().max(1));
+        let (mut partitions, mut rows) = (Vec::new(), RowFacts::default());
+        for partition in asked.iter().take(of_set).collect::<BTreeSet<_>>() {
+            let Some(hosted) = self.table.hosted(*partition) else { continue };
+            let reader = hosted.view.reader();
+            if hosted.replica.is_caught_up() && hosted.replica.trouble().is_none() && !reader.is_cold(group.id) {
+                rows.add(self.ctx.background().run_unpaced(|| reader.facts(group.id, sample)));
+                partitions.push(*partition);
+                tokio::task::yield_now().await;
+            }
+        }
+        (partitions, rows)
+    }
+}
+
+fn shown(mut readers: Vec<ReaderFacts>, catalog: &Catalog, who: &Who, project: &str) -> Vec<ReaderFacts> {
+    for reader in &mut readers {
+        if !catalog.sees_reader(who, project, reader.view.split_once('/').map(|(by, _)| by)) {
+            (reader.who, reader.view) = Default::default();
+        }
+    }
+    ReaderFacts::merged(readers).into_iter().take(READERS_TOLD_MAX).collect()
+}

@@ -1,0 +1,319 @@
+//! Registered followers of changes, and the logs that this node holds for them.
+//!
+//! The root state says who they are, so every replica holds its log, whoever leads. What they have released they tell each node, which
+//! keeps it in memory alone: one that has not heard, or has started again, holds more than it has to and never less.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use stoa_catalog::Who;
+use stoa_cluster::history_starts::LogMarks;
+use stoa_env::{BootTime, Bounds, Gauge, Taken, planted};
+use stoa_protocol::change_position::ChangePosition;
+use stoa_protocol::change_stream::{Follower, FollowersAnswer, HOLD_BYTES_MAX, RegisterRequest, ReleaseRequest};
+use stoa_protocol::codec::{Wire, check_name};
+use stoa_protocol::federation::mirror_consumer;
+use stoa_protocol::history::HISTORY_CONSUMER;
+use stoa_protocol::message::RoomAnswer;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, LogIndex, PartitionId};
+use stoa_raft::root::followers::Register;
+use stoa_raft::root::{RootCommand, RootState};
+
+use super::ChangeStreams;
+use crate::access::visibility::{followed, known_group};
+use crate::metadata::propose::Attempt;
+use crate::replicas::hosted::HostedReplica;
+
+/// Requests for changes at once. Most of them wait, and must not take the places of reads and writes.
+const REQUESTS_MAX: u64 = 1_024;
+/// All followers together hold one part in so many of what the node's log may have, and of its memory.
+const HELD_SHARE: u64 = 8;
+
+/// What a node knows of those who follow changes.
+#[derive(Debug)]
+pub(crate) struct Followers {
+    requests: Gauge,
+    /// By the followers' numbers.
+    released: Mutex<BTreeMap<u64, Arc<ChangePosition>>>,
+    /// When each archiver's backlog was first reported as full since its last acknowledgement.
+    stalled_since: Mutex<BTreeMap<u64, BootTime>>,
+    /// Whether there were any at the last look.
+    were_any: AtomicBool,
+    /// The newest follower when the node started, and the bytes of the log then: any of them may have been released.
+    at_start: (Option<u64>, u64),
+}
+
+/// Replicas, each with the index after which its log is held.
+pub(super) type Holds = BTreeMap<PartitionId, (Arc<HostedReplica>, LogIndex)>;
+
+impl Followers {
+    pub(crate) fn new(bounds: &Bounds, state: &RootState, log_bytes: u64) -> Self {
+        let requests = bounds.node_gauge("requests for changes", REQUESTS_MAX);
+        Self {
+            requests,
+            released: Mutex::default(),
+            stalled_since: Mutex::default(),
+            were_any: AtomicBool::new(false),
+            at_start: (state.followers.last().map(|of| of.id), log_bytes),
+        }
+    }
+
+    pub(crate) fn take_place(&self) -> Result<Taken<'_>, ErrorBody> {
+        let full = || {
+            ErrorBody::new(
+                ErrorCode::Overloaded,
+                format!("this node has reached its limit of {REQUESTS_MAX} concurrent change stream requests"),
+            )
+        };
+        self.requests.take(1).ok_or_else(full)
+    }
+
+    pub(super) fn stalled_since(&self) -> MutexGuard<'_, BTreeMap<u64, BootTime>> {
+        self.stalled_since.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn released(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ChangePosition>>> {
+        self.released.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ChangeStreams {
+    /// Has the root group register a follower or remove it.
+    pub(crate) async fn register(
+        &self,
+        (who, request): (Who, RegisterRequest),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.ctx.state();
+        let owns_project = may_manage(&state, &who, request.group)?;
+        check_name("the consumer name", &request.name)?;
+        if let Who::Cluster(name) = &who {
+            state.catalog.check_primary(&known_group(&state, request.group)?.project)?;
+            if request.name != mirror_consumer(name) {
+                return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may only register its own consumer")));
+            }
+            // A mirror asks at each attempt, which must not fill the audit log.
+            if state.followers_of(request.group).any(|known| known.name == request.name) {
+                return self.tell_followers((who, request.group));
+            }
+        }
+        let group = known_group(&state, request.group)?.full_name();
+        let told = serde_json::json!({"group": group, "name": request.name, "hold_bytes": request.hold_bytes});
+        let number = self.access.audit(&who, "follower", told).await?;
+        let command = RootCommand::Register(Register { request, by: who.to_string(), owns_project });
+        let done = self.metadata.change_catalog(command, attempt).await;
+        self.access.audit_outcome(&who, number, &done).await;
+        done
+    }
+
+    /// The followers of a group.
+    pub(crate) fn tell_followers(&self, (who, group): (Who, FeatureGroupId)) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.ctx.state();
+        may_manage(&state, &who, group)?;
+        let followers = state.followers_of(group).cloned().collect();
+        Ok(FollowersAnswer { version: state.map.version, followers }.to_bytes())
+    }
+
+    /// Notes what a follower will not ask for again.
+    pub(crate) fn release(&self, (who, request): (Who, ReleaseRequest)) -> Result<Vec<u8>, ErrorBody> {
+        let (state, ReleaseRequest { name, position }) = (self.ctx.state(), request);
+        let owns_project = may_manage(&state, &who, position.group)?;
+        check_name("the consumer name", &name)?;
+        let follower = state.followers_of(position.group).find(|known| known.name == name);
+        let Some((follower, start)) = follower.zip(start_of(&state, position.group)) else {
+            return Err(ErrorBody::new(ErrorCode::NotFound, format!("the feature group has no consumer {name}")));
+        };
+        if name == HISTORY_CONSUMER && state.catalog.history(position.group).is_some() {
+            state.catalog.may_archive(&who, position.group)?;
+        } else if !owns_project && follower.owner != who.to_string() {
+            return Err(ErrorBody::new(ErrorCode::Forbidden, format!("consumer {name} belongs to {}", follower.owner)));
+        }
+        position.check_leads_to(&start, &state.repartitions)?;
+        if !self.metadata.keeps_position(&position) {
+            // Its indexes may now be those of entries that the consumer has not seen.
+            return Ok(Vec::new());
+        }
+        self.followers.released().insert(follower.id, Arc::new(position));
+        self.followers.stalled_since().remove(&follower.id);
+        Ok(Vec::new())
+    }
+
+    /// Tells replicas what to leave of their logs, before these are cut.
+    pub(crate) fn hold_logs(&self, hosted: &[Arc<HostedReplica>]) {
+        let state = self.ctx.state();
+        let are_any = !state.followers.is_empty() && !planted!(HoldNothing);
+        if !self.followers.were_any.swap(are_any, Ordering::Relaxed) && !are_any {
+            return;
+        }
+        self.followers.released().retain(|id, _| state.followers.binary_search_by_key(id, |of| of.id).is_ok());
+        let (marks, bytes_max) = (state.log_marks(), self.held_bytes_max());
+        let (mut holds, mut preferred) = (Holds::new(), Holds::new());
+        for follower in &state.followers {
+            let own = self.holds_of(&state, &marks, follower);
+            // Loads wait for an archiver that keeps up, so a consumer that has stopped must not displace its entries.
+            if is_archiver(&state, follower) && held_bytes(&own) < follower.hold_bytes.min(bytes_max) / 4 * 3 {
+                merge(&mut preferred, own.clone());
+            }
+            merge(&mut holds, own);
+        }
+        shorten(&mut preferred, bytes_max, &Holds::new());
+        shorten(&mut holds, bytes_max, &preferred);
+        for hosted in hosted {
+            hosted.replica.hold_log(holds.get(&hosted.replica.partition()).map(|(_, after)| *after));
+        }
+    }
+
+    /// Whether a partition that has left is kept for somebody who needs its log from before an index on. It keeps all its rows too, so it goes
+    /// when room runs out.
+    pub(crate) fn is_followed(&self, state: &RootState, hosted: &HostedReplica, until: LogIndex) -> bool {
+        let (partition, marks) = (hosted.replica.partition(), state.log_marks());
+        let needs =
+            |follower| self.holds_of(state, &marks, follower).get(&partition).is_some_and(|(_, after)| *after < until);
+        state.followers.iter().any(needs)
+            && self.held_bytes_max() > 0
+            && self.memory.check_room_for_rows(hosted).is_ok()
+    }
+
+    /// For each partition, the IDs of its consumers, each with the index after which the log is held for it.
+    pub(crate) fn consumer_positions(&self, state: &RootState) -> BTreeMap<PartitionId, Vec<(u64, LogIndex)>> {
+        let (marks, mut positions) = (state.log_marks(), BTreeMap::<_, Vec<_>>::new());
+        for follower in &state.followers {
+            for (partition, (_, after)) in self.holds_of(state, &marks, follower) {
+                positions.entry(partition).or_default().push((follower.id, after));
+            }
+        }
+        positions
+    }
+
+    fn holds_of(&self, state: &RootState, marks: &LogMarks, follower: &Follower) -> Holds {
+        let (newest, log_bytes) = self.followers.at_start;
+        let has_released = self.followers.released().contains_key(&follower.id);
+        let forgotten = if !has_released && Some(follower.id) <= newest { log_bytes } else { 0 };
+        let mut holds = self.unreleased(state, marks, follower);
+        shorten(&mut holds, follower.hold_bytes + forgotten, &Holds::new());
+        holds
+    }
+
+    /// The entries that a follower may still ask for, regardless of any limit.
+    pub(super) fn unreleased(&self, state: &RootState, marks: &LogMarks, follower: &Follower) -> Holds {
+        let released = self.followers.released().get(&follower.id).cloned();
+        let from_start = || {
+            let mut start = start_of(state, follower.group)?;
+            let created = marks.start_of(follower.group).filter(|created| {
+                is_archiver(state, follower) && created.check_leads_to(&start, &state.repartitions).is_ok()
+            });
+            start.rewind(&state.unended().cloned().collect::<Vec<_>>());
+            Some(Arc::new(created.unwrap_or(start)))
+        };
+        let ahead = released.or_else(from_start).map(|position| logs_ahead(&position, state)).unwrap_or_default();
+        let hold = |(partition, after): (PartitionId, LogIndex)| {
+            let hosted = self.table.hosted(partition)?;
+            // The rows that a target was filled with are no changes.
+            let reader = hosted.view.reader();
+            let filled = reader.opened().or_else(|| state.is_coming(partition).then(|| reader.applied()));
+            Some((partition, (hosted, after.max(filled.unwrap_or_default()))))
+        };
+        ahead.into_iter().filter_map(hold).collect()
+    }
+
+    /// Writes go before followers: nothing is held where the log or its device runs out of room.
+    pub(super) fn held_bytes_max(&self) -> u64 {
+        let (log, log_max) = (self.ctx.env.wal.stats(), self.ctx.options.wal.max_live_bytes);
+        if log.full || log.live_bytes > log_max / 4 * 3 {
+            return 0;
+        }
+        (log_max / HELD_SHARE).min(HOLD_BYTES_MAX).min(spare_memory(&self.memory.room()))
+    }
+}
+
+/// Their share of the memory, and no more than half of what rows leave: held logs must not be why rows are refused.
+fn spare_memory(room: &RoomAnswer) -> u64 {
+    let left = room.max.saturating_sub(room.used.saturating_sub(room.log));
+    if room.max == 0 { u64::MAX } else { (room.max / HELD_SHARE).min(left / 2) }
+}
+
+/// Checks that somebody has a say in the followers of a group; whether in those of others, too.
+fn may_manage(state: &RootState, who: &Who, group: FeatureGroupId) -> Result<bool, ErrorBody> {
+    match state.catalog.may_define(who, &known_group(state, group)?.project) {
+        Ok(()) => Ok(true),
+        Err(_) if state.catalog.may_mirror(who, known_group(state, group)?) => Ok(false),
+        Err(_) => followed(state, who, group).map(|_| false),
+    }
+}
+
+fn start_of(state: &RootState, group: FeatureGroupId) -> Option<ChangePosition> {
+    let set = state.map.set(state.catalog.group(group)?.group.set)?;
+    Some(ChangePosition::start(state.map.cluster, group, set))
+}
+
+/// The logs that are read from a position on, each with the index after which: its own, and those that take their place.
+fn logs_ahead(position: &ChangePosition, state: &RootState) -> BTreeMap<PartitionId, LogIndex> {
+    let mut logs: BTreeMap<_, _> = position.ranges.iter().map(|range| (range.partition, range.index)).collect();
+    for repartition in &state.repartitions {
+        if repartition.source_parts().any(|source| logs.contains_key(&source.partition)) {
+            logs.extend(repartition.targets.iter().map(|target| (target.partition, target.index)));
+        }
+    }
+    logs
+}
+
+pub(crate) fn is_archiver(state: &RootState, follower: &Follower) -> bool {
+    follower.name == HISTORY_CONSUMER && state.catalog.history(follower.group).is_some()
+}
+
+pub(crate) fn held_bytes(holds: &Holds) -> u64 {
+    holds.values().map(|(hosted, after)| hosted.replica.log_bytes_after(*after)).sum()
+}
+
+fn merge(holds: &mut Holds, more: Holds) {
+    for (partition, (hosted, after)) in more {
+        holds.entry(partition).and_modify(|(_, held)| *held = after.min(*held)).or_insert((hosted, after));
+    }
+}
+
+/// Lets the oldest entries of the longest logs go, until all together are within so many bytes. The entries of
+/// `preferred`, which are among them, stay; the others share what is left.
+fn shorten(holds: &mut Holds, bytes_max: u64, preferred: &Holds) {
+    let kept =
+        |partition| preferred.get(&partition).map_or(0, |(hosted, after)| hosted.replica.log_bytes_after(*after));
+    let lengths =
+        holds.iter().map(|(id, (hosted, after))| hosted.replica.log_bytes_after(*after).saturating_sub(kept(*id)));
+    let Some(each_max) = level(lengths.collect(), bytes_max.saturating_sub(held_bytes(preferred))) else { return };
+    for (partition, (hosted, after)) in holds {
+        let within = hosted.replica.log_within(*after, kept(*partition) + each_max);
+        *after = preferred.get(partition).map_or(within, |(_, needed)| within.min(*needed));
+    }
+}
+
+/// The greatest length at which to cut so that the sum is within `left`; `None` if it is without a cut.
+fn level(mut lengths: Vec<u64>, mut left: u64) -> Option<u64> {
+    lengths.sort_unstable();
+    for (at, length) in lengths.iter().enumerate() {
+        let share = left / (lengths.len() - at) as u64;
+        if *length > share {
+            return Some(share);
+        }
+        left -= length;
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn held_logs_give_way_to_rows() {
+        let spare = |used| spare_memory(&RoomAnswer { max: 800, used, log: 100, ..RoomAnswer::default() });
+        assert_eq!([200, 800, 950].map(spare), [100, 50, 0]);
+    }
+
+    #[test]
+    fn a_busy_partition_holds_what_quiet_ones_leave() {
+        assert_eq!(level(vec![90, 0, 10], 100), None);
+        assert_eq!(level(vec![91, 0, 10], 100), Some(90));
+        assert_eq!(level(vec![500, 60, 10], 100), Some(45));
+        assert_eq!(level(vec![0, 1], 0), Some(0));
+    }
+}

@@ -1,0 +1,56 @@
+//! What a node does for archivers besides streaming: it records where their streams start, and reports their backlogs.
+
+use std::collections::BTreeMap;
+
+use stoa_catalog::Who;
+use stoa_protocol::backlog::{Backlog, BacklogAnswer};
+use stoa_protocol::change_stream::Follower;
+use stoa_protocol::{ErrorBody, FeatureGroupId, Wire};
+
+use super::ChangeStreams;
+use super::consumers::{held_bytes, is_archiver};
+use crate::access::visibility::followed;
+use crate::context::tasks::lock;
+
+/// The lowest retention limit that is reported. Replicas keep about this much behind their snapshots in any case, and a
+/// node that can retain nothing must not stop loads.
+const BACKLOG_BYTES_MIN: u64 = 1 << 20;
+
+impl ChangeStreams {
+    /// Whether a feature group has had history since its creation, and where history began if that is still known.
+    pub(crate) fn history_start(&self, (who, group): (Who, FeatureGroupId)) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.ctx.state();
+        let current = state.catalog.current_generation(group);
+        followed(&state, &who, current)?;
+        let history = state.catalog.history(current);
+        let from_creation = history.is_some_and(|history| history.from_creation);
+        Ok((from_creation, state.log_marks().start_of(group).filter(|_| history.is_some())).to_bytes())
+    }
+
+    pub(crate) fn history_backlog(&self) -> BacklogAnswer {
+        let (state, now, node_max) = (self.ctx.state(), self.ctx.now(), self.held_bytes_max());
+        let marks = state.log_marks();
+        let backlog = |follower: &Follower| {
+            let mut backlog = Backlog {
+                group: follower.group,
+                set: state.catalog.group(follower.group)?.group.set,
+                bytes: held_bytes(&self.unreleased(&state, &marks, follower)),
+                bytes_max: follower.hold_bytes.min(node_max).max(BACKLOG_BYTES_MIN),
+                stalled_ms: 0,
+            };
+            if lock(&self.blocking_purge).contains(&follower.id) {
+                // At this share, archivers commit their position even without new rows. Loads do not wait yet.
+                backlog.bytes = backlog.bytes.max(backlog.bytes_max.div_ceil(8));
+            }
+            Some((follower.id, backlog))
+        };
+        let archivers = state.followers.iter().filter(|follower| is_archiver(&state, follower));
+        let mut backlogs: BTreeMap<u64, Backlog> = archivers.filter_map(backlog).collect();
+        let mut stalled = self.followers.stalled_since();
+        stalled.retain(|id, _| backlogs.get(id).is_some_and(|backlog| backlog.room() == 0));
+        for (id, backlog) in backlogs.iter_mut().filter(|(_, backlog)| backlog.room() == 0) {
+            backlog.stalled_ms = now.since(*stalled.entry(*id).or_insert(now)).as_millis() as u64;
+        }
+        BacklogAnswer { backlogs: backlogs.into_values().collect() }
+    }
+}

@@ -1,0 +1,248 @@
+//! Requests for the changes of a group. Any replica answers out of its log; a request that finds nothing waits for the next entry.
+
+pub(crate) mod consumers;
+pub(crate) mod history;
+pub(crate) mod marks;
+pub(crate) mod scan;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use stoa_catalog::Who;
+use stoa_env::PeerIdentity;
+use stoa_protocol::change_stream::{CHANGES_WAIT_MS_MAX, ChangesAnswer, ChangesRequest, PartitionChanges, Stretch};
+use stoa_protocol::codec::{Wire, put_list};
+use stoa_protocol::frame::FramedBody;
+use stoa_protocol::key::KeyBlock;
+use stoa_protocol::message::{Caller, decode_request};
+use stoa_protocol::read::{Projection, ReadBody, ReadLevel, ReadRequest};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, LogIndex, PartitionId, PartitionSetId};
+use stoa_raft::root::RootState;
+use stoa_raft::{Replica, Scan};
+
+use self::consumers::Followers;
+use crate::access::Access;
+use crate::access::generations::discarded;
+use crate::access::mirrors::streamed;
+use crate::context::NodeContext;
+use crate::metadata::Metadata;
+use crate::replicas::hosted::HostedReplica;
+use crate::replicas::table::ReplicaTable;
+use crate::writes::memory::MemoryAdmission;
+
+/// Between an entry and the look at it: a busy log is looked at for many entries at once, and not for each.
+const GATHER: Duration = Duration::from_millis(5);
+/// A replica that has nothing to tell, and may lack what was written so long ago, sends the asker to another one.
+const AGE_MAX: Duration = Duration::from_secs(3);
+
+/// Serves change streams and scans, and retains the log entries that consumers have not acknowledged.
+pub(crate) struct ChangeStreams {
+    pub(crate) ctx: Arc<NodeContext>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) table: Arc<ReplicaTable>,
+    pub(crate) metadata: Arc<Metadata>,
+    pub(crate) memory: Arc<MemoryAdmission>,
+    followers: Followers,
+    /// The IDs of the consumers that the running purge waits for.
+    pub(crate) blocking_purge: Mutex<BTreeSet<u64>>,
+}
+
+impl ChangeStreams {
+    pub(crate) fn new(
+        access: &Arc<Access>,
+        table: &Arc<ReplicaTable>,
+        metadata: &Arc<Metadata>,
+        memory: &Arc<MemoryAdmission>,
+    ) -> Arc<Self> {
+        let ctx = &table.ctx;
+        Arc::new(Self {
+            ctx: table.ctx.clone(),
+            access: access.clone(),
+            table: table.clone(),
+            metadata: metadata.clone(),
+            memory: memory.clone(),
+            followers: Followers::new(&ctx.env.context.bounds, &ctx.state(), ctx.env.wal.stats().live_bytes),
+            blocking_purge: Mutex::default(),
+        })
+    }
+
+    /// Answers as soon as there is something to tell, or the request has waited for as long as it wants.
+    pub(crate) async fn answer_changes(
+        &self,
+        from: &PeerIdentity,
+        body: &[u8],
+        limit: Duration,
+    ) -> Result<FramedBody, ErrorBody> {
+        let (caller, mut request) = decode_request::<ChangesRequest>(body)?;
+        let _place = self.followers.take_place()?;
+        let wait = Duration::from_millis(request.wait_ms.min(CHANGES_WAIT_MS_MAX).into());
+        let end = self.ctx.now().plus(wait.min(limit / 2));
+        let asked = request.after.clone();
+        loop {
+            // At each look: a right may go while the request waits.
+            let state = self.ctx.state();
+            let who = self.access.gate.who(from, &caller, &state.catalog)?;
+            let (old, current) = discarded(&state, (&caller, &who)).filter(|(old, _)| old.id == request.group).unzip();
+            let group = &*streamed(&state, (&caller, &who), current.unwrap_or(request.group))?;
+            let logged = old.as_ref().unwrap_or(group);
+            if matches!(who, Who::Cluster(_)) {
+                self.access.audit_bulk(&who, "mirror", &group.project).await?;
+            }
+            check_partitions(&state, group, &request)?;
+            let mut scan = Scan::default();
+            let places = request.after.iter().zip(&asked);
+            let partitions = places.map(|(at, (_, asked))| self.changes_of(&state, logged, *at, *asked, &mut scan));
+            let (answer, cost) = self.ctx.background().measure(|| ChangesAnswer { partitions: partitions.collect() });
+            // Only a consumer with a backlog waits, so that one that keeps up gets its changes promptly.
+            match scan.is_spent() {
+                true => self.ctx.background().pay_cpu(cost).await,
+                false => self.ctx.background().charge_cpu(cost),
+            }
+            let is_news = !pass_over(&mut request, &answer) || request.after.iter().any(|of| is_at_end(&state, *of));
+            if is_news || scan.is_spent() || self.ctx.now() >= end {
+                let rows = answer.partitions.iter().map(rows_of).sum();
+                return self.hand_out((from, &caller, &who), &state, group, (&answer, rows), body.len());
+            }
+            self.wait_for_entries(&request, end.since(self.ctx.now())).await;
+        }
+    }
+
+    /// What there is for a request that began after `asked`, and has passed the entries up to `after` while it waited.
+    pub(crate) fn changes_of(
+        &self,
+        state: &RootState,
+        group: &FeatureGroup,
+        (partition, after): (PartitionId, Option<LogIndex>),
+        asked: Option<LogIndex>,
+        scan: &mut Scan,
+    ) -> PartitionChanges {
+        if is_at_end(state, (partition, after)) {
+            return match after {
+                Some(through) if after != asked => PartitionChanges::Found(Stretch { through, batches: Vec::new() }),
+                // A client that knows no splits must not take the silence of a source for that of its keys.
+                _ => PartitionChanges::Unavailable,
+            };
+        }
+        let Some(hosted) = self.table.hosted(partition).filter(|hosted| !hosted.replica.is_out()) else {
+            return PartitionChanges::Unavailable;
+        };
+        let (applied, is_fresh) = (hosted.view.reader().applied(), self.is_fresh(&hosted));
+        match after {
+            // What was applied is right however old it is.
+            Some(after) if is_fresh || after < applied => match hosted.replica.changes(group, after, scan) {
+                // The entries that were passed are not part of the gap.
+                PartitionChanges::Gone(_) if asked.is_some_and(|asked| asked < after) => {
+                    PartitionChanges::Found(Stretch { through: after, batches: Vec::new() })
+                }
+                found => found,
+            },
+            None if is_fresh => PartitionChanges::Found(Stretch { through: applied, batches: Vec::new() }),
+            _ => PartitionChanges::Unavailable,
+        }
+    }
+
+    /// Whether a replica keeps up with its group.
+    fn is_fresh(&self, hosted: &HostedReplica) -> bool {
+        let (now, replica) = (self.ctx.now(), &hosted.replica);
+        let is_recent = |at| now.since(at) <= AGE_MAX;
+        let reader = hosted.view.reader();
+        let applied = reader.applied();
+        if hosted.view.expires() || reader.retired().is_some() {
+            // To ask the leader would have it log the time, and the group would never rest. One that is retired has no age.
+            let follows = || hosted.alone_for(now) <= AGE_MAX && !self.ctx.env.wal.stats().full;
+            let is_in_touch = if replica.leads() { replica.quorum_acked().is_some_and(is_recent) } else { follows() };
+            return replica.is_caught_up() && is_in_touch;
+        }
+        hosted.freshness.note_read(now);
+        hosted.reached(&reader, applied).is_some_and(is_recent)
+    }
+
+    async fn wait_for_entries(&self, request: &ChangesRequest, limit: Duration) {
+        let hosted: Vec<_> =
+            request.after.iter().filter_map(|(id, after)| self.table.hosted(*id).zip(*after)).collect();
+        let replicas: Vec<_> = hosted.iter().map(|(hosted, after)| (&*hosted.replica, *after)).collect();
+        Replica::wait_for_changes(&replicas, limit).await;
+        stoa_env::sleep(GATHER).await;
+    }
+
+    /// Takes an answer through the gate as a read of all features of its rows. Only now, so that a request that waits has none of the
+    /// places that a quota gives its project's reads.
+    pub(crate) fn hand_out(
+        &self,
+        (from, caller, who): (&PeerIdentity, &Caller, &Who),
+        state: &RootState,
+        group: &FeatureGroup,
+        (answer, rows): (&impl Wire, usize),
+        asked_bytes: usize,
+    ) -> Result<FramedBody, ErrorBody> {
+        let mut body = FramedBody::with_capacity(0);
+        // Mirrors have no quota, and their own audit records.
+        if rows == 0 || matches!(who, Who::Cluster(_) | Who::Node) {
+            self.access.gate.charge(&state.catalog, who, caller.behalf().0, 0, asked_bytes)?;
+            answer.put(body.out());
+            return Ok(body);
+        }
+        let projections = vec![Projection {
+            group: group.id,
+            // Reads must wait for the seal of a staged generation, but an archiver follows its fill.
+            schema_version: group.schema_version + u32::from(group.is_filling()),
+            features: group.live_features().map(|(at, _)| at).collect(),
+        }];
+        let (of_caller, mut of_projections) = (caller.to_bytes(), Vec::new());
+        put_list(&projections, &mut of_projections);
+        let request =
+            ReadRequest { level: ReadLevel::default(), projections, keys: KeyBlock::new(), sections: Vec::new() };
+        let read =
+            ReadBody { caller: caller.clone(), request, claim: [&of_caller, &of_projections], bytes: asked_bytes };
+        let admitted = self.access.gate.admit_rows(from, &read, state, rows)?;
+        self.access.audit_read(&admitted, rows);
+        answer.put(body.out());
+        admitted.answered(body.len());
+        Ok(body)
+    }
+}
+
+fn check_partitions(state: &RootState, group: &FeatureGroup, request: &ChangesRequest) -> Result<(), ErrorBody> {
+    if may_be_of_set(state, group.set, request) {
+        return Ok(());
+    }
+    let message = format!(
+        "specify one or more partitions of {}, without duplicates and with their current incarnation",
+        group.full_name()
+    );
+    Err(ErrorBody::new(ErrorCode::BadRequest, message))
+}
+
+/// Whether a request names some partitions, each once, that a set has, had, or may have by a newer root state.
+pub(crate) fn may_be_of_set(state: &RootState, set: PartitionSetId, request: &ChangesRequest) -> bool {
+    let set = state.map.set(set).filter(|set| set.incarnation == request.incarnation);
+    let mut left: BTreeSet<PartitionId> = set.iter().flat_map(|set| &set.partitions).map(|of| of.id).collect();
+    let repartitions = state.repartitions.iter().filter(|of| set.is_some_and(|set| set.id == of.set));
+    left.extend(repartitions.flat_map(|of| of.source_parts().chain(&of.targets)).map(|part| part.partition));
+    // This node may not have heard of a split yet, nor of the cluster version that allows one; it has no replica then.
+    let is_new = |partition: &PartitionId| set.is_some() && partition.0 >= state.next_id;
+    left.extend(request.after.iter().map(|(partition, _)| *partition).filter(is_new));
+    !request.after.is_empty() && request.after.iter().all(|(partition, _)| left.remove(partition))
+}
+
+/// Whether a partition was split or merged, and has no changes after an index.
+fn is_at_end(state: &RootState, (partition, after): (PartitionId, Option<LogIndex>)) -> bool {
+    let left = state.repartition_from(partition).filter(|of| of.has_switched()).and_then(|of| of.source(partition));
+    left.is_some_and(|(source, _)| after >= Some(source.index))
+}
+
+/// Moves a request past the entries that were looked at; false if there is something to tell instead.
+fn pass_over(request: &mut ChangesRequest, answer: &ChangesAnswer) -> bool {
+    request.after.iter_mut().zip(&answer.partitions).all(|((_, after), found)| match found {
+        PartitionChanges::Found(stretch) => stretch.batches.is_empty() && after.replace(stretch.through).is_some(),
+        _ => false,
+    })
+}
+
+fn rows_of(changes: &PartitionChanges) -> usize {
+    match changes {
+        PartitionChanges::Found(stretch) => stretch.batches.iter().map(|batch| batch.rows.rows()).sum(),
+        _ => 0,
+    }
+}

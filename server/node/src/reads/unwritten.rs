@@ -1,0 +1,98 @@
+//! Groups that a partition does not know, since nobody has written rows of theirs to it: a partition learns a group at its first
+//! write. Reads find nothing there, as of the place in its log up to which the replica has applied it. So that they are told that in
+//! the form of every answer, they read a partition in memory that knows the groups that were asked for, and has no rows.
+
+use std::sync::{Arc, Mutex};
+
+use stoa_env::Clock;
+use stoa_protocol::read::{ReadSection, SectionHead, SectionResult};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, LogIndex};
+use stoa_raft::{Machine, PartitionMachine, PartitionView, partition_entry};
+use stoa_store::{Command, PartitionReader, SectionSource, StoreOptions, read_sections};
+
+use super::Reads;
+use super::multi_get::{Answering, Ready};
+use crate::access::generations::lacks_fill;
+
+/// Groups that it knows before it begins anew: each takes some KiB.
+const GROUPS_MAX: usize = 4_096;
+
+/// The partition without rows.
+pub(crate) struct Unwritten {
+    speaks: u32,
+    clock: Arc<dyn Clock>,
+    partition: Mutex<Option<(PartitionMachine, PartitionView)>>,
+}
+
+impl Unwritten {
+    pub(crate) fn new(speaks: u32, clock: Arc<dyn Clock>) -> Self {
+        Self { speaks, clock, partition: Mutex::default() }
+    }
+
+    /// A reader of it that finds this group, as it is defined here.
+    pub(crate) fn reader(&self, group: &FeatureGroup, cluster_version: u32) -> Result<PartitionReader, ErrorBody> {
+        let mut partition = self.partition.lock().unwrap_or_else(|e| e.into_inner());
+        partition.take_if(|(_, view)| view.definitions().len() >= GROUPS_MAX);
+        let (machine, view) = partition
+            .get_or_insert_with(|| PartitionMachine::new(StoreOptions::default(), self.speaks, self.clock.clone()));
+        let is_known = |known: &FeatureGroup| (known.id, known.schema_version) == (group.id, group.schema_version);
+        if !view.definitions().iter().any(is_known) {
+            let next = LogIndex(view.reader().applied().0 + 1);
+            let learnt = machine.apply(next, &partition_entry(Command::Define(group.clone()), cluster_version));
+            learnt.map_err(|error| ErrorBody::new(ErrorCode::SchemaNotReady, error.to_string()))?;
+        }
+        Ok(view.reader())
+    }
+}
+
+impl Reads {
+    /// Answers sections whose partitions do not know the group that is read: there are no rows, if that is still so. Of what the
+    /// catalog does not have either nothing can be said.
+    pub(crate) fn read_unwritten(&self, answering: &mut Answering<'_>, mut unknown: Vec<Ready>) {
+        let state = self.ctx.state();
+        let request = answering.request;
+        let section = |ready: &Ready| &request.sections[ready.at];
+        unknown.sort_by_key(|ready| section(ready).projection);
+        for same in unknown.chunk_by(|one, other| section(one).projection == section(other).projection) {
+            let projection = &request.projections[usize::from(section(&same[0]).projection)];
+            let Some(group) = state.catalog.group(projection.group).map(|known| &known.group) else { continue };
+            let absent: Vec<(&Ready, LogIndex)> = same
+                .iter()
+                // First the place in the log, then whether the group is still unknown there: then it was at that place.
+                .map(|ready| (ready, ready.reader.applied()))
+                .filter(|(ready, applied)| {
+                    let wanted = section(ready).at_least.max(ready.confirmed.unwrap_or_default());
+                    !ready.reader.has_group(group.id)
+                        && *applied >= wanted
+                        && !lacks_fill(&state, group.id, section(ready).partition, *applied)
+                })
+                .collect();
+            if absent.is_empty() {
+                continue;
+            }
+            let incarnation = state.map.set(group.set).map_or(0, |set| set.incarnation);
+            let reader = match self.unwritten.reader(group, state.cluster_version) {
+                Ok(reader) => reader,
+                Err(error) => {
+                    absent.iter().for_each(|(ready, _)| answering.fail(ready.at, error.clone()));
+                    continue;
+                }
+            };
+            let sources: Vec<SectionSource<'_>> = absent
+                .iter()
+                .map(|(ready, _)| {
+                    let ReadSection { first_key, keys, .. } = *section(ready);
+                    let keys = request.keys.range(first_key as usize, keys as usize);
+                    SectionSource { reader: &reader, at_least: LogIndex(0), time_us: ready.time_us, keys }
+                })
+                .collect();
+            let heads = read_sections(projection, &sources, &mut answering.writer);
+            answering.count_rows(section(&same[0]).projection, &heads);
+            for ((ready, applied), head) in absent.iter().zip(heads) {
+                let (applied, age, stale) = (*applied, ready.age, ready.is_stale(request.level));
+                let head = head.map(|head| SectionHead { applied, incarnation, age, stale, ..head });
+                answering.results[ready.at] = Some(head.map_or_else(SectionResult::Failed, SectionResult::Rows));
+            }
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Partitions that have left the map: sources that have ended, targets that were given up. Their numbers are never used again, so whoever
+//! knows the number and not the partition may erase it. The file `replica` stays, for a start with an older copy of the root state.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::PoisonError;
+
+use stoa_protocol::versions::REPARTITION_VERSION;
+use stoa_protocol::{MapVersion, PartitionId, ROOT_PARTITION};
+use stoa_raft::root::RootState;
+
+use super::Replicas;
+
+/// What the node remembers between two looks for them.
+#[derive(Debug, Default)]
+pub(crate) struct Gone {
+    /// By this map nothing is left.
+    done: MapVersion,
+    /// The map under which a failure was last warned of.
+    warned: Option<MapVersion>,
+    /// Those that have files; `None` before the first look.
+    on_disk: Option<BTreeSet<PartitionId>>,
+}
+
+impl Gone {
+    /// Stops and erases what a node has of them. What fails is tried again at the next look.
+    pub async fn erase(&mut self, replicas: &Replicas, state: &RootState) {
+        if self.done == state.map.version || state.cluster_version < REPARTITION_VERSION {
+            return;
+        }
+        match self.try_erase(replicas, state).await {
+            Ok(()) => self.done = state.map.version,
+            Err(error) if self.warned.replace(state.map.version) != Some(state.map.version) => {
+                tracing::warn!(%error, "cannot delete a partition that was removed from the partition map; will retry");
+            }
+            Err(error) => tracing::debug!(%error, "cannot delete a partition that was removed from the partition map"),
+        }
+    }
+
+    async fn try_erase(&mut self, replicas: &Replicas, state: &RootState) -> io::Result<()> {
+        let on_disk = match &mut self.on_disk {
+            Some(known) => known,
+            unknown => unknown.insert(replicas.ctx.env.groups_with_files().await?),
+        };
+        on_disk.extend(replicas.table.all_hosted().iter().map(|hosted| hosted.replica.partition()));
+        on_disk.extend(
+            replicas.table.recovered.lock().unwrap_or_else(PoisonError::into_inner).keys().map(|id| PartitionId(*id)),
+        );
+        on_disk.extend(replicas.table.failures.lock().unwrap_or_else(PoisonError::into_inner).keys());
+        let mapped: BTreeSet<_> = state.map.sets.iter().flat_map(|set| &set.partitions).map(|of| of.id).collect();
+        let is_gone = |id: &&PartitionId| **id != ROOT_PARTITION && id.0 < state.next_id;
+        for partition in on_disk.difference(&mapped).filter(is_gone).copied().collect::<Vec<_>>() {
+            let hosted = replicas.table.partitions.write().unwrap_or_else(PoisonError::into_inner).remove(&partition);
+            if let Some(hosted) = hosted {
+                hosted.replica.shutdown().await;
+            }
+            replicas.ctx.env.end_group(partition).await?;
+            replicas.table.forget_recovered(partition);
+            on_disk.remove(&partition);
+            tracing::info!(partition = partition.0, "deleted a partition that was removed from the partition map");
+        }
+        Ok(())
+    }
+}

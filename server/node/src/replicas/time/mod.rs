@@ -1,0 +1,34 @@
+//! Time. [`cluster_clock`] derives cluster time from the nodes' clocks, [`sync`] samples them, [`stamps`] timestamps
+//! commands, and [`skew`] reports and repairs wrong time. [`jumps`] orders the writes that follow a repair.
+
+pub(crate) mod cluster_clock;
+pub(crate) mod jumps;
+pub(crate) mod skew;
+pub(crate) mod stamps;
+pub(crate) mod sync;
+
+use std::sync::{Arc, Mutex};
+
+use self::sync::{Time, run};
+use super::table::ReplicaTable;
+use crate::access::Access;
+use crate::context::NodeContext;
+
+/// Cluster time: an estimate of the median of the nodes' wall clocks. Leaders stamp commands with it.
+pub(crate) struct ClusterTime {
+    pub(crate) ctx: Arc<NodeContext>,
+    access: Arc<Access>,
+    pub(crate) table: Arc<ReplicaTable>,
+    time: Mutex<Time>,
+}
+
+impl ClusterTime {
+    pub(crate) fn new(access: &Arc<Access>, table: &Arc<ReplicaTable>) -> Arc<Self> {
+        Arc::new(Self { ctx: table.ctx.clone(), access: access.clone(), table: table.clone(), time: Mutex::default() })
+    }
+
+    /// Starts the background loop.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.ctx.spawn_vital("ask for clocks", run(self.clone()));
+    }
+}

@@ -1,0 +1,80 @@
+//! The timestamps that a leader gives its commands. They advance partition time, by which rows expire.
+
+use std::time::Duration;
+
+use stoa_protocol::limits::EVENT_FUTURE_US_MAX;
+use stoa_store::Command;
+
+use super::ClusterTime;
+use crate::replicas::hosted::HostedReplica;
+
+/// How long the first timestamp of a partition waits for another node's clock.
+const FIRST_STAMP_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The time of a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    pub us: i64,
+    /// Events up to this time are accepted.
+    pub events_until_us: i64,
+}
+
+impl ClusterTime {
+    /// Cluster time. Until a peer has responded, partition time continues from the log instead.
+    pub(crate) fn stamp(&self, hosted: &HostedReplica) -> Stamp {
+        let now = self.ctx.now();
+        let (us, latest_us) = match self.cluster_clock() {
+            Some(clock) => (clock.time_us(now), clock.latest_us(now)),
+            None => match (self.ctx.env.context.clock.wall().0, hosted.view.time_us(now)) {
+                (own_us, i64::MIN) => (own_us, own_us),
+                (own_us, known_us) => (own_us.min(known_us), own_us),
+            },
+        };
+        Stamp { us, events_until_us: latest_us.saturating_add(EVENT_FUTURE_US_MAX) }
+    }
+
+    /// Like [`Self::stamp`], but waits briefly for cluster time if the log has no time to continue from.
+    pub(crate) async fn first_stamp(&self, hosted: &HostedReplica, limit: Duration) -> Stamp {
+        if hosted.view.time_us(self.ctx.now()) == i64::MIN {
+            _ = self.wait_for_time(FIRST_STAMP_WAIT_MAX.min(limit / 4)).await;
+        }
+        self.stamp(hosted)
+    }
+}
+
+/// How far the log's time of a partition that is asked for may be behind.
+const STAMP_BEHIND_US_MAX: i64 = 1_000_000;
+
+impl ClusterTime {
+    /// Whether a replica that has just begun knows the time of its partition: as near as its leader keeps the log to
+    /// cluster time. A leader that has heard nobody yet, or whose log is slow, gives its
+    /// replicas an index and no stamp; they ask again then.
+    pub(crate) fn knows_time(&self, hosted: &HostedReplica) -> bool {
+        if !hosted.view.expires() {
+            return true;
+        }
+        let expected = self.cluster_clock().map(|clock| clock.time_us(self.ctx.now()));
+        let known_us = hosted.view.time_us(self.ctx.now());
+        expected.is_some_and(|us| us.saturating_sub(known_us) <= STAMP_BEHIND_US_MAX)
+    }
+
+    /// Stamps the time into the log of a partition that this node leads, whose rows expire, and where it is not known well
+    /// enough. Other nodes' calendars are waited for, since a log that has stood still says nothing. It need not succeed:
+    /// what is read then goes by the time that is known.
+    pub(crate) async fn stamp_if_due(&self, hosted: &HostedReplica, limit: Duration) {
+        let end = self.ctx.now().plus(limit);
+        if !hosted.view.expires() || !hosted.replica.leads() {
+            return;
+        }
+        _ = self.wait_for_time(limit).await;
+        let stamp = self.stamp(hosted);
+        let behind_us = stamp.us.saturating_sub(hosted.view.reader().time_us());
+        if behind_us <= STAMP_BEHIND_US_MAX {
+            return;
+        }
+        let command = Command::Stamp { stamp_us: stamp.us }.encode();
+        if let Err(error) = hosted.replica.propose(command, end.since(self.ctx.now())).await {
+            tracing::debug!(partition = hosted.replica.partition().0, %error, "cannot advance partition time");
+        }
+    }
+}

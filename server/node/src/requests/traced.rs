@@ -1,0 +1,38 @@
+//! A request that is part of a trace is answered as any other, within a span if this node has a place to send spans to.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use stoa_env::PeerIdentity;
+use stoa_env::trace::{SpanKind, Trace};
+use stoa_protocol::added_operations::AnyKind;
+use stoa_protocol::frame::FrameHeader;
+use stoa_protocol::message::Kind;
+use stoa_protocol::traffic::TraceHead;
+use stoa_protocol::{Reader, Wire};
+
+use super::LateOptions;
+use crate::services::Services;
+
+impl Services {
+    pub(crate) async fn answer_traced(
+        &self,
+        late: LateOptions<'_>,
+        from: &PeerIdentity,
+        header: FrameHeader,
+        body: Bytes,
+    ) -> Bytes {
+        let mut input = Reader::new(&body);
+        let head = match TraceHead::get(&mut input) {
+            Ok(head) => head,
+            Err(error) => return self.error_frame(header.request_id, error.into()),
+        };
+        let (header, body) = (FrameHeader { kind: head.kind, ..header }, body.slice(input.position()..));
+        let sink = late.spans.cloned().unwrap_or_else(|| Arc::new(|_| {}));
+        let name = format!("stoa/{:?}", AnyKind::from_number(head.kind).unwrap_or(Kind::Traced.into()));
+        let mut span = Trace { id: head.trace, parent: head.span, sink }.span(SpanKind::Server, name);
+        let answer = span.within().over(self.answer(late, from, &header, body.clone())).await;
+        span.error = answer.as_ref().err().map(|error| format!("{:?}", error.code));
+        self.answer_frame(from, &header, &body, answer)
+    }
+}

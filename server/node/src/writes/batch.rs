@@ -1,0 +1,398 @@
+//! Row batches: checked here, by the leader, before they are proposed, because apply cannot fail on what a user sent.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use stoa_catalog::Who;
+use stoa_env::trace::{Span, SpanKind};
+use stoa_env::{BootTime, PeerIdentity};
+use stoa_protocol::checks::WriteMark;
+use stoa_protocol::codec::Wire;
+use stoa_protocol::frame::{FrameHeader, FramedBody};
+use stoa_protocol::key::{key_prefix, partition_hash};
+use stoa_protocol::message::{
+    NewestSessionAnswer, SessionAnswer, SessionRequest, SessionStep, WriteAnswer, WriteRequest,
+};
+use stoa_protocol::repartition::{NewestSessionsRequest, Repartition};
+use stoa_protocol::versions::GENERATIONS_VERSION;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureType, MapVersion, PartitionId, RowBatch, RowOp};
+use stoa_raft::PartitionMachine;
+use stoa_raft::root::RootState;
+use stoa_store::Command;
+
+use super::Writes;
+use super::erasure_filter::Filter;
+use super::generations::{PendingWrite, check_fill};
+use crate::access::dropped::{dropped, refuse_dropped};
+use crate::access::mirrors::mirror_epoch;
+use crate::context::request_limits::BEHIND_LIMIT;
+use crate::replicas::hosted::HostedReplica;
+use crate::replicas::leader::logged_schema;
+use crate::replicas::upkeep::{lesson, teach};
+use crate::writes::flow_control::rates::Traffic;
+
+/// How long a write waits here for an election, so that its writer need not ask again and again. Not longer: it may be this node that is
+/// cut off.
+const ELECTION_WAIT_MAX: Duration = Duration::from_millis(200);
+/// Or so many pauses of a loop, up to a lease: hundreds of elections take longer, and so many questions would slow them.
+const ELECTION_WAIT_PAUSES: u32 = 3;
+
+/// Beginnings of sessions in one question: more than a set has had layouts that are remembered.
+const UPPER_HALVES_MAX: usize = 4_096;
+
+/// How long it waits here for the end of a split or merge, likewise.
+const SEAL_WAIT_MAX: Duration = Duration::from_millis(200);
+
+impl Writes {
+    pub(crate) async fn answer_write(
+        &self,
+        from: &PeerIdentity,
+        header: &FrameHeader,
+        body: &Bytes,
+    ) -> Result<FramedBody, ErrorBody> {
+        let (caller, request) = WriteRequest::of_body(body)?;
+        let who = self.access.gate.who(from, &caller, &self.ctx.state().catalog)?;
+        let limit = Duration::from_micros(header.remaining_us);
+        Ok(self.write(request, &who, &caller.project, header.map_version, limit).await?.to_bytes()[..].into())
+    }
+
+    /// Checks a batch, proposes it, and waits until it is durable on a quorum and applied here. `heard` is the newest version of
+    /// the catalog that the caller has heard of, and `project` the one that the caller names.
+    pub(crate) async fn write(
+        &self,
+        request: WriteRequest<impl Into<Bytes>>,
+        who: &Who,
+        project: &str,
+        heard: MapVersion,
+        limit: Duration,
+    ) -> Result<WriteAnswer, ErrorBody> {
+        let came = self.ctx.now();
+        let end = came.plus(limit);
+        if let Some(hosted) = self.table.hosted(request.partition).filter(|hosted| !hosted.replica.leads()) {
+            let of_many = (self.table.long_pause() * ELECTION_WAIT_PAUSES).min(self.ctx.options.timing.lease());
+            hosted.replica.wait_for_leader(ELECTION_WAIT_MAX.max(of_many).min(limit / 2)).await;
+        }
+        let hosted = self.table.hosted_leader(request.partition)?;
+        let mut batch = RowBatch::parse(request.batch.into())?;
+        let (project, mark) = WriteMark::split(project);
+        let epoch = mirror_epoch(who, project);
+        if epoch.is_some() {
+            Box::pin(self.ctx.wait_version(heard, limit / 2)).await?;
+        }
+        check_fill(&self.ctx.state(), &batch)?;
+        let mut sent = None;
+        if self.ctx.state().catalog.hidden(batch.group()).is_some() {
+            let redirected = Box::pin(self.redirect(&batch, who, heard, end)).await?;
+            sent = redirected.map(|redirected| Box::new(std::mem::replace(&mut batch, redirected)));
+        }
+        refuse_dropped(&self.ctx.state(), batch.group())?;
+        if self.ctx.state().catalog.may_write(who, batch.group()).is_ok() {
+            let traffic = if mark.is_some() { Traffic::Bulk } else { Traffic::Streaming };
+            self.keep_pace(&hosted, traffic, batch.bytes().len(), end.since(self.ctx.now())).await;
+        }
+        let has_left = self.check_seal(&hosted, request.step, end.since(self.ctx.now())).await?;
+        let definitions = hosted.view.definitions();
+        let (first, lesson) = self.first_lesson(&hosted, &definitions, &batch, who).unzip();
+        let group = match fitting(&definitions, &batch).or(first.as_ref()) {
+            Some(group) => group,
+            None => &Box::pin(self.learn(&hosted, &batch, who, heard, end)).await?,
+        };
+        // The partition's log can bring a drop before this node's catalog does.
+        if group.has_ended() {
+            return Err(dropped(group.id));
+        }
+        // After a rollback, a later event of a stream would make aggregates skip the replay of the lost ones.
+        if request.step.is_none() && group.has_aggregates() {
+            self.metadata.check_same_timeline(heard)?;
+        }
+        // By now this node knows whose the group is.
+        self.ctx.state().catalog.may_write(who, batch.group())?;
+        if epoch.is_none() && self.ctx.state().catalog.is_offline(group) {
+            // The writer may know that the feature group is online again.
+            Box::pin(self.ctx.wait_version(heard, limit / 2)).await?;
+            self.ctx.state().catalog.check_online(group)?;
+        }
+        let _charged =
+            self.access.gate.charge(&self.ctx.state().catalog, who, project, batch.rows(), batch.bytes().len())?;
+        let limit = end.since(self.ctx.now());
+        // The leader's stamp: everything that depends on time is decided here, once, for all replicas.
+        let stamp = self.clock.first_stamp(&hosted, limit).await;
+        batch.check(group, stamp.events_until_us).map_err(|error| self.with_time_hint(error))?;
+        if group.event_time.is_none() || (0..batch.rows()).any(|row| batch.op(row) == RowOp::Delete) {
+            self.clock.check_time(&hosted)?;
+            if epoch.is_none() {
+                self.clock.check_jump(group, &batch, stamp.us)?;
+            }
+        }
+        check_json(&batch, group)?;
+        // A restored row cannot be merged with one that has counted other events.
+        if group.has_aggregates() && self.ctx.state().is_restoring(group.id) {
+            let message = format!("{} accepts no events until its restore has finished", group.full_name());
+            return Err(ErrorBody::new(ErrorCode::NotReady, message));
+        }
+        if !has_left {
+            self.check_range(request.partition, &batch, group)?;
+            if epoch.is_none()
+                && let Some(checker) = self.pending_checks(group.id, mark)
+            {
+                Box::pin(self.enforce_checks(&checker, &batch, (request.partition, request.step), heard, end)).await?;
+            }
+            if first.is_none() {
+                hosted.view.reader().admits(&batch)?;
+            }
+            self.memory.check_room(&hosted, &batch)?;
+        }
+        let _reserved =
+            if has_left { None } else { self.memory.reserve_for_batch(&hosted, group, &batch, end).await? };
+        let mut span = Span::begin(SpanKind::Internal, || "replicate and apply".into());
+        span.iter_mut().for_each(|span| span.attributes.push(("stoa.partition", request.partition.to_string())));
+        let rows = batch.rows();
+        let _filtered = hosted.filtered_writes.read().await;
+        let checked = match self.ctx.state().catalog.federation() {
+            Some(_) => Some((group.id, Box::pin(self.check_writable(&hosted, group.id, epoch, end)).await?)),
+            None => None,
+        };
+        let state = self.ctx.state();
+        let divided = Filter::of(&state.erasures, group).and_then(|filter| filter.divide(&batch));
+        let mut command = match divided.as_ref().map(|divided| batch.select(&divided.kept)) {
+            None if sent.is_none() => Command::Write { stamp_us: stamp.us, step: request.step, batch },
+            kept => {
+                let kept = kept.unwrap_or_else(|| Some(batch.clone()));
+                let sent = sent.get_or_insert_with(|| batch.into());
+                Command::rewritten(stamp.us, request.step, sent, kept, None)
+            }
+        };
+        let schema_version = state.catalog.stored_group(group.id).map_or(u32::MAX, |of| of.group.schema_version);
+        let mut pending = None;
+        if let Some(kept) = command.batch().filter(|_| state.cluster_version >= GENERATIONS_VERSION) {
+            let pending = pending.insert(PendingWrite { rows: kept.bytes().clone(), copied_to: None });
+            if (schema_version < group.schema_version || state.catalog.other_generations(group.id).next().is_some())
+                && let Some(copy) = Box::pin(self.prepare_copy(&hosted, kept, end)).await?
+            {
+                pending.copied_to = Some(copy.0.group);
+                let sent = sent.as_deref().unwrap_or(kept);
+                command = Command::rewritten(stamp.us, request.step, sent, Some(kept.clone()), Some(copy));
+            }
+        }
+        let proposed = hosted.replica.propose_write(lesson, command, &state, limit).await?;
+        self.ctx.metrics.batches_proposed.inc();
+        self.ctx.metrics.entries_proposed.inc_by(u64::from(proposed.position == 0));
+        match proposed.reply.outcome {
+            Some(Ok(bytes)) => {
+                if let Some(checked) = checked {
+                    Box::pin(self.confirm_write(&hosted, checked, epoch, end)).await?;
+                }
+                let answer = WriteAnswer::from_bytes(&bytes)?;
+                if let Some(write) =
+                    pending.filter(|_| !answer.repeated && logged_schema(&hosted, group.id) > schema_version)
+                {
+                    Box::pin(self.complete_copy(&hosted, write, end)).await?;
+                }
+                self.ctx.metrics.written(rows, self.ctx.now().since(came));
+                let logged = divided.as_ref().map_or(rows, |divided| divided.kept.len());
+                // A rebuild has removed all duplicates before it fills its generation.
+                let staged = || state.catalog.generations(group.id)?.staged.as_ref().filter(|of| of.id == group.id);
+                if (answer.applied as usize) < logged
+                    && group.has_event_id()
+                    && !staged().is_some_and(|of| of.is_rebuild())
+                {
+                    self.ctx.metrics.checked_ids(&group.full_name(), answer.older.len(), answer.unchecked(logged));
+                }
+                Ok(match divided {
+                    None => answer,
+                    Some(divided) => divided.complete(answer),
+                })
+            }
+            // The lesson did not get into the log.
+            Some(Err(error)) if first.is_some() && error.code == ErrorCode::SchemaMismatch => {
+                Err(schema_not_ready(error.message))
+            }
+            Some(Err(error)) => Err(error),
+            None => Err(ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command")),
+        }
+    }
+
+    /// Holds a write while its partition is sealed and may yet take writes again. Says whether the partition has left its set: a step of a
+    /// session then goes to the log, which tells whether it was applied before the seal.
+    async fn check_seal(
+        &self,
+        hosted: &HostedReplica,
+        step: Option<SessionStep>,
+        limit: Duration,
+    ) -> Result<bool, ErrorBody> {
+        if hosted.view.reader().sealed().is_none() {
+            return Ok(false);
+        }
+        let (partition, mut states) = (hosted.replica.partition(), self.ctx.state.subscribe());
+        let has_left =
+            |state: &Arc<RootState>| state.repartition_from(partition).is_some_and(Repartition::has_switched);
+        if stoa_env::timeout(SEAL_WAIT_MAX.min(limit / 2), states.wait_for(has_left)).await.is_err() {
+            let paused = ErrorBody::new(ErrorCode::NotReady, format!("partition {partition} is being split or merged"));
+            return Err(ErrorBody { leader: Some(self.ctx.info.id), ..paused });
+        }
+        step.map_or_else(|| hosted.check_whole(), |_| Ok(())).map(|()| true)
+    }
+
+    /// The group of a batch and the entry that teaches it, if they may go into the log together: the partition knows nothing of the group, and
+    /// has room for all the rows. All other cases are for [`learn`](Self::learn).
+    fn first_lesson(
+        &self,
+        hosted: &HostedReplica,
+        known: &[FeatureGroup],
+        batch: &RowBatch,
+        who: &Who,
+    ) -> Option<(FeatureGroup, Bytes)> {
+        if known.iter().any(|group| group.id == batch.group()) {
+            return None;
+        }
+        let (state, reader) = (self.ctx.state(), hosted.view.reader());
+        let group = &state.catalog.stored_group(batch.group())?.group;
+        let is_plain = group.schema_version >= batch.schema_version()
+            && reader.sealed().is_none()
+            && reader.has_room_for_new(group, batch)
+            && self.may_teach(who, group, hosted.replica.partition()).is_ok();
+        is_plain.then(|| Some((group.clone(), lesson(group, state.cluster_version)?)))?
+    }
+
+    /// Teaches a partition that this node leads the schema of a batch: rows may come before the catalog's way has brought it.
+    async fn learn(
+        &self,
+        hosted: &HostedReplica,
+        batch: &RowBatch,
+        who: &Who,
+        heard: MapVersion,
+        end: BootTime,
+    ) -> Result<FeatureGroup, ErrorBody> {
+        let in_catalog = || {
+            let state = self.ctx.state();
+            let group = state.catalog.stored_group(batch.group()).map(|known| &known.group);
+            group.filter(|group| group.schema_version >= batch.schema_version()).cloned()
+        };
+        if in_catalog().is_none() {
+            // Who writes rows of a group has heard of a catalog that has it, and this node may be behind.
+            let _place = self.ctx.requests.take_behind()?;
+            self.ctx.wait_version(heard, end.since(self.ctx.now()).min(BEHIND_LIMIT)).await?;
+        }
+        let why = match in_catalog() {
+            // Nothing of the batch has been proposed, so that no failure here leaves open what became of it.
+            Some(group) => {
+                self.may_teach(who, &group, hosted.replica.partition())?;
+                let taught = teach(hosted, &group, self.ctx.state().cluster_version, end.since(self.ctx.now())).await;
+                taught.err().map(|error| error.message)
+            }
+            None => Some("it is also missing from this node's copy of the catalog".to_owned()),
+        };
+        fitting(&hosted.view.definitions(), batch).cloned().ok_or_else(|| {
+            let (partition, group, version) = (hosted.replica.partition(), batch.group(), batch.schema_version());
+            let why = why.unwrap_or_else(|| "the partition rejected it".to_owned());
+            let message =
+                format!("partition {partition} does not have schema {version} of feature group {group} yet: {why}");
+            schema_not_ready(message)
+        })
+    }
+
+    /// A partition keeps what it has learnt, so it learns from writers alone, and no group of another pool.
+    pub(crate) fn may_teach(&self, who: &Who, group: &FeatureGroup, partition: PartitionId) -> Result<(), ErrorBody> {
+        let state = self.ctx.state();
+        state.catalog.may_write(who, group.id)?;
+        let is_in_set = state.map.set(group.set).is_some_and(|set| set.partitions.iter().any(|of| of.id == partition));
+        match is_in_set || state.repartition_from(partition).is_some_and(|of| of.set == group.set) {
+            true => Ok(()),
+            false => Err(ErrorBody::new(
+                ErrorCode::NotHere,
+                format!("partition {partition} has no rows of {}", group.full_name()),
+            )),
+        }
+    }
+
+    /// How far a writer session has come, confirmed by a quorum: a leader that has been deposed must not answer.
+    pub(crate) async fn session(&self, request: SessionRequest, limit: Duration) -> Result<SessionAnswer, ErrorBody> {
+        let hosted = self.table.hosted_leader(request.partition)?;
+        let index = hosted.replica.barrier(limit).await?;
+        hosted.replica.wait_applied(index, limit).await?;
+        hosted.replica.ask_machine(move |machine: &PartitionMachine| machine.session(request.session)).await
+    }
+
+    /// The writer session that was used last of some whose numbers begin alike, confirmed by a quorum.
+    pub(crate) async fn newest_session(
+        &self,
+        request: NewestSessionsRequest,
+        limit: Duration,
+    ) -> Result<NewestSessionAnswer, ErrorBody> {
+        if request.upper_halves.len() > UPPER_HALVES_MAX {
+            return Err(ErrorBody::new(
+                ErrorCode::TooLarge,
+                format!("a request can look up at most {UPPER_HALVES_MAX} session ID prefixes"),
+            ));
+        }
+        let hosted = self.table.hosted_leader(request.partition)?;
+        let time_us = self.clock.wait_for_time(limit / 2).await?;
+        self.clock.check_time(&hosted)?;
+        let index = hosted.replica.barrier(limit).await?;
+        hosted.replica.wait_applied(index, limit).await?;
+        let session = hosted
+            .replica
+            .ask_machine(move |machine: &PartitionMachine| {
+                let newest = request.upper_halves.iter().filter_map(|half| machine.newest_session(*half));
+                newest.max_by_key(|session| *session as u64 as i64)
+            })
+            .await?;
+        Ok(NewestSessionAnswer { session, time_us })
+    }
+
+    /// The usual cause of an event in the future is a local time east of Greenwich that was taken for UTC.
+    fn with_time_hint(&self, mut error: ErrorBody) -> ErrorBody {
+        if error.code == ErrorCode::EventInFuture {
+            error.message.push_str(". Check the time zone: times without an offset are read as UTC");
+            error.message.extend(self.clock.clock_fault().map(|fault| format!(". Node {}: {fault}", self.ctx.info.id)));
+        }
+        error
+    }
+
+    /// Every key must lie in the partition's range: a caller with an old map is told so.
+    fn check_range(&self, partition: PartitionId, batch: &RowBatch, group: &FeatureGroup) -> Result<(), ErrorBody> {
+        let state = self.ctx.state();
+        let Some(set) = state.map.set(group.set) else {
+            return Err(ErrorBody::new(
+                ErrorCode::NotHere,
+                format!("partition set {} is not in the partition map", group.set),
+            ));
+        };
+        let types = group.entity.key_types();
+        for row in 0..batch.rows() {
+            let prefix = key_prefix(&types, batch.key(row), usize::from(group.entity.partition_by));
+            let prefix = prefix.map_err(|e| ErrorBody::new(ErrorCode::BadKey, format!("row {row}: {e}")))?;
+            let owner = set.partition_of(partition_hash(prefix)).map(|p| p.id);
+            if owner != Some(partition) {
+                let message = format!("row {row} of the batch belongs to partition {owner:?}, not {partition}");
+                return Err(ErrorBody::new(ErrorCode::NotHere, message));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn schema_not_ready(message: String) -> ErrorBody {
+    ErrorBody { retry_after_ms: 20, ..ErrorBody::new(ErrorCode::SchemaNotReady, message) }
+}
+
+/// A group as a partition knows it, if that is enough for a batch.
+fn fitting<'a>(known: &'a [FeatureGroup], batch: &RowBatch) -> Option<&'a FeatureGroup> {
+    known.iter().find(|group| group.id == batch.group() && group.schema_version >= batch.schema_version())
+}
+
+/// Values of Json features must be JSON: the store keeps them as text and never looks again.
+fn check_json(batch: &RowBatch, group: &FeatureGroup) -> Result<(), ErrorBody> {
+    for (at, column) in batch.columns().iter().enumerate().filter(|(_, column)| column.ty == FeatureType::Json) {
+        for row in 0..batch.rows() {
+            let Some(bytes) = batch.value(at, row) else { continue };
+            if let Err(error) = serde_json::from_slice::<serde::de::IgnoredAny>(bytes) {
+                let name = &group.features[usize::from(column.feature)].name;
+                let message = format!("row {row}, feature {name}: not JSON: {error}");
+                return Err(ErrorBody::new(ErrorCode::BadValue, message));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,111 @@
+//! Enforces [checks](stoa_protocol::checks) before a batch is proposed.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use stoa_env::BootTime;
+use stoa_protocol::checks::{Checker, WriteMark};
+use stoa_protocol::generation::{Cause, GenerationCommand};
+use stoa_protocol::message::{SessionRequest, SessionStep};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, MapVersion, PartitionId, RowBatch};
+use stoa_raft::root::RootState;
+
+use super::Writes;
+
+/// The checks of the generations that were written under one version of the catalog.
+#[derive(Default)]
+pub(crate) struct CompiledChecks(Mutex<(Option<MapVersion>, BTreeMap<FeatureGroupId, Compiled>)>);
+
+/// With their fingerprint.
+type Compiled = Option<(Arc<Checker>, u64)>;
+
+impl CompiledChecks {
+    pub(super) fn of(&self, state: &RootState, id: FeatureGroupId) -> Compiled {
+        if !state.catalog.has_extensions() {
+            return None;
+        }
+        let (version, known) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if version.replace(state.map.version) != Some(state.map.version) {
+            known.clear();
+        }
+        let compile = || {
+            let group = &state.catalog.stored_group(id)?.group;
+            let checks = state.catalog.checks(group);
+            (!checks.all.is_empty()).then(|| (Arc::new(Checker::new(&checks, group)), checks.fingerprint()))
+        };
+        known.entry(id).or_insert_with(compile).clone()
+    }
+}
+
+impl Writes {
+    /// The checks that a write to a generation has yet to pass.
+    pub(super) fn pending_checks(&self, id: FeatureGroupId, mark: Option<WriteMark>) -> Option<Arc<Checker>> {
+        let state = self.ctx.state();
+        let (checker, fingerprint) = self.compiled_checks.of(&state, id)?;
+        let is_copy = mark == Some(WriteMark::Accepted) || staged_by(&state, id).is_some_and(|of| of != Cause::Replace);
+        (!is_copy && mark != Some(WriteMark::Checked(fingerprint))).then_some(checker)
+    }
+
+    pub(super) async fn enforce_checks(
+        &self,
+        checker: &Checker,
+        batch: &RowBatch,
+        (partition, step): (PartitionId, Option<SessionStep>),
+        heard: MapVersion,
+        end: BootTime,
+    ) -> Result<(), ErrorBody> {
+        let verdict = checker.check_batch(batch);
+        let Some((row, first)) = verdict.rejected.first_key_value() else {
+            self.count_checks(batch.group(), checker, &verdict.results);
+            return Ok(());
+        };
+        // The batch may have been applied before the check existed. The log then responds, and applies nothing.
+        if let Some(SessionStep { session, sequence }) = step
+            && self.session(SessionRequest { partition, session }, end.since(self.ctx.now())).await?.last >= sequence
+        {
+            return Ok(());
+        }
+        // The writer may know that the check has been removed.
+        self.ctx.wait_version(heard, end.since(self.ctx.now()) / 2).await?;
+        if self.pending_checks(batch.group(), None).is_none_or(|current| current.checks() != checker.checks()) {
+            let changed = ErrorBody::new(ErrorCode::NotReady, "the feature group's checks have just changed");
+            return Err(ErrorBody { leader: Some(self.ctx.info.id), ..changed });
+        }
+        self.count_checks(batch.group(), checker, &verdict.results);
+        Err(ErrorBody::new(ErrorCode::BadValue, format!("row {row} of the batch {}", first.reason)))
+    }
+}
+
+/// Only a client can judge a whole load. It must have done so with the current checks to replace all rows.
+pub(crate) fn check_replacement(
+    state: &RootState,
+    command: &GenerationCommand,
+    checked_against: Option<u64>,
+) -> Result<(), ErrorBody> {
+    let ids = match command {
+        GenerationCommand::StageLoad((id, fill)) if fill.cause == Cause::Replace => vec![*id],
+        GenerationCommand::Switch(activation) => activation
+            .generations
+            .iter()
+            .map(|of| of.0)
+            .filter(|id| staged_by(state, *id) == Some(Cause::Replace))
+            .collect(),
+        _ => return Ok(()),
+    };
+    for group in ids.into_iter().filter_map(|id| Some(&state.catalog.stored_group(id)?.group)) {
+        let fingerprint = state.catalog.checks(group).fingerprint();
+        if fingerprint != 0 && checked_against != Some(fingerprint) {
+            let message = format!(
+                "nothing was replaced: this load has not applied the current checks of {}. Run it again if they have \
+                 just changed, or else upgrade this client",
+                group.full_name()
+            );
+            return Err(ErrorBody::new(ErrorCode::Conflict, message));
+        }
+    }
+    Ok(())
+}
+
+fn staged_by(state: &RootState, id: FeatureGroupId) -> Option<Cause> {
+    Some(state.catalog.generations(id)?.staged.as_ref().filter(|staged| staged.id == id)?.fill?.cause)
+}

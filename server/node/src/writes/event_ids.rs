@@ -1,0 +1,50 @@
+//! Looks up the event IDs of a batch before it is written.
+
+use std::time::Duration;
+
+use stoa_catalog::Who;
+use stoa_protocol::added_operations::{AddedOperation, CheckEvents};
+use stoa_protocol::{ErrorBody, ErrorCode, RowBatch};
+use stoa_raft::PartitionMachine;
+use stoa_store::Partition;
+
+use super::Writes;
+use crate::access::visibility::known_group;
+use crate::replicas::hosted::HostedReplica;
+
+impl Writes {
+    pub(crate) async fn check_events(
+        &self,
+        (who, ((partition, id), bytes)): (Who, <CheckEvents as AddedOperation>::Request),
+        limit: Duration,
+    ) -> Result<Option<i64>, ErrorBody> {
+        let root = self.ctx.state();
+        let group = known_group(&root, id)?;
+        root.catalog.may_write(&who, id)?;
+        if !group.has_event_id() {
+            return Ok(None);
+        }
+        let batch = RowBatch::parse(bytes::Bytes::from(bytes))?;
+        if batch.group() != id {
+            return Err(ErrorBody::new(ErrorCode::BadRequest, "the batch belongs to another feature group"));
+        }
+        batch.check(group, i64::MAX)?;
+        self.table.commit_index(partition, limit).await?;
+        self.table.hosted_leader(partition)?.with_loaded_rows(move |rows| rows.newest_forgotten(&batch)).await
+    }
+}
+
+impl HostedReplica {
+    /// Runs a query between two commands. Fails with a retryable error until all rows are in memory.
+    pub(crate) async fn with_loaded_rows<V: Send + 'static>(
+        &self,
+        query: impl FnOnce(&Partition) -> V + Send + 'static,
+    ) -> Result<V, ErrorBody> {
+        let is_open = self.is_open(&self.view.reader());
+        let run = move |machine: &PartitionMachine| {
+            Some(machine.partition()).filter(|of| is_open && !of.is_cold()).map(query)
+        };
+        let loading = || ErrorBody::new(ErrorCode::NotReady, "the partition is still loading its rows");
+        self.replica.ask_machine(run).await?.ok_or_else(loading)
+    }
+}

@@ -1,0 +1,40 @@
+//! The federation's checks on the data path: what a mirror may copy, and who may write.
+
+use stoa_env::BootTime;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
+
+use super::Writes;
+use crate::access::visibility::known_group;
+use crate::replicas::hosted::HostedReplica;
+use crate::replicas::leader::logged_schema;
+
+impl Writes {
+    /// Checks that a feature group accepts rows in this cluster, and returns the schema version that was checked.
+    /// A fence raises that version, so a catalog that is behind the partition's log is not trusted.
+    pub(crate) async fn check_writable(
+        &self,
+        hosted: &HostedReplica,
+        id: FeatureGroupId,
+        epoch: Option<u64>,
+        end: BootTime,
+    ) -> Result<u32, ErrorBody> {
+        let state = self.table.catalog_for(hosted, id, end).await?;
+        let group = known_group(&state, id)?;
+        state.catalog.check_writable(group, epoch).map(|()| group.schema_version)
+    }
+
+    /// Withholds the acknowledgement of an applied write that may have come after a fence in the log.
+    pub(crate) async fn confirm_write(
+        &self,
+        hosted: &HostedReplica,
+        (id, checked): (FeatureGroupId, u32),
+        epoch: Option<u64>,
+        end: BootTime,
+    ) -> Result<(), ErrorBody> {
+        if logged_schema(hosted, id) <= checked {
+            return Ok(());
+        }
+        let still_writable = self.check_writable(hosted, id, epoch, end).await;
+        still_writable.map(drop).map_err(|error| ErrorBody::new(ErrorCode::OutcomeUnknown, error.message))
+    }
+}

@@ -1,0 +1,120 @@
+//! How long each batch has to wait while a node lags. Bulk writes yield to streaming writes:
+//!
+//! - Bulk writes get what streaming writes leave of the free rate.
+//! - Streaming writes get the whole free rate, plus as much as bulk writes send. A load therefore never delays a stream,
+//!   and a stream is throttled only if it is the larger part of the traffic.
+
+use std::time::Duration;
+
+use stoa_env::BootTime;
+
+/// Bytes of batches a second that a leader's node takes without a wait, whoever lags: 4,000 rows of 48 Float32.
+const FREE_RATE: u64 = 1 << 20;
+/// For how long that rate may be saved up.
+const BURST: Duration = Duration::from_millis(500);
+/// Batches up to this size never wait.
+const FREE_BYTES: usize = 4 << 10;
+/// The credit that streaming writes can save up: what one load has in flight.
+const CREDIT_BYTES_MAX: usize = 32 << 20;
+
+/// The priority of a write in flow control.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Traffic {
+    Streaming,
+    /// Loads, restores and the scans of mirrors.
+    Bulk,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Rates {
+    all: Bucket,
+    streaming: Bucket,
+    /// Recent bulk bytes that streaming writes have not matched yet.
+    credit: usize,
+    credit_until: BootTime,
+}
+
+/// When the bytes so far would be through at the free rate.
+#[derive(Debug, Default)]
+struct Bucket(BootTime);
+
+impl Rates {
+    /// Counts a batch, and returns its wait. That is at most `hold_max`, so no writer starves.
+    pub fn count(&mut self, traffic: Traffic, bytes: usize, hold_max: Duration, now: BootTime) -> Duration {
+        if bytes <= FREE_BYTES {
+            return Duration::ZERO;
+        }
+        if now > self.credit_until {
+            self.credit = 0;
+        }
+        let behind_all = self.all.add(bytes, hold_max, now);
+        match traffic {
+            Traffic::Bulk => {
+                self.credit = (self.credit + bytes).min(CREDIT_BYTES_MAX);
+                self.credit_until = now.plus(BURST + hold_max);
+                behind_all
+            }
+            Traffic::Streaming if bytes <= self.credit => {
+                self.credit -= bytes;
+                Duration::ZERO
+            }
+            Traffic::Streaming => self.streaming.add(bytes, hold_max, now),
+        }
+    }
+
+    pub fn exceed_free_rate(&self, now: BootTime) -> bool {
+        self.all.0 > now
+    }
+}
+
+impl Bucket {
+    fn add(&mut self, bytes: usize, hold_max: Duration, now: BootTime) -> Duration {
+        let ahead = self.0.since(now);
+        let takes = Duration::from_micros(bytes as u64 * 1_000_000 / FREE_RATE);
+        self.0 = now.plus((ahead + takes).min(BURST + hold_max));
+        ahead.saturating_sub(BURST)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::writes::flow_control::rates::Traffic::Bulk;
+    use crate::writes::flow_control::rates::Traffic::Streaming;
+
+    const QUARTER: usize = FREE_RATE as usize / 4;
+
+    fn waits(hold_ms_max: u64) -> impl FnMut(Traffic, usize, u64) -> u128 {
+        let (mut rates, hold_max) = (Rates::default(), Duration::from_millis(hold_ms_max));
+        move |traffic, bytes, ms| rates.count(traffic, bytes, hold_max, BootTime(ms * 1_000_000)).as_millis()
+    }
+
+    #[test]
+    fn batches_beyond_the_free_rate_would_wait_up_to_a_bound_and_small_ones_never() {
+        for traffic in [Streaming, Bulk] {
+            let (mut wait, mut disabled) = (waits(1_000), waits(0));
+            assert!((1..20).all(|n| wait(traffic, QUARTER, n * 250) == 0), "at the free rate");
+            assert_eq!([(); 9].map(|()| wait(traffic, QUARTER, 10_000)), [0, 0, 0, 250, 500, 750, 1_000, 1_000, 1_000]);
+            assert_eq!(wait(traffic, FREE_BYTES, 10_000), 0);
+            assert_eq!(wait(traffic, QUARTER, 11_000), 0, "no debt outlasts the longest wait");
+            assert!((0..9).all(|_| disabled(traffic, QUARTER, 0) == 0));
+        }
+    }
+
+    #[test]
+    fn a_stream_is_not_throttled_until_a_larger_load_has_ended() {
+        let mut wait = waits(1_000);
+        for ms in (0..10_000).step_by(1_000) {
+            assert_eq!((0..32).map(|_| wait(Bulk, QUARTER, ms)).max(), Some(1_000));
+            assert!((0..20).all(|n| wait(Streaming, QUARTER, ms + n * 50) == 0));
+        }
+        assert_eq!((0..9).map(|_| wait(Streaming, QUARTER, 11_000)).max(), Some(1_000));
+    }
+
+    #[test]
+    fn a_small_load_waits_for_a_heavy_stream_and_does_not_exempt_it() {
+        let mut wait = waits(1_000);
+        wait(Streaming, 8 * QUARTER, 0);
+        assert_eq!([Bulk, Streaming, Streaming].map(|traffic| wait(traffic, QUARTER, 0)), [1_000, 0, 1_000]);
+    }
+}

@@ -1,0 +1,192 @@
+//! Makes every acknowledged write reach the generation that is, or will be, current.
+//!
+//! - While a generation is staged, the entry of a write also holds a copy for it.
+//! - A write that names the previous generation is converted for the current one.
+//! - Staging and switching raise a schema version. A leader that finds a higher one in its log than in its catalog waits
+//!   for the catalog, and then writes any copy that it has missed.
+
+use std::collections::BTreeSet;
+
+use stoa_catalog::Who;
+use stoa_env::{BootTime, planted};
+use stoa_protocol::batch::Retarget;
+use stoa_protocol::extension::options::StreamName;
+use stoa_protocol::generation::{COPY_SCHEMA, Cause, FILL_SCHEMA};
+use stoa_protocol::source_shape::Explode;
+use stoa_protocol::source_status::SOURCE_PARTITIONS_MAX;
+use stoa_protocol::streams::SourceStreams;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion, RowBatch};
+use stoa_raft::root::RootState;
+use stoa_store::Command;
+
+use super::Writes;
+use crate::access::generations::replaced;
+use crate::access::visibility::known_group;
+use crate::replicas::hosted::HostedReplica;
+
+/// The last round of a rebuild takes about a second.
+const PAUSE_RETRY_MS: u32 = 100;
+
+/// A write that has been proposed.
+pub(crate) struct PendingWrite {
+    /// The batch in its entry.
+    pub rows: bytes::Bytes,
+    /// The generation that the entry has a copy for.
+    pub copied_to: Option<FeatureGroupId>,
+}
+
+impl Writes {
+    /// The batch for the current generation, if `batch` names the previous one.
+    pub(crate) async fn redirect(
+        &self,
+        batch: &RowBatch,
+        who: &Who,
+        heard: MapVersion,
+        end: BootTime,
+    ) -> Result<Option<RowBatch>, ErrorBody> {
+        // The writer may know of a switch to this generation.
+        self.ctx.wait_version(heard, end.since(self.ctx.now()) / 2).await?;
+        let (state, id) = (self.ctx.state(), batch.group());
+        let Some(current) = state.catalog.successor(id).filter(|_| state.catalog.is_retired(id)) else {
+            return Ok(None);
+        };
+        let previous = known_group(&state, id)?;
+        state.catalog.may_write(who, id)?;
+        batch.check(previous, i64::MAX)?;
+        let retarget = Retarget::new(batch, previous, current);
+        // Earlier Python clients repeat a write when they find a new ID, which would count events twice.
+        let is_possible = retarget.is_complete() && !previous.has_aggregates();
+        retarget.apply(batch).ok().filter(|_| is_possible).map(Some).ok_or_else(|| replaced(previous))
+    }
+
+    /// The copy to log together with a batch, if a generation is staged.
+    pub(crate) async fn prepare_copy(
+        &self,
+        hosted: &HostedReplica,
+        batch: &RowBatch,
+        end: BootTime,
+    ) -> Result<Option<(Retarget, RowBatch)>, ErrorBody> {
+        let state = self.table.catalog_for(hosted, batch.group(), end).await?;
+        if state.catalog.is_retired(batch.group()) {
+            let switched = ErrorBody::new(ErrorCode::NotReady, "the feature group has just switched generations");
+            return Err(ErrorBody { leader: Some(self.ctx.info.id), ..switched });
+        }
+        self.copy_for_successor(hosted, &state, batch, end).await
+    }
+
+    /// Called before a write is acknowledged if the partition's schema has changed since it was checked.
+    pub(crate) async fn complete_copy(
+        &self,
+        hosted: &HostedReplica,
+        write: PendingWrite,
+        end: BootTime,
+    ) -> Result<(), ErrorBody> {
+        let completed: Result<(), ErrorBody> = async {
+            let batch = RowBatch::parse(write.rows)?;
+            let state = self.table.catalog_for(hosted, batch.group(), end).await?;
+            match self.copy_for_successor(hosted, &state, &batch, end).await? {
+                Some((_, batch)) if Some(batch.group()) != write.copied_to => {
+                    self.table
+                        .commit(
+                            hosted,
+                            Command::Write { stamp_us: self.clock.stamp(hosted).us, step: None, batch },
+                            end,
+                        )
+                        .await
+                }
+                _ => Ok(()),
+            }
+        }
+        .await;
+        completed.map_err(|error| ErrorBody::new(ErrorCode::OutcomeUnknown, error.message))
+    }
+
+    async fn copy_for_successor(
+        &self,
+        hosted: &HostedReplica,
+        state: &RootState,
+        batch: &RowBatch,
+        end: BootTime,
+    ) -> Result<Option<(Retarget, RowBatch)>, ErrorBody> {
+        let (catalog, id) = (&state.catalog, batch.group());
+        // That of the previous generation too: linearizable reads must find its retirement before this write.
+        for other in Vec::from_iter(catalog.other_generations(id)) {
+            self.table.log_schema(hosted, other, end).await?;
+        }
+        let Some(to) = catalog.successor(id).filter(|_| !planted!(SkipStagedCopy)) else { return Ok(None) };
+        let from = known_group(state, id)?;
+        let unfit = |why: String| {
+            let message = format!(
+                "{} is being restored or rebuilt, and this write cannot be carried over: {why}",
+                to.full_name()
+            );
+            ErrorBody::new(ErrorCode::Conflict, message)
+        };
+        let staged = catalog.generations(id).and_then(|of| of.staged.as_ref());
+        if staged.is_some_and(|staged| staged.id == to.id && staged.is_rebuild()) && has_origins(batch, from) {
+            // The rebuild takes these events from Kafka or history, in order. They wait while it takes the last ones.
+            if !state.is_paused_for(to.id, self.clock.cluster_time_us()) {
+                return Ok(None);
+            }
+            let paused = ErrorBody::new(ErrorCode::NotReady, format!("a rebuild of {} is finishing", to.full_name()));
+            return Err(ErrorBody { leader: Some(self.ctx.info.id), retry_after_ms: PAUSE_RETRY_MS, ..paused });
+        }
+        let has_checkpoints = catalog.hidden(to.id).is_some_and(|hidden| !hidden.sources.is_empty());
+        let sources_continue = staged.is_some_and(|staged| staged.id == to.id && staged.is_load()) && !has_checkpoints;
+        if has_origins(batch, from) && !sources_continue {
+            // Sources replay these events after the switch. A later offset would make their keys skip that replay.
+            let sources = catalog.sources_of(id).chain(catalog.sources_of(to.id));
+            let streams = Vec::from_iter(sources.map(|source| {
+                let options = catalog.source_options(&source.definition).cloned().unwrap_or_default();
+                SourceStreams::new(&source.definition.topic, Some(&StreamName::of(&options)), options.has::<Explode>())
+            }));
+            return if is_from(batch, &streams) { Ok(None) } else { Err(unfit("its events have offsets".into())) };
+        }
+        let mut retarget = Retarget::new(batch, from, to);
+        if !catalog.is_retired(id) {
+            retarget.schema_version = COPY_SCHEMA;
+        }
+        let copy = retarget.apply(batch).map_err(|error| unfit(error.to_string()))?;
+        copy.check(to, i64::MAX).map_err(|error| unfit(error.message))?;
+        // A restored row is added to the events that its key already has, so they must not repeat any of its own.
+        let restore = staged.and_then(|staged| staged.fill).filter(|fill| fill.cause == Cause::Restore);
+        if let Some(fill) = restore.filter(|_| to.is_filling() && to.has_event_id()) {
+            let saved_us = fill.origin.map_or(fill.data_as_of_us, |origin| origin.finished_us);
+            let (batch, copy) = (batch.clone(), copy.clone());
+            if (0..batch.rows()).any(|row| batch.event_time(row) <= saved_us)
+                || hosted.with_loaded_rows(move |rows| rows.repeats_uncopied(&batch, &copy)).await?
+            {
+                return Err(unfit("the backup may have its events; send them again after the restore".into()));
+            }
+        }
+        Ok(Some((retarget, copy)))
+    }
+}
+
+fn has_origins(batch: &RowBatch, group: &FeatureGroup) -> bool {
+    batch.has_origins(group)
+}
+
+/// Whether the origins of a batch, which are its last column, are all records of these sources.
+fn is_from(batch: &RowBatch, sources: &[SourceStreams]) -> bool {
+    let origins = batch.column(batch.columns().len() - 1);
+    let streams = (0..batch.rows()).filter_map(|row| origins.value(row)?.first_chunk().copied());
+    let mut unknown = BTreeSet::from_iter(streams.map(u64::from_be_bytes));
+    (0..SOURCE_PARTITIONS_MAX as i32).any(|partition| {
+        sources.iter().for_each(|source| _ = unknown.remove(&source.record(partition, 0, 0).stream));
+        unknown.is_empty()
+    })
+}
+
+/// Rejects rows of a fill that has been sealed, such as those of a task that outlived its job.
+pub(crate) fn check_fill(state: &RootState, batch: &RowBatch) -> Result<(), ErrorBody> {
+    let id = batch.group();
+    if batch.schema_version() == FILL_SCHEMA
+        && let Some(of) = state.catalog.generations(id)
+        && of.staged.iter().chain(&of.previous).chain([&of.current]).any(|one| one.id == id && one.is_load())
+        && !known_group(state, id)?.is_filling()
+    {
+        return Err(ErrorBody::new(ErrorCode::Conflict, format!("this replacement of {} has finished", of.name)));
+    }
+    Ok(())
+}

@@ -1,0 +1,35 @@
+//! Memory admission: the limits of nodes, and the quotas of projects.
+
+pub(crate) mod breakdown;
+pub(crate) mod node_limit;
+pub(crate) mod project_usage;
+pub(crate) mod quota;
+
+use std::sync::Arc;
+
+use self::node_limit::Room;
+use self::project_usage::Meter;
+use self::quota::Admission;
+use crate::context::NodeContext;
+use crate::replicas::table::ReplicaTable;
+
+/// Measures memory, and decides whether a write fits the limits of its nodes and the quota of its project.
+pub(crate) struct MemoryAdmission {
+    pub(crate) ctx: Arc<NodeContext>,
+    pub(crate) table: Arc<ReplicaTable>,
+    pub(crate) room: Room,
+    pub(crate) meter: Meter,
+    pub(crate) admission: Admission,
+}
+
+impl MemoryAdmission {
+    pub(crate) fn new(table: &Arc<ReplicaTable>) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: table.ctx.clone(),
+            table: table.clone(),
+            room: Room::default(),
+            meter: Meter::default(),
+            admission: Admission::default(),
+        })
+    }
+}

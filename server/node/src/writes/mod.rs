@@ -1,0 +1,65 @@
+//! The write path: validation, flow control and memory admission.
+
+pub(crate) mod batch;
+pub(crate) mod check_failures;
+pub(crate) mod checks;
+pub(crate) mod erasure_filter;
+pub(crate) mod event_ids;
+pub(crate) mod federation;
+pub(crate) mod fences;
+pub(crate) mod flow_control;
+pub(crate) mod generations;
+pub(crate) mod memory;
+pub(crate) mod recent;
+pub(crate) mod restore;
+
+use std::sync::Arc;
+
+use self::check_failures::CheckFailures;
+use self::checks::CompiledChecks;
+use self::flow_control::{Pace, watch_followers};
+use self::memory::MemoryAdmission;
+use crate::access::Access;
+use crate::context::NodeContext;
+use crate::metadata::Metadata;
+use crate::replicas::table::ReplicaTable;
+use crate::replicas::time::ClusterTime;
+
+/// Validates batches on the leader of a partition, and proposes them.
+pub(crate) struct Writes {
+    pub(crate) ctx: Arc<NodeContext>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) table: Arc<ReplicaTable>,
+    pub(crate) clock: Arc<ClusterTime>,
+    pub(crate) metadata: Arc<Metadata>,
+    pub(crate) memory: Arc<MemoryAdmission>,
+    pub(crate) pace: Pace,
+    compiled_checks: CompiledChecks,
+    check_failures: CheckFailures,
+}
+
+impl Writes {
+    pub(crate) fn new(
+        access: &Arc<Access>,
+        clock: &Arc<ClusterTime>,
+        metadata: &Arc<Metadata>,
+        memory: &Arc<MemoryAdmission>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            ctx: clock.ctx.clone(),
+            access: access.clone(),
+            table: clock.table.clone(),
+            clock: clock.clone(),
+            metadata: metadata.clone(),
+            memory: memory.clone(),
+            pace: Pace::default(),
+            compiled_checks: CompiledChecks::default(),
+            check_failures: CheckFailures::default(),
+        })
+    }
+
+    /// Starts the background loop.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.ctx.spawn_vital("watch followers", watch_followers(self.clone()));
+    }
+}

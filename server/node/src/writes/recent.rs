@@ -1,0 +1,25 @@
+//! Tells a load whether the rows of its earlier run may have been overwritten.
+
+use std::time::Duration;
+
+use stoa_catalog::Who;
+use stoa_protocol::recent_writes::RecentWritesRequest;
+use stoa_protocol::{ErrorBody, Wire};
+use stoa_raft::PartitionMachine;
+
+use super::Writes;
+
+impl Writes {
+    pub(crate) async fn recent_writes(
+        &self,
+        (who, ((partition, group), session)): (Who, RecentWritesRequest),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        self.ctx.state().catalog.may_write(&who, group)?;
+        let hosted = self.table.hosted_leader(partition)?;
+        hosted.replica.wait_applied(hosted.replica.barrier(limit).await?, limit).await?;
+        hosted.check_whole()?;
+        let ask = move |machine: &PartitionMachine| machine.recent_writes(group, session);
+        Ok(hosted.replica.ask_machine(ask).await?.to_bytes())
+    }
+}
