@@ -1,14 +1,14 @@
-//! What a node bounds, and how near each bound has come: every bounded queue, map and buffer counts what it holds under a
-//! name, and the most there ever was is kept. One registry for each node, handed down with its clock; nothing is global.
+//! High-water marks for a node's bounded resources. Every bounded queue, map and buffer reports its size to a named
+//! [`Gauge`], so that tests can check that no limit was exceeded. Each node has its own registry; nothing is global.
 //!
-//! Counting costs two relaxed atomic operations. Who has a bound of its own (a semaphore, the length of a map) refuses, and
-//! this tells whether it does; who has none is refused by [`Gauge::take`].
+//! An update costs two relaxed atomic operations. A resource that enforces its own limit, such as a semaphore, only
+//! reports here. Any other resource can enforce its limit with [`Gauge::try_reserve`].
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// The bounds of one node. Clones are the same.
+/// The registry of one node's gauges. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct Bounds {
     marks: Arc<Mutex<BTreeMap<&'static str, Named>>>,
@@ -17,7 +17,7 @@ pub struct Bounds {
 #[derive(Debug)]
 struct Named {
     mark: Arc<Mark>,
-    /// The one gauge of the whole node, where there is only one.
+    /// The gauge that [`Bounds::node_gauge`] returns for this name.
     shared: Gauge,
 }
 
@@ -27,31 +27,32 @@ struct Mark {
     high: AtomicU64,
 }
 
-/// A bound and how near it came.
+/// A resource's limit and its high-water mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounded {
-    /// What is bounded.
+    /// The name of the resource.
     pub name: &'static str,
-    /// The most that may be.
+    /// The limit.
     pub bound: u64,
-    /// The most that ever was, over all that have this name.
+    /// The highest value that any gauge with this name has reached.
     pub high: u64,
 }
 
 impl Bounds {
-    /// A gauge of its own under a name that others may have too: each is held against the bound by itself, and the highest
-    /// counts. The bound is the same wherever the name is.
+    /// Creates a gauge with its own value, for a resource that has many instances, such as a queue per connection. The
+    /// limit applies to each instance. Gauges with the same name share a high-water mark, and must have the same
+    /// `bound`.
     pub fn gauge(&self, name: &'static str, bound: u64) -> Gauge {
         let mark = self.named(name, bound, |named| named.mark.clone());
         Gauge { mark, now: Arc::default() }
     }
 
-    /// The gauge of that name for the whole node.
+    /// Returns the node-wide gauge with this name. All callers share its value.
     pub fn node_gauge(&self, name: &'static str, bound: u64) -> Gauge {
         self.named(name, bound, |named| named.shared.clone())
     }
 
-    /// All bounds by name.
+    /// The limits and high-water marks of all resources, sorted by name.
     pub fn table(&self) -> Vec<Bounded> {
         let tell = |(name, named): (&&'static str, &Named)| {
             let Mark { bound, high } = &*named.mark;
@@ -60,7 +61,7 @@ impl Bounds {
         self.lock().iter().map(tell).collect()
     }
 
-    /// What those hold now that are counted for the whole node.
+    /// The current values of the node-wide gauges that are in use.
     pub fn held(&self) -> Vec<(&'static str, u64)> {
         let marks = self.lock();
         let in_use = marks.iter().filter(|(_, named)| Arc::strong_count(&named.shared.now) > 1);
@@ -82,7 +83,7 @@ impl Bounds {
     }
 }
 
-/// Counts what one bounded thing holds. Clones count together.
+/// Measures the usage of one bounded resource. Clones share the value.
 #[derive(Debug, Clone)]
 pub struct Gauge {
     mark: Arc<Mark>,
@@ -90,13 +91,13 @@ pub struct Gauge {
 }
 
 impl Gauge {
-    /// Counts `more`, until what is returned is dropped.
+    /// Adds `amount` until the guard is dropped, without checking the limit.
     pub fn hold(&self, more: u64) -> Hold {
         self.add(more);
         Hold { gauge: self.clone(), held: more }
     }
 
-    /// As [`hold`](Self::hold), if there is room for so much; else nothing is counted.
+    /// Adds `amount` until the reservation is dropped. If that would exceed the limit, adds nothing and returns `None`.
     #[must_use = "what is taken is given back when this is dropped"]
     pub fn take(&self, more: u64) -> Option<Taken<'_>> {
         let fits = |now: u64| now.checked_add(more).filter(|then| *then <= self.mark.bound);
@@ -105,41 +106,41 @@ impl Gauge {
         Some(Taken { gauge: self, held: more })
     }
 
-    /// Counts `more`, until it is [given back](Self::sub).
+    /// Adds `amount`, without checking the limit. The caller must [subtract](Self::sub) it later.
     pub fn add(&self, more: u64) {
         self.note(self.now.fetch_add(more, Ordering::Relaxed) + more);
     }
 
-    /// Counts `less` no more.
+    /// Subtracts `amount`.
     pub fn sub(&self, less: u64) {
         self.now.fetch_sub(less, Ordering::Relaxed);
     }
 
-    /// Notes how much there is, for what counts itself.
+    /// Updates only the high-water mark, for a resource that tracks its own size.
     pub fn note(&self, now: u64) {
-        // Seldom written, as many threads come by.
+        // Load first: many threads pass here, and a write would invalidate the cache line for all of them.
         if now > self.mark.high.load(Ordering::Relaxed) {
             self.mark.high.fetch_max(now, Ordering::Relaxed);
         }
     }
 
-    /// As [`note`](Self::note), of things that are counted.
+    /// As [`observe`](Self::observe), for the length of a collection.
     pub fn note_len(&self, now: usize) {
         self.note(now as u64);
     }
 
-    /// How much is counted now.
+    /// The current value.
     pub fn now(&self) -> u64 {
         self.now.load(Ordering::Relaxed)
     }
 
-    /// The bound, and the most that there ever was.
+    /// The limit and the high-water mark.
     pub fn bound_and_high(&self) -> (u64, u64) {
         (self.mark.bound, self.mark.high.load(Ordering::Relaxed))
     }
 }
 
-/// What was [taken](Gauge::take), as long as this lives.
+/// An amount that [`Gauge::try_reserve`] has reserved. Dropping it releases the amount.
 #[derive(Debug)]
 pub struct Taken<'a> {
     gauge: &'a Gauge,
@@ -147,7 +148,7 @@ pub struct Taken<'a> {
 }
 
 impl Taken<'_> {
-    /// Takes `more` besides, if there is room for it; whether it was.
+    /// Reserves an additional `amount`. Returns false, and changes nothing, if that would exceed the limit.
     #[must_use = "what was not taken is not there"]
     pub fn grow(&mut self, more: u64) -> bool {
         let Some(mut taken) = self.gauge.take(more) else { return false };
@@ -162,7 +163,7 @@ impl Drop for Taken<'_> {
     }
 }
 
-/// What a [`Gauge`] counts as long as this lives.
+/// An amount that [`Gauge::track`] has added. Dropping the guard subtracts it.
 #[derive(Debug)]
 pub struct Hold {
     gauge: Gauge,

@@ -1,34 +1,38 @@
-//! The time of one node. Three readings, because three questions are different: how long did this take (boot time, which
-//! runs on while the machine is suspended, so that a lease cannot outlive its holder's sleep), and what does the
-//! calendar say (wall time, which jumps and is used for event times, and to wake nodes together). Monotonic time that stops during suspension
-//! (`CLOCK_MONOTONIC`) drives tokio's sleeps; nobody may draw a verdict from it.
+//! A node's clocks.
+//!
+//! - Boot time measures durations. It continues while the machine is suspended, so a lease expires even if its holder
+//!   is suspended.
+//! - Wall time can jump. It is used for event times, and to align the wakeups of different nodes.
+//! - Monotonic time (`CLOCK_MONOTONIC`) drives Tokio's timers. It stops during suspend, so no decision may depend on
+//!   it, and [`Clock`] does not expose it.
 
 use std::time::Duration;
 
-/// Nanoseconds since this machine booted, time in suspension included. Only differences mean anything.
+/// Nanoseconds since this machine booted, including time spent suspended. Only differences are meaningful.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BootTime(pub u64);
 
 impl BootTime {
-    /// The time from `earlier` to `self`; zero if `earlier` lies ahead.
+    /// The time from `earlier` to `self`, or zero if `earlier` is later.
     #[inline]
     pub fn since(self, earlier: BootTime) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// This time plus `by`, held at the largest representable time (584 years of uptime).
+    /// This time plus `by`, saturating at the largest representable time (584 years of uptime).
     #[inline]
     pub fn plus(self, by: Duration) -> BootTime {
         BootTime(self.0.saturating_add(u64::try_from(by.as_nanos()).unwrap_or(u64::MAX)))
     }
 }
 
-/// Microseconds since 1970-01-01T00:00:00Z by this machine's calendar, leap seconds ignored.
+/// Microseconds since 1970-01-01T00:00:00Z according to the system clock, ignoring leap seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WallTime(pub i64);
 
 impl WallTime {
-    /// The time until the first multiple of `step` that is at least `least` away. It is less than both together, whatever the calendar says.
+    /// The time until the first multiple of `step` that is at least `least` away. The result is less than `least +
+    /// step` for any clock reading.
     pub fn until_step(self, step: Duration, least: Duration) -> Duration {
         let then = i128::from(self.0) + least.as_micros() as i128;
         least + Duration::from_micros((-then).rem_euclid(step.as_micros().max(1) as i128) as u64)
@@ -37,9 +41,9 @@ impl WallTime {
 
 /// The clocks of one node. Readings of `boot` never go backward.
 pub trait Clock: Send + Sync + 'static {
-    /// Time since boot, suspension included: for deadlines, leases, elections, ages.
+    /// Time since boot, including suspend. Use it for deadlines, leases, elections and staleness.
     fn boot(&self) -> BootTime;
-    /// Calendar time: for stamps of events and to wake together, never for a verdict about order or leases.
+    /// Wall time. Use it for event timestamps and aligned wakeups, and never to decide ordering or leases.
     fn wall(&self) -> WallTime;
 }
 

@@ -1,4 +1,5 @@
-//! Chance, as an argument: ids, hash seeds and jitter come from here, so that a seed can decide them.
+//! An injectable source of randomness. IDs, hash seeds and jitter come from here, so that a simulation seed determines
+//! them.
 
 /// A source of random bytes.
 pub trait Entropy: Send + Sync + 'static {

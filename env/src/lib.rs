@@ -1,11 +1,11 @@
-//! The outside world of Stoa, in four small traits, each beside its real implementation: [`Transport`] (messages),
-//! [`Disk`] (files), [`Clock`] (time) and [`Entropy`] (chance). No other crate opens a file of the node's data
-//! directory, opens a socket, or asks the time; the simulator brings the other implementations.
+//! Stoa's interface to the operating system: four small traits, each next to its real implementation. They are
+//! [`Transport`] (network), [`Disk`] (files), [`Clock`] (time) and [`Entropy`] (randomness). No other crate opens a
+//! file in the node's data directory, opens a socket or reads the time, so the simulator can replace all four.
 //!
-//! It must never know: Raft, the store, the layout of any message. Bytes go in and out.
+//! This crate must not know about Raft, the store or the layout of any message. It only moves bytes.
 //!
-//! What nodes and clients sleep by is [`timer`]. What a node counts of its own bounds is here too ([`Bounds`]), since all
-//! that are bounded can reach it.
+//! It also has the utilities that every layer needs: [`task`]s and [`timer`]s that the simulator can pause, gauges for
+//! bounded resources ([`Bounds`]), the budget for [`background`] work, and [`trace`] spans.
 //!
 //! Start reading at [`Clock`], then `disk/mod.rs` and `transport/mod.rs`.
 

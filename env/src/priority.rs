@@ -33,8 +33,8 @@ pub enum Priority {
 }
 
 impl Priority {
-    /// Makes room above the runtime for reads. Call it on the main thread, before the runtime starts. Threads for
-    /// reads must be started from the main thread too, because a thread inherits its parent's priority.
+    /// Ensures that reads can have a higher priority than the runtime. Call it on the main thread, before the runtime
+    /// starts. Read threads must be started from the main thread too, because a thread inherits its parent's priority.
     pub fn reserve_for_reads() {
         let nice = process_nice();
         let can_raise = setpriority_process(None, nice - READ_GAP).is_ok();
@@ -42,7 +42,7 @@ impl Priority {
         RUNTIME_NICE.get_or_init(|| if can_raise { nice } else { nice + READ_GAP });
     }
 
-    /// Applies to the calling thread.
+    /// Sets the priority of the calling thread.
     pub fn apply(self) {
         let runtime = RUNTIME_NICE.get().copied().unwrap_or_else(process_nice);
         let nice = match self {
@@ -77,7 +77,7 @@ pub(crate) fn shorten_slice() {
         sched_deadline: 0,
         sched_period: 0,
     };
-    // SAFETY: the kernel reads `size` bytes of `wanted`, which has as many. It writes `size` only if it does not know so many, and these are
-    // the first fields that there were.
+    // SAFETY: the kernel reads `size` bytes from `wanted`, which is that large. It writes to the `size` field only if
+    // it does not support that size, and this is the first version of the struct, which every kernel supports.
     let _not_known = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const wanted, 0) };
 }

@@ -1,6 +1,6 @@
-//! Sleeps and time limits by the monotonic clock of the process that asks. In a program that is one node that is tokio's
-//! clock, and these are tokio's timers. A [`Process`] of several in one program may be suspended by its machine: its
-//! monotonic clock stands still then, as a kernel's does, and what sleeps in it sleeps on for as long afterwards.
+//! Sleeps and timeouts on the monotonic clock of the calling process. On a real node, these are plain Tokio timers. A
+//! simulated [`Process`] can be suspended, which stops its monotonic clock as a kernel would. Its timers then expire
+//! later by the duration of the suspension.
 
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -13,20 +13,20 @@ use tokio::task::coop;
 use crate::task::Process;
 
 pin_project! {
-    /// Sleeps; see [`sleep`].
+    /// The future that [`sleep`] returns.
     #[derive(Debug)]
     #[must_use = "a future does nothing until it is awaited"]
     pub struct Sleep {
         #[pin]
         inner: tokio::time::Sleep,
         process: Option<Process>,
-        // For how long the process had stood still when the deadline was set.
+        // The process's total suspended time when the deadline was last set.
         stood: Duration,
     }
 }
 
 pin_project! {
-    /// A future that has a time limit; see [`timeout`].
+    /// The future that [`timeout`] returns.
     #[derive(Debug)]
     #[must_use = "a future does nothing until it is awaited"]
     pub struct Timeout<F> {
@@ -37,21 +37,21 @@ pin_project! {
     }
 }
 
-/// The time limit has passed, and the future has not ended.
+/// The timeout expired before the future completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("timed out")]
 pub struct Elapsed;
 
-/// Sleeps for this long. The grain is a millisecond; it may take longer, and ends early only by as much as the clocks that one
-/// asks have drifted apart from this one.
+/// Sleeps for `duration`, with a resolution of one millisecond. It may take longer. Measured by another clock, it can
+/// end early by the drift between the two clocks.
 pub fn sleep(duration: Duration) -> Sleep {
     let process = Process::current();
     let stood = process.as_ref().map_or(Duration::ZERO, Process::stood);
     Sleep { inner: tokio::time::sleep(duration), process, stood }
 }
 
-/// Gives `future` this long; then it is dropped, and the result is [`Elapsed`]. A future that has ended wins over a limit that
-/// has passed.
+/// Runs `future` for at most `limit`, and then returns [`Elapsed`]. The future is polled first, so a result that is
+/// ready takes precedence over an expired timeout.
 pub fn timeout<F: Future>(limit: Duration, future: F) -> Timeout<F> {
     Timeout { future, limit: sleep(limit) }
 }
@@ -84,7 +84,7 @@ impl<F: Future> Future for Timeout<F> {
         if let Poll::Ready(output) = this.future.poll(context) {
             return Poll::Ready(Ok(output));
         }
-        // A future that uses up what tokio lets a task do at a time, at every step, must not outlive its limit by that.
+        // A future that exhausts Tokio's cooperative budget on every poll would otherwise keep the timer from firing.
         let limit = match before && !coop::has_budget_remaining() {
             true => pin!(coop::unconstrained(this.limit)).poll(context),
             false => this.limit.poll(context),
@@ -100,7 +100,7 @@ mod tests {
 
     use super::*;
 
-    /// How long a second's sleep and a limit of two seconds take in a process to which `befall` happens.
+    /// How long a 1 s sleep and a 2 s timeout take in a process to which `disturb` is applied.
     async fn slept(befall: impl AsyncFnOnce(&Process)) -> (Duration, Duration) {
         let process = Process::new();
         let start = Instant::now();
@@ -136,7 +136,7 @@ mod tests {
                 process.go_on();
             }
         });
-        // tokio's timers end up to a millisecond late.
+        // Tokio's timers fire up to a millisecond late.
         let near = |took: (Duration, Duration), wanted: (u64, u64)| {
             let fits = |took: Duration, wanted| took >= ms(wanted) && took <= ms(wanted + 3);
             assert!(fits(took.0, wanted.0) && fits(took.1, wanted.1), "{took:?}, {wanted:?} is wanted");

@@ -1,4 +1,5 @@
-//! Traces in the sense of OpenTelemetry. A task is part of one within [`Trace::over`]; elsewhere a span costs one look at the task.
+//! OpenTelemetry traces. A task is traced while it runs inside [`Trace::scope`]. Elsewhere, a span costs only one
+//! task-local lookup.
 
 use std::sync::Arc;
 
@@ -6,22 +7,22 @@ use crate::{Clock, Entropy, OsEntropy, RealClock, WallTime};
 
 tokio::task_local!(static CURRENT: Trace);
 
-/// Takes spans that have ended. It must not wait.
+/// Receives finished spans. It must not block.
 pub type SpanSink = Arc<dyn Fn(&Span) + Send + Sync>;
 
-/// A place in a trace.
+/// A trace context: the trace and the parent of new spans.
 #[derive(Clone)]
 pub struct Trace {
-    /// The trace's number.
+    /// The trace ID.
     pub id: u128,
-    /// The span that new ones are part of; 0 at the root.
+    /// The ID of the parent span, or 0 at the root.
     pub parent: u64,
-    /// Where they go.
+    /// Receives the finished spans.
     pub sink: SpanSink,
 }
 
 impl Trace {
-    /// The place that a `traceparent` header of the W3C names; `None` if it is not sampled, or is no such header.
+    /// Parses a W3C `traceparent` header. Returns `None` if it is invalid or the trace is not sampled.
     pub fn of_header(traceparent: &str, sink: SpanSink) -> Option<Self> {
         let mut parts = traceparent.trim().split('-');
         let mut next = |digits| u128::from_str_radix(parts.next().filter(|part| part.len() == digits)?, 16).ok();
@@ -29,56 +30,56 @@ impl Trace {
         (version != 0xff && id != 0 && parent != 0 && flags & 1 == 1).then_some(Self { id, parent, sink })
     }
 
-    /// Makes what `work` does a part of the trace, here and at the nodes that it asks.
+    /// Runs `work` in this context. Its spans become part of the trace, including those on the nodes that it calls.
     pub fn over<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(self, work)
     }
 
-    /// Begins a span at this place.
+    /// Starts a span in this context.
     pub fn span(&self, kind: SpanKind, name: String) -> Span {
         let (id, start) = (OsEntropy.next_u64() | 1, RealClock.wall());
         Span { trace: self.clone(), id, kind, name, start, end: start, attributes: Vec::new(), error: None }
     }
 }
 
-/// The side of a call that a span is on, by the numbers of OpenTelemetry.
+/// A span's role in a remote call. The values are those of OpenTelemetry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SpanKind {
-    /// On none.
+    /// Local work.
     Internal = 1,
-    /// It answers.
+    /// Handles a request.
     Server = 2,
-    /// It asks.
+    /// Sends a request.
     Client = 3,
 }
 
-/// A piece of work, which ends when this is dropped. It holds no keys, values or secrets.
+/// A timed operation, which ends when the span is dropped. It must not contain keys, values or secrets.
 pub struct Span {
-    /// Where it began.
+    /// The context in which it was started.
     pub trace: Trace,
-    /// Its number.
+    /// The span ID.
     pub id: u64,
-    /// Its side.
+    /// Its role in a remote call.
     pub kind: SpanKind,
-    /// What is done.
+    /// The name of the operation.
     pub name: String,
-    /// From when.
+    /// The start time.
     pub start: WallTime,
-    /// Until when.
+    /// The end time, which is set on drop.
     pub end: WallTime,
-    /// What else is known of it.
+    /// Attributes, as names and values.
     pub attributes: Vec<(&'static str, String)>,
-    /// The kind of its failure.
+    /// The type of error, if the operation failed.
     pub error: Option<String>,
 }
 
 impl Span {
-    /// Begins one, if this task is part of a trace.
+    /// Starts a span, if the current task is traced.
     pub fn begin(kind: SpanKind, name: impl FnOnce() -> String) -> Option<Box<Self>> {
         CURRENT.try_with(|trace| Box::new(trace.span(kind, name()))).ok()
     }
 
-    /// The place of its parts.
+    /// The context for child spans.
     pub fn within(&self) -> Trace {
         Trace { parent: self.id, ..self.trace.clone() }
     }

@@ -1,4 +1,4 @@
-//! The arithmetic of the budget. Time is an argument.
+//! Computes the budget's limits and waits. It reads no clock: callers pass the time in.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use crate::BootTime;
 
 /// The share of the cores that background work may use while the node serves reads.
 pub const CPU_PERCENT_DEFAULT: u64 = 50;
-/// The default disk rate meanwhile. Its minimum is above the default rate of replica moves.
+/// The default disk rate while the node serves reads. Its minimum is above the default rate of replica moves.
 const DISK_BYTES_PER_CORE_S: u64 = 64 << 20;
 const DISK_BYTES_PER_S_MIN: u64 = 128 << 20;
 
@@ -14,7 +14,7 @@ const DISK_BYTES_PER_S_MIN: u64 = 128 << 20;
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// The budget halves after each period with a delayed read, and doubles after each period without one.
 pub(super) const PERIOD: Duration = Duration::from_millis(100);
-/// A quarter always remains, so that a node that is overloaded for good still gets its replicas.
+/// A quarter of the budget always remains, so that a permanently overloaded node can still receive replicas.
 const HALVINGS_MAX: u32 = 2;
 
 /// The longest wait for CPU, well within the timeouts of scans and change streams.
@@ -23,10 +23,10 @@ pub(super) const CPU_WAIT_MAX: Duration = Duration::from_millis(250);
 const DISK_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Unused time that carries over, to make up for timers that fire late.
 const BURST: Duration = Duration::from_millis(2);
-/// The same for the disk, where it also makes up for a slow sync.
+/// As [`BURST`], for the disk, where it also makes up for a slow sync.
 const DISK_BURST: Duration = Duration::from_millis(20);
 
-/// What background work has used since the node started, and what it may use now.
+/// The resources that background work has used since the node started, and its current limits.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Usage {

@@ -55,7 +55,7 @@ struct Shared {
     read_at: AtomicU64,
     delayed_at: AtomicU64,
     are_snapshots_urgent: AtomicBool,
-    /// Boxed, so that it shares no cache line with what every read loads.
+    /// Boxed, so that it does not share a cache line with the timestamps that every read loads.
     budget: Box<Mutex<Budget>>,
 }
 

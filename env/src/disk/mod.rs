@@ -1,10 +1,10 @@
-//! Files of a node's data directory. The trait has no buffering and no cleverness: what it says is what the log and the
-//! snapshots rely on.
+//! File access within a node's data directory. [`Disk`] does no buffering. The log and the snapshots rely on exactly
+//! these guarantees:
 //!
-//! - `append` hands bytes to the operating system: they survive the process, not the machine.
-//! - `sync` makes all bytes appended before the call durable, or fails; after a failure nobody may believe any byte of
-//!   that file that was not durable before (the kernel may have dropped the pages and forgotten the error).
-//! - A created, linked, renamed or removed name is durable only after `sync_dir` of its directory.
+//! - `append` passes bytes to the operating system. They survive a process crash, but not a power failure.
+//! - `sync` makes all previously appended bytes durable, or fails. After a failure, no byte that was not already
+//!   durable can be trusted, because the kernel may have dropped the dirty pages and cleared the error.
+//! - Creating, linking, renaming or removing a file is durable only after `sync_dir` on its directory.
 
 mod boxed;
 mod real;
@@ -18,54 +18,54 @@ use bytes::Bytes;
 pub use boxed::{BoxedDisk, BoxedFile, BoxedMap};
 pub use real::RealDisk;
 
-/// A directory tree on a device. Paths are relative to the root given to the implementation; `..` is refused.
+/// A directory tree. Paths are relative to the implementation's root, and must not contain `..`.
 pub trait Disk: Clone + Send + Sync + 'static {
     /// An open file.
     type File: DiskFile;
-    /// A read-only view of a whole file, valid while it lives.
+    /// A read-only memory mapping of a whole file.
     type Map: DiskMap;
 
-    /// Creates a new empty file for appending; fails with `AlreadyExists` if the name is taken.
+    /// Creates an empty file for appending. Fails with `AlreadyExists` if the path exists.
     fn create(&self, path: &Path) -> impl Future<Output = io::Result<Self::File>> + Send;
     /// Opens an existing file for appending at its end.
     fn open(&self, path: &Path) -> impl Future<Output = io::Result<Self::File>> + Send;
-    /// Maps an existing file for reading. The caller promises that nobody truncates it while the map lives.
+    /// Maps an existing file for reading. The caller must ensure that the file is not truncated while it is mapped.
     fn map(&self, path: &Path) -> impl Future<Output = io::Result<Self::Map>> + Send;
     /// Reads a whole file; fails with `InvalidData` if it is longer than `limit` bytes.
     fn read(&self, path: &Path, limit: usize) -> impl Future<Output = io::Result<Bytes>> + Send;
     /// The names in a directory, sorted.
     fn list(&self, dir: &Path) -> impl Future<Output = io::Result<Vec<PathBuf>>> + Send;
-    /// Creates a directory and its parents; an existing one is fine.
+    /// Creates a directory and its parents. Succeeds if it already exists.
     fn create_dir(&self, dir: &Path) -> impl Future<Output = io::Result<()>> + Send;
-    /// Gives the file at `from` a second name; fails with `AlreadyExists` if the name is taken. It is one file: what is appended to
-    /// it, and what is damaged of it, both names show; it goes when both are removed.
+    /// Creates a hard link. Fails with `AlreadyExists` if `to` exists. Appends and corruption are visible through both
+    /// paths, and the data is freed when both are removed.
     fn link(&self, from: &Path, to: &Path) -> impl Future<Output = io::Result<()>> + Send;
     /// Renames within the tree, replacing an existing target atomically.
     fn rename(&self, from: &Path, to: &Path) -> impl Future<Output = io::Result<()>> + Send;
-    /// Removes a file, or a directory with all it holds.
+    /// Removes a file, or a directory and its contents.
     fn remove(&self, path: &Path) -> impl Future<Output = io::Result<()>> + Send;
-    /// Makes the names in a directory durable.
+    /// Makes a directory's entries durable.
     fn sync_dir(&self, dir: &Path) -> impl Future<Output = io::Result<()>> + Send;
 }
 
-/// A whole file that can be read as memory.
+/// A memory-mapped file.
 pub trait DiskMap: AsRef<[u8]> + Send + Sync + 'static {
-    /// Brings the whole of it in from the device, or says that it cannot be read. To touch a part that the device fails to give ends
-    /// the process (SIGBUS): whoever reads a map for the first time asks for this before.
+    /// Reads all pages from the disk, and returns an error if any is unreadable. Call it before the first access:
+    /// touching an unreadable page kills the process with SIGBUS.
     fn fetch(&self) -> io::Result<()> {
         Ok(())
     }
 }
 
-/// What is in memory is there.
+/// A buffer is already in memory, so there is nothing to fetch.
 impl DiskMap for Bytes {}
 
 /// A file opened for appending by one owner.
 #[allow(clippy::len_without_is_empty)] // nobody asks whether a file is empty, and asking is fallible here
 pub trait DiskFile: Send + 'static {
-    /// Appends all bytes, or fails; after a failure the file's end is unknown until `len` is asked.
+    /// Appends all bytes. After a failure, part of them may have been written; call `len` to find the end of the file.
     fn append(&mut self, bytes: Bytes) -> impl Future<Output = io::Result<()>> + Send;
-    /// As one [`append`](Self::append) of all these, in their order.
+    /// Equivalent to one [`append`](Self::append) of the concatenated parts.
     fn append_parts(&mut self, parts: Vec<Bytes>) -> impl Future<Output = io::Result<()>> + Send {
         self.append(parts.concat().into())
     }
@@ -76,7 +76,7 @@ pub trait DiskFile: Send + 'static {
     }
     /// Makes every byte appended so far durable (`fdatasync`: data and size).
     fn sync(&mut self) -> impl Future<Output = io::Result<()>> + Send;
-    /// Cuts the file to `len` bytes.
+    /// Truncates the file to `len` bytes.
     fn truncate(&mut self, len: u64) -> impl Future<Output = io::Result<()>> + Send;
     /// The file's length in bytes.
     fn len(&mut self) -> impl Future<Output = io::Result<u64>> + Send;

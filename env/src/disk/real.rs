@@ -1,13 +1,13 @@
-//! Files of the operating system. Every call blocks somewhere in the kernel, so every call runs on a thread of ours:
+//! [`Disk`] on the operating system's file system. Every system call can block, so all of them run on dedicated
+//! threads:
 //!
-//! - **each open file has a thread of its own**, which gives its operations an order without a lock and keeps a sync of
-//!   the log from waiting behind a snapshot chunk on its way to the same device. A node holds few files open at a time
-//!   (the log's segment and the snapshots being written), and starting a thread costs microseconds where a sync costs
-//!   milliseconds;
-//! - **operations on names** (create, list, rename, read a whole file, ...) share [`NAME_THREADS`] threads.
+//! - **Each open file has its own thread.** That orders its operations without a lock, and keeps a log sync from
+//!   queuing behind a snapshot chunk. A node has few files open at a time (the current log segment and the snapshots
+//!   being written), and starting a thread takes microseconds, whereas a sync takes milliseconds.
+//! - **Operations on paths** (create, list, rename, read a whole file and so on) share [`PATH_THREADS`] threads.
 //!
-//! Neither is tokio's blocking pool: there a hundred slow reads would stand in front of one vote. A future that is
-//! dropped leaves its operation to run to the end on its thread, in its turn.
+//! Tokio's blocking pool is not used, because a Raft vote could queue there behind a hundred slow reads. Dropping a
+//! future does not cancel an operation that is already queued: it still runs, in order.
 
 #![allow(unsafe_code)] // the mapping, below, with its argument
 
@@ -23,17 +23,18 @@ use tokio::sync::{mpsc, oneshot};
 use super::{Disk, DiskFile, DiskMap};
 use crate::{Bounds, Gauge};
 
-/// Threads for operations on names. Four: a long read of one segment or chunk leaves room for the log's next create.
+/// Threads for operations on paths. With four, a long read of a segment or chunk does not delay the next log segment.
 const NAME_THREADS: usize = 4;
 
-/// Operations that wait for the name threads before callers wait instead. Each is a closure of some dozens of bytes.
+/// Operations that can be queued for the path threads. Further callers wait. Each entry is a small closure.
 const NAME_QUEUE_MAX: usize = 64;
 
-/// Operations that wait for a file's thread. The owner issues one at a time; more come only of futures that were
-/// dropped while theirs was in flight.
+/// Operations that can be queued for a file's thread. The owner issues one at a time, so several are queued only if
+/// futures were dropped before they completed.
 const FILE_QUEUE_MAX: usize = 4;
 
-/// A file of this size is read into huge pages: to get small ones takes longer than to fill them.
+/// Files of at least this size are read into huge pages, because faulting in small pages takes longer than filling
+/// them.
 const LARGE_FILE_BYTES: u64 = 16 << 20;
 
 const _: () = assert!(NAME_THREADS >= 2 && NAME_QUEUE_MAX >= NAME_THREADS && FILE_QUEUE_MAX >= 2);
@@ -41,26 +42,26 @@ const _: () = assert!(NAME_THREADS >= 2 && NAME_QUEUE_MAX >= NAME_THREADS && FIL
 type Job = Box<dyn FnOnce() + Send>;
 type FileJob = Box<dyn FnOnce(&mut fs::File) + Send>;
 
-/// A directory of the operating system, as a [`Disk`]. Clones share the threads, which end with the last clone.
+/// A [`Disk`] backed by a directory. Clones share the threads, which exit when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct RealDisk {
     root: Arc<PathBuf>,
     names: mpsc::Sender<Job>,
     names_queued: Gauge,
-    /// Counts what waits for the thread of each file.
+    /// Holds the gauges of the per-file queues.
     bounds: Bounds,
 }
 
 impl RealDisk {
-    /// The tree under `root`, which must be an existing directory.
+    /// Opens the tree under `root`, which must be an existing directory.
     ///
     /// # Errors
-    /// If `root` is no directory, or the threads cannot be started.
+    /// If `root` is not a directory, or the threads cannot be started.
     pub fn new(root: &Path) -> io::Result<Self> {
         Self::counted(root, Bounds::default())
     }
 
-    /// As [`new`](Self::new); what waits for its threads is counted in `bounds`.
+    /// As [`new`](Self::new), and reports the queue lengths to `bounds`.
     ///
     /// # Errors
     /// As [`new`](Self::new).
@@ -75,7 +76,7 @@ impl RealDisk {
         for n in 0..NAME_THREADS {
             let jobs = jobs.clone();
             std::thread::Builder::new().name(format!("disk-names-{n}")).spawn(move || {
-                // The lock is held while waiting, so that one idle thread waits for work and the others for the lock.
+                // The lock is held while waiting, so one idle thread waits for a job and the others wait for the lock.
                 while let Some(job) = next_job(&jobs) {
                     job();
                 }
@@ -85,7 +86,7 @@ impl RealDisk {
         Ok(Self { root: Arc::new(root), names, names_queued, bounds })
     }
 
-    /// Runs `work` on `path`, checked and made absolute, on a name thread.
+    /// Validates `path`, makes it absolute, and runs `work` with it on a path thread.
     async fn on<T, F>(&self, path: &Path, work: F) -> io::Result<T>
     where
         T: Send + 'static,
@@ -95,7 +96,7 @@ impl RealDisk {
         let path = self.absolute(path)?;
         let (answer, answered) = oneshot::channel();
         let job: Job = Box::new(move || {
-            // The system says what is wrong, and not with which file.
+            // Operating system errors do not name the file, so add its path.
             let done = work(path).map_err(|error| match error.raw_os_error() {
                 Some(_) => io::Error::new(error.kind(), format!("{}: {error}", named.display())),
                 None => error,
@@ -204,7 +205,7 @@ fn read_whole(path: &Path, limit: usize) -> io::Result<Bytes> {
         return Ok(Bytes::from_owner(bytes));
     }
     let mut bytes = Vec::with_capacity(len as usize);
-    // One byte over the limit, so that a file that grows meanwhile is noticed.
+    // Read one byte past the limit, to detect a file that has grown since its length was checked.
     file.take((limit as u64).saturating_add(1)).read_to_end(&mut bytes)?;
     if bytes.len() > limit {
         return Err(too_long(bytes.len() as u64));
@@ -212,7 +213,8 @@ fn read_whole(path: &Path, limit: usize) -> io::Result<Bytes> {
     Ok(bytes.into())
 }
 
-/// A file with its own thread; the file is closed, and the thread ends, when this is dropped and all is done.
+/// An open file with its own thread. When this is dropped, the thread finishes the queued operations, closes the file
+/// and exits.
 #[derive(Debug)]
 pub struct RealFile {
     jobs: mpsc::Sender<FileJob>,
@@ -280,7 +282,7 @@ impl DiskFile for RealFile {
     }
 }
 
-/// One call takes up to 1,024 parts, and may take less than it is given.
+/// Writes all parts. One `writev` call accepts at most 1,024 buffers, and may write only some of the bytes.
 fn write_parts(file: &mut impl Write, parts: &[Bytes]) -> io::Result<()> {
     let mut slices: Vec<_> = parts.iter().filter(|part| !part.is_empty()).map(|part| io::IoSlice::new(part)).collect();
     let mut left = &mut slices[..];
@@ -301,13 +303,13 @@ pub struct RealMap(Option<memmap2::Mmap>);
 
 impl RealMap {
     fn of(file: &fs::File) -> io::Result<Self> {
-        // An empty mapping is an error to the kernel and no bytes to us.
+        // The kernel rejects a mapping of length zero.
         if file.metadata()?.len() == 0 {
             return Ok(Self(None));
         }
-        // SAFETY: a mapping is sound while nobody changes or cuts the file under it. The caller of `Disk::map` promises
-        // the latter; the files that are mapped (sealed snapshot chunks) are never written again after their rename,
-        // and the data directory belongs to this process alone.
+        // SAFETY: the mapping is sound as long as the file is neither modified nor truncated. The caller of `Disk::map`
+        // rules out truncation. Only sealed snapshot chunks are mapped, which are never written after their rename, and
+        // no other process uses the data directory.
         Ok(Self(Some(unsafe { memmap2::Mmap::map(file) }?)))
     }
 }
@@ -322,7 +324,7 @@ impl DiskMap for RealMap {
     fn fetch(&self) -> io::Result<()> {
         let Some(map) = &self.0 else { return Ok(()) };
         match map.advise(memmap2::Advice::PopulateRead) {
-            // Linux of before 5.14 does not know this advice, and has no other way to ask.
+            // Linux before 5.14 does not support this advice, and has no alternative.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
             Err(error) => Err(io::Error::other(format!("cannot read the memory-mapped file from disk ({error})"))),
             Ok(()) => Ok(()),
@@ -384,7 +386,7 @@ mod tests {
 
     #[test]
     fn a_write_goes_on_where_it_was_cut_or_interrupted_and_fails_once_nothing_is_taken() {
-        /// Takes up to three bytes at every other call.
+        /// Alternates between failing with `Interrupted` and accepting up to three bytes.
         struct Halting<'a>(&'a mut [u8], bool);
         impl Write for Halting<'_> {
             fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -408,7 +410,7 @@ mod tests {
         std::fs::write(dir.path().join("file"), vec![7; 1 << 20]).unwrap();
         let map = disk.map(Path::new("file")).await.unwrap();
         map.fetch().unwrap();
-        // To the kernel, what lies behind a file's end is as unreadable as a bad block.
+        // The kernel treats pages past the end of a file like a bad block.
         fs::File::options().write(true).open(dir.path().join("file")).unwrap().set_len(1 << 19).unwrap();
         let error = map.fetch().unwrap_err().to_string();
         assert!(error.starts_with("cannot read the memory-mapped file from disk"), "{error}");

@@ -1,22 +1,23 @@
-//! For a task that does the work of many others in one go: a sync of the log, a message, a write to a socket.
+//! Lets a batch grow before a task flushes it with one log sync, message or socket write.
 //!
-//! Each go costs the same whatever is in it, and on a busy core the next pieces of work are a few tasks away. So it lets those run first. It waits
-//! for no timer: with nothing else to run it goes on at once.
+//! A flush costs about the same for any batch size, and on a busy core the tasks that will add the next items are often
+//! already runnable. The flushing task therefore yields to them first. It never waits for a timer: if no other task is
+//! runnable, it continues immediately.
 
-/// Turns that others get before one go. An append passes so many tasks on its way from a socket to the log.
+/// The most yields before one flush. An append passes through this many tasks between the socket and the log.
 const TURNS_MAX: usize = 4;
-/// With so many pieces a go costs little for each, and turns are long.
+/// A batch of this size is flushed without yielding. The cost per item is already low, and each yield would take long.
 const ENOUGH: usize = 64;
 
-/// Remembers whether work has come in company of late.
+/// Decides how long to yield before a flush. It remembers whether the previous batch had more than one item.
 #[derive(Debug, Default)]
 pub struct Gatherer {
     is_busy: bool,
 }
 
 impl Gatherer {
-    /// Lets other tasks run, and sockets be read, for as long as the pieces that `count` tells of become more. A turn costs a system call, so
-    /// there is none if the last go was for one piece alone.
+    /// Yields to other tasks and to socket polling for as long as the batch grows. `count` returns its current size. A
+    /// yield costs a system call, so there is none if the previous batch had only one item.
     pub async fn gather(&mut self, mut count: impl FnMut() -> usize) {
         let mut pieces = count();
         if pieces == 0 {
@@ -40,7 +41,7 @@ impl Gatherer {
 mod tests {
     use super::*;
 
-    /// The turns that others get, if the pieces are so many at each look.
+    /// The number of yields, if successive calls of `count` return `sizes`.
     async fn turns(gatherer: &mut Gatherer, pieces: &[usize]) -> usize {
         let mut left = pieces.iter();
         gatherer.gather(|| *left.next().expect("it looks too often")).await;

@@ -1,5 +1,5 @@
-//! Tasks whose end is seen. A bare `tokio::spawn` loses a panic silently; these log it with the task's name, and a
-//! [`TaskGroup`] ends all its tasks when it is dropped, and a [`Process`] can be killed as a whole.
+//! Task spawning. A panic in a task from `tokio::spawn` goes unnoticed, whereas [`spawn`] logs it with the task's name.
+//! A [`TaskGroup`] aborts its tasks when it is dropped, and a [`Process`] can be paused or killed as a whole.
 
 mod gatherer;
 mod process;
@@ -15,8 +15,8 @@ pub use set::JoinSet;
 
 use tokio::task::{AbortHandle, JoinHandle};
 
-/// Spawns `future`; if it panics, the panic is logged under `name` with level error. The task is of the same
-/// [`Process`] as the one that spawns it.
+/// Spawns `future` in the caller's [`Process`]. A panic is logged as an error with `name`, and the task then returns
+/// `None`.
 pub fn spawn<F>(name: &'static str, future: F) -> JoinHandle<Option<F::Output>>
 where
     F: Future + Send + 'static,
@@ -25,15 +25,15 @@ where
     watched(name, future, |_logged_already| {})
 }
 
-/// Spawns `future` for a caller that looks after its end itself. The task is of the same [`Process`] as the one that
-/// spawns it.
+/// Spawns `future` in the caller's [`Process`], without logging a panic. The caller must check the result.
 #[allow(clippy::disallowed_methods)] // the one place that may
 pub fn spawn_unwatched<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    // Of one type, so that tokio's code for a task is built once for each output, and not for each of some hundred futures.
+    // Boxing erases the type, so Tokio's task code is compiled once per output type instead of once for each of
+    // hundreds of futures.
     let future: Pin<Box<dyn Future<Output = F::Output> + Send>> = Box::pin(future);
     match Process::current() {
         Some(process) => process.adopt(future),
@@ -41,8 +41,8 @@ where
     }
 }
 
-/// Goes to the end of the line of tasks that are ready, for one that gathers their work. Unlike tokio's `yield_now` it does not wait for
-/// a look at sockets and timers, which costs a system call.
+/// Moves this task to the back of the run queue, so that other tasks can add to its batch. Unlike Tokio's `yield_now`,
+/// it does not wait for sockets and timers to be polled, which costs a system call.
 pub async fn let_others_run() {
     let mut has_waited = false;
     std::future::poll_fn(|context| {
@@ -100,7 +100,7 @@ impl TaskGroup {
         Self::default()
     }
 
-    /// Spawns `future` as a member of the group. Finished members are forgotten as new ones come.
+    /// Spawns `future` in the group, and drops the handles of finished tasks.
     pub fn spawn<F>(&self, name: &'static str, future: F)
     where
         F: Future + Send + 'static,
@@ -109,8 +109,8 @@ impl TaskGroup {
         self.keep(spawn(name, future).abort_handle());
     }
 
-    /// As [`spawn`](Self::spawn), for a task that its owner cannot do without: a panic in it is handed to `on_panic` in
-    /// words that name the task, so that the owner does not go on half alive.
+    /// As [`spawn`](Self::spawn), for a task that its owner cannot work without. If it panics, `on_panic` receives a
+    /// message that names the task, so that the owner can stop instead of running in a partly working state.
     pub fn spawn_vital<F>(&self, name: &'static str, future: F, on_panic: impl FnOnce(String) + Send + 'static)
     where
         F: Future + Send + 'static,
@@ -125,7 +125,7 @@ impl TaskGroup {
         handles.push(handle);
     }
 
-    /// Aborts all members; later members may still be added.
+    /// Aborts all tasks. The group can still be used afterwards.
     pub fn abort_all(&self) {
         for handle in self.handles.lock().unwrap_or_else(|e| e.into_inner()).drain(..) {
             handle.abort();

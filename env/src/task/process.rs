@@ -1,6 +1,6 @@
-//! Several processes in one program. Whoever runs more than one node in a program (a test, the simulator) gives each a
-//! [`Process`]: every task that a member spawns is a member, so all of them can be ended at once, as `kill -9` ends a
-//! real process, or held, as SIGSTOP holds it. A program that is one node has none, and its tasks are tokio's alone.
+//! Simulated processes. A test or simulation that runs several nodes in one binary gives each a [`Process`]. Tasks
+//! inherit the process of the task that spawns them, so all tasks of a node can be killed (like SIGKILL) or paused
+//! (like SIGSTOP) at once. A real node has no `Process`, and its tasks are plain Tokio tasks.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -11,14 +11,14 @@ use std::time::Duration;
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::Instant;
 
-/// Finished members are forgotten when there are this many, and again at twice what is left.
+/// Handles of finished tasks are pruned when the list reaches this length, or twice its length after the last pruning.
 const MEMBERS_CHECKED_AT: usize = 256;
 
 tokio::task_local! {
     static CURRENT: Process;
 }
 
-/// The tasks of one process. Clones are the same process.
+/// The tasks of one simulated process. Clones refer to the same process.
 #[derive(Debug, Clone, Default)]
 pub struct Process {
     inner: Arc<Mutex<Inner>>,
@@ -30,11 +30,11 @@ struct Inner {
     state: State,
     members: Vec<AbortHandle>,
     check_at: usize,
-    /// Members that wanted to run while the process was held, in order.
+    /// The tasks that were polled while the process was paused, in order.
     held: Vec<Waker>,
-    /// Since when its machine has been suspended, if it is.
+    /// When the current suspension began, if the machine is suspended.
     suspended: Option<Instant>,
-    /// For how long it was before.
+    /// The total duration of earlier suspensions.
     stood: Duration,
 }
 
@@ -52,24 +52,24 @@ impl Process {
         Self::default()
     }
 
-    /// One with a name, for whoever reads what several of them log.
+    /// As [`new`](Self::new), with a name that identifies the process in logs.
     pub fn named(name: &str) -> Self {
         let process = Self::default();
         process.lock().name = name.into();
         process
     }
 
-    /// Its name; empty if it has none.
+    /// The name, which is empty for an unnamed process.
     pub fn name(&self) -> Arc<str> {
         self.lock().name.clone()
     }
 
-    /// The process of the task that asks.
+    /// The process of the calling task.
     pub fn current() -> Option<Self> {
         CURRENT.try_with(Self::clone).ok()
     }
 
-    /// Spawns `future` as a member, as [`spawn`](super::spawn) does.
+    /// Spawns `future` in this process. See [`spawn`](super::spawn).
     pub fn spawn<F>(&self, name: &'static str, future: F) -> JoinHandle<Option<F::Output>>
     where
         F: Future + Send + 'static,
@@ -78,8 +78,7 @@ impl Process {
         CURRENT.sync_scope(self.clone(), || super::spawn(name, future))
     }
 
-    /// Ends all members at once: none of them runs another step, and what they spawn from now on (as their futures are
-    /// dropped) never runs at all.
+    /// Aborts all tasks. None is polled again, and tasks that are spawned later, for example by destructors, never run.
     pub fn kill(&self) {
         let members = {
             let mut inner = self.lock();
@@ -90,7 +89,7 @@ impl Process {
         members.iter().for_each(AbortHandle::abort);
     }
 
-    /// Holds all members where they are. Timers run on: members find them past when they go on.
+    /// Pauses all tasks. Time continues, so their timers may have expired when they [resume](Self::resume).
     pub fn hold(&self) {
         let mut inner = self.lock();
         if inner.state == State::Running {
@@ -98,8 +97,8 @@ impl Process {
         }
     }
 
-    /// Holds all members as [`hold`](Self::hold) does, with the monotonic clock of their machine: what sleeps in them
-    /// ([`crate::timer`]) sleeps on for as long when they go on.
+    /// Simulates suspending the machine. It [pauses](Self::pause) all tasks and also stops their monotonic clock, so
+    /// each [timer](crate::timer) continues with its remaining time afterwards.
     #[allow(clippy::disallowed_methods)] // true time, in which a suspension lasts
     pub fn suspend(&self) {
         self.hold();
@@ -109,12 +108,12 @@ impl Process {
         }
     }
 
-    /// For how long the monotonic clock of its machine has stood still, in all suspensions that are over.
+    /// The total duration of all completed suspensions, during which the monotonic clock was stopped.
     pub fn stood(&self) -> Duration {
         self.lock().stood
     }
 
-    /// Lets the members go on.
+    /// Resumes a paused or suspended process.
     pub fn go_on(&self) {
         let held = {
             let mut inner = self.lock();
@@ -149,7 +148,7 @@ impl Process {
         handle
     }
 
-    /// `future` as a part of this process: held when it is, and what it spawns are members.
+    /// Wraps `future` so that it pauses with this process, and so that the tasks that it spawns belong to the process.
     pub(super) fn member<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
         let process = self.clone();
         CURRENT.scope(self.clone(), async move {
@@ -162,7 +161,7 @@ impl Process {
         })
     }
 
-    /// Whether a member may take a step now; if not, it is woken when it may.
+    /// Whether a task may be polled now. If the process is paused, registers `waker` to be woken when it resumes.
     fn may_run(&self, waker: &Waker) -> bool {
         let mut inner = self.lock();
         match inner.state {
@@ -188,7 +187,7 @@ mod tests {
 
     use super::*;
 
-    /// Counts every 10 ms, in a task of a task.
+    /// Increments a counter every 10 ms, in a nested task.
     fn counter(process: &Process) -> Arc<AtomicU64> {
         let count = Arc::new(AtomicU64::new(0));
         let inner = count.clone();

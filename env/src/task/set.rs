@@ -1,4 +1,4 @@
-//! Tasks whose results their owner waits for.
+//! A set of tasks whose results the owner collects.
 
 use std::future::Future;
 
@@ -6,8 +6,8 @@ use tokio::task::JoinError;
 
 use super::Process;
 
-/// tokio's `JoinSet` with members that are of the same [`Process`] as the one that spawns them: they stand still when it
-/// does, and so does what they spawn. Dropping the set ends them all.
+/// Tokio's `JoinSet`, except that tasks belong to the [`Process`] of the task that spawns them. They and their own
+/// children pause with that process. Dropping the set aborts all tasks.
 #[derive(Debug, Default)]
 #[allow(clippy::disallowed_types)] // this is what is to be used in its place
 pub struct JoinSet<T>(tokio::task::JoinSet<T>);
@@ -27,22 +27,22 @@ impl<T: Send + 'static> JoinSet<T> {
         }
     }
 
-    /// The result of the next one that ends; none if there are none.
+    /// Waits for the next task to finish, and returns its result. Returns `None` if the set is empty.
     pub async fn join_next(&mut self) -> Option<Result<T, JoinError>> {
         self.0.join_next().await
     }
 
-    /// As [`JoinSet::join_next`], if one has ended already.
+    /// As [`JoinSet::join_next`], but returns `None` instead of waiting.
     pub fn try_join_next(&mut self) -> Option<Result<T, JoinError>> {
         self.0.try_join_next()
     }
 
-    /// How many have not been joined.
+    /// The number of tasks that have not been joined.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Whether the set has no tasks.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

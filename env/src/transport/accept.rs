@@ -1,9 +1,9 @@
-//! The accepting side: inbound connections, and on each of them one task a request.
+//! Admission limits for all inbound connections, and the QUIC server, which runs one task per request.
 //!
-//! What a peer can cost is bounded at each step: handshakes in progress, connections, calls on a connection, the time
-//! and size of a request, the time of the handler, the time and the bytes of unread answers. A handler that has
-//! begun is run to its end even if nobody waits for its answer any more, because it may be half-way through an effect;
-//! it still counts against its connection, and its connection against the node.
+//! Every resource that a peer can consume is limited: concurrent handshakes, connections, calls per connection, the
+//! size and arrival time of a request, the handler's running time, and the size and age of unread responses. A handler
+//! that has started runs to completion even if its caller has gone, because it may have applied part of an effect.
+//! Until then, it counts against its connection's limit, and the connection counts against the node's.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,9 +31,9 @@ use super::{Channel, Handler, PeerIdentity};
 use crate::task::JoinSet;
 use crate::{Gauge, Hold};
 
-/// Accepts connections until the endpoint is closed. Dropping the future ends all that came from it.
+/// Accepts connections until the endpoint is closed. Dropping the future aborts all connections and handlers.
 pub(super) async fn accept<H: Handler>(endpoint: Endpoint, node: Arc<Acceptor<H>>) {
-    // A `JoinSet` sees panics as `stoa_env::spawn` does, without a second task for each first one.
+    // A `JoinSet` reports panics like `stoa_env::spawn`, but needs no second task to watch each one.
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -47,7 +47,7 @@ pub(super) async fn accept<H: Handler>(endpoint: Endpoint, node: Arc<Acceptor<H>
     }
 }
 
-/// What all inbound connections of a node share, over QUIC and over TCP.
+/// The handler and limits that all inbound connections of a node share, over both QUIC and TCP.
 pub(super) struct Acceptor<H> {
     pub handler: Arc<H>,
     accepted: Arc<Authorities>,
@@ -61,7 +61,8 @@ pub(super) struct Acceptor<H> {
     pub options: QuicOptions,
 }
 
-/// How many there are of what [`Acceptor`] has permits for, and of what has none.
+/// Gauges for the semaphores of [`Acceptor`], byte budgets that have no semaphore, and counters of rejected
+/// connections.
 pub(super) struct Counted {
     connections: Gauge,
     clients: Gauge,
@@ -85,10 +86,11 @@ impl Counted {
     }
 }
 
-/// A permit and what is counted with it. The count falls first, so that no other thread counts itself in beside this one.
+/// A semaphore permit with its gauge entry. The gauge is decremented first on drop, so that the next holder of the
+/// permit cannot push it over the limit.
 pub(super) type Permit = (Hold, OwnedSemaphorePermit);
 
-/// What an inbound connection occupies, released when its last handler has ended.
+/// The permits of an inbound connection, which are released when its last handler has finished.
 struct Place {
     _connection: Permit,
     _client: Option<Permit>,
@@ -135,14 +137,14 @@ impl<H: Handler> Acceptor<H> {
         self.accepted.identify(chain, unix(self.options.clock.wall()))
     }
 
-    /// The places of a connection and of its handshake, if both are free.
+    /// Takes the permits for a connection and for its handshake, if both are available.
     pub fn enter(&self) -> Option<(Permit, Permit)> {
         let connection = self.connections.clone().try_acquire_owned().ok()?;
         let handshake = self.handshakes.clone().try_acquire_owned().ok()?;
         Some(((self.counted.connections.hold(1), connection), (self.counted.handshakes.hold(1), handshake)))
     }
 
-    /// The place of a client's connection, if one is free.
+    /// Takes the additional permit that a client's connection needs, if one is available.
     pub fn enter_client(&self) -> Option<Permit> {
         let place = self.clients.clone().try_acquire_owned().ok()?;
         Some((self.counted.clients.hold(1), place))
@@ -153,7 +155,7 @@ impl<H: Handler> Acceptor<H> {
         self.clients.available_permits()
     }
 
-    /// Counts a refused connection, and logs some of them.
+    /// Counts a rejected connection, and logs it at a limited rate.
     pub fn note_refusal(&self, from: SocketAddr, refusal: Refusal) {
         let count = match refusal {
             Refusal::Limit => &self.counted.refused_at_limit,
@@ -171,11 +173,11 @@ impl<H: Handler> Acceptor<H> {
         Some((self.counted.unauthenticated.hold(slots.into()), permit))
     }
 
-    /// Refuses the connection, asks it to prove its address, or starts its task.
+    /// Rejects the connection, asks the peer to validate its address, or starts the connection's task.
     fn admit(self: &Arc<Self>, incoming: Incoming, connections: &mut JoinSet<()>) {
         let under_load = self.handshakes.available_permits() < HANDSHAKES_MAX - HANDSHAKES_UNPROVEN_MAX;
         if under_load && !incoming.remote_address_validated() {
-            // An error means that it cannot be asked again; the connection is dropped then, and the dialer tries anew.
+            // This fails if the peer cannot be asked again. The connection is then dropped, and the peer reconnects.
             let _asked = incoming.retry();
             return;
         }
@@ -200,7 +202,7 @@ impl<H: Handler> Acceptor<H> {
         };
         drop(handshake);
         let Some((from, channel)) = proven(&self, &connection) else {
-            // TLS has let it through, so our own two checks disagree.
+            // The TLS verifier accepted this peer, so it disagrees with `identity_and_channel`. That is a bug.
             tracing::error!(from = %addr, "a connection completed the handshake without an identity or channel");
             return connection.close(CloseCode::NotAllowed.code(), b"no identity or channel");
         };
@@ -271,7 +273,7 @@ impl<H: Handler> Acceptor<H> {
         Places::new(&self.options.bounds, "transport: large requests of a connection", LARGE_REQUESTS_MAX)
     }
 
-    /// Says that a handshake failed. Anybody can make one fail, so it is not said of each.
+    /// Logs a failed handshake. Anyone can cause one, so warnings are rate limited.
     pub fn complain(&self, from: SocketAddr, why: &str) {
         match self.failures.due(self.options.clock.boot()) {
             Some(held_back) => tracing::warn!(%from, why, not_logged_before = held_back, "an inbound handshake failed"),
@@ -279,7 +281,7 @@ impl<H: Handler> Acceptor<H> {
         }
     }
 
-    /// Serves the requests of one connection until it ends and its last handler is done.
+    /// Serves the requests of one connection until it has closed and its last handler has finished.
     async fn requests(
         self: Arc<Self>,
         connection: Connection,
@@ -310,7 +312,7 @@ impl<H: Handler> Acceptor<H> {
             tokio::select! {
                 biased;
                 Some(ended) = requests.join_next(), if !requests.is_empty() => report("handler", ended),
-                // A stream that its caller has given up frees its place at quinn, but its handler may still run.
+                // quinn stops counting a stream that the caller has cancelled, but its handler may still be running.
                 stream = connection.accept_bi(), if requests.len() < limits.streams_max as usize => match stream {
                     Ok((send, recv)) => {
                         requests.spawn(self.clone().request(line.clone(), Reply { send, open: true }, recv));
@@ -370,8 +372,8 @@ impl<H: Handler> Acceptor<H> {
             );
             return reply.reset(ResetCode::ReaderTooSlow);
         };
-        // What nodes tell each other is bounded by their connections, which are few, and must not wait for clients, on the
-        // channel that they share no more than on others.
+        // Only clients count against the shared budget. Responses to nodes are bounded by their few connections, and
+        // must not be blocked by clients, even on the client channel.
         let _bytes_of_all = match line.is_clients() {
             true => match self.counted.client_answers.take(u64::from(bytes)) {
                 None => {
@@ -395,7 +397,7 @@ impl<H: Handler> Acceptor<H> {
     }
 }
 
-/// What the requests of one connection share.
+/// The state that the requests of one connection share.
 struct Line {
     from: Arc<PeerIdentity>,
     channel: Channel,
@@ -409,15 +411,15 @@ impl Line {
     }
 }
 
-/// The answering half of a stream. quinn finishes a stream that is dropped, which would look like a whole, empty
-/// answer; this resets it instead, so that a panic or an abort is seen for what it is.
+/// The sending half of a request's stream. quinn finishes a dropped stream, which would look like a complete, empty
+/// response. This type resets it instead, so that the caller can detect a panic or an abort.
 struct Reply {
     send: SendStream,
     open: bool,
 }
 
 impl Reply {
-    /// Sends the whole answer. An error means that nobody wants it.
+    /// Sends the response. Errors are ignored, because they mean that the caller is no longer waiting.
     async fn send(&mut self, answer: Bytes) {
         if self.send.write_chunk(answer).await.is_ok() {
             self.open = false;
@@ -444,7 +446,7 @@ impl Drop for Reply {
     }
 }
 
-/// Identity and channel of a connection whose handshake is done.
+/// The peer's identity and the channel of a connection that has completed its handshake.
 fn proven<H: Handler>(node: &Acceptor<H>, connection: &Connection) -> Option<(PeerIdentity, Channel)> {
     let identity = match connection.peer_identity() {
         Some(chain) => node.identify(&chain.downcast::<Vec<CertificateDer<'static>>>().ok()?)?,

@@ -1,4 +1,4 @@
-//! Where a process can be reached: an address, or a name that stands for one.
+//! Network addresses that may contain a host name.
 
 use std::fmt;
 use std::io;
@@ -6,20 +6,21 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Bytes of a name, as the domain name system allows them.
+/// The longest name that DNS allows.
 const NAME_BYTES_MAX: usize = 253;
 
-/// How long the system may look for a name. Its own patience with a name server that is dead is 5 s as a rule, and then it asks the next.
+/// The timeout for name resolution. The system resolver usually waits 5 s for a dead name server before it tries the
+/// next.
 const LOOK_UP_MAX: Duration = Duration::from_secs(15);
 
-/// IP:PORT, or NAME:PORT. Processes that come back under other addresses, as those of pods do, keep their names.
+/// `IP:PORT` or `NAME:PORT`. Use a name for a process whose IP address changes on restart, as in a Kubernetes pod.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Address {
-    /// An address by itself.
+    /// An IP address and port.
     Socket(SocketAddr),
-    /// A name that must be looked up.
+    /// A host name, which must be resolved, and a port.
     Named {
-        /// The host's name.
+        /// The host name.
         host: String,
         /// The port.
         port: u16,
@@ -27,7 +28,7 @@ pub enum Address {
 }
 
 impl Address {
-    /// The address, if it needs no look.
+    /// The socket address, unless this is a host name.
     pub fn socket(&self) -> Option<SocketAddr> {
         match self {
             Self::Socket(addr) => Some(*addr),
@@ -35,10 +36,10 @@ impl Address {
         }
     }
 
-    /// What it stands for now; at least one address.
+    /// Resolves the address. The result has at least one entry.
     ///
     /// # Errors
-    /// What the system says of a name that it does not know, or that it has said nothing for [`LOOK_UP_MAX`].
+    /// If the name is unknown, or the resolver does not respond within 15 s.
     pub async fn look_up(&self) -> io::Result<Vec<SocketAddr>> {
         let (host, port) = match self {
             Self::Socket(addr) => return Ok(vec![*addr]),
@@ -69,7 +70,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// A text that is no address.
+/// The string is not a valid [`Address`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a valid address; use IP:PORT or NAME:PORT, such as 10.0.0.1:7001 or stoa-1.example.com:7001")]
 pub struct NoAddress(String);
@@ -86,7 +87,7 @@ impl FromStr for Address {
             let is_name = |label: &str| {
                 !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
             };
-            // The last part of a name has a letter: what has none is an IP address with a slip in it.
+            // The last label must contain a letter. Otherwise the host is a mistyped IP address.
             let last = host.trim_end_matches('.').rsplit('.').next()?;
             let fits = host.len() <= NAME_BYTES_MAX
                 && host.strip_suffix('.').unwrap_or(host).split('.').all(is_name)

@@ -18,13 +18,13 @@ pub enum ClientCertificates {
     Optional,
 }
 
-/// Slots for unauthenticated connections, each worth at most 1 MiB of buffers. Valid clients leave quickly.
+/// Slots for unauthenticated connections, each worth at most 1 MiB of buffers. Valid clients release theirs quickly.
 pub(super) const SLOTS_MAX: usize = 256;
 /// A TCP connection buffers one small request.
 pub(super) const TCP_SLOTS: u32 = 1;
 /// A QUIC connection also buffers its initial receive window of 4 MiB.
 pub(super) const QUIC_SLOTS: u32 = 5;
-/// Bytes of large requests being read from all of them. A connection's first request may be a full frame.
+/// Bytes of large requests being read from all unauthenticated connections. A first request may be a full frame.
 pub(super) const REQUEST_BYTES_MAX: usize = 4 * super::limits::FRAME_BYTES_MAX;
 /// Requests checked per connection. Their signature checks cost about as much as the handshake.
 pub(super) const ATTEMPTS_MAX: u32 = 16;

@@ -1,14 +1,14 @@
-//! A bound on what strangers can make a node write into its log: anybody may knock, as often as they like.
+//! Rate limiting for log messages that any unauthenticated peer can trigger.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::BootTime;
 
-/// Time between two complaints of one kind: often enough to be seen, too seldom to fill a disk.
+/// The minimum time between two messages of one kind: short enough to be noticed, but too long to fill a disk.
 const COMPLAINT_PAUSE: Duration = Duration::from_secs(1);
 
-/// Complaints of one kind, one a second at the most; the others are counted.
+/// Allows at most one message per second, and counts the suppressed ones.
 #[derive(Debug, Default)]
 pub(super) struct Complaints(Mutex<State>);
 
@@ -19,7 +19,7 @@ struct State {
 }
 
 impl Complaints {
-    /// Whether to complain now; if so, how many complaints were held back since the last one.
+    /// If a message may be logged now, returns how many were suppressed since the last one.
     pub(super) fn due(&self, now: BootTime) -> Option<u64> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if state.last.is_some_and(|last| now.since(last) < COMPLAINT_PAUSE) {

@@ -1,11 +1,11 @@
-//! What a process shows to prove who it is: its certificate and key, and the certificate authority (CA) of its cluster.
+//! A process's TLS credentials: its certificate and private key, and the certificate authority (CA) of its cluster.
 //!
 //! | certificate of | subject alternative names (DNS) | common name | may act as TLS |
 //! |---|---|---|---|
 //! | node 7 | `node-7.stoa.internal`, `node.stoa.internal` | free | server and client |
 //! | client | `client.stoa.internal` | the principal | client |
 //!
-//! A certificate that carries names of both kinds, or of two nodes, proves nothing and is refused.
+//! A certificate that names both a node and a client, or two nodes, is rejected.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -22,88 +22,90 @@ use super::chain::{Certificate, Chain};
 use super::tls::{Trust, provider};
 use crate::WallTime;
 
-/// The name that every node's certificate carries beside its own.
+/// The name that every node certificate has in addition to the node's own.
 pub const ANY_NODE_NAME: &str = "node.stoa.internal";
-/// The name that every client's certificate carries.
+/// The name that every client certificate has.
 pub const CLIENT_NAME: &str = "client.stoa.internal";
-/// Longest principal that a certificate may name, in bytes: it is copied into every request's context and into logs.
+/// The longest principal that a certificate may name, in bytes. It is copied into every request's context and into
+/// logs.
 pub const PRINCIPAL_BYTES_MAX: usize = 64;
 
-/// The name that the certificate of node `id` carries.
+/// The DNS name in the certificate of node `id`.
 pub fn node_name(id: u64) -> String {
     format!("node-{id}.stoa.internal")
 }
 
-/// Why credentials cannot be used. Each message names the file, what is wrong with it, and what would be right.
+/// Why credentials cannot be used. Each message names the file, the problem and the fix.
 #[derive(Debug, Clone, thiserror::Error, PartialEq, Eq)]
 pub enum CredentialsError {
     /// The file cannot be read.
     #[error("{file}: cannot be read ({reason}); it should be a readable PEM file with {expected}")]
     Unreadable {
-        /// The file, or what it stands for.
+        /// The path, or a description of the input.
         file: String,
-        /// The system's answer.
+        /// The operating system's error.
         reason: String,
-        /// What the file should hold.
+        /// What the file should contain.
         expected: &'static str,
     },
-    /// The file is not PEM, or holds something else.
+    /// The file is not PEM, or has the wrong kind of content.
     #[error("{file}: {reason}; it should be a PEM file with {expected}")]
     NotPem {
-        /// The file, or what it stands for.
+        /// The path, or a description of the input.
         file: String,
-        /// What is wrong with the bytes.
+        /// What is wrong with the content.
         reason: String,
-        /// What the file should hold.
+        /// What the file should contain.
         expected: &'static str,
     },
     /// The private key belongs to another certificate.
     #[error("{key}: this private key does not match the certificate in {cert}; use the key issued with it")]
     KeyMismatch {
-        /// File of the key.
+        /// The key file.
         key: String,
-        /// File of the certificate.
+        /// The certificate file.
         cert: String,
     },
-    /// The certificate's time is over.
+    /// The certificate has expired.
     #[error("{file}: the certificate expired {ago:?} ago according to the system clock; issue a new one")]
     Expired {
-        /// File of the certificate.
+        /// The certificate file.
         file: String,
-        /// Time since its end.
+        /// The time since it expired.
         ago: Duration,
     },
-    /// The certificate's time has not begun.
+    /// The certificate is not valid yet.
     #[error("{file}: the certificate is not valid for another {ahead:?}; check the system clock")]
     NotYetValid {
-        /// File of the certificate.
+        /// The certificate file.
         file: String,
-        /// Time until its begin.
+        /// The time until it becomes valid.
         ahead: Duration,
     },
     /// Another CA signed the certificate.
     #[error("{cert}: the certificate is not signed by the CA in {ca}; use a certificate that this CA issued")]
     NotSignedByCa {
-        /// File of the certificate.
+        /// The certificate file.
         cert: String,
-        /// File of the CA's certificate.
+        /// The CA file.
         ca: String,
     },
-    /// The certificate is sound, but names neither a node nor a client of Stoa, or may not be used as one.
+    /// The certificate is valid, but does not identify a Stoa node or client, or its key usage does not permit that
+    /// role.
     #[error(
         "{file}: {reason}; a node certificate must name node-<id>.stoa.internal and node.stoa.internal; a client \
          certificate must name client.stoa.internal and have its principal as the common name"
     )]
     NotAnIdentity {
-        /// File of the certificate.
+        /// The certificate file.
         file: String,
         /// What is missing or contradictory.
         reason: String,
     },
 }
 
-/// A proven identity and the CA that others must be signed by. Cheap to clone; the private key is never printed.
-/// A client that authenticates with an API key or token can have [the CA alone](Self::from_ca_file).
+/// A verified identity, and the CA that must have signed the certificates of peers. Cloning is cheap, and the private
+/// key is never printed. A client that authenticates with an API key or token needs [only the CA](Self::from_ca_file).
 #[derive(Clone)]
 pub struct Credentials {
     pub(super) trust: Arc<Trust>,
@@ -142,7 +144,7 @@ impl Files {
     }
 }
 
-/// PEM text and the name by which errors speak of it.
+/// PEM text, and its name in error messages.
 #[derive(Clone, Copy)]
 struct Source<'a> {
     name: &'a str,
@@ -150,8 +152,8 @@ struct Source<'a> {
 }
 
 impl Credentials {
-    /// Reads the CA's certificate, this process' certificate and its private key from PEM files, and checks them
-    /// against each other and against `now`. A client that uses these credentials reloads the files when they change.
+    /// Reads the CA certificate, this process's certificate and its private key from PEM files, and checks that they
+    /// match and are valid at `now`. A client that uses these credentials reloads the files when they change.
     ///
     /// # Errors
     /// [`CredentialsError`], which names the file at fault.
@@ -180,7 +182,7 @@ impl Credentials {
         (new.contents != old.contents).then(|| new.load(Some(&self.identity), now)).transpose()
     }
 
-    /// As [`Credentials::from_pem_files`], from PEM text. Errors speak of "the CA", "the certificate" and "the key".
+    /// As [`Credentials::from_pem_files`], from PEM text. Errors refer to "the CA", "the certificate" and "the key".
     pub fn from_pem(ca: &str, cert: &str, key: &str, now: WallTime) -> Result<Self, CredentialsError> {
         Self::load(
             Source { name: "the CA", pem: ca.as_bytes() },
@@ -191,7 +193,7 @@ impl Credentials {
         )
     }
 
-    /// Who these credentials prove their holder to be.
+    /// The identity that these credentials prove.
     pub fn identity(&self) -> &PeerIdentity {
         &self.identity
     }
@@ -266,7 +268,7 @@ impl fmt::Debug for Credentials {
 pub(super) const A_CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
 const A_KEY: &str = "-----BEGIN PRIVATE KEY-----";
 
-/// The identity that a certificate proves once its signature is verified. The error says why it proves none.
+/// Extracts the identity from a certificate, or returns why it has none. This does not verify the signature.
 pub(super) fn identity_of(leaf: &CertificateDer<'_>) -> Result<PeerIdentity, String> {
     let (_, certificate) = X509Certificate::from_der(leaf).map_err(|_| "it is not an X.509 certificate".to_owned())?;
     let names = certificate
@@ -292,7 +294,7 @@ pub(super) fn identity_of(leaf: &CertificateDer<'_>) -> Result<PeerIdentity, Str
 
 fn parse_node_name(name: &str) -> Option<u64> {
     let id: u64 = name.strip_prefix("node-")?.strip_suffix(".stoa.internal")?.parse().ok()?;
-    // One spelling for each node: "+7" and "007" parse as well, and would be names that nobody verifies.
+    // Accept only the canonical form. "+7" and "007" also parse, but TLS would never check those names.
     (node_name(id) == name).then_some(id)
 }
 
@@ -359,7 +361,7 @@ fn check_key(
     }
 }
 
-/// Wall time as TLS wants it; times before 1970 count as 1970, where no certificate is valid.
+/// Converts wall time for rustls. Earlier times are clamped to 1970, when no certificate is valid.
 pub(super) fn unix(now: WallTime) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_micros(u64::try_from(now.0).unwrap_or(0)))
 }

@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const RESERVED: usize = 512;
 /// Reserved for the event loops of each core.
 const RESERVED_PER_THREAD: usize = 4;
-/// Stands in for a higher limit, or none.
+/// Used if the limit is higher than this, or unlimited.
 const LIMIT_MAX: u64 = 1 << 28;
 
 /// The budget of this process.
@@ -44,7 +44,7 @@ impl Descriptors {
         self.limit
     }
 
-    /// The most that one listener may take, so that it cannot lock out the other's clients.
+    /// The most descriptors that one listener may take, so that it cannot lock out the other listener's clients.
     pub fn listener_max(&self) -> usize {
         self.total * 3 / 4
     }

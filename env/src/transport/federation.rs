@@ -9,7 +9,7 @@ use super::PeerIdentity;
 use super::credentials::identity_of;
 use super::tls::Trust;
 
-/// Starts the principal of another cluster's node. No certificate can name a control character.
+/// The prefix of the principal of another cluster's node. A certificate's principal cannot contain control characters.
 const CLUSTER_MARK: char = '\u{1}';
 
 /// Another cluster whose nodes may connect as clients.
@@ -19,7 +19,7 @@ pub struct PeerCluster {
     pub id: u128,
     /// Its CA certificates, in DER.
     pub authorities: Vec<Vec<u8>>,
-    /// Whether the client certificates of its CA are accepted too.
+    /// Whether this is the federation's home cluster, whose client certificates are accepted too.
     pub is_home: bool,
 }
 
@@ -55,7 +55,8 @@ pub(super) struct Authorities(RwLock<State>);
 #[derive(Debug)]
 struct State {
     own: Arc<Trust>,
-    /// Never `None` again once it is set: a handshake that a removed CA has passed must not count as one of our own.
+    /// Never reset to `None`. Otherwise a peer that completed its handshake under a CA that has since been removed
+    /// would be treated as a member of this cluster.
     others: Option<Vec<(PeerCluster, Trust)>>,
 }
 
@@ -77,7 +78,7 @@ impl Authorities {
         self.0.write().unwrap_or_else(PoisonError::into_inner).others = Some(others);
     }
 
-    /// The identity that a chain has by the CA of another cluster.
+    /// The identity of a chain that another cluster's CA has signed.
     pub fn foreign(
         &self,
         leaf: &CertificateDer<'_>,

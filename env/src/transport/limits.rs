@@ -1,4 +1,4 @@
-//! Every bound of the transport, with its reason, and the settings of quinn that follow from them.
+//! The limits of the transport, and the quinn settings that follow from them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,79 +10,82 @@ use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig
 use super::Channel;
 use crate::{Bounds, Clock, Entropy, OsEntropy, RealClock};
 
-/// Largest request or answer, in bytes. A snapshot chunk of some MiB fits with room; a frame that is held whole in
-/// memory on both sides should not be larger.
+/// The largest request or response, in bytes. A snapshot chunk of a few MiB fits easily. Both sides hold a whole frame
+/// in memory, so it should not be larger.
 pub const FRAME_BYTES_MAX: usize = 16 << 20;
 
-/// Flow-control window of one stream, in bytes: what a peer may send before it is read. One answer of 100 rows (20 KB)
-/// fits ten times; a snapshot chunk runs at 256 MB/s at a round trip of 1 ms, and 16 of them go side by side.
+/// The flow control window of one stream, in bytes. It holds ten responses of 100 rows (20 KB each). At a round trip of
+/// 1 ms, it lets each of the 16 concurrent snapshot chunks reach 256 MB/s.
 pub const STREAM_WINDOW: u32 = 256 << 10;
 
 /// Streams that a dialer may open before the server has verified it and knows the channel.
 pub(super) const STREAMS_UNVERIFIED: u32 = 16;
 
-/// A request up to this size is read as it comes. One that grows beyond must hold one of [`LARGE_REQUESTS_MAX`] places
-/// of its connection, so that a connection costs `streams_max` x 64 KiB + 8 x 16 MiB while it sends, whatever it does; and
-/// those of all clients together have [`QuicOptions::client_request_bytes_max`].
+/// A request up to this size is read as it arrives. A larger one needs one of its connection's [`LARGE_REQUESTS_MAX`]
+/// permits, which bounds the connection's receive buffers at `streams_max` x 64 KiB + 8 x 16 MiB. The large requests of
+/// all clients are also limited by [`QuicOptions::client_request_bytes_max`].
 pub(super) const SMALL_REQUEST_BYTES: usize = 64 << 10;
 
-/// Requests over [`SMALL_REQUEST_BYTES`] that are read at a time on one connection; others wait in order, held back by
-/// flow control.
+/// Requests over [`SMALL_REQUEST_BYTES`] that one connection reads concurrently. Others wait in order, and flow control
+/// stops their senders.
 pub(super) const LARGE_REQUESTS_MAX: usize = 8;
 
-/// Answers of one connection that wait for the peer to read them, in bytes. At the limit further answers are dropped
-/// and their streams reset: the peer reads too slowly. Eight of the largest frames.
+/// Bytes of unread responses per connection: eight of the largest frames. Beyond this, the peer is reading too slowly,
+/// so further responses are dropped and their streams are reset.
 pub(super) const ANSWER_BYTES_MAX: usize = 8 * FRAME_BYTES_MAX;
 
-/// Bytes that quinn may hold for sending on a connection, sent but unacknowledged ones included. At 10 Gbit/s and a
-/// round trip of 2 ms 2.5 MB are under way.
+/// Bytes that quinn may buffer for sending per connection, including unacknowledged ones. At 10 Gbit/s and a round trip
+/// of 2 ms, 2.5 MB are in flight.
 const SEND_WINDOW: u64 = 4 << 20;
 
-/// What may be sent on a fresh connection before the first acknowledgement. A dozen packets, QUIC's default for the
-/// open internet, would cut the first answer of 20 KB in two; between data-centre machines 128 KiB are safe.
+/// Bytes that a new connection may send before the first acknowledgement. QUIC's default of about a dozen packets is
+/// meant for the internet, and would make a first response of 20 KB take two round trips. 128 KiB is safe in a data
+/// center.
 const INITIAL_CONGESTION_WINDOW: u64 = 128 << 10;
 
-/// Round trip assumed until one is measured; three times this is the wait before a lost first packet is sent again.
-/// The RFC's 333 ms would make one lost packet cost a second; data-centre round trips are below 5 ms.
+/// The round trip time that is assumed until one is measured. A lost first packet is resent after three times this.
+/// With the RFC's 333 ms, that would take a second, although round trips in a data center are below 5 ms.
 const INITIAL_RTT: Duration = Duration::from_millis(20);
 
-/// Longest wait of the peer with an acknowledgement. It is part of the time after which a lost last packet is sent
-/// again, which 25 ms (the default) would put above the whole latency budget of a read.
+/// The longest that the peer may delay an acknowledgement. It adds to the time before a lost final packet is resent,
+/// and the default of 25 ms would exceed the whole latency budget of a read.
 const ACK_DELAY_MAX: Duration = Duration::from_millis(2);
 
-/// Packets that are received without an acknowledgement: an answer of 20 KB then costs one or two, not seven.
+/// Packets that may be received before an acknowledgement is sent. A 20 KB response then needs one or two instead of
+/// seven.
 const ACK_ELICITING_MAX: u32 = 10;
 
-/// Largest UDP payload that is sent, in bytes. quinn hands the kernel up to ten datagrams as one (GSO), and the kernel takes 64 KiB
-/// with all headers. Larger ones would be lost whenever there is much to send, and quinn would fall back to 1,200 bytes.
+/// The largest UDP payload to send, in bytes. quinn passes up to ten datagrams to the kernel at once (GSO), which
+/// accepts 64 KiB including headers. Larger datagrams would be lost under load, and quinn would fall back to 1,200
+/// bytes.
 const UDP_PAYLOAD_BYTES_MAX: u16 = 6_500;
 
-/// Handshakes in progress beyond which a dialer must first prove that it receives at its address (QUIC's Retry).
+/// Above this many concurrent handshakes, a dialer must first validate its address (QUIC Retry).
 pub(super) const HANDSHAKES_UNPROVEN_MAX: usize = 64;
 
-/// Handshakes in progress beyond which new ones are refused. Each costs about a millisecond of a core.
+/// Above this many concurrent handshakes, new connections are rejected. Each costs about a millisecond of CPU time.
 pub(super) const HANDSHAKES_MAX: usize = 512;
 
-/// Bytes kept of one handshake that has not been looked at yet: a few packets of 1,200 bytes.
+/// Bytes buffered for a handshake that has not been accepted yet: a few packets of 1,200 bytes.
 pub(super) const INCOMING_BYTES_MAX: u64 = 16 << 10;
 
 /// Limits of one connection that depend on its channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ChannelLimits {
-    /// Calls in progress on one connection; more wait at the dialer.
+    /// Concurrent calls per connection. Further calls wait at the dialer.
     pub(super) streams_max: u32,
-    /// The name under which those of a connection that is accepted are counted.
+    /// The name of the gauge that counts the requests of an inbound connection.
     pub(super) requests: &'static str,
 }
 
 impl ChannelLimits {
     pub(super) fn of(channel: Channel) -> Self {
         let (streams_max, requests) = match channel {
-            // One ping and the votes of groups, all tiny.
+            // One ping and the votes of Raft groups, all of which are tiny.
             Channel::Liveness => (64, "transport: requests of a connection, liveness"),
-            // Many groups append at once, each in a batch of its own.
+            // Many Raft groups append concurrently, each with its own batch.
             Channel::Append => (256, "transport: requests of a connection, append"),
-            // Chunks are large, few at a time are enough.
+            // Chunks are large, so a few at a time are enough.
             Channel::Snapshot => (16, "transport: requests of a connection, snapshot"),
             // Requests in flight from one client process.
             Channel::Client => (256, "transport: requests of a connection, client"),
@@ -90,75 +93,81 @@ impl ChannelLimits {
         Self { streams_max, requests }
     }
 
-    /// The sum of all its streams' windows: no stream that is left unread can take the window of another.
+    /// The sum of the stream windows, so that an unread stream cannot block another.
     pub(super) fn receive_window(self) -> VarInt {
         VarInt::from_u32(self.streams_max * STREAM_WINDOW)
     }
 }
 
-/// What a client's calls go over. Nodes speak QUIC with each other.
+/// The protocol for a client's calls. Nodes always use QUIC with each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Over {
-    /// TCP, and QUIC for as long as that does not get through.
+    /// Prefers TCP, and falls back to QUIC while TCP cannot connect.
     #[default]
     Either,
-    /// TLS over TCP alone: it costs both ends the least.
+    /// Only TLS over TCP, which needs the least CPU on both sides.
     Tcp,
-    /// QUIC alone: a lost packet delays one call, and not those behind it.
+    /// Only QUIC, where a lost packet delays one call and not those behind it.
     Quic,
 }
 
-/// What can be chosen about a [`RealTransport`](crate::RealTransport). The default is right for machines of one
+/// Options for a [`RealTransport`](crate::RealTransport), for both QUIC and TCP. The defaults suit machines in one
 /// region.
 #[derive(Clone)]
 pub struct QuicOptions {
-    /// What a client's calls go over.
+    /// The protocol for a client's calls.
     pub over: Over,
-    /// Time, for the back-off and for the validity of certificates.
+    /// The clock for backoff and certificate validity.
     pub clock: Arc<dyn Clock>,
-    /// Chance, for connection ids.
+    /// Randomness for connection IDs.
     pub entropy: Arc<dyn Entropy>,
-    /// Where what the transport bounds is counted: that of the node, so that one table has all. One of its own by default.
+    /// The registry for the transport's gauges. Pass the node's, to have all gauges in one table. Default: a new
+    /// registry.
     pub bounds: Bounds,
-    /// Largest request or answer, in bytes; [`FRAME_BYTES_MAX`], and no more.
+    /// The largest request or response, in bytes. Default and maximum: [`FRAME_BYTES_MAX`].
     pub frame_bytes_max: usize,
-    /// Silence after which a connection counts as broken; 3 s (up to 3.2 over QUIC). A dialer's [`keep_alive`](Self::keep_alive) keeps a
-    /// quiet one alive.
+    /// A connection is considered broken after this long without traffic. Default: 3 s (up to 3.2 s over QUIC).
+    /// [Keepalives](Self::keep_alive) keep an idle connection open.
     pub idle_max: Duration,
-    /// Silence after which a dialer pings; 1 s (up to 1.2 over QUIC), so that two lost pings break nothing.
+    /// A dialer sends a ping after this long without traffic. Default: 1 s (up to 1.2 s over QUIC), so that a
+    /// connection survives two lost pings.
     pub keep_alive: Duration,
-    /// Time for one attempt to connect; 1 s. Callers wait for it no longer than their own limit.
+    /// The timeout of one connection attempt. Default: 1 s. A caller never waits longer than its own timeout.
     pub connect_within: Duration,
-    /// After a failed attempt, time in which calls to the peer fail at once with the same error; 100 ms.
+    /// For this long after a failed attempt, calls to the peer fail immediately with the same error. Default: 100 ms.
     pub reconnect_backoff: Duration,
-    /// Time for an inbound handshake; 3 s.
+    /// The timeout of an inbound handshake. Default: 3 s.
     pub handshake_within: Duration,
-    /// Time in which a request must arrive whole; 5 s. Its stream is reset then.
+    /// The time for a request to arrive completely, after which its stream is reset. Default: 5 s.
     pub request_within: Duration,
-    /// Time for the handler; 60 s. It is dropped then and its stream reset.
+    /// The handler's timeout, after which it is cancelled and its stream is reset. Default: 60 s.
     pub answer_within: Duration,
-    /// Time in which the peer must take an answer; 10 s. Its stream is reset then.
+    /// The time for the peer to read a response, after which its stream is reset. Default: 10 s.
     pub reply_within: Duration,
-    /// Inbound connections, those of nodes and clients together; 4,096. More are refused.
+    /// Inbound connections from nodes and clients together. Further ones are rejected. Default: 4,096.
     pub inbound_connections_max: usize,
-    /// Inbound connections of clients; 3,584, so that clients cannot keep out nodes. More are closed.
+    /// Inbound connections from clients. Further ones are closed. Default: 3,584, so that clients cannot lock out
+    /// nodes.
     pub inbound_clients_max: usize,
-    /// Bytes of requests of clients over 64 KiB that are being read, over all connections; 1 GiB, that of eight
-    /// connections that use all of their places. Beyond, the stream of whoever sends more is reset.
+    /// Bytes of client requests over 64 KiB that are being received, across all connections. A request that would
+    /// exceed it has its stream reset. Default: 1 GiB, the maximum of eight connections.
     pub client_request_bytes_max: usize,
-    /// Bytes of answers to clients that wait to be read, over all connections; 1 GiB, that of eight
-    /// connections that read nothing. Further answers are dropped and their streams reset.
+    /// Bytes of responses that clients have not read, across all connections. Further responses are dropped and their
+    /// streams are reset. Default: 1 GiB, the maximum of eight connections.
     pub client_answer_bytes_max: usize,
-    /// Outbound connections; 4,096. Beyond, the one that was used least recently is closed.
+    /// Outbound connections. At the limit, an existing one is closed (over QUIC, the least recently used). Default:
+    /// 4,096.
     pub outbound_connections_max: usize,
-    /// Bytes asked from the kernel for the socket's buffer, each way; 4 MiB: 200 answers of 20 KB that come at once.
+    /// The requested size of the UDP socket's send and receive buffers, in bytes. Default: 4 MiB, which holds a burst
+    /// of 200 responses of 20 KB.
     pub socket_buffer_bytes: usize,
-    /// Largest UDP payload that is tried on a path, in bytes; 6,500, and no more: jumbo frames where the network has them.
+    /// The largest UDP payload that path MTU discovery tries, in bytes. Default and maximum: 6,500, which uses jumbo
+    /// frames where the network supports them.
     pub udp_payload_bytes_max: u16,
 }
 
 impl QuicOptions {
-    /// The default with this clock and this source of chance.
+    /// The default options, with the given clock and randomness.
     pub fn new(clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>) -> Self {
         Self {
             over: Over::default(),
@@ -184,7 +193,7 @@ impl QuicOptions {
         }
     }
 
-    /// Asserts the relations between the options.
+    /// Panics if the options are out of range or inconsistent.
     pub(super) fn check(&self) {
         assert!((1..=FRAME_BYTES_MAX).contains(&self.frame_bytes_max), "a frame is 1 to {FRAME_BYTES_MAX} bytes");
         assert!(self.keep_alive * 2 < self.idle_max, "two pings must fit into the idle time");
@@ -215,7 +224,7 @@ impl QuicOptions {
         Arc::new(config)
     }
 
-    /// quinn's settings that the connections of all channels share, for whoever measures what QUIC itself costs with them.
+    /// The quinn settings that all channels share. Public so that benchmarks can measure plain QUIC with them.
     pub fn common(&self) -> TransportConfig {
         let mut cubic = CubicConfig::default();
         cubic.initial_window(INITIAL_CONGESTION_WINDOW);
@@ -230,7 +239,7 @@ impl QuicOptions {
             .max_concurrent_uni_streams(VarInt::from_u32(0))
             .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))
             .send_window(SEND_WINDOW)
-            // Answers leave in the order in which they were ready: sharing the line among them delays them all.
+            // Send responses in the order in which they became ready. Interleaving them would delay them all.
             .send_fairness(false)
             .initial_rtt(INITIAL_RTT)
             .mtu_discovery_config(Some(mtu))

@@ -1,8 +1,11 @@
-//! Messages between processes: one request, one answer. The bytes are whole protocol frames; this layer neither reads
-//! nor changes them.
+//! Request and response messaging between processes. Messages are complete protocol frames, which this layer neither
+//! parses nor modifies.
 //!
-//! Each pair of processes has one connection per [`Channel`], because the streams of one QUIC connection share a
-//! congestion window: a snapshot must not delay a heartbeat.
+//! Each pair of processes has one connection per [`Channel`]. The streams of a QUIC connection share a congestion
+//! window, so on a single connection a snapshot could delay a heartbeat.
+//!
+//! Start reading at [`Transport`] (the caller's side) and [`Handler`] (the server's side). `real.rs` implements them on
+//! top of [`quic`] and [`tcp`].
 
 mod accept;
 mod address;
@@ -43,32 +46,32 @@ pub use self::real::RealTransport;
 pub use self::refusal::ConnectionStats;
 pub use self::tls::{caller_of, https_config};
 
-/// Where a message goes.
+/// The destination of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Peer {
     /// Address of the peer's socket.
     pub addr: SocketAddr,
-    /// The node expected there: its certificate must name it. `None` accepts any node of the cluster (seeds).
+    /// The node ID that the peer's certificate must name. `None` accepts any node of the cluster, as is needed for
+    /// seeds.
     pub node: Option<u64>,
 }
 
-/// What a message is for; each has a connection of its own.
+/// A class of traffic. Each has its own connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Channel {
-    /// Small, urgent and answered at once: pings, votes, heartbeats. Nothing that a node may hold goes here, or votes
-    /// would wait behind it.
+    /// Small, urgent requests that are answered immediately: pings, votes and heartbeats. Requests that can block must
+    /// not use it, because votes would queue behind them.
     Liveness = 1,
     /// Log entries between replicas.
     Append = 2,
-    /// Chunks of snapshots.
+    /// Snapshot chunks.
     Snapshot = 3,
-    /// Clients' requests, administration, and what a node asks of another that may hold it for a while: watches,
-    /// barriers, joins.
+    /// Client and administrative requests, and requests between nodes that can block: watches, read barriers and joins.
     Client = 4,
 }
 
-/// Who sent a message, as proven by its certificate.
+/// The sender of a request, as authenticated by its certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerIdentity {
     /// A node of this cluster.
@@ -88,22 +91,24 @@ impl PeerIdentity {
     }
 }
 
-/// Why a call gave no answer. `NotSent` and `NoRoom` say that the peer has not acted on the request, `AnswerDropped` that it
-/// has; the others leave that open, `Untrusted` apart: nobody of this cluster was asked.
+/// Why a call returned no response.
+///
+/// After `NotSent`, `NoRoom` and `Untrusted`, no node of this cluster has processed the request. After `AnswerDropped`,
+/// the peer has processed it. After any other error, the outcome is unknown.
 #[derive(Debug, Clone, thiserror::Error, PartialEq, Eq)]
 pub enum TransportError {
     /// No connection could be made, so the peer has not seen the request.
     #[error("no connection to {addr}: {reason}")]
     NotSent {
-        /// Where the connection was tried.
+        /// The peer's address.
         addr: SocketAddr,
         /// What went wrong.
         reason: String,
     },
-    /// The peer's certificate is not of this cluster, or names another node: asking again is pointless.
+    /// The peer's certificate belongs to another cluster or node, or the peer rejected ours. Retrying will not help.
     #[error("TLS authentication with {addr} failed: {reason}")]
     Untrusted {
-        /// Where the peer listens.
+        /// The peer's address.
         addr: SocketAddr,
         /// What went wrong.
         reason: String,
@@ -111,51 +116,51 @@ pub enum TransportError {
     /// The connection broke after the request was sent.
     #[error("the connection to {addr} was lost: {reason}")]
     Broken {
-        /// Where the peer listens.
+        /// The peer's address.
         addr: SocketAddr,
         /// What went wrong.
         reason: String,
     },
-    /// The peer lives and has no room for the request: nobody has begun to work on it.
+    /// The peer is running, but rejected the request before processing it, because a limit was reached.
     #[error("{addr} is too busy to accept the request: {reason}")]
     NoRoom {
-        /// Where the peer listens.
+        /// The peer's address.
         addr: SocketAddr,
-        /// What there is too much of.
+        /// The limit that was reached.
         reason: String,
     },
-    /// The peer lives, has worked on the request, and has dropped its answer, as answers are not read fast enough.
+    /// The peer processed the request, but dropped the response because responses are not being read fast enough.
     #[error("{addr} dropped its response: {reason}")]
     AnswerDropped {
-        /// Where the peer listens.
+        /// The peer's address.
         addr: SocketAddr,
-        /// What there is too much of.
+        /// The limit that was reached.
         reason: String,
     },
-    /// No answer came within the call's time limit.
+    /// No response arrived before the timeout.
     #[error("no response from {addr} within {limit:?}")]
     TimedOut {
-        /// Where the peer listens.
+        /// The peer's address.
         addr: SocketAddr,
-        /// The call's time limit.
+        /// The call's timeout.
         limit: Duration,
     },
-    /// The request or its answer is larger than a frame may be.
+    /// The request or its response exceeds the maximum frame size.
     #[error("a message of {bytes} bytes to or from {addr} is over the limit of {limit}")]
     TooLarge {
-        /// Where the peer listens.
+        /// The peer's address.
         addr: SocketAddr,
-        /// Bytes of the message.
+        /// The size of the message, in bytes.
         bytes: usize,
-        /// The largest allowed size.
+        /// The maximum size, in bytes.
         limit: usize,
     },
 }
 
-/// Sends requests and receives answers.
+/// Sends requests and receives responses.
 pub trait Transport: Clone + Send + Sync + 'static {
-    /// Sends `request` and waits for the answer, `limit` at the most. Ends by `limit` whatever the peer does. Dropping
-    /// the future gives the answer up.
+    /// Sends `request` and waits for the response. It returns within `limit`, whatever the peer does. Dropping the
+    /// future discards the response, but the peer may still process the request.
     fn call(
         &self,
         to: Peer,
@@ -185,7 +190,8 @@ pub trait Transport: Clone + Send + Sync + 'static {
         self.call(to, Channel::Client, request, limit)
     }
 
-    /// Whether a small request could go out now by its best way, without a handshake. A transport without connections says yes.
+    /// Whether a small request could be sent now over the preferred protocol, without a handshake. A transport that has
+    /// no connections returns true.
     fn is_connected(&self, _to: Peer, _channel: Channel) -> bool {
         true
     }
@@ -199,27 +205,35 @@ pub trait Transport: Clone + Send + Sync + 'static {
     /// Calling it again for that cluster updates the certificates.
     ///
     /// # Errors
-    /// Why there is none.
+    /// The reason why no such transport can be created.
     fn for_cluster(&self, _id: u128, _authorities: &[Vec<u8>]) -> Result<Self, String> {
         Err("this transport cannot reach other clusters".to_owned())
     }
 }
 
-/// What becomes of a request when too many wait before it.
+/// How a fast-path request is treated when the queue of its read thread is overloaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Haste {
-    /// It is refused. Its caller waits for so long.
+    /// The request is rejected. The value is the caller's timeout: it is not queued if the expected wait is longer.
     Urgent(Duration),
-    /// It lets urgent ones go first. Where they need the room, [`Handler::handle`] gets it.
+    /// The request is not rejected, but urgent requests go first. If they need its place in the queue, it is passed to
+    /// [`Handler::handle`] instead.
     Patient,
 }
 
-/// What does the job of [`Handler::answer_now`] within a stay.
+/// A function with the contract of [`Handler::answer_now`], which may use a cache. See [`Handler::during_stay`].
 pub type AnswerNow<'a> = dyn FnMut(&PeerIdentity, &Bytes, Duration) -> Option<Bytes> + 'a;
 
-/// Answers requests. An empty answer closes the stream without one.
+/// Serves requests. Returning an empty response closes the stream without a response.
+///
+/// Only [`handle`](Self::handle) is required. Most other methods provide the *fast path*, on which the thread that
+/// reads a TCP connection responds itself, without involving the runtime:
+///
+/// 1. [`haste`](Self::haste) selects the requests for the fast path, which are then queued.
+/// 2. [`refuse`](Self::refuse) builds the response for those that are rejected because of overload.
+/// 3. [`answer_now`](Self::answer_now) serves the queued requests, inside [`during_stay`](Self::during_stay).
 pub trait Handler: Send + Sync + 'static {
-    /// Answers one request. `from` is proven; `request` is foreign bytes.
+    /// Serves one request on the runtime. `from` is authenticated, but `request` is untrusted input.
     fn handle(
         self: Arc<Self>,
         from: Arc<PeerIdentity>,
@@ -236,13 +250,14 @@ pub trait Handler: Send + Sync + 'static {
         Err(Bytes::new())
     }
 
-    /// `None` unless this is a request that [`answer_now`](Self::answer_now) may answer. Must not panic.
+    /// Classifies a request from TCP. Returns its urgency if it is eligible for the fast path
+    /// ([`answer_now`](Self::answer_now)), and `None` otherwise. Must not panic.
     fn haste(&self, _request: &[u8]) -> Option<Haste> {
         None
     }
 
-    /// Whether a request from TCP may share one task with others of its kind: it mostly waits, and its work is in proportion to its bytes.
-    /// Must not panic.
+    /// Whether a request from TCP may share one task with similar requests. It should spend most of its time waiting,
+    /// and its CPU cost should be proportional to its size. Must not panic.
     fn shares_task(&self, _request: &[u8]) -> bool {
         false
     }
@@ -252,24 +267,30 @@ pub trait Handler: Send + Sync + 'static {
         false
     }
 
-    /// The budget that is charged for such threads, and told when read threads wait for a core.
+    /// The budget that is charged for those low-priority threads, and notified when read threads wait for a core.
     fn background(&self) -> Option<&crate::Background> {
         None
     }
 
-    /// Answers on the thread that has read the request from TCP, `waited` ago, if nothing has to be waited for. Else it does nothing, and
-    /// [`handle`](Self::handle) gets the request.
+    /// The fast path: serves a request on the thread that read it from TCP, after it has been queued for `waited`. If
+    /// that would block, it must return `None` without side effects, and the request is passed to
+    /// [`handle`](Self::handle).
     fn answer_now(&self, _from: &PeerIdentity, _request: &Bytes, _waited: Duration) -> Option<Bytes> {
         None
     }
 
-    /// Lets `stay` answer the requests of the next 20 ms, so that what is found out for one can be kept for the others. It waits for them on this
-    /// thread, and ends early with a panic in an answer.
+    /// Runs one *cache window* (a "stay"): up to 20 ms in which a read thread serves fast-path requests.
+    ///
+    /// The implementation must call `stay` with a function that behaves like [`answer_now`](Self::answer_now). That
+    /// function may cache lookups, such as permissions and partition readers, on this method's stack. `stay` blocks the
+    /// thread while it waits for requests and serves them. It returns when the window ends, or early if the function
+    /// panics.
     fn during_stay(&self, stay: impl FnOnce(&mut AnswerNow<'_>)) {
         stay(&mut |from, request, waited| self.answer_now(from, request, waited));
     }
 
-    /// Makes `refusal` the answer to an urgent request that would wait too long for that thread. It is empty, or the refusal of one that came with
-    /// this one: under overload there are hundreds. Must not panic.
+    /// Writes to `refusal` the response to an urgent request that is rejected because the queue is too long. The buffer
+    /// is empty, or holds the response to the previous rejected request from the same socket read. It can be reused,
+    /// which matters because overload causes hundreds of rejections at once. Must not panic.
     fn refuse(&self, _request: &[u8], _refusal: &mut Vec<u8>) {}
 }

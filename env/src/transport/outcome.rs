@@ -1,8 +1,8 @@
-//! What quinn's errors mean for a caller.
+//! Converts quinn's errors to [`TransportError`], which tells the caller whether the request may have been processed.
 //!
-//! The one subtlety is TLS 1.3: a dialer is done with its handshake before the server has verified the dialer's
-//! certificate. A refusal therefore arrives on a connection that already looked open, as a close frame with a TLS
-//! alert; the server hands no request over before its own handshake is done, so such a request was never seen.
+//! In TLS 1.3, the dialer completes its handshake before the server has verified the dialer's certificate. A rejection
+//! therefore arrives as a close frame with a TLS alert, on a connection that appeared to be open. The server handles no
+//! request before its own handshake is complete, so requests on such a connection were never processed.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,17 +13,17 @@ use super::TransportError;
 use super::anonymous::CERTIFICATE_REQUIRED;
 use super::stream::ResetCode;
 
-/// Why a side closed a whole connection.
+/// Why a connection was closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub(super) enum CloseCode {
-    /// The process shuts down.
+    /// The process is shutting down.
     Shutdown = 1,
     /// The peer was reported dead, or the connection is not needed.
     Forgotten = 2,
-    /// The identity may not use this channel. Nothing was handed over.
+    /// The identity may not use this channel. No request was processed.
     NotAllowed = 3,
-    /// Too many connections. Nothing was handed over.
+    /// There are too many connections. No request was processed.
     Busy = 4,
 }
 
@@ -38,7 +38,7 @@ impl CloseCode {
     }
 }
 
-/// How far a call has come, for the meaning of its time limit.
+/// The progress of a call, which determines the error that a timeout produces.
 #[derive(Clone, Copy)]
 pub(super) enum Stage {
     Connecting,
@@ -61,11 +61,10 @@ impl Stage {
     }
 }
 
-/// Text of a peer that is cited in an error, at the most: it is foreign and goes into logs.
+/// The most characters of a peer's text that an error quotes. The text is untrusted, and ends up in logs.
 const FOREIGN_TEXT_CHARS_MAX: usize = 200;
 
-/// If `error` says that no request on this connection was ever seen, or that the peer must not be trusted: the error
-/// for callers.
+/// Converts `error` if it means that the peer processed no request on this connection, or that authentication failed.
 pub(super) fn refusal(addr: SocketAddr, error: &ConnectionError) -> Option<TransportError> {
     match error {
         ConnectionError::TransportError(failure) => {
@@ -93,34 +92,34 @@ pub(super) fn refusal(addr: SocketAddr, error: &ConnectionError) -> Option<Trans
     }
 }
 
-/// The error of a call whose connection could not be made.
+/// The error for a failed connection attempt.
 pub(super) fn not_connected(addr: SocketAddr, error: &ConnectionError) -> TransportError {
     refusal(addr, error).unwrap_or_else(|| TransportError::NotSent { addr, reason: words(error) })
 }
 
-/// The error of a call whose connection could not even be tried.
+/// The error for a connection attempt that could not be started.
 pub(super) fn not_tried(addr: SocketAddr, error: &ConnectError) -> TransportError {
     TransportError::NotSent { addr, reason: error.to_string() }
 }
 
-/// The error of a call whose connection was lost after the request may have left.
+/// The error for a connection that was lost after the request may have been sent.
 pub(super) fn lost(addr: SocketAddr, error: &ConnectionError) -> TransportError {
     refusal(addr, error).unwrap_or_else(|| TransportError::Broken { addr, reason: words(error) })
 }
 
-/// The error of a call whose stream the peer reset. `sent` is the request's size, `limit` that of a frame.
+/// The error for a stream that the peer has reset. `sent` is the request's size, and `limit` is the maximum frame size.
 pub(super) fn reset(addr: SocketAddr, code: VarInt, sent: usize, limit: usize) -> TransportError {
     match ResetCode::decode(code) {
         ResetCode::RequestTooLarge => TransportError::TooLarge { addr, bytes: sent, limit },
         ResetCode::AnswerTooLarge(bytes) => TransportError::TooLarge { addr, bytes, limit },
-        // It was not read whole, so nobody has begun to work on it.
+        // The request was not read completely, so it was not processed.
         code @ ResetCode::RequestsTooMany => TransportError::NoRoom { addr, reason: code.reason() },
         code @ ResetCode::ReaderTooSlow => TransportError::AnswerDropped { addr, reason: code.reason() },
         code => TransportError::Broken { addr, reason: code.reason() },
     }
 }
 
-/// How rustls begins the text of an error of our own verifiers.
+/// The prefix that rustls adds to the errors of our own verifiers.
 const GENERAL: &str = "unexpected error: ";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -166,7 +165,7 @@ fn words(error: &ConnectionError) -> String {
     }
 }
 
-/// Foreign text without control characters and cut to [`FOREIGN_TEXT_CHARS_MAX`].
+/// Removes control characters from a peer's text, and truncates it to [`PEER_TEXT_CHARS_MAX`].
 fn foreign(text: &[u8]) -> String {
     String::from_utf8_lossy(text).chars().filter(|c| !c.is_control()).take(FOREIGN_TEXT_CHARS_MAX).collect()
 }

@@ -1,4 +1,5 @@
-//! Outbound connections: one for each peer, expected node and channel, made at the first call and shared by all.
+//! Outbound QUIC connections: one per address, expected node and channel. Each is opened by the first call, and then
+//! shared.
 //!
 //! ```text
 //!            call                   handshake done
@@ -7,8 +8,8 @@
 //!      └── back-off ── Down ◄────────────────────────┘
 //!          over
 //! ```
-//! `forget` leads from everywhere to (none). An attempt runs in a task of its own with a time limit of its own, so that
-//! a caller that gives up does not end it for the others.
+//! `forget` leads from any state to (none). Each attempt has its own task and timeout, so that a caller that cancels
+//! does not abort it for the other callers.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -63,13 +64,13 @@ impl Pool {
         Self { endpoint, configs, options, links: Mutex::default(), counted }
     }
 
-    /// Makes connections with `credentials` from now on.
+    /// Uses `credentials` for all new connections.
     pub(super) fn renew(&self, credentials: &Credentials) {
         *self.configs.write().unwrap_or_else(|e| e.into_inner()) = configs(credentials, &self.options);
     }
 
-    /// The connection to `to` on `channel`, made if there is none. Waits for an attempt as long as it takes, which is
-    /// `connect_within` at the most; the caller brings its own limit.
+    /// Returns the connection to `to` on `channel`, and opens it if necessary. This waits for at most `connect_within`.
+    /// The caller applies its own timeout.
     pub(super) async fn connection(self: &Arc<Self>, tasks: &TaskGroup, to: Peer, channel: Channel) -> Outcome {
         let key = LinkKey { addr: to.addr, channel, node: to.node };
         let mut outcome = match self.lookup(tasks, key) {
@@ -81,7 +82,7 @@ impl Pool {
         outcome.clone().unwrap_or_else(|| Err(ended()))
     }
 
-    /// When the connection was made, if it stands.
+    /// When the connection was established, if it is open.
     pub(super) fn up_since(&self, to: Peer, channel: Channel) -> Option<BootTime> {
         let key = LinkKey { addr: to.addr, channel, node: to.node };
         match self.lock().by_key.get(&key)? {
@@ -90,12 +91,12 @@ impl Pool {
         }
     }
 
-    /// Has no more use for a connection: quinn closes it when its last call has ended.
+    /// Removes a connection from the pool. quinn closes it after its last call.
     pub(super) fn release(&self, to: Peer, channel: Channel) {
         self.lock().by_key.remove(&LinkKey { addr: to.addr, channel, node: to.node });
     }
 
-    /// Closes all connections to `addr` and ends all attempts to reach it, with their back-off. Calls in progress fail.
+    /// Closes all connections to `addr`, and discards pending attempts and backoff. Calls in progress fail.
     pub(super) fn forget(&self, addr: SocketAddr) {
         let mut links = self.lock();
         links.by_key.retain(|key, link| {
@@ -118,7 +119,8 @@ impl Pool {
                     return Lookup::Ready(Ok(connection.clone()));
                 }
                 Some(reason) => {
-                    // A peer that refuses us does so after each handshake: not more often than the back-off allows.
+                    // A rejection arrives after the handshake. Treat it as a failed attempt, so that the backoff
+                    // applies.
                     if let Some(error) = refusal(key.addr, &reason) {
                         links.by_key.insert(key, Link::Down { error: error.clone(), since: now });
                         return Lookup::Ready(Err(error));
@@ -177,7 +179,7 @@ impl Pool {
         }
     }
 
-    /// Records what an attempt has come to, unless the peer was forgotten meanwhile.
+    /// Records the result of an attempt, unless the peer was forgotten in the meantime.
     fn settle(&self, key: LinkKey, attempt: u64, outcome: Outcome) -> Outcome {
         let now = self.options.clock.boot();
         let mut links = self.lock();
@@ -197,7 +199,7 @@ impl Pool {
         outcome
     }
 
-    /// Drops what has no use any more; if all is in use, the connection that was used least recently.
+    /// If the pool is full, evicts closed connections and expired backoffs, and then the least recently used entries.
     fn make_room(&self, links: &mut Links, now: BootTime) {
         if links.by_key.len() < self.options.outbound_connections_max {
             return;

@@ -1,23 +1,23 @@
-//! QUIC (quinn) with TLS 1.3, both ends verified by the cluster's CA.
+//! QUIC (quinn) with TLS 1.3. Both sides are verified against the cluster's CA.
 //!
-//! | file | duty |
+//! | File | Contents |
 //! |---|---|
-//! | `quic.rs` | the endpoint; one call |
-//! | `pool.rs` | outbound connections |
-//! | `accept.rs` | inbound connections and their requests |
-//! | `anonymous.rs` | limits on connections without a client certificate |
-//! | `complaints.rs` | how often the log hears of handshakes that failed |
-//! | `stream.rs` | one message on one stream, reset codes |
-//! | `outcome.rs` | what quinn's errors mean to a caller |
-//! | `credentials.rs`, `tls.rs` | who may talk to whom |
-//! | `limits.rs`, `socket.rs`, `timers.rs` | bounds, settings of quinn, its UDP socket and timers |
+//! | `quic.rs` | The endpoint, and the caller's side of a call |
+//! | `pool.rs` | Outbound connections |
+//! | `accept.rs` | Inbound connections and their requests |
+//! | `anonymous.rs` | Limits on connections without a client certificate |
+//! | `log_limiter.rs` | Rate limiting for warnings about failed handshakes |
+//! | `stream.rs` | Reading one message from a stream; reset codes |
+//! | `errors.rs` | Conversion of quinn's errors |
+//! | `credentials.rs`, `tls.rs` | Authentication |
+//! | `limits.rs`, `socket.rs`, `timers.rs` | Limits, and quinn's settings, UDP socket and timers |
 //!
-//! On the wire: a connection has one channel, settled as its ALPN protocol. A call is one bidirectional stream that the
-//! dialer opens: the request and FIN, then the answer and FIN. A side that gives up resets its half with a code of
-//! `stream.rs`.
+//! Each connection carries one channel, which is negotiated as its ALPN protocol. A call is one bidirectional stream
+//! that the dialer opens: the request and FIN, then the response and FIN. A side that aborts the call resets its half
+//! with a code from `stream.rs`.
 //!
-//! Not done: a connection outlives the end of the certificates that it was made with; one client's connections are not counted
-//! apart from another's.
+//! Limitations: a connection stays open after the certificates of its handshake expire, and there is no connection
+//! limit per client.
 
 use std::net::UdpSocket;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -47,7 +47,7 @@ use super::tls::{reset_key, server_config};
 use super::{Channel, ClientCertificates, Handler, Peer, TransportError};
 use crate::{Entropy, TaskGroup};
 
-/// One socket and its connections. All ends when it is dropped.
+/// A UDP socket and its connections. Dropping it closes them all.
 pub(super) struct Quic {
     pub endpoint: Endpoint,
     pub pool: Arc<Pool>,
@@ -56,7 +56,7 @@ pub(super) struct Quic {
     options: QuicOptions,
 }
 
-/// What new connections of others are taken with.
+/// The TLS settings for new inbound connections.
 struct Accepting {
     credentials: Credentials,
     serving: Option<ClientCertificates>,
@@ -70,7 +70,8 @@ impl Quic {
             .max_udp_payload_size(options.udp_payload_bytes_max)
             .expect("`QuicOptions::check` holds the payload above 1,200 bytes")
             .cid_generator(move || Box::new(RandomIds(entropy.clone())))
-            // Each is smaller than the packet it answers; a restarted node owes one to every old connection at once.
+            // A reset is smaller than the packet that triggers it, and a restarted node must send one to every old
+            // connection at once.
             .min_reset_interval(Duration::from_millis(1));
         let endpoint = Endpoint::new(config, None, socket, Arc::new(InStep(options.clock.clone())))?;
         let pool = Arc::new(Pool::new(endpoint.clone(), &credentials, options.clone()));
@@ -100,7 +101,7 @@ impl Quic {
     }
 
     pub async fn close(&self) {
-        /// Time for the peers to acknowledge: a few round trips. One that is dead is not waited for.
+        /// How long to wait for peers to acknowledge the close: a few round trips, because a peer may be dead.
         const FAREWELL: Duration = Duration::from_millis(200);
         self.end();
         let _peers_that_did_not_answer = tokio::time::timeout(FAREWELL, self.endpoint.wait_idle()).await;
@@ -119,7 +120,7 @@ impl Quic {
             .max_incoming(HANDSHAKES_MAX)
             .incoming_buffer_size(INCOMING_BYTES_MAX)
             .incoming_buffer_size_total(INCOMING_BYTES_MAX * HANDSHAKES_MAX as u64)
-            // Machines keep their addresses, and an address that changes under a connection is not one of ours.
+            // Machines keep their addresses, so connection migration is never legitimate.
             .migration(false);
         self.endpoint.set_server_config(Some(config));
     }
@@ -168,8 +169,8 @@ impl Quic {
         Ok(answer)
     }
 
-    /// Opens a stream. A pooled connection may turn out dead before anything was sent on it; then a second, fresh one
-    /// is tried.
+    /// Opens a stream. If the pooled connection turns out to be closed before anything was sent, tries once more with a
+    /// new one.
     async fn open(&self, to: Peer, channel: Channel, stage: &mut Stage) -> Result<Call, TransportError> {
         const ATTEMPTS_MAX: usize = 2;
         let mut failure = None;
@@ -186,7 +187,7 @@ impl Quic {
     }
 }
 
-/// A call in progress. Dropped before its end it resets both halves of its stream, so that the peer stops sending.
+/// A call in progress. If it is dropped early, it resets both halves of its stream, so that the peer stops sending.
 struct Call {
     send: SendStream,
     recv: RecvStream,
@@ -196,15 +197,15 @@ struct Call {
 impl Drop for Call {
     fn drop(&mut self) {
         if self.open {
-            // Errors say that the peer has ended that half already.
+            // An error only means that the peer has already closed that half.
             let _request = self.send.reset(ResetCode::Cancelled.encode());
             let _answer = self.recv.stop(ResetCode::Cancelled.encode());
         }
     }
 }
 
-/// Connection ids of eight random bytes. quinn's own kind refuses ids that a former process made, but exactly those
-/// must be answered with a stateless reset after a restart.
+/// Generates connection IDs of eight random bytes. quinn's default generator ignores IDs from an earlier process, but
+/// those are exactly the ones that need a stateless reset after a restart.
 struct RandomIds(Arc<dyn Entropy>);
 
 impl ConnectionIdGenerator for RandomIds {

@@ -1,4 +1,4 @@
-//! The real [`Transport`]: QUIC between nodes, and for clients TLS over TCP or QUIC, whichever gets through.
+//! The real [`Transport`]. Nodes use QUIC with each other. Clients prefer TLS over TCP, and fall back to QUIC.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,12 +25,14 @@ use crate::{
     BindError, Channel, Credentials, Handler, Peer, PeerIdentity, QuicOptions, TaskGroup, Transport, TransportError,
 };
 
-/// How long TCP is tried by itself before QUIC is beside it: three round trips between zones, and a fifth of a read's deadline.
+/// How long TCP is tried alone before QUIC is tried in parallel: three round trips between zones, and a fifth of a
+/// read's deadline.
 const HEAD_START: Duration = Duration::from_millis(10);
-/// Between attempts over TCP while QUIC carries the calls.
+/// The time between TCP connection attempts while calls use QUIC.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Messages over the network. A clone is another handle of the same sockets and connections; with the last handle all ends.
+/// A [`Transport`] over the network. Clones share the sockets and connections, which close when the last clone is
+/// dropped.
 ///
 /// ```no_run
 /// # use std::{path::Path, time::Duration};
@@ -49,15 +51,15 @@ pub struct RealTransport {
     shared: Arc<Shared>,
 }
 
-/// Another name of [`RealTransport`].
+/// An alias of [`RealTransport`].
 pub type QuicTransport = RealTransport;
 
 struct Shared {
     quic: Quic,
     dialer: Dialer,
-    /// Until it serves.
+    /// Taken when the transport starts to serve.
     listener: Mutex<Option<TcpListener>>,
-    /// What connections over TCP are taken with.
+    /// The TLS configuration for new inbound TCP connections.
     accepting: watch::Sender<Arc<rustls::ServerConfig>>,
     /// Set when it starts to serve.
     clients: OnceLock<ClientCertificates>,
@@ -66,17 +68,17 @@ struct Shared {
     identity: PeerIdentity,
     credentials: Arc<Current>,
     accepted: Arc<Authorities>,
-    /// The transports to other clusters. They follow this one's renewals. Locked after `credentials`.
+    /// The transports to other clusters. Their credentials are renewed with this one's. Lock this after `credentials`.
     others: Mutex<BTreeMap<u128, (Arc<Trust>, RealTransport)>>,
     options: QuicOptions,
 }
 
 impl RealTransport {
-    /// A node's transport on `listen`, for UDP and TCP (port 0 takes a free one). Connections are taken from [`serve`](Self::serve) on.
-    /// Needs a tokio runtime around it.
+    /// Creates a node's transport, bound to `listen` for both UDP and TCP. Port 0 selects a free port. It accepts
+    /// connections once [`serve`](Self::serve) is called. Must be called within a Tokio runtime.
     ///
     /// # Errors
-    /// [`BindError`] if the address cannot be had for UDP, or if the credentials are a client's.
+    /// [`BindError`] if the UDP address cannot be bound, or if the credentials belong to a client.
     pub fn bind(listen: SocketAddr, credentials: Credentials, options: QuicOptions) -> Result<Self, BindError> {
         options.check();
         if let PeerIdentity::Client(principal) = credentials.identity() {
@@ -87,11 +89,11 @@ impl RealTransport {
         Self::on(socket, listener, credentials, options).map_err(|source| BindError::System { addr: listen, source })
     }
 
-    /// A client's transport, for peers with IPv4 and IPv6 addresses. Needs a tokio runtime around it.
-    /// Client credentials from [`Credentials::from_pem_files`] are reloaded when the files change.
+    /// Creates a client's transport, which can reach IPv4 and IPv6 peers. Must be called within a Tokio runtime. Client
+    /// credentials from [`Credentials::from_pem_files`] are reloaded when the files change.
     ///
     /// # Errors
-    /// [`BindError`] if the system gives no socket.
+    /// [`BindError`] if no socket can be opened.
     pub fn client_only(credentials: Credentials, options: QuicOptions) -> Result<Self, BindError> {
         options.check();
         let socket = bind_any(options.socket_buffer_bytes)?;
@@ -137,10 +139,12 @@ impl RealTransport {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Takes connections and answers their requests with `handler`, in tasks and threads that end with the last handle of the
-    /// transport or with [`close`](Self::close) (which is needed if the handler itself holds a handle). A
-    /// client's certificate is let onto [`Channel::Client`] alone. A handler that has begun runs on even if its caller
-    /// has gone; a panic in it ends its call and nothing else.
+    /// Starts to accept connections and to serve their requests with `handler`. The tasks and threads stop when the
+    /// last clone of the transport is dropped, or on [`close`](Self::close), which is required if the handler holds a
+    /// clone.
+    ///
+    /// Clients may only use [`Channel::Client`]. A handler that has started keeps running if its caller disconnects. A
+    /// panic in it fails only that call.
     ///
     /// # Panics
     /// If called twice, or on a transport of [`client_only`](Self::client_only) with a client's credentials.
@@ -163,11 +167,10 @@ impl RealTransport {
         }
     }
 
-    /// Proves the same identity by renewed certificates from now on: connections that are made later use them, those that
-    /// stand go on.
+    /// Uses renewed certificates for new connections. Existing connections stay open.
     ///
     /// # Panics
-    /// If the credentials are another's.
+    /// If the credentials have a different identity.
     pub fn renew(&self, mut credentials: Credentials) {
         let shared = &self.shared;
         credentials.accepted = Some(shared.accepted.clone());
@@ -180,33 +183,33 @@ impl RealTransport {
         self.shared.accepted.set_others(clusters);
     }
 
-    /// The socket's address, with the port that the system chose.
+    /// The local address, including the port that the system chose.
     ///
     /// # Errors
-    /// That of the system.
+    /// If the operating system cannot report it.
     pub fn local_addr(&self) -> std::io::Result<SocketAddr> {
         self.shared.quic.endpoint.local_addr()
     }
 
-    /// The client connections of a transport that serves.
+    /// Statistics about the inbound connections from clients.
     pub fn connection_stats(&self) -> ConnectionStats {
         self.shared.counted.get().map(|counted| counted.stats()).unwrap_or_default()
     }
 
-    /// Who this transport proves to be.
+    /// The identity in this transport's credentials.
     pub fn identity(&self) -> &PeerIdentity {
         &self.shared.identity
     }
 
-    /// Closes all connections to `peer` and ends attempts to reach it; its calls in progress fail. The next call
-    /// connects anew, without back-off. For failure detection.
+    /// Closes all connections to `peer` and cancels attempts to connect. Calls in progress fail, and the next call
+    /// reconnects without backoff. Use it when the peer is known to have failed.
     pub fn forget(&self, peer: SocketAddr) {
         self.shared.dialer.forget(peer);
         self.shared.quic.pool.forget(peer);
     }
 
-    /// Closes all connections in both directions, ends all tasks, and waits a moment for the peers to be told. Later
-    /// calls fail. The port is free once the last handle is dropped.
+    /// Closes all inbound and outbound connections, stops all tasks, and waits briefly for peers to acknowledge. Later
+    /// calls fail. The port is released when the last clone is dropped.
     pub async fn close(&self) {
         self.shared.dialer.close();
         self.shared.tasks.abort_all();
@@ -334,7 +337,7 @@ impl Shared {
             .map_err(|error| self.credentials.explain(error, self.options.clock.wall()))
     }
 
-    // The rare ways are boxed: their state would be moved about with every call.
+    // The rare paths are boxed, because their state would otherwise enlarge the future that every call moves.
     async fn exchange(
         &self,
         to: Peer,
@@ -356,7 +359,7 @@ impl Shared {
         Box::pin(self.quic.exchange(to, channel, request, stage)).await
     }
 
-    /// Waits for a connection, but not for as long as a slow handshake may go on.
+    /// Waits for a connection, but only for about `connect_within`. A slow handshake continues in the background.
     async fn connect(&self, to: Peer, bytes: usize) -> Result<Option<Arc<Link>>, TransportError> {
         let within = self.options.connect_within;
         let late =
@@ -364,7 +367,8 @@ impl Shared {
         tokio::time::timeout(HEAD_START + within, self.choose(to, bytes)).await.map_err(late)?
     }
 
-    /// The outcome of a TCP attempt, unless QUIC may do better. Only nodes are exempt from the connection limit there.
+    /// The result of a TCP attempt, or `None` if it failed and QUIC could still succeed. The client connection limit
+    /// also applies to QUIC, where only nodes are exempt.
     async fn final_outcome(&self, attempt: &mut Attempt, to: Peer) -> Option<Dialled> {
         let outcome = attempt.outcome(to.addr).await;
         let is_full =
@@ -372,10 +376,11 @@ impl Shared {
         (outcome.is_ok() || (is_full && matches!(self.identity, PeerIdentity::Client(_)))).then_some(outcome)
     }
 
-    /// The connection over TCP for a request, or `None` if one over QUIC stands first. Nothing is sent before that is settled.
+    /// Races TCP against QUIC. Returns the TCP connection, or `None` if the request should use QUIC. Nothing is sent
+    /// until this is decided.
     async fn choose(&self, to: Peer, bytes: usize) -> Result<Option<Arc<Link>>, TransportError> {
         let (pool, quic_since) = (self.quic.pool.clone(), self.quic.pool.up_since(to, Channel::Client));
-        // What failed before QUIC got through says nothing of TCP: the node may have been down.
+        // Ignore TCP failures from before QUIC connected, because the node may have been down then.
         let pause = |since| RETRY_PAUSE.min(self.options.clock.boot().since(since));
         let backoff = quic_since.map_or(self.options.reconnect_backoff, pause);
         let mut attempt = self.dialer.dial(to, bytes, backoff, move || pool.release(to, Channel::Client));
@@ -385,7 +390,7 @@ impl Shared {
         if quic_since.is_some() {
             return Ok(None);
         }
-        // QUIC has had its chance, and more handshakes would slow a busy node down further.
+        // QUIC has already been tried, and more handshakes would slow a busy node down further.
         if attempt.is_pending() && self.options.clock.boot().since(attempt.began()) > self.options.connect_within {
             return attempt.outcome(to.addr).await.map(Some);
         }

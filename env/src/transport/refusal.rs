@@ -1,10 +1,10 @@
-//! Connections that a node refuses because it has too many.
+//! Rejects connections when a node has too many.
 
 use std::io::{Read, Write};
 
 use tokio::net::TcpStream;
 
-/// The limit that a connection has reached. The values are TLS alerts from the range for private use.
+/// The limit that caused a connection to be rejected. The values are TLS alerts from the range for private use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Refusal {

@@ -1,4 +1,4 @@
-//! Reloads a client's credentials when their files change, and adds what is wrong with them to TLS errors.
+//! Reloads a client's credentials when their files change, and adds any problem with them to TLS errors.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -34,7 +34,8 @@ impl Current {
         install(&self.lock().credentials)
     }
 
-    /// Over TCP a peer cannot say why it rejects a certificate, and many client programs collect no log.
+    /// Adds known problems with our own credentials to an authentication error. Over TCP, a peer cannot say why it
+    /// rejects a certificate, and many applications do not collect logs.
     #[cold]
     pub fn explain(&self, mut error: TransportError, now: WallTime) -> TransportError {
         if let TransportError::Untrusted { reason, .. } = &mut error {

@@ -1,4 +1,4 @@
-//! The sockets under the transport.
+//! Opens and configures the transport's sockets.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -8,51 +8,51 @@ use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
 use tokio::net::TcpListener;
 
-/// Why a transport could not take its address.
+/// Why a transport could not bind its address.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// Another process (or another transport of this one) has the port.
+    /// The port is in use, by another process or by another transport in this one.
     #[error("{addr} is in use; stop the process that listens there or choose another port")]
     InUse {
-        /// The address that was asked for.
+        /// The requested address.
         addr: SocketAddr,
     },
     /// No interface of this machine has the address.
     #[error("{addr} is not an address of this machine; listen on one of its own addresses, or on 0.0.0.0 or [::]")]
     NotLocal {
-        /// The address that was asked for.
+        /// The requested address.
         addr: SocketAddr,
     },
-    /// The process may not bind there (ports below 1024).
+    /// The process is not permitted to bind the port, usually because it is below 1024.
     #[error("permission denied to bind {addr}; choose a port of 1024 or above")]
     Denied {
-        /// The address that was asked for.
+        /// The requested address.
         addr: SocketAddr,
     },
-    /// The credentials are a client's; only a node accepts connections.
+    /// The credentials belong to a client, but only a node can accept connections.
     #[error("{addr}: the credentials belong to client {principal:?}; listening requires a node certificate")]
     NotANode {
-        /// The address that was asked for.
+        /// The requested address.
         addr: SocketAddr,
-        /// Whom the credentials name.
+        /// The principal in the credentials.
         principal: String,
     },
-    /// The system refused for another reason.
+    /// Any other operating system error.
     #[error("{addr}: cannot open a socket ({source})")]
     System {
-        /// The address that was asked for.
+        /// The requested address.
         addr: SocketAddr,
-        /// The system's answer.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// Ports that the system is asked for, until one is free for both.
+/// For port 0, how often to retry in order to find a port that is free for both UDP and TCP.
 const PORTS_TRIED: usize = 16;
-/// Connections that wait to be accepted: all clients of a node that has started anew.
+/// The listen backlog. It must hold all clients that reconnect after a restart.
 const BACKLOG: i32 = 4_096;
 
-/// Binds `addr` for UDP and for TCP. A node can do without the second.
+/// Binds `addr` for UDP and TCP. A TCP failure is only logged, because clients can fall back to QUIC.
 pub(super) fn bind_both(addr: SocketAddr, buffer_bytes: usize) -> Result<(UdpSocket, Option<TcpListener>), BindError> {
     let mut left = if addr.port() == 0 { PORTS_TRIED } else { 0 };
     loop {
@@ -77,7 +77,7 @@ fn bind_tcp(addr: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Binds `addr`. An IPv6 socket takes IPv4 peers as well.
+/// Binds `addr`. An IPv6 socket also accepts IPv4 peers.
 fn bind_udp(addr: SocketAddr, buffer_bytes: usize) -> Result<UdpSocket, BindError> {
     let socket = open(addr, SocketType::DGRAM).map_err(|errno| match errno {
         Errno::ADDRINUSE => BindError::InUse { addr },
@@ -89,7 +89,7 @@ fn bind_udp(addr: SocketAddr, buffer_bytes: usize) -> Result<UdpSocket, BindErro
     Ok(UdpSocket::from(socket))
 }
 
-/// Binds any free port, for IPv6 and IPv4 peers if the machine speaks both.
+/// Binds any free port, as a dual-stack socket if the machine supports IPv6.
 pub(super) fn bind_any(buffer_bytes: usize) -> Result<UdpSocket, BindError> {
     bind_udp(SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)), buffer_bytes)
         .or_else(|_no_ipv6| bind_udp(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), buffer_bytes))
@@ -98,7 +98,7 @@ pub(super) fn bind_any(buffer_bytes: usize) -> Result<UdpSocket, BindError> {
 fn open(addr: SocketAddr, kind: SocketType) -> Result<OwnedFd, Errno> {
     let family = if addr.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
     let socket = socket_with(family, kind, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
-    // Connections of the process before must not keep the port.
+    // The previous process's connections in TIME_WAIT must not block the port.
     sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
     if addr.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, false)?;
@@ -107,15 +107,15 @@ fn open(addr: SocketAddr, kind: SocketType) -> Result<OwnedFd, Errno> {
     Ok(socket)
 }
 
-/// Asks for large buffers: past the system's limit if the process may, else up to it. A small buffer loses packets when
-/// many answers come at once, and QUIC takes that for congestion.
+/// Requests large socket buffers, beyond the system limit if the process has the privilege. A small buffer drops
+/// packets during a burst of responses, which QUIC interprets as congestion.
 fn enlarge_buffers(socket: &OwnedFd, bytes: usize) {
-    // Both fail only for want of permission or of size; what was granted is read below.
+    // Errors only mean missing permission or too large a size. The actual sizes are checked below.
     let _receive = sockopt::set_socket_recv_buffer_size_force(socket, bytes)
         .or_else(|_| sockopt::set_socket_recv_buffer_size(socket, bytes));
     let _send = sockopt::set_socket_send_buffer_size_force(socket, bytes)
         .or_else(|_| sockopt::set_socket_send_buffer_size(socket, bytes));
-    // Linux reports twice what it grants, for its own bookkeeping.
+    // Linux reports twice the usable size, to account for its own overhead.
     let receive = sockopt::socket_recv_buffer_size(socket).unwrap_or(0) / 2;
     let send = sockopt::socket_send_buffer_size(socket).unwrap_or(0) / 2;
     if receive < bytes || send < bytes {

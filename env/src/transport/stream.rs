@@ -1,5 +1,5 @@
-//! One request or answer on one QUIC stream: reading it whole within bounds, and the codes by which each side says why
-//! it gave a stream up.
+//! Reads one request or response from a QUIC stream within the memory limits, and defines the codes for resetting a
+//! stream.
 
 use bytes::Bytes;
 use quinn::{ReadError, RecvStream, VarInt};
@@ -9,26 +9,28 @@ use crate::{Bounds, Gauge, Hold, Taken};
 
 use super::limits::SMALL_REQUEST_BYTES;
 
-/// Why a stream was reset, as it travels: the reason in the lowest byte of the error code, a size above it.
+/// Why a stream was reset. On the wire, the lowest byte of the error code is the reason, and the higher bytes hold a
+/// size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ResetCode {
-    /// The caller no longer waits.
+    /// The caller is no longer waiting.
     Cancelled,
-    /// The handler has no answer: it gave an empty one, it panicked, or it was dropped.
+    /// The handler returned an empty response, panicked or was dropped.
     NoAnswer,
-    /// The request is larger than the server takes.
+    /// The request exceeds the server's size limit.
     RequestTooLarge,
-    /// The answer of this many bytes is larger than a frame may be.
+    /// The response, of this many bytes, exceeds the maximum frame size.
     AnswerTooLarge(usize),
-    /// The request did not arrive whole in time.
+    /// The request did not arrive completely in time.
     RequestTooSlow,
-    /// Too many bytes of answers wait for the peer to read them.
+    /// The peer is not reading its responses fast enough.
     ReaderTooSlow,
-    /// The handler took longer than it may.
+    /// The handler timed out.
     HandlerTooSlow,
-    /// The server reads as many bytes of requests as it may, of all clients together. The request was not handled.
+    /// The server has reached its limit on request bytes across all clients or, over TCP, on open requests of the
+    /// connection. The request was not processed.
     RequestsTooMany,
-    /// A code of a later version.
+    /// A code from a later release.
     Unknown(u64),
 }
 
@@ -49,7 +51,7 @@ impl ResetCode {
         VarInt::from_u64(code).unwrap_or(VarInt::MAX)
     }
 
-    /// The reason of a code from the wire.
+    /// Decodes a code from the wire.
     pub(super) fn decode(code: VarInt) -> Self {
         let code = code.into_inner();
         match code & 0xff {
@@ -65,7 +67,7 @@ impl ResetCode {
         }
     }
 
-    /// The reason in words.
+    /// The reason, for error messages.
     pub(super) fn reason(self) -> String {
         match self {
             Self::Cancelled => "the stream was cancelled".to_owned(),
@@ -81,60 +83,62 @@ impl ResetCode {
     }
 }
 
-/// What the requests of one connection share out among themselves, and how much of it is in use.
+/// A semaphore that the requests of one connection share, with a gauge of its usage.
 pub(super) struct Places {
     free: Semaphore,
     used: Gauge,
 }
 
-/// Some of them, until this is dropped.
+/// Permits of a [`Quota`], which are released on drop.
 pub(super) type PlacesHeld<'a> = (Hold, SemaphorePermit<'a>);
 
 impl Places {
-    /// So many, counted under a name.
+    /// Creates a quota of `limit` permits, with a gauge called `name`.
     pub(super) fn new(bounds: &Bounds, name: &'static str, most: usize) -> Self {
         Self { free: Semaphore::new(most), used: bounds.gauge(name, most as u64) }
     }
 
-    /// `count` of them, if they are free.
+    /// Takes `count` permits, if they are available.
     pub(super) fn try_take(&self, count: u32) -> Option<PlacesHeld<'_>> {
         let permit = self.free.try_acquire_many(count).ok()?;
         Some((self.used.hold(u64::from(count)), permit))
     }
 
-    /// One of them, once it is free.
+    /// Waits for one permit.
     async fn take(&self) -> PlacesHeld<'_> {
         let permit = self.free.acquire().await.expect("the places of a connection are never closed");
         (self.used.hold(1), permit)
     }
 }
 
-/// Why a message could not be read whole.
+/// Why a message could not be read completely.
 #[derive(Debug)]
 pub(super) enum WholeError {
-    /// More than the limit has arrived: this many bytes so far.
+    /// The message exceeds the limit. The value is the number of bytes received so far.
     TooLarge(usize),
-    /// As many bytes as may be are being read of all together.
+    /// The byte budget that all connections share is exhausted.
     TooMany,
-    /// The stream or its connection ended.
+    /// The stream was reset, or its connection was closed.
     Read(ReadError),
 }
 
-/// Chunks (packets' contents) that are taken from the connection under one lock: an answer of 20 KB needs 14.
+/// Chunks (packet payloads) to take from the connection per lock acquisition. A response of 20 KB has 14.
 const CHUNKS_MAX: usize = 32;
 
-/// What requests over [`SMALL_REQUEST_BYTES`] must have before they are read on.
+/// The resources that a request needs once it exceeds [`SMALL_REQUEST_BYTES`].
 #[derive(Clone, Copy)]
 pub(super) struct LargeRequests<'a> {
-    /// One of these places of their connection; they wait for it.
+    /// The request waits for one permit from its connection's quota.
     pub(super) places: &'a Places,
-    /// Their bytes of these, on which there is no waiting.
+    /// The request reserves its bytes in this shared budget, and fails if they are not available.
     pub(super) bytes: Option<&'a Gauge>,
 }
 
-/// Reads the stream to its end, `limit` bytes at the most. The bytes are copied as they arrive: a chunk keeps a whole
-/// packet alive, which a peer that sends byte by byte would turn into a thousand times its size. Beyond
-/// [`SMALL_REQUEST_BYTES`] reading goes on only with what `large` asks for, if it is given.
+/// Reads a stream to its end, up to `limit` bytes. If `large` is given, reading continues past [`SMALL_REQUEST_BYTES`]
+/// only with those resources.
+///
+/// Bytes are copied as they arrive, because each chunk keeps its whole packet in memory. A peer that sends one byte per
+/// packet could otherwise occupy a thousand times the size of its message.
 pub(super) async fn read_whole(
     stream: &mut RecvStream,
     limit: usize,
@@ -168,7 +172,7 @@ pub(super) async fn read_whole(
             *chunk = Bytes::new();
         }
         if total > SMALL_REQUEST_BYTES && permit.is_none() {
-            // The permit's holder has a flow-control window of its own, so it can always finish: no deadlock.
+            // This cannot deadlock: each permit holder has its own flow control window, so it can always finish.
             permit = match large {
                 Some(large) => Some(large.places.take().await),
                 None => None,

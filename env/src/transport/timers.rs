@@ -1,4 +1,4 @@
-//! quinn's timers. A quiet node spends more on waking than on what it wakes for, so these wake it as seldom as they can.
+//! Timers for quinn that minimize wakeups. On an idle node, waking up costs more than the work that follows.
 
 use std::fmt;
 use std::pin::Pin;
@@ -11,12 +11,14 @@ use tokio::time::{Sleep, sleep_until};
 
 use crate::{Clock, WallTime};
 
-/// Timers of at least so long are those of pings and of silence, and of a packet that was lost many times.
+/// Timers of at least this length are aligned. They are keepalives, idle timeouts, and retransmissions after repeated
+/// loss.
 const LONG: Duration = Duration::from_millis(800);
-/// They end at a multiple of this by the calendar: together with each other, and with the usual pulses of all nodes.
+/// Long timers are rounded up to a multiple of this in wall time. They then fire together with each other, and with the
+/// default coalesced heartbeats of all nodes.
 const STEP: Duration = Duration::from_millis(200);
 
-/// tokio, with these timers.
+/// quinn's Tokio runtime, with aligned timers.
 pub(super) struct InStep(pub Arc<dyn Clock>);
 
 pin_project_lite::pin_project! {
@@ -27,7 +29,7 @@ pin_project_lite::pin_project! {
     }
 }
 
-/// By how much a timer that has so long to run is put off.
+/// How much to postpone a timer that has `left` to run.
 fn delay(left: Duration, wall: impl FnOnce() -> WallTime) -> Duration {
     if left < LONG { Duration::ZERO } else { wall().until_step(STEP, left) - left }
 }
@@ -56,7 +58,8 @@ impl Runtime for InStep {
 }
 
 impl AsyncTimer for Timer {
-    /// A new sleep, since one that is put off still wakes the runtime at its old time: after every packet that was acknowledged in time.
+    /// Creates a new sleep instead of resetting the old one. A postponed Tokio timer still wakes the runtime at its old
+    /// deadline, which would happen after every acknowledged packet.
     fn reset(self: Pin<&mut Self>, end: Instant) {
         let mut this = self.project();
         this.sleep.set(sleep(end, &**this.clock));

@@ -1,8 +1,8 @@
-//! TLS of the transport: version 1.3 alone, both ends verified against the cluster's CA, no resumption and no early
-//! data (a resumed session would skip the check of the certificate's end; early data can be replayed).
+//! The transport's TLS configuration: only version 1.3, with both sides verified against the cluster's CA. Session
+//! resumption is disabled because it would skip the expiry check, and early data because it can be replayed.
 //!
-//! The channel of a connection is its ALPN protocol, `stoa/1/<channel>`: it is settled within the handshake, so that no
-//! request can ever arrive on a connection whose channel is not known.
+//! A connection's channel is its ALPN protocol, `stoa/1/<channel>`. The handshake negotiates it, so the channel is
+//! known before any request arrives.
 
 use std::fmt;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub(super) fn server_name(node: Option<u64>) -> String {
     node.map_or_else(|| ANY_NODE_NAME.to_owned(), node_name)
 }
 
-/// ring's algorithms; AES-128 first, which is the cheapest with the processor's AES instructions.
+/// ring's TLS 1.3 cipher suites. AES-128 comes first, because it is the fastest on processors with AES instructions.
 pub fn provider() -> CryptoProvider {
     CryptoProvider {
         cipher_suites: vec![
@@ -63,7 +63,7 @@ pub fn provider() -> CryptoProvider {
     }
 }
 
-/// All of ring's algorithms, for servers that are not of the cluster.
+/// All of ring's algorithms, for connections to servers outside the cluster.
 #[allow(deprecated, reason = "later versions of rustls say so because ring has no post-quantum key exchange")]
 pub fn web_provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
@@ -103,7 +103,7 @@ impl Trust {
         self.clients.verify_client_cert(leaf, intermediates, now).is_ok()
     }
 
-    /// Verifies this process' own certificate in each role that its identity plays.
+    /// Verifies this process's own certificate for each TLS role that its identity needs.
     pub(super) fn check_own(
         &self,
         leaf: &CertificateDer<'_>,
@@ -126,7 +126,7 @@ impl fmt::Debug for Trust {
     }
 }
 
-/// TLS of a node that accepts connections.
+/// The TLS configuration for a node's inbound connections.
 pub(super) fn server_config(
     credentials: &Credentials,
     clock: &Arc<dyn Clock>,
@@ -144,7 +144,8 @@ pub(super) fn server_config(
     )
 }
 
-/// The same for HTTPS, where a caller may prove itself in other ways than by a certificate.
+/// A node's TLS configuration for HTTPS. Client certificates are optional, because callers can authenticate in other
+/// ways.
 pub fn https_config(credentials: &Credentials, clock: &Arc<dyn Clock>) -> rustls::ServerConfig {
     let mut config = accepting(
         credentials,
@@ -155,7 +156,7 @@ pub fn https_config(credentials: &Credentials, clock: &Arc<dyn Clock>) -> rustls
     config
 }
 
-/// Whom the caller's certificate names, once hands are shaken.
+/// The identity in the client's certificate, once the handshake is complete.
 pub fn caller_of(tls: &rustls::ServerConnection) -> Option<PeerIdentity> {
     identity_of(tls.peer_certificates()?.first()?).ok()
 }
@@ -177,7 +178,7 @@ fn accepting(credentials: &Credentials, clock: &Arc<dyn Clock>, verifier: Arc<Di
     config
 }
 
-/// TLS of a dialer on one channel.
+/// The TLS configuration for outbound connections on one channel.
 pub(super) fn client_config(
     credentials: &Credentials,
     clock: &Arc<dyn Clock>,
@@ -199,8 +200,8 @@ pub(super) fn client_config(
     config
 }
 
-/// The key of stateless resets, derived from the private key: a restarted node can then tell its peers at their first
-/// packet that their old connections are gone, instead of leaving them to the idle time.
+/// The key for QUIC stateless resets. It is derived from the private key, so it survives a restart. A restarted node
+/// can therefore reset an old connection at its first packet, and the peer need not wait for the idle timeout.
 pub(super) fn reset_key(credentials: &Credentials, entropy: &dyn Entropy) -> Arc<dyn HmacKey> {
     let Some(key) = &credentials.key else {
         return Arc::new(Sha256Key(OkmBlock::new(&entropy.next_u128().to_le_bytes())));
@@ -214,7 +215,7 @@ struct Sha256Key(OkmBlock);
 
 impl Sha256Key {
     fn tag(&self, data: &[u8]) -> rustls::crypto::hmac::Tag {
-        // The pattern is irrefutable unless some crate of the build switches TLS 1.2 on in rustls.
+        // The pattern is irrefutable unless another crate in the build enables TLS 1.2 in rustls.
         #[allow(irrefutable_let_patterns)]
         let SupportedCipherSuite::Tls13(suite) = cipher_suite::TLS13_AES_128_GCM_SHA256 else {
             unreachable!("the suite's name says TLS 1.3")
@@ -232,14 +233,13 @@ impl HmacKey for Sha256Key {
         32
     }
 
-    /// Nothing that is signed with this key ever comes back to be verified, so a plain comparison would do; it fails
-    /// on any difference all the same.
+    /// The comparison need not take constant time, because nothing that this key signs is ever verified with it.
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), quinn::crypto::CryptoError> {
         if self.tag(data).as_ref() == signature { Ok(()) } else { Err(quinn::crypto::CryptoError) }
     }
 }
 
-/// The calendar of `clock`, for TLS.
+/// Gives rustls the wall time of `clock`.
 fn calendar(clock: &Arc<dyn Clock>) -> Arc<dyn TimeProvider> {
     Arc::new(Calendar(clock.clone()))
 }
@@ -258,8 +258,8 @@ impl fmt::Debug for Calendar {
     }
 }
 
-/// What the dialer demands of the other end: the CA's signature, the use as a server, the expected name, and that the
-/// certificate names one node and no client.
+/// Verifies a server's certificate. It must be signed by the CA, permit server authentication, have the expected name,
+/// and identify exactly one node and no client.
 #[derive(Debug)]
 struct NodeVerifier {
     trust: Arc<Trust>,
@@ -279,7 +279,8 @@ impl ServerCertVerifier for NodeVerifier {
             .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
             .map_err(readable)?;
         match identity_of(end_entity) {
-            // Again by the identity: a wildcard among the names would satisfy the check above for every node.
+            // Check the name against the identity too, because a wildcard name would pass the check above for every
+            // node.
             Ok(PeerIdentity::Node(id)) if [ANY_NODE_NAME, &node_name(id)].contains(&&*server_name.to_str()) => {
                 Ok(ServerCertVerified::assertion())
             }
@@ -316,12 +317,13 @@ impl ServerCertVerifier for NodeVerifier {
     }
 }
 
-/// What a node demands of a dialer: the CA's signature, the use as a client, and an identity.
+/// Verifies a dialer's certificate. It must be signed by the CA, permit client authentication, and contain an identity.
 #[derive(Debug)]
 struct DialerVerifier {
     trust: Arc<Trust>,
     is_needed: bool,
-    /// Whoever sets this must identify the peer through it.
+    /// Also accepts the CAs of other clusters. If this is set, the peer must be identified with
+    /// [`Authorities::identify`].
     accepted: Option<Arc<Authorities>>,
 }
 
@@ -376,7 +378,8 @@ fn algorithms() -> WebPkiSupportedAlgorithms {
     web_provider().signature_verification_algorithms
 }
 
-/// Rewrites a refusal in words that an operator can act upon. Both ends see them: the text travels in the close frame.
+/// Rewords a certificate error so that an operator can act on it. Over QUIC, the close frame carries the text to the
+/// peer too.
 fn readable(error: Error) -> Error {
     let Error::InvalidCertificate(reason) = error else { return error };
     use CertificateError as C;

@@ -1,7 +1,7 @@
-//! The transport over real sockets of the loopback interface: echo, identities, limits, and peers that die.
-//! Conditions are polled for with a deadline; nothing here judges speed.
+//! Tests the transport over loopback sockets: echo, identities, limits and failing peers. Tests poll for conditions
+//! with a deadline, and do not measure speed.
 
-// clippy exempts `#[test]` functions alone; the helpers of a test file are tests as well.
+// Clippy exempts only `#[test]` functions, but the helpers here are test code too.
 #![allow(clippy::unwrap_used)]
 
 mod bulk;
@@ -27,7 +27,7 @@ use stoa_env::{
 };
 use tokio::sync::Notify;
 
-/// Longer than anything here should take, however busy the machine is.
+/// Longer than any operation here should take, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 // ---- certificates ----
@@ -102,13 +102,13 @@ impl Ca {
 
 // ---- processes ----
 
-/// Answers by the request's first letter.
+/// A handler whose behavior is selected by the first byte of the request.
 #[derive(Default)]
 struct Scripted {
     handled: AtomicUsize,
     released: Notify,
     background: stoa_env::Background,
-    /// Stays that have begun, and that have ended.
+    /// The numbers of cache windows that have begun and ended.
     stays: [AtomicUsize; 2],
 }
 
@@ -208,7 +208,7 @@ async fn ask(from: &QuicTransport, to: Peer, request: impl Into<Bytes>) -> Resul
     from.call(to, Channel::Client, request.into(), PATIENCE).await
 }
 
-/// Polls until `condition` gives something.
+/// Polls until `condition` returns a value.
 async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut condition: impl FnMut() -> F) -> T {
     let deadline = RealClock.boot().plus(PATIENCE);
     loop {
@@ -227,7 +227,7 @@ fn assert_untrusted(outcome: Result<Bytes, TransportError>, words: &str) {
     }
 }
 
-// ---- the other end without our transport ----
+// ---- peers that use quinn or rustls directly ----
 
 fn der(pem: &str) -> Vec<rustls::pki_types::CertificateDer<'static>> {
     use rustls::pki_types::pem::PemObject;
@@ -239,7 +239,7 @@ fn private(pem: &str) -> rustls::pki_types::PrivateKeyDer<'static> {
     rustls::pki_types::PrivateKeyDer::from_pem_slice(pem.as_bytes()).unwrap()
 }
 
-/// Accepts QUIC connections with any certificate it is given; answers nothing.
+/// Accepts QUIC connections with the given server certificate, and never responds.
 fn foreign_server(_ca: &Ca, cert: &str, key: &str) -> SocketAddr {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut tls = rustls::ServerConfig::builder_with_provider(provider)
@@ -261,7 +261,7 @@ fn foreign_server(_ca: &Ca, cert: &str, key: &str) -> SocketAddr {
     addr
 }
 
-/// A client that does with its streams what our transport never would.
+/// A plain quinn client, for misbehavior that our transport cannot produce.
 async fn raw_connection(ca: &Ca, cert: &str, key: &str, addr: SocketAddr) -> (quinn::Endpoint, quinn::Connection) {
     let tls = quinn::crypto::rustls::QuicClientConfig::try_from(raw_tls(ca, cert, key)).unwrap();
     let endpoint = quinn::Endpoint::client(any_port()).unwrap();

@@ -1,4 +1,4 @@
-//! Over QUIC.
+//! Tests of the transport over QUIC.
 
 use super::*;
 
@@ -97,7 +97,7 @@ async fn calls_given_up_by_the_hundred_do_not_use_up_the_connection() {
     let (node, anna) = (node(&ca, 1), client(ca.client("anna")));
     assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e");
     for _ in 0..1000 {
-        // Never released by the handler before the end: each caller goes away after the request was sent.
+        // Each caller times out almost immediately, usually after it has sent its request.
         let outcome = anna.call(node.peer, Channel::Client, "e".into(), Duration::from_micros(1)).await;
         assert!(
             outcome.is_ok() || matches!(outcome, Err(TransportError::TimedOut { .. } | TransportError::NotSent { .. }))
@@ -106,7 +106,7 @@ async fn calls_given_up_by_the_hundred_do_not_use_up_the_connection() {
     assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e");
 }
 
-// ---- who is who ----
+// ---- authentication ----
 
 #[tokio::test]
 async fn a_foreign_ca_is_refused_on_both_sides() {
@@ -141,7 +141,7 @@ async fn a_clients_certificate_cannot_be_a_nodes() {
     let ca = Ca::new("one");
     let refused = QuicTransport::bind(any_port(), ca.client("anna"), QuicOptions::default());
     assert!(matches!(refused, Err(BindError::NotANode { principal, .. }) if principal == "anna"));
-    // Past our own check, with the certificate as it would be used by somebody else's program.
+    // Bypass the check in `bind`, by serving the certificate from a plain quinn endpoint.
     for node_of in [Some(1), None] {
         let (cert, key) = ca.issue(&Leaf::client("anna"));
         let addr = foreign_server(&ca, &cert, &key);
@@ -239,7 +239,7 @@ async fn renewed_credentials_make_new_connections_and_leave_those_that_stand() {
     assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e");
     let stale = ask(&client(old.client("carl")), node.peer, "e").await;
     assert_untrusted(stale, "the certificate is not signed by this cluster's CA");
-    // A dialer's own are renewed as well.
+    // A dialer's credentials can be renewed too.
     anna.renew(new.client("anna"));
     anna.forget(node.peer.addr);
     assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e");
@@ -247,14 +247,14 @@ async fn renewed_credentials_make_new_connections_and_leave_those_that_stand() {
 
 // ---- peers that die ----
 
-/// A node in a runtime of its own, which can be stopped dead: no task of it runs on, nothing more is sent.
+/// A node with its own runtime, which can be killed so that it runs no more tasks and sends no more packets.
 struct Doomed {
     runtime: tokio::runtime::Runtime,
     node: Node,
 }
 
-/// An idle time so long that within [`PATIENCE`] only the stateless reset of a restarted node ends the old connection.
-/// The shorter idle time of both ends counts.
+/// An idle timeout so long that only a stateless reset can close the old connection within [`TIMEOUT`]. Both sides need
+/// it, because the shorter of their idle timeouts applies.
 fn patient() -> QuicOptions {
     QuicOptions { idle_max: Duration::from_secs(500), ..quic_alone() }
 }
@@ -280,10 +280,10 @@ impl Doomed {
         }
     }
 
-    /// The runtime stops first, and wholly, so that the farewell of the transport finds nobody to send it.
+    /// Stops the runtime completely before dropping the transport, so that no close frame is sent.
     fn kill(self) {
         let Self { runtime, node } = self;
-        // Stopping blocks, which a thread of another runtime may not do.
+        // Shutting down blocks, which is not allowed on another runtime's thread.
         std::thread::spawn(move || runtime.shutdown_timeout(PATIENCE)).join().unwrap();
         drop(node);
     }
@@ -301,9 +301,9 @@ async fn a_call_to_a_killed_peer_ends_by_its_limit() {
     let began = RealClock.boot();
     let outcome = anna.call(peer, Channel::Client, "e".into(), limit).await;
     assert_eq!(outcome, Err(TransportError::TimedOut { addr: peer.addr, limit }));
-    // A bound against hanging, not a judgement of speed: the idle time alone would be 3 s.
+    // This detects a hang, and does not measure speed: the idle timeout would take 3 s.
     assert!(RealClock.boot().since(began) < Duration::from_secs(2), "the call did not end by its limit");
-    // In the end the connection is given up, and calls say that they were not sent.
+    // Eventually the connection times out, and calls fail with `NotSent`.
     eventually("the dead connection is noticed", async || {
         matches!(anna.call(peer, Channel::Client, "e".into(), limit).await, Err(TransportError::NotSent { .. }))
             .then_some(())
@@ -352,7 +352,7 @@ async fn nobody_listening_is_not_sent_by_the_limit_and_cached_no_longer_than_the
     let peer = Peer { addr, node: Some(1) };
     let outcome = anna.call(peer, Channel::Client, "e".into(), Duration::from_millis(20)).await;
     assert!(matches!(outcome, Err(TransportError::NotSent { .. })), "{outcome:?}");
-    // The attempt itself fails, and is remembered for the back-off.
+    // The attempt itself fails, and its error is cached during the backoff.
     let outcome = ask(&anna, peer, "e").await;
     assert!(
         matches!(&outcome, Err(TransportError::NotSent { reason, .. }) if reason.contains("handshake")),
@@ -377,7 +377,7 @@ async fn a_closed_transport_answers_no_more_and_frees_its_port() {
     eventually("the port is free again", async || node_with(&ca, 1, addr, QuicOptions::default()).ok()).await;
 }
 
-// ---- bounds ----
+// ---- limits ----
 
 #[tokio::test]
 async fn a_port_in_use_is_named() {
@@ -401,7 +401,7 @@ async fn a_request_that_trickles_is_reset_while_other_calls_go_on() {
     send.write_all(b"e").await.unwrap();
     let (mut other_send, mut other_recv) = connection.open_bi().await.unwrap();
     let reset = async {
-        // A byte now and then, never the end, until the server has had enough.
+        // The request is never finished, so the server eventually stops the stream.
         eventually("the stream is stopped", async || {
             tokio::time::timeout(Duration::from_millis(1), send.stopped()).await.ok().map(drop)
         })
@@ -502,7 +502,7 @@ async fn connections_beyond_the_limit_are_refused_as_not_sent() {
         matches!(&outcome, Err(TransportError::NotSent { reason, .. }) if reason.contains("client connections")),
         "{outcome:?}"
     );
-    // A node still gets the place that clients may not take, once the refused connection is gone.
+    // Once the rejected connection has closed, a node can use the slot that clients cannot take.
     eventually("a node is let in", async || ask(&node_2.transport, node_1.peer, "e").await.ok()).await;
     let outcome = ask(&node_3.transport, node_1.peer, "e").await;
     assert!(
@@ -551,7 +551,7 @@ async fn large_datagrams_stay_in_use_when_many_are_sent_at_once() {
     config.transport_config(Arc::new(QuicOptions::default().common()));
     let endpoint = quinn::Endpoint::client(any_port()).unwrap();
     let connection = endpoint.connect_with(config, node.peer.addr, ANY_NODE_NAME).unwrap().await.unwrap();
-    // More than the kernel takes in one call, and less than a socket's buffer holds.
+    // More than the kernel accepts in one call, but less than the socket buffer holds.
     let request = vec![b'w'; 100_000];
     for _ in 0..200 {
         let (mut send, mut recv) = connection.open_bi().await.unwrap();

@@ -1,4 +1,4 @@
-//! What is otherwise over TCP, and the choice between the two.
+//! Tests of behavior that is specific to TCP, and of the choice between TCP and QUIC.
 
 use std::io::{Read, Write};
 
@@ -12,7 +12,7 @@ pub(super) fn over(over: Over, credentials: Credentials) -> QuicTransport {
     QuicTransport::client_only(credentials, QuicOptions { over, ..QuicOptions::default() }).unwrap()
 }
 
-/// A client that the node has let in, and that keeps to no limit by itself.
+/// A raw TLS client that the node has accepted. It enforces no limits itself.
 fn raw_stream(ca: &Ca, node: &Node) -> impl Read + Write {
     let (cert, key) = ca.issue(&Leaf::client("loris"));
     let tls = rustls::ClientConnection::new(Arc::new(raw_tls(ca, &cert, &key)), ANY_NODE_NAME.try_into().unwrap());
@@ -25,7 +25,7 @@ fn raw_request(stream: &mut impl Write, call: u16, letter: u8) {
     stream.write_all(&[&Head { bytes: 1, call, kind: FRAME }.encode()[..], &[letter]].concat()).unwrap();
 }
 
-/// Call, kind and body of the next message that is no ping.
+/// The call ID, kind and body of the next message that is not a ping.
 fn raw_answer(stream: &mut impl Read) -> (u16, u16, Vec<u8>) {
     let (mut messages, mut byte) = (Messages::default(), [0]);
     loop {
@@ -73,7 +73,7 @@ async fn a_call_that_fails_or_is_given_up_leaves_the_one_beside_it_alone() {
                 Err(TransportError::TooLarge { bytes: 20_000, .. })
             ));
         }
-        // Before it is sent, and after.
+        // Cancel calls both before and after they are sent.
         for turns in (0..1_000).map(|n| n % 3) {
             tokio::select! {
                 biased;
@@ -96,7 +96,7 @@ async fn requests_that_may_share_a_task_do_and_none_that_waits_or_panics_there_h
         handled(&node, 1).await;
         let shared = task_of("t&").await;
         assert!(matches!(ask(&anna, node.peer, "p&").await, Err(TransportError::Broken { .. })));
-        // More than the task has room for at once.
+        // More requests than fit into the shared task at once, so slots must be released.
         for _ in 0..600 {
             assert_eq!(task_of("t&").await, shared);
         }
@@ -157,7 +157,7 @@ async fn tcp_that_was_refused_before_quic_got_through_is_tried_again_at_once() {
     tokio::time::timeout(Duration::from_secs(10), again.accept()).await.unwrap().unwrap();
 }
 
-/// A clock that goes on by a microsecond whenever it is read: no pause ever ends by it.
+/// A clock that advances by one microsecond per reading, so that no backoff ever expires.
 #[derive(Default)]
 struct Steps(std::sync::atomic::AtomicU64);
 
@@ -185,7 +185,7 @@ async fn where_udp_gets_no_answer_tcp_carries_the_calls_until_it_falls_silent_to
         answer = ask(&anna, peer, "q") => assert_eq!(answer.unwrap(), "at once"),
         ended = &mut relayed => panic!("{ended:?}"),
     }
-    // The relay keeps its sockets, and is not run any more.
+    // The relay keeps its sockets open, but no longer runs.
     let outcome = ask(&anna, peer, "q").await;
     assert!(
         matches!(&outcome, Err(TransportError::Broken { reason, .. }) if reason.contains("stopped responding")),
@@ -220,7 +220,7 @@ async fn a_thread_that_stays_behind_refuses_and_answers_all_again_afterwards() {
         callers.spawn(async move { while ask(&anna, peer, "qs").await.is_ok() {} });
     }
     eventually("several are refused at once", async || {
-        // These leave together, and so come together.
+        // These requests are sent in one batch, so they arrive together.
         let (mut together, mut refused) = (JoinSet::new(), 0);
         for request in (0..20).map(|number| format!("qs {number}")) {
             let (anna, peer) = (anna.clone(), node.peer);
@@ -325,7 +325,7 @@ async fn requests_one_after_the_other_share_a_stay_which_ends_whether_more_come_
     };
     eventually("a request finds a stay", shares).await;
     eventually("it ends without a request", async || (stays(0) == stays(1)).then_some(())).await;
-    // Each is a millisecond of work, so they fill five stays at the least.
+    // Each request takes a millisecond, so together they span at least five cache windows.
     let before = stays(1);
     for _ in 0..120 {
         ask(&anna, node.peer, "qs").await.unwrap();

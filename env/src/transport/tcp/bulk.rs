@@ -1,7 +1,8 @@
 //! Each read thread has a low-priority partner that encrypts and sends bulk responses.
 //!
-//! A connection moves there with a bulk request, unless it has recently carried a read, and moves back with its next
-//! read. A reply arrives at the thread that took the request, and follows the connection from there.
+//! A connection moves to the partner when it receives a bulk request, unless it has recently carried a read. It moves
+//! back with its next read. A reply is delivered to the thread that received the request, which forwards it if the
+//! connection has moved.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
@@ -29,13 +30,13 @@ pub(super) struct Reply {
     pub is_bulk: bool,
 }
 
-/// Bounded by the connections and their open requests.
+/// A message between the two threads. Their number is bounded by the connections and their open requests.
 pub(super) enum Handoff<'a> {
     Connection(Token, Box<Guest<'a>>),
     Reply(Reply),
 }
 
-/// One thread's link to the other.
+/// One thread's channel to the other.
 pub(super) struct Partner<'a> {
     sender: mpsc::Sender<Handoff<'a>>,
     receiver: mpsc::Receiver<Handoff<'a>>,
@@ -45,7 +46,7 @@ pub(super) struct Partner<'a> {
 }
 
 impl<'a> Partner<'a> {
-    /// The links for the threads with these wakers.
+    /// Creates both ends, for the threads with these wakers.
     pub fn pair([first, second]: [&'a Waker; 2]) -> [Self; 2] {
         let (to_first, to_second, moved) = (mpsc::channel(), mpsc::channel(), Arc::default());
         [

@@ -1,5 +1,5 @@
-//! A client's connections: one to each node, and a second one for large requests, behind which no read is to wait.
-//! Under load, [reads get more](spread).
+//! A client's TCP connections: one to each node, and a second for large requests, so that reads do not queue behind
+//! them. Under load, reads get [additional connections](extra).
 
 mod spread;
 
@@ -26,13 +26,14 @@ use crate::transport::refusal::Refusal;
 use crate::transport::tls::{client_config, server_name};
 use crate::{BootTime, Channel, Credentials, Gauge, Peer, QuicOptions, TaskGroup, TransportError};
 
-/// The time for TLS once the node's kernel has accepted the connection. Thousands of clients may connect at once. If each
-/// gave up early and began again, the node would spend all its time on abandoned handshakes.
+/// The timeout for the TLS handshake, after the node's kernel has accepted the connection. It is long because thousands
+/// of clients may connect at once. If they timed out and retried, the node would spend all its time on abandoned
+/// handshakes.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 
 pub(in crate::transport) type Dialled = Result<Arc<Link>, TransportError>;
 
-/// An attempt to connect: what came of it and when, once it has ended; and when it began.
+/// A connection attempt: its result and completion time once it has finished, and its start time.
 #[derive(Clone)]
 pub(in crate::transport) struct Attempt(watch::Receiver<Option<(Dialled, BootTime)>>, BootTime);
 
@@ -63,7 +64,7 @@ impl Attempt {
     }
 }
 
-/// A connection ends when this is dropped.
+/// Owns a connection. Dropping it closes the connection.
 struct Entry {
     attempt: Attempt,
     spread: Spread,
@@ -71,9 +72,9 @@ struct Entry {
 }
 
 struct State {
-    /// `None` once it is closed.
+    /// `None` after the dialer is closed.
     config: Option<Arc<ClientConfig>>,
-    /// By peer, and whether it is for large requests.
+    /// Keyed by the peer, and by whether the connection is for large requests.
     entries: BTreeMap<(Peer, bool), Entry>,
 }
 
@@ -91,12 +92,13 @@ impl Dialer {
         Self { options, state: Mutex::new(State { config, entries: BTreeMap::new() }), counted }
     }
 
-    /// The connection for a request of so many bytes, if it stands.
+    /// The connection for a request of this size, if it is open.
     pub fn link(&self, to: Peer, bytes: usize) -> Option<Arc<Link>> {
         self.lock().entries.get(&(to, bytes > SMALL_REQUEST_BYTES))?.attempt.link().filter(|link| link.claim())
     }
 
-    /// The attempt to make it: a new one, unless one is under way or has failed within `backoff`. `on_up` is called when a new one succeeds.
+    /// Returns the connection attempt for a request of this size. It starts a new one, unless one is in progress, is
+    /// connected, or has failed within `backoff`. `on_up` is called if the new attempt succeeds.
     pub fn dial(&self, to: Peer, bytes: usize, backoff: Duration, on_up: impl FnOnce() + Send + 'static) -> Attempt {
         let (key, now) = ((to, bytes > SMALL_REQUEST_BYTES), self.options.clock.boot());
         let mut state = self.lock();
@@ -117,7 +119,7 @@ impl Dialer {
         attempt
     }
 
-    /// Starts to connect. An additional connection names the node's `thread`.
+    /// Starts to connect. For an additional connection, `thread` selects the node's read thread.
     fn start(
         &self,
         to: Peer,
@@ -187,7 +189,8 @@ async fn shake_hands(
     let name = ServerName::try_from(server_name(to.node)).expect("a node's name is a DNS name");
     let tls = ClientConnection::new(config, name).map_err(io::Error::other)?;
     let mut pipe = Pipe::open(tls.into(), &socket).await?;
-    // In TLS 1.3 the node judges our certificate after we are done. Its first ping says that we are let in.
+    // In TLS 1.3, the node verifies our certificate after our handshake is complete. Its first ping confirms
+    // acceptance.
     while pipe.converse(&socket).await? == 0 {}
     let (mut messages, mut greeting) = (Messages::default(), None);
     let wants = |head: Head| head.kind == PING && (1..=Greeting::BYTES_MAX).contains(&head.bytes);

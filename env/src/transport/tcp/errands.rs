@@ -1,10 +1,11 @@
-//! One task for the many small requests that wait most of their time, such as writes.
+//! One task that multiplexes many small requests which spend most of their time waiting, such as writes.
 //!
-//! They begin in the order in which they came. Those that end together are handed back together, so that the thread which has their
-//! connections wakes once, and writes to each socket once.
+//! Jobs start in arrival order. Those that finish together are returned together, so that the connection thread wakes
+//! once and writes to each socket once.
 //!
-//! All of them may be ready at one moment, and nothing else runs on that worker until they wait again. So the task has [room](Room) for a few
-//! milliseconds of work, and what does not fit gets a task of its own.
+//! All jobs may become ready at the same time, and then block the runtime's worker until they are pending again. The
+//! task's [`Capacity`] is therefore limited to a few milliseconds of work. A request that does not fit gets its own
+//! task.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,22 +18,23 @@ use tokio::sync::Notify;
 use crate::task::{Gatherer, let_others_run};
 use crate::transport::limits::SMALL_REQUEST_BYTES;
 
-/// Bytes of the errands that are open: some milliseconds of checks.
+/// The total size of unfinished jobs. Validating this many bytes takes a few milliseconds.
 const ROOM_BYTES: usize = 2 << 20;
-/// What a request costs beside its bytes, in bytes.
+/// The fixed cost of a request, expressed in bytes.
 const REQUEST_BYTES: usize = 4 << 10;
 
-/// Counts the errands that are open.
+/// Tracks the total size of unfinished jobs.
 #[derive(Default)]
 pub(super) struct Room {
     taken: usize,
 }
 
-/// An errand's part of the room.
+/// One job's share of the [`Capacity`], in bytes.
 pub(super) struct Seat(usize);
 
 impl Room {
-    /// None for a large request either: beside its checks a task costs nothing, and with one they are made on any core.
+    /// Returns `None` if the task is full or the request is large. For a large request, a separate task costs little
+    /// compared with validation, and lets the validation run on any core.
     pub fn take(&mut self, bytes: usize) -> Option<Seat> {
         let seat = Seat(bytes + REQUEST_BYTES);
         (bytes <= SMALL_REQUEST_BYTES && self.taken + seat.0 <= ROOM_BYTES).then(|| {
@@ -46,10 +48,10 @@ impl Room {
     }
 }
 
-/// Whose it is, and the work for one request.
+/// A key that identifies the request, and the future that handles it.
 pub(super) type Errand<K, V> = (K, BoxFuture<'static, V>);
 
-/// Errands that have not begun.
+/// The queue of jobs that the task has not started yet.
 pub(super) struct Errands<K, V> {
     waiting: Mutex<Vec<Errand<K, V>>>,
     posted: Notify,
@@ -60,7 +62,7 @@ impl<K, V> Errands<K, V> {
         Self { waiting: Mutex::default(), posted: Notify::new() }
     }
 
-    /// Takes all of them.
+    /// Moves all `jobs` into the queue.
     pub fn post(&self, errands: &mut Vec<Errand<K, V>>) {
         if !errands.is_empty() {
             self.lock().append(errands);
@@ -68,7 +70,7 @@ impl<K, V> Errands<K, V> {
         }
     }
 
-    /// Runs them for ever, and gives their results to `hand_back`: `None` for one that has panicked.
+    /// Runs jobs forever, and passes batches of results to `deliver`. The result of a job that panicked is `None`.
     pub async fn run(&self, hand_back: impl Fn(Vec<(K, Option<V>)>)) {
         let (mut open, mut gatherer) = (FuturesUnordered::new(), Gatherer::default());
         let run = async {
@@ -81,7 +83,7 @@ impl<K, V> Errands<K, V> {
                     }
                     Some(ended) = open.next() => ended,
                 };
-                // Whoever has ended the first may be about to end more.
+                // The task that completed the first job may be about to complete more.
                 let_others_run().await;
                 let mut ended = vec![first];
                 let count = || {
@@ -93,7 +95,8 @@ impl<K, V> Errands<K, V> {
                 hand_back(ended);
             }
         };
-        // Else tokio would stop it after some dozens, and have it ask all the others in vain.
+        // Otherwise Tokio's cooperative budget would run out after a few dozen jobs, and the rest would be polled
+        // without progress.
         tokio::task::coop::unconstrained(run).await
     }
 
@@ -114,7 +117,7 @@ mod tests {
 
     use super::*;
 
-    /// The results as they are handed back, of errands that take so many milliseconds. One of 13 ms panics.
+    /// Runs jobs that take the given milliseconds, and returns the batches of results. A job of 13 ms panics.
     async fn handed_back(errands: &[u64]) -> Vec<Vec<(usize, Option<u64>)>> {
         let work = |ms| async move {
             if ms > 0 {

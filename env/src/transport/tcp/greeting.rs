@@ -1,4 +1,4 @@
-//! What a node tells a new connection about its read threads, and how a client asks for a particular thread.
+//! How a node describes its read threads to a new connection, and how a client requests a particular thread.
 
 use crate::Channel;
 use crate::transport::tls::alpn;

@@ -1,4 +1,4 @@
-//! One connection at a node, and the bounds on what it may cost.
+//! The node's side of one TCP connection, and the limits on the resources that it can consume.
 
 use std::borrow::Cow;
 use std::io::{self, ErrorKind, Read};
@@ -17,16 +17,17 @@ use crate::transport::limits::{ANSWER_BYTES_MAX, ChannelLimits, SMALL_REQUEST_BY
 use crate::transport::stream::ResetCode;
 use crate::{BootTime, Channel, Gauge, Handler, PeerIdentity, QuicOptions, Taken};
 
-/// Answers, and their bytes, that are written together: few system calls, and the client has something to do meanwhile.
+/// Flush after this many responses or bytes. Batching saves system calls, and the limit lets the client start on the
+/// first responses.
 const TOGETHER: (usize, usize) = (16, 96 << 10);
 
-/// A connection whose handshake is done.
+/// A connection that has completed its handshake.
 pub(super) struct Arrival {
     pub socket: TcpStream,
     pub pipe: Pipe,
     pub from: Arc<PeerIdentity>,
     pub unauthenticated: Option<Unauthenticated>,
-    /// Its place among the node's connections, which its handlers keep.
+    /// Its permits under the node's connection limits. Running handlers keep them after the connection closes.
     pub place: Arc<[Permit; 2]>,
     /// Its descriptor, in the budgets of the listener and of the process.
     pub _file: [OwnedSemaphorePermit; 2],
@@ -39,15 +40,15 @@ pub(super) struct Guest<'a> {
     options: &'a QuicOptions,
     counted: &'a Counted,
     messages: Messages,
-    /// Requests without an answer.
+    /// The number of requests that have no response yet.
     open: u32,
-    /// Since when a request is being read, and its bytes if it is large.
+    /// When the request that is being received began, and its reservation if it is large.
     reading: Option<(BootTime, Option<Taken<'a>>)>,
     /// How much longer keepalives are suspended.
     suspended: Duration,
-    /// Answers since the last write.
+    /// The number of responses since the last flush.
     unflushed: usize,
-    /// Since when the socket has taken nothing, and the bytes that wait for it.
+    /// Set while there is unsent data: when the socket last accepted bytes, and the reservation for the unsent ones.
     stuck: Option<(BootTime, Option<Taken<'a>>)>,
 }
 
@@ -67,8 +68,11 @@ impl<'a> Guest<'a> {
         }
     }
 
-    /// Reads once, and shows `admit` the requests that are whole. Each is owed a [`reply`](Self::reply), unless `admit` says false: then it has made
-    /// its last argument [a refusal](crate::Handler::refuse), which is sent with the next flush. Whether there may be more.
+    /// Reads from the socket once, and passes each complete request to `admit`. Returns whether more data may be
+    /// available.
+    ///
+    /// If `admit` returns true, the caller must [`reply`](Self::reply) later. Otherwise `admit` must have written a
+    /// [rejection](crate::Handler::refuse) to its last argument, which is sent with the next flush.
     pub fn receive(
         &mut self,
         buffer: &mut [u8],
@@ -133,7 +137,7 @@ impl<'a> Guest<'a> {
         Ok(count == buffer.len())
     }
 
-    /// Ends a call. Whether enough has come together to [`flush`](Self::flush) it now.
+    /// Completes a call. Returns whether enough output has accumulated to [`flush`](Self::flush) now.
     pub fn reply(&mut self, call: u16, answer: Result<&[u8], ResetCode>) -> bool {
         (self.open, self.unflushed) = (self.open - 1, self.unflushed + 1);
         match answer {
@@ -148,13 +152,13 @@ impl<'a> Guest<'a> {
         self.unflushed >= TOGETHER.0 || self.arrival.pipe.unsent() >= TOGETHER.1
     }
 
-    /// Writes what the socket takes. The rest is counted, with that of all other clients.
+    /// Writes as much as the socket accepts. The rest counts against the budget that all clients share.
     pub fn flush(&mut self, now: BootTime) -> io::Result<()> {
         let Arrival { socket, pipe, .. } = &mut self.arrival;
         let written = pipe.flush(socket)?;
         self.unflushed = 0;
         let since = self.stuck.take().filter(|_| written == 0).map_or(now, |(since, _)| since);
-        // Resets come on top of answers.
+        // Resets are queued even when the limit on responses is reached, so allow a margin for them.
         if pipe.unsent() > ANSWER_BYTES_MAX + SMALL_REQUEST_BYTES {
             return Err(io::Error::other("the client keeps sending requests without reading responses"));
         }
@@ -162,7 +166,8 @@ impl<'a> Guest<'a> {
         Ok(())
     }
 
-    /// Once in each [`QuicOptions::keep_alive`]. One call cannot be cut out of a stream of bytes, so a limit in time ends all.
+    /// Sends keepalives and checks timeouts, once per [`QuicOptions::keep_alive`]. A single call cannot be removed from
+    /// a byte stream, so any timeout closes the connection.
     pub fn tick(&mut self, now: BootTime) -> io::Result<()> {
         if self.reading.as_ref().is_some_and(|(since, _)| now.since(*since) > self.options.request_within) {
             return Err(io::Error::other("timed out waiting for a complete request"));
@@ -181,7 +186,8 @@ impl<'a> Guest<'a> {
         }
     }
 
-    /// For an answer. A small one to a client that reads is not held up by others that do not.
+    /// Whether a response of this size may be buffered. A small response to a client that keeps up is exempt from the
+    /// shared budget, so that slow clients cannot block it.
     fn has_room(&self, bytes: usize) -> bool {
         let fits = || self.counted.client_answers.take(bytes as u64).is_some();
         let among_all = match &self.stuck {
@@ -196,7 +202,7 @@ impl<'a> Guest<'a> {
     }
 }
 
-/// Room for a request beside `open` others.
+/// Checks whether a request may be received while `open` others are in progress, and reserves its bytes if it is large.
 fn room<'a>(head: Head, open: u32, options: &QuicOptions, large: &'a Gauge) -> Result<Option<Taken<'a>>, ResetCode> {
     match head.bytes as usize {
         bytes if bytes > options.frame_bytes_max => Err(ResetCode::RequestTooLarge),

@@ -1,4 +1,4 @@
-//! A client's connection. Callers leave their requests, and one task sends together what has come together.
+//! The client's side of one TCP connection. Callers queue their requests, and one driver task sends them in batches.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -25,12 +25,12 @@ use crate::transport::limits::ChannelLimits;
 use crate::transport::outcome::{Stage, reset};
 use crate::{Channel, QuicOptions, TransportError};
 
-/// Bytes that are read before the callers have their turn: a few answers, which stay in the second cache, and the node has new
-/// requests soon.
+/// Bytes to read before yielding to the callers. That is a few responses, so they stay in the L2 cache and the node
+/// soon receives new requests.
 const READ_BYTES: usize = 128 << 10;
-/// With so many bytes unsent, further requests stay as they are: they may be given up before their turn.
+/// With this many bytes unsent, further requests stay in the outbox, where they can still be cancelled.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
-/// Ticks without a call after which a temporary connection closes: before a node would close it as unauthenticated.
+/// A temporary connection closes after this many ticks without a call, before a node would close it as unauthenticated.
 const UNUSED_TICKS_MAX: u32 = 5;
 
 thread_local! {
@@ -47,10 +47,11 @@ pub(super) enum Lifetime {
 
 type Caller = oneshot::Sender<Result<Bytes, TransportError>>;
 
-/// The callers' end.
+/// The handle through which callers use a connection.
 pub(in crate::transport) struct Link {
     addr: SocketAddr,
-    /// Calls that may begin. One that was given up keeps its place until the node is done with it. Closed with the connection.
+    /// One permit per call in flight. A cancelled call keeps its permit until the node has finished it. The semaphore
+    /// is closed with the connection.
     places: Semaphore,
     outbox: Mutex<Outbox>,
     pub(super) greeting: Option<Greeting>,
@@ -65,7 +66,7 @@ struct Outbox {
 }
 
 impl Link {
-    /// A link, and the task that it needs.
+    /// Returns the handle, and the driver future that the caller must run.
     pub(super) fn new(
         addr: SocketAddr,
         (socket, pipe, greeting): (TcpStream, Pipe, Option<Greeting>),
@@ -109,7 +110,8 @@ impl Link {
         };
         driver.into_iter().for_each(Waker::wake);
         *stage = Stage::Sent;
-        // Whatever has left the outbox is answered, if only with an error.
+        // Every request that has left the outbox gets a response or an error, so a dropped sender means that it was not
+        // sent.
         answer.await.map_err(|_| not_sent())?
     }
 
@@ -142,7 +144,7 @@ impl Link {
 
 const GIVEN_UP: &str = "the connection was closed locally";
 
-/// The calls that were sent, by their numbers, each with the bytes of its request. All fail when this is dropped.
+/// The calls in flight, indexed by call ID, each with the size of its request. Dropping this fails them all.
 struct Calls {
     link: Arc<Link>,
     sent: Vec<Option<(Caller, usize)>>,
@@ -220,7 +222,7 @@ impl Driver {
         }
         let more_to_send = self.send(context)?;
         if INPUT.with_borrow_mut(|buffer| self.receive(context, buffer))? || more_to_send {
-            // Behind the callers that have their answers now.
+            // Run again after the callers that have just received their responses.
             context.waker().wake_by_ref();
         }
         Ok(())
@@ -245,7 +247,7 @@ impl Driver {
         self.pipe.tick(&self.options)
     }
 
-    /// Whether more could be sent at once.
+    /// Encrypts and writes queued requests. Returns whether more could be sent immediately.
     fn send(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
         let is_full = loop {
             let is_full = self.pipe.unsent() >= UNSENT_BYTES_MAX;
@@ -268,7 +270,7 @@ impl Driver {
         Ok(if self.pipe.unsent() == 0 { is_full } else { self.socket.poll_write_ready(context)?.is_ready() })
     }
 
-    /// Whether anything came.
+    /// Reads once and completes calls. Returns whether any data arrived.
     fn receive(&mut self, context: &mut Context<'_>, buffer: &mut Vec<u8>) -> io::Result<bool> {
         let mut input = ReadBuf::uninit(buffer.spare_capacity_mut());
         if Pin::new(&mut self.socket).poll_read(context, &mut input)?.is_pending() {

@@ -1,5 +1,5 @@
-//! A node takes connections. Hands are shaken on the runtime, where no read waits for that; then the connection goes to the thread that
-//! has the fewest, or to the one that the client has asked for.
+//! Accepts TCP connections. Handshakes run on the runtime, so that they do not delay reads. Each connection is then
+//! assigned to the thread with the fewest connections, or to the one that the client requested.
 
 use std::io;
 use std::sync::Arc;
@@ -21,15 +21,15 @@ use crate::transport::limits::HANDSHAKES_UNPROVEN_MAX;
 use crate::transport::refusal::Refusal;
 use crate::{Handler, JoinSet, PeerIdentity};
 
-/// The pause after the system has given no connection: it has no file descriptor left, as a rule.
+/// The pause after `accept` fails, which usually means that no file descriptor is left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Starts the connection threads. They inherit the caller's priority, so this does not belong in a task.
+/// Starts the connection threads. They inherit the calling thread's priority, so do not call this from a task.
 pub(in crate::transport) fn start_servers<H: Handler>(node: &Arc<Acceptor<H>>) -> io::Result<Arc<[Server]>> {
     (0..tokio::runtime::Handle::current().metrics().num_workers()).map(|_| Server::start(node.clone())).collect()
 }
 
-/// Accepts connections. Dropping the future ends all that came from it.
+/// Accepts connections. Dropping the future stops the handshakes and the connection threads.
 pub(in crate::transport) async fn listen<H: Handler>(
     listener: TcpListener,
     servers: io::Result<Arc<[Server]>>,
@@ -57,14 +57,14 @@ pub(in crate::transport) async fn listen<H: Handler>(
             biased;
             Ok(()) = config.changed() => current = with_threads(&config.borrow_and_update(), threads),
             Some(ended) = handshakes.join_next(), if !handshakes.is_empty() => report("handshake", ended),
-            // More wait in the system's queue, and leave places to the handshakes of nodes.
+            // Further connections wait in the listen backlog, which leaves handshake permits for nodes.
             accepted = listener.accept(), if handshakes.len() < 2 * HANDSHAKES_UNPROVEN_MAX => match (accepted, admit()) {
                 (Ok((socket, addr)), Ok(file)) => {
                     let (node, servers, config) = (node.clone(), servers.clone(), current.clone());
                     handshakes.spawn(async move {
                         match shake_hands(&node, socket, config, file).await {
                             Ok(arrival) => assign(&node, &servers, arrival),
-                            // A probe of the port.
+                            // A port probe, such as a health check.
                             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
                             Err(error) => node.complain(addr, &error.to_string()),
                         }
@@ -90,7 +90,8 @@ fn with_threads(config: &ServerConfig, threads: usize) -> Arc<ServerConfig> {
     Arc::new(config)
 }
 
-/// Gives a connection to a thread. Additional connections are closed instead if other clients may need the room.
+/// Assigns a connection to a thread. A client's additional connections are closed instead if half of the connection or
+/// descriptor limit is in use.
 fn assign<H: Handler>(node: &Acceptor<H>, servers: &[Server], mut arrival: Arrival) {
     let has_room =
         node.free_clients() >= node.options.inbound_clients_max / 2 && Descriptors::of_process().is_half_free();

@@ -1,39 +1,40 @@
-//! Messages in a stream of bytes.
+//! Message framing on a TCP connection. Integers are little-endian.
 //!
 //! ```text
-//! 0  u32 bytes of the body
-//! 4  u16 number of the call: the client's choice, and free again once the node has answered or reset it
+//! 0  u32 length of the body, in bytes
+//! 4  u16 call ID: chosen by the client, and reusable once the node has sent a response or a reset
 //! 6  u16 kind
-//! 8  the body
+//! 8  body
 //! ```
 
 use std::borrow::Cow;
 
-/// Bytes before a body.
+/// The size of a [`Header`] on the wire.
 pub const HEAD_BYTES: usize = 8;
 
-/// A sign of life, without a body. The node's first one says that it has let the client in.
+/// A keepalive. The node's first one confirms that it has accepted the client. Only the greeting, its second one, has a
+/// body.
 pub const PING: u16 = 0;
-/// A request, or the answer to it.
+/// A request or a response.
 pub const FRAME: u16 = 1;
-/// There is no answer; the body is the u64 code with which a stream of QUIC would be reset.
+/// The call ended without a response. The body is the equivalent QUIC stream reset code, as a u64.
 pub const RESET: u16 = 2;
 /// A client has no calls, and suspends keepalives until its next message. The node replies with one [`PING`].
 pub const IDLE: u16 = 3;
 
-/// What stands before a body.
+/// The header of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Head {
-    /// Bytes of the body.
+    /// The length of the body, in bytes.
     pub bytes: u32,
-    /// The call.
+    /// The call ID.
     pub call: u16,
-    /// What the body is. One that is not known is passed over.
+    /// The kind of message. Receivers skip unknown kinds.
     pub kind: u16,
 }
 
 impl Head {
-    /// As it travels.
+    /// Encodes the header for the wire.
     pub fn encode(self) -> [u8; HEAD_BYTES] {
         (u64::from(self.bytes) | u64::from(self.call) << 32 | u64::from(self.kind) << 48).to_le_bytes()
     }
@@ -44,21 +45,22 @@ impl Head {
     }
 }
 
-/// Puts messages together from pieces of any size.
+/// Reassembles messages from a byte stream that arrives in pieces of any size.
 #[derive(Debug, Default)]
 pub struct Messages {
     head: [u8; HEAD_BYTES],
-    /// Bytes of the head that have come.
+    /// Bytes of the header that have arrived.
     filled: usize,
-    /// Bytes of the body that have not.
+    /// Bytes of the body that have not arrived yet.
     missing: usize,
-    /// `None` if it is passed over.
+    /// `None` while a message is being skipped.
     body: Option<Vec<u8>>,
 }
 
 impl Messages {
-    /// Takes bytes off `input` until a message is whole, or none are left. `wants` sees each head, and so bounds the memory: a message that
-    /// it does not want is passed over. A body that lies in `input` whole is not copied.
+    /// Consumes `input` until a message is complete or the input is empty. `wants` is called with each header, and the
+    /// message is skipped if it returns false, which lets the caller bound memory. A body that lies entirely within
+    /// `input` is not copied.
     pub fn take<'a>(
         &mut self,
         input: &mut &'a [u8],

@@ -1,16 +1,18 @@
-//! TLS 1.3 over TCP, for the calls of clients: the port number, certificates and limits are those of QUIC.
+//! TLS 1.3 over TCP, for calls from clients. It uses the same port number, certificates and limits as QUIC. Start
+//! reading at `server.rs` for the node's side, and at `outbound.rs` for the client's.
 //!
-//! | file | duty |
+//! | File | Contents |
 //! |---|---|
-//! | `messages.rs` | messages in a stream of bytes |
-//! | `pipe.rs` | TLS around them; the handshake |
-//! | `dial.rs`, `link.rs` | a client's connections; calls on one of them |
-//! | `dial/spread.rs`, `greeting.rs` | additional connections to a node's other threads |
-//! | `listen.rs` | a node takes connections, and hands each to a thread |
-//! | `server.rs`, `guest.rs` | such a thread; one of its connections |
-//! | `bulk.rs`, `run_delay.rs` | its partner for bulk responses; how long it waits for a core |
-//! | `errands.rs` | its one task on the runtime, for small writes |
-//! | `queue.rs`, `precedence.rs` | which requests may wait for it; its place on a busy core |
+//! | `messages.rs` | Message framing |
+//! | `session.rs` | The TLS handshake, encryption and keepalives |
+//! | `dial.rs`, `outbound.rs` | A client's connection pool; the calls on one connection |
+//! | `dial/extra.rs`, `greeting.rs` | Additional connections to a node's other threads |
+//! | `listen.rs` | Accepts connections and assigns each to a thread |
+//! | `server.rs`, `inbound.rs` | A connection thread; one of its connections |
+//! | `queue.rs` | The thread's request queue, with load shedding |
+//! | `read_priority.rs`, `run_delay.rs` | The thread's scheduling priority; how long it waits for a core |
+//! | `bulk.rs` | The thread's low-priority partner for bulk responses |
+//! | `shared_task.rs` | The thread's task on the runtime for small writes |
 
 mod bulk;
 pub(super) mod dial;

@@ -1,4 +1,5 @@
-//! TLS around the messages of one connection. It owns no socket, so a task and a thread use it alike.
+//! The TLS session of one connection. It does not own the socket, so both async tasks and connection threads can use
+//! it.
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
 use std::time::Duration;
@@ -9,11 +10,11 @@ use tokio::net::TcpStream;
 use super::messages::{Head, PING};
 use crate::QuicOptions;
 
-/// Bytes in a record of TLS, and what it adds to them.
+/// The largest payload of a TLS record, and the bytes that each record adds.
 const RECORD_BYTES: usize = 16 << 10;
 const RECORD_OVERHEAD_BYTES: usize = 22;
 
-/// Messages up to this size wait for others to share a record with: a copy of them costs less than one of their own.
+/// Messages up to this size are buffered to share a TLS record, because copying them is cheaper than a separate record.
 const SHARING_BYTES_MAX: usize = 4 << 10;
 
 /// The time between the keepalives of an idle connection: well below the timeouts of NAT gateways and load balancers.
@@ -21,17 +22,18 @@ pub(super) const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Pipe {
     pub tls: Connection,
-    /// Not encrypted yet.
+    /// Plaintext that has not been encrypted yet.
     staged: Vec<u8>,
-    /// Bytes that are encrypted, and that the socket has not taken.
+    /// Encrypted bytes that have not been written to the socket.
     sealed: usize,
     has_sent: bool,
-    /// Ticks since anything came. Counted, and not timed: that this process stood still says nothing of the other.
+    /// Ticks since data last arrived. Counting ticks instead of time means that a pause of this process is not blamed
+    /// on the peer.
     silent_ticks: u32,
 }
 
 impl Pipe {
-    /// Shakes hands.
+    /// Performs the TLS handshake.
     pub async fn open(mut tls: Connection, socket: &TcpStream) -> io::Result<Self> {
         socket.set_nodelay(true)?;
         tls.set_buffer_limit(None);
@@ -42,7 +44,7 @@ impl Pipe {
         Ok(pipe)
     }
 
-    /// Sends all there is to send, and takes in what comes next; says how many bytes wait to be read then.
+    /// Writes all pending output, and then reads once. Returns the number of plaintext bytes that are available.
     pub async fn converse(&mut self, socket: &TcpStream) -> io::Result<usize> {
         while self.tls.wants_write() {
             socket.writable().await?;
@@ -61,7 +63,7 @@ impl Pipe {
         Ok(state.plaintext_bytes_to_read())
     }
 
-    /// Decrypts what the socket has given, and hands it on piece by piece.
+    /// Decrypts `bytes` from the socket, and passes the plaintext to `plain` in pieces.
     pub fn receive(&mut self, mut bytes: &[u8], mut plain: impl FnMut(&[u8])) -> io::Result<()> {
         self.silent_ticks = 0;
         loop {
@@ -81,7 +83,7 @@ impl Pipe {
         }
     }
 
-    /// Adds a message to what [`flush`](Self::flush) sends.
+    /// Queues a message for the next [`flush`](Self::flush).
     pub fn send(&mut self, kind: u16, call: u16, body: &[u8]) {
         self.has_sent = true;
         let bytes = u32::try_from(body.len()).expect("a frame is 16 MiB at the most");
@@ -92,7 +94,7 @@ impl Pipe {
         }
     }
 
-    /// Writes as much as the socket takes, and says how much that was.
+    /// Writes as much as the socket accepts, and returns the number of bytes.
     pub fn flush(&mut self, socket: &mut dyn Write) -> io::Result<usize> {
         if !self.staged.is_empty() {
             self.seal(&[]);
@@ -110,12 +112,13 @@ impl Pipe {
         Ok(written)
     }
 
-    /// Bytes that the socket has not taken.
+    /// Bytes that have not been written to the socket.
     pub fn unsent(&self) -> usize {
         self.staged.len() + self.sealed
     }
 
-    /// Once in each [`QuicOptions::keep_alive`]: pings if nothing else was sent, and fails if nothing has come for too long.
+    /// Call once per [`QuicOptions::keep_alive`]. Queues a ping if nothing else was sent, and fails if nothing has
+    /// arrived for [`QuicOptions::idle_max`].
     pub fn tick(&mut self, options: &QuicOptions) -> io::Result<()> {
         if options.keep_alive * self.silent_ticks >= options.idle_max {
             return Err(io::Error::other("the peer stopped responding"));
@@ -132,7 +135,7 @@ impl Pipe {
         self.silent_ticks == 0
     }
 
-    /// Frees the buffer that earlier messages have needed.
+    /// Frees the unused capacity of the send buffer.
     pub fn shrink(&mut self) {
         self.staged.shrink_to_fit();
     }
@@ -149,7 +152,7 @@ pub(super) fn closed() -> io::Error {
     io::Error::new(ErrorKind::UnexpectedEof, "closed by the peer")
 }
 
-/// A socket of tokio, for as much as goes without waiting.
+/// Adapts a Tokio socket to non-blocking [`Read`] and [`Write`].
 pub(super) struct Ready<'a>(pub &'a TcpStream);
 
 impl Read for Ready<'_> {

@@ -1,4 +1,5 @@
-//! A thread for reads goes before the others of its core. Both are wishes: without them everything works, and reads wait longer.
+//! Raises the scheduling priority of a read thread, with a lower niceness and a shorter time slice. Both are best
+//! effort: without them, reads only wait longer.
 
 use std::sync::Once;
 use std::time::Duration;
@@ -9,27 +10,29 @@ use crate::BootTime;
 #[cfg(target_os = "linux")]
 use crate::priority::shorten_slice;
 
-/// How much less nice than the others the thread is, where the process may do that. While it is busy it gets nine tenths of a core that both
-/// want, so that replication goes on under overload. While it leaves them time anyhow it has more: whenever it has had its share, it waits for
-/// the kernel's next tick, some milliseconds, and at 99 hundredths that happens a tenth as often.
+/// How far the thread's niceness is below that of other threads, if the process has the privilege.
+///
+/// A busy read thread gets 90% of a contended core, so that replication continues under overload. A lightly loaded one
+/// leaves time for other threads anyway, and gets 99%. A thread that has used up its share waits a few milliseconds for
+/// the next scheduler tick, and at 99% that happens a tenth as often.
 const BUSY: i32 = 10;
 const AT_EASE: i32 = 20;
 
-/// It is at ease if it has slept for a fifth of this time.
+/// The thread is lightly loaded if it has slept for at least a fifth of this window.
 const LOOK_BACK: Duration = Duration::from_millis(100);
 
-/// That of one thread.
+/// Adapts the priority of one read thread to its load.
 pub(super) struct Precedence {
-    /// The niceness of the others.
+    /// The niceness of the other threads.
     usual: i32,
     since: BootTime,
     slept: Duration,
-    /// What was asked for last.
+    /// The boost that was last requested.
     ahead: i32,
 }
 
 impl Precedence {
-    /// For the thread that calls it: on Linux niceness is a thread's own.
+    /// Raises the priority of the calling thread. On Linux, niceness applies per thread.
     pub fn take(now: BootTime) -> Self {
         let taken = Self::new(getpriority_process(None).unwrap_or(0), now);
         taken.ask();
@@ -38,7 +41,7 @@ impl Precedence {
         taken
     }
 
-    /// After each look at the sockets, in which the thread has slept for so long.
+    /// Call after each poll of the sockets, with the time that the thread slept in it.
     pub fn note(&mut self, slept: Duration, now: BootTime) {
         if self.changes(slept, now) {
             self.ask();
@@ -79,7 +82,7 @@ mod tests {
     use super::*;
     use crate::priority::SLICE_NS;
 
-    /// What the kernel says of this thread, if it does.
+    /// A scheduler statistic of this thread, if the kernel reports it.
     fn told(name: &str) -> Option<u64> {
         let all = std::fs::read_to_string("/proc/thread-self/sched").ok()?;
         all.lines().find_map(|line| line.strip_prefix(name)?.trim_start().strip_prefix(':')?.trim().parse().ok())

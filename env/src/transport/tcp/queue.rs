@@ -1,34 +1,37 @@
-//! The requests that wait for one thread. One that would wait for too long is turned away when it comes, and not after it has waited.
+//! The request queue of one read thread, with load shedding. A request that would wait too long is rejected on arrival.
 //!
-//! A burst may wait for as long as its callers do. A queue that stays long is overload, and is then held to [`WAIT_MAX`]: a longer one
-//! would answer no more requests, and each of them later (Nichols and Jacobson, "Controlling Queue Delay", 2012).
+//! During a burst, requests may wait as long as their callers' timeouts allow. A queue that stays long indicates
+//! overload, and the wait is then limited to [`WAIT_MAX`]. A longer queue would add latency without adding throughput
+//! (Nichols and Jacobson, "Controlling Queue Delay", 2012).
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::{BootTime, Haste};
 
-/// The wait under overload: less than half of the 10 ms of a read.
+/// The longest wait under overload: less than half of a read's latency target of 10 ms.
 const WAIT_MAX: Duration = Duration::from_millis(4);
-/// For so long the wait may be longer before that is overload, and it is until nothing was turned away for so long.
+/// Overload begins when the wait has exceeded [`WAIT_MAX`] for this long. It ends when nothing was rejected for this
+/// long.
 const BURST: Duration = Duration::from_millis(100);
-/// So many may always wait: a few callers of large reads are no overload.
+/// This many requests may always wait, so that a few callers with large reads do not count as overload.
 const LENGTH_MIN: usize = 40;
-/// So many patient ones may stand before an urgent one. Further ones wait aside: on the runtime they would wait for replication.
+/// The most patient requests that may be ahead of an urgent one. Further ones wait in the overflow queue, because on
+/// the runtime they would wait behind replication.
 const PATIENT_MAX: usize = 32;
-/// And never more, with those aside, however little each is thought to take: up to 128 MiB.
+/// The hard limit, including the overflow queue, however cheap requests appear to be. They occupy at most 128 MiB.
 const LENGTH_MAX: usize = 2_048;
-/// Of these, so many may be aside.
+/// The part of [`LENGTH_MAX`] that the overflow queue may use.
 const ASIDE_MAX: usize = LENGTH_MAX / 2;
 
-/// The HTTP server sheds load with this queue too.
+/// A request queue that sheds load. The HTTP server uses it too.
 pub struct Queue<T> {
     waiting: VecDeque<(T, Haste, BootTime)>,
-    /// How many of them are patient.
+    /// The number of [`Urgency::Patient`] requests in `waiting`.
     patient: usize,
-    /// Patient ones, of which the first comes in when another has its turn.
+    /// Further patient requests. The first one moves to `waiting` whenever a patient request is popped.
     aside: VecDeque<(T, Haste, BootTime)>,
-    /// What one takes, of late.
+    /// A moving average of the service time per request.
     cost: Duration,
     last_done: BootTime,
     long_since: Option<BootTime>,
@@ -67,7 +70,7 @@ impl<T> Queue<T> {
         self.cost * self.waiting.len() as u32
     }
 
-    /// Whether one that comes now may [wait](Self::push).
+    /// Whether a request that arrives now may be [pushed](Self::push).
     pub fn lets_in(&mut self, haste: Haste, now: BootTime) -> bool {
         let length = self.waiting.len();
         let wait = self.wait();
@@ -95,18 +98,18 @@ impl<T> Queue<T> {
         self.waiting.push_back((request, haste, now));
     }
 
-    /// Those aside, if the thread is to be left to urgent ones.
+    /// Removes and returns the overflow queue, if urgent requests need the thread.
     pub(super) fn displace(&mut self) -> impl Iterator<Item = T> {
         let count = if self.is_needed() { self.aside.len() } else { 0 };
         self.aside.drain(..count).map(|(request, ..)| request)
     }
 
-    /// Whether urgent ones have taken the places that patient ones always leave them.
+    /// Whether urgent requests have filled the part of [`LENGTH_MIN`] that patient ones cannot use.
     fn is_needed(&self) -> bool {
         self.waiting.len() >= PATIENT_MAX && self.waiting.len() - self.patient >= LENGTH_MIN - PATIENT_MAX
     }
 
-    /// The next one, and when it came.
+    /// Removes the next request, and returns it with its arrival time.
     pub fn pop(&mut self) -> Option<(T, BootTime)> {
         let (request, haste, came) = self.waiting.pop_front()?;
         if haste == Haste::Patient {
@@ -118,9 +121,9 @@ impl<T> Queue<T> {
         Some((request, came))
     }
 
-    /// One is answered that came at `came`.
+    /// Updates the average service time after serving a request that arrived at `arrived`.
     pub fn done(&mut self, came: BootTime, now: BootTime) {
-        // Once that the thread had no core is not what requests cost.
+        // Cap the sample, so that one descheduling of the thread does not distort the average.
         let took = now.since(came.max(self.last_done)).min(self.cost * 16 + Duration::from_micros(100));
         (self.cost, self.last_done) = ((self.cost * 127 + took) / 128, now);
     }
@@ -133,7 +136,8 @@ mod tests {
     const COST: Duration = Duration::from_micros(20);
     const PATIENCE: Duration = Duration::from_millis(50);
 
-    /// `each` come while one is answered, for so many steps: how many were turned away, and the last wait.
+    /// In each of `steps` steps, `each` requests arrive and one is served. Returns the number rejected, and the last
+    /// wait.
     fn run(queue: &mut Queue<()>, now: &mut BootTime, each: usize, steps: usize) -> (usize, Duration) {
         let (mut refused, mut wait) = (0, Duration::ZERO);
         for _ in 0..steps {

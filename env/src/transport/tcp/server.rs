@@ -1,5 +1,8 @@
-//! A thread that has connections to itself. It reads, decrypts, answers and writes what needs no waiting, without a task or another
-//! thread; all else goes to the runtime, and its answer comes back here. So no read waits in a queue behind replication.
+//! A connection thread: an event loop that owns a set of TCP connections.
+//!
+//! It serves fast-path requests entirely by itself, from decryption to writing the response, so reads never queue
+//! behind replication. It dispatches all other requests to the runtime, which sends their responses back to this
+//! thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,26 +27,28 @@ use crate::transport::limits::SMALL_REQUEST_BYTES;
 use crate::transport::stream::ResetCode;
 use crate::{AnswerNow, BootTime, Channel, Handler, Haste, JoinSet};
 
-/// How long requests are answered before the sockets are looked at again: so soon what is too much is refused.
+/// How long the thread serves requests before it polls the sockets again. This bounds the time until excess requests
+/// are rejected.
 const TURN: Duration = Duration::from_micros(300);
-/// How long a handler may keep what it has found out for a request: at 1,000 a second twenty share it, and it is little beside the age of a replica.
+/// How long a handler may cache lookups ([`Handler::during_stay`]). At 1,000 requests per second, twenty share a
+/// lookup, and the delay is small compared with a replica's staleness.
 const STAY: Duration = Duration::from_millis(20);
-/// Bytes that are read of one connection in a turn.
+/// Bytes to read from one connection per turn.
 const READ_BYTES: usize = 256 << 10;
-/// Connections that are heard of in a turn.
+/// Socket events to handle per turn.
 const EVENTS_MAX: usize = 1_024;
 /// Connections whose keepalives and timeouts are handled at once. Reads wait meanwhile.
 const TICKS_MAX: usize = 64;
 const INBOX: Token = Token(0);
 
-/// A connection, a call on it, and its seat if it is an errand.
+/// A connection, a call ID, and the call's slot if it runs in the shared task.
 type Call = (Token, u16, Option<Seat>);
 type Answer = Result<Bytes, ResetCode>;
 
-/// Bounded by the connections of the node, and their open requests.
+/// A message to a connection thread. Their number is bounded by the node's connections and their open requests.
 enum Note {
     Arrival(Box<Arrival>),
-    /// `None` is of a handler that has panicked, or was dropped.
+    /// Results from the shared task. `None` means that the handler panicked or was dropped.
     Answers(Vec<(Call, Option<Answer>)>),
     Reply(Reply),
     Stop,
@@ -52,7 +57,7 @@ enum Note {
 struct Inbox {
     notes: mpsc::Sender<Note>,
     waker: Waker,
-    /// The connections of this thread and its partner.
+    /// The number of connections on this thread and its partner.
     guests: Arc<AtomicUsize>,
 }
 
@@ -70,7 +75,7 @@ impl Inbox {
     }
 }
 
-/// A read thread and its [partner](super::bulk). They end when this is dropped.
+/// A handle to a read thread and its [partner](super::bulk). Dropping it stops both.
 pub(in crate::transport) struct Server(Arc<Inbox>);
 
 impl Server {
@@ -115,13 +120,13 @@ impl Drop for Server {
 }
 
 struct Request {
-    /// Its connection. No token is used twice, so no answer goes to another.
+    /// Identifies the connection. Tokens are never reused, so a response cannot reach the wrong connection.
     token: Token,
     call: u16,
     bytes: Bytes,
 }
 
-/// The answer of a handler on the runtime, which is given when this is dropped, by a panic too.
+/// Sends a handler's response to the connection thread when it is dropped. If the handler panics, it sends a reset.
 struct Owed(Arc<Inbox>, Reply);
 
 impl Owed {
@@ -153,7 +158,7 @@ struct Thread<'a, H> {
     handlers: JoinSet<()>,
     errands: Arc<Errands<Call, Answer>>,
     room: Room,
-    /// The errands of a turn, for which the runtime is woken once.
+    /// The jobs of the current turn. They are submitted together, so that the runtime is woken once.
     unposted: Vec<Errand<Call, Answer>>,
     role: Role,
     partner: Partner<'a>,
@@ -166,7 +171,7 @@ struct Thread<'a, H> {
     tick_round: Option<(Token, BootTime)>,
 }
 
-/// Where a thread takes things in.
+/// A thread's input channel and buffers.
 struct Input {
     noted: mpsc::Receiver<Note>,
     events: Events,
@@ -224,12 +229,12 @@ impl<'a, H: Handler> Thread<'a, H> {
                 background.charge_thread();
             }
         }
-        // Answers may have come together with the note to stop.
+        // Responses may have arrived together with the stop message.
         self.give_out();
         Ok(())
     }
 
-    /// Takes turns until the stay is over.
+    /// Polls for and serves requests until the cache window ends.
     fn stay(&mut self, input: &mut Input, answer_now: &mut AnswerNow<'_>) -> io::Result<ControlFlow<()>> {
         let end = self.now.plus(STAY);
         while self.now < end && self.work(answer_now) {
@@ -241,7 +246,8 @@ impl<'a, H: Handler> Thread<'a, H> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Takes in what has come. With nothing to do it waits for that, but not beyond `until`. Breaks when the thread is to end.
+    /// Polls the sockets and the inbox, and reads requests. If the thread is idle, it blocks until `until` at the
+    /// latest. Returns `Break` when the thread must stop.
     fn take_in(&mut self, input: &mut Input, until: BootTime) -> io::Result<ControlFlow<()>> {
         let Input { noted, events, buffer } = input;
         let is_idle = self.queue.is_empty() && self.readable.is_empty();
@@ -285,7 +291,7 @@ impl<'a, H: Handler> Thread<'a, H> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Posts errands, and writes what there is to write, pings among it.
+    /// Submits jobs to the shared task, flushes output, and sends keepalives when they are due.
     fn give_out(&mut self) {
         self.errands.post(&mut self.unposted);
         while let Some(token) = self.unflushed.pop_first() {
@@ -335,7 +341,7 @@ impl<'a, H: Handler> Thread<'a, H> {
         self.readable.insert(token);
     }
 
-    /// Does something with a connection, which ends if that fails.
+    /// Runs `step` on a connection, and closes the connection if it fails.
     fn with<V>(&mut self, token: Token, step: impl FnOnce(&mut Guest<'a>, BootTime) -> io::Result<V>) -> Option<V> {
         let error = match step(self.guests.get_mut(&token)?, self.now) {
             Ok(value) => return Some(value),
@@ -348,7 +354,7 @@ impl<'a, H: Handler> Thread<'a, H> {
         None
     }
 
-    /// Reads a connection once. What is refused is not copied.
+    /// Reads from a connection once, and queues, dispatches or rejects its requests. Rejected requests are not copied.
     fn receive(&mut self, token: Token, buffer: &mut [u8]) {
         let Self { node, guests, queue, now, role, .. } = self;
         let Some(guest) = guests.get_mut(&token) else { return };
@@ -389,7 +395,7 @@ impl<'a, H: Handler> Thread<'a, H> {
         }
     }
 
-    /// Answers requests for a turn; false after a panic.
+    /// Serves queued requests for one turn. Returns false after a panic.
     fn work(&mut self, answer_now: &mut AnswerNow<'_>) -> bool {
         let end = self.node.options.clock.boot().plus(TURN);
         while self.now < end
@@ -431,7 +437,8 @@ impl<'a, H: Handler> Thread<'a, H> {
         self.unflushed.insert(token);
     }
 
-    /// A handler that has begun runs on when its connection has ended: it may be half-way through an effect.
+    /// Passes a request to [`Handler::handle`] on the runtime. The handler keeps running if the connection closes,
+    /// because it may have applied part of an effect.
     fn hand_over(&mut self, Request { token, call, bytes }: Request) {
         let Some(Guest { arrival, .. }) = self.guests.get(&token).map(Box::as_ref) else { return };
         let (from, place, handler) = (arrival.from.clone(), arrival.place.clone(), self.node.handler.clone());
@@ -445,7 +452,8 @@ impl<'a, H: Handler> Thread<'a, H> {
         if seat.is_some() {
             return self.unposted.push(((token, call, seat), work));
         }
-        // What came before it goes first, as a rule: a step of a load that comes too early is sent again.
+        // Submit earlier requests first, which usually preserves their order. A load batch that arrives too early must
+        // be resent.
         self.errands.post(&mut self.unposted);
         let owed = Owed(self.inbox.clone(), Reply { token, call, answer: Err(ResetCode::NoAnswer), is_bulk });
         self.handlers.spawn(async move { owed.give(work.await) });

@@ -25,7 +25,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// The additional connections to one node.
 #[derive(Default)]
 pub(super) struct Spread {
-    /// Each with the node's thread.
+    /// Each connection, with the index of the node's thread that serves it.
     connections: Vec<(u16, Entry)>,
     window_start: BootTime,
     busy_reads: u32,
@@ -43,7 +43,7 @@ impl Spread {
 }
 
 impl Dialer {
-    /// As [`link`](Self::link), for a request that may overtake others.
+    /// As [`connection`](Self::connection), for a request that may overtake others.
     pub fn any_link(&self, to: Peer, bytes: usize) -> Option<Arc<Link>> {
         if bytes > SMALL_REQUEST_BYTES || to.node.is_none() {
             return self.link(to, bytes);
@@ -80,7 +80,7 @@ impl Dialer {
             return None;
         }
         let is_unused = |thread: &u16| *thread != node.thread && connections.iter().all(|(used, _)| used != thread);
-        // At random, so that several busy clients do not choose the same threads.
+        // Choose at random, so that several busy clients do not choose the same threads.
         let unused = Vec::from_iter((0..node.threads).filter(is_unused));
         let thread = unused[(self.options.entropy.next_u64() as usize).checked_rem(unused.len())?];
         connections.push((thread, self.start(to, state.config.clone()?, Some(thread), || {})));
