@@ -1,7 +1,7 @@
 //! Task spawning. A panic in a task from `tokio::spawn` goes unnoticed, whereas [`spawn`] logs it with the task's name.
 //! A [`TaskGroup`] aborts its tasks when it is dropped, and a [`Process`] can be paused or killed as a whole.
 
-mod gatherer;
+mod batch_waiter;
 mod process;
 mod set;
 
@@ -9,7 +9,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Mutex;
 
-pub use gatherer::Gatherer;
+pub use batch_waiter::Gatherer;
 pub use process::Process;
 pub use set::JoinSet;
 

@@ -17,14 +17,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinError;
 
 use super::anonymous;
-use super::complaints::Complaints;
 use super::credentials::unix;
+use super::errors::CloseCode;
 use super::federation::Authorities;
 use super::limits::{
     ANSWER_BYTES_MAX, ChannelLimits, HANDSHAKES_MAX, HANDSHAKES_UNPROVEN_MAX, LARGE_REQUESTS_MAX, QuicOptions,
 };
-use super::outcome::CloseCode;
-use super::refusal::{ConnectionStats, Refusal};
+use super::log_limiter::Complaints;
+use super::rejection::{ConnectionStats, Refusal};
 use super::stream::{LargeRequests, Places, ResetCode, WholeError, read_whole};
 use super::tls::channel_of;
 use super::{Channel, Handler, PeerIdentity};

@@ -12,16 +12,16 @@ mod address;
 mod anonymous;
 mod boxed;
 mod chain;
-mod complaints;
 pub mod credentials;
 mod descriptors;
+mod errors;
 mod federation;
 mod limits;
-mod outcome;
+mod log_limiter;
 mod pool;
 pub mod quic;
 mod real;
-mod refusal;
+mod rejection;
 mod reload;
 mod socket;
 mod stream;
@@ -43,7 +43,7 @@ pub use self::descriptors::Descriptors;
 pub use self::federation::{PeerCluster, share_authority};
 pub use self::limits::Over;
 pub use self::real::RealTransport;
-pub use self::refusal::ConnectionStats;
+pub use self::rejection::ConnectionStats;
 pub use self::tls::{caller_of, https_config};
 
 /// The destination of a request.

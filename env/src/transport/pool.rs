@@ -19,8 +19,8 @@ use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Connection, Endpoint};
 use tokio::sync::watch;
 
+use super::errors::{CloseCode, not_connected, not_tried, refusal};
 use super::limits::QuicOptions;
-use super::outcome::{CloseCode, not_connected, not_tried, refusal};
 use super::tls::{CHANNELS, client_config, server_name};
 use super::{Channel, Peer, TransportError};
 use crate::transport::credentials::Credentials;

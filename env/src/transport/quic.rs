@@ -38,8 +38,8 @@ pub use super::tls::{provider, web_provider};
 pub use super::real::QuicTransport;
 
 use super::accept::{Acceptor, accept};
+use super::errors::{CloseCode, Stage, lost, not_connected, reset};
 use super::limits::{HANDSHAKES_MAX, INCOMING_BYTES_MAX};
-use super::outcome::{CloseCode, Stage, lost, not_connected, reset};
 use super::pool::Pool;
 use super::stream::{ResetCode, WholeError, read_whole};
 use super::timers::InStep;

@@ -11,11 +11,11 @@ use tokio::sync::watch;
 
 use super::ClientCertificates;
 use super::accept::{Acceptor, Counted};
+use super::errors::Stage;
 use super::federation::{Authorities, PeerCluster, trust_of};
 use super::limits::Over;
-use super::outcome::Stage;
 use super::quic::Quic;
-use super::refusal::{ConnectionStats, Refusal};
+use super::rejection::{ConnectionStats, Refusal};
 use super::reload::Current;
 use super::socket::{bind_any, bind_both};
 use super::tcp::dial::{Attempt, Dialer, Dialled, Link};

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mio::{Token, Waker};
 
-use super::guest::Guest;
+use super::inbound::Guest;
 use crate::transport::stream::ResetCode;
 
 /// How long a read keeps its connection on the read thread.

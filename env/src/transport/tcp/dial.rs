@@ -1,7 +1,7 @@
 //! A client's TCP connections: one to each node, and a second for large requests, so that reads do not queue behind
 //! them. Under load, reads get [additional connections](extra).
 
-mod spread;
+mod extra;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,15 +14,15 @@ use rustls::{AlertDescription, ClientConfig, ClientConnection};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-use self::spread::Spread;
+use self::extra::Spread;
 use super::greeting::{Greeting, thread_alpn};
-use super::link::Lifetime;
-pub(in crate::transport) use super::link::Link;
 use super::messages::{Head, Messages, PING};
-use super::pipe::Pipe;
+use super::outbound::Lifetime;
+pub(in crate::transport) use super::outbound::Link;
+use super::session::Pipe;
 use crate::transport::anonymous::CERTIFICATE_REQUIRED;
 use crate::transport::limits::SMALL_REQUEST_BYTES;
-use crate::transport::refusal::Refusal;
+use crate::transport::rejection::Refusal;
 use crate::transport::tls::{client_config, server_name};
 use crate::{BootTime, Channel, Credentials, Gauge, Peer, QuicOptions, TaskGroup, TransportError};
 

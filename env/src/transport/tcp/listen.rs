@@ -10,15 +10,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::greeting::{Greeting, thread_alpn, thread_of};
-use super::guest::Arrival;
+use super::inbound::Arrival;
 use super::messages::PING;
-use super::pipe::Pipe;
 use super::server::Server;
+use super::session::Pipe;
 use crate::transport::Descriptors;
 use crate::transport::accept::{Acceptor, report};
 use crate::transport::anonymous::{TCP_SLOTS, TOO_MANY, Unauthenticated};
 use crate::transport::limits::HANDSHAKES_UNPROVEN_MAX;
-use crate::transport::refusal::Refusal;
+use crate::transport::rejection::Refusal;
 use crate::{Handler, JoinSet, PeerIdentity};
 
 /// The pause after `accept` fails, which usually means that no file descriptor is left.

@@ -16,17 +16,17 @@
 
 mod bulk;
 pub(super) mod dial;
-mod errands;
 mod greeting;
-mod guest;
-mod link;
+mod inbound;
 pub(super) mod listen;
 pub mod messages;
-mod pipe;
-mod precedence;
+mod outbound;
 mod queue;
+mod read_priority;
 mod run_delay;
 mod server;
+mod session;
+mod shared_task;
 
 #[doc(hidden)]
 pub use queue::Queue;

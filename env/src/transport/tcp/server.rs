@@ -16,11 +16,11 @@ use bytes::Bytes;
 use mio::{Events, Interest, Poll, Token, Waker};
 
 use super::bulk::{Handoff, Partner, Reply, Role, STAY_AFTER_READ};
-use super::errands::{Errand, Errands, Room, Seat};
-use super::guest::{Arrival, Guest};
-use super::precedence::Precedence;
+use super::inbound::{Arrival, Guest};
 use super::queue::Queue;
+use super::read_priority::Precedence;
 use super::run_delay::RunDelay;
+use super::shared_task::{Errand, Errands, Room, Seat};
 use crate::priority::Priority;
 use crate::transport::accept::{Acceptor, report};
 use crate::transport::limits::SMALL_REQUEST_BYTES;

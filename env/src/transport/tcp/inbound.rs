@@ -10,7 +10,7 @@ use mio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::messages::{FRAME, Head, IDLE, Messages, PING, RESET};
-use super::pipe::{IDLE_INTERVAL, Pipe, closed};
+use super::session::{IDLE_INTERVAL, Pipe, closed};
 use crate::transport::accept::{Counted, Permit};
 use crate::transport::anonymous::{ATTEMPTS_MAX, AUTHENTICATE_WITHIN, NOT_AUTHENTICATED, Unauthenticated};
 use crate::transport::limits::{ANSWER_BYTES_MAX, ChannelLimits, SMALL_REQUEST_BYTES};

@@ -20,9 +20,9 @@ use tokio::time::{Interval, MissedTickBehavior};
 
 use super::greeting::Greeting;
 use super::messages::{FRAME, Head, IDLE, Messages, RESET};
-use super::pipe::{IDLE_INTERVAL, Pipe, Ready, closed};
+use super::session::{IDLE_INTERVAL, Pipe, Ready, closed};
+use crate::transport::errors::{Stage, reset};
 use crate::transport::limits::ChannelLimits;
-use crate::transport::outcome::{Stage, reset};
 use crate::{Channel, QuicOptions, TransportError};
 
 /// Bytes to read before yielding to the callers. That is a few responses, so they stay in the L2 cache and the node
