@@ -33,7 +33,7 @@ pub struct WallTime(pub i64);
 impl WallTime {
     /// The time until the first multiple of `step` that is at least `least` away. The result is less than `least +
     /// step` for any clock reading.
-    pub fn until_step(self, step: Duration, least: Duration) -> Duration {
+    pub fn until_aligned(self, step: Duration, least: Duration) -> Duration {
         let then = i128::from(self.0) + least.as_micros() as i128;
         least + Duration::from_micros((-then).rem_euclid(step.as_micros().max(1) as i128) as u64)
     }
@@ -68,9 +68,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_step_is_the_same_for_all_and_near_by_any_calendar() {
+    fn aligned_wakeups_coincide_and_are_near_for_any_wall_time() {
         let (step, least) = (Duration::from_micros(200), Duration::from_micros(25));
-        let until = |now| WallTime(now).until_step(step, least).as_micros();
+        let until = |now| WallTime(now).until_aligned(step, least).as_micros();
         assert_eq!([1_000, 1_003, 1_175, 1_176, -3, -100].map(until), [200, 197, 25, 224, 203, 100]);
         assert!([i64::MIN, i64::MAX].map(until).iter().all(|until| (25..225).contains(until)));
     }

@@ -12,6 +12,7 @@
 pub mod background;
 pub mod bounds;
 pub mod clock;
+mod compat;
 pub mod disk;
 pub mod entropy;
 pub mod priority;
@@ -22,7 +23,7 @@ pub mod trace;
 pub mod transport;
 
 pub use background::Background;
-pub use bounds::{Bounded, Bounds, Gauge, Hold, Taken};
+pub use bounds::{BoundStats, Bounds, Gauge, GaugeGuard, Reservation};
 pub use clock::{BootTime, Clock, RealClock, WallTime};
 pub use disk::{BoxedDisk, BoxedFile, Disk, DiskFile, DiskMap, RealDisk};
 pub use entropy::{Entropy, OsEntropy};
@@ -33,6 +34,11 @@ pub use timer::{Elapsed, sleep, timeout};
 pub use transport::credentials::{Credentials, CredentialsError};
 pub use transport::quic::{BindError, FRAME_BYTES_MAX, QuicOptions, QuicTransport};
 pub use transport::{
-    Address, AnswerNow, BoxedTransport, Channel, Handler, Haste, NoAddress, Over, Peer, PeerIdentity, RealTransport,
-    Transport, TransportError,
+    Address, BoxedTransport, Channel, ClientProtocol, FastPath, Handler, InvalidAddress, Peer, PeerIdentity,
+    RealTransport, Transport, TransportError, Urgency,
 };
+
+#[doc(hidden)]
+pub use compat::bounds::*;
+#[doc(hidden)]
+pub use compat::transport::{AnswerNow, Haste, NoAddress, Over};

@@ -79,5 +79,5 @@ pub(crate) fn shorten_slice() {
     };
     // SAFETY: the kernel reads `size` bytes from `wanted`, which is that large. It writes to the `size` field only if
     // it does not support that size, and this is the first version of the struct, which every kernel supports.
-    let _not_known = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const wanted, 0) };
+    let _unsupported = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const wanted, 0) };
 }

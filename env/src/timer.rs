@@ -21,7 +21,7 @@ pin_project! {
         inner: tokio::time::Sleep,
         process: Option<Process>,
         // The process's total suspended time when the deadline was last set.
-        stood: Duration,
+        suspended_time: Duration,
     }
 }
 
@@ -46,8 +46,8 @@ pub struct Elapsed;
 /// end early by the drift between the two clocks.
 pub fn sleep(duration: Duration) -> Sleep {
     let process = Process::current();
-    let stood = process.as_ref().map_or(Duration::ZERO, Process::stood);
-    Sleep { inner: tokio::time::sleep(duration), process, stood }
+    let suspended_time = process.as_ref().map_or(Duration::ZERO, Process::suspended_time);
+    Sleep { inner: tokio::time::sleep(duration), process, suspended_time }
 }
 
 /// Runs `future` for at most `limit`, and then returns [`Elapsed`]. The future is polled first, so a result that is
@@ -63,13 +63,13 @@ impl Future for Sleep {
         let mut this = self.project();
         loop {
             ready!(this.inner.as_mut().poll(context));
-            let stood = this.process.as_ref().map_or(*this.stood, Process::stood);
-            let more = stood.saturating_sub(*this.stood);
-            if more.is_zero() {
+            let suspended_time = this.process.as_ref().map_or(*this.suspended_time, Process::suspended_time);
+            let extension = suspended_time.saturating_sub(*this.suspended_time);
+            if extension.is_zero() {
                 return Poll::Ready(());
             }
-            *this.stood = stood;
-            let deadline = this.inner.deadline() + more;
+            *this.suspended_time = suspended_time;
+            let deadline = this.inner.deadline() + extension;
             this.inner.as_mut().reset(deadline);
         }
     }
@@ -94,14 +94,14 @@ impl<F: Future> Future for Timeout<F> {
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods)] // the test asks how long it took by tokio's paused time
+#[allow(clippy::disallowed_methods)] // the tests measure Tokio's paused clock
 mod tests {
     use tokio::time::Instant;
 
     use super::*;
 
     /// How long a 1 s sleep and a 2 s timeout take in a process to which `disturb` is applied.
-    async fn slept(befall: impl AsyncFnOnce(&Process)) -> (Duration, Duration) {
+    async fn slept(disturb: impl AsyncFnOnce(&Process)) -> (Duration, Duration) {
         let process = Process::new();
         let start = Instant::now();
         let sleeper = process.spawn("sleeper", async move {
@@ -113,27 +113,27 @@ mod tests {
             assert_eq!(limited, Err(Elapsed));
             start.elapsed()
         });
-        befall(&process).await;
+        disturb(&process).await;
         let took = (sleeper.await.unwrap().unwrap(), waiter.await.unwrap().unwrap());
         (Duration::from_millis(took.0.as_millis() as u64), Duration::from_millis(took.1.as_millis() as u64))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn sleeps_are_longer_by_a_suspension_and_not_by_being_held() {
+    async fn a_suspension_extends_timers_and_a_pause_does_not() {
         let ms = Duration::from_millis;
         let nothing = slept(async |_| {}).await;
-        let held = slept(async |process| {
+        let paused = slept(async |process| {
             tokio::time::sleep(ms(500)).await;
-            process.hold();
+            process.pause();
             tokio::time::sleep(ms(300)).await;
-            process.go_on();
+            process.resume();
         });
         let suspended = slept(async |process| {
             for _ in 0..2 {
                 tokio::time::sleep(ms(400)).await;
                 process.suspend();
                 tokio::time::sleep(ms(5_000)).await;
-                process.go_on();
+                process.resume();
             }
         });
         // Tokio's timers fire up to a millisecond late.
@@ -142,12 +142,12 @@ mod tests {
             assert!(fits(took.0, wanted.0) && fits(took.1, wanted.1), "{took:?}, {wanted:?} is wanted");
         };
         near(nothing, (1_000, 2_000));
-        near(held.await, (1_000, 2_000));
+        near(paused.await, (1_000, 2_000));
         near(suspended.await, (11_000, 12_000));
     }
 
     #[tokio::test]
-    async fn a_future_that_never_rests_does_not_outlive_its_limit() {
+    async fn a_future_that_exhausts_the_cooperative_budget_still_times_out() {
         let greedy = async {
             loop {
                 coop::consume_budget().await;

@@ -23,7 +23,7 @@ pub struct Trace {
 
 impl Trace {
     /// Parses a W3C `traceparent` header. Returns `None` if it is invalid or the trace is not sampled.
-    pub fn of_header(traceparent: &str, sink: SpanSink) -> Option<Self> {
+    pub fn from_traceparent(traceparent: &str, sink: SpanSink) -> Option<Self> {
         let mut parts = traceparent.trim().split('-');
         let mut next = |digits| u128::from_str_radix(parts.next().filter(|part| part.len() == digits)?, 16).ok();
         let (version, id, parent, flags) = (next(2)?, next(32)?, next(16)? as u64, next(2)?);
@@ -31,7 +31,7 @@ impl Trace {
     }
 
     /// Runs `work` in this context. Its spans become part of the trace, including those on the nodes that it calls.
-    pub fn over<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(self, work)
     }
 
@@ -80,7 +80,7 @@ impl Span {
     }
 
     /// The context for child spans.
-    pub fn within(&self) -> Trace {
+    pub fn child_context(&self) -> Trace {
         Trace { parent: self.id, ..self.trace.clone() }
     }
 }
@@ -97,15 +97,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_names_a_place_if_it_is_whole_and_sampled() {
-        let place = |text: &str| Trace::of_header(text, Arc::new(|_| {})).map(|trace| (trace.id, trace.parent));
+    fn only_a_valid_and_sampled_header_gives_a_context() {
+        let context =
+            |text: &str| Trace::from_traceparent(text, Arc::new(|_| {})).map(|trace| (trace.id, trace.parent));
         let good = format!("00-{:032x}-{:016x}-01", 0xab, 0xcd);
-        assert_eq!(place(&good), Some((0xab, 0xcd)));
+        assert_eq!(context(&good), Some((0xab, 0xcd)));
         for bad in
             [good.replace("-01", "-00"), good.replace("ab", "00"), good.replace("cd", "ä"), good.replace("ab", "b")]
         {
-            assert_eq!(place(&bad), None, "{bad}");
+            assert_eq!(context(&bad), None, "{bad}");
         }
-        assert!((0..good.len()).all(|end| place(&good[..end]).is_none()));
+        assert!((0..good.len()).all(|end| context(&good[..end]).is_none()));
     }
 }

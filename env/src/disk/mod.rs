@@ -61,7 +61,7 @@ pub trait DiskMap: AsRef<[u8]> + Send + Sync + 'static {
 impl DiskMap for Bytes {}
 
 /// A file opened for appending by one owner.
-#[allow(clippy::len_without_is_empty)] // nobody asks whether a file is empty, and asking is fallible here
+#[allow(clippy::len_without_is_empty)] // no caller needs `is_empty`, and it would be fallible
 pub trait DiskFile: Send + 'static {
     /// Appends all bytes. After a failure, part of them may have been written; call `len` to find the end of the file.
     fn append(&mut self, bytes: Bytes) -> impl Future<Output = io::Result<()>> + Send;

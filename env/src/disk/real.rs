@@ -9,7 +9,7 @@
 //! Tokio's blocking pool is not used, because a Raft vote could queue there behind a hundred slow reads. Dropping a
 //! future does not cancel an operation that is already queued: it still runs, in order.
 
-#![allow(unsafe_code)] // the mapping, below, with its argument
+#![allow(unsafe_code)] // for the memory mapping; see its SAFETY comment
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Write};
@@ -24,10 +24,10 @@ use super::{Disk, DiskFile, DiskMap};
 use crate::{Bounds, Gauge};
 
 /// Threads for operations on paths. With four, a long read of a segment or chunk does not delay the next log segment.
-const NAME_THREADS: usize = 4;
+const PATH_THREADS: usize = 4;
 
 /// Operations that can be queued for the path threads. Further callers wait. Each entry is a small closure.
-const NAME_QUEUE_MAX: usize = 64;
+const PATH_QUEUE_MAX: usize = 64;
 
 /// Operations that can be queued for a file's thread. The owner issues one at a time, so several are queued only if
 /// futures were dropped before they completed.
@@ -37,7 +37,7 @@ const FILE_QUEUE_MAX: usize = 4;
 /// them.
 const LARGE_FILE_BYTES: u64 = 16 << 20;
 
-const _: () = assert!(NAME_THREADS >= 2 && NAME_QUEUE_MAX >= NAME_THREADS && FILE_QUEUE_MAX >= 2);
+const _: () = assert!(PATH_THREADS >= 2 && PATH_QUEUE_MAX >= PATH_THREADS && FILE_QUEUE_MAX >= 2);
 
 type Job = Box<dyn FnOnce() + Send>;
 type FileJob = Box<dyn FnOnce(&mut fs::File) + Send>;
@@ -46,8 +46,8 @@ type FileJob = Box<dyn FnOnce(&mut fs::File) + Send>;
 #[derive(Clone, Debug)]
 pub struct RealDisk {
     root: Arc<PathBuf>,
-    names: mpsc::Sender<Job>,
-    names_queued: Gauge,
+    path_jobs: mpsc::Sender<Job>,
+    path_queue_len: Gauge,
     /// Holds the gauges of the per-file queues.
     bounds: Bounds,
 }
@@ -58,22 +58,22 @@ impl RealDisk {
     /// # Errors
     /// If `root` is not a directory, or the threads cannot be started.
     pub fn new(root: &Path) -> io::Result<Self> {
-        Self::counted(root, Bounds::default())
+        Self::with_bounds(root, Bounds::default())
     }
 
     /// As [`new`](Self::new), and reports the queue lengths to `bounds`.
     ///
     /// # Errors
     /// As [`new`](Self::new).
-    pub fn counted(root: &Path, bounds: Bounds) -> io::Result<Self> {
+    pub fn with_bounds(root: &Path, bounds: Bounds) -> io::Result<Self> {
         let root = root.canonicalize()?;
         if !root.is_dir() {
             let text = format!("the data root {} is not a directory", root.display());
             return Err(io::Error::new(io::ErrorKind::NotADirectory, text));
         }
-        let (names, jobs) = mpsc::channel::<Job>(NAME_QUEUE_MAX);
+        let (path_jobs, jobs) = mpsc::channel::<Job>(PATH_QUEUE_MAX);
         let jobs = Arc::new(Mutex::new(jobs));
-        for n in 0..NAME_THREADS {
+        for n in 0..PATH_THREADS {
             let jobs = jobs.clone();
             std::thread::Builder::new().name(format!("disk-names-{n}")).spawn(move || {
                 // The lock is held while waiting, so one idle thread waits for a job and the others wait for the lock.
@@ -82,30 +82,30 @@ impl RealDisk {
                 }
             })?;
         }
-        let names_queued = bounds.node_gauge("disk: operations on names in the queue", NAME_QUEUE_MAX as u64);
-        Ok(Self { root: Arc::new(root), names, names_queued, bounds })
+        let path_queue_len = bounds.node_gauge("disk: operations on names in the queue", PATH_QUEUE_MAX as u64);
+        Ok(Self { root: Arc::new(root), path_jobs, path_queue_len, bounds })
     }
 
     /// Validates `path`, makes it absolute, and runs `work` with it on a path thread.
-    async fn on<T, F>(&self, path: &Path, work: F) -> io::Result<T>
+    async fn run_on_path<T, F>(&self, path: &Path, work: F) -> io::Result<T>
     where
         T: Send + 'static,
         F: FnOnce(PathBuf) -> io::Result<T> + Send + 'static,
     {
-        let named = path.to_owned();
+        let relative = path.to_owned();
         let path = self.absolute(path)?;
-        let (answer, answered) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let job: Job = Box::new(move || {
             // Operating system errors do not name the file, so add its path.
-            let done = work(path).map_err(|error| match error.raw_os_error() {
-                Some(_) => io::Error::new(error.kind(), format!("{}: {error}", named.display())),
+            let result = work(path).map_err(|error| match error.raw_os_error() {
+                Some(_) => io::Error::new(error.kind(), format!("{}: {error}", relative.display())),
                 None => error,
             });
-            let _nobody_waits = answer.send(done);
+            let _cancelled = sender.send(result);
         });
-        self.names.send(job).await.map_err(|_| thread_ended())?;
-        self.names_queued.note_len(self.names.max_capacity() - self.names.capacity());
-        answered.await.map_err(|_| thread_ended())?
+        self.path_jobs.send(job).await.map_err(|_| thread_ended())?;
+        self.path_queue_len.observe_len(self.path_jobs.max_capacity() - self.path_jobs.capacity());
+        receiver.await.map_err(|_| thread_ended())?
     }
 
     fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
@@ -132,7 +132,7 @@ impl Disk for RealDisk {
 
     async fn create(&self, path: &Path) -> io::Result<RealFile> {
         let bounds = self.bounds.clone();
-        self.on(path, move |path| {
+        self.run_on_path(path, move |path| {
             RealFile::start(OpenOptions::new().append(true).create_new(true).open(path)?, &bounds)
         })
         .await
@@ -140,19 +140,19 @@ impl Disk for RealDisk {
 
     async fn open(&self, path: &Path) -> io::Result<RealFile> {
         let bounds = self.bounds.clone();
-        self.on(path, move |path| RealFile::start(OpenOptions::new().append(true).open(path)?, &bounds)).await
+        self.run_on_path(path, move |path| RealFile::start(OpenOptions::new().append(true).open(path)?, &bounds)).await
     }
 
     async fn map(&self, path: &Path) -> io::Result<RealMap> {
-        self.on(path, |path| RealMap::of(&fs::File::open(path)?)).await
+        self.run_on_path(path, |path| RealMap::new(&fs::File::open(path)?)).await
     }
 
     async fn read(&self, path: &Path, limit: usize) -> io::Result<Bytes> {
-        self.on(path, move |path| read_whole(&path, limit)).await
+        self.run_on_path(path, move |path| read_file(&path, limit)).await
     }
 
     async fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
-        self.on(dir, |dir| {
+        self.run_on_path(dir, |dir| {
             let mut names = fs::read_dir(dir)?
                 .map(|entry| entry.map(|entry| PathBuf::from(entry.file_name())))
                 .collect::<io::Result<Vec<_>>>()?;
@@ -163,32 +163,32 @@ impl Disk for RealDisk {
     }
 
     async fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        self.on(dir, fs::create_dir_all).await
+        self.run_on_path(dir, fs::create_dir_all).await
     }
 
     async fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         let to = self.absolute(to)?;
-        self.on(from, move |from| fs::hard_link(from, to)).await
+        self.run_on_path(from, move |from| fs::hard_link(from, to)).await
     }
 
     async fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let to = self.absolute(to)?;
-        self.on(from, move |from| fs::rename(from, to)).await
+        self.run_on_path(from, move |from| fs::rename(from, to)).await
     }
 
     async fn remove(&self, path: &Path) -> io::Result<()> {
-        self.on(path, |path| {
+        self.run_on_path(path, |path| {
             if fs::symlink_metadata(&path)?.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
         })
         .await
     }
 
     async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.on(dir, |dir| fs::File::open(dir)?.sync_all()).await
+        self.run_on_path(dir, |dir| fs::File::open(dir)?.sync_all()).await
     }
 }
 
-fn read_whole(path: &Path, limit: usize) -> io::Result<Bytes> {
+fn read_file(path: &Path, limit: usize) -> io::Result<Bytes> {
     let mut file = fs::File::open(path)?;
     let len = file.metadata()?.len();
     let too_long = |len: u64| {
@@ -200,7 +200,7 @@ fn read_whole(path: &Path, limit: usize) -> io::Result<Bytes> {
     }
     if len >= LARGE_FILE_BYTES {
         let mut bytes = memmap2::MmapMut::map_anon(len as usize)?;
-        let _small_pages_do = bytes.advise(memmap2::Advice::HugePage);
+        let _best_effort = bytes.advise(memmap2::Advice::HugePage);
         file.read_exact(&mut bytes)?;
         return Ok(Bytes::from_owner(bytes));
     }
@@ -237,13 +237,13 @@ impl RealFile {
         T: Send + 'static,
         F: FnOnce(&mut fs::File) -> io::Result<T> + Send + 'static,
     {
-        let (answer, answered) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let job: FileJob = Box::new(move |file| {
-            let _nobody_waits = answer.send(work(file));
+            let _cancelled = sender.send(work(file));
         });
         self.jobs.send(job).await.map_err(|_| thread_ended())?;
-        self.queued.note_len(self.jobs.max_capacity() - self.jobs.capacity());
-        answered.await.map_err(|_| thread_ended())?
+        self.queued.observe_len(self.jobs.max_capacity() - self.jobs.capacity());
+        receiver.await.map_err(|_| thread_ended())?
     }
 }
 
@@ -285,11 +285,11 @@ impl DiskFile for RealFile {
 /// Writes all parts. One `writev` call accepts at most 1,024 buffers, and may write only some of the bytes.
 fn write_parts(file: &mut impl Write, parts: &[Bytes]) -> io::Result<()> {
     let mut slices: Vec<_> = parts.iter().filter(|part| !part.is_empty()).map(|part| io::IoSlice::new(part)).collect();
-    let mut left = &mut slices[..];
-    while !left.is_empty() {
-        match file.write_vectored(left) {
+    let mut remaining = &mut slices[..];
+    while !remaining.is_empty() {
+        match file.write_vectored(remaining) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(written) => io::IoSlice::advance_slices(&mut left, written),
+            Ok(written) => io::IoSlice::advance_slices(&mut remaining, written),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }
@@ -302,7 +302,7 @@ fn write_parts(file: &mut impl Write, parts: &[Bytes]) -> io::Result<()> {
 pub struct RealMap(Option<memmap2::Mmap>);
 
 impl RealMap {
-    fn of(file: &fs::File) -> io::Result<Self> {
+    fn new(file: &fs::File) -> io::Result<Self> {
         // The kernel rejects a mapping of length zero.
         if file.metadata()?.len() == 0 {
             return Ok(Self(None));
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn appended_bytes_are_read_mapped_and_cut() {
+    async fn appended_bytes_are_read_mapped_and_truncated() {
         let (_dir, disk) = disk();
         disk.create_dir(Path::new("a/b")).await.unwrap();
         let mut file = disk.create(Path::new("a/b/log")).await.unwrap();
@@ -385,10 +385,10 @@ mod tests {
     }
 
     #[test]
-    fn a_write_goes_on_where_it_was_cut_or_interrupted_and_fails_once_nothing_is_taken() {
+    fn short_and_interrupted_writes_continue_and_a_zero_write_fails() {
         /// Alternates between failing with `Interrupted` and accepting up to three bytes.
-        struct Halting<'a>(&'a mut [u8], bool);
-        impl Write for Halting<'_> {
+        struct ShortWriter<'a>(&'a mut [u8], bool);
+        impl Write for ShortWriter<'_> {
             fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
                 self.1 = !self.1;
                 if self.1 { Err(io::ErrorKind::Interrupted.into()) } else { self.0.write(&bytes[..bytes.len().min(3)]) }
@@ -397,15 +397,15 @@ mod tests {
                 Ok(())
             }
         }
-        let (parts, mut room) = (["hello", "", " ", "world"].map(Bytes::from), [0; 11]);
-        write_parts(&mut Halting(&mut room, false), &parts).unwrap();
-        assert_eq!(&room, b"hello world");
-        let error = write_parts(&mut Halting(&mut room[1..], false), &parts).unwrap_err();
+        let (parts, mut buffer) = (["hello", "", " ", "world"].map(Bytes::from), [0; 11]);
+        write_parts(&mut ShortWriter(&mut buffer, false), &parts).unwrap();
+        assert_eq!(&buffer, b"hello world");
+        let error = write_parts(&mut ShortWriter(&mut buffer[1..], false), &parts).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::WriteZero);
     }
 
     #[tokio::test]
-    async fn a_map_that_cannot_be_read_says_so_and_ends_nobody() {
+    async fn fetching_an_unreadable_map_fails_without_a_signal() {
         let (dir, disk) = disk();
         std::fs::write(dir.path().join("file"), vec![7; 1 << 20]).unwrap();
         let map = disk.map(Path::new("file")).await.unwrap();
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_append_whose_future_is_dropped_still_happens_and_in_its_turn() {
+    async fn an_append_whose_future_is_dropped_still_runs_in_order() {
         let (_dir, disk) = disk();
         let mut file = disk.create(Path::new("log")).await.unwrap();
         {

@@ -9,11 +9,14 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Mutex;
 
-pub use batch_waiter::Gatherer;
+pub use batch_waiter::BatchWaiter;
 pub use process::Process;
 pub use set::JoinSet;
 
 use tokio::task::{AbortHandle, JoinHandle};
+
+#[doc(hidden)]
+pub use crate::compat::task::*;
 
 /// Spawns `future` in the caller's [`Process`]. A panic is logged as an error with `name`, and the task then returns
 /// `None`.
@@ -22,11 +25,11 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    watched(name, future, |_logged_already| {})
+    spawn_watched(name, future, |_logged_already| {})
 }
 
 /// Spawns `future` in the caller's [`Process`], without logging a panic. The caller must check the result.
-#[allow(clippy::disallowed_methods)] // the one place that may
+#[allow(clippy::disallowed_methods)] // the wrapper that all other code must use
 pub fn spawn_unwatched<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -43,7 +46,7 @@ where
 
 /// Moves this task to the back of the run queue, so that other tasks can add to its batch. Unlike Tokio's `yield_now`,
 /// it does not wait for sockets and timers to be polled, which costs a system call.
-pub async fn let_others_run() {
+pub async fn yield_to_ready_tasks() {
     let mut has_waited = false;
     std::future::poll_fn(|context| {
         if std::mem::replace(&mut has_waited, true) {
@@ -55,7 +58,7 @@ pub async fn let_others_run() {
     .await;
 }
 
-fn watched<F>(
+fn spawn_watched<F>(
     name: &'static str,
     future: F,
     on_panic: impl FnOnce(String) + Send + 'static,
@@ -67,7 +70,7 @@ where
     let inner = spawn_unwatched(future);
     let abort = AbortOnDrop(inner.abort_handle());
     spawn_unwatched(async move {
-        let _abort = abort; // an aborted watcher takes its task along
+        let _abort = abort; // aborting the watcher also aborts the task
         match inner.await {
             Ok(output) => Some(output),
             Err(error) if error.is_panic() => {
@@ -106,20 +109,20 @@ impl TaskGroup {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        self.keep(spawn(name, future).abort_handle());
+        self.register(spawn(name, future).abort_handle());
     }
 
     /// As [`spawn`](Self::spawn), for a task that its owner cannot work without. If it panics, `on_panic` receives a
     /// message that names the task, so that the owner can stop instead of running in a partly working state.
-    pub fn spawn_vital<F>(&self, name: &'static str, future: F, on_panic: impl FnOnce(String) + Send + 'static)
+    pub fn spawn_critical<F>(&self, name: &'static str, future: F, on_panic: impl FnOnce(String) + Send + 'static)
     where
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        self.keep(watched(name, future, on_panic).abort_handle());
+        self.register(spawn_watched(name, future, on_panic).abort_handle());
     }
 
-    fn keep(&self, handle: AbortHandle) {
+    fn register(&self, handle: AbortHandle) {
         let mut handles = self.handles.lock().unwrap_or_else(|e| e.into_inner());
         handles.retain(|h| !h.is_finished());
         handles.push(handle);
@@ -144,20 +147,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_panic_in_a_vital_task_reaches_its_owner_with_the_tasks_name() {
-        let (tell, told) = tokio::sync::oneshot::channel();
+    async fn a_panic_in_a_critical_task_reaches_its_owner_with_the_tasks_name() {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         let group = TaskGroup::new();
-        let owner = move |why| drop(tell.send(why));
-        group.spawn_vital("count sheep", async { panic!("the wolf") }, owner);
-        let why = told.await.expect("the owner is told");
-        assert!(why.contains("count sheep") && why.contains("the wolf"), "{why}");
+        let owner = move |message| drop(sender.send(message));
+        group.spawn_critical("count sheep", async { panic!("the wolf") }, owner);
+        let message = receiver.await.expect("the owner is told");
+        assert!(message.contains("count sheep") && message.contains("the wolf"), "{message}");
     }
 
     #[tokio::test]
-    async fn the_orderly_end_of_a_vital_task_is_no_panic() {
-        let (tell, told) = tokio::sync::oneshot::channel::<String>();
+    async fn a_critical_task_that_returns_is_not_reported_as_a_panic() {
+        let (sender, receiver) = tokio::sync::oneshot::channel::<String>();
         let group = TaskGroup::new();
-        group.spawn_vital("end", async {}, move |why| drop(tell.send(why)));
-        assert!(told.await.is_err(), "the owner was told of a panic");
+        group.spawn_critical("end", async {}, move |message| drop(sender.send(message)));
+        assert!(receiver.await.is_err(), "the owner was told of a panic");
     }
 }

@@ -12,7 +12,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::Instant;
 
 /// Handles of finished tasks are pruned when the list reaches this length, or twice its length after the last pruning.
-const MEMBERS_CHECKED_AT: usize = 256;
+const PRUNE_AT_MIN: usize = 256;
 
 tokio::task_local! {
     static CURRENT: Process;
@@ -28,21 +28,21 @@ pub struct Process {
 struct Inner {
     name: Arc<str>,
     state: State,
-    members: Vec<AbortHandle>,
-    check_at: usize,
+    tasks: Vec<AbortHandle>,
+    prune_at: usize,
     /// The tasks that were polled while the process was paused, in order.
-    held: Vec<Waker>,
+    paused: Vec<Waker>,
     /// When the current suspension began, if the machine is suspended.
-    suspended: Option<Instant>,
+    suspended_at: Option<Instant>,
     /// The total duration of earlier suspensions.
-    stood: Duration,
+    suspended_time: Duration,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum State {
     #[default]
     Running,
-    Held,
+    Paused,
     Dead,
 }
 
@@ -80,52 +80,52 @@ impl Process {
 
     /// Aborts all tasks. None is polled again, and tasks that are spawned later, for example by destructors, never run.
     pub fn kill(&self) {
-        let members = {
+        let tasks = {
             let mut inner = self.lock();
             inner.state = State::Dead;
-            inner.held.clear();
-            std::mem::take(&mut inner.members)
+            inner.paused.clear();
+            std::mem::take(&mut inner.tasks)
         };
-        members.iter().for_each(AbortHandle::abort);
+        tasks.iter().for_each(AbortHandle::abort);
     }
 
     /// Pauses all tasks. Time continues, so their timers may have expired when they [resume](Self::resume).
-    pub fn hold(&self) {
+    pub fn pause(&self) {
         let mut inner = self.lock();
         if inner.state == State::Running {
-            inner.state = State::Held;
+            inner.state = State::Paused;
         }
     }
 
     /// Simulates suspending the machine. It [pauses](Self::pause) all tasks and also stops their monotonic clock, so
     /// each [timer](crate::timer) continues with its remaining time afterwards.
-    #[allow(clippy::disallowed_methods)] // true time, in which a suspension lasts
+    #[allow(clippy::disallowed_methods)] // measures the suspension on the clock that keeps running
     pub fn suspend(&self) {
-        self.hold();
+        self.pause();
         let mut inner = self.lock();
-        if inner.state == State::Held && inner.suspended.is_none() {
-            inner.suspended = Some(Instant::now());
+        if inner.state == State::Paused && inner.suspended_at.is_none() {
+            inner.suspended_at = Some(Instant::now());
         }
     }
 
     /// The total duration of all completed suspensions, during which the monotonic clock was stopped.
-    pub fn stood(&self) -> Duration {
-        self.lock().stood
+    pub fn suspended_time(&self) -> Duration {
+        self.lock().suspended_time
     }
 
     /// Resumes a paused or suspended process.
-    pub fn go_on(&self) {
-        let held = {
+    pub fn resume(&self) {
+        let paused = {
             let mut inner = self.lock();
-            if inner.state != State::Held {
+            if inner.state != State::Paused {
                 return;
             }
-            let stood = inner.suspended.take().map_or(Duration::ZERO, |since| since.elapsed());
-            inner.stood += stood;
+            let suspended_time = inner.suspended_at.take().map_or(Duration::ZERO, |since| since.elapsed());
+            inner.suspended_time += suspended_time;
             inner.state = State::Running;
-            std::mem::take(&mut inner.held)
+            std::mem::take(&mut inner.paused)
         };
-        held.into_iter().for_each(Waker::wake);
+        paused.into_iter().for_each(Waker::wake);
     }
 
     #[allow(clippy::disallowed_methods)] // as in the module above
@@ -134,22 +134,22 @@ impl Process {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        let handle = tokio::spawn(self.member(future));
+        let handle = tokio::spawn(self.wrap(future));
         let mut inner = self.lock();
         if inner.state == State::Dead {
             handle.abort();
             return handle;
         }
-        if inner.members.len() >= inner.check_at.max(MEMBERS_CHECKED_AT) {
-            inner.members.retain(|member| !member.is_finished());
-            inner.check_at = inner.members.len() * 2;
+        if inner.tasks.len() >= inner.prune_at.max(PRUNE_AT_MIN) {
+            inner.tasks.retain(|task| !task.is_finished());
+            inner.prune_at = inner.tasks.len() * 2;
         }
-        inner.members.push(handle.abort_handle());
+        inner.tasks.push(handle.abort_handle());
         handle
     }
 
     /// Wraps `future` so that it pauses with this process, and so that the tasks that it spawns belong to the process.
-    pub(super) fn member<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
+    pub(super) fn wrap<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
         let process = self.clone();
         CURRENT.scope(self.clone(), async move {
             let mut future = pin!(future);
@@ -167,9 +167,9 @@ impl Process {
         match inner.state {
             State::Running => true,
             State::Dead => false,
-            State::Held => {
-                if !inner.held.iter().any(|held| held.will_wake(waker)) {
-                    inner.held.push(waker.clone());
+            State::Paused => {
+                if !inner.paused.iter().any(|parked| parked.will_wake(waker)) {
+                    inner.paused.push(waker.clone());
                 }
                 false
             }
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "current_thread", start_paused = true)]
-    async fn a_killed_process_takes_no_further_step_and_another_goes_on() {
+    async fn killing_a_process_stops_only_its_own_tasks() {
         let (doomed, other) = (Process::new(), Process::new());
         let (count, others) = (counter(&doomed), counter(&other));
         tokio::time::sleep(Duration::from_millis(105)).await;
@@ -217,14 +217,14 @@ mod tests {
     }
 
     #[tokio::test(flavor = "current_thread", start_paused = true)]
-    async fn a_held_process_stands_still_and_goes_on() {
+    async fn a_paused_process_stops_until_it_is_resumed() {
         let process = Process::new();
         let count = counter(&process);
         tokio::time::sleep(Duration::from_millis(55)).await;
-        process.hold();
+        process.pause();
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(count.load(Ordering::Relaxed), 5);
-        process.go_on();
+        process.resume();
         tokio::time::sleep(Duration::from_millis(50)).await;
         assert!(count.load(Ordering::Relaxed) >= 9, "{count:?}");
     }

@@ -9,7 +9,7 @@ use super::Process;
 /// Tokio's `JoinSet`, except that tasks belong to the [`Process`] of the task that spawns them. They and their own
 /// children pause with that process. Dropping the set aborts all tasks.
 #[derive(Debug, Default)]
-#[allow(clippy::disallowed_types)] // this is what is to be used in its place
+#[allow(clippy::disallowed_types)] // this is the wrapper that replaces it
 pub struct JoinSet<T>(tokio::task::JoinSet<T>);
 
 #[allow(clippy::disallowed_types)] // as above
@@ -22,7 +22,7 @@ impl<T: Send + 'static> JoinSet<T> {
     /// Adds a task.
     pub fn spawn(&mut self, future: impl Future<Output = T> + Send + 'static) {
         match Process::current() {
-            Some(process) => drop(self.0.spawn(process.member(future))),
+            Some(process) => drop(self.0.spawn(process.wrap(future))),
             None => drop(self.0.spawn(future)),
         }
     }
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "current_thread", start_paused = true)]
-    async fn a_set_of_a_held_process_stands_still_and_goes_on() {
+    async fn a_set_pauses_resumes_and_dies_with_its_process() {
         let process = Process::new();
         let count = Arc::new(AtomicU64::new(0));
         let counted = count.clone();
@@ -72,10 +72,10 @@ mod tests {
             let _: Option<Result<(), _>> = set.join_next().await;
         });
         tokio::time::sleep(Duration::from_millis(55)).await;
-        process.hold();
+        process.pause();
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(count.load(Ordering::Relaxed), 5);
-        process.go_on();
+        process.resume();
         tokio::time::sleep(Duration::from_millis(50)).await;
         assert!(count.load(Ordering::Relaxed) >= 9, "{count:?}");
         process.kill();

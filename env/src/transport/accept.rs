@@ -21,15 +21,15 @@ use super::credentials::unix;
 use super::errors::CloseCode;
 use super::federation::Authorities;
 use super::limits::{
-    ANSWER_BYTES_MAX, ChannelLimits, HANDSHAKES_MAX, HANDSHAKES_UNPROVEN_MAX, LARGE_REQUESTS_MAX, QuicOptions,
+    ChannelLimits, HANDSHAKES_MAX, HANDSHAKES_UNVALIDATED_MAX, LARGE_REQUESTS_MAX, QuicOptions, RESPONSE_BYTES_MAX,
 };
-use super::log_limiter::Complaints;
-use super::rejection::{ConnectionStats, Refusal};
-use super::stream::{LargeRequests, Places, ResetCode, WholeError, read_whole};
+use super::log_limiter::LogLimiter;
+use super::rejection::{ConnectionStats, RejectReason};
+use super::stream::{LargeRequests, Quota, ReadMessageError, ResetCode, read_message};
 use super::tls::channel_of;
 use super::{Channel, Handler, PeerIdentity};
 use crate::task::JoinSet;
-use crate::{Gauge, Hold};
+use crate::{Gauge, GaugeGuard};
 
 /// Accepts connections until the endpoint is closed. Dropping the future aborts all connections and handlers.
 pub(super) async fn accept<H: Handler>(endpoint: Endpoint, node: Arc<Acceptor<H>>) {
@@ -38,7 +38,7 @@ pub(super) async fn accept<H: Handler>(endpoint: Endpoint, node: Arc<Acceptor<H>
     loop {
         tokio::select! {
             biased;
-            Some(ended) = connections.join_next(), if !connections.is_empty() => report("connection", ended),
+            Some(ended) = connections.join_next(), if !connections.is_empty() => log_panic("connection", ended),
             incoming = endpoint.accept() => match incoming {
                 Some(incoming) => node.admit(incoming, &mut connections),
                 None => return,
@@ -55,30 +55,30 @@ pub(super) struct Acceptor<H> {
     clients: Arc<Semaphore>,
     handshakes: Arc<Semaphore>,
     unauthenticated: Arc<Semaphore>,
-    pub counted: Arc<Counted>,
-    failures: Complaints,
-    refusals: Complaints,
+    pub gauges: Arc<InboundGauges>,
+    failure_log: LogLimiter,
+    rejection_log: LogLimiter,
     pub options: QuicOptions,
 }
 
 /// Gauges for the semaphores of [`Acceptor`], byte budgets that have no semaphore, and counters of rejected
 /// connections.
-pub(super) struct Counted {
+pub(super) struct InboundGauges {
     connections: Gauge,
     clients: Gauge,
     handshakes: Gauge,
     unauthenticated: Gauge,
     pub unauthenticated_requests: Gauge,
     pub client_requests: Gauge,
-    pub client_answers: Gauge,
+    pub client_responses: Gauge,
     refused_at_limit: AtomicU64,
     refused_for_files: AtomicU64,
 }
 
-impl Counted {
+impl InboundGauges {
     pub fn stats(&self) -> ConnectionStats {
         ConnectionStats {
-            open: self.clients.now(),
+            open: self.clients.value(),
             max: self.clients.bound_and_high().0,
             refused_at_limit: self.refused_at_limit.load(Ordering::Relaxed),
             refused_for_files: self.refused_for_files.load(Ordering::Relaxed),
@@ -88,10 +88,10 @@ impl Counted {
 
 /// A semaphore permit with its gauge entry. The gauge is decremented first on drop, so that the next holder of the
 /// permit cannot push it over the limit.
-pub(super) type Permit = (Hold, OwnedSemaphorePermit);
+pub(super) type Permit = (GaugeGuard, OwnedSemaphorePermit);
 
 /// The permits of an inbound connection, which are released when its last handler has finished.
-struct Place {
+struct ConnectionPermits {
     _connection: Permit,
     _client: Option<Permit>,
 }
@@ -102,7 +102,7 @@ impl<H: Handler> Acceptor<H> {
         Arc::new(Self {
             handler,
             accepted,
-            counted: Arc::new(Counted {
+            gauges: Arc::new(InboundGauges {
                 connections: gauge("transport: inbound connections", options.inbound_connections_max),
                 clients: gauge("transport: inbound connections of clients", options.inbound_clients_max),
                 handshakes: gauge("transport: handshakes", HANDSHAKES_MAX),
@@ -115,7 +115,7 @@ impl<H: Handler> Acceptor<H> {
                     "transport: bytes of large requests of clients that are read",
                     options.client_request_bytes_max,
                 ),
-                client_answers: gauge(
+                client_responses: gauge(
                     "transport: bytes of answers that clients have not taken",
                     options.client_answer_bytes_max,
                 ),
@@ -126,8 +126,8 @@ impl<H: Handler> Acceptor<H> {
             clients: Arc::new(Semaphore::new(options.inbound_clients_max)),
             handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
             unauthenticated: Arc::new(Semaphore::new(anonymous::SLOTS_MAX)),
-            failures: Complaints::default(),
-            refusals: Complaints::default(),
+            failure_log: LogLimiter::default(),
+            rejection_log: LogLimiter::default(),
             options,
         })
     }
@@ -138,16 +138,16 @@ impl<H: Handler> Acceptor<H> {
     }
 
     /// Takes the permits for a connection and for its handshake, if both are available.
-    pub fn enter(&self) -> Option<(Permit, Permit)> {
+    pub fn try_admit(&self) -> Option<(Permit, Permit)> {
         let connection = self.connections.clone().try_acquire_owned().ok()?;
         let handshake = self.handshakes.clone().try_acquire_owned().ok()?;
-        Some(((self.counted.connections.hold(1), connection), (self.counted.handshakes.hold(1), handshake)))
+        Some(((self.gauges.connections.track(1), connection), (self.gauges.handshakes.track(1), handshake)))
     }
 
     /// Takes the additional permit that a client's connection needs, if one is available.
-    pub fn enter_client(&self) -> Option<Permit> {
-        let place = self.clients.clone().try_acquire_owned().ok()?;
-        Some((self.counted.clients.hold(1), place))
+    pub fn try_admit_client(&self) -> Option<Permit> {
+        let permit = self.clients.clone().try_acquire_owned().ok()?;
+        Some((self.gauges.clients.track(1), permit))
     }
 
     /// How many more clients may connect.
@@ -156,40 +156,40 @@ impl<H: Handler> Acceptor<H> {
     }
 
     /// Counts a rejected connection, and logs it at a limited rate.
-    pub fn note_refusal(&self, from: SocketAddr, refusal: Refusal) {
-        let count = match refusal {
-            Refusal::Limit => &self.counted.refused_at_limit,
-            Refusal::OpenFiles => &self.counted.refused_for_files,
+    pub fn record_rejection(&self, from: SocketAddr, reason: RejectReason) {
+        let count = match reason {
+            RejectReason::Limit => &self.gauges.refused_at_limit,
+            RejectReason::OpenFiles => &self.gauges.refused_for_files,
         };
         count.fetch_add(1, Ordering::Relaxed);
-        if let Some(held_back) = self.refusals.due(self.options.clock.boot()) {
-            tracing::warn!(%from, not_logged_before = held_back, "refused a connection: {}", refusal.reason());
+        if let Some(suppressed) = self.rejection_log.should_log(self.options.clock.boot()) {
+            tracing::warn!(%from, not_logged_before = suppressed, "refused a connection: {}", reason.message());
         }
     }
 
     /// Slots for a connection that has not authenticated yet, if enough are free.
-    pub fn enter_unauthenticated(&self, slots: u32) -> Option<Permit> {
+    pub fn try_admit_unauthenticated(&self, slots: u32) -> Option<Permit> {
         let permit = self.unauthenticated.clone().try_acquire_many_owned(slots).ok()?;
-        Some((self.counted.unauthenticated.hold(slots.into()), permit))
+        Some((self.gauges.unauthenticated.track(slots.into()), permit))
     }
 
     /// Rejects the connection, asks the peer to validate its address, or starts the connection's task.
     fn admit(self: &Arc<Self>, incoming: Incoming, connections: &mut JoinSet<()>) {
-        let under_load = self.handshakes.available_permits() < HANDSHAKES_MAX - HANDSHAKES_UNPROVEN_MAX;
+        let under_load = self.handshakes.available_permits() < HANDSHAKES_MAX - HANDSHAKES_UNVALIDATED_MAX;
         if under_load && !incoming.remote_address_validated() {
             // This fails if the peer cannot be asked again. The connection is then dropped, and the peer reconnects.
             let _asked = incoming.retry();
             return;
         }
-        let Some((connection, handshake)) = self.enter() else {
+        let Some((connection, handshake)) = self.try_admit() else {
             tracing::warn!(from = %incoming.remote_address(), "refused a connection: too many are open");
             incoming.refuse();
             return;
         };
-        connections.spawn(self.clone().connection(incoming, connection, handshake));
+        connections.spawn(self.clone().serve_connection(incoming, connection, handshake));
     }
 
-    async fn connection(self: Arc<Self>, incoming: Incoming, connection_place: Permit, handshake: Permit) {
+    async fn serve_connection(self: Arc<Self>, incoming: Incoming, connection_permit: Permit, handshake: Permit) {
         let addr = incoming.remote_address();
         let connecting = match incoming.accept() {
             Ok(connecting) => connecting,
@@ -197,11 +197,11 @@ impl<H: Handler> Acceptor<H> {
         };
         let connection = match tokio::time::timeout(self.options.handshake_within, connecting).await {
             Ok(Ok(connection)) => connection,
-            Ok(Err(error)) => return self.complain(addr, &error.to_string()),
-            Err(_) => return self.complain(addr, "timed out"),
+            Ok(Err(error)) => return self.log_failed_handshake(addr, &error.to_string()),
+            Err(_) => return self.log_failed_handshake(addr, "timed out"),
         };
         drop(handshake);
-        let Some((from, channel)) = proven(&self, &connection) else {
+        let Some((from, channel)) = identity_and_channel(&self, &connection) else {
             // The TLS verifier accepted this peer, so it disagrees with `identity_and_channel`. That is a bug.
             tracing::error!(from = %addr, "a connection completed the handshake without an identity or channel");
             return connection.close(CloseCode::NotAllowed.code(), b"no identity or channel");
@@ -211,27 +211,27 @@ impl<H: Handler> Acceptor<H> {
             true => match self.authenticate(&connection, channel).await {
                 Ok(first) => Some(first),
                 Err((code, why)) => {
-                    self.complain(addr, why);
+                    self.log_failed_handshake(addr, why);
                     return connection.close(code.code(), why.as_bytes());
                 }
             },
         };
-        let client_place = match (&from, channel) {
+        let client_permit = match (&from, channel) {
             (PeerIdentity::Node(_), _) => None,
             (PeerIdentity::Client(_), Channel::Client) => {
-                let Some(place) = self.enter_client() else {
-                    self.note_refusal(addr, Refusal::Limit);
-                    return connection.close(CloseCode::Busy.code(), Refusal::Limit.reason().as_bytes());
+                let Some(permit) = self.try_admit_client() else {
+                    self.record_rejection(addr, RejectReason::Limit);
+                    return connection.close(CloseCode::Busy.code(), RejectReason::Limit.message().as_bytes());
                 };
-                Some(place)
+                Some(permit)
             }
             (PeerIdentity::Client(principal), channel) => {
                 tracing::warn!(from = %addr, principal, ?channel, "a client tried to open an inter-node channel");
                 return connection.close(CloseCode::NotAllowed.code(), b"the channel is restricted to nodes");
             }
         };
-        let place = Place { _connection: connection_place, _client: client_place };
-        self.requests(connection, Arc::new(from), channel, place, first).await;
+        let permits = ConnectionPermits { _connection: connection_permit, _client: client_permit };
+        self.serve_requests(connection, Arc::new(from), channel, permits, first).await;
     }
 
     /// Reads the requests of a client without a certificate one at a time, and returns the first that authenticates.
@@ -243,21 +243,22 @@ impl<H: Handler> Acceptor<H> {
         if channel != Channel::Client {
             return Err((CloseCode::NotAllowed, "the channel is restricted to nodes"));
         }
-        let _slots = self.enter_unauthenticated(anonymous::QUIC_SLOTS).ok_or((CloseCode::Busy, anonymous::TOO_MANY))?;
-        let places = self.large_request_places();
-        let large = LargeRequests { places: &places, bytes: Some(&self.counted.unauthenticated_requests) };
+        let _slots =
+            self.try_admit_unauthenticated(anonymous::QUIC_SLOTS).ok_or((CloseCode::Busy, anonymous::TOO_MANY))?;
+        let quota = self.large_request_quota();
+        let large = LargeRequests { quota: &quota, bytes: Some(&self.gauges.unauthenticated_requests) };
         let attempts = async {
             for _ in 0..anonymous::ATTEMPTS_MAX {
                 let (send, mut recv) = connection.accept_bi().await.ok()?;
                 let mut reply = Reply { send, open: true };
-                match read_whole(&mut recv, self.options.frame_bytes_max, Some(large)).await {
+                match read_message(&mut recv, self.options.frame_bytes_max, Some(large)).await {
                     Ok(request) => match self.handler.authenticate(&request) {
                         Ok(()) => return Some((reply, request)),
-                        Err(refusal) => reply.send(refusal).await,
+                        Err(response) => reply.send(response).await,
                     },
-                    Err(WholeError::TooLarge(_)) => reply.refuse(&mut recv, ResetCode::RequestTooLarge),
-                    Err(WholeError::TooMany) => reply.refuse(&mut recv, ResetCode::RequestsTooMany),
-                    Err(WholeError::Read(_)) => {}
+                    Err(ReadMessageError::TooLarge(_)) => reply.reject(&mut recv, ResetCode::RequestTooLarge),
+                    Err(ReadMessageError::TooMany) => reply.reject(&mut recv, ResetCode::TooManyRequests),
+                    Err(ReadMessageError::Read(_)) => {}
                 }
             }
             // Closing now could discard the last response.
@@ -269,57 +270,59 @@ impl<H: Handler> Acceptor<H> {
         first.ok().flatten().ok_or((CloseCode::NotAllowed, anonymous::NOT_AUTHENTICATED))
     }
 
-    fn large_request_places(&self) -> Places {
-        Places::new(&self.options.bounds, "transport: large requests of a connection", LARGE_REQUESTS_MAX)
+    fn large_request_quota(&self) -> Quota {
+        Quota::new(&self.options.bounds, "transport: large requests of a connection", LARGE_REQUESTS_MAX)
     }
 
     /// Logs a failed handshake. Anyone can cause one, so warnings are rate limited.
-    pub fn complain(&self, from: SocketAddr, why: &str) {
-        match self.failures.due(self.options.clock.boot()) {
-            Some(held_back) => tracing::warn!(%from, why, not_logged_before = held_back, "an inbound handshake failed"),
+    pub fn log_failed_handshake(&self, from: SocketAddr, why: &str) {
+        match self.failure_log.should_log(self.options.clock.boot()) {
+            Some(suppressed) => {
+                tracing::warn!(%from, why, not_logged_before = suppressed, "an inbound handshake failed")
+            }
             None => tracing::debug!(%from, why, "an inbound handshake failed"),
         }
     }
 
     /// Serves the requests of one connection until it has closed and its last handler has finished.
-    async fn requests(
+    async fn serve_requests(
         self: Arc<Self>,
         connection: Connection,
         from: Arc<PeerIdentity>,
         channel: Channel,
-        _place: Place,
+        _permits: ConnectionPermits,
         first: Option<(Reply, Bytes)>,
     ) {
         let limits = ChannelLimits::of(channel);
         connection.set_max_concurrent_bi_streams(VarInt::from_u32(limits.streams_max));
         connection.set_receive_window(limits.receive_window());
-        let line = Arc::new(Line {
+        let state = Arc::new(ConnectionState {
             from,
             channel,
-            large_requests: self.large_request_places(),
-            answer_bytes: Places::new(
+            large_requests: self.large_request_quota(),
+            response_bytes: Quota::new(
                 &self.options.bounds,
                 "transport: bytes of answers that a connection has not taken",
-                ANSWER_BYTES_MAX,
+                RESPONSE_BYTES_MAX,
             ),
         });
-        let counted = self.options.bounds.gauge(limits.requests, u64::from(limits.streams_max));
+        let open_requests = self.options.bounds.gauge(limits.gauge_name, u64::from(limits.streams_max));
         let mut requests = JoinSet::new();
         if let Some((reply, request)) = first {
-            requests.spawn(self.clone().respond(line.clone(), reply, request));
+            requests.spawn(self.clone().respond(state.clone(), reply, request));
         }
         loop {
             tokio::select! {
                 biased;
-                Some(ended) = requests.join_next(), if !requests.is_empty() => report("handler", ended),
+                Some(ended) = requests.join_next(), if !requests.is_empty() => log_panic("handler", ended),
                 // quinn stops counting a stream that the caller has cancelled, but its handler may still be running.
                 stream = connection.accept_bi(), if requests.len() < limits.streams_max as usize => match stream {
                     Ok((send, recv)) => {
-                        requests.spawn(self.clone().request(line.clone(), Reply { send, open: true }, recv));
-                        counted.note_len(requests.len());
+                        requests.spawn(self.clone().serve_request(state.clone(), Reply { send, open: true }, recv));
+                        open_requests.observe_len(requests.len());
                     }
                     Err(error) => {
-                        tracing::debug!(from = ?line.from, ?channel, %error, "inbound connection closed");
+                        tracing::debug!(from = ?state.from, ?channel, %error, "inbound connection closed");
                         break;
                     }
                 },
@@ -327,69 +330,69 @@ impl<H: Handler> Acceptor<H> {
         }
         drop(connection);
         while let Some(ended) = requests.join_next().await {
-            report("handler", ended);
+            log_panic("handler", ended);
         }
     }
 
-    async fn request(self: Arc<Self>, line: Arc<Line>, mut reply: Reply, mut recv: RecvStream) {
+    async fn serve_request(self: Arc<Self>, state: Arc<ConnectionState>, mut reply: Reply, mut recv: RecvStream) {
         let limit = self.options.frame_bytes_max;
-        let counted = Some(&self.counted.client_requests).filter(|_| line.is_clients());
-        let large = LargeRequests { places: &line.large_requests, bytes: counted };
-        let read = read_whole(&mut recv, limit, Some(large));
+        let budget = Some(&self.gauges.client_requests).filter(|_| state.is_client());
+        let large = LargeRequests { quota: &state.large_requests, bytes: budget };
+        let read = read_message(&mut recv, limit, Some(large));
         let request = match tokio::time::timeout(self.options.request_within, read).await {
             Ok(Ok(request)) => request,
-            Ok(Err(WholeError::Read(_))) => return, // the caller or its connection is gone
-            Ok(Err(WholeError::TooLarge(_))) => return reply.refuse(&mut recv, ResetCode::RequestTooLarge),
-            Ok(Err(WholeError::TooMany)) => {
-                tracing::warn!(from = ?line.from, "rejected a request: the receive buffer limit was reached");
-                return reply.refuse(&mut recv, ResetCode::RequestsTooMany);
+            Ok(Err(ReadMessageError::Read(_))) => return, // the caller cancelled, or the connection closed
+            Ok(Err(ReadMessageError::TooLarge(_))) => return reply.reject(&mut recv, ResetCode::RequestTooLarge),
+            Ok(Err(ReadMessageError::TooMany)) => {
+                tracing::warn!(from = ?state.from, "rejected a request: the receive buffer limit was reached");
+                return reply.reject(&mut recv, ResetCode::TooManyRequests);
             }
-            Err(_) => return reply.refuse(&mut recv, ResetCode::RequestTooSlow),
+            Err(_) => return reply.reject(&mut recv, ResetCode::RequestTooSlow),
         };
         drop(recv);
-        self.respond(line, reply, request).await;
+        self.respond(state, reply, request).await;
     }
 
-    async fn respond(self: Arc<Self>, line: Arc<Line>, mut reply: Reply, request: Bytes) {
+    async fn respond(self: Arc<Self>, state: Arc<ConnectionState>, mut reply: Reply, request: Bytes) {
         let limit = self.options.frame_bytes_max;
-        let handling = self.handler.clone().handle(line.from.clone(), line.channel, request);
-        let Ok(answer) = tokio::time::timeout(self.options.answer_within, handling).await else {
-            tracing::error!(from = ?line.from, channel = ?line.channel, "request handler timed out and was cancelled");
+        let handling = self.handler.clone().handle(state.from.clone(), state.channel, request);
+        let Ok(response) = tokio::time::timeout(self.options.answer_within, handling).await else {
+            tracing::error!(from = ?state.from, channel = ?state.channel, "request handler timed out and was cancelled");
             return reply.reset(ResetCode::HandlerTooSlow);
         };
-        if answer.is_empty() {
-            return reply.reset(ResetCode::NoAnswer);
+        if response.is_empty() {
+            return reply.reset(ResetCode::NoResponse);
         }
-        if answer.len() > limit {
-            tracing::error!(bytes = answer.len(), limit, channel = ?line.channel, "response is too large");
-            return reply.reset(ResetCode::AnswerTooLarge(answer.len()));
+        if response.len() > limit {
+            tracing::error!(bytes = response.len(), limit, channel = ?state.channel, "response is too large");
+            return reply.reset(ResetCode::ResponseTooLarge(response.len()));
         }
-        let bytes = u32::try_from(answer.len()).expect("a frame is 16 MiB at the most");
-        let Some(_bytes) = line.answer_bytes.try_take(bytes) else {
+        let bytes = u32::try_from(response.len()).expect("a frame is 16 MiB at the most");
+        let Some(_bytes) = state.response_bytes.try_take(bytes) else {
             tracing::warn!(
-                from = ?line.from, channel = ?line.channel,
+                from = ?state.from, channel = ?state.channel,
                 "dropped a response: the peer is reading too slowly"
             );
             return reply.reset(ResetCode::ReaderTooSlow);
         };
         // Only clients count against the shared budget. Responses to nodes are bounded by their few connections, and
         // must not be blocked by clients, even on the client channel.
-        let _bytes_of_all = match line.is_clients() {
-            true => match self.counted.client_answers.take(u64::from(bytes)) {
+        let _shared_bytes = match state.is_client() {
+            true => match self.gauges.client_responses.try_reserve(u64::from(bytes)) {
                 None => {
                     tracing::warn!(
-                        from = ?line.from,
+                        from = ?state.from,
                         "dropped a response: the limit on unread responses across all clients was reached"
                     );
                     return reply.reset(ResetCode::ReaderTooSlow);
                 }
-                taken => taken,
+                reserved => reserved,
             },
             false => None,
         };
-        if tokio::time::timeout(self.options.reply_within, reply.send(answer)).await.is_err() {
+        if tokio::time::timeout(self.options.reply_within, reply.send(response)).await.is_err() {
             tracing::warn!(
-                from = ?line.from, channel = ?line.channel,
+                from = ?state.from, channel = ?state.channel,
                 "dropped a response: the peer did not read it in time"
             );
             reply.reset(ResetCode::ReaderTooSlow);
@@ -398,15 +401,15 @@ impl<H: Handler> Acceptor<H> {
 }
 
 /// The state that the requests of one connection share.
-struct Line {
+struct ConnectionState {
     from: Arc<PeerIdentity>,
     channel: Channel,
-    large_requests: Places,
-    answer_bytes: Places,
+    large_requests: Quota,
+    response_bytes: Quota,
 }
 
-impl Line {
-    fn is_clients(&self) -> bool {
+impl ConnectionState {
+    fn is_client(&self) -> bool {
         matches!(*self.from, PeerIdentity::Client(_))
     }
 }
@@ -420,8 +423,8 @@ struct Reply {
 
 impl Reply {
     /// Sends the response. Errors are ignored, because they mean that the caller is no longer waiting.
-    async fn send(&mut self, answer: Bytes) {
-        if self.send.write_chunk(answer).await.is_ok() {
+    async fn send(&mut self, response: Bytes) {
+        if self.send.write_chunk(response).await.is_ok() {
             self.open = false;
             let _already_stopped = self.send.finish();
         }
@@ -432,7 +435,7 @@ impl Reply {
         let _already_stopped = self.send.reset(code.encode());
     }
 
-    fn refuse(&mut self, recv: &mut RecvStream, code: ResetCode) {
+    fn reject(&mut self, recv: &mut RecvStream, code: ResetCode) {
         let _already_reset = recv.stop(code.encode());
         self.reset(code);
     }
@@ -441,13 +444,13 @@ impl Reply {
 impl Drop for Reply {
     fn drop(&mut self) {
         if self.open {
-            self.reset(ResetCode::NoAnswer);
+            self.reset(ResetCode::NoResponse);
         }
     }
 }
 
 /// The peer's identity and the channel of a connection that has completed its handshake.
-fn proven<H: Handler>(node: &Acceptor<H>, connection: &Connection) -> Option<(PeerIdentity, Channel)> {
+fn identity_and_channel<H: Handler>(node: &Acceptor<H>, connection: &Connection) -> Option<(PeerIdentity, Channel)> {
     let identity = match connection.peer_identity() {
         Some(chain) => node.identify(&chain.downcast::<Vec<CertificateDer<'static>>>().ok()?)?,
         None => PeerIdentity::ANONYMOUS,
@@ -456,7 +459,7 @@ fn proven<H: Handler>(node: &Acceptor<H>, connection: &Connection) -> Option<(Pe
     Some((identity, channel_of(handshake.protocol.as_deref()?)?))
 }
 
-pub(super) fn report(what: &'static str, ended: Result<(), JoinError>) {
+pub(super) fn log_panic(what: &'static str, ended: Result<(), JoinError>) {
     if let Err(error) = ended
         && error.is_panic()
     {

@@ -11,7 +11,7 @@ const NAME_BYTES_MAX: usize = 253;
 
 /// The timeout for name resolution. The system resolver usually waits 5 s for a dead name server before it tries the
 /// next.
-const LOOK_UP_MAX: Duration = Duration::from_secs(15);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// `IP:PORT` or `NAME:PORT`. Use a name for a process whose IP address changes on restart, as in a Kubernetes pod.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -40,14 +40,14 @@ impl Address {
     ///
     /// # Errors
     /// If the name is unknown, or the resolver does not respond within 15 s.
-    pub async fn look_up(&self) -> io::Result<Vec<SocketAddr>> {
+    pub async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
         let (host, port) = match self {
             Self::Socket(addr) => return Ok(vec![*addr]),
             Self::Named { host, port } => (host.as_str(), *port),
         };
-        let found = crate::timeout(LOOK_UP_MAX, tokio::net::lookup_host((host, port))).await;
-        let silent = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no response within {LOOK_UP_MAX:?}"));
-        let found: Vec<_> = found.map_err(silent)??.collect();
+        let found = crate::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((host, port))).await;
+        let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no response within {RESOLVE_TIMEOUT:?}"));
+        let found: Vec<_> = found.map_err(timed_out)??.collect();
         if found.is_empty() {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("{host} has no address")));
         }
@@ -73,12 +73,12 @@ impl fmt::Display for Address {
 /// The string is not a valid [`Address`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a valid address; use IP:PORT or NAME:PORT, such as 10.0.0.1:7001 or stoa-1.example.com:7001")]
-pub struct NoAddress(String);
+pub struct InvalidAddress(String);
 
 impl FromStr for Address {
-    type Err = NoAddress;
+    type Err = InvalidAddress;
 
-    fn from_str(text: &str) -> Result<Self, NoAddress> {
+    fn from_str(text: &str) -> Result<Self, InvalidAddress> {
         if let Ok(addr) = text.parse() {
             return Ok(Self::Socket(addr));
         }
@@ -89,19 +89,19 @@ impl FromStr for Address {
             };
             // The last label must contain a letter. Otherwise the host is a mistyped IP address.
             let last = host.trim_end_matches('.').rsplit('.').next()?;
-            let fits = host.len() <= NAME_BYTES_MAX
+            let is_valid = host.len() <= NAME_BYTES_MAX
                 && host.strip_suffix('.').unwrap_or(host).split('.').all(is_name)
                 && last.bytes().any(|byte| byte.is_ascii_alphabetic());
-            fits.then_some(Self::Named { host: host.to_owned(), port: port.parse().ok()? })
+            is_valid.then_some(Self::Named { host: host.to_owned(), port: port.parse().ok()? })
         };
-        named().ok_or_else(|| NoAddress(text.to_owned()))
+        named().ok_or_else(|| InvalidAddress(text.to_owned()))
     }
 }
 
 impl TryFrom<String> for Address {
-    type Error = NoAddress;
+    type Error = InvalidAddress;
 
-    fn try_from(text: String) -> Result<Self, NoAddress> {
+    fn try_from(text: String) -> Result<Self, InvalidAddress> {
         text.parse()
     }
 }
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_and_names_are_told_apart_and_come_back_as_they_were() {
+    fn addresses_and_host_names_parse_and_round_trip() {
         for text in ["10.0.0.1:7001", "[::1]:7001"] {
             assert!(text.parse::<Address>().unwrap().socket().is_some(), "{text}");
         }
@@ -127,9 +127,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_is_looked_up_and_one_that_nobody_has_is_an_error() {
-        let found = "localhost:7001".parse::<Address>().unwrap().look_up().await.unwrap();
+    async fn a_known_name_resolves_and_an_unknown_one_fails() {
+        let found = "localhost:7001".parse::<Address>().unwrap().resolve().await.unwrap();
         assert!(found.iter().all(|addr| addr.ip().is_loopback() && addr.port() == 7_001), "{found:?}");
-        assert!("no-such-host.invalid:1".parse::<Address>().unwrap().look_up().await.is_err());
+        assert!("no-such-host.invalid:1".parse::<Address>().unwrap().resolve().await.is_err());
     }
 }

@@ -371,7 +371,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_has_one_spelling() {
+    fn only_the_canonical_node_name_is_accepted() {
         assert_eq!(parse_node_name("node-7.stoa.internal"), Some(7));
         for other in ["node-07.stoa.internal", "node-+7.stoa.internal", "node-.stoa.internal", "node.stoa.internal"] {
             assert_eq!(parse_node_name(other), None, "{other}");

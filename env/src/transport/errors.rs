@@ -62,31 +62,36 @@ impl Stage {
 }
 
 /// The most characters of a peer's text that an error quotes. The text is untrusted, and ends up in logs.
-const FOREIGN_TEXT_CHARS_MAX: usize = 200;
+const PEER_TEXT_CHARS_MAX: usize = 200;
 
 /// Converts `error` if it means that the peer processed no request on this connection, or that authentication failed.
-pub(super) fn refusal(addr: SocketAddr, error: &ConnectionError) -> Option<TransportError> {
+pub(super) fn as_rejection(addr: SocketAddr, error: &ConnectionError) -> Option<TransportError> {
     match error {
         ConnectionError::TransportError(failure) => {
-            let reason = failure.reason.strip_prefix(GENERAL).unwrap_or(&failure.reason);
-            alert(addr, failure.code, foreign(reason.as_bytes()), Refuser::Us)
+            let reason = failure.reason.strip_prefix(GENERAL_ERROR_PREFIX).unwrap_or(&failure.reason);
+            alert(addr, failure.code, sanitize(reason.as_bytes()), RejectedBy::Us)
         }
         ConnectionError::ConnectionClosed(ConnectionClose { error_code, reason, .. }) => {
             if *error_code == TransportErrorCode::CONNECTION_REFUSED {
                 let reason = "the peer has reached its connection limit".to_owned();
                 return Some(TransportError::NotSent { addr, reason });
             }
-            let text = foreign(reason);
-            alert(addr, *error_code, text.strip_prefix(GENERAL).unwrap_or(&text).to_owned(), Refuser::Peer)
+            let text = sanitize(reason);
+            alert(
+                addr,
+                *error_code,
+                text.strip_prefix(GENERAL_ERROR_PREFIX).unwrap_or(&text).to_owned(),
+                RejectedBy::Peer,
+            )
         }
         ConnectionError::ApplicationClosed(close) if CloseCode::NotAllowed.is(close) => {
             Some(TransportError::Untrusted {
                 addr,
-                reason: format!("the peer refused the connection: {}", foreign(&close.reason)),
+                reason: format!("the peer refused the connection: {}", sanitize(&close.reason)),
             })
         }
         ConnectionError::ApplicationClosed(close) if CloseCode::Busy.is(close) => {
-            Some(TransportError::NotSent { addr, reason: format!("the peer is busy: {}", foreign(&close.reason)) })
+            Some(TransportError::NotSent { addr, reason: format!("the peer is busy: {}", sanitize(&close.reason)) })
         }
         _ => None,
     }
@@ -94,42 +99,42 @@ pub(super) fn refusal(addr: SocketAddr, error: &ConnectionError) -> Option<Trans
 
 /// The error for a failed connection attempt.
 pub(super) fn not_connected(addr: SocketAddr, error: &ConnectionError) -> TransportError {
-    refusal(addr, error).unwrap_or_else(|| TransportError::NotSent { addr, reason: words(error) })
+    as_rejection(addr, error).unwrap_or_else(|| TransportError::NotSent { addr, reason: describe(error) })
 }
 
 /// The error for a connection attempt that could not be started.
-pub(super) fn not_tried(addr: SocketAddr, error: &ConnectError) -> TransportError {
+pub(super) fn not_attempted(addr: SocketAddr, error: &ConnectError) -> TransportError {
     TransportError::NotSent { addr, reason: error.to_string() }
 }
 
 /// The error for a connection that was lost after the request may have been sent.
 pub(super) fn lost(addr: SocketAddr, error: &ConnectionError) -> TransportError {
-    refusal(addr, error).unwrap_or_else(|| TransportError::Broken { addr, reason: words(error) })
+    as_rejection(addr, error).unwrap_or_else(|| TransportError::Broken { addr, reason: describe(error) })
 }
 
 /// The error for a stream that the peer has reset. `sent` is the request's size, and `limit` is the maximum frame size.
 pub(super) fn reset(addr: SocketAddr, code: VarInt, sent: usize, limit: usize) -> TransportError {
     match ResetCode::decode(code) {
         ResetCode::RequestTooLarge => TransportError::TooLarge { addr, bytes: sent, limit },
-        ResetCode::AnswerTooLarge(bytes) => TransportError::TooLarge { addr, bytes, limit },
+        ResetCode::ResponseTooLarge(bytes) => TransportError::TooLarge { addr, bytes, limit },
         // The request was not read completely, so it was not processed.
-        code @ ResetCode::RequestsTooMany => TransportError::NoRoom { addr, reason: code.reason() },
+        code @ ResetCode::TooManyRequests => TransportError::NoRoom { addr, reason: code.reason() },
         code @ ResetCode::ReaderTooSlow => TransportError::AnswerDropped { addr, reason: code.reason() },
         code => TransportError::Broken { addr, reason: code.reason() },
     }
 }
 
 /// The prefix that rustls adds to the errors of our own verifiers.
-const GENERAL: &str = "unexpected error: ";
+const GENERAL_ERROR_PREFIX: &str = "unexpected error: ";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Refuser {
+enum RejectedBy {
     Us,
     Peer,
 }
 
 /// QUIC carries a TLS alert as the code 0x100 + alert.
-fn alert(addr: SocketAddr, code: TransportErrorCode, text: String, refuser: Refuser) -> Option<TransportError> {
+fn alert(addr: SocketAddr, code: TransportErrorCode, text: String, rejected_by: RejectedBy) -> Option<TransportError> {
     const NO_APPLICATION_PROTOCOL: u64 = 120;
     const INTERNAL_ERROR: u64 = 80;
     const NO_CERTIFICATE: u64 = 116;
@@ -143,29 +148,29 @@ fn alert(addr: SocketAddr, code: TransportErrorCode, text: String, refuser: Refu
         INTERNAL_ERROR => Some(TransportError::NotSent { addr, reason: format!("TLS failed: {text}") }),
         _ => {
             let text = if text.is_empty() { format!("TLS alert {alert}") } else { text };
-            let reason = match refuser {
-                Refuser::Us => text,
-                Refuser::Peer => format!("the peer refused our certificate: {text}"),
+            let reason = match rejected_by {
+                RejectedBy::Us => text,
+                RejectedBy::Peer => format!("the peer refused our certificate: {text}"),
             };
             Some(TransportError::Untrusted { addr, reason })
         }
     }
 }
 
-fn words(error: &ConnectionError) -> String {
+fn describe(error: &ConnectionError) -> String {
     match error {
         ConnectionError::TimedOut => "the peer stopped responding".to_owned(),
         ConnectionError::Reset => "the peer restarted and reset the connection".to_owned(),
         ConnectionError::LocallyClosed => "the connection was closed locally".to_owned(),
-        ConnectionError::ApplicationClosed(close) => format!("closed by the peer: {}", foreign(&close.reason)),
+        ConnectionError::ApplicationClosed(close) => format!("closed by the peer: {}", sanitize(&close.reason)),
         ConnectionError::ConnectionClosed(close) => {
-            format!("aborted by the peer: {} {}", close.error_code, foreign(&close.reason))
+            format!("aborted by the peer: {} {}", close.error_code, sanitize(&close.reason))
         }
         other => other.to_string(),
     }
 }
 
 /// Removes control characters from a peer's text, and truncates it to [`PEER_TEXT_CHARS_MAX`].
-fn foreign(text: &[u8]) -> String {
-    String::from_utf8_lossy(text).chars().filter(|c| !c.is_control()).take(FOREIGN_TEXT_CHARS_MAX).collect()
+fn sanitize(text: &[u8]) -> String {
+    String::from_utf8_lossy(text).chars().filter(|c| !c.is_control()).take(PEER_TEXT_CHARS_MAX).collect()
 }

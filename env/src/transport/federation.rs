@@ -10,7 +10,7 @@ use super::credentials::identity_of;
 use super::tls::Trust;
 
 /// The prefix of the principal of another cluster's node. A certificate's principal cannot contain control characters.
-const CLUSTER_MARK: char = '\u{1}';
+const CLUSTER_PREFIX: char = '\u{1}';
 
 /// Another cluster whose nodes may connect as clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,14 +26,14 @@ pub struct PeerCluster {
 impl PeerIdentity {
     /// Any node of another cluster.
     pub fn of_cluster(id: u128) -> Self {
-        Self::Client(format!("{CLUSTER_MARK}{id:032x}"))
+        Self::Client(format!("{CLUSTER_PREFIX}{id:032x}"))
     }
 
     /// The cluster ID, if this is a node of another cluster.
     #[inline]
     pub fn cluster(&self) -> Option<u128> {
         let Self::Client(principal) = self else { return None };
-        u128::from_str_radix(principal.strip_prefix(CLUSTER_MARK)?, 16).ok()
+        u128::from_str_radix(principal.strip_prefix(CLUSTER_PREFIX)?, 16).ok()
     }
 }
 
@@ -79,7 +79,7 @@ impl Authorities {
     }
 
     /// The identity of a chain that another cluster's CA has signed.
-    pub fn foreign(
+    pub fn identify_foreign(
         &self,
         leaf: &CertificateDer<'_>,
         rest: &[CertificateDer<'_>],
@@ -106,6 +106,6 @@ impl Authorities {
             let state = self.0.read().unwrap_or_else(PoisonError::into_inner);
             state.others.is_none() || state.own.has_signed(leaf, rest, now)
         };
-        if is_own { identity_of(leaf).ok() } else { self.foreign(leaf, rest, now) }
+        if is_own { identity_of(leaf).ok() } else { self.identify_foreign(leaf, rest, now) }
     }
 }

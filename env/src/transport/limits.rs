@@ -32,7 +32,7 @@ pub(super) const LARGE_REQUESTS_MAX: usize = 8;
 
 /// Bytes of unread responses per connection: eight of the largest frames. Beyond this, the peer is reading too slowly,
 /// so further responses are dropped and their streams are reset.
-pub(super) const ANSWER_BYTES_MAX: usize = 8 * FRAME_BYTES_MAX;
+pub(super) const RESPONSE_BYTES_MAX: usize = 8 * FRAME_BYTES_MAX;
 
 /// Bytes that quinn may buffer for sending per connection, including unacknowledged ones. At 10 Gbit/s and a round trip
 /// of 2 ms, 2.5 MB are in flight.
@@ -61,7 +61,7 @@ const ACK_ELICITING_MAX: u32 = 10;
 const UDP_PAYLOAD_BYTES_MAX: u16 = 6_500;
 
 /// Above this many concurrent handshakes, a dialer must first validate its address (QUIC Retry).
-pub(super) const HANDSHAKES_UNPROVEN_MAX: usize = 64;
+pub(super) const HANDSHAKES_UNVALIDATED_MAX: usize = 64;
 
 /// Above this many concurrent handshakes, new connections are rejected. Each costs about a millisecond of CPU time.
 pub(super) const HANDSHAKES_MAX: usize = 512;
@@ -75,12 +75,12 @@ pub(super) struct ChannelLimits {
     /// Concurrent calls per connection. Further calls wait at the dialer.
     pub(super) streams_max: u32,
     /// The name of the gauge that counts the requests of an inbound connection.
-    pub(super) requests: &'static str,
+    pub(super) gauge_name: &'static str,
 }
 
 impl ChannelLimits {
     pub(super) fn of(channel: Channel) -> Self {
-        let (streams_max, requests) = match channel {
+        let (streams_max, gauge_name) = match channel {
             // One ping and the votes of Raft groups, all of which are tiny.
             Channel::Liveness => (64, "transport: requests of a connection, liveness"),
             // Many Raft groups append concurrently, each with its own batch.
@@ -90,7 +90,7 @@ impl ChannelLimits {
             // Requests in flight from one client process.
             Channel::Client => (256, "transport: requests of a connection, client"),
         };
-        Self { streams_max, requests }
+        Self { streams_max, gauge_name }
     }
 
     /// The sum of the stream windows, so that an unread stream cannot block another.
@@ -101,7 +101,7 @@ impl ChannelLimits {
 
 /// The protocol for a client's calls. Nodes always use QUIC with each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Over {
+pub enum ClientProtocol {
     /// Prefers TCP, and falls back to QUIC while TCP cannot connect.
     #[default]
     Either,
@@ -116,7 +116,7 @@ pub enum Over {
 #[derive(Clone)]
 pub struct QuicOptions {
     /// The protocol for a client's calls.
-    pub over: Over,
+    pub over: ClientProtocol,
     /// The clock for backoff and certificate validity.
     pub clock: Arc<dyn Clock>,
     /// Randomness for connection IDs.
@@ -170,7 +170,7 @@ impl QuicOptions {
     /// The default options, with the given clock and randomness.
     pub fn new(clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>) -> Self {
         Self {
-            over: Over::default(),
+            over: ClientProtocol::default(),
             clock,
             entropy,
             bounds: Bounds::default(),
@@ -186,7 +186,7 @@ impl QuicOptions {
             inbound_connections_max: 4096,
             inbound_clients_max: 3584,
             client_request_bytes_max: 8 * LARGE_REQUESTS_MAX * FRAME_BYTES_MAX,
-            client_answer_bytes_max: 8 * ANSWER_BYTES_MAX,
+            client_answer_bytes_max: 8 * RESPONSE_BYTES_MAX,
             outbound_connections_max: 4096,
             socket_buffer_bytes: 4 << 20,
             udp_payload_bytes_max: UDP_PAYLOAD_BYTES_MAX,

@@ -36,15 +36,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub use self::address::{Address, NoAddress};
+pub use self::address::{Address, InvalidAddress};
 pub use self::anonymous::ClientCertificates;
 pub use self::boxed::BoxedTransport;
 pub use self::descriptors::Descriptors;
 pub use self::federation::{PeerCluster, share_authority};
-pub use self::limits::Over;
+pub use self::limits::ClientProtocol;
 pub use self::real::RealTransport;
 pub use self::rejection::ConnectionStats;
-pub use self::tls::{caller_of, https_config};
+pub use self::tls::{client_identity, https_config};
+#[doc(hidden)]
+pub use crate::compat::transport::*;
 
 /// The destination of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -213,7 +215,7 @@ pub trait Transport: Clone + Send + Sync + 'static {
 
 /// How a fast-path request is treated when the queue of its read thread is overloaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Haste {
+pub enum Urgency {
     /// The request is rejected. The value is the caller's timeout: it is not queued if the expected wait is longer.
     Urgent(Duration),
     /// The request is not rejected, but urgent requests go first. If they need its place in the queue, it is passed to
@@ -222,7 +224,7 @@ pub enum Haste {
 }
 
 /// A function with the contract of [`Handler::answer_now`], which may use a cache. See [`Handler::during_stay`].
-pub type AnswerNow<'a> = dyn FnMut(&PeerIdentity, &Bytes, Duration) -> Option<Bytes> + 'a;
+pub type FastPath<'a> = dyn FnMut(&PeerIdentity, &Bytes, Duration) -> Option<Bytes> + 'a;
 
 /// Serves requests. Returning an empty response closes the stream without a response.
 ///
@@ -252,7 +254,7 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Classifies a request from TCP. Returns its urgency if it is eligible for the fast path
     /// ([`answer_now`](Self::answer_now)), and `None` otherwise. Must not panic.
-    fn haste(&self, _request: &[u8]) -> Option<Haste> {
+    fn haste(&self, _request: &[u8]) -> Option<Urgency> {
         None
     }
 
@@ -285,7 +287,7 @@ pub trait Handler: Send + Sync + 'static {
     /// function may cache lookups, such as permissions and partition readers, on this method's stack. `stay` blocks the
     /// thread while it waits for requests and serves them. It returns when the window ends, or early if the function
     /// panics.
-    fn during_stay(&self, stay: impl FnOnce(&mut AnswerNow<'_>)) {
+    fn during_stay(&self, stay: impl FnOnce(&mut FastPath<'_>)) {
         stay(&mut |from, request, waited| self.answer_now(from, request, waited));
     }
 

@@ -41,8 +41,8 @@ use super::accept::{Acceptor, accept};
 use super::errors::{CloseCode, Stage, lost, not_connected, reset};
 use super::limits::{HANDSHAKES_MAX, INCOMING_BYTES_MAX};
 use super::pool::Pool;
-use super::stream::{ResetCode, WholeError, read_whole};
-use super::timers::InStep;
+use super::stream::{ReadMessageError, ResetCode, read_message};
+use super::timers::AlignedRuntime;
 use super::tls::{reset_key, server_config};
 use super::{Channel, ClientCertificates, Handler, Peer, TransportError};
 use crate::{Entropy, TaskGroup};
@@ -52,18 +52,18 @@ pub(super) struct Quic {
     pub endpoint: Endpoint,
     pub pool: Arc<Pool>,
     tasks: TaskGroup,
-    accepting: Mutex<Accepting>,
+    server_settings: Mutex<ServerSettings>,
     options: QuicOptions,
 }
 
 /// The TLS settings for new inbound connections.
-struct Accepting {
+struct ServerSettings {
     credentials: Credentials,
     serving: Option<ClientCertificates>,
 }
 
 impl Quic {
-    pub fn on(socket: UdpSocket, credentials: Credentials, options: QuicOptions) -> std::io::Result<Self> {
+    pub fn new(socket: UdpSocket, credentials: Credentials, options: QuicOptions) -> std::io::Result<Self> {
         let mut config = EndpointConfig::new(reset_key(&credentials, &*options.entropy));
         let entropy = options.entropy.clone();
         config
@@ -73,27 +73,27 @@ impl Quic {
             // A reset is smaller than the packet that triggers it, and a restarted node must send one to every old
             // connection at once.
             .min_reset_interval(Duration::from_millis(1));
-        let endpoint = Endpoint::new(config, None, socket, Arc::new(InStep(options.clock.clone())))?;
+        let endpoint = Endpoint::new(config, None, socket, Arc::new(AlignedRuntime(options.clock.clone())))?;
         let pool = Arc::new(Pool::new(endpoint.clone(), &credentials, options.clone()));
-        let accepting = Mutex::new(Accepting { credentials, serving: None });
-        Ok(Self { endpoint, pool, tasks: TaskGroup::new(), accepting, options })
+        let server_settings = Mutex::new(ServerSettings { credentials, serving: None });
+        Ok(Self { endpoint, pool, tasks: TaskGroup::new(), server_settings, options })
     }
 
     pub fn serve<H: Handler>(&self, node: Arc<Acceptor<H>>, clients: ClientCertificates) {
-        let mut accepting = self.accepting();
-        assert!(accepting.serving.is_none(), "a transport serves one handler");
-        accepting.serving = Some(clients);
-        self.accept_with(&accepting.credentials, clients);
+        let mut server_settings = self.server_settings();
+        assert!(server_settings.serving.is_none(), "a transport serves one handler");
+        server_settings.serving = Some(clients);
+        self.configure_server(&server_settings.credentials, clients);
         self.tasks.spawn("accept", accept(self.endpoint.clone(), node));
     }
 
     pub fn renew(&self, credentials: Credentials) {
-        let mut accepting = self.accepting();
+        let mut server_settings = self.server_settings();
         self.pool.renew(&credentials);
-        if let Some(clients) = accepting.serving {
-            self.accept_with(&credentials, clients);
+        if let Some(clients) = server_settings.serving {
+            self.configure_server(&credentials, clients);
         }
-        accepting.credentials = credentials;
+        server_settings.credentials = credentials;
     }
 
     pub async fn connection(&self, to: Peer, channel: Channel) -> Result<Connection, TransportError> {
@@ -102,16 +102,16 @@ impl Quic {
 
     pub async fn close(&self) {
         /// How long to wait for peers to acknowledge the close: a few round trips, because a peer may be dead.
-        const FAREWELL: Duration = Duration::from_millis(200);
-        self.end();
-        let _peers_that_did_not_answer = tokio::time::timeout(FAREWELL, self.endpoint.wait_idle()).await;
+        const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
+        self.shut_down();
+        let _timed_out = tokio::time::timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await;
     }
 
-    fn accepting(&self) -> MutexGuard<'_, Accepting> {
-        self.accepting.lock().unwrap_or_else(|e| e.into_inner())
+    fn server_settings(&self) -> MutexGuard<'_, ServerSettings> {
+        self.server_settings.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    fn accept_with(&self, credentials: &Credentials, clients: ClientCertificates) {
+    fn configure_server(&self, credentials: &Credentials, clients: ClientCertificates) {
         let tls = QuicServerConfig::try_from(server_config(credentials, &self.options.clock, clients));
         let mut config =
             ServerConfig::with_crypto(Arc::new(tls.expect("the provider has QUIC's initial suite, AES-128-GCM")));
@@ -125,7 +125,7 @@ impl Quic {
         self.endpoint.set_server_config(Some(config));
     }
 
-    fn end(&self) {
+    fn shut_down(&self) {
         self.endpoint.close(CloseCode::Shutdown.code(), b"the process is shutting down");
         self.tasks.abort_all();
     }
@@ -133,7 +133,7 @@ impl Quic {
 
 impl Drop for Quic {
     fn drop(&mut self) {
-        self.end();
+        self.shut_down();
     }
 }
 
@@ -153,20 +153,22 @@ impl Quic {
             WriteError::ConnectionLost(error) => lost(addr, &error),
             WriteError::ClosedStream | WriteError::ZeroRttRejected => unreachable!("the stream is ours and not 0-RTT"),
         })?;
-        let _already_stopped = call.send.finish(); // reading says why
-        let answer = match read_whole(&mut call.recv, limit, None).await {
-            Ok(answer) => answer,
-            Err(WholeError::TooLarge(bytes)) => return Err(TransportError::TooLarge { addr, bytes, limit }),
-            Err(WholeError::TooMany) => unreachable!("answers are not counted together"),
-            Err(WholeError::Read(ReadError::Reset(code))) => return Err(reset(addr, code, sent, limit)),
-            Err(WholeError::Read(ReadError::ConnectionLost(error))) => return Err(lost(addr, &error)),
-            Err(WholeError::Read(error)) => unreachable!("the stream is ours, read in order and not 0-RTT: {error}"),
+        let _already_stopped = call.send.finish(); // the read below reports the reason
+        let response = match read_message(&mut call.recv, limit, None).await {
+            Ok(response) => response,
+            Err(ReadMessageError::TooLarge(bytes)) => return Err(TransportError::TooLarge { addr, bytes, limit }),
+            Err(ReadMessageError::TooMany) => unreachable!("answers are not counted together"),
+            Err(ReadMessageError::Read(ReadError::Reset(code))) => return Err(reset(addr, code, sent, limit)),
+            Err(ReadMessageError::Read(ReadError::ConnectionLost(error))) => return Err(lost(addr, &error)),
+            Err(ReadMessageError::Read(error)) => {
+                unreachable!("the stream is ours, read in order and not 0-RTT: {error}")
+            }
         };
         call.open = false;
-        if answer.is_empty() {
-            return Err(TransportError::Broken { addr, reason: ResetCode::NoAnswer.reason() });
+        if response.is_empty() {
+            return Err(TransportError::Broken { addr, reason: ResetCode::NoResponse.reason() });
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Opens a stream. If the pooled connection turns out to be closed before anything was sent, tries once more with a
@@ -199,7 +201,7 @@ impl Drop for Call {
         if self.open {
             // An error only means that the peer has already closed that half.
             let _request = self.send.reset(ResetCode::Cancelled.encode());
-            let _answer = self.recv.stop(ResetCode::Cancelled.encode());
+            let _response = self.recv.stop(ResetCode::Cancelled.encode());
         }
     }
 }

@@ -10,15 +10,15 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::ClientCertificates;
-use super::accept::{Acceptor, Counted};
+use super::accept::{Acceptor, InboundGauges};
 use super::errors::Stage;
 use super::federation::{Authorities, PeerCluster, trust_of};
-use super::limits::Over;
+use super::limits::ClientProtocol;
 use super::quic::Quic;
-use super::rejection::{ConnectionStats, Refusal};
-use super::reload::Current;
+use super::rejection::{ConnectionStats, RejectReason};
+use super::reload::CurrentCredentials;
 use super::socket::{bind_any, bind_both};
-use super::tcp::dial::{Attempt, Dialer, Dialled, Link};
+use super::tcp::dial::{Attempt, DialResult, Dialer, OutboundConnection};
 use super::tcp::listen::{listen, start_servers};
 use super::tls::{Trust, alpn, server_config};
 use crate::{
@@ -60,13 +60,13 @@ struct Shared {
     /// Taken when the transport starts to serve.
     listener: Mutex<Option<TcpListener>>,
     /// The TLS configuration for new inbound TCP connections.
-    accepting: watch::Sender<Arc<rustls::ServerConfig>>,
+    tcp_config: watch::Sender<Arc<rustls::ServerConfig>>,
     /// Set when it starts to serve.
     clients: OnceLock<ClientCertificates>,
-    counted: OnceLock<Arc<Counted>>,
+    gauges: OnceLock<Arc<InboundGauges>>,
     tasks: TaskGroup,
     identity: PeerIdentity,
-    credentials: Arc<Current>,
+    credentials: Arc<CurrentCredentials>,
     accepted: Arc<Authorities>,
     /// The transports to other clusters. Their credentials are renewed with this one's. Lock this after `credentials`.
     others: Mutex<BTreeMap<u128, (Arc<Trust>, RealTransport)>>,
@@ -84,9 +84,9 @@ impl RealTransport {
         if let PeerIdentity::Client(principal) = credentials.identity() {
             return Err(BindError::NotANode { addr: listen, principal: principal.clone() });
         }
-        let options = QuicOptions { over: Over::Quic, ..options };
+        let options = QuicOptions { over: ClientProtocol::Quic, ..options };
         let (socket, listener) = bind_both(listen, options.socket_buffer_bytes)?;
-        Self::on(socket, listener, credentials, options).map_err(|source| BindError::System { addr: listen, source })
+        Self::new(socket, listener, credentials, options).map_err(|source| BindError::System { addr: listen, source })
     }
 
     /// Creates a client's transport, which can reach IPv4 and IPv6 peers. Must be called within a Tokio runtime. Client
@@ -99,7 +99,7 @@ impl RealTransport {
         let socket = bind_any(options.socket_buffer_bytes)?;
         let addr = SocketAddr::from(([0, 0, 0, 0], 0));
         let transport =
-            Self::on(socket, None, credentials, options).map_err(|source| BindError::System { addr, source })?;
+            Self::new(socket, None, credentials, options).map_err(|source| BindError::System { addr, source })?;
         let shared = &transport.shared;
         // A node renews all of its transports itself.
         if matches!(shared.identity, PeerIdentity::Client(_)) {
@@ -114,7 +114,7 @@ impl RealTransport {
         Ok(transport)
     }
 
-    fn on(
+    fn new(
         socket: std::net::UdpSocket,
         listener: Option<TcpListener>,
         mut credentials: Credentials,
@@ -127,13 +127,13 @@ impl RealTransport {
             others: Mutex::default(),
             dialer: Dialer::new(&credentials, options.clone()),
             listener: Mutex::new(listener),
-            accepting: watch::Sender::new(accepting(&credentials, &options, ClientCertificates::Required)),
+            tcp_config: watch::Sender::new(tcp_server_config(&credentials, &options, ClientCertificates::Required)),
             clients: OnceLock::new(),
-            counted: OnceLock::new(),
+            gauges: OnceLock::new(),
             tasks: TaskGroup::new(),
             identity: credentials.identity().clone(),
-            credentials: Current::new(credentials.clone()),
-            quic: Quic::on(socket, credentials, options.clone())?,
+            credentials: CurrentCredentials::new(credentials.clone()),
+            quic: Quic::new(socket, credentials, options.clone())?,
             options,
         };
         Ok(Self { shared: Arc::new(shared) })
@@ -158,12 +158,12 @@ impl RealTransport {
         assert!(matches!(shared.identity, PeerIdentity::Node(_)), "only a node serves");
         let node = Acceptor::new(handler, shared.accepted.clone(), shared.options.clone());
         shared.quic.serve(node.clone(), clients);
-        shared.counted.get_or_init(|| node.counted.clone());
+        shared.gauges.get_or_init(|| node.gauges.clone());
         shared.clients.get_or_init(|| clients);
         shared.credentials.reinstall(|credentials| shared.accept_tcp_with(credentials));
         if let Some(listener) = shared.listener.lock().unwrap_or_else(PoisonError::into_inner).take() {
             let servers = start_servers(&node);
-            shared.tasks.spawn("listen", listen(listener, servers, node, shared.accepting.subscribe()));
+            shared.tasks.spawn("listen", listen(listener, servers, node, shared.tcp_config.subscribe()));
         }
     }
 
@@ -193,7 +193,7 @@ impl RealTransport {
 
     /// Statistics about the inbound connections from clients.
     pub fn connection_stats(&self) -> ConnectionStats {
-        self.shared.counted.get().map(|counted| counted.stats()).unwrap_or_default()
+        self.shared.gauges.get().map(|gauges| gauges.stats()).unwrap_or_default()
     }
 
     /// The identity in this transport's credentials.
@@ -217,7 +217,7 @@ impl RealTransport {
     }
 }
 
-fn accepting(
+fn tcp_server_config(
     credentials: &Credentials,
     options: &QuicOptions,
     clients: ClientCertificates,
@@ -234,7 +234,7 @@ impl std::fmt::Debug for RealTransport {
 }
 
 /// Chooses among the TCP connections to a node, for a request of a given size.
-type Pick = fn(&Dialer, Peer, usize) -> Option<Arc<Link>>;
+type PickConnection = fn(&Dialer, Peer, usize) -> Option<Arc<OutboundConnection>>;
 
 impl Transport for RealTransport {
     fn call(
@@ -245,11 +245,11 @@ impl Transport for RealTransport {
         limit: Duration,
     ) -> impl Future<Output = Result<Bytes, TransportError>> + Send {
         let size = request.len();
-        self.shared.call(to, channel, Dialer::link, request, size, limit)
+        self.shared.call(to, channel, Dialer::connection, request, size, limit)
     }
 
     async fn call_bulk(&self, to: Peer, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
-        self.shared.call(to, Channel::Client, Dialer::link, request, usize::MAX, limit).await
+        self.shared.call(to, Channel::Client, Dialer::connection, request, usize::MAX, limit).await
     }
 
     fn call_unordered(
@@ -259,7 +259,7 @@ impl Transport for RealTransport {
         limit: Duration,
     ) -> impl Future<Output = Result<Bytes, TransportError>> + Send {
         let size = request.len();
-        self.shared.call(to, Channel::Client, Dialer::any_link, request, size, limit)
+        self.shared.call(to, Channel::Client, Dialer::any_connection, request, size, limit)
     }
 
     fn reaches_other_clusters(&self) -> bool {
@@ -289,7 +289,7 @@ impl Transport for RealTransport {
 
     fn is_connected(&self, to: Peer, channel: Channel) -> bool {
         match self.shared.prefers_tcp(channel) {
-            true => self.shared.dialer.link(to, 0).is_some(),
+            true => self.shared.dialer.connection(to, 0).is_some(),
             false => self.shared.quic.pool.up_since(to, channel).is_some(),
         }
     }
@@ -308,11 +308,11 @@ impl Shared {
 
     fn accept_tcp_with(&self, credentials: &Credentials) {
         let clients = self.clients.get().copied().unwrap_or_default();
-        self.accepting.send_replace(accepting(credentials, &self.options, clients));
+        self.tcp_config.send_replace(tcp_server_config(credentials, &self.options, clients));
     }
 
     fn prefers_tcp(&self, channel: Channel) -> bool {
-        self.options.over != Over::Quic && channel == Channel::Client
+        self.options.over != ClientProtocol::Quic && channel == Channel::Client
     }
 
     /// `size` selects the TCP connection.
@@ -320,7 +320,7 @@ impl Shared {
         &self,
         to: Peer,
         channel: Channel,
-        pick: Pick,
+        pick: PickConnection,
         request: Bytes,
         size: usize,
         limit: Duration,
@@ -342,49 +342,49 @@ impl Shared {
         &self,
         to: Peer,
         channel: Channel,
-        pick: Pick,
+        pick: PickConnection,
         request: Bytes,
         size: usize,
         stage: &mut Stage,
     ) -> Result<Bytes, TransportError> {
         if self.prefers_tcp(channel) {
-            let link = match pick(&self.dialer, to, size) {
+            let connection = match pick(&self.dialer, to, size) {
                 None => Box::pin(self.connect(to, size)).await?,
-                link => link,
+                connection => connection,
             };
-            if let Some(link) = link {
-                return link.call(request, stage).await;
+            if let Some(connection) = connection {
+                return connection.call(request, stage).await;
             }
         }
         Box::pin(self.quic.exchange(to, channel, request, stage)).await
     }
 
     /// Waits for a connection, but only for about `connect_within`. A slow handshake continues in the background.
-    async fn connect(&self, to: Peer, bytes: usize) -> Result<Option<Arc<Link>>, TransportError> {
+    async fn connect(&self, to: Peer, bytes: usize) -> Result<Option<Arc<OutboundConnection>>, TransportError> {
         let within = self.options.connect_within;
-        let late =
+        let timed_out =
             |_| TransportError::NotSent { addr: to.addr, reason: format!("handshake timed out after {within:?}") };
-        tokio::time::timeout(HEAD_START + within, self.choose(to, bytes)).await.map_err(late)?
+        tokio::time::timeout(HEAD_START + within, self.choose(to, bytes)).await.map_err(timed_out)?
     }
 
     /// The result of a TCP attempt, or `None` if it failed and QUIC could still succeed. The client connection limit
     /// also applies to QUIC, where only nodes are exempt.
-    async fn final_outcome(&self, attempt: &mut Attempt, to: Peer) -> Option<Dialled> {
+    async fn final_outcome(&self, attempt: &mut Attempt, to: Peer) -> Option<DialResult> {
         let outcome = attempt.outcome(to.addr).await;
         let is_full =
-            matches!(&outcome, Err(TransportError::NotSent { reason, .. }) if reason == Refusal::Limit.reason());
+            matches!(&outcome, Err(TransportError::NotSent { reason, .. }) if reason == RejectReason::Limit.message());
         (outcome.is_ok() || (is_full && matches!(self.identity, PeerIdentity::Client(_)))).then_some(outcome)
     }
 
     /// Races TCP against QUIC. Returns the TCP connection, or `None` if the request should use QUIC. Nothing is sent
     /// until this is decided.
-    async fn choose(&self, to: Peer, bytes: usize) -> Result<Option<Arc<Link>>, TransportError> {
+    async fn choose(&self, to: Peer, bytes: usize) -> Result<Option<Arc<OutboundConnection>>, TransportError> {
         let (pool, quic_since) = (self.quic.pool.clone(), self.quic.pool.up_since(to, Channel::Client));
         // Ignore TCP failures from before QUIC connected, because the node may have been down then.
         let pause = |since| RETRY_PAUSE.min(self.options.clock.boot().since(since));
         let backoff = quic_since.map_or(self.options.reconnect_backoff, pause);
         let mut attempt = self.dialer.dial(to, bytes, backoff, move || pool.release(to, Channel::Client));
-        if self.options.over == Over::Tcp {
+        if self.options.over == ClientProtocol::Tcp {
             return attempt.outcome(to.addr).await.map(Some);
         }
         if quic_since.is_some() {
@@ -394,9 +394,9 @@ impl Shared {
         if attempt.is_pending() && self.options.clock.boot().since(attempt.began()) > self.options.connect_within {
             return attempt.outcome(to.addr).await.map(Some);
         }
-        let alone = attempt.began().plus(HEAD_START).since(self.options.clock.boot());
-        if !alone.is_zero()
-            && let Ok(Some(outcome)) = tokio::time::timeout(alone, self.final_outcome(&mut attempt, to)).await
+        let head_start = attempt.began().plus(HEAD_START).since(self.options.clock.boot());
+        if !head_start.is_zero()
+            && let Ok(Some(outcome)) = tokio::time::timeout(head_start, self.final_outcome(&mut attempt, to)).await
         {
             return outcome.map(Some);
         }

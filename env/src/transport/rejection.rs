@@ -7,18 +7,18 @@ use tokio::net::TcpStream;
 /// The limit that caused a connection to be rejected. The values are TLS alerts from the range for private use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Refusal {
+pub(super) enum RejectReason {
     Limit = 224,
     /// The client can still use QUIC, which needs no descriptor.
     OpenFiles = 225,
 }
 
-impl Refusal {
-    pub fn of_alert(alert: u8) -> Option<Self> {
-        [Self::Limit, Self::OpenFiles].into_iter().find(|refusal| *refusal as u8 == alert)
+impl RejectReason {
+    pub fn from_alert(alert: u8) -> Option<Self> {
+        [Self::Limit, Self::OpenFiles].into_iter().find(|rejection| *rejection as u8 == alert)
     }
 
-    pub fn reason(self) -> &'static str {
+    pub fn message(self) -> &'static str {
         match self {
             Self::Limit => {
                 "the node has too many client connections; raise `connections.native_max` and restart the node"

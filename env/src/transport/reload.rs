@@ -9,7 +9,7 @@ use crate::{Clock, Credentials, TransportError, WallTime};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The credentials that a transport uses for new connections.
-pub(super) struct Current(Mutex<State>);
+pub(super) struct CurrentCredentials(Mutex<State>);
 
 struct State {
     credentials: Credentials,
@@ -17,7 +17,7 @@ struct State {
     reload_error: Option<String>,
 }
 
-impl Current {
+impl CurrentCredentials {
     pub fn new(credentials: Credentials) -> Arc<Self> {
         Arc::new(Self(Mutex::new(State { credentials, reload_error: None })))
     }

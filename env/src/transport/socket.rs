@@ -48,18 +48,18 @@ pub enum BindError {
 }
 
 /// For port 0, how often to retry in order to find a port that is free for both UDP and TCP.
-const PORTS_TRIED: usize = 16;
+const PORT_RETRIES_MAX: usize = 16;
 /// The listen backlog. It must hold all clients that reconnect after a restart.
 const BACKLOG: i32 = 4_096;
 
 /// Binds `addr` for UDP and TCP. A TCP failure is only logged, because clients can fall back to QUIC.
 pub(super) fn bind_both(addr: SocketAddr, buffer_bytes: usize) -> Result<(UdpSocket, Option<TcpListener>), BindError> {
-    let mut left = if addr.port() == 0 { PORTS_TRIED } else { 0 };
+    let mut retries = if addr.port() == 0 { PORT_RETRIES_MAX } else { 0 };
     loop {
         let socket = bind_udp(addr, buffer_bytes)?;
         match socket.local_addr().and_then(bind_tcp) {
             Ok(listener) => return Ok((socket, Some(listener))),
-            Err(_) if left > 0 => left -= 1,
+            Err(_) if retries > 0 => retries -= 1,
             Err(error) => {
                 tracing::warn!(
                     %addr, %error,

@@ -13,13 +13,13 @@ use crate::{Clock, WallTime};
 
 /// Timers of at least this length are aligned. They are keepalives, idle timeouts, and retransmissions after repeated
 /// loss.
-const LONG: Duration = Duration::from_millis(800);
+const ALIGN_FROM: Duration = Duration::from_millis(800);
 /// Long timers are rounded up to a multiple of this in wall time. They then fire together with each other, and with the
 /// default coalesced heartbeats of all nodes.
-const STEP: Duration = Duration::from_millis(200);
+const ALIGNMENT: Duration = Duration::from_millis(200);
 
 /// quinn's Tokio runtime, with aligned timers.
-pub(super) struct InStep(pub Arc<dyn Clock>);
+pub(super) struct AlignedRuntime(pub Arc<dyn Clock>);
 
 pin_project_lite::pin_project! {
     struct Timer {
@@ -31,7 +31,7 @@ pin_project_lite::pin_project! {
 
 /// How much to postpone a timer that has `left` to run.
 fn delay(left: Duration, wall: impl FnOnce() -> WallTime) -> Duration {
-    if left < LONG { Duration::ZERO } else { wall().until_step(STEP, left) - left }
+    if left < ALIGN_FROM { Duration::ZERO } else { wall().until_aligned(ALIGNMENT, left) - left }
 }
 
 fn sleep(end: Instant, clock: &dyn Clock) -> Sleep {
@@ -39,7 +39,7 @@ fn sleep(end: Instant, clock: &dyn Clock) -> Sleep {
     sleep_until((end + delay(left, || clock.wall())).into())
 }
 
-impl Runtime for InStep {
+impl Runtime for AlignedRuntime {
     fn new_timer(&self, end: Instant) -> Pin<Box<dyn AsyncTimer>> {
         Box::pin(Timer { sleep: sleep(end, &*self.0), clock: self.0.clone() })
     }
@@ -70,9 +70,9 @@ impl AsyncTimer for Timer {
     }
 }
 
-impl fmt::Debug for InStep {
+impl fmt::Debug for AlignedRuntime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("InStep")
+        f.write_str("AlignedRuntime")
     }
 }
 
@@ -92,6 +92,6 @@ mod tests {
         let (ms, now) = (Duration::from_millis, || WallTime(7_000_030_000));
         assert_eq!([2, 799, 800, 970, 971].map(|left| delay(ms(left), now)), [0, 0, 170, 0, 199].map(ms));
         let options = QuicOptions::default();
-        assert!((options.keep_alive + STEP) * 2 < options.idle_max);
+        assert!((options.keep_alive + ALIGNMENT) * 2 < options.idle_max);
     }
 }

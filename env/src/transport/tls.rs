@@ -132,13 +132,13 @@ pub(super) fn server_config(
     clock: &Arc<dyn Clock>,
     clients: ClientCertificates,
 ) -> rustls::ServerConfig {
-    let is_needed = clients == ClientCertificates::Required;
-    accepting(
+    let is_required = clients == ClientCertificates::Required;
+    server_config_with(
         credentials,
         clock,
         Arc::new(DialerVerifier {
             trust: credentials.trust.clone(),
-            is_needed,
+            is_required,
             accepted: credentials.accepted.clone(),
         }),
     )
@@ -147,22 +147,26 @@ pub(super) fn server_config(
 /// A node's TLS configuration for HTTPS. Client certificates are optional, because callers can authenticate in other
 /// ways.
 pub fn https_config(credentials: &Credentials, clock: &Arc<dyn Clock>) -> rustls::ServerConfig {
-    let mut config = accepting(
+    let mut config = server_config_with(
         credentials,
         clock,
-        Arc::new(DialerVerifier { trust: credentials.trust.clone(), is_needed: false, accepted: None }),
+        Arc::new(DialerVerifier { trust: credentials.trust.clone(), is_required: false, accepted: None }),
     );
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     config
 }
 
 /// The identity in the client's certificate, once the handshake is complete.
-pub fn caller_of(tls: &rustls::ServerConnection) -> Option<PeerIdentity> {
+pub fn client_identity(tls: &rustls::ServerConnection) -> Option<PeerIdentity> {
     identity_of(tls.peer_certificates()?.first()?).ok()
 }
 
-fn accepting(credentials: &Credentials, clock: &Arc<dyn Clock>, verifier: Arc<DialerVerifier>) -> rustls::ServerConfig {
-    let builder = rustls::ServerConfig::builder_with_details(Arc::new(provider()), calendar(clock))
+fn server_config_with(
+    credentials: &Credentials,
+    clock: &Arc<dyn Clock>,
+    verifier: Arc<DialerVerifier>,
+) -> rustls::ServerConfig {
+    let builder = rustls::ServerConfig::builder_with_details(Arc::new(provider()), time_provider(clock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("the provider has suites of TLS 1.3")
         .with_client_cert_verifier(verifier);
@@ -185,7 +189,7 @@ pub(super) fn client_config(
     channel: Channel,
 ) -> rustls::ClientConfig {
     let verifier = Arc::new(NodeVerifier { trust: credentials.trust.clone() });
-    let builder = rustls::ClientConfig::builder_with_details(Arc::new(provider()), calendar(clock))
+    let builder = rustls::ClientConfig::builder_with_details(Arc::new(provider()), time_provider(clock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("the provider has suites of TLS 1.3")
         .dangerous() // stricter than the default, not laxer: see `NodeVerifier`
@@ -240,21 +244,21 @@ impl HmacKey for Sha256Key {
 }
 
 /// Gives rustls the wall time of `clock`.
-fn calendar(clock: &Arc<dyn Clock>) -> Arc<dyn TimeProvider> {
-    Arc::new(Calendar(clock.clone()))
+fn time_provider(clock: &Arc<dyn Clock>) -> Arc<dyn TimeProvider> {
+    Arc::new(WallClock(clock.clone()))
 }
 
-struct Calendar(Arc<dyn Clock>);
+struct WallClock(Arc<dyn Clock>);
 
-impl TimeProvider for Calendar {
+impl TimeProvider for WallClock {
     fn current_time(&self) -> Option<UnixTime> {
         Some(unix(self.0.wall()))
     }
 }
 
-impl fmt::Debug for Calendar {
+impl fmt::Debug for WallClock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Calendar")
+        f.write_str("WallClock")
     }
 }
 
@@ -277,7 +281,7 @@ impl ServerCertVerifier for NodeVerifier {
         self.trust
             .servers
             .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-            .map_err(readable)?;
+            .map_err(reword_error)?;
         match identity_of(end_entity) {
             // Check the name against the identity too, because a wildcard name would pass the check above for every
             // node.
@@ -321,7 +325,7 @@ impl ServerCertVerifier for NodeVerifier {
 #[derive(Debug)]
 struct DialerVerifier {
     trust: Arc<Trust>,
-    is_needed: bool,
+    is_required: bool,
     /// Also accepts the CAs of other clusters. If this is set, the peer must be identified with
     /// [`Authorities::identify`].
     accepted: Option<Arc<Authorities>>,
@@ -329,7 +333,7 @@ struct DialerVerifier {
 
 impl ClientCertVerifier for DialerVerifier {
     fn client_auth_mandatory(&self) -> bool {
-        self.is_needed
+        self.is_required
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -343,8 +347,11 @@ impl ClientCertVerifier for DialerVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         if let Err(error) = self.trust.clients.verify_client_cert(end_entity, intermediates, now) {
-            let foreign = self.accepted.as_ref().and_then(|of| of.foreign(end_entity, intermediates, now));
-            foreign.ok_or_else(|| readable(error))?;
+            let identity = self
+                .accepted
+                .as_ref()
+                .and_then(|authorities| authorities.identify_foreign(end_entity, intermediates, now));
+            identity.ok_or_else(|| reword_error(error))?;
         }
         identity_of(end_entity)
             .map_err(|reason| Error::General(format!("the certificate has no valid identity: {reason}")))?;
@@ -380,7 +387,7 @@ fn algorithms() -> WebPkiSupportedAlgorithms {
 
 /// Rewords a certificate error so that an operator can act on it. Over QUIC, the close frame carries the text to the
 /// peer too.
-fn readable(error: Error) -> Error {
+fn reword_error(error: Error) -> Error {
     let Error::InvalidCertificate(reason) = error else { return error };
     use CertificateError as C;
     Error::General(match reason {

@@ -42,8 +42,8 @@ async fn an_expired_ca_is_skipped_unless_the_chain_needs_it() {
     let credentials = load(&new).unwrap();
     assert_expires_in(&credentials, 6);
     let (anna, old_node, new_node) = (client(credentials), node(&old, 1), node(&new, 2));
-    assert_eq!(ask(&anna, new_node.peer, "e").await.unwrap(), "e");
-    assert_untrusted(ask(&anna, old_node.peer, "e").await, "the certificate is not signed");
+    assert_eq!(send_request(&anna, new_node.peer, "e").await.unwrap(), "e");
+    assert_untrusted(send_request(&anna, old_node.peer, "e").await, "the certificate is not signed");
 }
 
 #[test]
@@ -78,7 +78,7 @@ async fn a_client_reports_its_expired_certificate_and_reloads_the_renewed_one() 
         write(ca.issue(&Leaf { days: (-9, -1), ..Leaf::client("anna") }));
         let expired = Credentials::from_pem_files(&ca_file, &cert_file, &key_file, in_days(-5)).unwrap();
         let anna = QuicTransport::client_only(expired, QuicOptions { over, ..QuicOptions::default() }).unwrap();
-        let error = async || ask(&anna, node.peer, "e").await.unwrap_err().to_string();
+        let error = async || send_request(&anna, node.peer, "e").await.unwrap_err().to_string();
         let fails = async |text: &str| eventually(text, async || error().await.contains(text).then_some(())).await;
         fails("our certificate chain has expired").await;
         write(ca.issue(&Leaf::client("bert")));
@@ -87,7 +87,7 @@ async fn a_client_reports_its_expired_certificate_and_reloads_the_renewed_one() 
         std::fs::write(&cert_file, &renewed.0).unwrap();
         fails("this private key does not match").await;
         write(renewed);
-        eventually("the renewed certificate is used", async || ask(&anna, node.peer, "e").await.ok()).await;
+        eventually("the renewed certificate is used", async || send_request(&anna, node.peer, "e").await.ok()).await;
     };
-    futures_util::future::join(scenario(Over::Tcp), scenario(Over::Quic)).await;
+    futures_util::future::join(scenario(ClientProtocol::Tcp), scenario(ClientProtocol::Quic)).await;
 }

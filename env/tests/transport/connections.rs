@@ -6,16 +6,16 @@ use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::tcp::over;
+use super::tcp::client_using;
 use super::*;
 
 /// Ten ticks a second, without timeouts on a busy machine.
 fn quick() -> QuicOptions {
     QuicOptions {
-        over: Over::Tcp,
+        over: ClientProtocol::Tcp,
         keep_alive: Duration::from_millis(100),
-        idle_max: PATIENCE,
-        connect_within: PATIENCE,
+        idle_max: TIMEOUT,
+        connect_within: TIMEOUT,
         ..QuicOptions::default()
     }
 }
@@ -23,7 +23,7 @@ fn quick() -> QuicOptions {
 /// Sends 64 reads at once, and counts them by the thread that has served them.
 async fn reads_by_thread(from: &QuicTransport, node: &Node) -> Vec<usize> {
     let mut counts = BTreeMap::new();
-    for thread in join_all((0..64).map(|_| from.call_unordered(node.peer, "qt!".into(), PATIENCE))).await {
+    for thread in join_all((0..64).map(|_| from.call_unordered(node.peer, "qt!".into(), TIMEOUT))).await {
         *counts.entry(thread.unwrap()).or_default() += 1;
     }
     counts.into_values().collect()
@@ -47,10 +47,10 @@ fn a_busy_client_uses_every_thread_equally_and_returns_to_one_connection() {
     with_node(4, quick(), async |node, anna| {
         for _ in 0..2 {
             eventually("four threads", async || (reads_by_thread(&anna, node).await == [16; 4]).then_some(())).await;
-            let ordered = join_all((0..64).map(|_| ask(&anna, node.peer, "qt!"))).await;
+            let ordered = join_all((0..64).map(|_| send_request(&anna, node.peer, "qt!"))).await;
             assert!(ordered.iter().all(|thread| thread.is_ok() && *thread == ordered[0]));
             eventually("one connection under a light load", async || {
-                anna.call_unordered(node.peer, "q".into(), PATIENCE).await.unwrap();
+                anna.call_unordered(node.peer, "q".into(), TIMEOUT).await.unwrap();
                 (open(node) == 1).then_some(())
             })
             .await;
@@ -73,13 +73,13 @@ fn a_node_with_one_thread_or_little_room_serves_a_busy_client_on_one_connection(
 #[tokio::test]
 async fn the_connection_to_a_seed_closes_after_first_contact() {
     let ca = Ca::new("one");
-    for over in [Over::Tcp, Over::Quic] {
+    for over in [ClientProtocol::Tcp, ClientProtocol::Quic] {
         let node = node_with(&ca, 1, any_port(), quick()).unwrap();
         let anna = QuicTransport::client_only(ca.client("anna"), QuicOptions { over, ..quick() }).unwrap();
         for _ in 0..2 {
             anna.forget(node.peer.addr);
-            ask(&anna, Peer { node: None, ..node.peer }, "e").await.unwrap();
-            ask(&anna, node.peer, "e").await.unwrap();
+            send_request(&anna, Peer { node: None, ..node.peer }, "e").await.unwrap();
+            send_request(&anna, node.peer, "e").await.unwrap();
             eventually("one connection", async || (open(&node) == 1).then_some(())).await;
             assert!(anna.is_connected(node.peer, Channel::Client));
         }
@@ -90,16 +90,20 @@ async fn the_connection_to_a_seed_closes_after_first_contact() {
 async fn a_refusal_names_the_setting_and_is_counted() {
     let ca = Ca::new("one");
     let node = node_with(&ca, 1, any_port(), QuicOptions { inbound_clients_max: 0, ..quick() }).unwrap();
-    for way in [Over::Tcp, Over::Quic, Over::Either] {
+    for way in [ClientProtocol::Tcp, ClientProtocol::Quic, ClientProtocol::Either] {
         let before = node.transport.connection_stats().refused_at_limit;
-        let outcome = ask(&over(way, ca.client("anna")), node.peer, "e").await;
+        let outcome = send_request(&client_using(way, ca.client("anna")), node.peer, "e").await;
         assert!(
             matches!(&outcome, Err(TransportError::NotSent { reason, .. }) if reason.contains("connections.native_max")),
             "{way:?}: {outcome:?}"
         );
         assert!(node.transport.connection_stats().refused_at_limit > before);
     }
-    assert_eq!(ask(&over(Over::Either, ca.node(2)), node.peer, "e").await.unwrap(), "e", "HTTP forwarding goes on");
+    assert_eq!(
+        send_request(&client_using(ClientProtocol::Either, ca.node(2)), node.peer, "e").await.unwrap(),
+        "e",
+        "HTTP forwarding goes on"
+    );
 }
 
 #[tokio::test]
@@ -121,7 +125,7 @@ async fn an_idle_connection_stays_open_without_keepalives_and_a_call_still_detec
         }
     });
     let idle = async {
-        ask(&anna, peer, "e").await.unwrap();
+        send_request(&anna, peer, "e").await.unwrap();
         eventually("silence for longer than the timeout", async || {
             let before = packets.load(Ordering::SeqCst);
             tokio::time::sleep(options.idle_max + options.keep_alive * 3).await;
@@ -135,20 +139,20 @@ async fn an_idle_connection_stays_open_without_keepalives_and_a_call_still_detec
         () = &mut relayed => {}
     }
     // The relay keeps its sockets, and no longer runs.
-    let outcome = ask(&anna, peer, "e").await;
+    let outcome = send_request(&anna, peer, "e").await;
     assert!(matches!(outcome, Err(TransportError::Broken { .. })), "{outcome:?}");
 }
 
 #[tokio::test]
 async fn a_slow_handshake_outlasts_its_call_and_is_not_repeated() {
     let ca = Ca::new("one");
-    let (node, anna) = (node(&ca, 1), over(Over::Tcp, ca.client("anna")));
+    let (node, anna) = (node(&ca, 1), client_using(ClientProtocol::Tcp, ca.client("anna")));
     let relay = TcpListener::bind(any_port()).await.unwrap();
     let peer = Peer { addr: relay.local_addr().unwrap(), ..node.peer };
-    assert!(matches!(ask(&anna, peer, "e").await, Err(TransportError::NotSent { .. })));
+    assert!(matches!(send_request(&anna, peer, "e").await, Err(TransportError::NotSent { .. })));
     let (mut near, mut far) = (relay.accept().await.unwrap().0, TcpStream::connect(node.peer.addr).await.unwrap());
     tokio::select! {
-            _ = eventually("a response", async || ask(&anna, peer, "e").await.ok()) => {}
+            _ = eventually("a response", async || send_request(&anna, peer, "e").await.ok()) => {}
             ended = tokio::io::copy_bidirectional(&mut near, &mut far) => panic!("{ended:?}"),
     }
 }

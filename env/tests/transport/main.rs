@@ -22,13 +22,13 @@ use rcgen::{
 };
 use stoa_env::transport::credentials::{ANY_NODE_NAME, CLIENT_NAME, node_name};
 use stoa_env::{
-    BindError, Channel, Clock, Credentials, CredentialsError, FRAME_BYTES_MAX, Handler, Haste, Over, Peer,
-    PeerIdentity, QuicOptions, QuicTransport, RealClock, Transport, TransportError, WallTime,
+    BindError, Channel, ClientProtocol, Clock, Credentials, CredentialsError, FRAME_BYTES_MAX, Handler, Peer,
+    PeerIdentity, QuicOptions, QuicTransport, RealClock, Transport, TransportError, Urgency, WallTime,
 };
 use tokio::sync::Notify;
 
 /// Longer than any operation here should take, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 // ---- certificates ----
 
@@ -109,7 +109,7 @@ struct Scripted {
     released: Notify,
     background: stoa_env::Background,
     /// The numbers of cache windows that have begun and ended.
-    stays: [AtomicUsize; 2],
+    cache_windows: [AtomicUsize; 2],
 }
 
 impl Handler for Scripted {
@@ -132,10 +132,10 @@ impl Handler for Scripted {
         }
     }
 
-    fn haste(&self, request: &[u8]) -> Option<Haste> {
+    fn haste(&self, request: &[u8]) -> Option<Urgency> {
         request
             .starts_with(b"q")
-            .then(|| if request.ends_with(b"!") { Haste::Patient } else { Haste::Urgent(PATIENCE) })
+            .then(|| if request.ends_with(b"!") { Urgency::Patient } else { Urgency::Urgent(TIMEOUT) })
     }
 
     fn shares_task(&self, request: &[u8]) -> bool {
@@ -163,10 +163,10 @@ impl Handler for Scripted {
         Some("at once".into())
     }
 
-    fn during_stay(&self, stay: impl FnOnce(&mut stoa_env::AnswerNow<'_>)) {
-        self.stays[0].fetch_add(1, Ordering::SeqCst);
+    fn during_stay(&self, stay: impl FnOnce(&mut stoa_env::FastPath<'_>)) {
+        self.cache_windows[0].fetch_add(1, Ordering::SeqCst);
         stay(&mut |from, request, waited| self.answer_now(from, request, waited));
-        self.stays[1].fetch_add(1, Ordering::SeqCst);
+        self.cache_windows[1].fetch_add(1, Ordering::SeqCst);
     }
 
     fn refuse(&self, request: &[u8], refusal: &mut Vec<u8>) {
@@ -197,20 +197,20 @@ fn node(ca: &Ca, id: u64) -> Node {
 }
 
 fn client(credentials: Credentials) -> QuicTransport {
-    QuicTransport::client_only(credentials, quic_alone()).unwrap()
+    QuicTransport::client_only(credentials, quic_only()).unwrap()
 }
 
-fn quic_alone() -> QuicOptions {
-    QuicOptions { over: Over::Quic, ..QuicOptions::default() }
+fn quic_only() -> QuicOptions {
+    QuicOptions { over: ClientProtocol::Quic, ..QuicOptions::default() }
 }
 
-async fn ask(from: &QuicTransport, to: Peer, request: impl Into<Bytes>) -> Result<Bytes, TransportError> {
-    from.call(to, Channel::Client, request.into(), PATIENCE).await
+async fn send_request(from: &QuicTransport, to: Peer, request: impl Into<Bytes>) -> Result<Bytes, TransportError> {
+    from.call(to, Channel::Client, request.into(), TIMEOUT).await
 }
 
 /// Polls until `condition` returns a value.
 async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut condition: impl FnMut() -> F) -> T {
-    let deadline = RealClock.boot().plus(PATIENCE);
+    let deadline = RealClock.boot().plus(TIMEOUT);
     loop {
         if let Some(found) = condition().await {
             return found;
@@ -240,7 +240,7 @@ fn private(pem: &str) -> rustls::pki_types::PrivateKeyDer<'static> {
 }
 
 /// Accepts QUIC connections with the given server certificate, and never responds.
-fn foreign_server(_ca: &Ca, cert: &str, key: &str) -> SocketAddr {
+fn raw_server(_ca: &Ca, cert: &str, key: &str) -> SocketAddr {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut tls = rustls::ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])

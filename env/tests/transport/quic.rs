@@ -10,7 +10,7 @@ async fn echoes_of_all_sizes_come_back_whole() {
     let (node, client) = (node(&ca, 1), client(ca.client("anna")));
     for bytes in [1, 20_000, 8 << 20, FRAME_BYTES_MAX] {
         let request: Bytes = (0..bytes).map(|i| if i == 0 { b'e' } else { ((i * 31) >> 3) as u8 }).collect();
-        let answer = ask(&client, node.peer, request.clone()).await.unwrap();
+        let answer = send_request(&client, node.peer, request.clone()).await.unwrap();
         assert!(answer == request, "{bytes} bytes came back changed");
     }
 }
@@ -24,7 +24,7 @@ async fn a_thousand_calls_at_once_share_one_connection() {
         let (client, peer) = (client.clone(), node.peer);
         calls.spawn(async move {
             let request = Bytes::from(format!("e{i}"));
-            assert_eq!(ask(&client, peer, request.clone()).await, Ok(request));
+            assert_eq!(send_request(&client, peer, request.clone()).await, Ok(request));
         });
     }
     let mut done = 0;
@@ -41,13 +41,13 @@ async fn the_handler_sees_proven_identity_and_channel() {
     let node_1 = node(&ca, 1);
     let node_2 = node(&ca, 2);
     let anna = client(ca.client("anna"));
-    assert_eq!(ask(&anna, node_1.peer, "w").await.unwrap(), r#"Client("anna") on Client"#);
+    assert_eq!(send_request(&anna, node_1.peer, "w").await.unwrap(), r#"Client("anna") on Client"#);
     for channel in [Channel::Liveness, Channel::Append, Channel::Snapshot, Channel::Client] {
-        let answer = node_2.transport.call(node_1.peer, channel, "w".into(), PATIENCE).await.unwrap();
+        let answer = node_2.transport.call(node_1.peer, channel, "w".into(), TIMEOUT).await.unwrap();
         assert_eq!(answer, format!("Node(2) on {channel:?}"));
     }
     let seed = Peer { node: None, ..node_1.peer };
-    assert_eq!(ask(&anna, seed, "e").await.unwrap(), "e", "a seed is any node of the cluster");
+    assert_eq!(send_request(&anna, seed, "e").await.unwrap(), "e", "a seed is any node of the cluster");
 }
 
 #[tokio::test]
@@ -56,9 +56,9 @@ async fn a_message_over_the_limit_is_a_typed_error_and_the_connection_lives() {
     let (node, anna) = (node(&ca, 1), client(ca.client("anna")));
     let too_large = |bytes| TransportError::TooLarge { addr: node.peer.addr, bytes, limit: FRAME_BYTES_MAX };
     let request = vec![b'e'; FRAME_BYTES_MAX + 1];
-    assert_eq!(ask(&anna, node.peer, request).await, Err(too_large(FRAME_BYTES_MAX + 1)));
-    assert_eq!(ask(&anna, node.peer, "L").await, Err(too_large(FRAME_BYTES_MAX + 1)));
-    assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e");
+    assert_eq!(send_request(&anna, node.peer, request).await, Err(too_large(FRAME_BYTES_MAX + 1)));
+    assert_eq!(send_request(&anna, node.peer, "L").await, Err(too_large(FRAME_BYTES_MAX + 1)));
+    assert_eq!(send_request(&anna, node.peer, "e").await.unwrap(), "e");
 }
 
 #[tokio::test]
@@ -67,24 +67,24 @@ async fn a_server_with_a_lower_limit_refuses_a_request_over_it() {
     let low = QuicOptions { frame_bytes_max: 1000, ..QuicOptions::default() };
     let node = node_with(&ca, 1, any_port(), low).unwrap();
     let anna = client(ca.client("anna"));
-    let outcome = ask(&anna, node.peer, vec![b'e'; 300_000]).await;
+    let outcome = send_request(&anna, node.peer, vec![b'e'; 300_000]).await;
     assert!(matches!(outcome, Err(TransportError::TooLarge { bytes: 300_000, .. })), "{outcome:?}");
     assert_eq!(node.handler.handled.load(Ordering::SeqCst), 0);
-    assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e");
+    assert_eq!(send_request(&anna, node.peer, "e").await.unwrap(), "e");
 }
 
 #[tokio::test]
 async fn a_panic_in_the_handler_breaks_its_call_alone() {
     let ca = Ca::new("one");
     let (node, anna) = (node(&ca, 1), client(ca.client("anna")));
-    let waiting = tokio::join!(ask(&anna, node.peer, "n"), async {
+    let waiting = tokio::join!(send_request(&anna, node.peer, "n"), async {
         eventually("the waiting call is handled", async || {
             (node.handler.handled.load(Ordering::SeqCst) == 1).then_some(())
         })
         .await;
-        let outcome = ask(&anna, node.peer, "p").await;
+        let outcome = send_request(&anna, node.peer, "p").await;
         assert!(matches!(outcome, Err(TransportError::Broken { .. })), "{outcome:?}");
-        let outcome = ask(&anna, node.peer, "0").await;
+        let outcome = send_request(&anna, node.peer, "0").await;
         assert!(matches!(outcome, Err(TransportError::Broken { .. })), "{outcome:?}");
         node.handler.released.notify_one();
     });
@@ -92,10 +92,10 @@ async fn a_panic_in_the_handler_breaks_its_call_alone() {
 }
 
 #[tokio::test]
-async fn calls_given_up_by_the_hundred_do_not_use_up_the_connection() {
+async fn cancelled_calls_do_not_exhaust_the_connection() {
     let ca = Ca::new("one");
     let (node, anna) = (node(&ca, 1), client(ca.client("anna")));
-    assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e");
+    assert_eq!(send_request(&anna, node.peer, "e").await.unwrap(), "e");
     for _ in 0..1000 {
         // Each caller times out almost immediately, usually after it has sent its request.
         let outcome = anna.call(node.peer, Channel::Client, "e".into(), Duration::from_micros(1)).await;
@@ -103,7 +103,7 @@ async fn calls_given_up_by_the_hundred_do_not_use_up_the_connection() {
             outcome.is_ok() || matches!(outcome, Err(TransportError::TimedOut { .. } | TransportError::NotSent { .. }))
         );
     }
-    assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e");
+    assert_eq!(send_request(&anna, node.peer, "e").await.unwrap(), "e");
 }
 
 // ---- authentication ----
@@ -114,12 +114,15 @@ async fn a_foreign_ca_is_refused_on_both_sides() {
     let node = node(&ours, 1);
     // The dialer refuses the node.
     let foreign = client(theirs.client("anna"));
-    assert_untrusted(ask(&foreign, node.peer, "e").await, "the certificate is not signed by this cluster's CA");
+    assert_untrusted(
+        send_request(&foreign, node.peer, "e").await,
+        "the certificate is not signed by this cluster's CA",
+    );
     // The node refuses the dialer, which trusts it.
     let (cert, key) = theirs.issue(&Leaf::client("anna"));
     let both = format!("{}{}", ours.pem, theirs.pem);
     let trusting = Credentials::from_pem(&both, &cert, &key, RealClock.wall()).unwrap();
-    let outcome = ask(&client(trusting), node.peer, "e").await;
+    let outcome = send_request(&client(trusting), node.peer, "e").await;
     assert_untrusted(outcome, "the peer refused our certificate: the certificate is not signed by this cluster's CA");
     assert_eq!(node.handler.handled.load(Ordering::SeqCst), 0);
 }
@@ -130,29 +133,29 @@ async fn another_node_than_the_expected_one_is_untrusted() {
     let (node, anna) = (node(&ca, 1), client(ca.client("anna")));
     let wrong = Peer { node: Some(2), ..node.peer };
     assert_untrusted(
-        ask(&anna, wrong, "e").await,
+        send_request(&anna, wrong, "e").await,
         "the certificate names node-1.stoa.internal, node.stoa.internal, not node-2.stoa.internal",
     );
-    assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e");
+    assert_eq!(send_request(&anna, node.peer, "e").await.unwrap(), "e");
 }
 
 #[tokio::test]
-async fn a_clients_certificate_cannot_be_a_nodes() {
+async fn a_client_certificate_cannot_be_used_to_serve() {
     let ca = Ca::new("one");
     let refused = QuicTransport::bind(any_port(), ca.client("anna"), QuicOptions::default());
     assert!(matches!(refused, Err(BindError::NotANode { principal, .. }) if principal == "anna"));
     // Bypass the check in `bind`, by serving the certificate from a plain quinn endpoint.
     for node_of in [Some(1), None] {
         let (cert, key) = ca.issue(&Leaf::client("anna"));
-        let addr = foreign_server(&ca, &cert, &key);
+        let addr = raw_server(&ca, &cert, &key);
         let bert = client(ca.client("bert"));
-        let outcome = ask(&bert, Peer { addr, node: node_of }, "e").await;
+        let outcome = send_request(&bert, Peer { addr, node: node_of }, "e").await;
         assert!(matches!(outcome, Err(TransportError::Untrusted { .. })), "{outcome:?}");
     }
 }
 
 #[tokio::test]
-async fn a_certificate_that_may_serve_but_names_a_client_or_a_wildcard_is_no_nodes() {
+async fn a_server_certificate_that_names_a_client_or_a_wildcard_is_untrusted() {
     let ca = Ca::new("one");
     let bert = client(ca.client("bert"));
     let mut both = Leaf::node(1);
@@ -161,8 +164,8 @@ async fn a_certificate_that_may_serve_but_names_a_client_or_a_wildcard_is_no_nod
     wildcard.names.push("*.stoa.internal".into());
     for leaf in [both, wildcard] {
         let (cert, key) = ca.issue(&leaf);
-        let addr = foreign_server(&ca, &cert, &key);
-        let outcome = ask(&bert, Peer { addr, node: Some(1) }, "e").await;
+        let addr = raw_server(&ca, &cert, &key);
+        let outcome = send_request(&bert, Peer { addr, node: Some(1) }, "e").await;
         assert!(matches!(outcome, Err(TransportError::Untrusted { .. })), "{outcome:?}");
     }
 }
@@ -173,7 +176,7 @@ async fn a_client_may_not_use_the_channels_between_nodes() {
     let (node, anna) = (node(&ca, 1), client(ca.client("anna")));
     for channel in [Channel::Liveness, Channel::Append, Channel::Snapshot] {
         assert_untrusted(
-            anna.call(node.peer, channel, "e".into(), PATIENCE).await,
+            anna.call(node.peer, channel, "e".into(), TIMEOUT).await,
             "the peer refused the connection: the channel is restricted to nodes",
         );
     }
@@ -224,47 +227,47 @@ async fn an_expired_certificate_is_refused_in_the_handshake() {
     let when_valid = WallTime(RealClock.wall().0 - 5 * 86_400_000_000);
     let stale = Credentials::from_pem(&ca.pem, &cert, &key, when_valid).unwrap();
     assert_untrusted(
-        ask(&client(stale), node.peer, "e").await,
+        send_request(&client(stale), node.peer, "e").await,
         "the peer refused our certificate: the certificate has expired",
     );
 }
 
 #[tokio::test]
-async fn renewed_credentials_make_new_connections_and_leave_those_that_stand() {
+async fn renewed_credentials_apply_to_new_connections_and_keep_existing_ones() {
     let (old, new) = (Ca::new("old"), Ca::new("new"));
     let (node, anna) = (node(&old, 1), client(old.client("anna")));
-    assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e");
+    assert_eq!(send_request(&anna, node.peer, "e").await.unwrap(), "e");
     node.transport.renew(new.node(1));
-    assert_eq!(ask(&client(new.client("bert")), node.peer, "e").await.unwrap(), "e");
-    assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e");
-    let stale = ask(&client(old.client("carl")), node.peer, "e").await;
+    assert_eq!(send_request(&client(new.client("bert")), node.peer, "e").await.unwrap(), "e");
+    assert_eq!(send_request(&anna, node.peer, "e").await.unwrap(), "e");
+    let stale = send_request(&client(old.client("carl")), node.peer, "e").await;
     assert_untrusted(stale, "the certificate is not signed by this cluster's CA");
     // A dialer's credentials can be renewed too.
     anna.renew(new.client("anna"));
     anna.forget(node.peer.addr);
-    assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e");
+    assert_eq!(send_request(&anna, node.peer, "e").await.unwrap(), "e");
 }
 
 // ---- peers that die ----
 
 /// A node with its own runtime, which can be killed so that it runs no more tasks and sends no more packets.
-struct Doomed {
+struct KillableNode {
     runtime: tokio::runtime::Runtime,
     node: Node,
 }
 
 /// An idle timeout so long that only a stateless reset can close the old connection within [`TIMEOUT`]. Both sides need
 /// it, because the shorter of their idle timeouts applies.
-fn patient() -> QuicOptions {
-    QuicOptions { idle_max: Duration::from_secs(500), ..quic_alone() }
+fn long_idle_timeout() -> QuicOptions {
+    QuicOptions { idle_max: Duration::from_secs(500), ..quic_only() }
 }
 
-impl Doomed {
+impl KillableNode {
     fn start(credentials: Credentials, listen: SocketAddr) -> Option<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let bound = {
             let _inside = runtime.enter();
-            QuicTransport::bind(listen, credentials, patient()).map(|transport| {
+            QuicTransport::bind(listen, credentials, long_idle_timeout()).map(|transport| {
                 let handler = Arc::new(Scripted::default());
                 transport.serve(handler.clone());
                 let peer = Peer { addr: transport.local_addr().unwrap(), node: Some(1) };
@@ -284,7 +287,7 @@ impl Doomed {
     fn kill(self) {
         let Self { runtime, node } = self;
         // Shutting down blocks, which is not allowed on another runtime's thread.
-        std::thread::spawn(move || runtime.shutdown_timeout(PATIENCE)).join().unwrap();
+        std::thread::spawn(move || runtime.shutdown_timeout(TIMEOUT)).join().unwrap();
         drop(node);
     }
 }
@@ -293,10 +296,10 @@ impl Doomed {
 async fn a_call_to_a_killed_peer_ends_by_its_limit() {
     let ca = Ca::new("one");
     let anna = client(ca.client("anna"));
-    let doomed = Doomed::start(ca.node(1), any_port()).unwrap();
-    let peer = doomed.node.peer;
-    assert_eq!(ask(&anna, peer, "e").await.unwrap(), "e");
-    doomed.kill();
+    let killable = KillableNode::start(ca.node(1), any_port()).unwrap();
+    let peer = killable.node.peer;
+    assert_eq!(send_request(&anna, peer, "e").await.unwrap(), "e");
+    killable.kill();
     let limit = Duration::from_millis(50);
     let began = RealClock.boot();
     let outcome = anna.call(peer, Channel::Client, "e".into(), limit).await;
@@ -315,12 +318,13 @@ async fn a_call_to_a_killed_peer_ends_by_its_limit() {
 async fn a_peer_that_restarts_at_its_port_is_reached_before_the_idle_time() {
     let ca = Ca::new("one");
     let credentials = ca.node(1);
-    let anna = QuicTransport::client_only(ca.client("anna"), patient()).unwrap();
-    let doomed = Doomed::start(credentials.clone(), any_port()).unwrap();
-    let peer = doomed.node.peer;
-    assert_eq!(ask(&anna, peer, "e").await.unwrap(), "e");
-    doomed.kill();
-    let restarted = eventually("the port is free again", async || Doomed::start(credentials.clone(), peer.addr)).await;
+    let anna = QuicTransport::client_only(ca.client("anna"), long_idle_timeout()).unwrap();
+    let killable = KillableNode::start(credentials.clone(), any_port()).unwrap();
+    let peer = killable.node.peer;
+    assert_eq!(send_request(&anna, peer, "e").await.unwrap(), "e");
+    killable.kill();
+    let restarted =
+        eventually("the port is free again", async || KillableNode::start(credentials.clone(), peer.addr)).await;
     let answer = eventually("the restarted node answers", async || {
         anna.call(peer, Channel::Client, vec![b'e'; 200].into(), Duration::from_millis(500)).await.ok()
     })
@@ -338,13 +342,13 @@ async fn a_forgotten_peer_fails_its_calls_and_is_dialled_anew() {
             .await;
         anna.forget(node.peer.addr);
     };
-    let (outcome, ()) = tokio::join!(ask(&anna, node.peer, "n"), forget);
+    let (outcome, ()) = tokio::join!(send_request(&anna, node.peer, "n"), forget);
     assert!(matches!(outcome, Err(TransportError::Broken { .. })), "{outcome:?}");
-    assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e");
+    assert_eq!(send_request(&anna, node.peer, "e").await.unwrap(), "e");
 }
 
 #[tokio::test]
-async fn nobody_listening_is_not_sent_by_the_limit_and_cached_no_longer_than_the_back_off() {
+async fn a_call_without_a_listener_is_not_sent_and_its_error_expires_with_the_backoff() {
     let ca = Ca::new("one");
     let brief = QuicOptions { connect_within: Duration::from_millis(50), ..QuicOptions::default() };
     let anna = QuicTransport::client_only(ca.client("anna"), brief).unwrap();
@@ -353,14 +357,14 @@ async fn nobody_listening_is_not_sent_by_the_limit_and_cached_no_longer_than_the
     let outcome = anna.call(peer, Channel::Client, "e".into(), Duration::from_millis(20)).await;
     assert!(matches!(outcome, Err(TransportError::NotSent { .. })), "{outcome:?}");
     // The attempt itself fails, and its error is cached during the backoff.
-    let outcome = ask(&anna, peer, "e").await;
+    let outcome = send_request(&anna, peer, "e").await;
     assert!(
         matches!(&outcome, Err(TransportError::NotSent { reason, .. }) if reason.contains("handshake")),
         "{outcome:?}"
     );
     let revived =
         eventually("the port is free again", async || node_with(&ca, 1, addr, QuicOptions::default()).ok()).await;
-    eventually("the revived node answers", async || ask(&anna, peer, "e").await.ok()).await;
+    eventually("the revived node answers", async || send_request(&anna, peer, "e").await.ok()).await;
     drop(revived);
 }
 
@@ -368,9 +372,9 @@ async fn nobody_listening_is_not_sent_by_the_limit_and_cached_no_longer_than_the
 async fn a_closed_transport_answers_no_more_and_frees_its_port() {
     let ca = Ca::new("one");
     let (node, anna) = (node(&ca, 1), client(ca.client("anna")));
-    assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e");
+    assert_eq!(send_request(&anna, node.peer, "e").await.unwrap(), "e");
     node.transport.close().await;
-    let own = node.transport.call(node.peer, Channel::Client, "e".into(), PATIENCE).await;
+    let own = node.transport.call(node.peer, Channel::Client, "e".into(), TIMEOUT).await;
     assert!(matches!(own, Err(TransportError::NotSent { .. })), "{own:?}");
     let addr = node.peer.addr;
     drop(node);
@@ -408,7 +412,7 @@ async fn a_request_that_trickles_is_reset_while_other_calls_go_on() {
         .await;
         assert!(matches!(recv.read_to_end(10).await, Err(quinn::ReadToEndError::Read(quinn::ReadError::Reset(_)))));
     };
-    tokio::time::timeout(PATIENCE, reset).await.unwrap();
+    tokio::time::timeout(TIMEOUT, reset).await.unwrap();
     other_send.write_all(b"e").await.unwrap();
     other_send.finish().unwrap();
     assert_eq!(other_recv.read_to_end(10).await.unwrap(), b"e", "the same connection goes on");
@@ -425,7 +429,7 @@ async fn answers_that_nobody_reads_are_dropped_in_time() {
     let (mut send, mut recv) = connection.open_bi().await.unwrap();
     send.write_all(&vec![b'e'; 8 << 20]).await.unwrap();
     send.finish().unwrap();
-    let reset = tokio::time::timeout(PATIENCE, recv.received_reset()).await.unwrap();
+    let reset = tokio::time::timeout(TIMEOUT, recv.received_reset()).await.unwrap();
     assert!(matches!(reset, Ok(Some(_))), "{reset:?}");
 }
 
@@ -448,16 +452,20 @@ async fn requests_that_one_client_sends_slowly_are_bounded_with_those_of_all_oth
     eventually("all of it is read", async || held().then_some(())).await;
     let anna = client(ca.client("anna"));
     let large = vec![b'e'; 100_000];
-    let outcome = ask(&anna, node.peer, large.clone()).await;
+    let outcome = send_request(&anna, node.peer, large.clone()).await;
     assert!(
         matches!(&outcome, Err(TransportError::NoRoom { reason, .. }) if reason.contains("receive buffer is full")),
         "{outcome:?}"
     );
     let peers = client(ca.node(2));
-    assert_eq!(ask(&peers, node.peer, large.clone()).await.unwrap(), large, "another node's are not those of clients");
-    assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e", "a small one is read all the same");
+    assert_eq!(
+        send_request(&peers, node.peer, large.clone()).await.unwrap(),
+        large,
+        "another node's are not those of clients"
+    );
+    assert_eq!(send_request(&anna, node.peer, "e").await.unwrap(), "e", "a small one is read all the same");
     assert_eq!(node.handler.handled.load(Ordering::SeqCst), 2, "what was refused was not handled");
-    eventually("there is room again", async || ask(&anna, node.peer, large.clone()).await.ok()).await;
+    eventually("there is room again", async || send_request(&anna, node.peer, large.clone()).await.ok()).await;
 }
 
 #[tokio::test]
@@ -479,13 +487,13 @@ async fn answers_that_one_client_does_not_read_are_bounded_with_those_of_all_oth
     let held = || bounds.table().iter().any(|b| b.name.ends_with("that clients have not taken") && b.high == b.bound);
     eventually("the answer waits", async || held().then_some(())).await;
     let anna = client(ca.client("anna"));
-    let outcome = ask(&anna, node.peer, "b").await;
+    let outcome = send_request(&anna, node.peer, "b").await;
     assert!(
         matches!(&outcome, Err(TransportError::AnswerDropped { reason, .. }) if reason.contains("not read fast enough")),
         "{outcome:?}"
     );
-    ask(&client(ca.node(2)), node.peer, "b").await.expect("what other nodes get does not wait for clients");
-    eventually("there is room again", async || ask(&anna, node.peer, "b").await.ok()).await;
+    send_request(&client(ca.node(2)), node.peer, "b").await.expect("what other nodes get does not wait for clients");
+    eventually("there is room again", async || send_request(&anna, node.peer, "b").await.ok()).await;
 }
 
 #[tokio::test]
@@ -496,15 +504,15 @@ async fn connections_beyond_the_limit_are_refused_as_not_sent() {
     let node_1 = node_with(&ca, 1, any_port(), small).unwrap();
     let (anna, bert, node_2, node_3) =
         (client(ca.client("anna")), client(ca.client("bert")), node(&ca, 2), node(&ca, 3));
-    assert_eq!(ask(&anna, node_1.peer, "e").await.unwrap(), "e");
-    let outcome = ask(&bert, node_1.peer, "e").await;
+    assert_eq!(send_request(&anna, node_1.peer, "e").await.unwrap(), "e");
+    let outcome = send_request(&bert, node_1.peer, "e").await;
     assert!(
         matches!(&outcome, Err(TransportError::NotSent { reason, .. }) if reason.contains("client connections")),
         "{outcome:?}"
     );
     // Once the rejected connection has closed, a node can use the slot that clients cannot take.
-    eventually("a node is let in", async || ask(&node_2.transport, node_1.peer, "e").await.ok()).await;
-    let outcome = ask(&node_3.transport, node_1.peer, "e").await;
+    eventually("a node is let in", async || send_request(&node_2.transport, node_1.peer, "e").await.ok()).await;
+    let outcome = send_request(&node_3.transport, node_1.peer, "e").await;
     assert!(
         matches!(&outcome, Err(TransportError::NotSent { reason, .. }) if reason.contains("connection limit")),
         "{outcome:?}"
@@ -517,15 +525,15 @@ async fn connections_beyond_the_limit_are_refused_as_not_sent() {
 }
 
 #[tokio::test]
-async fn what_the_transport_bounds_is_counted_under_its_names() {
+async fn every_transport_limit_has_a_named_gauge() {
     let ca = Ca::new("one");
-    let (served, dialled) = (QuicOptions::default(), quic_alone());
+    let (served, dialled) = (QuicOptions::default(), quic_only());
     let (of_node, of_client) = (served.bounds.clone(), dialled.bounds.clone());
     let node = node_with(&ca, 1, any_port(), served).unwrap();
     let anna = QuicTransport::client_only(ca.client("anna"), dialled).unwrap();
     let large = vec![b'e'; 1 << 20];
-    assert_eq!(ask(&anna, node.peer, large.clone()).await.unwrap(), large);
-    let counted = |table: Vec<stoa_env::Bounded>| -> Vec<_> {
+    assert_eq!(send_request(&anna, node.peer, large.clone()).await.unwrap(), large);
+    let counted = |table: Vec<stoa_env::BoundStats>| -> Vec<_> {
         table.into_iter().filter(|bounded| bounded.high > 0).map(|bounded| (bounded.name, bounded.high)).collect()
     };
     assert_eq!(counted(of_client.table()), [("transport: outbound connections", 1)]);

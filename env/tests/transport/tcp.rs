@@ -2,13 +2,13 @@
 
 use std::io::{Read, Write};
 
-use stoa_env::transport::tcp::messages::{FRAME, Head, Messages, PING, RESET};
+use stoa_env::transport::tcp::messages::{FRAME, Header, MessageDecoder, PING, RESET};
 use stoa_env::{Bounds, JoinSet};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 
-pub(super) fn over(over: Over, credentials: Credentials) -> QuicTransport {
+pub(super) fn client_using(over: ClientProtocol, credentials: Credentials) -> QuicTransport {
     QuicTransport::client_only(credentials, QuicOptions { over, ..QuicOptions::default() }).unwrap()
 }
 
@@ -22,16 +22,16 @@ fn raw_stream(ca: &Ca, node: &Node) -> impl Read + Write {
 }
 
 fn raw_request(stream: &mut impl Write, call: u16, letter: u8) {
-    stream.write_all(&[&Head { bytes: 1, call, kind: FRAME }.encode()[..], &[letter]].concat()).unwrap();
+    stream.write_all(&[&Header { bytes: 1, call, kind: FRAME }.encode()[..], &[letter]].concat()).unwrap();
 }
 
 /// The call ID, kind and body of the next message that is not a ping.
-fn raw_answer(stream: &mut impl Read) -> (u16, u16, Vec<u8>) {
-    let (mut messages, mut byte) = (Messages::default(), [0]);
+fn raw_response(stream: &mut impl Read) -> (u16, u16, Vec<u8>) {
+    let (mut decoder, mut byte) = (MessageDecoder::default(), [0]);
     loop {
         stream.read_exact(&mut byte).unwrap();
-        if let Some((head, body)) = messages.take(&mut &byte[..], |head| head.kind != PING) {
-            return (head.call, head.kind, body.into_owned());
+        if let Some((header, body)) = decoder.take(&mut &byte[..], |header| header.kind != PING) {
+            return (header.call, header.kind, body.into_owned());
         }
     }
 }
@@ -44,32 +44,35 @@ async fn handled(node: &Node, count: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn more_calls_than_a_connection_carries_each_get_their_own_answer_whatever_their_size() {
     let ca = Ca::new("one");
-    let (node, anna) = (node(&ca, 1), over(Over::Tcp, ca.client("anna")));
+    let (node, anna) = (node(&ca, 1), client_using(ClientProtocol::Tcp, ca.client("anna")));
     let mut calls = JoinSet::new();
     for (n, bytes) in (0..1_000).map(|n| 8 + n * 70).chain([FRAME_BYTES_MAX]).enumerate() {
         let (anna, peer) = (anna.clone(), node.peer);
         let request = Bytes::from(format!("e{n:07}").repeat(bytes / 8));
-        calls.spawn(async move { ask(&anna, peer, request.clone()).await.map(|answer| answer == request) });
+        calls.spawn(async move { send_request(&anna, peer, request.clone()).await.map(|answer| answer == request) });
     }
     while let Some(same) = calls.join_next().await {
         assert_eq!(same.unwrap(), Ok(true));
     }
-    assert_eq!(ask(&anna, node.peer, "w").await.unwrap(), r#"Client("anna") on Client"#);
+    assert_eq!(send_request(&anna, node.peer, "w").await.unwrap(), r#"Client("anna") on Client"#);
 }
 
 #[tokio::test]
-async fn a_call_that_fails_or_is_given_up_leaves_the_one_beside_it_alone() {
+async fn a_failed_or_cancelled_call_does_not_affect_a_concurrent_one() {
     let ca = Ca::new("one");
     let node = node_with(&ca, 1, any_port(), QuicOptions { frame_bytes_max: 1_000, ..QuicOptions::default() }).unwrap();
-    let anna = over(Over::Tcp, ca.client("anna"));
-    let (waited, ()) = tokio::join!(ask(&anna, node.peer, "n"), async {
+    let anna = client_using(ClientProtocol::Tcp, ca.client("anna"));
+    let (waited, ()) = tokio::join!(send_request(&anna, node.peer, "n"), async {
         handled(&node, 1).await;
         for request in ["p", "qp", "0"] {
-            assert!(matches!(ask(&anna, node.peer, request).await, Err(TransportError::Broken { .. })), "{request}");
+            assert!(
+                matches!(send_request(&anna, node.peer, request).await, Err(TransportError::Broken { .. })),
+                "{request}"
+            );
         }
         for request in [vec![b'e'; 20_000], vec![b'b']] {
             assert!(matches!(
-                ask(&anna, node.peer, request).await,
+                send_request(&anna, node.peer, request).await,
                 Err(TransportError::TooLarge { bytes: 20_000, .. })
             ));
         }
@@ -77,25 +80,25 @@ async fn a_call_that_fails_or_is_given_up_leaves_the_one_beside_it_alone() {
         for turns in (0..1_000).map(|n| n % 3) {
             tokio::select! {
                 biased;
-                _ = ask(&anna, node.peer, "e1") => {}
+                _ = send_request(&anna, node.peer, "e1") => {}
                 () = async { for _ in 0..turns { tokio::task::yield_now().await } } => {}
             }
         }
-        assert_eq!(ask(&anna, node.peer, "e2").await.unwrap(), "e2");
+        assert_eq!(send_request(&anna, node.peer, "e2").await.unwrap(), "e2");
         node.handler.released.notify_one();
     });
     assert_eq!(waited.unwrap(), "n");
 }
 
 #[tokio::test]
-async fn requests_that_may_share_a_task_do_and_none_that_waits_or_panics_there_holds_another_up() {
+async fn requests_share_a_task_and_one_that_waits_or_panics_does_not_block_the_others() {
     let ca = Ca::new("one");
-    let (node, anna) = (node(&ca, 1), over(Over::Tcp, ca.client("anna")));
-    let task_of = async |request: &'static str| ask(&anna, node.peer, request).await.unwrap();
-    let (waited, ()) = tokio::join!(ask(&anna, node.peer, "n&"), async {
+    let (node, anna) = (node(&ca, 1), client_using(ClientProtocol::Tcp, ca.client("anna")));
+    let task_of = async |request: &'static str| send_request(&anna, node.peer, request).await.unwrap();
+    let (waited, ()) = tokio::join!(send_request(&anna, node.peer, "n&"), async {
         handled(&node, 1).await;
         let shared = task_of("t&").await;
-        assert!(matches!(ask(&anna, node.peer, "p&").await, Err(TransportError::Broken { .. })));
+        assert!(matches!(send_request(&anna, node.peer, "p&").await, Err(TransportError::Broken { .. })));
         // More requests than fit into the shared task at once, so slots must be released.
         for _ in 0..600 {
             assert_eq!(task_of("t&").await, shared);
@@ -110,7 +113,7 @@ async fn requests_that_may_share_a_task_do_and_none_that_waits_or_panics_there_h
 async fn both_ends_check_certificates_and_renewed_ones_count() {
     let (ours, theirs) = (Ca::new("ours"), Ca::new("theirs"));
     let node = node(&ours, 1);
-    let asked = async |credentials, to| ask(&over(Over::Tcp, credentials), to, "e").await;
+    let asked = async |credentials, to| send_request(&client_using(ClientProtocol::Tcp, credentials), to, "e").await;
     assert_untrusted(asked(theirs.client("anna"), node.peer).await, "the certificate is not signed");
     assert_untrusted(
         asked(ours.client("anna"), Peer { node: Some(2), ..node.peer }).await,
@@ -126,10 +129,11 @@ async fn both_ends_check_certificates_and_renewed_ones_count() {
 }
 
 #[tokio::test]
-async fn a_client_comes_to_use_tcp_and_is_answered_by_the_thread_that_reads() {
+async fn a_client_switches_to_tcp_and_is_served_on_the_fast_path() {
     let ca = Ca::new("one");
-    let (node, anna) = (node(&ca, 1), over(Over::default(), ca.client("anna")));
-    eventually("TCP is used", async || (ask(&anna, node.peer, "q").await.unwrap() == "at once").then_some(())).await;
+    let (node, anna) = (node(&ca, 1), client_using(ClientProtocol::default(), ca.client("anna")));
+    eventually("TCP is used", async || (send_request(&anna, node.peer, "q").await.unwrap() == "at once").then_some(()))
+        .await;
 }
 
 #[tokio::test]
@@ -137,8 +141,11 @@ async fn where_tcp_gets_no_answer_quic_carries_the_calls() {
     let ca = Ca::new("one");
     let silent = TcpListener::bind(any_port()).await.unwrap();
     let node = node_with(&ca, 1, silent.local_addr().unwrap(), QuicOptions::default()).unwrap();
-    assert_eq!(ask(&over(Over::Either, ca.client("anna")), node.peer, "q").await.unwrap(), "later");
-    let outcome = ask(&over(Over::Tcp, ca.client("anna")), node.peer, "q").await;
+    assert_eq!(
+        send_request(&client_using(ClientProtocol::Either, ca.client("anna")), node.peer, "q").await.unwrap(),
+        "later"
+    );
+    let outcome = send_request(&client_using(ClientProtocol::Tcp, ca.client("anna")), node.peer, "q").await;
     assert!(matches!(outcome, Err(TransportError::NotSent { .. })), "{outcome:?}");
 }
 
@@ -147,21 +154,21 @@ async fn tcp_that_was_refused_before_quic_got_through_is_tried_again_at_once() {
     let ca = Ca::new("one");
     let taken = TcpListener::bind(any_port()).await.unwrap();
     let node = node_with(&ca, 1, taken.local_addr().unwrap(), QuicOptions::default()).unwrap();
-    let options = QuicOptions { clock: Arc::new(Steps::default()), ..QuicOptions::default() };
+    let options = QuicOptions { clock: Arc::new(StepClock::default()), ..QuicOptions::default() };
     let anna = QuicTransport::client_only(ca.client("anna"), options).unwrap();
     drop(taken);
-    assert_eq!(ask(&anna, node.peer, "q").await.unwrap(), "later");
+    assert_eq!(send_request(&anna, node.peer, "q").await.unwrap(), "later");
     assert!(!anna.is_connected(node.peer, Channel::Client), "not by its best way");
     let again = TcpListener::bind(node.peer.addr).await.unwrap();
-    assert_eq!(ask(&anna, node.peer, "q").await.unwrap(), "later");
+    assert_eq!(send_request(&anna, node.peer, "q").await.unwrap(), "later");
     tokio::time::timeout(Duration::from_secs(10), again.accept()).await.unwrap().unwrap();
 }
 
 /// A clock that advances by one microsecond per reading, so that no backoff ever expires.
 #[derive(Default)]
-struct Steps(std::sync::atomic::AtomicU64);
+struct StepClock(std::sync::atomic::AtomicU64);
 
-impl Clock for Steps {
+impl Clock for StepClock {
     fn boot(&self) -> stoa_env::BootTime {
         stoa_env::BootTime(self.0.fetch_add(1_000, Ordering::SeqCst))
     }
@@ -174,7 +181,7 @@ impl Clock for Steps {
 #[tokio::test]
 async fn where_udp_gets_no_answer_tcp_carries_the_calls_until_it_falls_silent_too() {
     let ca = Ca::new("one");
-    let (node, anna) = (node(&ca, 1), over(Over::Either, ca.client("anna")));
+    let (node, anna) = (node(&ca, 1), client_using(ClientProtocol::Either, ca.client("anna")));
     let relay = TcpListener::bind(any_port()).await.unwrap();
     let peer = Peer { addr: relay.local_addr().unwrap(), ..node.peer };
     let mut relayed = std::pin::pin!(async {
@@ -182,11 +189,11 @@ async fn where_udp_gets_no_answer_tcp_carries_the_calls_until_it_falls_silent_to
         tokio::io::copy_bidirectional(&mut near, &mut far).await
     });
     tokio::select! {
-        answer = ask(&anna, peer, "q") => assert_eq!(answer.unwrap(), "at once"),
+        answer = send_request(&anna, peer, "q") => assert_eq!(answer.unwrap(), "at once"),
         ended = &mut relayed => panic!("{ended:?}"),
     }
     // The relay keeps its sockets open, but no longer runs.
-    let outcome = ask(&anna, peer, "q").await;
+    let outcome = send_request(&anna, peer, "q").await;
     assert!(
         matches!(&outcome, Err(TransportError::Broken { reason, .. }) if reason.contains("stopped responding")),
         "{outcome:?}"
@@ -194,11 +201,11 @@ async fn where_udp_gets_no_answer_tcp_carries_the_calls_until_it_falls_silent_to
 }
 
 #[tokio::test]
-async fn a_node_that_ends_breaks_its_calls_and_the_next_one_at_its_port_is_reached() {
+async fn closing_a_node_fails_its_calls_and_its_successor_on_the_port_is_reached() {
     let ca = Ca::new("one");
-    let (node, anna) = (node(&ca, 1), over(Over::Tcp, ca.client("anna")));
+    let (node, anna) = (node(&ca, 1), client_using(ClientProtocol::Tcp, ca.client("anna")));
     let peer = node.peer;
-    let (outcome, ()) = tokio::join!(ask(&anna, peer, "n"), async move {
+    let (outcome, ()) = tokio::join!(send_request(&anna, peer, "n"), async move {
         handled(&node, 1).await;
         node.transport.close().await;
     });
@@ -206,18 +213,18 @@ async fn a_node_that_ends_breaks_its_calls_and_the_next_one_at_its_port_is_reach
     assert!(!anna.is_connected(peer, Channel::Client));
     let _next =
         eventually("the port is free", async || node_with(&ca, 1, peer.addr, QuicOptions::default()).ok()).await;
-    eventually("it answers", async || ask(&anna, peer, "e").await.ok()).await;
+    eventually("it answers", async || send_request(&anna, peer, "e").await.ok()).await;
     assert!(anna.is_connected(peer, Channel::Client));
 }
 
 #[tokio::test]
-async fn a_thread_that_stays_behind_refuses_and_answers_all_again_afterwards() {
+async fn an_overloaded_thread_rejects_requests_and_then_recovers() {
     let ca = Ca::new("one");
-    let (node, anna) = (node(&ca, 1), over(Over::Tcp, ca.client("anna")));
+    let (node, anna) = (node(&ca, 1), client_using(ClientProtocol::Tcp, ca.client("anna")));
     let mut callers = JoinSet::new();
     for _ in 0..200 {
         let (anna, peer) = (anna.clone(), node.peer);
-        callers.spawn(async move { while ask(&anna, peer, "qs").await.is_ok() {} });
+        callers.spawn(async move { while send_request(&anna, peer, "qs").await.is_ok() {} });
     }
     eventually("several are refused at once", async || {
         // These requests are sent in one batch, so they arrive together.
@@ -225,7 +232,7 @@ async fn a_thread_that_stays_behind_refuses_and_answers_all_again_afterwards() {
         for request in (0..20).map(|number| format!("qs {number}")) {
             let (anna, peer) = (anna.clone(), node.peer);
             together.spawn(async move {
-                (anna.call(peer, Channel::Client, request.clone().into(), PATIENCE).await, request)
+                (anna.call(peer, Channel::Client, request.clone().into(), TIMEOUT).await, request)
             });
         }
         while let Some(ended) = together.join_next().await {
@@ -238,17 +245,18 @@ async fn a_thread_that_stays_behind_refuses_and_answers_all_again_afterwards() {
     })
     .await;
     drop(callers);
-    eventually("it answers", async || (ask(&anna, node.peer, "q").await.unwrap() == "at once").then_some(())).await;
+    eventually("it answers", async || (send_request(&anna, node.peer, "q").await.unwrap() == "at once").then_some(()))
+        .await;
 }
 
 #[tokio::test]
 async fn a_burst_of_patient_requests_is_answered_by_the_thread_of_its_connection() {
     let ca = Ca::new("one");
-    let (node, anna) = (node(&ca, 1), over(Over::Tcp, ca.client("anna")));
+    let (node, anna) = (node(&ca, 1), client_using(ClientProtocol::Tcp, ca.client("anna")));
     let mut callers = JoinSet::new();
     for _ in 0..200 {
         let (anna, peer) = (anna.clone(), node.peer);
-        callers.spawn(async move { ask(&anna, peer, "qs!").await });
+        callers.spawn(async move { send_request(&anna, peer, "qs!").await });
     }
     while let Some(answer) = callers.join_next().await {
         assert_eq!(answer.unwrap().unwrap(), "at once");
@@ -256,40 +264,43 @@ async fn a_burst_of_patient_requests_is_answered_by_the_thread_of_its_connection
 }
 
 #[tokio::test]
-async fn clients_over_both_share_one_limit() {
+async fn tcp_and_quic_clients_share_one_connection_limit() {
     let ca = Ca::new("one");
     let node = node_with(&ca, 1, any_port(), QuicOptions { inbound_clients_max: 1, ..QuicOptions::default() }).unwrap();
-    let (anna, bert) = (over(Over::Tcp, ca.client("anna")), over(Over::Either, ca.client("bert")));
-    assert_eq!(ask(&anna, node.peer, "e").await.unwrap(), "e");
-    assert!(matches!(ask(&bert, node.peer, "e").await, Err(TransportError::NotSent { .. })));
+    let (anna, bert) =
+        (client_using(ClientProtocol::Tcp, ca.client("anna")), client_using(ClientProtocol::Either, ca.client("bert")));
+    assert_eq!(send_request(&anna, node.peer, "e").await.unwrap(), "e");
+    assert!(matches!(send_request(&bert, node.peer, "e").await, Err(TransportError::NotSent { .. })));
     drop(anna);
-    eventually("her place is free", async || ask(&bert, node.peer, "e").await.ok()).await;
+    eventually("her place is free", async || send_request(&bert, node.peer, "e").await.ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_stops_in_a_request_or_reads_no_answer_loses_its_connection() {
     const BYTES: usize = 12 << 20;
     let (ca, soon) = (Ca::new("one"), Duration::from_millis(300));
-    for (sent, request_within, reply_within) in [(100, soon, PATIENCE * 9), (BYTES, PATIENCE * 9, soon)] {
-        let (bounds, idle_max) = (Bounds::default(), PATIENCE * 9);
+    for (sent, request_within, reply_within) in [(100, soon, TIMEOUT * 9), (BYTES, TIMEOUT * 9, soon)] {
+        let (bounds, idle_max) = (Bounds::default(), TIMEOUT * 9);
         let options =
             QuicOptions { bounds: bounds.clone(), request_within, reply_within, idle_max, ..QuicOptions::default() };
         let clients =
             bounds.node_gauge("transport: inbound connections of clients", options.inbound_clients_max as u64);
         let node = node_with(&ca, 1, any_port(), options).unwrap();
         let mut stream = raw_stream(&ca, &node);
-        assert_eq!(clients.now(), 1);
+        assert_eq!(clients.value(), 1);
         stream
-            .write_all(&[&Head { bytes: BYTES as u32, call: 0, kind: FRAME }.encode()[..], &vec![b'e'; sent]].concat())
+            .write_all(
+                &[&Header { bytes: BYTES as u32, call: 0, kind: FRAME }.encode()[..], &vec![b'e'; sent]].concat(),
+            )
             .unwrap();
-        eventually("it is closed", async || (clients.now() == 0).then_some(())).await;
+        eventually("it is closed", async || (clients.value() == 0).then_some(())).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_last_of_many_connections_of_a_thread_gets_keepalives() {
     let ca = Ca::new("one");
-    let options = QuicOptions { keep_alive: Duration::from_millis(100), idle_max: PATIENCE, ..QuicOptions::default() };
+    let options = QuicOptions { keep_alive: Duration::from_millis(100), idle_max: TIMEOUT, ..QuicOptions::default() };
     let node = node_with(&ca, 1, any_port(), options).unwrap();
     let mut streams = Vec::from_iter((0..130).map(|_| raw_stream(&ca, &node)));
     // The greeting and two keepalives.
@@ -298,37 +309,37 @@ async fn the_last_of_many_connections_of_a_thread_gets_keepalives() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_beyond_those_that_may_be_open_is_reset_until_one_is_answered() {
+async fn requests_over_the_concurrency_limit_are_reset_until_one_completes() {
     const OPEN_MAX: u16 = 256;
     const REQUESTS_TOO_MANY: u64 = 7;
     let ca = Ca::new("one");
-    let node = node_with(&ca, 1, any_port(), QuicOptions { idle_max: PATIENCE, ..QuicOptions::default() }).unwrap();
+    let node = node_with(&ca, 1, any_port(), QuicOptions { idle_max: TIMEOUT, ..QuicOptions::default() }).unwrap();
     let mut stream = raw_stream(&ca, &node);
     (0..OPEN_MAX).for_each(|call| raw_request(&mut stream, call, b'n'));
     raw_request(&mut stream, OPEN_MAX, b'e');
-    assert_eq!(raw_answer(&mut stream), (OPEN_MAX, RESET, REQUESTS_TOO_MANY.to_le_bytes().into()));
+    assert_eq!(raw_response(&mut stream), (OPEN_MAX, RESET, REQUESTS_TOO_MANY.to_le_bytes().into()));
     node.handler.released.notify_one();
-    assert_eq!(raw_answer(&mut stream).2, b"n");
+    assert_eq!(raw_response(&mut stream).2, b"n");
     raw_request(&mut stream, OPEN_MAX, b'e');
-    assert_eq!(raw_answer(&mut stream), (OPEN_MAX, FRAME, b"e".into()));
+    assert_eq!(raw_response(&mut stream), (OPEN_MAX, FRAME, b"e".into()));
 }
 
 #[tokio::test]
-async fn requests_one_after_the_other_share_a_stay_which_ends_whether_more_come_or_not() {
+async fn sequential_requests_share_a_cache_window_that_ends_with_or_without_traffic() {
     let ca = Ca::new("one");
-    let (node, anna) = (node(&ca, 1), over(Over::Tcp, ca.client("anna")));
-    let stays = |which: usize| node.handler.stays[which].load(Ordering::SeqCst);
+    let (node, anna) = (node(&ca, 1), client_using(ClientProtocol::Tcp, ca.client("anna")));
+    let cache_windows = |which: usize| node.handler.cache_windows[which].load(Ordering::SeqCst);
     let shares = async || {
-        let before = stays(0);
-        assert_eq!(ask(&anna, node.peer, "q").await.unwrap(), "at once");
-        (stays(0) == before).then_some(())
+        let before = cache_windows(0);
+        assert_eq!(send_request(&anna, node.peer, "q").await.unwrap(), "at once");
+        (cache_windows(0) == before).then_some(())
     };
     eventually("a request finds a stay", shares).await;
-    eventually("it ends without a request", async || (stays(0) == stays(1)).then_some(())).await;
+    eventually("it ends without a request", async || (cache_windows(0) == cache_windows(1)).then_some(())).await;
     // Each request takes a millisecond, so together they span at least five cache windows.
-    let before = stays(1);
+    let before = cache_windows(1);
     for _ in 0..120 {
-        ask(&anna, node.peer, "qs").await.unwrap();
+        send_request(&anna, node.peer, "qs").await.unwrap();
     }
-    assert!(stays(1) - before >= 4, "{} stays", stays(1) - before);
+    assert!(cache_windows(1) - before >= 4, "{} stays", cache_windows(1) - before);
 }

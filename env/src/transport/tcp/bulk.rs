@@ -11,11 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use mio::{Token, Waker};
 
-use super::inbound::Guest;
+use super::inbound::InboundConnection;
 use crate::transport::stream::ResetCode;
 
 /// How long a read keeps its connection on the read thread.
-pub(super) const STAY_AFTER_READ: Duration = Duration::from_secs(1);
+pub(super) const PINNED_AFTER_READ: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
@@ -26,13 +26,13 @@ pub(super) enum Role {
 pub(super) struct Reply {
     pub token: Token,
     pub call: u16,
-    pub answer: Result<Bytes, ResetCode>,
+    pub response: Result<Bytes, ResetCode>,
     pub is_bulk: bool,
 }
 
 /// A message between the two threads. Their number is bounded by the connections and their open requests.
 pub(super) enum Handoff<'a> {
-    Connection(Token, Box<Guest<'a>>),
+    Connection(Token, Box<InboundConnection<'a>>),
     Reply(Reply),
 }
 
@@ -55,9 +55,9 @@ impl<'a> Partner<'a> {
         ]
     }
 
-    pub fn give(&self, token: Token, guest: Box<Guest<'a>>) {
+    pub fn transfer(&self, token: Token, connection: Box<InboundConnection<'a>>) {
         self.moved().insert(token);
-        self.send(Handoff::Connection(token, guest));
+        self.send(Handoff::Connection(token, connection));
     }
 
     /// Passes on a reply whose connection is not on this thread, unless it has closed.
@@ -67,7 +67,7 @@ impl<'a> Partner<'a> {
         }
     }
 
-    pub fn note_closed(&self, token: Token) {
+    pub fn record_closed(&self, token: Token) {
         self.moved().remove(&token);
     }
 

@@ -14,15 +14,15 @@ use rustls::{AlertDescription, ClientConfig, ClientConnection};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-use self::extra::Spread;
+use self::extra::ExtraConnections;
 use super::greeting::{Greeting, thread_alpn};
-use super::messages::{Head, Messages, PING};
+use super::messages::{Header, MessageDecoder, PING};
 use super::outbound::Lifetime;
-pub(in crate::transport) use super::outbound::Link;
-use super::session::Pipe;
+pub(in crate::transport) use super::outbound::OutboundConnection;
+use super::session::TlsSession;
 use crate::transport::anonymous::CERTIFICATE_REQUIRED;
 use crate::transport::limits::SMALL_REQUEST_BYTES;
-use crate::transport::rejection::Refusal;
+use crate::transport::rejection::RejectReason;
 use crate::transport::tls::{client_config, server_name};
 use crate::{BootTime, Channel, Credentials, Gauge, Peer, QuicOptions, TaskGroup, TransportError};
 
@@ -31,11 +31,11 @@ use crate::{BootTime, Channel, Credentials, Gauge, Peer, QuicOptions, TaskGroup,
 /// handshakes.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 
-pub(in crate::transport) type Dialled = Result<Arc<Link>, TransportError>;
+pub(in crate::transport) type DialResult = Result<Arc<OutboundConnection>, TransportError>;
 
 /// A connection attempt: its result and completion time once it has finished, and its start time.
 #[derive(Clone)]
-pub(in crate::transport) struct Attempt(watch::Receiver<Option<(Dialled, BootTime)>>, BootTime);
+pub(in crate::transport) struct Attempt(watch::Receiver<Option<(DialResult, BootTime)>>, BootTime);
 
 impl Attempt {
     pub fn began(&self) -> BootTime {
@@ -46,19 +46,19 @@ impl Attempt {
         self.0.borrow().is_none()
     }
 
-    pub async fn outcome(&mut self, addr: SocketAddr) -> Dialled {
+    pub async fn outcome(&mut self, addr: SocketAddr) -> DialResult {
         let ended = self.0.wait_for(Option::is_some).await.ok().and_then(|ended| ended.clone());
         ended.ok_or_else(|| TransportError::NotSent { addr, reason: "the transport was closed".to_owned() })?.0
     }
 
-    fn link(&self) -> Option<Arc<Link>> {
-        self.0.borrow().as_ref()?.0.as_ref().ok().filter(|link| link.is_open()).cloned()
+    fn connection(&self) -> Option<Arc<OutboundConnection>> {
+        self.0.borrow().as_ref()?.0.as_ref().ok().filter(|connection| connection.is_open()).cloned()
     }
 
-    fn is_over(&self, backoff: Duration, now: BootTime) -> bool {
+    fn is_stale(&self, backoff: Duration, now: BootTime) -> bool {
         match &*self.0.borrow() {
             None => false,
-            Some((Ok(link), _)) => !link.is_open(),
+            Some((Ok(connection), _)) => !connection.is_open(),
             Some((Err(_), since)) => now.since(*since) >= backoff,
         }
     }
@@ -67,7 +67,7 @@ impl Attempt {
 /// Owns a connection. Dropping it closes the connection.
 struct Entry {
     attempt: Attempt,
-    spread: Spread,
+    extra: ExtraConnections,
     _task: TaskGroup,
 }
 
@@ -81,20 +81,25 @@ struct State {
 pub(in crate::transport) struct Dialer {
     options: QuicOptions,
     state: Mutex<State>,
-    counted: Gauge,
+    gauge: Gauge,
 }
 
 impl Dialer {
     pub fn new(credentials: &Credentials, options: QuicOptions) -> Self {
         let config = Some(Arc::new(client_config(credentials, &options.clock, Channel::Client)));
-        let counted =
+        let gauge =
             options.bounds.node_gauge("transport: outbound connections", options.outbound_connections_max as u64);
-        Self { options, state: Mutex::new(State { config, entries: BTreeMap::new() }), counted }
+        Self { options, state: Mutex::new(State { config, entries: BTreeMap::new() }), gauge }
     }
 
     /// The connection for a request of this size, if it is open.
-    pub fn link(&self, to: Peer, bytes: usize) -> Option<Arc<Link>> {
-        self.lock().entries.get(&(to, bytes > SMALL_REQUEST_BYTES))?.attempt.link().filter(|link| link.claim())
+    pub fn connection(&self, to: Peer, bytes: usize) -> Option<Arc<OutboundConnection>> {
+        self.lock()
+            .entries
+            .get(&(to, bytes > SMALL_REQUEST_BYTES))?
+            .attempt
+            .connection()
+            .filter(|connection| connection.claim())
     }
 
     /// Returns the connection attempt for a request of this size. It starts a new one, unless one is in progress, is
@@ -102,12 +107,12 @@ impl Dialer {
     pub fn dial(&self, to: Peer, bytes: usize, backoff: Duration, on_up: impl FnOnce() + Send + 'static) -> Attempt {
         let (key, now) = ((to, bytes > SMALL_REQUEST_BYTES), self.options.clock.boot());
         let mut state = self.lock();
-        if let Some(entry) = state.entries.get(&key).filter(|entry| !entry.attempt.is_over(backoff, now)) {
+        if let Some(entry) = state.entries.get(&key).filter(|entry| !entry.attempt.is_stale(backoff, now)) {
             return entry.attempt.clone();
         }
         let Some(config) = state.config.clone() else { return Attempt(watch::channel(None).1, now) };
         if state.entries.len() >= self.options.outbound_connections_max {
-            state.entries.retain(|_, entry| !entry.attempt.is_over(Duration::ZERO, now));
+            state.entries.retain(|_, entry| !entry.attempt.is_stale(Duration::ZERO, now));
         }
         if state.entries.len() >= self.options.outbound_connections_max {
             state.entries.pop_first();
@@ -115,7 +120,7 @@ impl Dialer {
         let entry = self.start(to, config, None, on_up);
         let attempt = entry.attempt.clone();
         state.entries.insert(key, entry);
-        self.counted.note_len(state.entries.len());
+        self.gauge.observe_len(state.entries.len());
         attempt
     }
 
@@ -129,27 +134,28 @@ impl Dialer {
     ) -> Entry {
         // After first contact, a client addresses nodes by ID and no longer needs its connection to the seed.
         let lifetime = if thread.is_some() || to.node.is_none() { Lifetime::Temporary } else { Lifetime::Permanent };
-        let ((tell, told), began) = (watch::channel(None), self.options.clock.boot());
+        let ((sender, receiver), began) = (watch::channel(None), self.options.clock.boot());
         let (options, task) = (self.options.clone(), TaskGroup::new());
         task.spawn("connection", async move {
-            let connected = match within(options.connect_within, TcpStream::connect(to.addr)).await {
+            let connected = match with_timeout(options.connect_within, TcpStream::connect(to.addr)).await {
                 Ok(socket) => {
-                    within(HANDSHAKE_WITHIN.max(options.connect_within), shake_hands(socket, to, config, thread)).await
+                    with_timeout(HANDSHAKE_WITHIN.max(options.connect_within), handshake(socket, to, config, thread))
+                        .await
                 }
                 Err(error) => Err(error),
             };
             let now = options.clock.boot();
             match connected {
                 Ok(connected) => {
-                    let (link, driver) = Link::new(to.addr, connected, lifetime, options);
-                    tell.send_replace(Some((Ok(link), now)));
+                    let (connection, driver) = OutboundConnection::new(to.addr, connected, lifetime, options);
+                    sender.send_replace(Some((Ok(connection), now)));
                     on_up();
                     driver.await;
                 }
-                Err(error) => drop(tell.send_replace(Some((Err(not_connected(to.addr, &error)), now)))),
+                Err(error) => drop(sender.send_replace(Some((Err(not_connected(to.addr, &error)), now)))),
             }
         });
-        Entry { attempt: Attempt(told, began), spread: Spread::default(), _task: task }
+        Entry { attempt: Attempt(receiver, began), extra: ExtraConnections::default(), _task: task }
     }
 
     pub fn renew(&self, credentials: &Credentials) {
@@ -171,33 +177,33 @@ impl Dialer {
     }
 }
 
-async fn within<V>(limit: Duration, step: impl Future<Output = io::Result<V>>) -> io::Result<V> {
+async fn with_timeout<V>(limit: Duration, step: impl Future<Output = io::Result<V>>) -> io::Result<V> {
     tokio::time::timeout(limit, step)
         .await
         .map_err(|_| io::Error::other(format!("handshake timed out after {limit:?}")))?
 }
 
-async fn shake_hands(
+async fn handshake(
     socket: TcpStream,
     to: Peer,
     mut config: Arc<ClientConfig>,
     thread: Option<u16>,
-) -> io::Result<(TcpStream, Pipe, Option<Greeting>)> {
+) -> io::Result<(TcpStream, TlsSession, Option<Greeting>)> {
     if let Some(thread) = thread {
         Arc::make_mut(&mut config).alpn_protocols = vec![thread_alpn(thread.into())];
     }
     let name = ServerName::try_from(server_name(to.node)).expect("a node's name is a DNS name");
     let tls = ClientConnection::new(config, name).map_err(io::Error::other)?;
-    let mut pipe = Pipe::open(tls.into(), &socket).await?;
+    let mut session = TlsSession::open(tls.into(), &socket).await?;
     // In TLS 1.3, the node verifies our certificate after our handshake is complete. Its first ping confirms
     // acceptance.
-    while pipe.converse(&socket).await? == 0 {}
-    let (mut messages, mut greeting) = (Messages::default(), None);
-    let wants = |head: Head| head.kind == PING && (1..=Greeting::BYTES_MAX).contains(&head.bytes);
-    pipe.receive(&[], |mut piece| {
-        greeting = greeting.or_else(|| Greeting::decode(&messages.take(&mut piece, wants)?.1));
+    while session.exchange(&socket).await? == 0 {}
+    let (mut decoder, mut greeting) = (MessageDecoder::default(), None);
+    let wants = |header: Header| header.kind == PING && (1..=Greeting::BYTES_MAX).contains(&header.bytes);
+    session.receive(&[], |mut piece| {
+        greeting = greeting.or_else(|| Greeting::decode(&decoder.take(&mut piece, wants)?.1));
     })?;
-    Ok((socket, pipe, greeting))
+    Ok((socket, session, greeting))
 }
 
 fn not_connected(addr: SocketAddr, error: &io::Error) -> TransportError {
@@ -211,8 +217,8 @@ fn not_connected(addr: SocketAddr, error: &io::Error) -> TransportError {
         Some(AlertReceived(AlertDescription::CertificateRequired)) => {
             TransportError::Untrusted { addr, reason: CERTIFICATE_REQUIRED.to_owned() }
         }
-        Some(AlertReceived(alert)) if let Some(refusal) = Refusal::of_alert(u8::from(*alert)) => {
-            TransportError::NotSent { addr, reason: refusal.reason().to_owned() }
+        Some(AlertReceived(alert)) if let Some(rejection) = RejectReason::from_alert(u8::from(*alert)) => {
+            TransportError::NotSent { addr, reason: rejection.message().to_owned() }
         }
         _ => TransportError::NotSent { addr, reason: error.to_string() },
     }

@@ -29,4 +29,7 @@ mod session;
 mod shared_task;
 
 #[doc(hidden)]
-pub use queue::Queue;
+pub use queue::AdmissionQueue;
+
+#[doc(hidden)]
+pub use crate::compat::tcp::*;

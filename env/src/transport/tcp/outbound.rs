@@ -19,8 +19,8 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Interval, MissedTickBehavior};
 
 use super::greeting::Greeting;
-use super::messages::{FRAME, Head, IDLE, Messages, RESET};
-use super::session::{IDLE_INTERVAL, Pipe, Ready, closed};
+use super::messages::{FRAME, Header, IDLE, MessageDecoder, RESET};
+use super::session::{IDLE_INTERVAL, NonBlocking, TlsSession, closed};
 use crate::transport::errors::{Stage, reset};
 use crate::transport::limits::ChannelLimits;
 use crate::{Channel, QuicOptions, TransportError};
@@ -48,11 +48,11 @@ pub(super) enum Lifetime {
 type Caller = oneshot::Sender<Result<Bytes, TransportError>>;
 
 /// The handle through which callers use a connection.
-pub(in crate::transport) struct Link {
+pub(in crate::transport) struct OutboundConnection {
     addr: SocketAddr,
     /// One permit per call in flight. A cancelled call keeps its permit until the node has finished it. The semaphore
     /// is closed with the connection.
-    places: Semaphore,
+    permits: Semaphore,
     outbox: Mutex<Outbox>,
     pub(super) greeting: Option<Greeting>,
     /// `None` for a permanent connection.
@@ -65,32 +65,32 @@ struct Outbox {
     driver: Option<Waker>,
 }
 
-impl Link {
+impl OutboundConnection {
     /// Returns the handle, and the driver future that the caller must run.
     pub(super) fn new(
         addr: SocketAddr,
-        (socket, pipe, greeting): (TcpStream, Pipe, Option<Greeting>),
+        (socket, session, greeting): (TcpStream, TlsSession, Option<Greeting>),
         lifetime: Lifetime,
         options: QuicOptions,
     ) -> (Arc<Self>, impl Future<Output = ()>) {
-        let places = Semaphore::new(ChannelLimits::of(Channel::Client).streams_max as usize);
+        let permits = Semaphore::new(ChannelLimits::of(Channel::Client).streams_max as usize);
         let unused_ticks = (lifetime == Lifetime::Temporary).then(AtomicU32::default);
-        let link = Arc::new(Self { addr, places, outbox: Mutex::default(), greeting, unused_ticks });
+        let connection = Arc::new(Self { addr, permits, outbox: Mutex::default(), greeting, unused_ticks });
         let mut ticks = tokio::time::interval(options.keep_alive);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let calls = Calls { link: link.clone(), sent: Vec::new(), free: Vec::new() };
+        let calls = Calls { connection: connection.clone(), sent: Vec::new(), free: Vec::new() };
         let mut driver = Driver {
             calls,
             socket,
-            pipe,
-            messages: Messages::default(),
+            session,
+            decoder: MessageDecoder::default(),
             has_called: true,
             suspended: Duration::ZERO,
             ticks,
             options,
         };
-        (link, async move {
-            let error = poll_fn(|context| driver.turn(context).map_or_else(Poll::Ready, |()| Poll::Pending)).await;
+        (connection, async move {
+            let error = poll_fn(|context| driver.poll_once(context).map_or_else(Poll::Ready, |()| Poll::Pending)).await;
             driver.calls.fail(&error.to_string());
         })
     }
@@ -98,8 +98,8 @@ impl Link {
     pub async fn call(&self, request: Bytes, stage: &mut Stage) -> Result<Bytes, TransportError> {
         let not_sent = || TransportError::NotSent { addr: self.addr, reason: "the connection is closed".to_owned() };
         *stage = Stage::Opening;
-        self.places.acquire().await.map_err(|_| not_sent())?.forget();
-        let (caller, answer) = oneshot::channel();
+        self.permits.acquire().await.map_err(|_| not_sent())?.forget();
+        let (caller, response) = oneshot::channel();
         let driver = {
             let mut outbox = self.outbox();
             if !self.is_open() {
@@ -112,17 +112,17 @@ impl Link {
         *stage = Stage::Sent;
         // Every request that has left the outbox gets a response or an error, so a dropped sender means that it was not
         // sent.
-        answer.await.map_err(|_| not_sent())?
+        response.await.map_err(|_| not_sent())?
     }
 
     pub(super) fn is_open(&self) -> bool {
-        !self.places.is_closed()
+        !self.permits.is_closed()
             && self.unused_ticks.as_ref().is_none_or(|ticks| ticks.load(Relaxed) < UNUSED_TICKS_MAX)
     }
 
     /// The calls in flight.
     pub(super) fn calls(&self) -> usize {
-        ChannelLimits::of(Channel::Client).streams_max as usize - self.places.available_permits()
+        ChannelLimits::of(Channel::Client).streams_max as usize - self.permits.available_permits()
     }
 
     /// Keeps a temporary connection open for a call. False if it has just expired.
@@ -132,7 +132,7 @@ impl Link {
     }
 
     pub(super) fn close(&self) {
-        self.places.close();
+        self.permits.close();
         let outbox = std::mem::take(&mut *self.outbox());
         outbox.driver.into_iter().for_each(Waker::wake);
     }
@@ -142,11 +142,11 @@ impl Link {
     }
 }
 
-const GIVEN_UP: &str = "the connection was closed locally";
+const CLOSED_LOCALLY: &str = "the connection was closed locally";
 
 /// The calls in flight, indexed by call ID, each with the size of its request. Dropping this fails them all.
 struct Calls {
-    link: Arc<Link>,
+    connection: Arc<OutboundConnection>,
     sent: Vec<Option<(Caller, usize)>>,
     free: Vec<u16>,
 }
@@ -164,22 +164,22 @@ impl Calls {
     fn end(&mut self, call: u16, outcome: impl FnOnce(usize) -> Result<Bytes, TransportError>) {
         if let Some((caller, bytes)) = self.sent.get_mut(usize::from(call)).and_then(Option::take) {
             self.free.push(call);
-            self.link.places.add_permits(1);
-            let _given_up = caller.send(outcome(bytes));
+            self.connection.permits.add_permits(1);
+            let _cancelled = caller.send(outcome(bytes));
         }
     }
 
-    fn wants(&mut self, head: Head, limit: usize) -> bool {
-        let (addr, bytes) = (self.link.addr, head.bytes as usize);
-        if head.kind == FRAME && bytes > limit {
-            self.end(head.call, |_| Err(TransportError::TooLarge { addr, bytes, limit }));
+    fn wants(&mut self, header: Header, limit: usize) -> bool {
+        let (addr, bytes) = (self.connection.addr, header.bytes as usize);
+        if header.kind == FRAME && bytes > limit {
+            self.end(header.call, |_| Err(TransportError::TooLarge { addr, bytes, limit }));
         }
-        (head.kind == FRAME && bytes <= limit) || (head.kind == RESET && bytes == size_of::<u64>())
+        (header.kind == FRAME && bytes <= limit) || (header.kind == RESET && bytes == size_of::<u64>())
     }
 
-    fn take(&mut self, head: Head, body: Vec<u8>, limit: usize) {
-        let addr = self.link.addr;
-        self.end(head.call, |sent| match body.first_chunk().filter(|_| head.kind == RESET) {
+    fn complete(&mut self, header: Header, body: Vec<u8>, limit: usize) {
+        let addr = self.connection.addr;
+        self.end(header.call, |sent| match body.first_chunk().filter(|_| header.kind == RESET) {
             Some(code) => {
                 Err(reset(addr, VarInt::from_u64(u64::from_le_bytes(*code)).unwrap_or(VarInt::MAX), sent, limit))
             }
@@ -188,25 +188,26 @@ impl Calls {
     }
 
     fn fail(&mut self, reason: &str) {
-        self.link.close();
+        self.connection.close();
         for (caller, _) in self.sent.drain(..).flatten() {
-            let _given_up =
-                caller.send(Err(TransportError::Broken { addr: self.link.addr, reason: reason.to_owned() }));
+            let _cancelled =
+                caller.send(Err(TransportError::Broken { addr: self.connection.addr, reason: reason.to_owned() }));
         }
     }
 }
 
 impl Drop for Calls {
     fn drop(&mut self) {
-        self.fail(GIVEN_UP);
+        self.fail(CLOSED_LOCALLY);
     }
 }
 
+/// The task that owns the socket.
 struct Driver {
     calls: Calls,
     socket: TcpStream,
-    pipe: Pipe,
-    messages: Messages,
+    session: TlsSession,
+    decoder: MessageDecoder,
     /// Whether a call has begun since the last tick.
     has_called: bool,
     /// How much longer keepalives are suspended, once the node has replied to [`IDLE`].
@@ -216,7 +217,7 @@ struct Driver {
 }
 
 impl Driver {
-    fn turn(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+    fn poll_once(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         while self.ticks.poll_tick(context).is_ready() {
             self.tick()?;
         }
@@ -229,29 +230,29 @@ impl Driver {
     }
 
     fn tick(&mut self) -> io::Result<()> {
-        let link = &self.calls.link;
-        let has_calls = link.calls() > 0;
-        if let Some(ticks) = link.unused_ticks.as_ref().filter(|_| !has_calls) {
+        let connection = &self.calls.connection;
+        let has_calls = connection.calls() > 0;
+        if let Some(ticks) = connection.unused_ticks.as_ref().filter(|_| !has_calls) {
             ticks.fetch_add(1, Relaxed);
         }
         self.suspended = self.suspended.saturating_sub(self.options.keep_alive);
-        if std::mem::take(&mut self.has_called) || has_calls || link.greeting.is_none() {
+        if std::mem::take(&mut self.has_called) || has_calls || connection.greeting.is_none() {
             self.suspended = Duration::ZERO;
-        } else if self.suspended.is_zero() || !self.pipe.has_heard() {
+        } else if self.suspended.is_zero() || !self.session.has_received() {
             self.suspended = IDLE_INTERVAL;
-            self.pipe.shrink();
-            self.pipe.send(IDLE, 0, &[]);
+            self.session.shrink();
+            self.session.send(IDLE, 0, &[]);
         } else {
             return Ok(());
         }
-        self.pipe.tick(&self.options)
+        self.session.tick(&self.options)
     }
 
     /// Encrypts and writes queued requests. Returns whether more could be sent immediately.
     fn send(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
         let is_full = loop {
-            let is_full = self.pipe.unsent() >= UNSENT_BYTES_MAX;
-            let mut outbox = self.calls.link.outbox();
+            let is_full = self.session.unsent() >= UNSENT_BYTES_MAX;
+            let mut outbox = self.calls.connection.outbox();
             let Some((request, caller)) = outbox.requests.pop_front_if(|_| !is_full) else {
                 outbox.driver = Some(context.waker().clone());
                 break is_full;
@@ -259,15 +260,15 @@ impl Driver {
             drop(outbox);
             self.has_called = true;
             match caller.is_closed() {
-                true => self.calls.link.places.add_permits(1),
-                false => self.pipe.send(FRAME, self.calls.begin(caller, request.len()), &request),
+                true => self.calls.connection.permits.add_permits(1),
+                false => self.session.send(FRAME, self.calls.begin(caller, request.len()), &request),
             }
         };
-        if !self.calls.link.is_open() {
-            return Err(io::Error::other(GIVEN_UP));
+        if !self.calls.connection.is_open() {
+            return Err(io::Error::other(CLOSED_LOCALLY));
         }
-        self.pipe.flush(&mut Ready(&self.socket))?;
-        Ok(if self.pipe.unsent() == 0 { is_full } else { self.socket.poll_write_ready(context)?.is_ready() })
+        self.session.flush(&mut NonBlocking(&self.socket))?;
+        Ok(if self.session.unsent() == 0 { is_full } else { self.socket.poll_write_ready(context)?.is_ready() })
     }
 
     /// Reads once and completes calls. Returns whether any data arrived.
@@ -280,9 +281,9 @@ impl Driver {
             return Err(closed());
         }
         let limit = self.options.frame_bytes_max;
-        self.pipe.receive(input.filled(), |mut piece| {
-            while let Some((head, body)) = self.messages.take(&mut piece, |head| self.calls.wants(head, limit)) {
-                self.calls.take(head, body.into_owned(), limit);
+        self.session.receive(input.filled(), |mut piece| {
+            while let Some((header, body)) = self.decoder.take(&mut piece, |header| self.calls.wants(header, limit)) {
+                self.calls.complete(header, body.into_owned(), limit);
             }
         })?;
         Ok(true)

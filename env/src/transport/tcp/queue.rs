@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::{BootTime, Haste};
+use crate::{BootTime, Urgency};
 
 /// The longest wait under overload: less than half of a read's latency target of 10 ms.
 const WAIT_MAX: Duration = Duration::from_millis(4);
@@ -22,15 +22,15 @@ const PATIENT_MAX: usize = 32;
 /// The hard limit, including the overflow queue, however cheap requests appear to be. They occupy at most 128 MiB.
 const LENGTH_MAX: usize = 2_048;
 /// The part of [`LENGTH_MAX`] that the overflow queue may use.
-const ASIDE_MAX: usize = LENGTH_MAX / 2;
+const OVERFLOW_MAX: usize = LENGTH_MAX / 2;
 
 /// A request queue that sheds load. The HTTP server uses it too.
-pub struct Queue<T> {
-    waiting: VecDeque<(T, Haste, BootTime)>,
+pub struct AdmissionQueue<T> {
+    waiting: VecDeque<(T, Urgency, BootTime)>,
     /// The number of [`Urgency::Patient`] requests in `waiting`.
     patient: usize,
     /// Further patient requests. The first one moves to `waiting` whenever a patient request is popped.
-    aside: VecDeque<(T, Haste, BootTime)>,
+    overflow: VecDeque<(T, Urgency, BootTime)>,
     /// A moving average of the service time per request.
     cost: Duration,
     last_done: BootTime,
@@ -38,18 +38,18 @@ pub struct Queue<T> {
     overloaded_until: BootTime,
 }
 
-impl<T> Default for Queue<T> {
+impl<T> Default for AdmissionQueue<T> {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl<T> Queue<T> {
+impl<T> AdmissionQueue<T> {
     pub(super) fn new() -> Self {
         Self {
             waiting: VecDeque::new(),
             patient: 0,
-            aside: VecDeque::new(),
+            overflow: VecDeque::new(),
             cost: Duration::ZERO,
             last_done: BootTime(0),
             long_since: None,
@@ -62,69 +62,69 @@ impl<T> Queue<T> {
     }
 
     pub(super) fn any(&self, matches: impl Fn(&T) -> bool) -> bool {
-        self.waiting.iter().chain(&self.aside).any(|(request, ..)| matches(request))
+        self.waiting.iter().chain(&self.overflow).any(|(request, ..)| matches(request))
     }
 
     /// The expected wait of a request that arrives now.
-    pub fn wait(&self) -> Duration {
+    pub fn expected_wait(&self) -> Duration {
         self.cost * self.waiting.len() as u32
     }
 
     /// Whether a request that arrives now may be [pushed](Self::push).
-    pub fn lets_in(&mut self, haste: Haste, now: BootTime) -> bool {
+    pub fn admits(&mut self, urgency: Urgency, now: BootTime) -> bool {
         let length = self.waiting.len();
-        let wait = self.wait();
-        if length + self.aside.len() >= LENGTH_MAX {
+        let wait = self.expected_wait();
+        if length + self.overflow.len() >= LENGTH_MAX {
             return false;
-        } else if haste == Haste::Patient {
-            return !self.is_needed() && self.aside.len() < ASIDE_MAX;
+        } else if urgency == Urgency::Patient {
+            return !self.is_crowded() && self.overflow.len() < OVERFLOW_MAX;
         } else if length < LENGTH_MIN || wait <= WAIT_MAX {
             self.long_since = None;
         } else if now < self.overloaded_until || now.since(*self.long_since.get_or_insert(now)) > BURST {
             self.overloaded_until = now.plus(BURST);
             return false;
-        } else if matches!(haste, Haste::Urgent(patience) if wait > patience) {
+        } else if matches!(urgency, Urgency::Urgent(timeout) if wait > timeout) {
             return false;
         }
         true
     }
 
     /// Adds a request.
-    pub fn push(&mut self, request: T, haste: Haste, now: BootTime) {
-        if haste == Haste::Patient && self.patient == PATIENT_MAX {
-            return self.aside.push_back((request, haste, now));
+    pub fn push(&mut self, request: T, urgency: Urgency, now: BootTime) {
+        if urgency == Urgency::Patient && self.patient == PATIENT_MAX {
+            return self.overflow.push_back((request, urgency, now));
         }
-        self.patient += usize::from(haste == Haste::Patient);
-        self.waiting.push_back((request, haste, now));
+        self.patient += usize::from(urgency == Urgency::Patient);
+        self.waiting.push_back((request, urgency, now));
     }
 
     /// Removes and returns the overflow queue, if urgent requests need the thread.
     pub(super) fn displace(&mut self) -> impl Iterator<Item = T> {
-        let count = if self.is_needed() { self.aside.len() } else { 0 };
-        self.aside.drain(..count).map(|(request, ..)| request)
+        let count = if self.is_crowded() { self.overflow.len() } else { 0 };
+        self.overflow.drain(..count).map(|(request, ..)| request)
     }
 
     /// Whether urgent requests have filled the part of [`LENGTH_MIN`] that patient ones cannot use.
-    fn is_needed(&self) -> bool {
+    fn is_crowded(&self) -> bool {
         self.waiting.len() >= PATIENT_MAX && self.waiting.len() - self.patient >= LENGTH_MIN - PATIENT_MAX
     }
 
     /// Removes the next request, and returns it with its arrival time.
     pub fn pop(&mut self) -> Option<(T, BootTime)> {
-        let (request, haste, came) = self.waiting.pop_front()?;
-        if haste == Haste::Patient {
-            match self.aside.pop_front() {
+        let (request, urgency, arrived) = self.waiting.pop_front()?;
+        if urgency == Urgency::Patient {
+            match self.overflow.pop_front() {
                 Some(next) => self.waiting.push_back(next),
                 None => self.patient -= 1,
             }
         }
-        Some((request, came))
+        Some((request, arrived))
     }
 
     /// Updates the average service time after serving a request that arrived at `arrived`.
-    pub fn done(&mut self, came: BootTime, now: BootTime) {
+    pub fn record_completion(&mut self, arrived: BootTime, now: BootTime) {
         // Cap the sample, so that one descheduling of the thread does not distort the average.
-        let took = now.since(came.max(self.last_done)).min(self.cost * 16 + Duration::from_micros(100));
+        let took = now.since(arrived.max(self.last_done)).min(self.cost * 16 + Duration::from_micros(100));
         (self.cost, self.last_done) = ((self.cost * 127 + took) / 128, now);
     }
 }
@@ -134,40 +134,40 @@ mod tests {
     use super::*;
 
     const COST: Duration = Duration::from_micros(20);
-    const PATIENCE: Duration = Duration::from_millis(50);
+    const TIMEOUT: Duration = Duration::from_millis(50);
 
     /// In each of `steps` steps, `each` requests arrive and one is served. Returns the number rejected, and the last
     /// wait.
-    fn run(queue: &mut Queue<()>, now: &mut BootTime, each: usize, steps: usize) -> (usize, Duration) {
-        let (mut refused, mut wait) = (0, Duration::ZERO);
+    fn run(queue: &mut AdmissionQueue<()>, now: &mut BootTime, each: usize, steps: usize) -> (usize, Duration) {
+        let (mut rejected, mut wait) = (0, Duration::ZERO);
         for _ in 0..steps {
             for _ in 0..each {
-                match queue.lets_in(Haste::Urgent(PATIENCE), *now) {
-                    true => queue.push((), Haste::Urgent(PATIENCE), *now),
-                    false => refused += 1,
+                match queue.admits(Urgency::Urgent(TIMEOUT), *now) {
+                    true => queue.push((), Urgency::Urgent(TIMEOUT), *now),
+                    false => rejected += 1,
                 }
             }
             *now = now.plus(COST);
-            if let Some(((), came)) = queue.pop() {
-                queue.done(came, *now);
-                wait = now.since(came);
+            if let Some(((), arrived)) = queue.pop() {
+                queue.record_completion(arrived, *now);
+                wait = now.since(arrived);
             }
         }
-        (refused, wait)
+        (rejected, wait)
     }
 
     #[test]
-    fn a_burst_of_patient_ones_stays_in_its_order_and_an_urgent_one_waits_for_few_of_them() {
-        let (mut queue, now) = (Queue::new(), BootTime(1));
+    fn patient_requests_stay_in_order_and_an_urgent_one_waits_for_few_of_them() {
+        let (mut queue, now) = (AdmissionQueue::new(), BootTime(1));
         for _ in 0..2 {
             let mut count = 0;
-            while queue.lets_in(Haste::Patient, now) {
-                queue.push(Some(count), Haste::Patient, now);
+            while queue.admits(Urgency::Patient, now) {
+                queue.push(Some(count), Urgency::Patient, now);
                 count += 1;
             }
-            assert_eq!(count, PATIENT_MAX + ASIDE_MAX);
-            assert!(queue.lets_in(Haste::Urgent(PATIENCE), now));
-            queue.push(None, Haste::Urgent(PATIENCE), now);
+            assert_eq!(count, PATIENT_MAX + OVERFLOW_MAX);
+            assert!(queue.admits(Urgency::Urgent(TIMEOUT), now));
+            queue.push(None, Urgency::Urgent(TIMEOUT), now);
             let mut order: Vec<_> = std::iter::from_fn(|| queue.pop()).map(|(number, _)| number).collect();
             assert_eq!(order.remove(PATIENT_MAX), None);
             assert_eq!(order, (0..count).map(Some).collect::<Vec<_>>());
@@ -175,27 +175,27 @@ mod tests {
     }
 
     #[test]
-    fn patient_ones_leave_a_crowded_queue_to_urgent_ones() {
-        let (mut queue, now) = (Queue::new(), BootTime(1));
-        (0..100).for_each(|_| queue.push((), Haste::Patient, now));
+    fn urgent_requests_displace_patient_ones_from_a_crowded_queue() {
+        let (mut queue, now) = (AdmissionQueue::new(), BootTime(1));
+        (0..100).for_each(|_| queue.push((), Urgency::Patient, now));
         for _ in PATIENT_MAX..LENGTH_MIN {
-            assert!(queue.lets_in(Haste::Patient, now) && queue.displace().next().is_none());
-            queue.push((), Haste::Urgent(PATIENCE), now);
+            assert!(queue.admits(Urgency::Patient, now) && queue.displace().next().is_none());
+            queue.push((), Urgency::Urgent(TIMEOUT), now);
         }
-        assert!(!queue.lets_in(Haste::Patient, now));
+        assert!(!queue.admits(Urgency::Patient, now));
         assert_eq!(queue.displace().count(), 100 - PATIENT_MAX);
         assert_eq!(std::iter::from_fn(|| queue.pop()).count(), LENGTH_MIN);
     }
 
     #[test]
-    fn a_burst_waits_and_overload_is_turned_away_until_it_ends() {
-        let (mut queue, mut now) = (Queue::new(), BootTime(1));
+    fn a_burst_is_queued_and_overload_is_shed_until_it_ends() {
+        let (mut queue, mut now) = (AdmissionQueue::new(), BootTime(1));
         assert_eq!(run(&mut queue, &mut now, 1, 1_000), (0, COST));
         for _ in 0..2 {
             assert_eq!(run(&mut queue, &mut now, 1_000, 1).0, 0, "20 ms of work at once");
             run(&mut queue, &mut now, 3, 10_000);
-            let (refused, wait) = run(&mut queue, &mut now, 3, 10_000);
-            assert!(refused.abs_diff(20_000) < 10 && wait < WAIT_MAX + COST * 5, "{refused} and {wait:?}");
+            let (rejected, wait) = run(&mut queue, &mut now, 3, 10_000);
+            assert!(rejected.abs_diff(20_000) < 10 && wait < WAIT_MAX + COST * 5, "{rejected} and {wait:?}");
             run(&mut queue, &mut now, 0, 10_000);
         }
     }

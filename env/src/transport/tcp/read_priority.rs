@@ -15,59 +15,59 @@ use crate::priority::shorten_slice;
 /// A busy read thread gets 90% of a contended core, so that replication continues under overload. A lightly loaded one
 /// leaves time for other threads anyway, and gets 99%. A thread that has used up its share waits a few milliseconds for
 /// the next scheduler tick, and at 99% that happens a tenth as often.
-const BUSY: i32 = 10;
-const AT_EASE: i32 = 20;
+const BOOST_BUSY: i32 = 10;
+const BOOST_LIGHT_LOAD: i32 = 20;
 
 /// The thread is lightly loaded if it has slept for at least a fifth of this window.
-const LOOK_BACK: Duration = Duration::from_millis(100);
+const LOAD_WINDOW: Duration = Duration::from_millis(100);
 
 /// Adapts the priority of one read thread to its load.
-pub(super) struct Precedence {
+pub(super) struct ReadPriority {
     /// The niceness of the other threads.
-    usual: i32,
+    base_nice: i32,
     since: BootTime,
     slept: Duration,
     /// The boost that was last requested.
-    ahead: i32,
+    boost: i32,
 }
 
-impl Precedence {
+impl ReadPriority {
     /// Raises the priority of the calling thread. On Linux, niceness applies per thread.
-    pub fn take(now: BootTime) -> Self {
-        let taken = Self::new(getpriority_process(None).unwrap_or(0), now);
-        taken.ask();
+    pub fn raise(now: BootTime) -> Self {
+        let priority = Self::new(getpriority_process(None).unwrap_or(0), now);
+        priority.apply();
         #[cfg(target_os = "linux")]
         shorten_slice();
-        taken
+        priority
     }
 
     /// Call after each poll of the sockets, with the time that the thread slept in it.
-    pub fn note(&mut self, slept: Duration, now: BootTime) {
-        if self.changes(slept, now) {
-            self.ask();
+    pub fn record_sleep(&mut self, slept: Duration, now: BootTime) {
+        if self.update_boost(slept, now) {
+            self.apply();
         }
     }
 
-    fn new(usual: i32, now: BootTime) -> Self {
-        Self { usual, since: now, slept: Duration::ZERO, ahead: BUSY }
+    fn new(base_nice: i32, now: BootTime) -> Self {
+        Self { base_nice, since: now, slept: Duration::ZERO, boost: BOOST_BUSY }
     }
 
-    fn changes(&mut self, slept: Duration, now: BootTime) -> bool {
+    fn update_boost(&mut self, slept: Duration, now: BootTime) -> bool {
         self.slept += slept;
-        let passed = now.since(self.since);
-        if passed < LOOK_BACK {
+        let elapsed = now.since(self.since);
+        if elapsed < LOAD_WINDOW {
             return false;
         }
-        let ahead = if self.slept < passed / 5 { BUSY } else { AT_EASE };
+        let boost = if self.slept < elapsed / 5 { BOOST_BUSY } else { BOOST_LIGHT_LOAD };
         (self.since, self.slept) = (now, Duration::ZERO);
-        std::mem::replace(&mut self.ahead, ahead) != ahead
+        std::mem::replace(&mut self.boost, boost) != boost
     }
 
-    fn ask(&self) {
-        static SAID: Once = Once::new();
-        let nice = self.usual - self.ahead;
+    fn apply(&self) {
+        static LOGGED: Once = Once::new();
+        let nice = self.base_nice - self.boost;
         if let Err(error) = setpriority_process(None, nice) {
-            SAID.call_once(|| {
+            LOGGED.call_once(|| {
                 tracing::debug!(
                     %error, nice,
                     "cannot fully raise the priority of read threads: requires CAP_SYS_NICE or LimitNICE=-20"
@@ -83,24 +83,24 @@ mod tests {
     use crate::priority::SLICE_NS;
 
     /// A scheduler statistic of this thread, if the kernel reports it.
-    fn told(name: &str) -> Option<u64> {
+    fn sched_stat(name: &str) -> Option<u64> {
         let all = std::fs::read_to_string("/proc/thread-self/sched").ok()?;
         all.lines().find_map(|line| line.strip_prefix(name)?.trim_start().strip_prefix(':')?.trim().parse().ok())
     }
 
     #[test]
-    fn a_thread_that_hardly_sleeps_gives_way_until_it_does_again() {
-        let (mut precedence, mut now) = (Precedence::new(0, BootTime(0)), BootTime(0));
+    fn a_busy_thread_has_a_smaller_boost_until_it_sleeps_again() {
+        let (mut priority, mut now) = (ReadPriority::new(0, BootTime(0)), BootTime(0));
         let after_sleeping = |percent: u64| {
             let changes = (0..300).filter(|_| {
                 now = now.plus(Duration::from_millis(1));
-                precedence.changes(Duration::from_micros(percent * 10), now)
+                priority.update_boost(Duration::from_micros(percent * 10), now)
             });
-            (changes.count(), precedence.ahead)
+            (changes.count(), priority.boost)
         };
         assert_eq!(
             [50, 21, 19, 0, 99].map(after_sleeping),
-            [(1, AT_EASE), (0, AT_EASE), (1, BUSY), (0, BUSY), (1, AT_EASE)]
+            [(1, BOOST_LIGHT_LOAD), (0, BOOST_LIGHT_LOAD), (1, BOOST_BUSY), (0, BOOST_BUSY), (1, BOOST_LIGHT_LOAD)]
         );
     }
 
@@ -110,12 +110,12 @@ mod tests {
         let version: Vec<u32> = release.split(['.', '-']).take(2).map_while(|part| part.parse().ok()).collect();
         let check = move || {
             rustix::process::nice(1).unwrap();
-            let state = || (rustix::process::getpriority_process(None).unwrap(), told("policy"));
+            let state = || (rustix::process::getpriority_process(None).unwrap(), sched_stat("policy"));
             let before = state();
             shorten_slice();
             assert_eq!(state(), before);
             let has_slices = version >= vec![6, 12] && before.1 == Some(libc::SCHED_OTHER as u64);
-            assert!(!has_slices || told("se.slice") == Some(SLICE_NS), "{:?}", told("se.slice"));
+            assert!(!has_slices || sched_stat("se.slice") == Some(SLICE_NS), "{:?}", sched_stat("se.slice"));
         };
         std::thread::spawn(check).join().unwrap();
     }

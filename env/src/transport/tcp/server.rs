@@ -15,24 +15,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use mio::{Events, Interest, Poll, Token, Waker};
 
-use super::bulk::{Handoff, Partner, Reply, Role, STAY_AFTER_READ};
-use super::inbound::{Arrival, Guest};
-use super::queue::Queue;
-use super::read_priority::Precedence;
+use super::bulk::{Handoff, PINNED_AFTER_READ, Partner, Reply, Role};
+use super::inbound::{Established, InboundConnection};
+use super::queue::AdmissionQueue;
+use super::read_priority::ReadPriority;
 use super::run_delay::RunDelay;
-use super::shared_task::{Errand, Errands, Room, Seat};
+use super::shared_task::{Capacity, Job, SharedTask, Slot};
 use crate::priority::Priority;
-use crate::transport::accept::{Acceptor, report};
+use crate::transport::accept::{Acceptor, log_panic};
 use crate::transport::limits::SMALL_REQUEST_BYTES;
 use crate::transport::stream::ResetCode;
-use crate::{AnswerNow, BootTime, Channel, Handler, Haste, JoinSet};
+use crate::{BootTime, Channel, FastPath, Handler, JoinSet, Urgency};
 
 /// How long the thread serves requests before it polls the sockets again. This bounds the time until excess requests
 /// are rejected.
 const TURN: Duration = Duration::from_micros(300);
 /// How long a handler may cache lookups ([`Handler::during_stay`]). At 1,000 requests per second, twenty share a
 /// lookup, and the delay is small compared with a replica's staleness.
-const STAY: Duration = Duration::from_millis(20);
+const CACHE_WINDOW: Duration = Duration::from_millis(20);
 /// Bytes to read from one connection per turn.
 const READ_BYTES: usize = 256 << 10;
 /// Socket events to handle per turn.
@@ -42,34 +42,34 @@ const TICKS_MAX: usize = 64;
 const INBOX: Token = Token(0);
 
 /// A connection, a call ID, and the call's slot if it runs in the shared task.
-type Call = (Token, u16, Option<Seat>);
-type Answer = Result<Bytes, ResetCode>;
+type Call = (Token, u16, Option<Slot>);
+type Response = Result<Bytes, ResetCode>;
 
 /// A message to a connection thread. Their number is bounded by the node's connections and their open requests.
-enum Note {
-    Arrival(Box<Arrival>),
+enum Message {
+    Connection(Box<Established>),
     /// Results from the shared task. `None` means that the handler panicked or was dropped.
-    Answers(Vec<(Call, Option<Answer>)>),
+    Responses(Vec<(Call, Option<Response>)>),
     Reply(Reply),
     Stop,
 }
 
 struct Inbox {
-    notes: mpsc::Sender<Note>,
+    sender: mpsc::Sender<Message>,
     waker: Waker,
     /// The number of connections on this thread and its partner.
-    guests: Arc<AtomicUsize>,
+    connection_count: Arc<AtomicUsize>,
 }
 
 impl Inbox {
-    fn open(guests: Arc<AtomicUsize>) -> io::Result<(Arc<Self>, Poll, Input)> {
-        let (poll, (notes, noted)) = (Poll::new()?, mpsc::channel());
-        let inbox = Arc::new(Self { notes, waker: Waker::new(poll.registry(), INBOX)?, guests });
-        Ok((inbox, poll, Input { noted, events: Events::with_capacity(EVENTS_MAX), buffer: vec![0; READ_BYTES] }))
+    fn open(connection_count: Arc<AtomicUsize>) -> io::Result<(Arc<Self>, Poll, Input)> {
+        let (poll, (sender, receiver)) = (Poll::new()?, mpsc::channel());
+        let inbox = Arc::new(Self { sender, waker: Waker::new(poll.registry(), INBOX)?, connection_count });
+        Ok((inbox, poll, Input { receiver, events: Events::with_capacity(EVENTS_MAX), buffer: vec![0; READ_BYTES] }))
     }
 
-    fn put(&self, note: Note) {
-        if self.notes.send(note).is_ok() {
+    fn send(&self, message: Message) {
+        if self.sender.send(message).is_ok() {
             let _ended_meanwhile = self.waker.wake();
         }
     }
@@ -81,41 +81,41 @@ pub(in crate::transport) struct Server(Arc<Inbox>);
 impl Server {
     pub fn start<H: Handler>(node: Arc<Acceptor<H>>) -> io::Result<Self> {
         let reads = Inbox::open(Arc::default())?;
-        let bulk = Inbox::open(reads.0.guests.clone())?;
+        let bulk = Inbox::open(reads.0.connection_count.clone())?;
         let (server, runtime) = (Self(reads.0.clone()), tokio::runtime::Handle::current());
         let (started, has_started) = mpsc::channel();
         std::thread::Builder::new().name("reads".to_owned()).spawn(move || {
             let inboxes = [reads.0.clone(), bulk.0.clone()];
-            let [of_reads, of_bulk] = Partner::pair(inboxes.each_ref().map(|inbox| &inbox.waker));
+            let [reads_partner, bulk_partner] = Partner::pair(inboxes.each_ref().map(|inbox| &inbox.waker));
             let run = |role, (inbox, poll, mut input), partner| {
                 let _stop_both = inboxes.clone().map(Self);
                 let _inside = runtime.enter();
-                if let Err(error) = Thread::new(&node, role, inbox, poll, partner).run(&mut input) {
+                if let Err(error) = EventLoop::new(&node, role, inbox, poll, partner).run(&mut input) {
                     tracing::error!(%error, "a TCP connection thread exited");
                 }
             };
             std::thread::scope(|scope| {
                 let thread = std::thread::Builder::new().name("bulk".to_owned());
-                _ = started.send(thread.spawn_scoped(scope, || run(Role::Bulk, bulk, of_bulk)).map(drop));
-                run(Role::Reads, reads, of_reads);
+                _ = started.send(thread.spawn_scoped(scope, || run(Role::Bulk, bulk, bulk_partner)).map(drop));
+                run(Role::Reads, reads, reads_partner);
             });
         })?;
         has_started.recv().map_err(io::Error::other)?.map(|()| server)
     }
 
-    pub fn guests(&self) -> usize {
-        self.0.guests.load(Ordering::Relaxed)
+    pub fn connection_count(&self) -> usize {
+        self.0.connection_count.load(Ordering::Relaxed)
     }
 
-    pub(super) fn take(&self, arrival: Arrival) {
-        self.0.guests.fetch_add(1, Ordering::Relaxed);
-        self.0.put(Note::Arrival(Box::new(arrival)));
+    pub(super) fn assign(&self, established: Established) {
+        self.0.connection_count.fetch_add(1, Ordering::Relaxed);
+        self.0.send(Message::Connection(Box::new(established)));
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.0.put(Note::Stop);
+        self.0.send(Message::Stop);
     }
 }
 
@@ -127,43 +127,44 @@ struct Request {
 }
 
 /// Sends a handler's response to the connection thread when it is dropped. If the handler panics, it sends a reset.
-struct Owed(Arc<Inbox>, Reply);
+struct ReplyGuard(Arc<Inbox>, Reply);
 
-impl Owed {
-    fn give(mut self, answer: Answer) {
-        self.1.answer = answer;
+impl ReplyGuard {
+    fn send(mut self, response: Response) {
+        self.1.response = response;
     }
 }
 
-impl Drop for Owed {
+impl Drop for ReplyGuard {
     fn drop(&mut self) {
-        let answer = std::mem::replace(&mut self.1.answer, Err(ResetCode::NoAnswer));
-        self.0.put(Note::Reply(Reply { answer, ..self.1 }));
+        let response = std::mem::replace(&mut self.1.response, Err(ResetCode::NoResponse));
+        self.0.send(Message::Reply(Reply { response, ..self.1 }));
     }
 }
 
-async fn run_errands(errands: Arc<Errands<Call, Answer>>, inbox: Arc<Inbox>) {
-    errands.run(|answers| inbox.put(Note::Answers(answers))).await;
+async fn run_shared_task(shared_task: Arc<SharedTask<Call, Response>>, inbox: Arc<Inbox>) {
+    shared_task.run(|responses| inbox.send(Message::Responses(responses))).await;
 }
 
-struct Thread<'a, H> {
+/// The state of one connection thread.
+struct EventLoop<'a, H> {
     node: &'a Acceptor<H>,
     poll: Poll,
     inbox: Arc<Inbox>,
-    guests: BTreeMap<Token, Box<Guest<'a>>>,
+    connections: BTreeMap<Token, Box<InboundConnection<'a>>>,
     last_token: Token,
     readable: BTreeSet<Token>,
     unflushed: BTreeSet<Token>,
-    queue: Queue<Request>,
+    queue: AdmissionQueue<Request>,
     handlers: JoinSet<()>,
-    errands: Arc<Errands<Call, Answer>>,
-    room: Room,
+    shared_task: Arc<SharedTask<Call, Response>>,
+    capacity: Capacity,
     /// The jobs of the current turn. They are submitted together, so that the runtime is woken once.
-    unposted: Vec<Errand<Call, Answer>>,
+    pending_jobs: Vec<Job<Call, Response>>,
     role: Role,
     partner: Partner<'a>,
     /// Only a read thread has one.
-    precedence: Option<Precedence>,
+    priority: Option<ReadPriority>,
     run_delay: RunDelay,
     now: BootTime,
     tick_at: BootTime,
@@ -173,37 +174,37 @@ struct Thread<'a, H> {
 
 /// A thread's input channel and buffers.
 struct Input {
-    noted: mpsc::Receiver<Note>,
+    receiver: mpsc::Receiver<Message>,
     events: Events,
     buffer: Vec<u8>,
 }
 
-impl<'a, H: Handler> Thread<'a, H> {
+impl<'a, H: Handler> EventLoop<'a, H> {
     /// Also sets the priority of the calling thread.
     fn new(node: &'a Acceptor<H>, role: Role, inbox: Arc<Inbox>, poll: Poll, partner: Partner<'a>) -> Self {
         if role == Role::Bulk {
             Priority::Background.apply();
         }
-        let (guests, readable, unflushed, room, unposted, run_delay) = Default::default();
-        let (queue, mut handlers, now) = (Queue::new(), JoinSet::new(), node.options.clock.boot());
-        let errands = Arc::new(Errands::new());
-        handlers.spawn(run_errands(errands.clone(), inbox.clone()));
+        let (connections, readable, unflushed, capacity, pending_jobs, run_delay) = Default::default();
+        let (queue, mut handlers, now) = (AdmissionQueue::new(), JoinSet::new(), node.options.clock.boot());
+        let shared_task = Arc::new(SharedTask::new());
+        handlers.spawn(run_shared_task(shared_task.clone(), inbox.clone()));
         Self {
             node,
             poll,
             inbox,
-            guests,
+            connections,
             last_token: INBOX,
             readable,
             unflushed,
             queue,
             handlers,
-            errands,
-            room,
-            unposted,
+            shared_task,
+            capacity,
+            pending_jobs,
             role,
             partner,
-            precedence: (role == Role::Reads).then(|| Precedence::take(now)),
+            priority: (role == Role::Reads).then(|| ReadPriority::raise(now)),
             run_delay,
             now,
             tick_at: now,
@@ -214,10 +215,10 @@ impl<'a, H: Handler> Thread<'a, H> {
     fn run(mut self, input: &mut Input) -> io::Result<()> {
         let (node, mut flow) = (self.node, Ok(ControlFlow::Continue(())));
         while flow?.is_continue() {
-            self.give_out();
-            flow = self.take_in(input, self.tick_at);
+            self.flush_output();
+            flow = self.poll_input(input, self.tick_at);
             if matches!(flow, Ok(ControlFlow::Continue(()))) && !self.queue.is_empty() {
-                node.handler.during_stay(|answer_now| flow = self.stay(input, answer_now));
+                node.handler.during_stay(|fast_path| flow = self.run_cache_window(input, fast_path));
                 if let Some(background) = node.handler.background()
                     && let Some(delay) = self.run_delay.sample(self.now)
                 {
@@ -230,16 +231,16 @@ impl<'a, H: Handler> Thread<'a, H> {
             }
         }
         // Responses may have arrived together with the stop message.
-        self.give_out();
+        self.flush_output();
         Ok(())
     }
 
     /// Polls for and serves requests until the cache window ends.
-    fn stay(&mut self, input: &mut Input, answer_now: &mut AnswerNow<'_>) -> io::Result<ControlFlow<()>> {
-        let end = self.now.plus(STAY);
-        while self.now < end && self.work(answer_now) {
-            self.give_out();
-            if self.take_in(input, end.min(self.tick_at))?.is_break() {
+    fn run_cache_window(&mut self, input: &mut Input, fast_path: &mut FastPath<'_>) -> io::Result<ControlFlow<()>> {
+        let end = self.now.plus(CACHE_WINDOW);
+        while self.now < end && self.serve_queued(fast_path) {
+            self.flush_output();
+            if self.poll_input(input, end.min(self.tick_at))?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
@@ -248,14 +249,14 @@ impl<'a, H: Handler> Thread<'a, H> {
 
     /// Polls the sockets and the inbox, and reads requests. If the thread is idle, it blocks until `until` at the
     /// latest. Returns `Break` when the thread must stop.
-    fn take_in(&mut self, input: &mut Input, until: BootTime) -> io::Result<ControlFlow<()>> {
-        let Input { noted, events, buffer } = input;
+    fn poll_input(&mut self, input: &mut Input, until: BootTime) -> io::Result<ControlFlow<()>> {
+        let Input { receiver, events, buffer } = input;
         let is_idle = self.queue.is_empty() && self.readable.is_empty();
-        let lay_down = is_idle.then(|| self.node.options.clock.boot());
-        let polled = self.poll.poll(events, Some(lay_down.map_or(Duration::ZERO, |now| until.since(now))));
+        let idle_since = is_idle.then(|| self.node.options.clock.boot());
+        let polled = self.poll.poll(events, Some(idle_since.map_or(Duration::ZERO, |now| until.since(now))));
         self.now = self.node.options.clock.boot();
-        if let Some(precedence) = &mut self.precedence {
-            precedence.note(lay_down.map_or(Duration::ZERO, |then| self.now.since(then)), self.now);
+        if let Some(priority) = &mut self.priority {
+            priority.record_sleep(idle_since.map_or(Duration::ZERO, |then| self.now.since(then)), self.now);
         }
         match polled {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(ControlFlow::Continue(())),
@@ -267,24 +268,24 @@ impl<'a, H: Handler> Thread<'a, H> {
         }
         while let Some(handoff) = self.partner.receive() {
             match handoff {
-                Handoff::Connection(token, guest) => self.adopt(token, guest),
+                Handoff::Connection(token, connection) => self.adopt(token, connection),
                 Handoff::Reply(reply) => self.deliver(reply),
             }
         }
-        for note in noted.try_iter() {
-            match note {
-                Note::Arrival(arrival) => self.welcome(*arrival),
-                Note::Answers(answers) => {
-                    for ((token, call, seat), answer) in answers {
-                        seat.into_iter().for_each(|seat| self.room.give_back(seat));
-                        self.reply(token, call, answer.unwrap_or(Err(ResetCode::NoAnswer)));
+        for message in receiver.try_iter() {
+            match message {
+                Message::Connection(established) => self.add_connection(*established),
+                Message::Responses(responses) => {
+                    for ((token, call, slot), response) in responses {
+                        slot.into_iter().for_each(|slot| self.capacity.release(slot));
+                        self.reply(token, call, response.unwrap_or(Err(ResetCode::NoResponse)));
                     }
                 }
-                Note::Reply(reply) => self.deliver(reply),
-                Note::Stop => return Ok(ControlFlow::Break(())),
+                Message::Reply(reply) => self.deliver(reply),
+                Message::Stop => return Ok(ControlFlow::Break(())),
             }
         }
-        std::iter::from_fn(|| self.handlers.try_join_next()).for_each(|ended| report("handler", ended));
+        std::iter::from_fn(|| self.handlers.try_join_next()).for_each(|ended| log_panic("handler", ended));
         for token in std::mem::take(&mut self.readable) {
             self.receive(token, buffer);
         }
@@ -292,10 +293,10 @@ impl<'a, H: Handler> Thread<'a, H> {
     }
 
     /// Submits jobs to the shared task, flushes output, and sends keepalives when they are due.
-    fn give_out(&mut self) {
-        self.errands.post(&mut self.unposted);
+    fn flush_output(&mut self) {
+        self.shared_task.submit(&mut self.pending_jobs);
         while let Some(token) = self.unflushed.pop_first() {
-            self.with(token, Guest::flush);
+            self.with_connection(token, InboundConnection::flush);
         }
         if self.now >= self.tick_at {
             self.tick();
@@ -307,155 +308,167 @@ impl<'a, H: Handler> Thread<'a, H> {
         let interval = self.node.options.keep_alive;
         let due = if self.tick_round.is_some() { self.tick_at } else { self.now };
         let (first, began) = self.tick_round.unwrap_or((INBOX, self.now));
-        let mut tokens = self.guests.range(first..).map(|(token, _)| *token);
+        let mut tokens = self.connections.range(first..).map(|(token, _)| *token);
         let slice = Vec::from_iter(tokens.by_ref().take(TICKS_MAX));
         self.tick_round = tokens.next().map(|next| (next, began));
         self.tick_at = match self.tick_round {
-            Some(_) => due.plus(interval / 2 / self.guests.len().div_ceil(TICKS_MAX) as u32),
+            Some(_) => due.plus(interval / 2 / self.connections.len().div_ceil(TICKS_MAX) as u32),
             None => began.plus(interval),
         };
         for token in slice {
-            self.with(token, Guest::tick);
+            self.with_connection(token, InboundConnection::tick);
         }
     }
 
-    fn welcome(&mut self, arrival: Arrival) {
+    fn add_connection(&mut self, established: Established) {
         self.last_token.0 += 1;
-        self.adopt(self.last_token, Box::new(Guest::new(arrival, &self.node.options, &self.node.counted)));
+        self.adopt(
+            self.last_token,
+            Box::new(InboundConnection::new(established, &self.node.options, &self.node.gauges)),
+        );
     }
 
     fn move_to_partner(&mut self, token: Token) {
-        let Some(guest) = self.guests.get_mut(&token) else { return };
-        if self.poll.registry().deregister(&mut guest.arrival.socket).is_ok()
-            && let Some(guest) = self.guests.remove(&token)
+        let Some(connection) = self.connections.get_mut(&token) else { return };
+        if self.poll.registry().deregister(&mut connection.established.socket).is_ok()
+            && let Some(connection) = self.connections.remove(&token)
         {
-            self.partner.give(token, guest);
+            self.partner.transfer(token, connection);
         }
     }
 
-    fn adopt(&mut self, token: Token, mut guest: Box<Guest<'a>>) {
-        let registered =
-            self.poll.registry().register(&mut guest.arrival.socket, token, Interest::READABLE | Interest::WRITABLE);
-        self.guests.insert(token, guest);
-        self.with(token, |_, _| registered);
+    fn adopt(&mut self, token: Token, mut connection: Box<InboundConnection<'a>>) {
+        let registered = self.poll.registry().register(
+            &mut connection.established.socket,
+            token,
+            Interest::READABLE | Interest::WRITABLE,
+        );
+        self.connections.insert(token, connection);
+        self.with_connection(token, |_, _| registered);
         self.readable.insert(token);
     }
 
     /// Runs `step` on a connection, and closes the connection if it fails.
-    fn with<V>(&mut self, token: Token, step: impl FnOnce(&mut Guest<'a>, BootTime) -> io::Result<V>) -> Option<V> {
-        let error = match step(self.guests.get_mut(&token)?, self.now) {
+    fn with_connection<V>(
+        &mut self,
+        token: Token,
+        step: impl FnOnce(&mut InboundConnection<'a>, BootTime) -> io::Result<V>,
+    ) -> Option<V> {
+        let error = match step(self.connections.get_mut(&token)?, self.now) {
             Ok(value) => return Some(value),
             Err(error) => error,
         };
-        let guest = self.guests.remove(&token)?;
-        self.partner.note_closed(token);
-        self.inbox.guests.fetch_sub(1, Ordering::Relaxed);
-        tracing::debug!(from = ?guest.arrival.from, %error, "inbound connection closed");
+        let connection = self.connections.remove(&token)?;
+        self.partner.record_closed(token);
+        self.inbox.connection_count.fetch_sub(1, Ordering::Relaxed);
+        tracing::debug!(from = ?connection.established.from, %error, "inbound connection closed");
         None
     }
 
     /// Reads from a connection once, and queues, dispatches or rejects its requests. Rejected requests are not copied.
     fn receive(&mut self, token: Token, buffer: &mut [u8]) {
-        let Self { node, guests, queue, now, role, .. } = self;
-        let Some(guest) = guests.get_mut(&token) else { return };
-        let (mut others, mut has_read) = (Vec::new(), false);
-        let received = guest.receive(buffer, *now, &*node.handler, |call, bytes, refusal| {
-            let haste = node.handler.haste(&bytes);
-            has_read |= haste.is_some();
-            let haste = haste.filter(|_| *role == Role::Reads && bytes.len() <= SMALL_REQUEST_BYTES);
-            let waits = haste.filter(|haste| queue.lets_in(*haste, *now));
-            if waits.is_none() && matches!(haste, Some(Haste::Urgent(_))) {
-                node.handler.refuse(&bytes, refusal);
+        let Self { node, connections, queue, now, role, .. } = self;
+        let Some(connection) = connections.get_mut(&token) else { return };
+        let (mut for_runtime, mut has_read) = (Vec::new(), false);
+        let received = connection.receive(buffer, *now, &*node.handler, |call, bytes, rejection| {
+            let urgency = node.handler.haste(&bytes);
+            has_read |= urgency.is_some();
+            let urgency = urgency.filter(|_| *role == Role::Reads && bytes.len() <= SMALL_REQUEST_BYTES);
+            let admitted = urgency.filter(|urgency| queue.admits(*urgency, *now));
+            if admitted.is_none() && matches!(urgency, Some(Urgency::Urgent(_))) {
+                node.handler.refuse(&bytes, rejection);
                 return false;
             }
             let request = Request { token, call, bytes: bytes.into_owned().into() };
-            match waits {
-                Some(haste) => queue.push(request, haste, *now),
-                None => others.push(request),
+            match admitted {
+                Some(urgency) => queue.push(request, urgency, *now),
+                None => for_runtime.push(request),
             }
             true
         });
-        guest.read_at = has_read.then_some(*now).or(guest.read_at);
+        connection.read_at = has_read.then_some(*now).or(connection.read_at);
         let moves = match role {
             Role::Bulk => has_read,
             Role::Reads => {
-                guest.read_at.is_none_or(|at| now.since(at) >= STAY_AFTER_READ)
-                    && others.iter().any(|request| node.handler.is_bulk(&request.bytes))
+                connection.read_at.is_none_or(|at| now.since(at) >= PINNED_AFTER_READ)
+                    && for_runtime.iter().any(|request| node.handler.is_bulk(&request.bytes))
                     && !queue.any(|request| request.token == token)
             }
         };
-        others.extend(queue.displace());
-        if self.with(token, |_, _| received) == Some(true) {
+        for_runtime.extend(queue.displace());
+        if self.with_connection(token, |_, _| received) == Some(true) {
             self.readable.insert(token);
         }
         self.unflushed.insert(token);
-        others.into_iter().for_each(|request| self.hand_over(request));
+        for_runtime.into_iter().for_each(|request| self.dispatch(request));
         if moves {
             self.move_to_partner(token);
         }
     }
 
     /// Serves queued requests for one turn. Returns false after a panic.
-    fn work(&mut self, answer_now: &mut AnswerNow<'_>) -> bool {
+    fn serve_queued(&mut self, fast_path: &mut FastPath<'_>) -> bool {
         let end = self.node.options.clock.boot().plus(TURN);
         while self.now < end
-            && let Some((request, came)) = self.queue.pop()
+            && let Some((request, arrived)) = self.queue.pop()
         {
-            let Some(guest) = self.guests.get(&request.token) else { continue };
-            let answer = || answer_now(&guest.arrival.from, &request.bytes, self.now.since(came));
-            match catch_unwind(AssertUnwindSafe(answer)).map_err(|_logged| ResetCode::NoAnswer).transpose() {
-                Some(Ok(answer)) => self.reply(request.token, request.call, Ok(answer)),
+            let Some(connection) = self.connections.get(&request.token) else { continue };
+            let serve = || fast_path(&connection.established.from, &request.bytes, self.now.since(arrived));
+            match catch_unwind(AssertUnwindSafe(serve)).map_err(|_logged| ResetCode::NoResponse).transpose() {
+                Some(Ok(response)) => self.reply(request.token, request.call, Ok(response)),
                 Some(panicked) => {
                     self.reply(request.token, request.call, panicked);
                     return false;
                 }
-                None => self.hand_over(request),
+                None => self.dispatch(request),
             }
             self.now = self.node.options.clock.boot();
-            self.queue.done(came, self.now);
+            self.queue.record_completion(arrived, self.now);
         }
         true
     }
 
-    fn reply(&mut self, token: Token, call: u16, answer: Answer) {
-        self.deliver(Reply { token, call, answer, is_bulk: false });
+    fn reply(&mut self, token: Token, call: u16, response: Response) {
+        self.deliver(Reply { token, call, response, is_bulk: false });
     }
 
     fn deliver(&mut self, reply: Reply) {
         let Reply { token, call, is_bulk, .. } = reply;
-        let answer = reply.answer.as_deref().map_err(|code| *code);
-        let Some(guest) = self.guests.get_mut(&token) else { return self.partner.forward(reply) };
-        if is_bulk && let (Some(background), Ok(bytes)) = (self.node.handler.background(), answer) {
+        let response = reply.response.as_deref().map_err(|code| *code);
+        let Some(connection) = self.connections.get_mut(&token) else { return self.partner.forward(reply) };
+        if is_bulk && let (Some(background), Ok(bytes)) = (self.node.handler.background(), response) {
             background.count(|usage| match self.role {
                 Role::Bulk => usage.sent_by_bulk_threads += bytes.len() as u64,
                 Role::Reads => usage.sent_by_read_threads += bytes.len() as u64,
             });
         }
-        if guest.reply(call, answer) {
-            self.with(token, Guest::flush);
+        if connection.reply(call, response) {
+            self.with_connection(token, InboundConnection::flush);
         }
         self.unflushed.insert(token);
     }
 
     /// Passes a request to [`Handler::handle`] on the runtime. The handler keeps running if the connection closes,
     /// because it may have applied part of an effect.
-    fn hand_over(&mut self, Request { token, call, bytes }: Request) {
-        let Some(Guest { arrival, .. }) = self.guests.get(&token).map(Box::as_ref) else { return };
-        let (from, place, handler) = (arrival.from.clone(), arrival.place.clone(), self.node.handler.clone());
-        let seat = handler.shares_task(&bytes).then(|| self.room.take(bytes.len())).flatten();
+    fn dispatch(&mut self, Request { token, call, bytes }: Request) {
+        let Some(InboundConnection { established, .. }) = self.connections.get(&token).map(Box::as_ref) else { return };
+        let (from, permits, handler) =
+            (established.from.clone(), established.permits.clone(), self.node.handler.clone());
+        let slot = handler.shares_task(&bytes).then(|| self.capacity.try_reserve(bytes.len())).flatten();
         let (limit, is_bulk) = (self.node.options.answer_within, handler.is_bulk(&bytes));
         let work = Box::pin(async move {
-            let answer = tokio::time::timeout(limit, handler.handle(from, Channel::Client, bytes)).await;
-            drop(place);
-            answer.map_err(|_| ResetCode::HandlerTooSlow)
+            let response = tokio::time::timeout(limit, handler.handle(from, Channel::Client, bytes)).await;
+            drop(permits);
+            response.map_err(|_| ResetCode::HandlerTooSlow)
         });
-        if seat.is_some() {
-            return self.unposted.push(((token, call, seat), work));
+        if slot.is_some() {
+            return self.pending_jobs.push(((token, call, slot), work));
         }
         // Submit earlier requests first, which usually preserves their order. A load batch that arrives too early must
         // be resent.
-        self.errands.post(&mut self.unposted);
-        let owed = Owed(self.inbox.clone(), Reply { token, call, answer: Err(ResetCode::NoAnswer), is_bulk });
-        self.handlers.spawn(async move { owed.give(work.await) });
+        self.shared_task.submit(&mut self.pending_jobs);
+        let guard =
+            ReplyGuard(self.inbox.clone(), Reply { token, call, response: Err(ResetCode::NoResponse), is_bulk });
+        self.handlers.spawn(async move { guard.send(work.await) });
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustls::Connection;
 use tokio::net::TcpStream;
 
-use super::messages::{Head, PING};
+use super::messages::{Header, PING};
 use crate::QuicOptions;
 
 /// The largest payload of a TLS record, and the bytes that each record adds.
@@ -15,49 +15,49 @@ const RECORD_BYTES: usize = 16 << 10;
 const RECORD_OVERHEAD_BYTES: usize = 22;
 
 /// Messages up to this size are buffered to share a TLS record, because copying them is cheaper than a separate record.
-const SHARING_BYTES_MAX: usize = 4 << 10;
+const COALESCE_BYTES_MAX: usize = 4 << 10;
 
 /// The time between the keepalives of an idle connection: well below the timeouts of NAT gateways and load balancers.
 pub(super) const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(super) struct Pipe {
+pub(super) struct TlsSession {
     pub tls: Connection,
     /// Plaintext that has not been encrypted yet.
     staged: Vec<u8>,
     /// Encrypted bytes that have not been written to the socket.
-    sealed: usize,
+    encrypted: usize,
     has_sent: bool,
     /// Ticks since data last arrived. Counting ticks instead of time means that a pause of this process is not blamed
     /// on the peer.
     silent_ticks: u32,
 }
 
-impl Pipe {
+impl TlsSession {
     /// Performs the TLS handshake.
     pub async fn open(mut tls: Connection, socket: &TcpStream) -> io::Result<Self> {
         socket.set_nodelay(true)?;
         tls.set_buffer_limit(None);
-        let mut pipe = Self { tls, staged: Vec::new(), sealed: 0, has_sent: false, silent_ticks: 0 };
-        while pipe.tls.is_handshaking() {
-            pipe.converse(socket).await?;
+        let mut session = Self { tls, staged: Vec::new(), encrypted: 0, has_sent: false, silent_ticks: 0 };
+        while session.tls.is_handshaking() {
+            session.exchange(socket).await?;
         }
-        Ok(pipe)
+        Ok(session)
     }
 
     /// Writes all pending output, and then reads once. Returns the number of plaintext bytes that are available.
-    pub async fn converse(&mut self, socket: &TcpStream) -> io::Result<usize> {
+    pub async fn exchange(&mut self, socket: &TcpStream) -> io::Result<usize> {
         while self.tls.wants_write() {
             socket.writable().await?;
-            self.flush(&mut Ready(socket))?;
+            self.flush(&mut NonBlocking(socket))?;
         }
         socket.readable().await?;
-        match self.tls.read_tls(&mut Ready(socket)) {
+        match self.tls.read_tls(&mut NonBlocking(socket)) {
             Ok(0) => return Err(closed()),
             Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
             _ => {}
         }
         let state = self.tls.process_new_packets().map_err(|error| {
-            let _alert_may_be_lost = self.flush(&mut Ready(socket));
+            let _alert_may_be_lost = self.flush(&mut NonBlocking(socket));
             io::Error::other(error)
         })?;
         Ok(state.plaintext_bytes_to_read())
@@ -87,17 +87,17 @@ impl Pipe {
     pub fn send(&mut self, kind: u16, call: u16, body: &[u8]) {
         self.has_sent = true;
         let bytes = u32::try_from(body.len()).expect("a frame is 16 MiB at the most");
-        self.staged.extend_from_slice(&Head { bytes, call, kind }.encode());
-        match body.len() <= SHARING_BYTES_MAX && self.staged.len() < RECORD_BYTES {
+        self.staged.extend_from_slice(&Header { bytes, call, kind }.encode());
+        match body.len() <= COALESCE_BYTES_MAX && self.staged.len() < RECORD_BYTES {
             true => self.staged.extend_from_slice(body),
-            false => self.seal(body),
+            false => self.encrypt(body),
         }
     }
 
     /// Writes as much as the socket accepts, and returns the number of bytes.
     pub fn flush(&mut self, socket: &mut dyn Write) -> io::Result<usize> {
         if !self.staged.is_empty() {
-            self.seal(&[]);
+            self.encrypt(&[]);
         }
         let mut written = 0;
         while self.tls.wants_write() {
@@ -108,13 +108,13 @@ impl Pipe {
                 Err(error) => return Err(error),
             }
         }
-        self.sealed = if self.tls.wants_write() { self.sealed.saturating_sub(written).max(1) } else { 0 };
+        self.encrypted = if self.tls.wants_write() { self.encrypted.saturating_sub(written).max(1) } else { 0 };
         Ok(written)
     }
 
     /// Bytes that have not been written to the socket.
     pub fn unsent(&self) -> usize {
-        self.staged.len() + self.sealed
+        self.staged.len() + self.encrypted
     }
 
     /// Call once per [`QuicOptions::keep_alive`]. Queues a ping if nothing else was sent, and fails if nothing has
@@ -131,7 +131,7 @@ impl Pipe {
     }
 
     /// Whether anything has arrived since the last tick.
-    pub fn has_heard(&self) -> bool {
+    pub fn has_received(&self) -> bool {
         self.silent_ticks == 0
     }
 
@@ -140,10 +140,10 @@ impl Pipe {
         self.staged.shrink_to_fit();
     }
 
-    fn seal(&mut self, more: &[u8]) {
+    fn encrypt(&mut self, more: &[u8]) {
         let written = self.tls.writer().write_vectored(&[IoSlice::new(&self.staged), IoSlice::new(more)]);
         let written = written.expect("it goes into memory, without a limit");
-        self.sealed += written + written.div_ceil(RECORD_BYTES) * RECORD_OVERHEAD_BYTES;
+        self.encrypted += written + written.div_ceil(RECORD_BYTES) * RECORD_OVERHEAD_BYTES;
         self.staged.clear();
     }
 }
@@ -153,15 +153,15 @@ pub(super) fn closed() -> io::Error {
 }
 
 /// Adapts a Tokio socket to non-blocking [`Read`] and [`Write`].
-pub(super) struct Ready<'a>(pub &'a TcpStream);
+pub(super) struct NonBlocking<'a>(pub &'a TcpStream);
 
-impl Read for Ready<'_> {
+impl Read for NonBlocking<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         self.0.try_read(into)
     }
 }
 
-impl Write for Ready<'_> {
+impl Write for NonBlocking<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.try_write(bytes)
     }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Dialer, Entry, Link, State};
+use super::{Dialer, Entry, OutboundConnection, State};
 use crate::transport::limits::SMALL_REQUEST_BYTES;
 use crate::{BootTime, Peer};
 
@@ -24,16 +24,16 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// The additional connections to one node.
 #[derive(Default)]
-pub(super) struct Spread {
+pub(super) struct ExtraConnections {
     /// Each connection, with the index of the node's thread that serves it.
     connections: Vec<(u16, Entry)>,
     window_start: BootTime,
     busy_reads: u32,
 }
 
-impl Spread {
+impl ExtraConnections {
     /// Counts a read that found all connections busy, and returns whether another connection is due.
-    fn note_busy(&mut self, now: BootTime) -> bool {
+    fn record_busy(&mut self, now: BootTime) -> bool {
         if self.busy_reads == BUSY_READS || now.since(self.window_start) > WINDOW {
             (self.window_start, self.busy_reads) = (now, 0);
         }
@@ -44,38 +44,38 @@ impl Spread {
 
 impl Dialer {
     /// As [`connection`](Self::connection), for a request that may overtake others.
-    pub fn any_link(&self, to: Peer, bytes: usize) -> Option<Arc<Link>> {
+    pub fn any_connection(&self, to: Peer, bytes: usize) -> Option<Arc<OutboundConnection>> {
         if bytes > SMALL_REQUEST_BYTES || to.node.is_none() {
-            return self.link(to, bytes);
+            return self.connection(to, bytes);
         }
         let mut state = self.lock();
         let entry = state.entries.get_mut(&(to, false))?;
-        let first = entry.attempt.link()?;
+        let first = entry.attempt.connection()?;
         if first.greeting.is_none_or(|node| node.threads < 2) || first.calls() < BUSY_CALLS {
             return Some(first);
         }
         let mut best = first.clone();
-        for link in entry.spread.connections.iter().filter_map(|(_, entry)| entry.attempt.link()) {
-            if link.calls() < BUSY_CALLS && link.claim() {
-                return Some(link);
+        for connection in entry.extra.connections.iter().filter_map(|(_, entry)| entry.attempt.connection()) {
+            if connection.calls() < BUSY_CALLS && connection.claim() {
+                return Some(connection);
             }
-            best = std::cmp::min_by_key(best, link, |link| link.calls());
+            best = std::cmp::min_by_key(best, connection, |connection| connection.calls());
         }
         let now = self.options.clock.boot();
-        if entry.spread.note_busy(now) {
+        if entry.extra.record_busy(now) {
             self.add_connection(&mut state, to, &first, now);
         }
         Some(if best.claim() { best } else { first })
     }
 
-    fn add_connection(&self, state: &mut State, to: Peer, first: &Link, now: BootTime) -> Option<()> {
+    fn add_connection(&self, state: &mut State, to: Peer, first: &OutboundConnection, now: BootTime) -> Option<()> {
         let mut total = 0;
-        for Entry { spread, .. } in state.entries.values_mut() {
-            spread.connections.retain(|(_, entry)| !entry.attempt.is_over(RETRY_PAUSE, now));
-            total += spread.connections.len();
+        for Entry { extra, .. } in state.entries.values_mut() {
+            extra.connections.retain(|(_, entry)| !entry.attempt.is_stale(RETRY_PAUSE, now));
+            total += extra.connections.len();
         }
-        let (node, connections) = (first.greeting?, &mut state.entries.get_mut(&(to, false))?.spread.connections);
-        let is_pending_or_refused = connections.iter().any(|(_, entry)| entry.attempt.link().is_none());
+        let (node, connections) = (first.greeting?, &mut state.entries.get_mut(&(to, false))?.extra.connections);
+        let is_pending_or_refused = connections.iter().any(|(_, entry)| entry.attempt.connection().is_none());
         if is_pending_or_refused || total >= TOTAL_MAX || connections.len() >= PER_NODE_MAX {
             return None;
         }
