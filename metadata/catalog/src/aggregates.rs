@@ -1,4 +1,4 @@
-//! The sources, rewinds and mirrors that are refused because aggregates would miscount events.
+//! Rejects the sources, rewinds and mirrors that would make aggregates miscount events.
 
 use stoa_protocol::source::{Deletes, RecordFormat, SourceDefinition, StartPosition};
 use stoa_protocol::source_status::TOPIC_RECREATED;
@@ -39,7 +39,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// The rule before cluster version 15, whose mirrors replay events that their rows may already include.
+    /// Checks that no aggregates are mirrored. This applies before cluster version 15, where a mirror replays events
+    /// that its rows may already include.
     ///
     /// # Errors
     /// [`ErrorCode::Conflict`] if a feature group with aggregates has a mirror or a grant in another cluster.
@@ -59,8 +60,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// A key skips every record before the last one that it has counted. A rewind is therefore right only if it repeats
-    /// records that the source has read, which a stopped source may need.
+    /// Checks a rewind. Each key skips all records before the last one that it has counted. A rewind is therefore
+    /// correct only if it repeats records that the source has already read, which a stopped source may need to do.
     ///
     /// # Errors
     /// [`ErrorCode::Conflict`] if the source feeds aggregates and the rewind could miscount events.

@@ -30,8 +30,8 @@ impl Catalog {
         }
     }
 
-    /// The entry for one of [`Catalog::definitions`]. Grants and annotations have none: they are part of others.
-    /// Nor do locations, so that a backup can be restored outside of its federation.
+    /// The backup entry for one of [`Catalog::definitions`]. Grants and annotations have none, because they are part of
+    /// their subject's entry. Locations have none either, so that a backup can be restored outside its federation.
     pub fn export(&self, definition: Definition) -> Option<CatalogEntry> {
         let mut entry = CatalogEntry { definition, group: None, about: None, grants: Vec::new(), keys: Vec::new() };
         let subject = match entry.definition.id() {
@@ -60,7 +60,7 @@ impl Catalog {
         self.restore_as(entry, None, around)
     }
 
-    /// The same, with an existing generation in place of an empty feature group.
+    /// As [`Self::restore`]. If `generation` is given, it is used instead of an empty feature group.
     pub(crate) fn restore_as(
         &mut self,
         entry: &CatalogEntry,
@@ -69,7 +69,7 @@ impl Catalog {
     ) -> Result<(), ErrorBody> {
         let mut readers = Vec::new();
         match &entry.definition {
-            // Not `define`: earlier releases accepted longer descriptions.
+            // Bypass `define`, because earlier releases accepted longer descriptions.
             Definition::Project(project) => {
                 stoa_protocol::codec::check_name("the name of a project", &project.name)?;
                 self.put_project(project.clone());
@@ -85,7 +85,7 @@ impl Catalog {
                 self.change_keys(&KeysRequest::Add(key.clone()))?;
             }
         }
-        // Not `define`: a grant may still name a feature that was dropped.
+        // Bypass `define`, because a grant may still name a feature that was dropped.
         for grant in &entry.grants {
             self.need_project(&grant.to)?;
             self.find_group(&grant.project, &grant.group, grant.version)?;
@@ -115,7 +115,7 @@ impl Catalog {
         }
         let Some(old) = old else { return Ok(Vec::new()) };
 
-        // History stays on, but does not count as from the creation: the restored rows are not in the change stream.
+        // History stays on, but loses `from_creation`, because the restored rows are not in the change stream.
         if let Some(history) = self.histories.remove(&old.group.id) {
             self.define(&[Definition::History(history.definition.clone())], around)?;
         }

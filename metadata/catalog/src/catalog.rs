@@ -1,6 +1,8 @@
-//! What the catalog holds. Everything lies in maps whose copies share what is equal in them: a copy costs nothing, whatever the
-//! catalog's size, and a change costs the way to what it changes. So a command works on a copy that can be thrown away, readers keep
-//! the state that they have begun with, and two states that are near to each other are compared by what differs.
+//! The catalog's state, lookups and encoding.
+//!
+//! All state is in persistent maps with structural sharing. A clone takes constant time, and an update copies only the
+//! path to the changed entry. A command can therefore work on a copy and discard it on failure, readers keep a
+//! consistent snapshot, and two related catalogs can be compared in time proportional to their difference.
 
 use std::sync::Arc;
 
@@ -24,28 +26,28 @@ use crate::named;
 use crate::rights::Who;
 use crate::sources::KnownSource;
 
-/// A version of a feature group: what was defined, and what became of it.
+/// One version of a feature group: its definition and its resolved form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownGroup {
-    /// By names, as it was defined last.
+    /// The latest definition, which refers to other objects by name.
     pub definition: GroupDefinition,
-    /// By numbers, as partitions and clients know it.
+    /// The resolved form with IDs, which partitions and clients use.
     pub group: FeatureGroup,
 }
 stoa_protocol::wire_struct!(KnownGroup { definition, group });
 
-/// A version of a feature view: what was defined, and what became of it.
+/// One version of a feature view: its definition and its resolved form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownView {
-    /// By names, as it was defined.
+    /// The definition, which refers to other objects by name.
     pub definition: ViewDefinition,
-    /// By numbers, as clients know it.
+    /// The resolved form with IDs, which clients use.
     pub view: FeatureView,
     /// Its request inputs and on-demand features.
     pub on_demand: Option<OnDemand>,
 }
 
-/// The catalog.
+/// All definitions of a cluster, with their indexes. Cloning takes constant time.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Catalog {
     pub(crate) projects: OrdMap<String, Arc<ProjectDefinition>>,
@@ -53,23 +55,23 @@ pub struct Catalog {
     pub(crate) groups: OrdMap<FeatureGroupId, Arc<KnownGroup>>,
     pub(crate) views: OrdMap<ViewId, Arc<KnownView>>,
     pub(crate) grants: OrdSet<Arc<GrantDefinition>>,
-    /// What people are told of them, where there is something.
+    /// The annotations of the subjects that have any.
     pub(crate) abouts: OrdMap<Subject, Arc<About>>,
-    /// Keys of projects, by their prefixes.
+    /// API keys by prefix.
     pub(crate) keys: OrdMap<String, Arc<ApiKey>>,
-    /// The projects that state who may do what, with that.
+    /// The annotations of closed projects, which are those with access rules. An index into `annotations`.
     pub(crate) closed: OrdMap<String, Arc<About>>,
-    /// What projects may use, of those that have a quota.
+    /// The quotas of the projects that have one. An index into `annotations`.
     pub(crate) quotas: OrdMap<String, Quota>,
     /// Sources by `project/name`.
     pub(crate) sources: OrdMap<String, Arc<KnownSource>>,
-    /// Their names by epoch.
+    /// Source names by epoch.
     pub(crate) source_epochs: OrdMap<u64, String>,
     /// The feature groups that have history.
     pub(crate) histories: OrdMap<FeatureGroupId, Arc<KnownHistory>>,
-    /// By the ID of the current generation.
+    /// The generations of feature groups, by the ID of the current one.
     pub(crate) generations: OrdMap<FeatureGroupId, Arc<crate::KnownGenerations>>,
-    /// That ID for each staged or previous generation.
+    /// The ID of the current generation, for each staged or previous one.
     pub(crate) current_ids: OrdMap<FeatureGroupId, FeatureGroupId>,
     /// Absent in a standalone cluster.
     pub(crate) federation: Option<Arc<crate::federation::Federation>>,
@@ -79,30 +81,30 @@ pub struct Catalog {
     pub(crate) extensions: OrdMap<Subject, Arc<(Subject, Extensions)>>,
     /// The revocation list.
     pub(crate) revocations: OrdMap<Rule, Arc<Revocation>>,
-    /// The numbers of groups and views by their names.
+    /// Feature group and view IDs by name.
     group_ids: OrdMap<FullName, FeatureGroupId>,
     view_ids: OrdMap<FullName, ViewId>,
-    /// Which views read a group.
+    /// The views that read each feature group.
     readers: OrdSet<(FeatureGroupId, ViewId)>,
 }
 
 impl Catalog {
-    /// All projects, by name.
+    /// All projects, sorted by name.
     pub fn projects(&self) -> impl Iterator<Item = &ProjectDefinition> {
         self.projects.values().map(Arc::as_ref)
     }
 
-    /// All entities, by name.
+    /// All entities, sorted by name.
     pub fn entities(&self) -> impl Iterator<Item = &Entity> {
         self.entities.values().map(Arc::as_ref)
     }
 
-    /// All versions of groups, in the order in which they were defined.
+    /// All versions of all feature groups, in creation order.
     pub fn groups(&self) -> impl Iterator<Item = &KnownGroup> {
         self.groups.values().map(Arc::as_ref)
     }
 
-    /// All versions of views, in the order in which they were defined.
+    /// All versions of all views, in creation order.
     pub fn views(&self) -> impl Iterator<Item = &KnownView> {
         self.views.values().map(Arc::as_ref)
     }
@@ -112,7 +114,7 @@ impl Catalog {
         self.grants.iter().map(Arc::as_ref)
     }
 
-    /// How many projects, entities, groups, grants and views there are.
+    /// The numbers of projects, entities, feature groups, grants and views, in that order.
     pub fn sizes(&self) -> [usize; 5] {
         [self.projects.len(), self.entities.len(), self.groups.len(), self.grants.len(), self.views.len()]
     }
@@ -127,17 +129,17 @@ impl Catalog {
         self.entities.get(name).map(Arc::as_ref)
     }
 
-    /// A group by its number.
+    /// A feature group by its ID. Staged and previous generations need [`Self::stored_group`].
     pub fn group(&self, id: FeatureGroupId) -> Option<&KnownGroup> {
         self.groups.get(&id).map(Arc::as_ref)
     }
 
-    /// A view by its number.
+    /// A view by its ID.
     pub fn view(&self, id: ViewId) -> Option<&KnownView> {
         self.views.get(&id).map(Arc::as_ref)
     }
 
-    /// A group by its full name, if it is there.
+    /// A feature group by its full name.
     pub fn group_named(&self, project: &str, name: &str, version: u32) -> Option<&KnownGroup> {
         self.group(*self.group_ids.get(&FullName { project: project.to_owned(), name: name.to_owned(), version })?)
     }
@@ -149,20 +151,20 @@ impl Catalog {
         ids.filter_map(|(_, id)| self.group(*id)).map(|known| &known.group)
     }
 
-    /// A view by its full name, if it is there.
+    /// A view by its full name.
     pub fn view_named(&self, project: &str, name: &str, version: u32) -> Option<&KnownView> {
         self.view(*self.view_ids.get(&FullName { project: project.to_owned(), name: name.to_owned(), version })?)
     }
 
-    /// The views that read a group.
+    /// The views that read a feature group.
     pub fn readers(&self, group: FeatureGroupId) -> impl Iterator<Item = &KnownView> {
         let of_group = self.readers.range((group, ViewId(0))..=(group, ViewId(u64::MAX)));
         of_group.filter_map(|(_, view)| self.view(*view))
     }
 
-    /// The grants of a group.
+    /// The grants on a feature group.
     pub fn grants_of<'a>(&'a self, group: &'a FeatureGroup) -> impl Iterator<Item = &'a GrantDefinition> {
-        // They are sorted by their groups.
+        // Grants are sorted by feature group, so this is the lower bound of a contiguous range.
         let first = GrantDefinition {
             project: group.project.clone(),
             group: group.name.clone(),
@@ -176,10 +178,10 @@ impl Catalog {
         self.grants.range(first..).map(Arc::as_ref).take_while(is_of)
     }
 
-    /// A group by its full name.
+    /// A feature group by its full name, without checking permissions.
     ///
     /// # Errors
-    /// [`ErrorCode::NotFound`], with the groups that are like it.
+    /// [`ErrorCode::NotFound`], with a list of similar names.
     pub fn find_group(&self, project: &str, name: &str, version: u32) -> Result<&FeatureGroup, ErrorBody> {
         self.group_named(project, name, version).map(|known| &known.group).ok_or_else(|| {
             let asked = FullName { project: project.to_owned(), name: name.to_owned(), version };
@@ -187,10 +189,10 @@ impl Catalog {
         })
     }
 
-    /// A view by its full name, with the groups it reads.
+    /// A view by its full name, with the feature groups that it reads, without checking permissions.
     ///
     /// # Errors
-    /// [`ErrorCode::NotFound`], with the views that are like it.
+    /// [`ErrorCode::NotFound`], with a list of similar names.
     pub fn find_view(&self, project: &str, name: &str, version: u32) -> Result<ViewAnswer, ErrorBody> {
         let Some(known) = self.view_named(project, name, version) else {
             let asked = FullName { project: project.to_owned(), name: name.to_owned(), version };
@@ -199,7 +201,7 @@ impl Catalog {
         Ok(ViewAnswer { view: known.view.clone(), groups: self.groups_of(&known.view).cloned().collect() })
     }
 
-    /// A group as somebody may see it.
+    /// A feature group by its full name, [redacted](Self::redacted_for) for the caller.
     ///
     /// # Errors
     /// [`ErrorCode::NotFound`], [`ErrorCode::Forbidden`].
@@ -215,7 +217,7 @@ impl Catalog {
         }
     }
 
-    /// A view with the groups it reads, as somebody may see them.
+    /// A view by its full name, with the feature groups that it reads, [redacted](Self::redacted_for) for the caller.
     ///
     /// # Errors
     /// [`ErrorCode::NotFound`], [`ErrorCode::Forbidden`].
@@ -228,12 +230,13 @@ impl Catalog {
         if !self.sees_view(who, &known.view) {
             return self.forbid(who, &format!("see view {name}"), &name.project);
         }
-        // Whoever has a role in the view's project was granted what it reads of others.
+        // The caller has a role in the view's project, which has grants for the features that the view reads from other
+        // projects.
         let groups = self.groups_of(&known.view).map(|group| self.seen_by(who, group).unwrap_or_else(|| group.clone()));
         Ok(ViewAnswer { view: known.view.clone(), groups: groups.map(|group| self.unfenced(group)).collect() })
     }
 
-    /// The groups that a view reads, each once.
+    /// The distinct feature groups that a view reads.
     pub fn groups_of(&self, view: &FeatureView) -> impl Iterator<Item = &FeatureGroup> {
         let read: std::collections::BTreeSet<_> = view.features.iter().map(|feature| feature.group).collect();
         read.into_iter().filter_map(|id| self.group(id)).map(|known| &known.group)
@@ -262,7 +265,7 @@ impl Catalog {
     pub(crate) fn put_view(&mut self, known: impl Into<Arc<KnownView>>) {
         let known: Arc<KnownView> = known.into();
         let view = &known.view;
-        // What it read before, if it is there.
+        // If this replaces a view, remove the old one's index entries first.
         self.forget_view(view.id);
         self.view_ids.insert(
             FullName { project: view.project.clone(), name: view.name.clone(), version: view.version },
@@ -277,17 +280,17 @@ impl Catalog {
         self.grants.insert(grant);
     }
 
-    /// The keys of a project.
+    /// The API keys of a project.
     pub fn keys_of<'a>(&'a self, project: &'a str) -> impl Iterator<Item = &'a ApiKey> {
         self.keys.values().map(Arc::as_ref).filter(move |key| key.project == project)
     }
 
-    /// A key by its prefix.
+    /// An API key by its prefix.
     pub fn key(&self, prefix: &str) -> Option<&ApiKey> {
         self.keys.get(prefix).map(Arc::as_ref)
     }
 
-    /// Nothing to say is not kept.
+    /// Stores a subject's annotations and updates the indexes. Empty annotations remove the entry.
     pub(crate) fn put_about(&mut self, about: impl Into<Arc<About>>) {
         let about: Arc<About> = about.into();
         if let Subject::Project(project) = &about.subject {
@@ -306,7 +309,7 @@ impl Catalog {
         }
     }
 
-    /// Whether it has exactly this grant.
+    /// Whether exactly this grant exists.
     pub fn has_grant(&self, grant: &GrantDefinition) -> bool {
         self.grants.contains(grant)
     }
@@ -325,7 +328,7 @@ impl Catalog {
         self.abouts.remove(&Subject::Entity(name.to_owned()));
     }
 
-    /// Whether it was there.
+    /// Removes a feature group with its annotations, extensions and history setting. Returns whether it existed.
     pub(crate) fn remove_group(&mut self, id: FeatureGroupId) -> bool {
         let Some(known) = self.forget_group(id) else { return false };
         self.abouts.remove(&subject_of(&known.group));
@@ -334,7 +337,7 @@ impl Catalog {
         true
     }
 
-    /// Takes a group away, and leaves what is said of it.
+    /// Removes a feature group, but keeps its annotations, extensions and history setting.
     pub(crate) fn forget_group(&mut self, id: FeatureGroupId) -> Option<Arc<KnownGroup>> {
         let known = self.groups.remove(&id)?;
         let KnownGroup { group, .. } = known.as_ref();
@@ -346,7 +349,7 @@ impl Catalog {
         Some(known)
     }
 
-    /// Whether it was there.
+    /// Removes a view with its annotations and extensions. Returns whether it existed.
     pub(crate) fn remove_view(&mut self, id: ViewId) -> bool {
         let Some(known) = self.forget_view(id) else { return false };
         self.abouts.remove(&subject_of_view(&known.view));
@@ -354,7 +357,7 @@ impl Catalog {
         true
     }
 
-    /// Takes a view away, and leaves what is said of it.
+    /// Removes a view, but keeps its annotations and extensions.
     pub(crate) fn forget_view(&mut self, id: ViewId) -> Option<Arc<KnownView>> {
         let known = self.views.remove(&id)?;
         let KnownView { view, .. } = known.as_ref();
@@ -372,7 +375,8 @@ impl Catalog {
     }
 }
 
-/// Says what there is instead, of what those who ask may see: versions of that name, else what the project has, else all.
+/// A `NotFound` error that suggests names which the caller may see: other versions of the name, or else the project's
+/// names, or else all names.
 fn missing_of<V>(
     what: &str,
     asked: &FullName,
@@ -392,10 +396,10 @@ fn missing_of<V>(
     ErrorBody::new(ErrorCode::NotFound, message)
 }
 
-/// Lists of all that there is, one after the other, as the root state of every release has them.
+/// The encoding: one list per kind of definition, in the layout that every release uses in the cluster metadata.
 impl Catalog {
-    /// The bytes of the catalog, a few at a time: of a large one they take longer than anybody should wait. What is said of things is
-    /// left out for those who know nothing of that, and then there is none.
+    /// Encodes the catalog lazily, in chunks, because encoding a large one at once would block for too long.
+    /// Annotations and API keys are omitted unless `with_annotations` is set, for formats that predate them.
     pub fn pieces(self, with_abouts: bool) -> impl Iterator<Item = Vec<u8>> + Send {
         pieces(self.projects.into_iter().map(|(_, item)| item))
             .chain(pieces(self.entities.into_iter().map(|(_, item)| item)))
@@ -406,10 +410,10 @@ impl Catalog {
             .chain(with_abouts.then(|| pieces(self.keys.into_iter().map(|(_, item)| item))).into_iter().flatten())
     }
 
-    /// Reads the bytes back.
+    /// Decodes [`Self::chunks`].
     ///
     /// # Errors
-    /// If they are none of a catalog.
+    /// If the input is malformed.
     pub fn read(input: &mut Reader<'_>, with_abouts: bool) -> Result<Self, DecodeError> {
         let mut catalog = Self::default();
         get_list(input, "projects")?.into_iter().for_each(|item: ProjectDefinition| catalog.put_project(item));

@@ -1,4 +1,4 @@
-//! Changes of several definitions at once, as teams keep them in files: all or nothing, and only if what they rest on is as it was seen.
+//! Catalog transactions: atomic changes to several definitions, with preconditions for optimistic concurrency control.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,24 +14,24 @@ use crate::catalog::Catalog;
 use crate::define::no_feature;
 use crate::{Around, bad, named, refuse};
 
-/// What a change has come to.
+/// The numbers of definitions that a transaction has affected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Changed {
-    /// Definitions that are new or changed.
+    /// Definitions that were created or changed.
     pub changed: u32,
-    /// Definitions that stood there already.
+    /// Definitions that already existed unchanged.
     pub unchanged: u32,
-    /// Definitions that are gone.
+    /// Definitions that were deleted.
     pub gone: u32,
 }
 
 impl Catalog {
-    /// Everything that was defined, each behind what it refers to.
+    /// All definitions, in dependency order.
     pub fn definitions(&self) -> impl Iterator<Item = Definition> + '_ {
         self.definitions_from(0)
     }
 
-    /// The same without the first ones, which cost nothing then.
+    /// As [`Self::definitions`], without the first `skip`. The skipped definitions are not cloned.
     pub fn definitions_from(&self, skip: usize) -> impl Iterator<Item = Definition> + '_ {
         let mut left = skip;
         let [projects, entities, groups, grants, views] = self.sizes().map(|size| {
@@ -55,7 +55,7 @@ impl Catalog {
         projects.chain(entities).chain(groups).chain(grants).chain(views).chain(sources).chain(parts)
     }
 
-    /// One definition, as it was given.
+    /// One definition, as it was submitted.
     pub fn definition(&self, id: &DefinitionId) -> Option<Definition> {
         match id {
             DefinitionId::Of(Subject::Project(name)) => self.project(name).cloned().map(Definition::Project),
@@ -78,20 +78,22 @@ impl Catalog {
         }
     }
 
-    /// What people are told of something.
+    /// The annotations of a subject, if it has any.
     pub fn about(&self, subject: &Subject) -> Option<&About> {
         self.abouts.get(subject).map(AsRef::as_ref)
     }
 
-    /// Carries a change out. After an error some of it may have been: whoever asks works on a copy.
+    /// Applies a transaction. After an error it may be partly applied, so the caller must work on a copy.
     ///
     /// # Errors
-    /// [`ErrorCode::Conflict`] if something is not as it was seen, or is read by somebody; what is wrong with a definition.
+    /// [`ErrorCode::Conflict`] if a precondition fails or a deleted definition is still in use, or the error of an
+    /// invalid definition.
     pub fn change(&mut self, asked: &ChangeRequest, around: &mut Around<'_>) -> Result<Changed, ErrorBody> {
         self.change_extended(asked, &ExtensionMap::new(), around)
     }
 
-    /// The same with extensions. The precondition of a definition that has an entry covers its extensions too.
+    /// As [`Self::change`], with extensions. If a definition has an entry in `extensions`, its precondition also covers
+    /// its current extensions.
     ///
     /// # Errors
     /// As [`Self::change`] and [`Self::extend`].
@@ -107,7 +109,8 @@ impl Catalog {
             let replaced = entry(&known).and_then(|(subject, _)| self.extensions(subject));
             known.fingerprint() ^ replaced.map_or(0, Extensions::fingerprint)
         };
-        // What is as it is to become is nobody's reason to refuse: it may be the same request again, after an answer that was lost.
+        // A precondition does not fail if the definition is already in its requested state, because this may be a retry
+        // after a lost response.
         let wanted = asked.definitions.iter().map(|definition| match definition {
             Definition::About(about) => {
                 let about = about.over(self.about(&about.subject));
@@ -119,7 +122,8 @@ impl Catalog {
             }
         });
         let wanted: BTreeMap<DefinitionId, u64> = wanted.chain(asked.gone.iter().map(|id| (id.clone(), 0))).collect();
-        // Each is looked at once, and none that the change has nothing to do with: whoever asks decides how many there are.
+        // The caller controls the number of preconditions. Bound the work by deduplicating them and rejecting unrelated
+        // ones.
         let seen: BTreeMap<&DefinitionId, u64> = asked.seen.iter().map(|seen| (&seen.id, seen.fingerprint)).collect();
         if let Some(strange) = seen.keys().find(|id| !wanted.contains_key(id)) {
             return bad(format!("{strange} has a precondition but is not part of the change"));
@@ -132,7 +136,7 @@ impl Catalog {
             let message = format!("{} was modified concurrently; review it and try again", other.0);
             return refuse(ErrorCode::Conflict, message);
         }
-        // Views and sources go first and projects last: nothing is to be read by what goes with it.
+        // Delete dependents before their dependencies: views and sources first, and projects last.
         let mut gone: Vec<&DefinitionId> = asked.gone.iter().collect();
         gone.sort_by_key(|id| match id {
             DefinitionId::Of(Subject::View(_) | Subject::Source(_)) => 0,
@@ -169,7 +173,7 @@ impl Catalog {
         Ok(changed)
     }
 
-    /// Takes something away unless somebody reads it; whether it was there.
+    /// Deletes a definition, unless it is in use. Returns whether it existed.
     pub(crate) fn remove(&mut self, id: &DefinitionId) -> Result<bool, ErrorBody> {
         if self.definition(id).is_none() {
             return Ok(false);
@@ -215,7 +219,7 @@ impl Catalog {
         Ok(true)
     }
 
-    /// Refuses that a grant is gone if views read what they have no right to any more.
+    /// Fails if a view reads a feature that is no longer granted after this grant was removed.
     fn need_granted(&self, gone: &GrantDefinition) -> Result<(), ErrorBody> {
         let group = self.find_group(&gone.project, &gone.group, gone.version)?;
         let places = group.places();

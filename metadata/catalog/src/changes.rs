@@ -1,4 +1,4 @@
-//! What one catalog has that another has not: nodes that know a version are told what has changed since, and nothing else.
+//! Differences between two catalogs. A node that has an earlier version receives only the differences.
 
 use std::sync::Arc;
 
@@ -15,22 +15,22 @@ use crate::catalog::{Catalog, KnownGroup, KnownView};
 use crate::histories::KnownHistory;
 use crate::sources::KnownSource;
 
-/// Something that the catalog holds.
+/// An entry of the catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Item {
     /// A project.
     Project(Arc<ProjectDefinition>),
     /// An entity.
     Entity(Arc<Entity>),
-    /// A version of a group.
+    /// A version of a feature group.
     Group(Arc<KnownGroup>),
     /// A version of a view.
     View(Arc<KnownView>),
     /// A grant.
     Grant(Arc<GrantDefinition>),
-    /// What is said of something.
+    /// The annotations of a subject.
     About(Arc<About>),
-    /// A key.
+    /// An API key.
     Key(Arc<ApiKey>),
     /// A record of the revocation list.
     Revocation(Arc<Revocation>),
@@ -54,24 +54,24 @@ stoa_protocol::wire_enum!(Item {
     28 => Revocation(x),
 });
 
-/// What names an item.
+/// Identifies an [`Item`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ItemId {
     /// A project, by its name.
     Project(String),
     /// An entity, by its name.
     Entity(String),
-    /// A version of a group.
+    /// A version of a feature group.
     Group(FeatureGroupId),
     /// A version of a view.
     View(ViewId),
-    /// A grant, which is its own name.
+    /// A grant, which is identified by its whole content.
     Grant(GrantDefinition),
-    /// What is said of something.
+    /// The annotations of a subject.
     About(Subject),
-    /// A key, by its prefix.
+    /// An API key, by its prefix.
     Key(String),
-    /// A record of the revocation list. Only a member's share loses any.
+    /// A record of the revocation list. Records are removed only from a member's share.
     Revocation(Rule),
     /// A source, by `project/name`.
     Source(String),
@@ -91,20 +91,20 @@ stoa_protocol::wire_enum!(ItemId {
     28 => Revocation(x),
 });
 
-/// One difference.
+/// One difference between two catalogs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// The item is there, as it is here.
+    /// The item was added or replaced.
     Put(Item),
-    /// The item is gone.
+    /// The item was removed.
     Remove(ItemId),
 }
 stoa_protocol::wire_enum!(Change { 1 => Put(x), 2 => Remove(x) });
 
 impl Catalog {
-    /// What there is to change in `before` for it to become this one, in a fixed order. What both have in common is not looked at.
+    /// The differences that turn `before` into this catalog, in a deterministic order. Shared structure is skipped.
     pub fn changes_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = Change> + 'a {
-        // What is gone first: another one may have its name.
+        // Removals come first, because a new item may reuse the name of a removed one.
         let gone = gone(&before.groups, &self.groups, |id| ItemId::Group(*id))
             .chain(gone(&before.views, &self.views, |id| ItemId::View(*id)))
             .chain(gone(&before.sources, &self.sources, |name| ItemId::Source(name.clone())))
@@ -139,7 +139,7 @@ impl Catalog {
         gone.chain(there).chain(grants)
     }
 
-    /// Takes a difference as it is: whoever made it has checked it.
+    /// Applies a difference without validation, because the catalog that it came from was already valid.
     pub fn take(&mut self, change: Change) {
         match change {
             Change::Put(Item::Project(project)) => self.put_project(project),
@@ -164,7 +164,8 @@ impl Catalog {
             Change::Put(Item::Key(key)) => _ = self.keys.insert(key.prefix.clone(), key),
             Change::Remove(ItemId::About(subject)) => self.put_about(About::nothing(subject)),
             Change::Remove(ItemId::Key(prefix)) => _ = self.keys.remove(&prefix),
-            // What was said of them has a difference of its own: another one of the name may say the same.
+            // Keep the annotations. They have their own differences, and a new item of the same name may have identical
+            // ones.
             Change::Remove(ItemId::Project(name)) => _ = self.projects.remove(&name),
             Change::Remove(ItemId::Entity(name)) => _ = self.entities.remove(&name),
             Change::Remove(ItemId::Group(id)) => _ = self.forget_group(id),
@@ -237,7 +238,7 @@ mod tests {
             assert_eq!(state.drop_one(&drop), Ok(1));
             seen.push(state.catalog.clone());
         }
-        // One of the same name of which the same is said, and a version beside it.
+        // Recreate the feature group with identical annotations, and then add a second version.
         define(&mut state, &[Definition::Group(both.clone()), Definition::About(personal.clone())]).unwrap();
         seen.push(state.catalog.clone());
         let group = find_group(&state, "crm", "profile", 1).unwrap().id;

@@ -15,12 +15,12 @@ impl Catalog {
         self.extensions(&subject_of(group)).and_then(|of| of.value().ok()?).unwrap_or_default()
     }
 
-    /// The same for a caller. They can name features that a grant does not include.
+    /// The checks, if the caller may see the whole feature group. They can name features that a grant does not include.
     pub fn visible_checks(&self, who: &Who, group: &FeatureGroup) -> Checks {
         if self.sight(who, group) == Sight::All { self.checks(group) } else { Checks::default() }
     }
 
-    /// [`Self::extend`] for a definition that returns from the past. Checks of features that it lacks are removed.
+    /// As [`Self::extend`], for a restored or rolled back definition. Checks of features that it lacks are removed.
     ///
     /// # Errors
     /// If another extension does not fit.

@@ -1,6 +1,8 @@
-//! Definitions by names become definitions by numbers. A definition that stands already is left as it is; one that
-//! contradicts what stands is refused; the schema of a group's version may change as [`stoa_protocol::evolution`] says, and its
-//! rows may live for another time.
+//! Validates definitions, resolves their names to IDs, and stores them.
+//!
+//! Submitting an existing definition again changes nothing, and one that conflicts with an existing one is rejected.
+//! Within a version of a feature group, the TTL may change, and the schema may change as [`stoa_protocol::evolution`]
+//! allows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,21 +22,21 @@ use crate::catalog::{Catalog, KnownGroup};
 use crate::generations::rebuild::rebuild_obstacle;
 use crate::{Around, bad, named, pools_named, refuse};
 
-/// Groups, views, entities, projects and grants that a catalog holds at the most, each. With 50 features a group that is 5 million
-/// features, some 2 GiB in every node's memory.
+/// The limit on each of feature groups, views, entities, projects and grants. At 50 features per feature group, that is
+/// 5 million features, which take about 2 GiB of memory on every node.
 pub const CATALOG_ITEMS_MAX: usize = 100_000;
-/// The same before cluster version 6.
+/// The limit before cluster version 6.
 pub const CATALOG_ITEMS_MAX_BEFORE_6: usize = 10_000;
 
 impl Catalog {
-    /// Takes definitions in order; counts those that were new or grew, and those that stood already. After an error some may have been
-    /// taken: whoever asks works on a copy.
+    /// Applies definitions in order. Returns how many were created or changed, and how many were unchanged. After an
+    /// error some may have been applied, so the caller must work on a copy.
     ///
     /// # Errors
-    /// What is wrong with the first that is refused.
+    /// The error of the first definition that is rejected.
     pub fn define(&mut self, definitions: &[Definition], around: &mut Around<'_>) -> Result<(u32, u32), ErrorBody> {
         let (mut created, mut unchanged) = (0, 0);
-        // What is said of a project may stand behind its groups.
+        // The annotation that sets a project's pool may come after its feature groups.
         let pools = pools_named(definitions);
         let first_new_id = *around.next_id;
         for definition in definitions {
@@ -162,8 +164,8 @@ impl Catalog {
         Ok(true)
     }
 
-    /// A group whose version's schema changes: features are added, dropped, widened, get other names; rows live for another time;
-    /// descriptions and units of files change.
+    /// Applies a schema change to a feature group. Features can be added, dropped, widened or given aliases, and the
+    /// TTL, descriptions and time units can change.
     fn grown(
         &self,
         known: &KnownGroup,
@@ -187,7 +189,7 @@ impl Catalog {
         let schema_version = group.schema_version + u32::from(!planted!(GrowUnderOneVersion));
         let evolved = evolve(&group.features, &definition.features, schema_version).and_then(|features| {
             let widens_field = group.has_aggregates() && features.iter().any(|feature| !feature.earlier.is_empty());
-            // Earlier versions refuse this below, with another code.
+            // At earlier cluster versions, this is rejected below with a different error code.
             let is_refused = widens_field && cluster_version >= STREAMS_VERSION;
             if is_refused { Err("the type of an aggregated field cannot be changed".into()) } else { Ok(features) }
         });
@@ -205,7 +207,7 @@ impl Catalog {
             Err(why) => return contradicts(why),
         };
         if features.iter().any(Feature::has_more) && cluster_version < EVOLUTION_VERSION {
-            // Earlier programs refuse a feature of another type, and this one has to refuse what they do.
+            // Older releases reject a type change, and all replicas must reach the same result for a log entry.
             return refuse(
                 ErrorCode::WrongVersion,
                 format!(
@@ -260,7 +262,7 @@ impl Catalog {
     }
 }
 
-/// The features of a new group. Some may be dropped already: its definition may have lived in another cluster before.
+/// The features of a new feature group. Some may already be dropped, if the definition comes from another cluster.
 fn with_dropped(wanted: &[Feature]) -> Result<Vec<Feature>, String> {
     let alive: Vec<Feature> = wanted.iter().map(|feature| Feature { dropped: false, ..feature.clone() }).collect();
     let mut features = evolve(&[], &alive, 1)?;
@@ -272,7 +274,8 @@ pub(crate) fn conflict<T>(what: String) -> Result<T, ErrorBody> {
     refuse(ErrorCode::Conflict, format!("{what} already exists with a different definition; use a new version or name"))
 }
 
-/// Refuses a width that programs of before refuse, who can read it and apply the same entry.
+/// Rejects a number of features that older releases reject. They can decode the log entry, and must reach the same
+/// result.
 pub(crate) fn need_width(around: &Around<'_>, what: &str, features: usize, max_before: usize) -> Result<(), ErrorBody> {
     if features <= max_before || around.cluster_version >= WIDE_VERSION {
         return Ok(());
@@ -285,7 +288,7 @@ pub(crate) fn need_width(around: &Around<'_>, what: &str, features: usize, max_b
     refuse(ErrorCode::WrongVersion, message)
 }
 
-/// Refuses names that programs of before refuse, who can read them and apply the same entry.
+/// Rejects feature names that older releases reject. They can decode the log entry, and must reach the same result.
 fn need_plain_names(around: &Around<'_>, definition: &GroupDefinition) -> Result<(), ErrorBody> {
     let mut names = definition.features.iter().flat_map(Feature::names);
     let Some(name) = names.find(|name| check_name("the name of a feature", name).is_err()) else { return Ok(()) };
@@ -296,7 +299,7 @@ fn need_plain_names(around: &Around<'_>, definition: &GroupDefinition) -> Result
     refuse(ErrorCode::WrongVersion, message)
 }
 
-/// Says what a group has instead of a feature.
+/// A `NotFound` error for a missing or dropped feature, which lists the existing features.
 pub(crate) fn no_feature<T>(group: &FeatureGroup, name: &str) -> Result<T, ErrorBody> {
     let known = named(group.live_features().map(|(_, feature)| feature.name.as_str()));
     let gone = group.features.iter().any(|feature| feature.is_called(name));

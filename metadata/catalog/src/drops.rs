@@ -1,5 +1,5 @@
-//! Definitions leave the catalog, unless somebody reads them. Their names are free then, and their numbers are never used
-//! again: what knows a number that was issued and is not here knows that it was dropped.
+//! Drops definitions that are not in use. Their names can be reused, but their IDs never are. An ID that was issued and
+//! is not in the catalog therefore belongs to a dropped object.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +12,11 @@ use crate::lineage::subject_of_view;
 use crate::{named, refuse};
 
 impl Catalog {
-    /// Takes something away; counts what went. What is gone already is no error. `next_id` is the next number of anything.
+    /// Drops an object, and returns the number of definitions removed. Dropping it again succeeds and returns 0.
+    /// `next_id` is the next ID that the cluster will issue.
     ///
     /// # Errors
-    /// [`ErrorCode::Conflict`] if somebody reads it, with who does.
+    /// [`ErrorCode::Conflict`] if it is in use, with a list of its users.
     pub fn drop_one(&mut self, asked: &DropRequest, next_id: u64) -> Result<u32, ErrorBody> {
         match asked {
             DropRequest::View(id) => {
@@ -33,7 +34,8 @@ impl Catalog {
         }
     }
 
-    /// Whether a group was in the catalog and is no more. Of one that is yet to come, to this copy of it, nothing is known.
+    /// Whether a feature group once existed and was dropped. False for an ID that is newer than this copy of the
+    /// catalog.
     pub fn was_dropped(&self, group: FeatureGroupId, next_id: u64) -> bool {
         group.0 < next_id && self.stored_group(group).is_none()
     }
@@ -90,13 +92,13 @@ impl Catalog {
         Ok(gone.len() as u32)
     }
 
-    /// The full names of the views that read a group, of those that count.
+    /// The full names of the views that read a feature group and match `filter`.
     fn views_of(&self, group: FeatureGroupId, counts: impl Fn(&FeatureView) -> bool) -> Vec<String> {
         self.readers(group).map(|known| &known.view).filter(|view| counts(view)).map(FeatureView::full_name).collect()
     }
 }
 
-/// A number that was never issued is a mistake.
+/// Rejects an ID that was never issued.
 fn need_issued(next_id: u64, id: u64, what: &str) -> Result<(), ErrorBody> {
     match id < next_id {
         true => Ok(()),

@@ -18,13 +18,13 @@ const TABLES_MAX: usize = 200_000;
 /// The erasure records and history tables of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ErasureLog {
-    /// Whether every key in the lists has had a record. Not so after an upgrade or a recovery.
+    /// Whether every key in the erasure lists is covered by a record. False after an upgrade or a recovery.
     pub covers_lists: bool,
     /// The last record number or ticket.
     pub counter: u64,
-    /// By location.
+    /// The history tables by location.
     pub tables: OrdMap<String, Arc<KnownTable>>,
-    /// The destinations of the tables, and whether each has been searched for others.
+    /// The destinations of the tables, and whether each has been searched for further tables.
     pub destinations: OrdMap<String, bool>,
     records: OrdMap<u64, Arc<ErasureRecord>>,
     pending: OrdMap<u64, Arc<ErasureRecord>>,
@@ -38,7 +38,7 @@ pub struct ErasureRecord {
     pub list: ListId,
     /// What was requested.
     pub request: ErasureRequest,
-    /// How far it is.
+    /// Its progress.
     pub progress: ErasureProgress,
 }
 stoa_protocol::wire_struct!(ErasureRecord { list, request, progress });
@@ -48,11 +48,11 @@ stoa_protocol::wire_struct!(ErasureRecord { list, request, progress });
 pub struct ErasureProgress {
     /// Who requested it.
     pub requested_by: String,
-    /// When. A record without a request has 0 until the next update.
+    /// When it was requested. For a record without a request, this is 0 until the next update.
     pub requested_us: i64,
-    /// When it should have finished.
+    /// The time by which it should finish.
     pub deadline_us: i64,
-    /// Until then, the caller is deleting the rows.
+    /// Until this time, the caller is responsible for deleting the rows.
     pub lease_us: i64,
     /// Whether its keys must be fetched from the home cluster.
     pub is_adopted: bool,
@@ -62,7 +62,7 @@ pub struct ErasureProgress {
     pub ticket: u64,
     /// Whether the online rows are deleted.
     pub rows_deleted: bool,
-    /// Why they are not.
+    /// Why deleting the rows failed.
     pub failure: String,
     /// Whether the caller has erased history.
     pub history_erased: bool,
@@ -70,7 +70,7 @@ pub struct ErasureProgress {
     pub unconfirmed: Vec<String>,
     /// The members that have not finished.
     pub members: Vec<String>,
-    /// When nothing was left to wait for.
+    /// When all steps were complete.
     pub finished_us: Option<i64>,
 }
 stoa_protocol::wire_struct!(ErasureProgress {
@@ -96,7 +96,7 @@ pub struct KnownTable {
     pub project: String,
     /// The entity.
     pub entity: Entity,
-    /// It is erased up to this ticket.
+    /// The table is erased up to this ticket.
     pub ticket: u64,
     /// Why the last attempt failed.
     pub failure: String,
@@ -114,7 +114,7 @@ impl ErasureLog {
         self.pending.values()
     }
 
-    /// The records that are older than one, or all, newest first.
+    /// The records that are older than `id`, or all records, newest first.
     pub fn before(&self, id: Option<ErasureId>) -> impl Iterator<Item = &Arc<ErasureRecord>> {
         let end = id.map_or(u64::MAX, |id| self.numbers.get(&id).copied().unwrap_or(0));
         self.records.range(..end).rev().map(|(_, record)| record)

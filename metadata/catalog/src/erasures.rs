@@ -1,4 +1,4 @@
-//! The erasure lists, and who may use them. Copies share what is equal in them, as those of the catalog do.
+//! The erasure lists, and the permissions to use them. Like the catalog, they use persistent maps, so a clone is cheap.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub struct ErasureList {
 }
 
 impl Erasures {
-    /// Whether nothing was ever erased.
+    /// Whether no key was ever erased.
     pub fn is_empty(&self) -> bool {
         self.lists.is_empty()
     }
@@ -51,10 +51,10 @@ impl Erasures {
         self.lists.get(&salt).ok_or_else(behind)
     }
 
-    /// Returns the number of records that changed.
+    /// Applies a change, and returns the number of records that changed.
     ///
     /// # Errors
-    /// [`ErrorCode::TooLarge`] beyond a limit, [`ErrorCode::Conflict`] if the salt is that of another scope.
+    /// [`ErrorCode::TooLarge`] beyond a limit, or [`ErrorCode::Conflict`] if the salt belongs to another scope.
     pub fn apply(&mut self, change: &ErasureChange) -> Result<u32, ErrorBody> {
         let new = || ErasureList { id: change.list.clone().into(), revision: 0, records: OrdMap::new() };
         let mut list = self.lists.get(&change.list.salt).cloned().unwrap_or_else(new);
@@ -95,7 +95,7 @@ impl Erasures {
     }
 
     /// Checks a change by a project owner. A quarter of each limit is reserved for operators, so that one project
-    /// cannot end erasure for all others.
+    /// cannot block erasure for all others.
     ///
     /// # Errors
     /// [`ErrorCode::TooLarge`] if the change would use the reserve.

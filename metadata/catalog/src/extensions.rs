@@ -18,7 +18,7 @@ impl Catalog {
         self.extensions.get(subject).map(|entry| &entry.1)
     }
 
-    /// The same, as an entry of an [`ExtensionMap`].
+    /// The extensions of a definition, as an entry of an [`ExtensionMap`].
     pub fn extension_entry(&self, definition: &Definition) -> Option<(Subject, Extensions)> {
         self.extensions.get(&definition.subject()?).map(|entry| entry.as_ref().clone())
     }
@@ -33,7 +33,8 @@ impl Catalog {
         self.extensions.values().filter_map(|entry| entry.0.project().zip(MemoryQuota::bytes_of(&entry.1)))
     }
 
-    /// The catalog for a release that predates memory quotas. It would skip their projects, and all that needs them.
+    /// The catalog for a release that predates memory quotas. That release would skip projects that have one, and
+    /// everything that depends on them.
     #[must_use]
     pub fn without_memory_quotas(mut self) -> Self {
         for mut entry in Vec::from_iter(self.extensions.values().filter(|of| of.1.has::<MemoryQuota>()).cloned()) {
@@ -61,10 +62,11 @@ impl Catalog {
         self
     }
 
-    /// Gives a definition that was just stored its entry of `wanted`. Returns whether that changed anything.
+    /// Stores the extensions in `wanted` for a definition that was just stored. Returns whether anything changed.
     ///
     /// # Errors
-    /// If the entry does not fit the definition. Without an entry, if the current extensions no longer do.
+    /// If they are invalid for the definition. If `wanted` has no entry for it, the current extensions are checked
+    /// instead.
     pub fn extend(&mut self, definition: &Definition, wanted: &ExtensionMap) -> Result<bool, ErrorBody> {
         let Some(subject) = definition.subject() else { return Ok(false) };
         let current = self.extensions(&subject);

@@ -1,4 +1,5 @@
-//! The staged and previous [generations](stoa_protocol::generation) of feature groups. They have rows but no name.
+//! The staged and previous [generations](stoa_protocol::generation) of feature groups. They are *hidden*: they have
+//! rows, but cannot be looked up by name.
 
 mod archiving;
 pub(crate) mod rebuild;
@@ -21,7 +22,8 @@ use crate::{Catalog, KnownGroup};
 pub struct KnownGenerations {
     summary: Generations,
     hidden: Vec<Hidden>,
-    /// Schema versions of the current generation that differ only in their number: the first, and the last.
+    /// The first and last of a run of the current generation's schema versions that only fence writers, and so have
+    /// identical schemas.
     fences: Option<(u32, u32)>,
     /// With history: generations whose changes an archiver may still need, oldest first.
     discarded: Vec<FeatureGroup>,
@@ -35,7 +37,7 @@ stoa_protocol::wire_struct!(KnownGenerations { summary, hidden: list, fences, di
 pub struct Hidden {
     /// Its definition.
     pub known: KnownGroup,
-    /// It may have personal features that the current generation lacks.
+    /// Its annotations. It may have personal features that the current generation lacks.
     pub about: Option<About>,
     /// The extensions that a previous generation had.
     pub extensions: Extensions,
@@ -50,7 +52,7 @@ impl Catalog {
         self.generations.values().map(|known| &known.summary)
     }
 
-    /// The same for one feature group, by the ID of any of its generations.
+    /// The generations of one feature group, by the ID of any of them.
     pub fn generations(&self, id: FeatureGroupId) -> Option<&Generations> {
         self.generations.get(self.current_ids.get(&id).unwrap_or(&id)).map(|known| &known.summary)
     }
@@ -83,7 +85,8 @@ impl Catalog {
         all.filter(move |other| other.id != id).filter_map(|other| Some(&self.stored_group(other.id)?.group))
     }
 
-    /// The generation that must get the writes to this one: the staged for the current, or the current for the previous.
+    /// The generation that must also receive the writes to `id`: the staged one if `id` is current, or the current one
+    /// if `id` is previous.
     pub fn successor(&self, id: FeatureGroupId) -> Option<&FeatureGroup> {
         let Generations { current, staged, .. } = self.generations(id)?;
         let next = match current.id == id {
@@ -93,7 +96,8 @@ impl Catalog {
         Some(&self.stored_group(next?.id)?.group)
     }
 
-    /// The definition to read with. Replicas that have not logged the latest fence can serve it too.
+    /// The feature group with the schema version from before its latest fences, so that replicas that have not logged
+    /// them yet can serve reads too.
     pub fn unfenced(&self, group: FeatureGroup) -> FeatureGroup {
         match self.generations.get(&group.id).and_then(|known| known.fences) {
             Some((first, last)) if last == group.schema_version => FeatureGroup { schema_version: first, ..group },

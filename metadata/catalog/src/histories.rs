@@ -11,7 +11,7 @@ use crate::{Catalog, Who, bad};
 /// The history setting of a feature group, other than [`HistorySetting::Off`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownHistory {
-    /// The setting, as it was defined last.
+    /// The latest setting.
     pub definition: HistoryDefinition,
     /// The feature group.
     pub group: FeatureGroupId,
@@ -44,7 +44,8 @@ impl Catalog {
         self.history(self.group_named(&name.project, &name.name, name.version)?.group.id)
     }
 
-    /// Returns whether anything changed. The current command created the feature groups from `first_new_id` on.
+    /// Returns whether anything changed. Feature groups with an ID of at least `first_new_id` were created by this
+    /// command.
     pub(crate) fn define_history(&mut self, wanted: &HistoryDefinition, first_new_id: u64) -> Result<bool, ErrorBody> {
         wanted.setting.check().or_else(bad)?;
         let group = self.find_group(&wanted.group.project, &wanted.group.name, wanted.group.version)?.id;

@@ -1,4 +1,4 @@
-//! Keys of projects.
+//! The API keys of projects.
 
 use std::sync::Arc;
 
@@ -9,10 +9,10 @@ use crate::catalog::Catalog;
 use crate::{bad, refuse};
 
 impl Catalog {
-    /// Lists, adds or ends keys; gives those that it was about.
+    /// Lists, adds or revokes API keys. Returns the affected keys, without their hashes.
     ///
     /// # Errors
-    /// If there is no such project or key, or no room for another one.
+    /// If the project does not exist, the key is invalid, its prefix is taken, or the cluster has reached its limit.
     pub fn change_keys(&mut self, asked: &KeysRequest) -> Result<KeysAnswer, ErrorBody> {
         let told = |key: &ApiKey| ApiKey { hash: Vec::new(), ..key.clone() };
         let keys: Vec<ApiKey> = match asked {
@@ -23,7 +23,7 @@ impl Catalog {
             KeysRequest::Add(key) => {
                 key.check().or_else(bad)?;
                 self.need_project(&key.project)?;
-                // The same again, after an answer that was lost, is no other one.
+                // An identical key is not a conflict, because this may be a retry after a lost response.
                 if self.key(&key.prefix).is_some_and(|known| known != key) {
                     return refuse(ErrorCode::Conflict, format!("API key {} already exists", key.prefix));
                 }

@@ -83,14 +83,14 @@ use std::collections::BTreeMap;
 
 use stoa_protocol::{ErrorBody, ErrorCode, PartitionSetId};
 
-/// What a change of the catalog needs of the cluster around it.
+/// The cluster state that a catalog change depends on.
 #[derive(Debug)]
 pub struct Around<'a> {
-    /// The version that every node speaks.
+    /// The cluster version, which every node supports.
     pub cluster_version: u32,
-    /// Where the rows of new groups lie, by the name of their pool; none while the cluster has no partitions.
+    /// The partition set for new feature groups, by pool name. Empty while the cluster has no partitions.
     pub sets: BTreeMap<&'a str, PartitionSetId>,
-    /// The next number of anything; never used twice.
+    /// The next ID to issue. All kinds of objects share one sequence, and IDs are never reused.
     pub next_id: &'a mut u64,
 }
 
@@ -110,7 +110,7 @@ fn bad<T>(error: impl ToString) -> Result<T, ErrorBody> {
     refuse(ErrorCode::BadRequest, error.to_string())
 }
 
-/// Names for a message, not more than anybody reads.
+/// Joins names for an error message, abbreviating long lists.
 fn named<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     const NAMED_MAX: usize = 20;
     let mut names = names.into_iter();

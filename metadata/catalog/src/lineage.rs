@@ -1,4 +1,4 @@
-//! What features are made of, and who reads them: from sources over groups and views to models.
+//! Lineage: the data flow from sources through feature groups and views to models.
 
 use std::collections::BTreeSet;
 
@@ -17,10 +17,10 @@ use crate::rights::Who;
 use crate::sources::KnownSource;
 
 impl Catalog {
-    /// The way of a group's or view's features, or of one of them, in both directions.
+    /// The upstream and downstream links of a source, feature group or view, or of a single feature.
     ///
     /// # Errors
-    /// [`ErrorCode::NotFound`], with what there is instead.
+    /// [`ErrorCode::NotFound`], with a list of similar names, or [`ErrorCode::Forbidden`].
     pub fn lineage(&self, asked: &LineageRequest, who: &Who) -> Result<LineageAnswer, ErrorBody> {
         match &asked.of {
             Subject::Group(name) => {
@@ -126,13 +126,13 @@ impl Catalog {
     }
 }
 
-/// A group, as [`Catalog::about`] knows it.
+/// The key of a feature group's annotations and extensions.
 pub(crate) fn subject_of(group: &FeatureGroup) -> Subject {
     let (project, name) = (group.project.clone(), group.name.clone());
     Subject::Group(stoa_protocol::about::FullName { project, name, version: group.version })
 }
 
-/// A view, as [`Catalog::about`] knows it.
+/// The key of a view's annotations and extensions.
 pub(crate) fn subject_of_view(view: &FeatureView) -> Subject {
     let (project, name) = (view.project.clone(), view.name.clone());
     Subject::View(stoa_protocol::about::FullName { project, name, version: view.version })

@@ -20,7 +20,7 @@ use crate::{Catalog, refuse};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LoadRecords(OrdMap<FullName, Arc<Stored>>);
 
-/// Newest first.
+/// The records of one feature group, newest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Stored {
     loads: Vec<Load>,
@@ -38,7 +38,7 @@ impl LoadRecords {
     pub fn list(&self, group: &FeatureGroup, catalog: &Catalog, now_us: i64) -> Loads {
         let Stored { mut loads, tables } = self.0.get(&name_of(group)).map(|of| Stored::clone(of)).unwrap_or_default();
         let generations = catalog.generations(group.id);
-        // The outcome of a load is unknown once a later switch has been forgotten.
+        // The outcome of a load is unknown once a later switch has been dropped from the list.
         if let Some(of) = generations.filter(|of| of.switches.len() == SWITCHES_MAX) {
             loads.retain(|load| load.updated_us >= of.switches[0].at_us);
         }
@@ -63,7 +63,8 @@ impl LoadRecords {
         use LoadOutcome::{Finished, RolledBack, Running};
         let group = catalog.find_group(&load.group.project, &load.group.name, load.group.version)?;
         let stored = Arc::make_mut(self.0.entry(load.group.clone()).or_default());
-        // Such a replacement does not change the generation.
+        // Replacing an offline-only feature group does not change its generation, so invalidate the positions
+        // explicitly.
         if catalog.is_offline(group)
             && (load.mode, load.outcome) == (LoadMode::Replace, Finished)
             && stored.loads.iter().all(|known| known.id != load.id || known.outcome == Running)
@@ -110,7 +111,7 @@ impl LoadRecords {
         Ok(())
     }
 
-    /// Hands the table positions of a generation to a successor that continues its history.
+    /// Transfers the table positions of a generation to a successor that continues its history.
     pub fn move_tables(&mut self, from: &FeatureGroup, to: FeatureGroupId) {
         let tables = self.0.get_mut(&name_of(from)).into_iter().flat_map(|stored| &mut Arc::make_mut(stored).tables);
         tables.filter(|of| of.generation == from.id).for_each(|of| of.generation = to);
@@ -129,7 +130,7 @@ impl LoadRecords {
         for name in Vec::from_iter(dropped.cloned()) {
             self.0.remove(&name);
         }
-        // If the project returned, a stale load would pass for the last one.
+        // If the project moved back, a stale load would be mistaken for the latest one.
         for name in Vec::from_iter(self.0.keys().filter(|name| !catalog.is_primary(&name.project)).cloned()) {
             let stored = Arc::make_mut(&mut self.0[&name]);
             stored.loads.clear();

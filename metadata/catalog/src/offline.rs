@@ -47,8 +47,8 @@ impl Catalog {
         self.offline_groups().filter(is_new).try_for_each(|group| self.check_offline(group))
     }
 
-    /// What a mirror and its source must agree on. A mirror that took an offline-only feature group for an online one
-    /// would report its keys as missing.
+    /// The fingerprint that a mirror and its source must agree on. A mirror that treated an offline-only feature group
+    /// as online would report its keys as missing.
     pub fn mirror_fingerprint(&self, features: &FeatureSet, group: &FeatureGroup) -> String {
         features.fingerprint_for(group) + if self.is_offline(group) { "-offline" } else { "" }
     }

@@ -49,7 +49,7 @@ impl Catalog {
     /// Adds a view if its on-demand features, links and hidden features are valid.
     pub(crate) fn put_checked_view(&mut self, known: KnownView) -> Result<(), ErrorBody> {
         let program = known.on_demand.as_ref().map(|on_demand| self.compile(&known.view, on_demand)).transpose()?;
-        // Older nodes and clients would take the view for one that they support.
+        // Older nodes and clients would mistake the view for one that they support.
         if program.as_ref().is_some_and(Program::tests_array_for_null)
             && version_of(&known.to_definition()) < RANKING_VERSION
         {

@@ -1,4 +1,5 @@
-//! On which nodes the rows of a project lie. All its groups are in one pool, and rows do not move.
+//! Node pools, which determine where a project's rows are stored. All feature groups of a project are in one pool, and
+//! rows never move between pools.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use stoa_protocol::{ErrorBody, ErrorCode};
 use crate::catalog::Catalog;
 use crate::{Around, named, refuse};
 
-/// The projects that definitions give a pool, with that.
+/// The pools that `definitions` assign, by project.
 pub fn pools_named(definitions: &[Definition]) -> BTreeMap<&str, &str> {
     let named = definitions.iter().filter_map(|definition| match definition {
         Definition::About(About { subject: Subject::Project(project), pool: Some(pool), .. }) => {
@@ -28,7 +29,7 @@ impl Catalog {
         about.and_then(|about| about.pool.as_deref()).unwrap_or(SHARED_POOL)
     }
 
-    /// Refuses a project with groups that lie outside its pool.
+    /// Fails if the project has a feature group outside its pool.
     pub(crate) fn need_in_pool(&self, project: &str, around: &Around<'_>) -> Result<(), ErrorBody> {
         let pool = self.pool_of(project);
         let set = around.sets.get(pool).copied();

@@ -1,4 +1,4 @@
-//! Gives back the grants that a switch of generations removed along with their features.
+//! Restores the grants that a generation switch removed together with their features.
 
 use stoa_protocol::about::FullName;
 use stoa_protocol::catalog::GrantDefinition;
@@ -6,8 +6,8 @@ use stoa_protocol::catalog::GrantDefinition;
 use crate::Catalog;
 
 impl Catalog {
-    /// Replaces what was left of a grant in `before`, the catalog before a rollback, with the whole grant. Nothing
-    /// changes if its owner has withheld one of its features meanwhile.
+    /// Replaces the remainder of a grant in `before`, the catalog before a rollback, with the whole grant. Nothing
+    /// changes if the owner has revoked one of its features in the meantime.
     pub fn revive_grant(&mut self, grant: &GrantDefinition, before: &Self) {
         let GrantDefinition { project, group: name, version, to, .. } = grant;
         let [Some(old), Some(new)] = [before, &*self].map(|of| of.group_named(project, name, *version)) else { return };

@@ -73,7 +73,7 @@ impl Records {
         (progress.report, progress.reported_us) = (report, Some(now_us));
     }
 
-    /// Hands the status of a history to the next generation of its feature group.
+    /// Transfers the status of a history to the next generation of its feature group.
     pub fn move_history(&mut self, from: FeatureGroupId, to: FeatureGroupId) {
         if let Some(progress) = self.histories.remove(&from) {
             self.histories.insert(to, progress);
@@ -215,7 +215,7 @@ impl Records {
         }
     }
 
-    /// The oldest of the project that has the most, so that one project cannot push out the records of all others.
+    /// The oldest export of the project that has the most, so that one project cannot evict the records of all others.
     fn export_to_discard(&self) -> Option<ExportKey> {
         let all: Vec<_> = self.exports(None).collect();
         let most = all.chunk_by(|one, next| one.view.project == next.view.project).max_by_key(|of| of.len())?;

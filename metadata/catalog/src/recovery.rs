@@ -1,4 +1,4 @@
-//! Takes back schema changes that were lost with the metadata group but have survived in a partition.
+//! Recovers schema changes that were lost with the metadata group but have survived in a partition.
 
 use stoa_protocol::catalog::{Feature, FeatureGroup, GroupDefinition};
 
@@ -6,8 +6,8 @@ use crate::sources::check_fields;
 use crate::{Catalog, KnownGroup};
 
 impl Catalog {
-    /// Adopts a later schema of a known feature group. Otherwise the next change would give its schema version and feature
-    /// positions a second meaning.
+    /// Adopts a later schema of a known feature group. Otherwise the next change would reuse its schema version and
+    /// feature positions with a different meaning.
     pub fn adopt_schema(&mut self, group: &FeatureGroup) {
         let is_next = |known: &&KnownGroup| group.check().is_ok() && group.follows(&known.group).is_ok();
         let Some(known) = self.group(group.id).filter(is_next) else { return };

@@ -1,4 +1,4 @@
-//! Applies the revocation list to the restores of clients that do not know it.
+//! Applies the revocation list to restores from older clients, which do not apply it themselves.
 
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::backup::CatalogEntry;
@@ -7,7 +7,8 @@ use stoa_protocol::revocation::{Rule, RuleKind};
 use crate::Catalog;
 
 impl Catalog {
-    /// The entries without revoked access and the views that need it, and with later restrictions.
+    /// Removes revoked access from backup entries, along with the views that need it, and adds the restrictions that
+    /// were made after the backup.
     pub fn without_revoked(&self, entries: &[CatalogEntry]) -> Vec<CatalogEntry> {
         let is_revoked = |(project, name, version): (&String, &String, u32), feature: &str, to: &str| {
             let group = FullName { project: project.clone(), name: name.clone(), version };

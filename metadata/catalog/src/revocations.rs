@@ -25,7 +25,7 @@ impl Catalog {
         self.revocations(None).filter(|record| record.count > other.count(&record.rule))
     }
 
-    /// Those of them that take away access which the other catalog still gives, and this one does not.
+    /// The newer records that revoke access which `other` still gives and this catalog does not.
     pub fn revocations_missing_in(&self, other: &Self) -> Vec<Revocation> {
         let changes = |record: &Revocation, catalog: &Self| {
             catalog.entry(&record.rule.subject).is_some_and(|before| {
@@ -43,7 +43,8 @@ impl Catalog {
         missing
     }
 
-    /// Records what a command has revoked or given back since `before`. A member copies its home's records instead.
+    /// Records the access that a command has revoked or given back since `before`. A member copies the home cluster's
+    /// records instead.
     ///
     /// A drop revokes nothing, so that a restore can undo it. The restrictions of what was dropped are recorded.
     pub fn record_revocations(&mut self, before: &Self) {
@@ -74,7 +75,7 @@ impl Catalog {
         }
     }
 
-    /// Takes the records that are newer than its own.
+    /// Adopts the records that are newer than this catalog's.
     ///
     /// # Errors
     /// If a change is invalid. Discard the catalog then.
@@ -116,7 +117,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Gives a member's share the records of the rules that it has, or had until they were revoked.
+    /// Adds to a member's share the records of the rules that it has, or had until they were revoked.
     pub(crate) fn share_revocations(&self, member: &str, share: &mut Self) {
         for (rule, record) in &self.revocations {
             let is_visible = match &rule.kind {

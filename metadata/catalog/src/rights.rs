@@ -1,15 +1,18 @@
-//! Who may do what. A project that states no access is open: whoever has a certificate of the cluster may do anything with it. One that
-//! states any is closed to everybody who is in none of its lists.
+//! Authorization rules.
 //!
-//! | role | find | read rows | write rows | define, grant, keys, access |
+//! A project without access rules is *open*: anyone with a certificate or token acts as its owner. A project with
+//! access rules is *closed* to everyone whom they do not list.
+//!
+//! | Role | See definitions | Read rows | Write rows | Change definitions, grants, keys and access |
 //! |---|---|---|---|---|
-//! | none | what was granted to a project in which one has a role | the same, by the features that were granted | | |
-//! | reader | all | all but what is personal | | |
-//! | writer | all | all but what is personal | all | |
-//! | owner | all | all | all | all |
+//! | None | Features granted to a project in which the caller has a role | The same features | No | No |
+//! | Reader | All | All but personal features | No | No |
+//! | Writer | All | All but personal features | Yes | No |
+//! | Owner | All | All | Yes | Yes |
 //!
-//! What is personal is read by owners, and by those who are named for that; a grant of it does not replace that. The administrator finds and
-//! defines everything, so that nobody is locked out for good, and has no right to rows beside those that projects give.
+//! Only owners and the principals in a project's `personal` list may read its personal features, even if those are
+//! granted. The administrator may see and change all definitions, so that a project can never be locked permanently,
+//! but has no access to rows beyond what projects give it.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -27,28 +30,29 @@ use crate::catalog::Catalog;
 use crate::lineage::{subject_of, subject_of_view};
 use crate::{named, refuse};
 
-/// The principal that finds and defines everything.
+/// The name of the principal that may see and change all definitions.
 pub const ADMINISTRATOR: &str = "admin";
 
-/// Who asks.
+/// An authenticated caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Who {
-    /// A node of the cluster, for itself: it may do everything.
+    /// A node of this cluster, acting on its own behalf. It may do everything.
     Node,
-    /// The holder of a certificate.
+    /// The holder of a client certificate, with the name in it.
     Principal(String),
-    /// The holder of a token, by all names that it has in lists of access: `user:NAME` first, then `group:NAME` for each group.
+    /// The holder of a token, with all names that access rules can match: `user:NAME` first, then `group:NAME` for each
+    /// group.
     Token(Vec<String>),
-    /// The holder of a key, which is good for one project.
+    /// The holder of an API key, which is valid for one project.
     Key {
-        /// What the key is called.
+        /// The key's name.
         name: String,
         /// The project.
         project: String,
-        /// The role there.
+        /// The key's role in that project.
         role: Role,
     },
-    /// A node of this other cluster of the federation. It has no role, even in open projects.
+    /// A node of the named cluster of the federation. It has no role, even in open projects.
     Cluster(String),
 }
 
@@ -65,14 +69,15 @@ impl std::fmt::Display for Who {
 }
 
 impl Who {
-    /// What it is called in lists of access.
+    /// The names that access rules are matched against.
     fn names(&self) -> impl Iterator<Item = &str> {
         let names = match self {
             Self::Principal(name) => std::slice::from_ref(name),
             Self::Token(names) => names,
             Self::Node | Self::Key { .. } | Self::Cluster(_) => &[],
         };
-        // A certificate that is called as the holders of tokens are counts as everybody does, and no more.
+        // A certificate must not impersonate a token's user or group. Such a name is replaced by "", which matches only
+        // `*`.
         let is_borrowed =
             move |name: &str| matches!((self, name.split_once(':')), (Self::Principal(_), Some(("user" | "group", _))));
         names.iter().map(move |name| if is_borrowed(name) { "" } else { name })
@@ -96,29 +101,29 @@ impl Who {
     }
 }
 
-/// What somebody sees of a group.
+/// How much of a feature group's definition a caller may see.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Sight {
-    /// All.
+    /// The whole definition.
     All,
-    /// Some features, by their places.
+    /// The features at these positions.
     Some(BTreeSet<u16>),
-    /// Not even that it is there.
+    /// Nothing, not even that it exists.
     Nothing,
 }
 
 impl Catalog {
-    /// What a project says of access; `None`: it is open, or there is none.
+    /// A project's access rules, or `None` if it is open or does not exist.
     pub fn access(&self, project: &str) -> Option<&Access> {
         self.closed.get(project).and_then(|about| about.access.as_ref())
     }
 
-    /// Whether no project states any access.
+    /// Whether all projects are open.
     pub fn is_open(&self) -> bool {
         self.closed.is_empty()
     }
 
-    /// The role that somebody has in a project.
+    /// The caller's role in a project.
     pub fn role(&self, who: &Who, project: &str) -> Option<Role> {
         match who {
             Who::Node => Some(Role::Owner),
@@ -130,7 +135,7 @@ impl Catalog {
         }
     }
 
-    /// What somebody sees of a group when looking through the catalog.
+    /// How much of a feature group's definition the caller may see.
     pub fn sight(&self, who: &Who, group: &FeatureGroup) -> Sight {
         if who.is_administrator() || self.role(who, &group.project).is_some() || self.may_mirror(who, group) {
             return Sight::All;
@@ -139,7 +144,7 @@ impl Catalog {
         if granted.is_empty() { Sight::Nothing } else { Sight::Some(granted) }
     }
 
-    /// Whether somebody sees a thing at all.
+    /// Whether the caller may see that a subject exists.
     pub fn sees(&self, who: &Who, subject: &Subject) -> bool {
         match subject {
             Subject::Entity(_) => true,
@@ -155,13 +160,13 @@ impl Catalog {
         }
     }
 
-    /// Whether somebody sees a definition, as it was given.
+    /// Whether the caller may see a complete definition, as it was submitted.
     pub fn sees_definition(&self, who: &Who, definition: &Definition) -> bool {
         match definition.id() {
             DefinitionId::Grant(grant) => {
                 who.is_administrator() || [&grant.project, &grant.to].iter().any(|of| self.role(who, of).is_some())
             }
-            // A definition tells all of a group.
+            // These reveal all features of the feature group, so a grant is not enough.
             DefinitionId::Of(Subject::Group(name))
             | DefinitionId::About(Subject::Group(name))
             | DefinitionId::History(name) => who.is_administrator() || self.role(who, &name.project).is_some(),
@@ -175,20 +180,23 @@ impl Catalog {
         matches!(who, Who::Cluster(name) if !self.features_at(name, group).is_empty())
     }
 
-    /// The features of a group that were granted to projects in which somebody has a role.
+    /// The positions of the features that are granted to projects in which the caller has a role.
     fn granted(&self, who: &Who, group: &FeatureGroup) -> BTreeSet<u16> {
         let to_them = self.grants_of(group).filter(|grant| self.role(who, &grant.to).is_some());
         let places = LazyCell::new(|| group.places());
         to_them.flat_map(|grant| &grant.features).filter_map(|name| places.get(name.as_str()).copied()).collect()
     }
 
-    /// The projects that have a quota, with that.
+    /// The quotas, by project.
     pub fn quotas(&self) -> impl Iterator<Item = (&str, &Quota)> {
         self.quotas.iter().map(|(project, quota)| (project.as_str(), quota))
     }
 
-    /// The quota by which somebody's requests count, with its project. That is the one that comes with them, if it has a quota and they a
-    /// role there, or if it names them. Who names none of these counts for the first with a quota that names him.
+    /// The quota that the caller's requests count against, and its project.
+    ///
+    /// An API key uses its own project. For other callers, the `requested` project applies if its access rules list
+    /// them by name, or if it has a quota and they have a role in it. Otherwise, the first project with a quota that
+    /// lists them by name applies.
     pub fn quota_of(&self, who: &Who, named: &str) -> Option<(&str, &Quota)> {
         match who {
             Who::Node | Who::Cluster(_) => None,
@@ -207,16 +215,18 @@ impl Catalog {
         .map(|(project, quota)| (project.as_str(), quota))
     }
 
-    /// The same for a read by a view, which counts for the view's project if that has a quota, whatever the caller names.
+    /// As [`Self::quota_of`], for a read through a view. If the view's project has a quota, it replaces the `requested`
+    /// one.
     pub fn quota_by_view(&self, who: &Who, named: &str, view: &FeatureView) -> Option<(&str, &Quota)> {
         let is_of_view = named.is_empty() || self.quotas.contains_key(&view.project);
         self.quota_of(who, if is_of_view { &view.project } else { named })
     }
 
-    /// Checks that somebody may read by a view, and asks for nothing but what it has. Each group is looked at beside that.
+    /// Checks that the caller may read through a view, and requests only features of that view. Each feature group must
+    /// also be checked with [`Self::may_read`].
     ///
     /// # Errors
-    /// [`ErrorCode::Forbidden`], with whom to ask.
+    /// [`ErrorCode::Forbidden`], which names the owners to ask.
     pub fn may_read_by(&self, who: &Who, view: &FeatureView, asked: &[Projection]) -> Result<(), ErrorBody> {
         if self.role(who, &view.project).is_none() {
             return self.forbid(who, &format!("read view {}", view.id), &view.project);
@@ -234,7 +244,7 @@ impl Catalog {
     /// Checks the permission to read every feature of a view.
     ///
     /// # Errors
-    /// [`ErrorCode::Forbidden`], with whom to ask.
+    /// [`ErrorCode::Forbidden`], which names the owners to ask.
     pub fn may_read_view(&self, who: &Who, view: &FeatureView) -> Result<(), ErrorBody> {
         if self.role(who, &view.project).is_none() {
             return self.forbid(who, &format!("read view {}", view.full_name()), &view.project);
@@ -245,10 +255,10 @@ impl Catalog {
         })
     }
 
-    /// Checks that somebody may read features of a group, by their places.
+    /// Checks the permission to read the features at these positions of a feature group.
     ///
     /// # Errors
-    /// [`ErrorCode::Forbidden`], with whom to ask.
+    /// [`ErrorCode::Forbidden`], which names the owners to ask.
     pub fn may_read(&self, who: &Who, id: FeatureGroupId, features: &[u16]) -> Result<(), ErrorBody> {
         let Some(group) = self.stored_group(id).map(|known| &known.group) else { return self.unknown(who, id) };
         self.may_read_granted(who, group, features)?;
@@ -263,11 +273,11 @@ impl Catalog {
         }
     }
 
-    /// Checks that somebody may follow the changes of a group. They show all of its features, and which keys there are, which no grant
-    /// gives.
+    /// Checks the permission to consume a feature group's change stream. The stream reveals all features and which keys
+    /// exist, so a grant is not enough.
     ///
     /// # Errors
-    /// [`ErrorCode::Forbidden`], with whom to ask.
+    /// [`ErrorCode::Forbidden`], which names the owners to ask.
     pub fn may_follow(&self, who: &Who, group: &FeatureGroup) -> Result<(), ErrorBody> {
         if self.role(who, &group.project).is_none() {
             return self.forbid(
@@ -279,7 +289,7 @@ impl Catalog {
         self.may_read(who, group.id, &group.live_features().map(|(at, _)| at).collect::<Vec<_>>())
     }
 
-    /// The places of all features of a group that somebody may read.
+    /// The positions of all features of a feature group that the caller may read.
     pub fn readable(&self, who: &Who, id: FeatureGroupId) -> BTreeSet<u16> {
         let Some(group) = self.group(id).map(|known| &known.group) else { return BTreeSet::new() };
         let given = match self.role(who, &group.project) {
@@ -289,7 +299,7 @@ impl Catalog {
         &given - &self.withheld(who, group)
     }
 
-    /// The personal features of a group, unless somebody has the right to those.
+    /// The positions of the personal features that the caller may not read.
     fn withheld(&self, who: &Who, group: &FeatureGroup) -> BTreeSet<u16> {
         let has_right = self.role(who, &group.project) == Some(Role::Owner)
             || self.access(&group.project).is_none_or(|access| who.reads_personal(&group.project, access));
@@ -300,8 +310,9 @@ impl Catalog {
         abouts.into_iter().flatten().flat_map(|about| about.personal_features(group)).collect()
     }
 
-    /// Whether somebody is told who reads something of a project, by a view of project `by` or by none. Its owners are; but everybody owns
-    /// an open project, and learns nothing of closed ones by that.
+    /// Whether the caller may see who reads a project's data, through a view of project `by` or without a view.
+    ///
+    /// Owners may. But everyone owns an open project, and that must not reveal anything about closed projects.
     pub fn sees_reader(&self, who: &Who, project: &str, by: Option<&str>) -> bool {
         let is_named = self.access(project).is_some_and(|access| !access.owners.iter().any(|owner| owner == EVERYBODY));
         let sees_anyway = by.map_or(self.is_open(), |by| self.role(who, by).is_some());
@@ -319,8 +330,8 @@ impl Catalog {
         }
     }
 
-    /// Of a group that is not here nobody knows whose it is: it was dropped, or is newer than this catalog. As long as every project is
-    /// open that is no matter.
+    /// Checks access to a feature group that was dropped or is newer than this catalog. Its project is unknown, so
+    /// clients are allowed only if all projects are open.
     fn unknown(&self, who: &Who, id: FeatureGroupId) -> Result<(), ErrorBody> {
         match who {
             Who::Node => Ok(()),
@@ -332,10 +343,10 @@ impl Catalog {
         }
     }
 
-    /// Checks that somebody may write rows of a group.
+    /// Checks the permission to write to a feature group.
     ///
     /// # Errors
-    /// [`ErrorCode::Forbidden`], with whom to ask.
+    /// [`ErrorCode::Forbidden`], which names the owners to ask.
     pub fn may_write(&self, who: &Who, id: FeatureGroupId) -> Result<(), ErrorBody> {
         let Some(group) = self.stored_group(id).map(|known| &known.group) else { return self.unknown(who, id) };
         match self.role(who, &group.project) >= Some(Role::Writer) {
@@ -344,10 +355,10 @@ impl Catalog {
         }
     }
 
-    /// Checks that somebody may change a project: what it defines, grants, and says of access.
+    /// Checks the permission to change a project's definitions, grants and access rules.
     ///
     /// # Errors
-    /// [`ErrorCode::Forbidden`], with whom to ask.
+    /// [`ErrorCode::Forbidden`], which names the owners to ask.
     pub fn may_define(&self, who: &Who, project: &str) -> Result<(), ErrorBody> {
         match who.is_administrator() || self.role(who, project) >= Some(Role::Owner) {
             true => Ok(()),
@@ -355,10 +366,10 @@ impl Catalog {
         }
     }
 
-    /// Checks that somebody may have definitions taken, and others taken away.
+    /// Checks the permission to apply `definitions` and to delete `deleted`. Unchanged definitions need no permission.
     ///
     /// # Errors
-    /// [`ErrorCode::Forbidden`], with whom to ask.
+    /// [`ErrorCode::Forbidden`], which names the owners to ask.
     pub fn may_change<'a>(
         &self,
         who: &Who,
@@ -374,7 +385,7 @@ impl Catalog {
             if let Some(view) = definition.view() {
                 self.may_have_view(who, view)?;
             }
-            // Who is to leave room for others does not say how much.
+            // A quota protects other projects, so owners cannot change their own.
             if let Definition::About(About { subject: Subject::Project(project), quota: Some(quota), .. }) = definition
                 && *quota != self.quotas.get(project).copied().unwrap_or_default()
             {
@@ -385,7 +396,7 @@ impl Catalog {
             {
                 self.may_operate(who)?;
             }
-            // Nor does anybody move in with those who were given nodes of their own.
+            // Nor can owners move their project to nodes that are dedicated to others.
             if let Definition::About(About { subject: Subject::Project(project), pool: Some(pool), .. }) = definition
                 && pool != self.pool_of(project)
             {
@@ -398,7 +409,7 @@ impl Catalog {
                 Some(project) => self.may_define(who, &project)?,
                 None => self.may_operate(who)?,
             }
-            // With what is said of a project go its quota and its pool.
+            // Deleting a project or its annotations would also remove its quotas and its pool.
             if let DefinitionId::Of(Subject::Project(project)) | DefinitionId::About(Subject::Project(project)) = id
                 && (self.quotas.contains_key(project)
                     || self.memory_quota(project).is_some()
@@ -410,8 +421,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Entities are everybody's: whoever may define something may add one, and what is said of one that stands is the administrator's to
-    /// change, once a project is closed.
+    /// Entities belong to no project. Any caller except a reader's or writer's API key may add one, but only an
+    /// [operator](Self::may_operate) may change an existing entity or its annotations.
     fn may_define_entity(&self, who: &Who, definition: &Definition) -> Result<(), ErrorBody> {
         if let Who::Key { role: Role::Reader | Role::Writer, .. } = who {
             return refuse(
@@ -426,7 +437,8 @@ impl Catalog {
         if known { self.may_operate(who) } else { Ok(()) }
     }
 
-    /// Refuses a view of what was not granted to its project in one and the same way, whether there is such a thing or not.
+    /// Rejects a view that reads features which are not granted to its project. The error is the same whether or not
+    /// the feature exists, so that it reveals nothing.
     fn may_have_view(&self, who: &Who, view: &ViewDefinition) -> Result<(), ErrorBody> {
         for wanted in view.features.iter().filter(|wanted| wanted.project != view.project) {
             if self.access(&wanted.project).is_none() || self.may_define(who, &wanted.project).is_ok() {
@@ -454,10 +466,10 @@ impl Catalog {
         self.definition(&definition.id()).as_ref() == Some(definition)
     }
 
-    /// Checks that somebody may take something out of the catalog by its number.
+    /// Checks the permission to drop an object by its ID.
     ///
     /// # Errors
-    /// [`ErrorCode::Forbidden`], with whom to ask.
+    /// [`ErrorCode::Forbidden`], which names the owners to ask.
     pub fn may_drop(&self, who: &Who, asked: &DropRequest) -> Result<(), ErrorBody> {
         let project = match asked {
             DropRequest::View(id) => self.view(*id).map(|known| &known.view.project),
@@ -467,7 +479,7 @@ impl Catalog {
         project.map_or(Ok(()), |project| self.may_define(who, project))
     }
 
-    /// The definitions that a drop takes away.
+    /// The definitions that a drop request would remove.
     pub fn ids_of(&self, asked: &DropRequest) -> Vec<DefinitionId> {
         match asked {
             DropRequest::View(id) => {
@@ -484,8 +496,9 @@ impl Catalog {
         }
     }
 
-    /// Checks that somebody may change what belongs to all: where replicas lie, and entities that go. As long as every project is open,
-    /// whoever has a certificate may.
+    /// Checks the permission to change cluster-wide resources, such as replica placement and entities. The
+    /// administrator has it. While all projects are open, so does anyone with a certificate or token, except in a
+    /// federation member.
     ///
     /// # Errors
     /// [`ErrorCode::Forbidden`].
@@ -511,8 +524,8 @@ impl Catalog {
         )
     }
 
-    /// A group as somebody may see it: features that are not for them keep their place and type, which readers of views need, and
-    /// nothing else. `None` if it is not for them at all.
+    /// A feature group as the caller may see it, or `None` if it is invisible. Features that the caller may not see
+    /// lose their names and descriptions, but keep their position and type, which readers of views need.
     pub fn seen_by(&self, who: &Who, group: &FeatureGroup) -> Option<FeatureGroup> {
         let some = match self.sight(who, group) {
             Sight::All => return Some(group.clone()),
@@ -522,7 +535,7 @@ impl Catalog {
         let mut seen = group.clone();
         for (at, feature) in (0..).zip(&mut seen.features).filter(|(at, _)| !some.contains(at)) {
             if feature.is_aggregate_state() {
-                // It defines all aggregates, and their filters name hidden features.
+                // This default value holds the definitions of all aggregates, whose filters can name hidden features.
                 feature.default = None;
             }
             feature.name = format!("hidden_{at}");
@@ -531,18 +544,18 @@ impl Catalog {
         Some(seen)
     }
 
-    /// The projects that state no access.
+    /// The projects without access rules.
     pub fn open_projects(&self) -> impl Iterator<Item = &str> {
         self.projects().map(|project| project.name.as_str()).filter(|name| !self.closed.contains_key(*name))
     }
 
-    /// Whether somebody may read by a view: who has a role in its project. Each group is looked at beside that.
+    /// Whether the caller may see a view. Reading through it also needs [`Self::may_read_by`] and [`Self::may_read`].
     pub fn sees_view(&self, who: &Who, view: &FeatureView) -> bool {
         who.is_administrator() || self.role(who, &view.project).is_some()
     }
 }
 
-/// The project that a definition changes; entities are everybody's.
+/// The project that a definition belongs to. Entities belong to none.
 pub(crate) fn project_of(id: &DefinitionId) -> Option<String> {
     match id {
         DefinitionId::Grant(GrantDefinition { project, .. }) | DefinitionId::Location(project) => Some(project.clone()),

@@ -1,9 +1,9 @@
-//! Finds things in the catalog by words, in any order and spelt nearly right.
+//! Full-text search of the catalog, with prefix matching and typo tolerance.
 //!
-//! Each project, entity, group, view and feature is a document of the words in its name, tags, owner and description; a word
-//! points to the documents that have it. A search takes the words of the index that are those asked for, begin with them, or are
-//! misspelt by a letter or two, and ranks documents by how rare these words are and where they stand. The index follows the
-//! catalog by what has changed.
+//! Each project, entity, source, feature group, view and feature is a document with the words of its name, tags, owner
+//! and description. An inverted index maps words to documents. A query word matches the words that it equals or is a
+//! prefix of, or else those within one or two edits. Documents are ranked by the rarity of the matched words and by the
+//! field that contains them. The index is updated incrementally from catalog differences.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,30 +18,31 @@ use crate::changes::{Change, Item, ItemId};
 use crate::lineage::{subject_of, subject_of_view};
 use crate::rights::{Sight, Who};
 
-/// What a word counts that stands in the name, in tags, in what it belongs to, in the description.
+/// The weight of a word by its field. The context is the owner, project, entity and similar.
 const IN_NAME: u8 = 8;
 const IN_TAGS: u8 = 5;
 const IN_PLACE: u8 = 2;
 const IN_DESCRIPTION: u8 = 2;
 
-/// What a word of the index counts that begins with the one asked for, or is it misspelt.
+/// Score factors for a prefix match and for a match with typos.
 const BEGINS: f32 = 0.7;
 const MISSPELT: f32 = 0.5;
 
-/// Words that are asked for at the most.
+/// Further words of a query are ignored.
 const WORDS_MAX: usize = 16;
 
-/// The best by words alone, among which who reads them decides.
+/// This many of the best text matches are reranked by usage and deprecation.
 const RANKED_AGAIN: usize = 256;
 
-/// Something that can be found: a feature by its place in its group.
+/// A search result: a subject, or the feature at a position of a feature group.
 #[derive(Debug)]
 struct Document {
     of: Arc<Indexed>,
     feature: Option<u16>,
 }
 
-/// What the documents of one subject share, at hand: a search looks at thousands. They have neighbouring numbers.
+/// The data that the documents of one subject share. It is cached here because a search examines thousands of
+/// documents. The documents of a subject have consecutive IDs.
 #[derive(Debug)]
 struct Indexed {
     subject: Arc<Subject>,
@@ -49,23 +50,23 @@ struct Indexed {
     about: Option<Arc<About>>,
 }
 
-/// A document that has some of the words: its score, a bit for each word that it has, its number.
+/// A document that matches some query words: its score, a bit mask of those words, and its ID.
 type Fit = (f32, u32, u32);
 
-/// An index of a catalog.
+/// A search index over a catalog.
 #[derive(Debug, Default)]
 pub struct SearchIndex {
     catalog: Catalog,
-    /// By number; `None` of those that are gone.
+    /// Indexed by document ID. Removed documents leave `None`.
     documents: Vec<Option<Document>>,
     gone: usize,
     of_subject: BTreeMap<Arc<Subject>, Vec<u32>>,
-    /// The documents that have a word, and what it counts there.
+    /// For each word, the documents that contain it and its weight in each.
     words: BTreeMap<String, Vec<(u32, u8)>>,
 }
 
 impl SearchIndex {
-    /// Brings the index to this catalog, as far as it is not there.
+    /// Updates the index to match `catalog`, reindexing only what has changed.
     pub fn follow(&mut self, catalog: &Catalog) {
         if self.gone > self.documents.len() / 2 {
             *self = Self::default();
@@ -187,10 +188,10 @@ impl SearchIndex {
         self.of_subject.entry(of.subject.clone()).or_default().push(number);
     }
 
-    /// What fits best, of what fits at all.
+    /// The best matches that the caller may see.
     ///
     /// # Errors
-    /// If the question is longer than allowed.
+    /// If the query is too long.
     pub fn search(&self, asked: &SearchRequest, who: &Who) -> Result<SearchAnswer, ErrorBody> {
         if asked.text.len() > SEARCH_TEXT_BYTES_MAX {
             return bad(format!(
@@ -202,7 +203,8 @@ impl SearchIndex {
         wanted.dedup();
         wanted.truncate(WORDS_MAX);
         let scored = self.scores(&wanted);
-        // Documents with all words, or those with some if none has all. What is hidden does not decide over that.
+        // Return the documents that match all words, or else those that match some. Documents that the caller may not
+        // see must not affect that choice.
         let every = (1_u32 << wanted.len()) - 1;
         let mut fits = self.shown(scored.iter().filter(|(_, has, _)| *has == every), asked, who);
         if fits.is_empty() {
@@ -221,7 +223,7 @@ impl SearchIndex {
             let Some(one) = self.documents[number as usize].as_ref().and_then(|document| self.found(document)) else {
                 continue;
             };
-            // Whoever looks for a feature is best served by one that others use, and badly by one that goes.
+            // Prefer results that are widely used, and demote deprecated ones.
             let use_of = 1.0 + (one.readers as f32).ln_1p() / 4.0;
             let stays = if one.deprecated.is_empty() { 1.0 } else { 0.4 };
             found.push((score * use_of * stays, number, one));
@@ -230,7 +232,7 @@ impl SearchIndex {
         Ok(SearchAnswer { found: found.into_iter().take(limit).map(|(_, _, found)| found).collect(), total })
     }
 
-    /// The documents that have any of the words, with a bit for each that they have; all documents if there is no word.
+    /// Scores the documents that match any of the words. Without words, all documents match.
     fn scores(&self, wanted: &[String]) -> Vec<Fit> {
         let all = || (0..).zip(&self.documents).filter(|(_, document)| document.is_some()).map(|(number, _)| number);
         if wanted.is_empty() {
@@ -254,9 +256,10 @@ impl SearchIndex {
         scored.filter(|(_, has, _)| *has != 0).collect()
     }
 
-    /// The words of the index that may be meant: the word itself and those that begin with it; else those that are nearly it.
+    /// The score factor and postings of each indexed word that matches: exact and prefix matches, or else matches with
+    /// typos.
     fn like(&self, word: &str) -> Vec<(f32, &Vec<(u32, u8)>)> {
-        // A word may outlive the documents that had it.
+        // A word stays in the index after its documents are removed.
         let is_there = |all: &[(u32, u8)]| all.iter().any(|(number, _)| self.documents[*number as usize].is_some());
         let begin = self.words.range(word.to_owned()..).take_while(|(known, _)| known.starts_with(word));
         let begin = begin.filter(|(_, all)| is_there(all));
@@ -282,7 +285,7 @@ impl SearchIndex {
             .collect()
     }
 
-    /// Scores and numbers of those that pass the filters, and are for those who ask.
+    /// The scores and IDs of the matches that pass the filters and are visible to the caller.
     fn shown<'a>(&self, fits: impl Iterator<Item = &'a Fit>, asked: &SearchRequest, who: &Who) -> Vec<(f32, u32)> {
         let mut filter = Filter::new(asked);
         let mut last: Option<(&Arc<Indexed>, Sight)> = None;
@@ -370,10 +373,10 @@ impl SearchIndex {
     }
 }
 
-/// What a search asks for beside words.
+/// The filters of a search request.
 struct Filter<'a> {
     asked: &'a SearchRequest,
-    /// The owner and the type that were looked at last, and whether they pass: neighbours mostly have the same.
+    /// The last owner and type that were tested, with the results. Consecutive documents usually share them.
     owner: Option<(&'a str, bool)>,
     ty: Option<(FeatureType, bool)>,
 }
@@ -422,7 +425,7 @@ fn remembered<K: Copy + PartialEq>(last: &mut Option<(K, bool)>, key: K, find_ou
     last.get_or_insert_with(|| (key, find_out(key))).1
 }
 
-/// The words of a text in small letters, without what stands between them.
+/// Splits text into lowercase alphanumeric words.
 fn words(text: &str) -> Vec<String> {
     let words = text.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
     words.map(str::to_lowercase).collect()

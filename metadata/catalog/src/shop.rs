@@ -1,4 +1,4 @@
-//! A small catalog for tests, in a cluster without nodes.
+//! Test fixtures: a small catalog, without a cluster.
 
 use stoa_protocol::catalog::{
     Definition, Entity, Feature, FeatureGroup, GrantDefinition, GroupDefinition, KeyColumn, ProjectDefinition,
@@ -11,7 +11,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureType, KeyType, PartitionSetId, 
 
 use crate::{Around, Catalog, refuse, version_of};
 
-/// The catalog, and what is around it.
+/// A catalog with the cluster state that changes need.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Shop {
     pub catalog: Catalog,
@@ -20,7 +20,7 @@ pub(crate) struct Shop {
 }
 
 impl Shop {
-    /// Takes all or none, as the root group does.
+    /// Applies definitions atomically, as the metadata group does.
     pub fn apply(&mut self, definitions: Vec<Definition>) -> Result<(u32, u32), ErrorBody> {
         if definitions.iter().any(|definition| version_of(definition) > self.cluster_version) {
             return refuse(ErrorCode::WrongVersion, "it is of a later version");
@@ -35,14 +35,14 @@ impl Shop {
         self.catalog.drop_one(asked, self.next_id)
     }
 
-    /// The catalog comes back from its bytes.
+    /// Asserts that the catalog round-trips through its encoding.
     pub fn check_bytes(&self) {
         let bytes: Vec<u8> = self.catalog.clone().pieces(true).flatten().collect();
         assert_eq!(Catalog::read(&mut Reader::new(&bytes), true).as_ref(), Ok(&self.catalog));
     }
 }
 
-/// Two projects, and customers.
+/// A catalog with the projects shop and crm, and the entity customer.
 pub(crate) fn state() -> Shop {
     let mut state = Shop { catalog: Catalog::default(), cluster_version: SPOKEN_VERSIONS.1, next_id: 7 };
     for name in ["shop", "crm"] {
@@ -66,7 +66,7 @@ pub(crate) fn define(state: &mut Shop, definitions: &[Definition]) -> Result<(u3
     catalog.define(definitions, &mut around)
 }
 
-/// Whether it was new.
+/// Returns whether the definition was created or changed.
 fn define_one(state: &mut Shop, definition: Definition) -> Result<bool, ErrorBody> {
     define(state, &[definition]).map(|(created, _)| created == 1)
 }
@@ -96,7 +96,7 @@ pub(crate) fn find_view(state: &Shop, project: &str, name: &str, version: u32) -
     state.catalog.find_view(project, name, version)
 }
 
-/// Profiles of customers, in project crm.
+/// The feature group crm/profile@1, with the given features.
 pub(crate) fn group(features: &[&str]) -> GroupDefinition {
     GroupDefinition {
         project: "crm".into(),
@@ -112,7 +112,7 @@ pub(crate) fn group(features: &[&str]) -> GroupDefinition {
     }
 }
 
-/// A view of project shop that reads one feature of them.
+/// The view shop/rank@1, which reads one feature of that feature group.
 pub(crate) fn view(feature: &str) -> ViewDefinition {
     ViewDefinition {
         project: "shop".into(),

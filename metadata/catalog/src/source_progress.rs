@@ -51,7 +51,8 @@ impl SourceProgress {
         SourceStatus { definition, group, epoch, start, paused, stopped, may_run: false, partitions, workers }
     }
 
-    /// Records a report about a current epoch. Its checkpoints are ignored if they exceed the [limits](Self::check_room).
+    /// Records a report about a current epoch. Its checkpoints are ignored if they exceed the
+    /// [limits](Self::check_limits).
     pub fn record(&mut self, worker: &str, report: &SourceReport, now_us: i64) {
         let has_room = self.check_room(report.epoch, &report.partitions).is_ok();
         let epoch = self.epochs.entry(report.epoch).or_default();

@@ -14,7 +14,7 @@ use crate::{Around, Catalog, Who, bad, named, refuse};
 /// A source. See [`SourceStatus`](stoa_protocol::source_status::SourceStatus) for the fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownSource {
-    /// As it was last defined.
+    /// The latest definition.
     pub definition: SourceDefinition,
     /// The ID of its feature group.
     pub group: FeatureGroupId,

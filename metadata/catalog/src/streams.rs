@@ -40,7 +40,7 @@ impl Catalog {
         self.restart_changed_streams(before, definitions, around)
     }
 
-    /// Checks that a source has its stream to itself.
+    /// Checks that no other source of the same topic and aggregates uses this source's stream.
     ///
     /// # Errors
     /// [`ErrorCode::BadRequest`].
@@ -69,7 +69,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Names the stream of a new source after it, if the default is taken.
+    /// Gives a new source a stream with its own name, if the default stream is taken.
     fn name_stream(&mut self, source: &SourceDefinition) -> Result<(), ErrorBody> {
         let mut options = self.options_of(source);
         if options.has::<StreamName>() || self.sibling_with_same_stream(source).is_none() {
@@ -97,7 +97,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Exploded rows have other origins, so the records after the checkpoints would not be recognized as repeats.
+    /// Rejects a change of `explode` in a running source. Exploded rows have different origins, so the records after
+    /// the checkpoints would not be recognized as repeats.
     fn check_explode(&self, before: &Self, old: &KnownSource) -> Result<(), ErrorBody> {
         let (source, is_idle) = (&old.definition, old.paused || old.stopped.is_some());
         let explodes = |catalog: &Self| catalog.options_of(source).has::<Explode>();

@@ -1,8 +1,8 @@
-//! Feature views by names become views by numbers: which keys a caller gives, and which groups are read by them.
+//! Resolves a view definition: which key columns callers pass, and which of them each feature is looked up by.
 //!
-//! Each entity of a view is a role there: the buyer, the seller, or simply the entity. A feature is read by the key of the role
-//! that it is of. An entity may stand for others whose keys it has, such as product x store for products, and several together
-//! for one whose keys they have.
+//! Each entity of a view has a *role*, such as buyer or seller, which by default is the entity's name. A feature is
+//! looked up by the key of its role. An entity can supply the key of another whose columns it contains (product x store
+//! supplies product), and several entities can supply the columns of a composite key together.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
@@ -23,7 +23,7 @@ use crate::define::{conflict, need_width, no_feature};
 use crate::{Around, bad, refuse};
 
 impl Catalog {
-    /// Takes a view, and tells whether it is new.
+    /// Validates and stores a view. Returns whether it is new.
     pub(crate) fn define_view(
         &mut self,
         definition: &ViewDefinition,
@@ -44,7 +44,7 @@ impl Catalog {
     }
 }
 
-/// The view by numbers, but for its own.
+/// Resolves the names in a view definition to IDs and positions. The caller assigns the view's own ID.
 pub(crate) fn resolve(
     catalog: &Catalog,
     definition: &ViewDefinition,
@@ -58,7 +58,7 @@ pub(crate) fn resolve(
         .collect();
     let roles =
         Roles { view: &name, keys: view_keys(&name, entities.as_ref().map_err(Clone::clone)?)?, given: entities? };
-    // Programs of before took more, and entries of before are applied as they applied them.
+    // Older releases accepted more views, and their log entries must replay with the same result.
     let is_strict = cluster_version >= ROLES_VERSION;
     if is_strict {
         roles.need_keys_of_their_own()?;
@@ -96,11 +96,11 @@ pub(crate) fn resolve(
     })
 }
 
-/// An entity of a view, and how callers give its key.
+/// An entity of a view, with the mapping of its key columns.
 struct Given<'a> {
     wanted: &'a ViewEntity,
     entity: &'a Entity,
-    /// The key columns under the names that callers give them, or under their links, in the entity's order.
+    /// The key columns in the entity's order, under the names that callers pass or the names of their links.
     keys: Vec<KeyColumn>,
 }
 
@@ -129,7 +129,7 @@ impl<'a> Given<'a> {
         self.wanted.keys.iter().find(|mapped| mapped.key == key.name)?.link()
     }
 
-    /// The columns that callers give for the key of a group, if they are all of this entity.
+    /// The mapped columns for a feature group's key, if this entity has all of them.
     fn keys_of(&self, group: &FeatureGroup) -> Option<Vec<&KeyColumn>> {
         let given = |key| self.entity.keys.iter().position(|own| own == key).map(|at| &self.keys[at]);
         group.entity.keys.iter().map(given).collect()
@@ -140,13 +140,13 @@ impl<'a> Given<'a> {
 struct Roles<'a> {
     view: &'a str,
     given: Vec<Given<'a>>,
-    /// The key columns of all of them, equal names once.
+    /// The key columns that callers pass for all entities, without duplicate names.
     keys: Vec<KeyColumn>,
 }
 
 impl<'a> Roles<'a> {
-    /// The role by whose key a feature is read; `None` if that is by the names of its entity's key columns, which several
-    /// entities have together.
+    /// The index of the role whose key a feature is looked up by. `None` means that several entities supply the key
+    /// together, matched by column name.
     fn role_of(&self, wanted: &ViewFeatureDefinition, group: &FeatureGroup) -> Result<Option<usize>, ErrorBody> {
         let (view, feature, group_name, entity) = (self.view, &wanted.feature, group.full_name(), &group.entity.name);
         if let Some(of) = &wanted.of {
@@ -169,7 +169,7 @@ impl<'a> Roles<'a> {
         }
         let all = || (0..self.given.len()).filter(|at| self.given[*at].keys_of(group).is_some());
         let own: Vec<usize> = all().filter(|at| self.given[*at].entity.name == *entity).collect();
-        // A path through a link is never preferred or passed over silently.
+        // A path through a link is never chosen or skipped implicitly.
         let is_chained = all().any(|at| group.entity.keys.iter().any(|key| self.given[at].link(key).is_some()));
         let others = all().filter(|at| own.is_empty() || (is_chained && !own.contains(at)));
         let fitting: Vec<usize> = own.iter().copied().chain(others).collect();
@@ -202,7 +202,7 @@ impl<'a> Roles<'a> {
         Ok(fitting.first().copied())
     }
 
-    /// Refuses roles that nothing tells apart.
+    /// Rejects two roles with the same name, or with the same entity and key columns.
     fn need_keys_of_their_own(&self) -> Result<(), ErrorBody> {
         let view = self.view;
         for (at, role) in self.given.iter().enumerate() {
@@ -224,8 +224,8 @@ impl<'a> Roles<'a> {
         Ok(())
     }
 
-    /// Refuses an entity that is named and nothing is read by: a caller would give its key, and be given the values of another
-    /// one.
+    /// Rejects an entity that no feature is looked up by. A caller would pass its key, and receive the values of
+    /// another entity.
     fn need_use(&self, read: &[(&'a FeatureGroup, Option<usize>)]) -> Result<(), ErrorBody> {
         let (mut used, mut lent) = (BTreeSet::new(), BTreeSet::new());
         let by_group: BTreeMap<_, _> = read.iter().map(|(group, role)| ((group.id, *role), *group)).collect();
@@ -251,7 +251,7 @@ impl<'a> Roles<'a> {
             self.view,
             names(others.into_iter())
         );
-        // Whoever defined a second entity for a second role is shown how to say that.
+        // The user may have defined a second entity to express a second role, so show the syntax for roles.
         let alike = |entity: &&Entity| entity.name != idle.entity.name && entity.key_types() == idle.entity.key_types();
         if let Some(entity) = read.iter().map(|(group, _)| &group.entity).find(alike) {
             let keys = entity.keys.iter().zip(&idle.keys).filter(|(key, given)| key.name != given.name);
@@ -270,7 +270,7 @@ fn names<'a>(names: impl Iterator<Item = &'a str>) -> String {
     names.collect::<Vec<_>>().join(", ")
 }
 
-/// The key columns that callers pass for the view's entities, equal names once.
+/// The key columns that callers pass for the view's entities, without duplicate names.
 fn view_keys(view: &str, entities: &[Given<'_>]) -> Result<Vec<KeyColumn>, ErrorBody> {
     let mut keys: Vec<KeyColumn> = Vec::new();
     let passed = entities
@@ -295,12 +295,12 @@ fn view_keys(view: &str, entities: &[Given<'_>]) -> Result<Vec<KeyColumn>, Error
     Ok(keys)
 }
 
-/// A group as the views of a project may read it.
+/// A feature group, with the features that a project's views may read.
 struct Readable<'a> {
     group: &'a FeatureGroup,
-    /// The places of its features, by all of their names.
+    /// Feature positions by name and alias.
     places: BTreeMap<&'a str, u16>,
-    /// Those that are granted; `None`: the group is the project's own.
+    /// The granted positions, or `None` if the project owns the feature group.
     granted: Option<BTreeSet<u16>>,
 }
 
@@ -309,13 +309,13 @@ impl<'a> Readable<'a> {
         let group = catalog.find_group(&wanted.project, &wanted.group, wanted.version)?;
         let places = group.places();
         let granted = || catalog.grants_of(group).filter(|grant| grant.to == project).flat_map(|grant| &grant.features);
-        // A grant names a feature by whatever name it had then.
+        // A grant may name a feature by any of its aliases.
         let place = |name: &String| places.get(name.as_str()).copied();
         let granted = (wanted.project != project).then(|| granted().filter_map(place).collect());
         Ok(Self { group, places, granted })
     }
 
-    /// The place of a feature, if it is there and may be read.
+    /// The position of a feature. Fails if it does not exist or is not granted.
     fn feature(&self, wanted: &ViewFeatureDefinition, project: &str) -> Result<u16, ErrorBody> {
         let Some(&place) = self.places.get(wanted.feature.as_str()) else {
             return no_feature(self.group, &wanted.feature);

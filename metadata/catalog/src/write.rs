@@ -1,4 +1,4 @@
-//! Definitions as files have them: what is written here is read as what it was.
+//! Formats definitions as YAML documents. Parsing the output gives the same definitions.
 
 use std::collections::BTreeMap;
 
@@ -59,7 +59,7 @@ pub fn write_extensions(extensions: &Extensions) -> String {
     lines
 }
 
-/// Adds extensions to a document. The memory quota joins the other quotas in their mapping.
+/// Adds extensions to a document. The memory quota is merged into the `quota` mapping.
 pub fn append_extensions(document: &mut String, extensions: &Extensions) {
     const QUOTAS: &str = "\nquota: {";
     insert_freshness(document, extensions);
@@ -88,7 +88,7 @@ fn insert_freshness(document: &mut String, extensions: &Extensions) {
     }
 }
 
-/// A document, without the line that divides it from others. `about` is what is said of what it defines.
+/// One YAML document, without the `---` separator. `about` has the annotations of the definition's subject.
 pub fn write_definition(definition: &Definition, about: Option<&About>) -> String {
     write_document(definition, about, None)
 }
@@ -150,7 +150,7 @@ fn write_group(out: &mut String, group: &GroupDefinition, about: Option<&About>,
         (Some(column), Some(unit)) => {
             line(out, "event_time", &format!("{{column: {}, unit: {unit}}}", scalar(column)));
         }
-        // By itself that word says that there is none.
+        // A bare `none` would mean that there is no event time.
         (Some(column), None) if column == "none" => line(out, "event_time", "{column: none}"),
         (Some(column), None) => line(out, "event_time", &scalar(column)),
         (None, _) => {}
@@ -180,7 +180,7 @@ fn write_group(out: &mut String, group: &GroupDefinition, about: Option<&About>,
         let more = about.and_then(|about| about.features.iter().find(|more| more.name == feature.name));
         let mut fields = feature_fields(feature);
         if let Some(aggregate) = at.checked_sub(writable) {
-            // In place of the type.
+            // An aggregate's function replaces the `type` field.
             fields[1] = write_aggregate_as(&aggregates[aggregate], options.variant(aggregate), &group.features);
         }
         if let Some(more) = more {
@@ -203,7 +203,7 @@ pub fn write_aggregate(aggregate: &Aggregate, features: &[Feature]) -> String {
     write_aggregate_as(aggregate, None, features)
 }
 
-/// The same for an aggregate that may have a variant.
+/// As [`write_aggregate`], for an aggregate that may have a variant.
 pub fn write_aggregate_as(aggregate: &Aggregate, variant: Option<&Variant>, features: &[Feature]) -> String {
     let (function, limit, among) = aggregate.function.written_as(variant);
     let mut fields = vec![format!("function: {function}")];
@@ -344,7 +344,7 @@ fn full_name(out: &mut String, project: &str, name: &str, version: u32) {
     line(out, "version", &version.to_string());
 }
 
-/// The description, and what else is said.
+/// Writes the description and the annotations.
 fn said(out: &mut String, description: &str, about: Option<&About>) {
     if !description.is_empty() {
         line(out, "description", &quoted(description));
@@ -406,7 +406,7 @@ fn list(items: impl Iterator<Item = String>) -> String {
     format!("[{}]", items.collect::<Vec<_>>().join(", "))
 }
 
-/// A text in quotes if it could be taken for something else.
+/// A YAML scalar, quoted if it could be parsed as anything but this string.
 fn scalar(text: &str) -> String {
     let is_word = text.starts_with(|c: char| c.is_ascii_alphabetic())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-./@".contains(&b))
@@ -415,12 +415,12 @@ fn scalar(text: &str) -> String {
     if is_word { text.to_owned() } else { quoted(text) }
 }
 
-/// As JSON has it, which YAML reads.
+/// A JSON string literal, which is also valid YAML.
 fn quoted(text: &str) -> String {
     json_as_yaml(&serde_json::Value::from(text).to_string())
 }
 
-/// Escapes the characters that JSON allows in a string but YAML rejects or takes for a line break.
+/// Escapes the characters that JSON allows in a string, but YAML rejects or treats as line breaks.
 pub fn json_as_yaml(json: &str) -> String {
     let mut yaml = String::with_capacity(json.len());
     for letter in json.chars() {
@@ -434,7 +434,7 @@ pub fn json_as_yaml(json: &str) -> String {
     yaml
 }
 
-/// Definitions count in seconds and more.
+/// Formats a duration in the largest exact unit. Definitions have a resolution of one second.
 fn duration(us: i64) -> String {
     let seconds = us / 1_000_000;
     let unit = [("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)];

@@ -1,4 +1,4 @@
-//! Changes of a project's primary without a handover, and the fenced copies that they leave.
+//! Forced changes of a project's primary, without a handover, and the fenced copies that they leave.
 //!
 //! The higher term wins. The losing primary may have writes that no other cluster has, so it keeps its rows, unchanged
 //! and unreadable, until an operator discards them.
@@ -25,10 +25,10 @@ impl Mirror {
 }
 
 impl Catalog {
-    /// Applies a command. Discard the catalog after an error, and call [`Self::settle`] otherwise.
+    /// Applies a failover command. Discard the catalog after an error, and call [`Self::reconcile`] otherwise.
     ///
     /// # Errors
-    /// Why the command does not fit this cluster.
+    /// If the command is not valid in this cluster's state.
     pub fn failover(&mut self, command: &FailoverCommand, around: &mut Around<'_>) -> Result<(), ErrorBody> {
         match command {
             FailoverCommand::TakeOver(takeover) => self.take_over(takeover, around),
@@ -45,7 +45,7 @@ impl Catalog {
         self.federation().and_then(|federation| federation.mirror(group)).is_some_and(Mirror::is_fenced)
     }
 
-    /// The feature groups of which it has one.
+    /// The feature groups of which this cluster has a fenced copy.
     pub fn fenced_groups(&self) -> impl Iterator<Item = &FeatureGroup> {
         let mirrors = self.federation().into_iter().flat_map(|federation| &federation.mirrors);
         mirrors.filter(|mirror| mirror.is_fenced()).filter_map(|mirror| Some(&self.group(mirror.group)?.group))
@@ -153,7 +153,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// The copies become mirrors that are unreadable until their first scan has replaced every row.
+    /// Turns a project's fenced copies into mirrors, which are unreadable until their first scan has replaced every
+    /// row.
     fn discard_fenced(&mut self, project: &str) -> Result<(), ErrorBody> {
         let groups = Vec::from_iter(self.fenced_groups().filter(|of| of.project == project).map(|of| of.id));
         let mirrors = self.federation_mut()?.mirrors.iter_mut();

@@ -12,7 +12,8 @@ use super::{Federation, ask_home, standalone};
 use crate::{Around, Catalog, bad, named, refuse};
 
 impl Catalog {
-    /// Returns whether anything changed. The current command created the feature groups from `first_new_id` on.
+    /// Returns whether anything changed. Feature groups with an ID of at least `first_new_id` were created by this
+    /// command.
     pub(crate) fn define_location(
         &mut self,
         wanted: &LocationDefinition,
@@ -97,7 +98,7 @@ impl Catalog {
         if self.need_home()?.home == name {
             return bad("the home cluster cannot leave its federation");
         }
-        // A join that was interrupted leaves projects without their cluster.
+        // An interrupted join can leave projects whose cluster was never added.
         if !self.locations().any(|location| location.definition.cluster == name) {
             self.need_cluster(name)?;
         }

@@ -1,4 +1,4 @@
-//! What a cluster brings into a federation, and why it cannot join.
+//! Plans a join: what the new member imports into the federation, and which conflicts prevent it.
 
 use std::collections::BTreeSet;
 
@@ -17,16 +17,16 @@ pub struct JoinSide<'a> {
     pub name: &'a str,
     /// Its catalog.
     pub catalog: &'a Catalog,
-    /// Of the projects in both catalogs, those that it has rows of as their primary.
+    /// Among the projects that both catalogs have, those for which this cluster is the primary and has rows.
     pub with_rows: &'a BTreeSet<String>,
 }
 
 /// The effects of a join.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct JoinPlan {
-    /// What the home cluster gets from the member.
+    /// The steps that import the member's definitions into the home cluster.
     pub imports: Vec<Step>,
-    /// What changes in the member afterwards.
+    /// The steps that the member applies afterwards.
     pub changes: Vec<Step>,
     /// The location of each of the member's projects.
     pub locations: Vec<LocationDefinition>,
@@ -105,7 +105,7 @@ impl JoinPlan {
         }
     }
 
-    /// The first synchronization, except for the removal of what will have been imported by then.
+    /// Computes the member's first synchronization, omitting removals of anything that will have been imported by then.
     fn find_changes(&mut self, home: JoinSide<'_>, member: JoinSide<'_>, imported: &BTreeSet<&String>) {
         let federated = |side: JoinSide<'_>| {
             let federation = Federation { name: side.name.into(), home: home.name.into(), ..Federation::default() };

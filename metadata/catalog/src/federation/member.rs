@@ -11,7 +11,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersi
 use super::{Federation, standalone};
 use crate::{Around, Catalog, bad, refuse};
 
-/// Failed steps that a response lists.
+/// The most failed steps that a response lists.
 const FAILURES_MAX: usize = 20;
 
 impl Catalog {
@@ -58,7 +58,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// A step that fails is skipped, so that it cannot hold up a revocation.
+    /// Applies steps from the home cluster, and returns the failures. A failed step is skipped, so that it cannot block
+    /// a revocation.
     pub(super) fn sync(
         &mut self,
         steps: &Steps,
@@ -133,7 +134,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Takes a definition that another cluster has validated, however many changes ago this one last saw it.
+    /// Stores a definition that another cluster has validated. It may be several changes ahead of the local one.
     fn put_copied(
         &mut self,
         definition: &Definition,
@@ -178,7 +179,7 @@ impl Catalog {
         group: &GroupDefinition,
         around: &mut Around<'_>,
     ) -> Result<(), ErrorBody> {
-        // A feature may have been both added and dropped since, which takes two changes.
+        // A feature may have been added and then dropped in the meantime, which takes two schema changes.
         if let Some(known) = self.group_named(&group.project, &group.name, group.version) {
             let mut added = group.clone();
             added.features.iter_mut().skip(known.group.features.len()).for_each(|feature| feature.dropped = false);
@@ -237,7 +238,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Synchronization then defines the feature group and its dependents again.
+    /// Removes a feature group and its dependents, so that the next synchronization defines them again.
     pub(super) fn recreate(&mut self, id: FeatureGroupId) -> Result<(), ErrorBody> {
         self.need_member()?;
         if let Some(known) = self.group(id).cloned() {

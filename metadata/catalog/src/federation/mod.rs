@@ -1,12 +1,15 @@
-//! A cluster's place in a federation, and which rows it holds.
+//! A cluster's role in a federation, and which rows it holds. This module has only state and rules: it does no I/O.
+//!
+//! One *home* cluster owns all definitions, and each *member* copies its *share* of them. A project's rows are written
+//! in its *primary* cluster, and other clusters can hold read-only *mirrors*. Start reading at [`Federation`].
 //!
 //! - `home.rs`: members, project locations and promotions.
-//! - `share.rs`: the part of the catalog that a member gets, and the steps that lead to it.
+//! - `share.rs`: a member's share, and the steps that synchronize it.
 //! - `member.rs`: joining, leaving and applying those steps.
 //! - `replacement.rs`: mirrors whose source has replaced its schema.
-//! - `settle.rs`: what follows from any change of definitions.
-//! - `join_plan.rs`: what joining would import, and its conflicts.
-//! - `relocations.rs`: the moves that joining clusters learn from each other.
+//! - `reconcile.rs`: updates deletions, mirrors and fences after a change.
+//! - `join_plan.rs`: the imports and conflicts of a join.
+//! - `relocations.rs`: the project moves that joining clusters learn from each other.
 //! - `failover.rs`: forced promotions and fenced copies.
 
 mod failover;
@@ -55,7 +58,8 @@ pub struct Federation {
     pub clusters: Vec<ClusterInfo>,
     /// At a member, the newest revision that changed its catalog.
     pub revision: MapVersion,
-    /// At a member, whether the home cluster has been at an older revision since. It would catch up with other contents.
+    /// At a member, whether the home cluster has since been seen at an older revision. It could then reach this
+    /// revision again with different contents.
     pub has_diverged: bool,
     /// At home, the deletions that members have not confirmed.
     pub deletions: Vec<Deletion>,
@@ -81,7 +85,7 @@ stoa_protocol::wire_struct!(Federation {
 pub struct Mirror {
     /// The local feature group.
     pub group: FeatureGroupId,
-    /// Only the writer with this epoch may write it.
+    /// Only the writer with this epoch may write to the mirror.
     pub epoch: u64,
     /// The features that have been copied completely.
     pub readable: FeatureSet,
@@ -280,10 +284,10 @@ impl Catalog {
         }
     }
 
-    /// Applies a command. Discard the catalog after an error, and call [`Self::settle`] otherwise.
+    /// Applies a federation command. Discard the catalog after an error, and call [`Self::reconcile`] otherwise.
     ///
     /// # Errors
-    /// Why the command does not fit this cluster.
+    /// If the command is not valid in this cluster's state.
     pub fn federate(
         &mut self,
         command: &FederationCommand,
@@ -341,7 +345,7 @@ impl Catalog {
         self.locations.insert(location.definition.project.clone(), location);
     }
 
-    /// A project's location, assigned or not.
+    /// A project's location. Without an assigned one, that is the home cluster.
     pub fn location(&self, project: &str) -> Location {
         let at_home = || LocationDefinition::new(project, self.primary(project)).into();
         self.locations.get(project).map_or_else(at_home, |known| Location::clone(known))
@@ -374,7 +378,7 @@ impl Catalog {
         if !self.mirrored().any(|(mirrored, _)| mirrored.id == current) {
             return refuse(ErrorCode::Conflict, "the mirror has ended");
         }
-        // An earlier writer must not switch to what it was filling.
+        // Discard any other staged generation, so that an earlier writer cannot switch to it.
         if let Some(staged) = self.generations(group).and_then(|of| of.staged.as_ref()).filter(|of| of.id != group) {
             self.discard(staged.id);
         }
@@ -424,7 +428,7 @@ fn not_yet(message: String) -> Result<(), ErrorBody> {
     Err(ErrorBody { retry_after_ms: RETRY_MS, ..ErrorBody::new(ErrorCode::NotReady, message) })
 }
 
-/// The refusal of a change that only the home cluster may make.
+/// The error for a change that only the home cluster may make.
 fn ask_home<T>(federation: &Federation) -> Result<T, ErrorBody> {
     let Federation { name, home, .. } = federation;
     let seeds = federation.cluster(home).map(|cluster| cluster.seeds.join(",")).unwrap_or_default();

@@ -7,12 +7,12 @@ use stoa_protocol::federation::Location;
 
 use super::JoinSide;
 
-/// The locations to assign before a join. A disagreement that terms cannot settle remains a conflict of the join.
+/// The locations to assign before a join. A disagreement that terms cannot resolve remains a conflict of the join.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Relocations {
-    /// What the home cluster takes from the member.
+    /// The locations that the home cluster adopts from the member.
     pub home: Vec<Location>,
-    /// What the member takes from the home cluster.
+    /// The locations that the member adopts from the home cluster.
     pub member: Vec<Location>,
 }
 
@@ -39,7 +39,7 @@ impl Relocations {
                 let is_related = is_located(member) || (is_listed && member.with_rows.contains(project));
                 found.member.extend((is_related && at_home.term > at_member.term).then_some(at_home));
             } else if was_member && !is_listed && at_home.term == at_member.term {
-                // Mirrors that were added after home's backup keep their rows.
+                // Mirrors that were added after the home cluster's backup keep their rows.
                 let known = std::mem::take(&mut at_home.definition.mirrors);
                 let all = BTreeSet::from_iter(known.iter().cloned().chain(at_member.definition.mirrors));
                 at_home.definition.mirrors = Vec::from_iter(all);

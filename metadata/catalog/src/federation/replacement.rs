@@ -1,7 +1,8 @@
 //! Mirrors whose source has switched to a schema that does not extend theirs.
 //!
-//! Home records such a switch as a deletion of each member's copy, and serves the member no rows until it has confirmed
-//! that revision. A member of an older release gets the record, and starts over. A newer one stages a generation.
+//! The home cluster records such a switch as a deletion of each member's copy, and serves the member no rows until it
+//! has confirmed that revision. A member on an older release receives the deletion, and copies the rows from scratch. A
+//! newer one stages a generation instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,7 +57,7 @@ impl Catalog {
         }
     }
 
-    /// Checks that a member has heard of the last replacement of a feature group's schema.
+    /// Checks that a member has confirmed the last replacement of a feature group's schema.
     ///
     /// # Errors
     /// [`ErrorCode::Conflict`].
@@ -79,7 +80,8 @@ impl Catalog {
         share
     }
 
-    /// The mirrors of home's feature groups that `share` takes a `personal` mark from, each with its generation at home.
+    /// The mirrors of the home cluster's feature groups in which `share` removes a `personal` mark. Each is paired with
+    /// the ID of its generation in the home cluster.
     pub fn losing_marks(&self, share: &Self) -> Vec<(FeatureGroupId, FeatureGroupId)> {
         let is_at_home = |project: &str| share.federation().is_some_and(|of| of.home == share.primary(project));
         self.copies_of(share)
@@ -88,8 +90,9 @@ impl Catalog {
             .collect()
     }
 
-    /// As [`Self::steps_to`], but a mirror keeps its definition until it has switched, and its `personal` marks as long
-    /// as it has rows of another generation. `outdated` lists those that have such rows although their schema fits.
+    /// As [`Self::steps_to`], but a mirror keeps its definition until it has switched, and keeps its `personal` marks
+    /// while it has rows of another generation. `outdated` lists the mirrors that have such rows although their schema
+    /// matches.
     pub fn plan_sync(
         &self,
         share: &Self,

@@ -1,4 +1,4 @@
-//! What follows from a change of definitions in a federated cluster.
+//! Updates deletions, mirrors and fences after a change of definitions in a federated cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -106,7 +106,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// A new schema version goes through every partition's log. It stops even a leader that has missed this change.
+    /// Raises the schema version of a project's feature groups. The new version goes through every partition's log, so
+    /// it stops even a leader whose catalog has missed this change.
     pub(super) fn fence(&mut self, project: &str) {
         for group in self.clone().groups_of_project(project) {
             self.groups.get_mut(&group.id).into_iter().for_each(|known| Arc::make_mut(known).group.schema_version += 1);
@@ -120,7 +121,8 @@ impl Catalog {
         before.locations.diff(&self.locations).map(project).collect()
     }
 
-    /// The feature groups of other clusters that are read by a cluster's views, or belong to a project that it mirrors.
+    /// The number of other clusters' feature groups that a cluster's views read, or that belong to a project that it
+    /// mirrors.
     fn mirror_count(&self, cluster: &str) -> usize {
         let projects = self.locations().map(|location| &location.definition);
         let whole = projects.filter(|of| of.mirrors.iter().any(|mirror| mirror == cluster));

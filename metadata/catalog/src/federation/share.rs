@@ -1,4 +1,4 @@
-//! The part of the home cluster's catalog that a member gets, and the steps that bring its own catalog in line.
+//! A member's *share* of the home cluster's catalog, and the steps that synchronize the member with it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use super::{Federation, name_of};
 use crate::{Catalog, version_of};
 
 impl Catalog {
-    /// All entities, the projects that a member hosts, and the feature groups granted to them. Of the projects on the
-    /// other side of a grant it has the access rules and the location, but no API keys.
+    /// A member's share: all entities, the projects that it hosts, and the feature groups that are granted to them. For
+    /// a project on the other side of a grant, it includes the access rules and the location, but no API keys.
     #[must_use]
     pub fn share(&self, member: &str) -> Self {
         let mut share = Self::default();
@@ -63,7 +63,7 @@ impl Catalog {
 
     /// The feature groups of a member's share that a release of this cluster version cannot decode.
     pub fn unsupported_groups(&self, member: &str, version: u32) -> impl Iterator<Item = &FeatureGroup> {
-        // Every member supports feature groups without aggregates, and the test is cheaper than a copy.
+        // Every member supports feature groups without aggregates. Testing that first avoids cloning the definition.
         let newer = self.groups.values().filter(move |known| {
             known.group.has_aggregates() && version_of(&Definition::Group(known.definition.clone())) > version
         });
@@ -79,7 +79,7 @@ impl Catalog {
 
     /// The views of a member's share that a release of this cluster version does not support.
     pub fn unsupported_views(&self, member: &str, version: u32) -> impl Iterator<Item = &FeatureView> {
-        // Every member supports plain views, and the test is cheaper than a copy.
+        // Every member supports plain views. Testing that first avoids cloning the definition.
         let newer = self.views().filter(move |known| {
             (known.on_demand.is_some() || known.view.has_links())
                 && self.hosts(member, &known.view.project)
@@ -95,8 +95,8 @@ impl Catalog {
         self
     }
 
-    /// A share from which a member takes only the deletions up to `revision`. It has one more, of no feature group, that
-    /// is always pending, and [`Self::steps_to`] does nothing else while one is.
+    /// A share from which a member applies only the deletions up to `revision`. It includes a dummy deletion that is
+    /// always pending, and [`Self::steps_to`] produces no other steps while any deletion is pending.
     #[must_use]
     pub fn probe_share(&self, member: &str, revision: MapVersion) -> Self {
         let mut probe = Self::default();
@@ -111,7 +111,7 @@ impl Catalog {
     }
 
     /// The next steps from this member's catalog toward its share. Apply them and call again, until nothing changes.
-    /// There are none toward the share of another cluster, or of one that has been removed.
+    /// There are no steps if the share belongs to another cluster, or if this cluster was removed from the federation.
     pub fn steps_to(&self, share: &Self) -> Vec<Step> {
         let (Some(ours), Some(theirs)) = (self.federation(), share.federation()) else { return Vec::new() };
         let own_id = |federation: &Federation| federation.cluster(&federation.name).map(|cluster| cluster.id);
@@ -133,7 +133,8 @@ impl Catalog {
         let added = share.keys.iter().filter(|(prefix, key)| self.keys.get(*prefix) != Some(key));
         steps.extend(added.map(|(_, key)| Step::PutKey(key.as_ref().clone())));
         let moved = share.locations.iter().filter(|(project, location)| self.locations.get(*project) != Some(location));
-        // A move would leave behind the rows that are kept without a definition at home, and then delete them.
+        // Do not start to move a project that has rows which the home cluster has no definition for. The move would
+        // leave them behind, and then delete them.
         let has_kept_rows = |project: &str| {
             self.is_primary(project)
                 && self.groups_of_project(project).any(|group| !share.has(&Subject::Group(name_of(group))))
@@ -146,7 +147,7 @@ impl Catalog {
         };
         for wanted in share.portable_definitions().filter(differs) {
             let document = wanted.id().document();
-            // The parts of a new document arrive with it.
+            // If the whole document is new, its annotations and history setting are sent with its main definition.
             if document == wanted.id() || self.definition(&document).is_some() {
                 steps.push(Step::Put(share.document(wanted)));
             }
@@ -161,12 +162,12 @@ impl Catalog {
         replacements(step.definitions(), |subject| [self.extensions(subject), source.extensions(subject)])
     }
 
-    /// A definition as other clusters get it: without its node pool.
+    /// A definition as it is sent to other clusters, without its node pool.
     pub(super) fn portable(&self, id: &DefinitionId) -> Option<Definition> {
         self.definition(id).and_then(without_pool)
     }
 
-    /// All of those, except locations.
+    /// All [portable](Self::portable) definitions, except locations.
     pub(super) fn portable_definitions(&self) -> impl Iterator<Item = Definition> {
         self.definitions().filter(|definition| !matches!(definition, Definition::Location(_))).filter_map(without_pool)
     }
@@ -216,7 +217,7 @@ fn removal(known: &Definition, share: &Catalog) -> Option<Step> {
     }
 }
 
-/// Revocations come as early as they can, and everything after what it refers to.
+/// The sort key of a step. Revocations come as early as possible, and each definition comes after its dependencies.
 fn order(step: &Step) -> u8 {
     use DefinitionId::{About, Grant, Of};
     match step {

@@ -1,4 +1,5 @@
-//! What an archiver needs to follow switches: where restored rows came from, and the schemas of discarded generations.
+//! The data that an archiver needs to follow switches: the origin of restored rows, and the schemas of discarded
+//! generations.
 
 use stoa_protocol::generation::{Fill, Switch};
 use stoa_protocol::{FeatureGroup, FeatureGroupId};

@@ -14,7 +14,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, Feature, FeatureGroup, FeatureGroupId,
 use crate::lineage::subject_of;
 use crate::{Catalog, KnownGroup, KnownSource, bad, refuse};
 
-/// Why no rebuild leads from one definition to the other, if that is so.
+/// The reason why a rebuild cannot turn `old` into `new`, or `None` if it can.
 pub(crate) fn rebuild_obstacle(old: &GroupDefinition, new: &GroupDefinition) -> Option<String> {
     if ![old, new].iter().all(|of| of.features.last().is_some_and(Feature::is_aggregate_state)) {
         return Some("a feature group cannot gain its first aggregate or lose its last".into());
@@ -32,7 +32,8 @@ pub(crate) fn rebuild_obstacle(old: &GroupDefinition, new: &GroupDefinition) -> 
 }
 
 impl Catalog {
-    /// How to change the aggregates of a feature group. Its rows and its definition must switch in the same cluster.
+    /// Advice for an error message on how to change a feature group's aggregates. Its rows and its definition must
+    /// switch in the same cluster.
     pub(crate) fn rebuild_remedy(&self, group: &FeatureGroup) -> String {
         let (project, name) = (&group.project, group.full_name());
         let rebuild = format!("`stoa rebuild {name} -f FILE` with these definitions");
@@ -45,7 +46,7 @@ impl Catalog {
         }
     }
 
-    /// What a rebuild of a current generation stages.
+    /// The catalog entry to stage for a rebuild of a current generation.
     ///
     /// # Errors
     /// If a rebuild cannot make this change.

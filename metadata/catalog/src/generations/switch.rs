@@ -37,7 +37,7 @@ impl Catalog {
         let group = FeatureGroup {
             set: current.set,
             schema_version: FILL_SCHEMA,
-            // A mirror must forget a delete when its source does.
+            // A mirror must drop a tombstone when its source does.
             late_horizon_us: if fill.cause == Cause::Mirror { definition.late_horizon_us } else { FILLING_HORIZON_US },
             ..scratch.find_group(&definition.project, &definition.name, definition.version)?.clone()
         };
@@ -72,7 +72,7 @@ impl Catalog {
         self.stage(&entry, fill, around)
     }
 
-    /// Keeps checkpoints with the generation that is staged for `id`, unless it has some.
+    /// Saves source checkpoints with the generation that is staged for `id`, unless it already has some.
     pub fn save_checkpoints(&mut self, id: FeatureGroupId, sources: Vec<(String, RestoreSource)>) {
         let Some(staged) = self.successor(id).cloned() else { return };
         self.update_generations(&staged, |generations| {
@@ -132,8 +132,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Swaps the previous generation with the current one. Access rules, grants, checks and `personal` marks stay.
-    /// In a federation member, so does the definition.
+    /// Swaps the previous generation with the current one. Access rules, grants, checks and `personal` marks do not
+    /// change. In a federation member, neither does the definition.
     ///
     /// # Errors
     /// If `id` is not a previous generation, one is staged, or a view or source does not fit its schema.
@@ -176,7 +176,8 @@ impl Catalog {
         }
     }
 
-    /// After a recovery, hidden generations may lack rows. Staged ones are deleted, and saved checkpoints are marked.
+    /// Call after a recovery, when hidden generations may lack rows. Deletes the staged ones, and marks saved
+    /// checkpoints as unsafe.
     pub fn distrust_hidden(&mut self) {
         for id in Vec::from_iter(self.current_ids.keys().copied()) {
             let group = self.stored_group(id).expect("it is hidden").group.clone();

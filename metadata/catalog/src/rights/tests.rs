@@ -19,7 +19,8 @@ fn close(state: &mut Shop, project: &str, access: Access) {
     define(state, &[Definition::About(about)]).unwrap();
 }
 
-/// Project crm has a group of three features, the first of them personal, and grants the first two to project shop. Both are closed.
+/// Project crm has a feature group with three features, the first of them personal, and grants the first two to project
+/// shop. Both projects are closed.
 fn two_teams() -> (Shop, FeatureGroup) {
     let mut state = state();
     let profile = group(&["age", "size", "income"]);
@@ -40,8 +41,8 @@ fn two_teams() -> (Shop, FeatureGroup) {
     (state, group)
 }
 
-/// The whole table: for each principal whether it reads a plain feature, a personal one, one that was not granted; writes; defines; and
-/// how many features it sees.
+/// For each principal: whether it may read a plain feature, a personal one and one that is not granted, whether it may
+/// write and define, and how many features it sees.
 #[test]
 fn roles_actions_projects_and_grants_are_a_table() {
     let (state, group) = two_teams();
@@ -133,7 +134,8 @@ fn what_stands_already_needs_no_right_and_what_changes_needs_that_of_its_project
     assert!(catalog.may_change(&key("shop", Role::Reader), [&entity], &[]).is_err());
     assert!(catalog.may_change(&who("shop_owner"), [&entity], &[]).is_ok());
     let seen = |name: &str| all.iter().filter(|definition| catalog.sees_definition(&who(name), definition)).count();
-    // The entity; both projects with what they say, the group and what is said of it, the grant; for a reader of shop its half.
+    // Everyone sees the entity. A reader of shop also sees that project, its annotations and the grant. A reader of crm
+    // sees the same of crm, and the feature group with its annotations.
     assert_eq!(["stranger", "shop_reader", "crm_reader", ADMINISTRATOR].map(seen), [1, 4, 6, 8]);
 }
 

@@ -4,7 +4,8 @@ use stoa_protocol::catalog::{Definition, Entity, GroupDefinition, KeyGiven};
 use super::*;
 use crate::shop::{Shop, define, define_view, find_view, group, state};
 
-/// Products, stores and products x stores, each with a group of one feature that is called as the group is.
+/// Entities for products, stores, products x stores and shoppers. Each has a feature group and a feature of the same
+/// name.
 fn shop() -> Shop {
     let mut state = state();
     for keys in [&["product"][..], &["store"], &["product", "store"], &["shopper"]] {
@@ -21,7 +22,7 @@ fn shop() -> Shop {
     state
 }
 
-/// A view of the groups of that name, by these entities.
+/// A view with these entities, which reads the feature of each of these feature groups.
 fn view(entities: &[&str], groups: &[&str]) -> ViewDefinition {
     let feature = |name: &&str| ViewFeatureDefinition {
         project: "crm".into(),
@@ -49,7 +50,7 @@ fn an_entity_that_no_feature_is_of_is_refused_by_name_from_the_version_on_that_k
         (&["product_store"], &["product"], Some("product_store")),
         (&["product_store", "product"], &["product"], Some("product_store")),
         (&["product", "shopper"], &["shopper", "product"], None),
-        // Keys that one entity has for another.
+        // One entity supplies key columns for another.
         (&["product_store"], &["product", "product_store"], None),
         (&["product_store"], &["product", "store"], None),
         (&["product", "store"], &["product_store"], None),
@@ -73,7 +74,7 @@ fn an_entity_that_no_feature_is_of_is_refused_by_name_from_the_version_on_that_k
     }
 }
 
-/// Features of a group, each of a role or not, under a name that says so.
+/// A view that reads one feature per pair of feature group and optional role, under the aliases `f0`, `f1` and so on.
 fn with_roles(entities: Vec<ViewEntity>, features: &[(&str, Option<&str>)]) -> ViewDefinition {
     let mut view = view(&[], &features.iter().map(|(group, _)| *group).collect::<Vec<_>>());
     for (at, (feature, (_, of))) in view.features.iter_mut().zip(features).enumerate() {

@@ -40,7 +40,8 @@ impl Cluster {
     }
 }
 
-/// Home has restored a schema without the personal `income`. Member `a` has a mirror, and has not heard of that.
+/// The home cluster has restored a schema without the personal `income`. Member `a` has a mirror, and has not
+/// synchronized yet.
 fn restored() -> (Cluster, Cluster) {
     let [mut home, mut a, _] = federation();
     home.edit(&[], &[profile()]).unwrap();
