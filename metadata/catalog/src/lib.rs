@@ -21,60 +21,35 @@
 //! - `search.rs`, `lineage.rs`: what people ask.
 //! - [`changes`]: what one catalog has that another has not, as bytes.
 
-mod aggregates;
-mod backup;
-pub mod catalog;
-pub mod change;
-pub mod changes;
-mod checks;
-mod define;
-mod drops;
-mod erasure_log;
-mod erasures;
-mod extensions;
+mod access;
+mod definitions;
 pub mod federation;
 mod generations;
-mod histories;
-mod keys;
-mod lineage;
-mod loads;
-mod lookups;
-mod offline;
-mod on_demand;
-mod pools;
-mod pruned_grants;
+mod query;
 mod records;
-mod recovery;
-mod restored_access;
-mod revocations;
-pub mod rights;
-mod search;
-#[cfg(test)]
-mod shop;
-mod source_progress;
-mod source_shapes;
 mod sources;
-mod streams;
-mod views;
-mod write;
+mod state;
+#[cfg(test)]
+mod test_support;
+mod yaml;
 
-pub use catalog::{Catalog, KnownGroup, KnownView};
-pub use change::Changed;
-pub use changes::{Change, Item, ItemId};
-pub use define::{CATALOG_ITEMS_MAX, CATALOG_ITEMS_MAX_BEFORE_6};
-pub use erasure_log::{ErasureLog, ErasureProgress, ErasureRecord, KnownTable};
-pub use erasures::{ErasureList, Erasures};
+pub use access::permissions::{ADMINISTRATOR, Sight, Who};
+pub use definitions::define::{CATALOG_ITEMS_MAX, CATALOG_ITEMS_MAX_BEFORE_6};
+pub use definitions::histories::KnownHistory;
+pub use definitions::pools::pools_named;
+pub use definitions::transaction::Changed;
 pub use generations::{Hidden, KnownGenerations};
-pub use histories::KnownHistory;
-pub use loads::LoadRecords;
-pub use pools::pools_named;
-pub use records::Records;
-pub use rights::{ADMINISTRATOR, Sight, Who};
-pub use search::SearchIndex;
-pub use source_progress::SourceProgress;
+pub use query::search::SearchIndex;
+pub use records::erasure_log::{ErasureLog, ErasureProgress, ErasureRecord, KnownTable};
+pub use records::erasures::{ErasureList, Erasures};
+pub use records::loads::LoadRecords;
+pub use records::training::Records;
 pub use sources::KnownSource;
+pub use sources::progress::SourceProgress;
+pub use state::catalog::{Catalog, KnownGroup, KnownView};
+pub use state::diff::{Change, Item, ItemId};
 pub use stoa_protocol::requirements::version_of;
-pub use write::{
+pub use yaml::{
     append_extensions, json_as_yaml, write_aggregate, write_aggregate_as, write_definition, write_document,
     write_documents, write_event_id, write_extended, write_extensions, write_period,
 };

@@ -8,7 +8,7 @@ use stoa_protocol::federation::{Definitions, LocationDefinition, Step};
 
 use super::Federation;
 use crate::Catalog;
-use crate::rights::project_of;
+use crate::access::permissions::project_of;
 
 /// One of the two clusters of a join.
 #[derive(Debug, Clone, Copy)]

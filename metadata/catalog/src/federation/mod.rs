@@ -16,11 +16,9 @@ mod failover;
 mod home;
 mod join_plan;
 mod member;
-#[cfg(test)]
-mod on_demand_tests;
+mod reconcile;
 mod relocations;
 mod replacement;
-mod settle;
 mod share;
 #[cfg(test)]
 mod tests;
@@ -326,7 +324,7 @@ impl Catalog {
 
     /// The encoding of the federation and the locations, which [`Self::pieces`] omits.
     pub fn federation_pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
-        let locations = crate::catalog::pieces(self.locations.into_iter().map(|(_, item)| item));
+        let locations = crate::state::catalog::pieces(self.locations.into_iter().map(|(_, item)| item));
         std::iter::once(self.federation.unwrap_or_default().to_bytes()).chain(locations)
     }
 

@@ -16,7 +16,7 @@ use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, Feature, FeatureGroup, FeatureGroupId, MapVersion};
 
 use super::name_of;
-use crate::lineage::subject_of;
+use crate::query::lineage::subject_of;
 use crate::{Catalog, KnownGroup, refuse};
 
 /// The definitions that mirrors have to switch to, by their current generation.

@@ -1,4 +1,5 @@
 mod failover;
+mod on_demand;
 mod replacement;
 
 use std::collections::BTreeSet;
@@ -11,7 +12,7 @@ use stoa_protocol::federation::{FederationCommand as Command, Membership, Steps}
 use stoa_protocol::{ClusterId, PartitionSetId};
 
 use super::*;
-use crate::shop::{group, state, view};
+use crate::test_support::{group, state, view};
 
 /// A catalog that applies commands as the metadata group does.
 #[derive(Clone, Default)]

@@ -11,7 +11,7 @@ use stoa_protocol::rebuild::Redefinition;
 use stoa_protocol::widen::widens;
 use stoa_protocol::{ErrorBody, ErrorCode, Feature, FeatureGroup, FeatureGroupId, Wire};
 
-use crate::lineage::subject_of;
+use crate::query::lineage::subject_of;
 use crate::{Catalog, KnownGroup, KnownSource, bad, refuse};
 
 /// The reason why a rebuild cannot turn `old` into `new`, or `None` if it can.

@@ -8,9 +8,9 @@ use stoa_protocol::versions::MEMBER_ROLLBACK_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
 use super::Hidden;
-use crate::checks::set_checks;
+use crate::definitions::checks::set_checks;
 use crate::federation::can_become;
-use crate::lineage::subject_of;
+use crate::query::lineage::subject_of;
 use crate::{Around, Catalog, KnownGroup, bad, refuse};
 
 impl Catalog {

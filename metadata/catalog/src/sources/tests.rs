@@ -11,7 +11,7 @@ use stoa_protocol::source::{RecordFormat, SCHEMA_BYTES_MAX};
 
 use super::*;
 use crate::SearchIndex;
-use crate::shop::{Shop, define, group, state, view};
+use crate::test_support::{Shop, define, group, state, view};
 
 const NAME: &str = "crm/people";
 

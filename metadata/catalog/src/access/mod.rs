@@ -1,0 +1,9 @@
+//! Access control: who may do what, API keys, and the record of revoked access.
+//!
+//! It does not authenticate: callers arrive here already identified. Start reading at `permissions.rs`.
+
+mod api_keys;
+pub(crate) mod permissions;
+mod pruned_grants;
+mod restored_access;
+mod revocations;

@@ -1,0 +1,568 @@
+//! Authorization rules.
+//!
+//! A project without access rules is *open*: anyone with a certificate or token acts as its owner. A project with
+//! access rules is *closed* to everyone whom they do not list.
+//!
+//! | Role | See definitions | Read rows | Write rows | Change definitions, grants, keys and access |
+//! |---|---|---|---|---|
+//! | None | Features granted to a project in which the caller has a role | The same features | No | No |
+//! | Reader | All | All but personal features | No | No |
+//! | Writer | All | All but personal features | Yes | No |
+//! | Owner | All | All | Yes | Yes |
+//!
+//! Only owners and the principals in a project's `personal` list may read its personal features, even if those are
+//! granted. The administrator may see and change all definitions, so that a project can never be locked permanently,
+//! but has no access to rows beyond what projects give it.
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
+use stoa_protocol::about::{About, DefinitionId, Subject};
+use stoa_protocol::access::{Access, EVERYBODY, Role};
+use stoa_protocol::catalog::{Definition, FeatureGroup, FeatureView, GrantDefinition, ViewDefinition};
+use stoa_protocol::drops::DropRequest;
+use stoa_protocol::map::SHARED_POOL;
+use stoa_protocol::quota::Quota;
+use stoa_protocol::read::Projection;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
+
+use crate::query::lineage::{subject_of, subject_of_view};
+use crate::state::catalog::Catalog;
+use crate::{named, refuse};
+
+/// The name of the principal that may see and change all definitions.
+pub const ADMINISTRATOR: &str = "admin";
+
+/// An authenticated caller.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Who {
+    /// A node of this cluster, acting on its own behalf. It may do everything.
+    Node,
+    /// The holder of a client certificate, with the name in it.
+    Principal(String),
+    /// The holder of a token, with all names that access rules can match: `user:NAME` first, then `group:NAME` for each
+    /// group.
+    Token(Vec<String>),
+    /// The holder of an API key, which is valid for one project.
+    Key {
+        /// The key's name.
+        name: String,
+        /// The project.
+        project: String,
+        /// The key's role in that project.
+        role: Role,
+    },
+    /// A node of the named cluster of the federation. It has no role, even in open projects.
+    Cluster(String),
+}
+
+impl std::fmt::Display for Who {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Node => f.write_str("a node"),
+            Self::Cluster(name) => write!(f, "cluster {name}"),
+            Self::Principal(name) => f.write_str(name),
+            Self::Token(names) => f.write_str(names.first().map_or("a token", String::as_str)),
+            Self::Key { name, project, .. } => write!(f, "API key {name} of project {project}"),
+        }
+    }
+}
+
+impl Who {
+    /// The names that access rules are matched against.
+    fn names(&self) -> impl Iterator<Item = &str> {
+        let names = match self {
+            Self::Principal(name) => std::slice::from_ref(name),
+            Self::Token(names) => names,
+            Self::Node | Self::Key { .. } | Self::Cluster(_) => &[],
+        };
+        // A certificate must not impersonate a token's user or group. Such a name is replaced by "", which matches only
+        // `*`.
+        let is_borrowed =
+            move |name: &str| matches!((self, name.split_once(':')), (Self::Principal(_), Some(("user" | "group", _))));
+        names.iter().map(move |name| if is_borrowed(name) { "" } else { name })
+    }
+
+    /// Whether a project's `personal` list includes this caller. `key:NAME` matches only that project's API keys, and
+    /// `*` matches no API key.
+    fn reads_personal(&self, project: &str, access: &Access) -> bool {
+        const KEY: &str = "key:";
+        match self {
+            Self::Key { name, project: own, .. } => {
+                own == project && access.personal.iter().any(|entry| entry.strip_prefix(KEY) == Some(name))
+            }
+            _ => self.names().any(|name| access.reads_personal(if name.starts_with(KEY) { "" } else { name })),
+        }
+    }
+
+    /// Whether this is the administrator or a node.
+    pub fn is_administrator(&self) -> bool {
+        matches!(self, Self::Node) || matches!(self, Self::Principal(name) if name == ADMINISTRATOR)
+    }
+}
+
+/// How much of a feature group's definition a caller may see.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Sight {
+    /// The whole definition.
+    All,
+    /// The features at these positions.
+    Some(BTreeSet<u16>),
+    /// Nothing, not even that it exists.
+    Nothing,
+}
+
+impl Catalog {
+    /// A project's access rules, or `None` if it is open or does not exist.
+    pub fn access(&self, project: &str) -> Option<&Access> {
+        self.closed.get(project).and_then(|about| about.access.as_ref())
+    }
+
+    /// Whether all projects are open.
+    pub fn is_open(&self) -> bool {
+        self.closed.is_empty()
+    }
+
+    /// The caller's role in a project.
+    pub fn role(&self, who: &Who, project: &str) -> Option<Role> {
+        match who {
+            Who::Node => Some(Role::Owner),
+            Who::Cluster(_) => None,
+            Who::Key { project: of, role, .. } => (of == project).then_some(*role),
+            Who::Principal(_) | Who::Token(_) => self
+                .access(project)
+                .map_or(Some(Role::Owner), |access| who.names().filter_map(|name| access.role(name)).max()),
+        }
+    }
+
+    /// How much of a feature group's definition the caller may see.
+    pub fn sight(&self, who: &Who, group: &FeatureGroup) -> Sight {
+        if who.is_administrator() || self.role(who, &group.project).is_some() || self.may_mirror(who, group) {
+            return Sight::All;
+        }
+        let granted = self.granted(who, group);
+        if granted.is_empty() { Sight::Nothing } else { Sight::Some(granted) }
+    }
+
+    /// Whether the caller may see that a subject exists.
+    pub fn sees(&self, who: &Who, subject: &Subject) -> bool {
+        match subject {
+            Subject::Entity(_) => true,
+            Subject::Project(project) => who.is_administrator() || self.role(who, project).is_some(),
+            Subject::View(name) => who.is_administrator() || self.role(who, &name.project).is_some(),
+            Subject::Source(_) => {
+                who.is_administrator() || subject.project().is_some_and(|of| self.role(who, of).is_some())
+            }
+            Subject::Group(name) => {
+                let group = self.group_named(&name.project, &name.name, name.version);
+                group.is_none_or(|known| self.sight(who, &known.group) != Sight::Nothing)
+            }
+        }
+    }
+
+    /// Whether the caller may see a complete definition, as it was submitted.
+    pub fn sees_definition(&self, who: &Who, definition: &Definition) -> bool {
+        match definition.id() {
+            DefinitionId::Grant(grant) => {
+                who.is_administrator() || [&grant.project, &grant.to].iter().any(|of| self.role(who, of).is_some())
+            }
+            // These reveal all features of the feature group, so a grant is not enough.
+            DefinitionId::Of(Subject::Group(name))
+            | DefinitionId::About(Subject::Group(name))
+            | DefinitionId::History(name) => who.is_administrator() || self.role(who, &name.project).is_some(),
+            DefinitionId::Location(project) => self.sees(who, &Subject::Project(project)),
+            DefinitionId::Of(subject) | DefinitionId::About(subject) => self.sees(who, &subject),
+        }
+    }
+
+    /// Whether the caller is a cluster that may copy some features of a feature group.
+    pub fn may_mirror(&self, who: &Who, group: &FeatureGroup) -> bool {
+        matches!(who, Who::Cluster(name) if !self.features_at(name, group).is_empty())
+    }
+
+    /// The positions of the features that are granted to projects in which the caller has a role.
+    fn granted(&self, who: &Who, group: &FeatureGroup) -> BTreeSet<u16> {
+        let to_them = self.grants_of(group).filter(|grant| self.role(who, &grant.to).is_some());
+        let places = LazyCell::new(|| group.places());
+        to_them.flat_map(|grant| &grant.features).filter_map(|name| places.get(name.as_str()).copied()).collect()
+    }
+
+    /// The quotas, by project.
+    pub fn quotas(&self) -> impl Iterator<Item = (&str, &Quota)> {
+        self.quotas.iter().map(|(project, quota)| (project.as_str(), quota))
+    }
+
+    /// The quota that the caller's requests count against, and its project.
+    ///
+    /// An API key uses its own project. For other callers, the `requested` project applies if its access rules list
+    /// them by name, or if it has a quota and they have a role in it. Otherwise, the first project with a quota that
+    /// lists them by name applies.
+    pub fn quota_of(&self, who: &Who, named: &str) -> Option<(&str, &Quota)> {
+        match who {
+            Who::Node | Who::Cluster(_) => None,
+            Who::Key { project, .. } => self.quotas.get_key_value(project),
+            Who::Principal(_) | Who::Token(_) => {
+                let names_him = |project: &str| {
+                    self.access(project).is_some_and(|access| who.names().any(|name| access.names(name)))
+                };
+                if names_him(named) || (self.quotas.contains_key(named) && self.role(who, named).is_some()) {
+                    self.quotas.get_key_value(named)
+                } else {
+                    self.quotas.iter().find(|(project, _)| names_him(project))
+                }
+            }
+        }
+        .map(|(project, quota)| (project.as_str(), quota))
+    }
+
+    /// As [`Self::quota_of`], for a read through a view. If the view's project has a quota, it replaces the `requested`
+    /// one.
+    pub fn quota_by_view(&self, who: &Who, named: &str, view: &FeatureView) -> Option<(&str, &Quota)> {
+        let is_of_view = named.is_empty() || self.quotas.contains_key(&view.project);
+        self.quota_of(who, if is_of_view { &view.project } else { named })
+    }
+
+    /// Checks that the caller may read through a view, and requests only features of that view. Each feature group must
+    /// also be checked with [`Self::may_read`].
+    ///
+    /// # Errors
+    /// [`ErrorCode::Forbidden`], which names the owners to ask.
+    pub fn may_read_by(&self, who: &Who, view: &FeatureView, asked: &[Projection]) -> Result<(), ErrorBody> {
+        if self.role(who, &view.project).is_none() {
+            return self.forbid(who, &format!("read view {}", view.id), &view.project);
+        }
+        let has: BTreeSet<_> = view.features.iter().map(|feature| (feature.group, feature.feature)).collect();
+        match asked.iter().all(|asked| asked.features.iter().all(|at| has.contains(&(asked.group, *at)))) {
+            true => Ok(()),
+            false => refuse(
+                ErrorCode::Forbidden,
+                format!("{who} requested features that are not in view {}", view.full_name()),
+            ),
+        }
+    }
+
+    /// Checks the permission to read every feature of a view.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Forbidden`], which names the owners to ask.
+    pub fn may_read_view(&self, who: &Who, view: &FeatureView) -> Result<(), ErrorBody> {
+        if self.role(who, &view.project).is_none() {
+            return self.forbid(who, &format!("read view {}", view.full_name()), &view.project);
+        }
+        self.groups_of(view).try_for_each(|group| {
+            let read = view.features.iter().filter(|feature| feature.group == group.id);
+            self.may_read(who, group.id, &read.map(|feature| feature.feature).collect::<Vec<_>>())
+        })
+    }
+
+    /// Checks the permission to read the features at these positions of a feature group.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Forbidden`], which names the owners to ask.
+    pub fn may_read(&self, who: &Who, id: FeatureGroupId, features: &[u16]) -> Result<(), ErrorBody> {
+        let Some(group) = self.stored_group(id).map(|known| &known.group) else { return self.unknown(who, id) };
+        self.may_read_granted(who, group, features)?;
+        let withheld = self.withheld(who, group);
+        match features.iter().find(|at| withheld.contains(at)) {
+            None => Ok(()),
+            Some(at) => {
+                let name = &group.features[usize::from(*at)].name;
+                let what = format!("read personal feature {name} of feature group {}", group.full_name());
+                self.forbid(who, &what, &group.project)
+            }
+        }
+    }
+
+    /// Checks the permission to consume a feature group's change stream. The stream reveals all features and which keys
+    /// exist, so a grant is not enough.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Forbidden`], which names the owners to ask.
+    pub fn may_follow(&self, who: &Who, group: &FeatureGroup) -> Result<(), ErrorBody> {
+        if self.role(who, &group.project).is_none() {
+            return self.forbid(
+                who,
+                &format!("read all rows or consume the change stream of feature group {}", group.full_name()),
+                &group.project,
+            );
+        }
+        self.may_read(who, group.id, &group.live_features().map(|(at, _)| at).collect::<Vec<_>>())
+    }
+
+    /// The positions of all features of a feature group that the caller may read.
+    pub fn readable(&self, who: &Who, id: FeatureGroupId) -> BTreeSet<u16> {
+        let Some(group) = self.group(id).map(|known| &known.group) else { return BTreeSet::new() };
+        let given = match self.role(who, &group.project) {
+            Some(_) => (0..group.features.len() as u16).collect(),
+            None => self.granted(who, group),
+        };
+        &given - &self.withheld(who, group)
+    }
+
+    /// The positions of the personal features that the caller may not read.
+    fn withheld(&self, who: &Who, group: &FeatureGroup) -> BTreeSet<u16> {
+        let has_right = self.role(who, &group.project) == Some(Role::Owner)
+            || self.access(&group.project).is_none_or(|access| who.reads_personal(&group.project, access));
+        if has_right {
+            return BTreeSet::new();
+        }
+        let abouts = [self.about(&subject_of(group)), self.hidden(group.id).and_then(|hidden| hidden.about.as_ref())];
+        abouts.into_iter().flatten().flat_map(|about| about.personal_features(group)).collect()
+    }
+
+    /// Whether the caller may see who reads a project's data, through a view of project `by` or without a view.
+    ///
+    /// Owners may. But everyone owns an open project, and that must not reveal anything about closed projects.
+    pub fn sees_reader(&self, who: &Who, project: &str, by: Option<&str>) -> bool {
+        let is_named = self.access(project).is_some_and(|access| !access.owners.iter().any(|owner| owner == EVERYBODY));
+        let sees_anyway = by.map_or(self.is_open(), |by| self.role(who, by).is_some());
+        who.is_administrator() || (self.role(who, project) == Some(Role::Owner) && (is_named || sees_anyway))
+    }
+
+    fn may_read_granted(&self, who: &Who, group: &FeatureGroup, features: &[u16]) -> Result<(), ErrorBody> {
+        if self.role(who, &group.project).is_some() {
+            return Ok(());
+        }
+        let granted = self.granted(who, group);
+        match !granted.is_empty() && features.iter().all(|at| granted.contains(at)) {
+            true => Ok(()),
+            false => self.forbid(who, &format!("read feature group {}", group.full_name()), &group.project),
+        }
+    }
+
+    /// Checks access to a feature group that was dropped or is newer than this catalog. Its project is unknown, so
+    /// clients are allowed only if all projects are open.
+    fn unknown(&self, who: &Who, id: FeatureGroupId) -> Result<(), ErrorBody> {
+        match who {
+            Who::Node => Ok(()),
+            Who::Principal(_) | Who::Token(_) if self.is_open() => Ok(()),
+            _ => refuse(
+                ErrorCode::SchemaNotReady,
+                format!("feature group {id} and its permissions are unknown to this node"),
+            ),
+        }
+    }
+
+    /// Checks the permission to write to a feature group.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Forbidden`], which names the owners to ask.
+    pub fn may_write(&self, who: &Who, id: FeatureGroupId) -> Result<(), ErrorBody> {
+        let Some(group) = self.stored_group(id).map(|known| &known.group) else { return self.unknown(who, id) };
+        match self.role(who, &group.project) >= Some(Role::Writer) {
+            true => Ok(()),
+            false => self.forbid(who, &format!("write to feature group {}", group.full_name()), &group.project),
+        }
+    }
+
+    /// Checks the permission to change a project's definitions, grants and access rules.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Forbidden`], which names the owners to ask.
+    pub fn may_define(&self, who: &Who, project: &str) -> Result<(), ErrorBody> {
+        match who.is_administrator() || self.role(who, project) >= Some(Role::Owner) {
+            true => Ok(()),
+            false => self.forbid(who, &format!("change project {project}"), project),
+        }
+    }
+
+    /// Checks the permission to apply `definitions` and to delete `deleted`. Unchanged definitions need no permission.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Forbidden`], which names the owners to ask.
+    pub fn may_change<'a>(
+        &self,
+        who: &Who,
+        definitions: impl IntoIterator<Item = &'a Definition>,
+        gone: &[DefinitionId],
+    ) -> Result<(), ErrorBody> {
+        let mut projects: BTreeSet<String> = BTreeSet::new();
+        for definition in definitions.into_iter().filter(|definition| !self.stands(definition)) {
+            match project_of(&definition.id()) {
+                Some(project) => _ = projects.insert(project),
+                None => self.may_define_entity(who, definition)?,
+            }
+            if let Some(view) = definition.view() {
+                self.may_have_view(who, view)?;
+            }
+            // A quota protects other projects, so owners cannot change their own.
+            if let Definition::About(About { subject: Subject::Project(project), quota: Some(quota), .. }) = definition
+                && *quota != self.quotas.get(project).copied().unwrap_or_default()
+            {
+                self.may_operate(who)?;
+            }
+            if let Definition::Location(wanted) = definition
+                && *wanted != self.location(&wanted.project).definition
+            {
+                self.may_operate(who)?;
+            }
+            // Nor can owners move their project to nodes that are dedicated to others.
+            if let Definition::About(About { subject: Subject::Project(project), pool: Some(pool), .. }) = definition
+                && pool != self.pool_of(project)
+            {
+                self.may_operate(who)?;
+            }
+        }
+        projects.iter().try_for_each(|project| self.may_define(who, project))?;
+        for id in gone {
+            match project_of(id) {
+                Some(project) => self.may_define(who, &project)?,
+                None => self.may_operate(who)?,
+            }
+            // Deleting a project or its annotations would also remove its quotas and its pool.
+            if let DefinitionId::Of(Subject::Project(project)) | DefinitionId::About(Subject::Project(project)) = id
+                && (self.quotas.contains_key(project)
+                    || self.memory_quota(project).is_some()
+                    || self.pool_of(project) != SHARED_POOL)
+            {
+                self.may_operate(who)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Entities belong to no project. Any caller except a reader's or writer's API key may add one, but only an
+    /// [operator](Self::may_operate) may change an existing entity or its annotations.
+    fn may_define_entity(&self, who: &Who, definition: &Definition) -> Result<(), ErrorBody> {
+        if let Who::Key { role: Role::Reader | Role::Writer, .. } = who {
+            return refuse(
+                ErrorCode::Forbidden,
+                format!("{who} may not define entities; use an API key with the owner role"),
+            );
+        }
+        let known = match definition {
+            Definition::About(about) => self.about(&about.subject).is_some(),
+            _ => self.definition(&definition.id()).is_some(),
+        };
+        if known { self.may_operate(who) } else { Ok(()) }
+    }
+
+    /// Rejects a view that reads features which are not granted to its project. The error is the same whether or not
+    /// the feature exists, so that it reveals nothing.
+    fn may_have_view(&self, who: &Who, view: &ViewDefinition) -> Result<(), ErrorBody> {
+        for wanted in view.features.iter().filter(|wanted| wanted.project != view.project) {
+            if self.access(&wanted.project).is_none() || self.may_define(who, &wanted.project).is_ok() {
+                continue;
+            }
+            let group = self.group_named(&wanted.project, &wanted.group, wanted.version).map(|known| &known.group);
+            let is_granted = group.is_some_and(|group| {
+                let place = group.feature(&wanted.feature);
+                let to_it = self.grants_of(group).filter(|grant| grant.to == view.project);
+                let mut granted = to_it.flat_map(|grant| &grant.features).map(|name| group.feature(name));
+                place.is_some() && granted.any(|granted| granted == place)
+            });
+            if !is_granted {
+                let (group, feature) =
+                    (format!("{}/{}@{}", wanted.project, wanted.group, wanted.version), &wanted.feature);
+                let what =
+                    format!("read {feature} of feature group {group} through a view of project {}", view.project);
+                return self.forbid(who, &what, &wanted.project);
+            }
+        }
+        Ok(())
+    }
+
+    fn stands(&self, definition: &Definition) -> bool {
+        self.definition(&definition.id()).as_ref() == Some(definition)
+    }
+
+    /// Checks the permission to drop an object by its ID.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Forbidden`], which names the owners to ask.
+    pub fn may_drop(&self, who: &Who, asked: &DropRequest) -> Result<(), ErrorBody> {
+        let project = match asked {
+            DropRequest::View(id) => self.view(*id).map(|known| &known.view.project),
+            DropRequest::Group(id) => self.group(*id).map(|known| &known.group.project),
+            DropRequest::Grant(grant) => self.group(grant.group).map(|known| &known.group.project),
+        };
+        project.map_or(Ok(()), |project| self.may_define(who, project))
+    }
+
+    /// The definitions that a drop request would remove.
+    pub fn ids_of(&self, asked: &DropRequest) -> Vec<DefinitionId> {
+        match asked {
+            DropRequest::View(id) => {
+                self.view(*id).map(|known| DefinitionId::Of(subject_of_view(&known.view))).into_iter().collect()
+            }
+            DropRequest::Group(id) => {
+                self.group(*id).map(|known| DefinitionId::Of(subject_of(&known.group))).into_iter().collect()
+            }
+            DropRequest::Grant(of) => {
+                let Some(known) = self.group(of.group) else { return Vec::new() };
+                let granted = self.grants_of(&known.group).filter(|grant| grant.to == of.to);
+                granted.cloned().map(DefinitionId::Grant).collect()
+            }
+        }
+    }
+
+    /// Checks the permission to change cluster-wide resources, such as replica placement and entities. The
+    /// administrator has it. While all projects are open, so does anyone with a certificate or token, except in a
+    /// federation member.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Forbidden`].
+    pub fn may_operate(&self, who: &Who) -> Result<(), ErrorBody> {
+        // A member does not know all projects, so it cannot tell whether they are open.
+        let is_open = self.is_open() && self.federation().is_none_or(|federation| federation.is_home());
+        if who.is_administrator() || (is_open && !matches!(who, Who::Key { .. } | Who::Cluster(_))) {
+            return Ok(());
+        }
+        let message = format!("{who} may not change cluster-wide resources; only {ADMINISTRATOR} may");
+        refuse(ErrorCode::Forbidden, message)
+    }
+
+    pub(crate) fn forbid<V>(&self, who: &Who, what: &str, project: &str) -> Result<V, ErrorBody> {
+        let owners = self.access(project).map_or(&[][..], |access| &access.owners);
+        let ask = match owners.is_empty() {
+            true => ADMINISTRATOR.to_owned(),
+            false => named(owners.iter().map(String::as_str)),
+        };
+        refuse(
+            ErrorCode::Forbidden,
+            format!("{who} may not {what}; ask an owner of project {project} for access: {ask}"),
+        )
+    }
+
+    /// A feature group as the caller may see it, or `None` if it is invisible. Features that the caller may not see
+    /// lose their names and descriptions, but keep their position and type, which readers of views need.
+    pub fn seen_by(&self, who: &Who, group: &FeatureGroup) -> Option<FeatureGroup> {
+        let some = match self.sight(who, group) {
+            Sight::All => return Some(group.clone()),
+            Sight::Some(some) => some,
+            Sight::Nothing => return None,
+        };
+        let mut seen = group.clone();
+        for (at, feature) in (0..).zip(&mut seen.features).filter(|(at, _)| !some.contains(at)) {
+            if feature.is_aggregate_state() {
+                // This default value holds the definitions of all aggregates, whose filters can name hidden features.
+                feature.default = None;
+            }
+            feature.name = format!("hidden_{at}");
+            (feature.aliases, feature.description) = (Vec::new(), String::new());
+        }
+        Some(seen)
+    }
+
+    /// The projects without access rules.
+    pub fn open_projects(&self) -> impl Iterator<Item = &str> {
+        self.projects().map(|project| project.name.as_str()).filter(|name| !self.closed.contains_key(*name))
+    }
+
+    /// Whether the caller may see a view. Reading through it also needs [`Self::may_read_by`] and [`Self::may_read`].
+    pub fn sees_view(&self, who: &Who, view: &FeatureView) -> bool {
+        who.is_administrator() || self.role(who, &view.project).is_some()
+    }
+}
+
+/// The project that a definition belongs to. Entities belong to none.
+pub(crate) fn project_of(id: &DefinitionId) -> Option<String> {
+    match id {
+        DefinitionId::Grant(GrantDefinition { project, .. }) | DefinitionId::Location(project) => Some(project.clone()),
+        DefinitionId::History(group) => Some(group.project.clone()),
+        DefinitionId::Of(subject) | DefinitionId::About(subject) => subject.project().map(ToOwned::to_owned),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,311 @@
+//! Validates definitions, resolves their names to IDs, and stores them.
+//!
+//! Submitting an existing definition again changes nothing, and one that conflicts with an existing one is rejected.
+//! Within a version of a feature group, the TTL may change, and the schema may change as [`stoa_protocol::evolution`]
+//! allows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use stoa_planted::planted;
+use stoa_protocol::catalog::{
+    Definition, Entity, Feature, FeatureGroup, GrantDefinition, GroupDefinition, ProjectDefinition,
+};
+use stoa_protocol::codec::check_name;
+use stoa_protocol::evolution::evolve;
+use stoa_protocol::limits::{DESCRIPTION_BYTES_MAX, GROUP_FEATURES_MAX_BEFORE_5};
+use stoa_protocol::versions::{
+    CATALOG_VERSION, EVOLUTION_VERSION, FILE_COLUMNS_VERSION, STREAMS_VERSION, WIDE_VERSION,
+};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
+
+use crate::generations::rebuild::rebuild_obstacle;
+use crate::state::catalog::{Catalog, KnownGroup};
+use crate::{Around, bad, named, pools_named, refuse};
+
+/// The limit on each of feature groups, views, entities, projects and grants. At 50 features per feature group, that is
+/// 5 million features, which take about 2 GiB of memory on every node.
+pub const CATALOG_ITEMS_MAX: usize = 100_000;
+/// The limit before cluster version 6.
+pub const CATALOG_ITEMS_MAX_BEFORE_6: usize = 10_000;
+
+impl Catalog {
+    /// Applies definitions in order. Returns how many were created or changed, and how many were unchanged. After an
+    /// error some may have been applied, so the caller must work on a copy.
+    ///
+    /// # Errors
+    /// The error of the first definition that is rejected.
+    pub fn define(&mut self, definitions: &[Definition], around: &mut Around<'_>) -> Result<(u32, u32), ErrorBody> {
+        let (mut created, mut unchanged) = (0, 0);
+        // The annotation that sets a project's pool may come after its feature groups.
+        let pools = pools_named(definitions);
+        let first_new_id = *around.next_id;
+        for definition in definitions {
+            let new = match definition {
+                Definition::Project(project) => self.define_project(project, around)?,
+                Definition::Entity(entity) => self.define_entity(entity)?,
+                Definition::Group(group) => {
+                    self.define_group(group, pools.get(group.project.as_str()).copied(), around)?
+                }
+                Definition::Grant(grant) => self.define_grant(grant)?,
+                Definition::View(view) => self.define_view(view, None, around)?,
+                Definition::OnDemandView(of) => self.define_view(&of.view, Some(&of.on_demand), around)?,
+                Definition::About(about) => self.define_about(about)?,
+                Definition::Source(source) => self.define_source(source, around)?,
+                Definition::History(history) => self.define_history(history, first_new_id)?,
+                Definition::Location(location) => self.define_location(location, first_new_id, around)?,
+            };
+            *if new { &mut created } else { &mut unchanged } += 1;
+        }
+        // Last, so that one change can drop a feature and remove it from a source's `fields`.
+        for definition in definitions {
+            if let Definition::Group(group) = definition {
+                self.need_source_fields(self.find_group(&group.project, &group.name, group.version)?)?;
+            }
+        }
+        pools.keys().try_for_each(|project| self.need_in_pool(project, around))?;
+        let items_max = match around.cluster_version >= CATALOG_VERSION {
+            true => CATALOG_ITEMS_MAX,
+            false => CATALOG_ITEMS_MAX_BEFORE_6,
+        };
+        if self.sizes().iter().any(|&size| size > items_max) {
+            return refuse(
+                ErrorCode::TooLarge,
+                format!("the catalog is limited to {items_max} definitions of each kind"),
+            );
+        }
+        Ok((created, unchanged))
+    }
+
+    fn define_project(&mut self, project: &ProjectDefinition, around: &Around<'_>) -> Result<bool, ErrorBody> {
+        check_name("the name of a project", &project.name).or_else(bad)?;
+        if around.cluster_version >= CATALOG_VERSION && project.description.len() > DESCRIPTION_BYTES_MAX {
+            return bad(format!(
+                "the description of project {} is over {DESCRIPTION_BYTES_MAX} bytes long",
+                project.name
+            ));
+        }
+        if self.project(&project.name) == Some(project) {
+            return Ok(false);
+        }
+        self.put_project(project.clone());
+        Ok(true)
+    }
+
+    fn define_entity(&mut self, entity: &Entity) -> Result<bool, ErrorBody> {
+        entity.check().or_else(bad)?;
+        match self.entity(&entity.name) {
+            Some(known) if known == entity => Ok(false),
+            Some(_) => conflict(format!("entity {}", entity.name)),
+            None => {
+                self.put_entity(entity.clone());
+                Ok(true)
+            }
+        }
+    }
+
+    pub(crate) fn need_project(&self, name: &str) -> Result<(), ErrorBody> {
+        match self.project(name) {
+            Some(_) => Ok(()),
+            None => refuse(ErrorCode::NotFound, format!("there is no project {name}; define it first")),
+        }
+    }
+
+    pub(crate) fn need_entity(&self, name: &str) -> Result<&Entity, ErrorBody> {
+        self.entity(name).ok_or_else(|| {
+            let known = named(self.entities().map(|entity| entity.name.as_str()));
+            ErrorBody::new(ErrorCode::NotFound, format!("there is no entity {name}; the catalog has: {known}"))
+        })
+    }
+
+    pub(crate) fn define_group(
+        &mut self,
+        definition: &GroupDefinition,
+        pool: Option<&str>,
+        around: &mut Around<'_>,
+    ) -> Result<bool, ErrorBody> {
+        self.need_project(&definition.project)?;
+        need_width(around, "a feature group", definition.features.len(), GROUP_FEATURES_MAX_BEFORE_5)?;
+        if around.cluster_version < FILE_COLUMNS_VERSION {
+            need_plain_names(around, definition)?;
+        }
+        let entity = self.need_entity(&definition.entity)?.clone();
+        if let Some(known) = self.group_named(&definition.project, &definition.name, definition.version) {
+            if known.definition == *definition {
+                return Ok(false);
+            }
+            let group = self.grown(known, definition, around.cluster_version)?;
+            self.put_group(KnownGroup { definition: definition.clone(), group });
+            return Ok(true);
+        }
+        let Some(&set) = around.sets.get(pool.unwrap_or_else(|| self.pool_of(&definition.project))) else {
+            return refuse(ErrorCode::NotFormed, "the cluster has no partitions yet");
+        };
+        let features = match around.cluster_version >= CATALOG_VERSION {
+            true => with_dropped(&definition.features).or_else(bad)?,
+            false => evolve(&[], &definition.features, 1).or_else(bad)?,
+        };
+        let group = FeatureGroup {
+            id: FeatureGroupId(around.issue_id()),
+            project: definition.project.clone(),
+            name: definition.name.clone(),
+            version: definition.version,
+            schema_version: 1,
+            entity,
+            set,
+            event_time: definition.event_time.clone(),
+            event_time_unit: definition.event_time_unit,
+            ttl: definition.ttl,
+            late_horizon_us: definition.late_horizon_us,
+            features,
+            description: definition.description.clone(),
+        };
+        group.check().or_else(bad)?;
+        self.put_group(KnownGroup { definition: definition.clone(), group });
+        Ok(true)
+    }
+
+    /// Applies a schema change to a feature group. Features can be added, dropped, widened or given aliases, and the
+    /// TTL, descriptions and time units can change.
+    fn grown(
+        &self,
+        known: &KnownGroup,
+        definition: &GroupDefinition,
+        cluster_version: u32,
+    ) -> Result<FeatureGroup, ErrorBody> {
+        let KnownGroup { definition: known, group } = known;
+        let name = group.full_name();
+        let contradicts = |why: String| {
+            refuse(
+                ErrorCode::Conflict,
+                format!("feature group {name} already exists: {why}; incompatible changes require a new version"),
+            )
+        };
+        let same_rest = known.entity == definition.entity
+            && known.event_time == definition.event_time
+            && known.late_horizon_us == definition.late_horizon_us;
+        if !same_rest {
+            return contradicts("the entity, event time and late_horizon cannot be changed".into());
+        }
+        let schema_version = group.schema_version + u32::from(!planted!(GrowUnderOneVersion));
+        let evolved = evolve(&group.features, &definition.features, schema_version).and_then(|features| {
+            let widens_field = group.has_aggregates() && features.iter().any(|feature| !feature.earlier.is_empty());
+            // At earlier cluster versions, this is rejected below with a different error code.
+            let is_refused = widens_field && cluster_version >= STREAMS_VERSION;
+            if is_refused { Err("the type of an aggregated field cannot be changed".into()) } else { Ok(features) }
+        });
+        let features = match evolved {
+            Ok(features) => features,
+            Err(_) if planted!(ExchangeFeatures) => definition.features.clone(),
+            Err(_) if cluster_version >= STREAMS_VERSION && rebuild_obstacle(known, definition).is_none() => {
+                let remedy = self.rebuild_remedy(group);
+                let message = format!(
+                    "feature group {name} already exists, and this change needs its aggregates to be computed again. \
+                     {remedy}"
+                );
+                return refuse(ErrorCode::Conflict, message);
+            }
+            Err(why) => return contradicts(why),
+        };
+        if features.iter().any(Feature::has_more) && cluster_version < EVOLUTION_VERSION {
+            // Older releases reject a type change, and all replicas must reach the same result for a log entry.
+            return refuse(
+                ErrorCode::WrongVersion,
+                format!(
+                    "widening a type in feature group {name} requires cluster version \
+                     {EVOLUTION_VERSION}, but the cluster is at {cluster_version}"
+                ),
+            );
+        }
+        let is_gone = |at: u16| {
+            let known = group.features.get(usize::from(at));
+            features[usize::from(at)].dropped && known.is_some_and(|feature| !feature.dropped)
+        };
+        let mut readers: BTreeMap<u16, Vec<String>> = BTreeMap::new();
+        for known in self.readers(group.id) {
+            let view = &known.view;
+            let read: BTreeSet<u16> = view.features.iter().filter(|f| f.group == group.id).map(|f| f.feature).collect();
+            let gone = read.into_iter().filter(|at| is_gone(*at));
+            gone.for_each(|at| readers.entry(at).or_default().push(view.full_name()));
+        }
+        if let Some((at, views)) = readers.first_key_value() {
+            let name = &features[usize::from(*at)].name;
+            let views = named(views.iter().map(String::as_str));
+            return contradicts(format!("{name} is read by views and cannot be dropped: {views}"));
+        }
+        let mut grown = group.clone();
+        grown.features = features;
+        grown.ttl = definition.ttl;
+        grown.event_time_unit = definition.event_time_unit;
+        grown.description = definition.description.clone();
+        grown.schema_version = schema_version;
+        grown.check().or_else(bad)?;
+        Ok(grown)
+    }
+
+    fn define_grant(&mut self, grant: &GrantDefinition) -> Result<bool, ErrorBody> {
+        if self.has_grant(grant) {
+            return Ok(false);
+        }
+        self.need_project(&grant.to)?;
+        let group = self.find_group(&grant.project, &grant.group, grant.version)?;
+        let known = group.places();
+        grant
+            .features
+            .iter()
+            .find(|name| !known.contains_key(name.as_str()))
+            .map_or(Ok(()), |name| no_feature(group, name))?;
+        if grant.features.is_empty() {
+            return bad("a grant must list at least one feature");
+        }
+        self.put_grant(grant.clone());
+        Ok(true)
+    }
+}
+
+/// The features of a new feature group. Some may already be dropped, if the definition comes from another cluster.
+fn with_dropped(wanted: &[Feature]) -> Result<Vec<Feature>, String> {
+    let alive: Vec<Feature> = wanted.iter().map(|feature| Feature { dropped: false, ..feature.clone() }).collect();
+    let mut features = evolve(&[], &alive, 1)?;
+    features.iter_mut().zip(wanted).for_each(|(feature, wanted)| feature.dropped = wanted.dropped);
+    Ok(features)
+}
+
+pub(crate) fn conflict<T>(what: String) -> Result<T, ErrorBody> {
+    refuse(ErrorCode::Conflict, format!("{what} already exists with a different definition; use a new version or name"))
+}
+
+/// Rejects a number of features that older releases reject. They can decode the log entry, and must reach the same
+/// result.
+pub(crate) fn need_width(around: &Around<'_>, what: &str, features: usize, max_before: usize) -> Result<(), ErrorBody> {
+    if features <= max_before || around.cluster_version >= WIDE_VERSION {
+        return Ok(());
+    }
+    let message = format!(
+        "{what} with more than {max_before} features requires cluster version {WIDE_VERSION}, but the \
+         cluster is at {}",
+        around.cluster_version
+    );
+    refuse(ErrorCode::WrongVersion, message)
+}
+
+/// Rejects feature names that older releases reject. They can decode the log entry, and must reach the same result.
+fn need_plain_names(around: &Around<'_>, definition: &GroupDefinition) -> Result<(), ErrorBody> {
+    let mut names = definition.features.iter().flat_map(Feature::names);
+    let Some(name) = names.find(|name| check_name("the name of a feature", name).is_err()) else { return Ok(()) };
+    let message = format!(
+        "the feature name {name:?} requires cluster version {FILE_COLUMNS_VERSION}, but the cluster is at {}",
+        around.cluster_version
+    );
+    refuse(ErrorCode::WrongVersion, message)
+}
+
+/// A `NotFound` error for a missing or dropped feature, which lists the existing features.
+pub(crate) fn no_feature<T>(group: &FeatureGroup, name: &str) -> Result<T, ErrorBody> {
+    let known = named(group.live_features().map(|(_, feature)| feature.name.as_str()));
+    let gone = group.features.iter().any(|feature| feature.is_called(name));
+    let why = if gone { format!("{name} was dropped") } else { format!("there is no feature {name}") };
+    refuse(ErrorCode::NotFound, format!("feature group {}: {why}; it has: {known}", group.full_name()))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,110 @@
+//! Drops definitions that are not in use. Their names can be reused, but their IDs never are. An ID that was issued and
+//! is not in the catalog therefore belongs to a dropped object.
+
+use std::collections::BTreeSet;
+
+use stoa_protocol::catalog::FeatureView;
+use stoa_protocol::drops::{DropRequest, GrantDrop};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, ViewId};
+
+use crate::query::lineage::subject_of_view;
+use crate::state::catalog::Catalog;
+use crate::{named, refuse};
+
+impl Catalog {
+    /// Drops an object, and returns the number of definitions removed. Dropping it again succeeds and returns 0.
+    /// `next_id` is the next ID that the cluster will issue.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Conflict`] if it is in use, with a list of its users.
+    pub fn drop_one(&mut self, asked: &DropRequest, next_id: u64) -> Result<u32, ErrorBody> {
+        match asked {
+            DropRequest::View(id) => {
+                need_issued(next_id, id.0, "view")?;
+                self.drop_view(*id).map(u32::from)
+            }
+            DropRequest::Group(id) => {
+                need_issued(next_id, id.0, "feature group")?;
+                self.drop_group(*id)
+            }
+            DropRequest::Grant(grant) => {
+                need_issued(next_id, grant.group.0, "feature group")?;
+                self.drop_grants(grant)
+            }
+        }
+    }
+
+    /// Whether a feature group once existed and was dropped. False for an ID that is newer than this copy of the
+    /// catalog.
+    pub fn was_dropped(&self, group: FeatureGroupId, next_id: u64) -> bool {
+        group.0 < next_id && self.stored_group(group).is_none()
+    }
+
+    pub(crate) fn drop_view(&mut self, id: ViewId) -> Result<bool, ErrorBody> {
+        let Some(view) = self.view(id).map(|known| &known.view) else { return Ok(false) };
+        let models = self.about(&subject_of_view(view)).map_or(&[][..], |about| &about.models);
+        if !models.is_empty() {
+            let (name, models) = (view.full_name(), named(models.iter().map(String::as_str)));
+            let message = format!("view {name} is read by models ({models}): remove them from its `models` first");
+            return refuse(ErrorCode::Conflict, message);
+        }
+        Ok(self.remove_view(id))
+    }
+
+    pub(crate) fn drop_group(&mut self, id: FeatureGroupId) -> Result<u32, ErrorBody> {
+        let Some(group) = self.group(id).map(|known| &known.group) else { return Ok(0) };
+        let views = self.views_of(id, |_| true);
+        let granted: BTreeSet<&str> = self.grants_of(group).map(|grant| grant.to.as_str()).collect();
+        let mut why = Vec::new();
+        if !views.is_empty() {
+            why.push(format!("is read by views ({}): drop these first", named(views.iter().map(String::as_str))));
+        }
+        let sources: Vec<String> = self.sources_of(id).map(|source| source.definition.full_name()).collect();
+        if !sources.is_empty() {
+            why.push(format!(
+                "is written by sources ({}): drop these first",
+                named(sources.iter().map(String::as_str))
+            ));
+        }
+        if !granted.is_empty() {
+            why.push(format!("is granted to projects ({}): drop the grants first", named(granted)));
+        }
+        if !why.is_empty() {
+            return refuse(ErrorCode::Conflict, format!("feature group {} {}", group.full_name(), why.join("; it ")));
+        }
+        Ok(u32::from(self.remove_group(id)))
+    }
+
+    fn drop_grants(&mut self, asked: &GrantDrop) -> Result<u32, ErrorBody> {
+        let Some(group) = self.group(asked.group).map(|known| &known.group) else { return Ok(0) };
+        let views = self.views_of(asked.group, |view| view.project == asked.to && view.project != group.project);
+        if !views.is_empty() {
+            let message = format!(
+                "project {} reads feature group {} through views ({}): drop these first",
+                asked.to,
+                group.full_name(),
+                named(views.iter().map(String::as_str))
+            );
+            return refuse(ErrorCode::Conflict, message);
+        }
+        let gone: Vec<_> = self.grants_of(group).filter(|grant| grant.to == asked.to).cloned().collect();
+        gone.iter().for_each(|grant| self.remove_grant(grant));
+        Ok(gone.len() as u32)
+    }
+
+    /// The full names of the views that read a feature group and match `filter`.
+    fn views_of(&self, group: FeatureGroupId, counts: impl Fn(&FeatureView) -> bool) -> Vec<String> {
+        self.readers(group).map(|known| &known.view).filter(|view| counts(view)).map(FeatureView::full_name).collect()
+    }
+}
+
+/// Rejects an ID that was never issued.
+fn need_issued(next_id: u64, id: u64, what: &str) -> Result<(), ErrorBody> {
+    match id < next_id {
+        true => Ok(()),
+        false => refuse(ErrorCode::NotFound, format!("no {what} with ID {id} has ever existed")),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,18 @@
+//! The rules for creating, changing, dropping and restoring definitions.
+//!
+//! Changes do not check permissions, which the caller must do first. Start reading at `define.rs` for single
+//! definitions, and at `transaction.rs` for atomic changes. `views.rs`, `lookups.rs` and `on_demand.rs` validate views.
+
+mod backup;
+pub(crate) mod checks;
+pub(crate) mod define;
+mod drops;
+mod extensions;
+pub(crate) mod histories;
+pub(crate) mod lookups;
+mod offline;
+mod on_demand;
+pub(crate) mod pools;
+mod recovery;
+pub(crate) mod transaction;
+mod views;

@@ -1,0 +1,336 @@
+//! Resolves a view definition: which key columns callers pass, and which of them each feature is looked up by.
+//!
+//! Each entity of a view has a *role*, such as buyer or seller, which by default is the entity's name. A feature is
+//! looked up by the key of its role. An entity can supply the key of another whose columns it contains (product x store
+//! supplies product), and several entities can supply the columns of a composite key together.
+
+use std::collections::BTreeSet;
+use std::collections::btree_map::{BTreeMap, Entry};
+
+use stoa_protocol::catalog::{
+    Entity, FeatureGroup, FeatureView, KeyColumn, ViewDefinition, ViewEntity, ViewFeature, ViewFeatureDefinition,
+    ViewRole,
+};
+use stoa_protocol::codec::check_name;
+use stoa_protocol::limits::VIEW_FEATURES_MAX_BEFORE_5;
+use stoa_protocol::on_demand::OnDemand;
+use stoa_protocol::{ErrorBody, ErrorCode, ViewId};
+
+use stoa_protocol::versions::ROLES_VERSION;
+
+use crate::definitions::define::{conflict, need_width, no_feature};
+use crate::state::catalog::{Catalog, KnownView};
+use crate::{Around, bad, refuse};
+
+impl Catalog {
+    /// Validates and stores a view. Returns whether it is new.
+    pub(crate) fn define_view(
+        &mut self,
+        definition: &ViewDefinition,
+        on_demand: Option<&OnDemand>,
+        around: &mut Around<'_>,
+    ) -> Result<bool, ErrorBody> {
+        self.need_project(&definition.project)?;
+        if let Some(known) = self.view_named(&definition.project, &definition.name, definition.version) {
+            let same = known.definition == *definition && known.on_demand.as_ref() == on_demand;
+            return if same { Ok(false) } else { conflict(format!("view {}", known.view.full_name())) };
+        }
+        need_width(around, "a view", definition.features.len(), VIEW_FEATURES_MAX_BEFORE_5)?;
+        let mut view = resolve(self, definition, around.cluster_version)?;
+        view.id = ViewId(around.issue_id());
+        view.check().or_else(bad)?;
+        self.put_checked_view(KnownView { definition: definition.clone(), view, on_demand: on_demand.cloned() })?;
+        Ok(true)
+    }
+}
+
+/// Resolves the names in a view definition to IDs and positions. The caller assigns the view's own ID.
+pub(crate) fn resolve(
+    catalog: &Catalog,
+    definition: &ViewDefinition,
+    cluster_version: u32,
+) -> Result<FeatureView, ErrorBody> {
+    let name = format!("{}/{}@{}", definition.project, definition.name, definition.version);
+    let entities: Result<Vec<Given<'_>>, ErrorBody> = definition
+        .entities
+        .iter()
+        .map(|entity| Given::new(&name, entity, catalog.need_entity(&entity.entity)?))
+        .collect();
+    let roles =
+        Roles { view: &name, keys: view_keys(&name, entities.as_ref().map_err(Clone::clone)?)?, given: entities? };
+    // Older releases accepted more views, and their log entries must replay with the same result.
+    let is_strict = cluster_version >= ROLES_VERSION;
+    if is_strict {
+        roles.need_keys_of_their_own()?;
+    }
+    let mut features = Vec::with_capacity(definition.features.len());
+    let mut by = Vec::with_capacity(definition.features.len());
+    let mut groups = BTreeMap::new();
+    for wanted in &definition.features {
+        let readable = match groups.entry((&wanted.project, &wanted.group, wanted.version)) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(Readable::new(catalog, &definition.project, wanted)?),
+        };
+        let (group, feature) = (readable.group, readable.feature(wanted, &definition.project)?);
+        by.push((group, roles.role_of(wanted, group)?));
+        features.push(ViewFeature { name: wanted.name().to_owned(), group: group.id, feature });
+    }
+    if is_strict {
+        roles.need_use(&by)?;
+    }
+    let renamed = (0..).zip(&roles.given).filter(|(_, role)| !role.wanted.keys.is_empty()).map(|(at, role)| ViewRole {
+        name: role.wanted.name().to_owned(),
+        keys: role.wanted.keys.clone(),
+        features: (0..).zip(&by).filter(|(_, (_, role))| *role == Some(at)).map(|(place, _)| place).collect(),
+    });
+    let renamed = renamed.collect();
+    Ok(FeatureView {
+        id: ViewId(0),
+        project: definition.project.clone(),
+        name: definition.name.clone(),
+        version: definition.version,
+        keys: roles.keys,
+        features,
+        description: definition.description.clone(),
+        roles: renamed,
+    })
+}
+
+/// An entity of a view, with the mapping of its key columns.
+struct Given<'a> {
+    wanted: &'a ViewEntity,
+    entity: &'a Entity,
+    /// The key columns in the entity's order, under the names that callers pass or the names of their links.
+    keys: Vec<KeyColumn>,
+}
+
+impl<'a> Given<'a> {
+    fn new(view: &str, wanted: &'a ViewEntity, entity: &'a Entity) -> Result<Self, ErrorBody> {
+        let (mut keys, name) = (entity.keys.clone(), wanted.name());
+        for renamed in &wanted.keys {
+            check_name("the name of a key column", renamed.link().unwrap_or(&renamed.given)).or_else(bad)?;
+            let Some(at) = entity.keys.iter().position(|key| key.name == renamed.key) else {
+                let known = names(entity.keys.iter().map(|key| key.name.as_str()));
+                let (key, entity) = (&renamed.key, &entity.name);
+                return bad(format!(
+                    "view {view}: {name} has no key column {key}; the key columns of entity {entity} are {known}"
+                ));
+            };
+            keys[at].name.clone_from(&renamed.given);
+        }
+        if let Some(twice) = (1..keys.len()).find(|at| keys[..*at].iter().any(|key| key.name == keys[*at].name)) {
+            return bad(format!("view {view}: two key columns of {name} are mapped to {}", keys[twice].name));
+        }
+        Ok(Self { wanted, entity, keys })
+    }
+
+    /// The feature that supplies a key column of the entity, unless callers do.
+    fn link(&self, key: &KeyColumn) -> Option<&str> {
+        self.wanted.keys.iter().find(|mapped| mapped.key == key.name)?.link()
+    }
+
+    /// The mapped columns for a feature group's key, if this entity has all of them.
+    fn keys_of(&self, group: &FeatureGroup) -> Option<Vec<&KeyColumn>> {
+        let given = |key| self.entity.keys.iter().position(|own| own == key).map(|at| &self.keys[at]);
+        group.entity.keys.iter().map(given).collect()
+    }
+}
+
+/// The entities of a view.
+struct Roles<'a> {
+    view: &'a str,
+    given: Vec<Given<'a>>,
+    /// The key columns that callers pass for all entities, without duplicate names.
+    keys: Vec<KeyColumn>,
+}
+
+impl<'a> Roles<'a> {
+    /// The index of the role whose key a feature is looked up by. `None` means that several entities supply the key
+    /// together, matched by column name.
+    fn role_of(&self, wanted: &ViewFeatureDefinition, group: &FeatureGroup) -> Result<Option<usize>, ErrorBody> {
+        let (view, feature, group_name, entity) = (self.view, &wanted.feature, group.full_name(), &group.entity.name);
+        if let Some(of) = &wanted.of {
+            let Some(at) = self.given.iter().position(|role| role.wanted.name() == of) else {
+                let known = names(self.given.iter().map(|role| role.wanted.name()));
+                return bad(format!(
+                    "view {view}: {feature} specifies `of: {of}`, but the view's entities are {known}"
+                ));
+            };
+            return match self.given[at].keys_of(group) {
+                Some(_) => Ok(Some(at)),
+                None => {
+                    let other = &self.given[at].entity.name;
+                    bad(format!(
+                        "view {view}: {feature} of feature group {group_name} belongs to entity \
+                         {entity}, but {of} refers to entity {other}"
+                    ))
+                }
+            };
+        }
+        let all = || (0..self.given.len()).filter(|at| self.given[*at].keys_of(group).is_some());
+        let own: Vec<usize> = all().filter(|at| self.given[*at].entity.name == *entity).collect();
+        // A path through a link is never chosen or skipped implicitly.
+        let is_chained = all().any(|at| group.entity.keys.iter().any(|key| self.given[at].link(key).is_some()));
+        let others = all().filter(|at| own.is_empty() || (is_chained && !own.contains(at)));
+        let fitting: Vec<usize> = own.iter().copied().chain(others).collect();
+        let keys = |at: &usize| self.given[*at].keys_of(group);
+        if fitting.iter().any(|at| keys(at) != keys(&fitting[0])) {
+            let known = fitting.iter().map(|at| self.given[*at].wanted.name());
+            let first = self.given[fitting[0]].wanted.name();
+            return bad(format!(
+                "view {view}: {feature} of feature group {group_name} could belong to {}: specify which, \
+                 such as `of: {first}`",
+                known.collect::<Vec<_>>().join(" or ")
+            ));
+        }
+        for key in group.entity.keys.iter().filter(|_| fitting.is_empty()) {
+            if let Some(link) = self.given.iter().find_map(|role| role.link(key)) {
+                let key = &key.name;
+                return bad(format!(
+                    "view {view} does not say where key column {key} of feature group {group_name} comes from: list \
+                     its entity, such as `{{entity: {entity}, keys: {{{key}: {{feature: {link}}}}}}}`"
+                ));
+            }
+        }
+        if let Some(missing) = group.entity.keys.iter().find(|key| fitting.is_empty() && !self.keys.contains(key)) {
+            return bad(format!(
+                "view {view} reads feature group {group_name} of entity {entity}, but none of the view's \
+                 entities has its key column {} ({})",
+                missing.name, missing.ty
+            ));
+        }
+        Ok(fitting.first().copied())
+    }
+
+    /// Rejects two roles with the same name, or with the same entity and key columns.
+    fn need_keys_of_their_own(&self) -> Result<(), ErrorBody> {
+        let view = self.view;
+        for (at, role) in self.given.iter().enumerate() {
+            let name = role.wanted.name();
+            for other in &self.given[..at] {
+                if other.wanted.name() == name {
+                    return bad(format!("view {view} has two entities named {name}: rename one with `as`"));
+                }
+                if other.entity.name == role.entity.name && other.keys == role.keys {
+                    let (key, first) = (&role.entity.keys[0].name, other.wanted.name());
+                    return bad(format!(
+                        "view {view}: {first} and {name} both refer to entity {} and would share the \
+                         same key: rename the key column of {name}, such as `keys: {{{key}: {name}_{key}}}`",
+                        role.entity.name
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Rejects an entity that no feature is looked up by. A caller would pass its key, and receive the values of
+    /// another entity.
+    fn need_use(&self, read: &[(&'a FeatureGroup, Option<usize>)]) -> Result<(), ErrorBody> {
+        let (mut used, mut lent) = (BTreeSet::new(), BTreeSet::new());
+        let by_group: BTreeMap<_, _> = read.iter().map(|(group, role)| ((group.id, *role), *group)).collect();
+        for ((_, role), group) in by_group {
+            match role.map(|at| (at, &self.given[at])) {
+                Some((at, role)) if role.entity.name == group.entity.name => _ = used.insert(at),
+                Some((_, role)) => lent.extend(role.keys_of(group).into_iter().flatten().map(|key| &key.name)),
+                None => lent.extend(group.entity.keys.iter().map(|key| &key.name)),
+            }
+        }
+        let is_idle = |(at, role): &(usize, &Given<'_>)| {
+            !used.contains(at) && !role.keys.iter().all(|key| lent.contains(&key.name))
+        };
+        let Some((_, idle)) = self.given.iter().enumerate().find(is_idle) else { return Ok(()) };
+        let name = idle.wanted.name();
+        let of = |(group, role): &(&'a FeatureGroup, Option<usize>)| {
+            role.map_or(group.entity.name.as_str(), |at| self.given[at].wanted.name())
+        };
+        let others: BTreeSet<&str> = read.iter().map(of).collect();
+        let mut message = format!(
+            "view {} lists entity {name}, but all of its features belong to {}. Remove {name} from \
+             `entities`, or select one of its features",
+            self.view,
+            names(others.into_iter())
+        );
+        // The user may have defined a second entity to express a second role, so show the syntax for roles.
+        let alike = |entity: &&Entity| entity.name != idle.entity.name && entity.key_types() == idle.entity.key_types();
+        if let Some(entity) = read.iter().map(|(group, _)| &group.entity).find(alike) {
+            let keys = entity.keys.iter().zip(&idle.keys).filter(|(key, given)| key.name != given.name);
+            let keys = keys.map(|(key, given)| format!("{}: {}", key.name, given.name)).collect::<Vec<_>>().join(", ");
+            message += &format!(
+                "; or, if it is another {0} in the same row, declare it as `{{entity: {0}, as: {name}, \
+                 keys: {{{keys}}}}}` and set `of: {name}` on its features",
+                entity.name
+            );
+        }
+        bad(message)
+    }
+}
+
+fn names<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    names.collect::<Vec<_>>().join(", ")
+}
+
+/// The key columns that callers pass for the view's entities, without duplicate names.
+fn view_keys(view: &str, entities: &[Given<'_>]) -> Result<Vec<KeyColumn>, ErrorBody> {
+    let mut keys: Vec<KeyColumn> = Vec::new();
+    let passed = entities
+        .iter()
+        .flat_map(|role| role.entity.keys.iter().zip(&role.keys).filter(|(key, _)| role.link(key).is_none()));
+    for (_, column) in passed {
+        match keys.iter().find(|known| known.name == column.name) {
+            Some(known) if known.ty == column.ty => {}
+            Some(known) => {
+                let (name, first, second) = (&column.name, known.ty, column.ty);
+                return bad(format!("key column {name} is {first} in one entity and {second} in another"));
+            }
+            None => keys.push(column.clone()),
+        }
+    }
+    if entities.is_empty() {
+        return bad("a view must list at least one entity");
+    }
+    if keys.is_empty() {
+        return bad(format!("view {view}: all keys come from features; start the chain from a key that callers pass"));
+    }
+    Ok(keys)
+}
+
+/// A feature group, with the features that a project's views may read.
+struct Readable<'a> {
+    group: &'a FeatureGroup,
+    /// Feature positions by name and alias.
+    places: BTreeMap<&'a str, u16>,
+    /// The granted positions, or `None` if the project owns the feature group.
+    granted: Option<BTreeSet<u16>>,
+}
+
+impl<'a> Readable<'a> {
+    fn new(catalog: &'a Catalog, project: &str, wanted: &ViewFeatureDefinition) -> Result<Self, ErrorBody> {
+        let group = catalog.find_group(&wanted.project, &wanted.group, wanted.version)?;
+        let places = group.places();
+        let granted = || catalog.grants_of(group).filter(|grant| grant.to == project).flat_map(|grant| &grant.features);
+        // A grant may name a feature by any of its aliases.
+        let place = |name: &String| places.get(name.as_str()).copied();
+        let granted = (wanted.project != project).then(|| granted().filter_map(place).collect());
+        Ok(Self { group, places, granted })
+    }
+
+    /// The position of a feature. Fails if it does not exist or is not granted.
+    fn feature(&self, wanted: &ViewFeatureDefinition, project: &str) -> Result<u16, ErrorBody> {
+        let Some(&place) = self.places.get(wanted.feature.as_str()) else {
+            return no_feature(self.group, &wanted.feature);
+        };
+        if self.granted.as_ref().is_none_or(|granted| granted.contains(&place)) {
+            return Ok(place);
+        }
+        let message = format!(
+            "project {project} may not read feature {} of {}: its owner has to grant it",
+            wanted.feature,
+            self.group.full_name()
+        );
+        refuse(ErrorCode::Forbidden, message)
+    }
+}
+
+#[cfg(test)]
+mod tests;

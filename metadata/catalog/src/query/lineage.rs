@@ -1,0 +1,204 @@
+//! Lineage: the data flow from sources through feature groups and views to models.
+
+use std::collections::BTreeSet;
+
+use stoa_protocol::about::{FullName, Subject};
+use stoa_protocol::expression::{Program, Source};
+use stoa_protocol::message::{GroupRequest, ViewRequest};
+use stoa_protocol::search::{LineageAnswer, LineageRequest, Link};
+use stoa_protocol::view::ViewFeature;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureView};
+
+use crate::access::permissions::Who;
+use crate::definitions::define::no_feature;
+use crate::definitions::lookups::through_lookup;
+use crate::refuse;
+use crate::sources::KnownSource;
+use crate::state::catalog::Catalog;
+
+impl Catalog {
+    /// The upstream and downstream links of a source, feature group or view, or of a single feature.
+    ///
+    /// # Errors
+    /// [`ErrorCode::NotFound`], with a list of similar names, or [`ErrorCode::Forbidden`].
+    pub fn lineage(&self, asked: &LineageRequest, who: &Who) -> Result<LineageAnswer, ErrorBody> {
+        match &asked.of {
+            Subject::Group(name) => {
+                let FullName { project, name, version } = name.clone();
+                let group = self.open_group(who, &GroupRequest { project, name, version })?;
+                self.of_group(&group, asked.feature.as_deref(), who)
+            }
+            Subject::View(name) => {
+                let FullName { project, name, version } = name.clone();
+                let view = self.open_view(who, &ViewRequest { project, name, version })?.view;
+                self.of_view(&view, asked.feature.as_deref(), who)
+            }
+            Subject::Source(name) => {
+                let source = self.open_source(who, name)?;
+                let group = &source.definition.group;
+                let group = self.find_group(&group.project, &group.name, group.version)?;
+                let [from_topic, to_group] = source_links(source);
+                let below = [to_group].into_iter().chain(self.of_group(group, None, who)?.below).collect();
+                Ok(LineageAnswer { name: from_topic.to.clone(), above: vec![from_topic], below })
+            }
+            other => refuse(ErrorCode::BadRequest, format!("{other} is not a feature group, view or source")),
+        }
+    }
+
+    fn of_group(&self, group: &FeatureGroup, feature: Option<&str>, who: &Who) -> Result<LineageAnswer, ErrorBody> {
+        let place = match feature {
+            None => None,
+            Some(feature) => Some(group.feature(feature).map_or_else(|| no_feature(group, feature), Ok)?),
+        };
+        let name = place.map_or_else(|| group_name(group), |place| feature_name(group, place));
+        let mut above = self.origins_of(group, who);
+        above.extend(place.map(|_| Link { from: group_name(group), to: name.clone() }));
+        // A grant does not reveal the other features.
+        if who.is_administrator() || self.role(who, &group.project).is_some() {
+            let inputs = group.aggregate_inputs().filter(|(at, _)| place == Some(*at)).flat_map(|(_, inputs)| inputs);
+            above.extend(
+                BTreeSet::from_iter(inputs)
+                    .into_iter()
+                    .map(|at| Link { from: feature_name(group, at), to: name.clone() }),
+            );
+        }
+        let derived = group.aggregate_inputs().filter(|(_, inputs)| place.is_some_and(|at| inputs.contains(&at)));
+        let derived = BTreeSet::from_iter(derived.map(|(at, _)| at));
+        let is_meant = |read: &ViewFeature| {
+            read.group == group.id && place.is_none_or(|place| read.feature == place || derived.contains(&read.feature))
+        };
+        let reads = |view: &FeatureView| view.features.iter().any(is_meant);
+        let mut below = Vec::new();
+        for view in
+            self.readers(group.id).map(|known| &known.view).filter(|view| reads(view) && self.sees_view(who, view))
+        {
+            below.push(Link { from: name.clone(), to: view_name(view) });
+            below.extend(self.links_to_outputs(&name, view, is_meant));
+            let links = self.links_behind(view, 0..view.features.len()).into_iter();
+            let roles =
+                BTreeSet::from_iter(links.filter(|(at, _)| is_meant(&view.features[*at])).map(|(_, role)| role));
+            below.extend(roles.into_iter().flat_map(|role| through_lookup(name.clone(), view, role)));
+            below.extend(self.models_of(view));
+        }
+        Ok(LineageAnswer { name, above, below })
+    }
+
+    fn of_view(&self, view: &FeatureView, feature: Option<&str>, who: &Who) -> Result<LineageAnswer, ErrorBody> {
+        let program = self.program(view);
+        let outputs = program.iter().flat_map(Program::outputs);
+        let names = view.features.iter().map(|of| of.name.as_str()).chain(outputs.clone().map(|of| of.name.as_str()));
+        if let Some(missing) = feature.filter(|name| !names.clone().any(|known| known == *name)) {
+            let known = crate::named(names);
+            let message = format!("view {} has no feature {missing}; it has: {known}", view.full_name());
+            return refuse(ErrorCode::NotFound, message);
+        }
+        let is_meant = |name: &str| feature.is_none_or(|feature| feature == name);
+        let outputs = outputs.filter(|output| is_meant(&output.name));
+        let mut above: BTreeSet<_> = outputs.clone().flat_map(|output| self.links_of_output(view, output)).collect();
+        let is_used = |at| outputs.clone().any(|output| output.sources.contains(&Source::Stored(at)));
+        let selected = (0..view.features.len()).filter(|at| is_meant(&view.features[*at].name) || is_used(*at));
+        let links = self.links_behind(view, selected.clone()).into_iter().map(|(at, role)| (at, Some(role)));
+        for (at, role) in selected.map(|at| (at, None)).chain(links) {
+            let read = &view.features[at];
+            let Some(group) = self.group(read.group).map(|known| &known.group) else { continue };
+            let from = feature_name(group, read.feature);
+            above.extend(self.origins_of(group, who));
+            above.insert(Link { from: group_name(group), to: from.clone() });
+            match role {
+                Some(role) => above.extend(through_lookup(from, view, role)),
+                None => above.extend(is_meant(&read.name).then(|| Link { from, to: view_name(view) })),
+            }
+        }
+        let above = above.into_iter().collect();
+        Ok(LineageAnswer { name: view_name(view), above, below: self.models_of(view) })
+    }
+
+    fn origins_of(&self, group: &FeatureGroup, who: &Who) -> Vec<Link> {
+        let sources = self.about(&subject_of(group)).map_or(&[][..], |about| &about.sources);
+        let annotated = sources.iter().map(|source| Link { from: format!("source {source}"), to: group_name(group) });
+        let defined = self.sources_of(group.id).filter(|source| self.sees_source(who, source));
+        annotated.chain(defined.flat_map(source_links)).collect()
+    }
+
+    fn models_of(&self, view: &FeatureView) -> Vec<Link> {
+        let models = self.about(&subject_of_view(view)).map_or(&[][..], |about| &about.models);
+        models.iter().map(|model| Link { from: view_name(view), to: format!("model {model}") }).collect()
+    }
+}
+
+/// The key of a feature group's annotations and extensions.
+pub(crate) fn subject_of(group: &FeatureGroup) -> Subject {
+    let (project, name) = (group.project.clone(), group.name.clone());
+    Subject::Group(stoa_protocol::about::FullName { project, name, version: group.version })
+}
+
+/// The key of a view's annotations and extensions.
+pub(crate) fn subject_of_view(view: &FeatureView) -> Subject {
+    let (project, name) = (view.project.clone(), view.name.clone());
+    Subject::View(stoa_protocol::about::FullName { project, name, version: view.version })
+}
+
+fn source_links(KnownSource { definition, .. }: &KnownSource) -> [Link; 2] {
+    let name = format!("source {}", definition.full_name());
+    [
+        Link { from: format!("topic {}", definition.topic), to: name.clone() },
+        Link { from: name, to: format!("group {}", definition.group) },
+    ]
+}
+
+fn group_name(group: &FeatureGroup) -> String {
+    format!("group {}", group.full_name())
+}
+
+pub(crate) fn feature_name(group: &FeatureGroup, place: u16) -> String {
+    format!("feature {}.{}", group.full_name(), group.features[usize::from(place)].name)
+}
+
+pub(crate) fn view_name(view: &FeatureView) -> String {
+    format!("view {}", view.full_name())
+}
+
+#[cfg(test)]
+mod tests {
+    use stoa_protocol::about::About;
+    use stoa_protocol::catalog::Definition;
+
+    use super::*;
+    use crate::test_support::{define, group, state, view};
+
+    #[test]
+    fn a_feature_is_followed_from_its_source_to_the_models() {
+        let mut state = state();
+        let mut read = view("age");
+        read.project = "crm".into();
+        let group_id = Subject::Group(FullName::parse("", "crm/profile@1").unwrap());
+        let view_id = Subject::View(FullName::parse("", "crm/rank@1").unwrap());
+        let fed = About { sources: vec!["kafka:people".into()], ..About::nothing(group_id.clone()) };
+        let ranked = About { models: vec!["ranker@3".into()], ..About::nothing(view_id.clone()) };
+        let all = [
+            Definition::Group(group(&["age", "income"])),
+            Definition::View(read),
+            Definition::About(fed),
+            Definition::About(ranked),
+        ];
+        define(&mut state, &all).unwrap();
+        let links =
+            |links: &[Link]| links.iter().map(|link| format!("{} > {}", link.from, link.to)).collect::<Vec<_>>();
+        let ask = |of: &Subject, feature: Option<&str>| {
+            state.catalog.lineage(&LineageRequest { of: of.clone(), feature: feature.map(Into::into) }, &Who::Node)
+        };
+        let age = ask(&group_id, Some("age")).unwrap();
+        let fed = "source kafka:people > group crm/profile@1";
+        assert_eq!(links(&age.above), [fed, "group crm/profile@1 > feature crm/profile@1.age"]);
+        let read = ["feature crm/profile@1.age > view crm/rank@1", "view crm/rank@1 > model ranker@3"];
+        assert_eq!(links(&age.below), read);
+        assert!(ask(&group_id, Some("income")).unwrap().below.is_empty());
+        assert_eq!(ask(&group_id, None).unwrap().below.len(), 2);
+        let view = ask(&view_id, None).unwrap();
+        assert_eq!(links(&view.below), read[1..]);
+        assert_eq!(view.above.len(), 3);
+        for (of, feature) in [(&group_id, "agee"), (&view_id, "income")] {
+            assert_eq!(ask(of, Some(feature)).unwrap_err().code, ErrorCode::NotFound);
+        }
+    }
+}

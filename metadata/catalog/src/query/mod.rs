@@ -1,0 +1,5 @@
+//! Read-only queries for browsing the catalog: lineage and full-text search. Results contain only what the caller may
+//! see.
+
+pub(crate) mod lineage;
+pub(crate) mod search;

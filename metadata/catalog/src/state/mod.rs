@@ -1,0 +1,6 @@
+//! The catalog's data: its maps and indexes, their encoding, and the differences between two versions.
+//!
+//! This folder validates nothing and knows no permissions. Start reading at `catalog.rs`.
+
+pub(crate) mod catalog;
+pub(crate) mod diff;
