@@ -6,10 +6,13 @@ use stoa_protocol::catalog::{
 };
 use stoa_protocol::drops::DropRequest;
 use stoa_protocol::message::ViewAnswer;
+use stoa_protocol::requirements::version_of;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureType, KeyType, PartitionSetId, Reader};
 
-use crate::{Around, Catalog, refuse, version_of};
+use crate::context::Around;
+use crate::error::refuse;
+use crate::state::catalog::Catalog;
 
 /// A catalog with the cluster state that changes need.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use stoa_protocol::access::{ApiKey, KEYS_MAX, KeysAnswer, KeysRequest};
 use stoa_protocol::{ErrorBody, ErrorCode};
 
+use crate::error::{bad, refuse};
 use crate::state::catalog::Catalog;
-use crate::{bad, refuse};
 
 impl Catalog {
     /// Lists, adds or revokes API keys. Returns the affected keys, without their hashes.

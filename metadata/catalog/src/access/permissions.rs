@@ -17,18 +17,19 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
-use stoa_protocol::about::{About, DefinitionId, Subject};
+use stoa_protocol::about::{About, DefinitionId, FullName, Subject};
 use stoa_protocol::access::{Access, EVERYBODY, Role};
 use stoa_protocol::catalog::{Definition, FeatureGroup, FeatureView, GrantDefinition, ViewDefinition};
 use stoa_protocol::drops::DropRequest;
 use stoa_protocol::map::SHARED_POOL;
+use stoa_protocol::message::{GroupRequest, ViewAnswer, ViewRequest};
 use stoa_protocol::quota::Quota;
 use stoa_protocol::read::Projection;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
-use crate::query::lineage::{subject_of, subject_of_view};
-use crate::state::catalog::Catalog;
-use crate::{named, refuse};
+use crate::error::{named, refuse};
+use crate::state::catalog::{Catalog, missing_of};
+use crate::state::names::{subject_of, subject_of_view};
 
 /// The name of the principal that may see and change all definitions.
 pub const ADMINISTRATOR: &str = "admin";
@@ -542,6 +543,41 @@ impl Catalog {
             (feature.aliases, feature.description) = (Vec::new(), String::new());
         }
         Some(seen)
+    }
+
+    /// A feature group by its full name, [redacted](Self::redacted_for) for the caller.
+    ///
+    /// # Errors
+    /// [`ErrorCode::NotFound`], [`ErrorCode::Forbidden`].
+    pub fn open_group(&self, who: &Who, asked: &GroupRequest) -> Result<FeatureGroup, ErrorBody> {
+        let name = FullName { project: asked.project.clone(), name: asked.name.clone(), version: asked.version };
+        let Some(known) = self.group_named(&name.project, &name.name, name.version) else {
+            let seen = |name: &FullName| self.sees(who, &Subject::Group(name.clone()));
+            return Err(missing_of("feature group", &name, &self.group_ids, &seen));
+        };
+        match self.seen_by(who, &known.group) {
+            Some(group) => Ok(group),
+            None => self.forbid(who, &format!("see feature group {name}"), &name.project),
+        }
+    }
+
+    /// A view by its full name, with the feature groups that it reads, [redacted](Self::redacted_for) for the caller.
+    ///
+    /// # Errors
+    /// [`ErrorCode::NotFound`], [`ErrorCode::Forbidden`].
+    pub fn open_view(&self, who: &Who, asked: &ViewRequest) -> Result<ViewAnswer, ErrorBody> {
+        let name = FullName { project: asked.project.clone(), name: asked.name.clone(), version: asked.version };
+        let Some(known) = self.view_named(&name.project, &name.name, name.version) else {
+            let seen = |name: &FullName| self.sees(who, &Subject::View(name.clone()));
+            return Err(missing_of("feature view", &name, &self.view_ids, &seen));
+        };
+        if !self.sees_view(who, &known.view) {
+            return self.forbid(who, &format!("see view {name}"), &name.project);
+        }
+        // The caller has a role in the view's project, which has grants for the features that the view reads from other
+        // projects.
+        let groups = self.groups_of(&known.view).map(|group| self.seen_by(who, group).unwrap_or_else(|| group.clone()));
+        Ok(ViewAnswer { view: known.view.clone(), groups: groups.map(|group| self.unfenced(group)).collect() })
     }
 
     /// The projects without access rules.

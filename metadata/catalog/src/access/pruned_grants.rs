@@ -3,7 +3,7 @@
 use stoa_protocol::about::FullName;
 use stoa_protocol::catalog::GrantDefinition;
 
-use crate::Catalog;
+use crate::state::catalog::Catalog;
 
 impl Catalog {
     /// Replaces the remainder of a grant in `before`, the catalog before a rollback, with the whole grant. Nothing

@@ -4,7 +4,7 @@ use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::revocation::{Rule, RuleKind};
 
-use crate::Catalog;
+use crate::state::catalog::Catalog;
 
 impl Catalog {
     /// Removes revoked access from backup entries, along with the views that need it, and adds the restrictions that

@@ -10,8 +10,8 @@ use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::codec::{DecodeError, Reader, get_list};
 use stoa_protocol::revocation::{Effect, REVOCATIONS_MAX, Revocation, Rule, RuleKind};
 
-use crate::state::catalog::pieces;
-use crate::{Catalog, Change, Item, ItemId};
+use crate::state::catalog::{Catalog, pieces};
+use crate::state::diff::{Change, Item, ItemId};
 
 impl Catalog {
     /// The records after a rule, or all.

@@ -8,9 +8,13 @@ use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::versions::FIRST_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, ViewId};
 
+use crate::access::permissions::{ADMINISTRATOR, Who};
+use crate::context::Around;
 use crate::definitions::views::resolve;
-use crate::query::lineage::subject_of;
-use crate::{ADMINISTRATOR, Around, Catalog, KnownGroup, KnownView, Who, bad, refuse};
+use crate::error::{bad, refuse};
+use crate::state::catalog::Catalog;
+use crate::state::entries::{KnownGroup, KnownView};
+use crate::state::names::subject_of;
 
 impl Catalog {
     /// Checks the permission to back up one project, or everything.

@@ -5,9 +5,9 @@ use stoa_protocol::checks::Checks;
 use stoa_protocol::extension::{ExtensionMap, Extensions};
 use stoa_protocol::{ErrorBody, FeatureGroup};
 
-use crate::access::permissions::Sight;
-use crate::query::lineage::subject_of;
-use crate::{Catalog, Who};
+use crate::access::permissions::{Sight, Who};
+use crate::state::catalog::Catalog;
+use crate::state::names::subject_of;
 
 impl Catalog {
     /// The checks of a feature group, which apply to all of its generations.

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stoa_planted::planted;
+use stoa_protocol::aggregate::writable_count;
 use stoa_protocol::catalog::{
     Definition, Entity, Feature, FeatureGroup, GrantDefinition, GroupDefinition, ProjectDefinition,
 };
@@ -16,11 +17,14 @@ use stoa_protocol::limits::{DESCRIPTION_BYTES_MAX, GROUP_FEATURES_MAX_BEFORE_5};
 use stoa_protocol::versions::{
     CATALOG_VERSION, EVOLUTION_VERSION, FILE_COLUMNS_VERSION, STREAMS_VERSION, WIDE_VERSION,
 };
+use stoa_protocol::widen::widens;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
-use crate::generations::rebuild::rebuild_obstacle;
-use crate::state::catalog::{Catalog, KnownGroup};
-use crate::{Around, bad, named, pools_named, refuse};
+use crate::context::Around;
+use crate::definitions::pools::pools_named;
+use crate::error::{bad, named, no_feature, refuse};
+use crate::state::catalog::Catalog;
+use crate::state::entries::KnownGroup;
 
 /// The limit on each of feature groups, views, entities, projects and grants. At 50 features per feature group, that is
 /// 5 million features, which take about 2 GiB of memory on every node.
@@ -299,12 +303,21 @@ fn need_plain_names(around: &Around<'_>, definition: &GroupDefinition) -> Result
     refuse(ErrorCode::WrongVersion, message)
 }
 
-/// A `NotFound` error for a missing or dropped feature, which lists the existing features.
-pub(crate) fn no_feature<T>(group: &FeatureGroup, name: &str) -> Result<T, ErrorBody> {
-    let known = named(group.live_features().map(|(_, feature)| feature.name.as_str()));
-    let gone = group.features.iter().any(|feature| feature.is_called(name));
-    let why = if gone { format!("{name} was dropped") } else { format!("there is no feature {name}") };
-    refuse(ErrorCode::NotFound, format!("feature group {}: {why}; it has: {known}", group.full_name()))
+/// The reason why a rebuild cannot turn `old` into `new`, or `None` if it can.
+pub(crate) fn rebuild_obstacle(old: &GroupDefinition, new: &GroupDefinition) -> Option<String> {
+    if ![old, new].iter().all(|of| of.features.last().is_some_and(Feature::is_aggregate_state)) {
+        return Some("a feature group cannot gain its first aggregate or lose its last".into());
+    }
+    if (&old.entity, &old.event_time, old.late_horizon_us) != (&new.entity, &new.event_time, new.late_horizon_us) {
+        return Some("the entity, event time and late_horizon cannot be changed".into());
+    }
+    // Writers keep using the old definition until the switch.
+    old.features[..writable_count(&old.features)].iter().find_map(|field| {
+        let at = new.features.iter().position(|other| other.name == field.name)?;
+        let ty = new.features[at].ty;
+        let fits = at < writable_count(&new.features) && (field.ty == ty || widens(field.ty, ty));
+        (!fits).then(|| format!("{} must remain a feature of type {} or a wider one", field.name, field.ty))
+    })
 }
 
 #[cfg(test)]

@@ -7,9 +7,9 @@ use stoa_protocol::catalog::FeatureView;
 use stoa_protocol::drops::{DropRequest, GrantDrop};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, ViewId};
 
-use crate::query::lineage::subject_of_view;
+use crate::error::{named, refuse};
 use crate::state::catalog::Catalog;
-use crate::{named, refuse};
+use crate::state::names::subject_of_view;
 
 impl Catalog {
     /// Drops an object, and returns the number of definitions removed. Dropping it again succeeds and returns 0.

@@ -9,8 +9,8 @@ use stoa_protocol::codec::{DecodeError, Reader, get_list};
 use stoa_protocol::extension::{ExtensionMap, Extensions};
 use stoa_protocol::memory_quota::MemoryQuota;
 
-use crate::state::catalog::pieces;
-use crate::{Catalog, bad};
+use crate::error::bad;
+use crate::state::catalog::{Catalog, pieces};
 
 impl Catalog {
     /// The extensions of a definition, if it has any.

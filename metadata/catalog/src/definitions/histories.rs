@@ -6,19 +6,10 @@ use stoa_protocol::about::FullName;
 use stoa_protocol::history::{HistoryDefinition, HistorySetting};
 use stoa_protocol::{ErrorBody, FeatureGroupId};
 
-use crate::{Catalog, Who, bad};
-
-/// The history setting of a feature group, other than [`HistorySetting::Off`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KnownHistory {
-    /// The latest setting.
-    pub definition: HistoryDefinition,
-    /// The feature group.
-    pub group: FeatureGroupId,
-    /// Whether one command created the feature group and turned its history on.
-    pub from_creation: bool,
-}
-stoa_protocol::wire_struct!(KnownHistory { definition, group, from_creation });
+use crate::access::permissions::Who;
+use crate::error::bad;
+use crate::state::catalog::Catalog;
+use crate::state::entries::KnownHistory;
 
 impl Catalog {
     /// All histories, in the order in which their feature groups were created.

@@ -1,4 +1,4 @@
-//! Views with [chained lookups and hidden features](stoa_protocol::lookup): validation and lineage.
+//! Validates views with [chained lookups and hidden features](stoa_protocol::lookup).
 //!
 //! Links and hidden features are stored features of their view, so its grants and permissions cover them.
 
@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 
 use stoa_protocol::expression::{Program, Source};
 use stoa_protocol::lookup::{Hidden, Lookup};
-use stoa_protocol::search::Link;
 use stoa_protocol::{ErrorBody, FeatureView};
 
-use crate::query::lineage::view_name;
-use crate::{Catalog, KnownView, bad, named};
+use crate::error::{bad, named};
+use crate::state::catalog::Catalog;
+use crate::state::entries::KnownView;
 
 impl KnownView {
     /// The number of stored features that are not hidden.
@@ -78,10 +78,4 @@ impl Catalog {
     fn lookups(&self, view: &FeatureView) -> Result<Vec<Lookup>, String> {
         view.lookups(|id| Some(&self.group(id)?.group))
     }
-}
-
-/// The lineage from a link to its view.
-pub(crate) fn through_lookup(from: String, view: &FeatureView, role: &str) -> [Link; 2] {
-    let name = format!("lookup {}.{role}", view.full_name());
-    [Link { from, to: name.clone() }, Link { from: name, to: view_name(view) }]
 }

@@ -6,8 +6,9 @@ use stoa_protocol::extension::options::OfflineOnly;
 use stoa_protocol::federation::FeatureSet;
 use stoa_protocol::{ErrorBody, FeatureGroup};
 
-use crate::query::lineage::subject_of;
-use crate::{Catalog, bad};
+use crate::error::bad;
+use crate::state::catalog::Catalog;
+use crate::state::names::subject_of;
 
 impl Catalog {
     /// Whether the feature group of this generation is offline-only.

@@ -1,17 +1,17 @@
-//! Views with on-demand features: validation, encoding and lineage.
+//! Views with on-demand features: validation and encoding.
 //!
 //! Expressions can only use keys and stored features of their own view, so the view's grants and permissions cover them.
 
 use stoa_protocol::catalog::Definition;
-use stoa_protocol::expression::{Output, Program, Source};
+use stoa_protocol::expression::Program;
 use stoa_protocol::on_demand::OnDemand;
-use stoa_protocol::search::Link;
+use stoa_protocol::requirements::version_of;
 use stoa_protocol::versions::RANKING_VERSION;
-use stoa_protocol::view::ViewFeature;
 use stoa_protocol::{DecodeError, ErrorBody, FeatureView, Reader, Wire};
 
-use crate::query::lineage::{feature_name, view_name};
-use crate::{Catalog, KnownView, bad, version_of};
+use crate::error::bad;
+use crate::state::catalog::Catalog;
+use crate::state::entries::KnownView;
 
 /// Starts the encoding of a view with on-demand features. Other views start with the length of their project's name.
 const ON_DEMAND_MARKER: u32 = u32::MAX;
@@ -66,36 +66,6 @@ impl Catalog {
         self.compile(view, self.on_demand(view)?).ok()
     }
 
-    /// The links from the sources of an on-demand feature to the feature, and from there to its view.
-    pub(crate) fn links_of_output(&self, view: &FeatureView, output: &Output) -> Vec<Link> {
-        let name_of = |source: &Source| match *source {
-            Source::Stored(at) => {
-                let stored = &view.features[at];
-                Some(feature_name(&self.group(stored.group)?.group, stored.feature))
-            }
-            Source::Input(at) => {
-                let inputs = self.on_demand(view)?.inputs.iter().map(|input| &input.name);
-                let name = inputs.chain(view.keys.iter().map(|key| &key.name)).nth(at)?;
-                Some(format!("input {}.{name}", view.full_name()))
-            }
-            Source::Now => None,
-        };
-        links_through(view, output, output.sources.iter().filter_map(name_of))
-    }
-
-    /// The links from `from` to a view, through the on-demand features that use one of the selected stored features.
-    pub(crate) fn links_to_outputs(
-        &self,
-        from: &str,
-        view: &FeatureView,
-        is_selected: impl Fn(&ViewFeature) -> bool,
-    ) -> Vec<Link> {
-        let Some(program) = self.program(view) else { return Vec::new() };
-        let is_selected = |source: &Source| matches!(source, Source::Stored(at) if is_selected(&view.features[*at]));
-        let outputs = program.outputs().iter().filter(|output| output.sources.iter().any(is_selected));
-        outputs.flat_map(|output| links_through(view, output, [from.to_owned()])).collect()
-    }
-
     fn compile(&self, view: &FeatureView, on_demand: &OnDemand) -> Result<Program, ErrorBody> {
         let name = view.full_name();
         let stored = view.features.iter().map_while(|of| {
@@ -112,10 +82,4 @@ impl Catalog {
             None => Ok(program),
         }
     }
-}
-
-fn links_through(view: &FeatureView, output: &Output, sources: impl IntoIterator<Item = String>) -> Vec<Link> {
-    let name = format!("expression {}.{}", view.full_name(), output.name);
-    let incoming = sources.into_iter().map(|from| Link { from, to: name.clone() });
-    incoming.chain([Link { from: name.clone(), to: view_name(view) }]).collect()
 }

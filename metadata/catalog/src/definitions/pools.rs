@@ -8,8 +8,9 @@ use stoa_protocol::catalog::Definition;
 use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
+use crate::context::Around;
+use crate::error::{named, refuse};
 use crate::state::catalog::Catalog;
-use crate::{Around, named, refuse};
 
 /// The pools that `definitions` assign, by project.
 pub fn pools_named(definitions: &[Definition]) -> BTreeMap<&str, &str> {

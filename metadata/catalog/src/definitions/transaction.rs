@@ -10,9 +10,9 @@ use stoa_protocol::extension::{ExtensionMap, Extensions};
 use stoa_protocol::history::HistorySetting;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::definitions::define::no_feature;
+use crate::context::Around;
+use crate::error::{bad, named, no_feature, refuse};
 use crate::state::catalog::Catalog;
-use crate::{Around, bad, named, refuse};
 
 /// The numbers of definitions that a transaction has affected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

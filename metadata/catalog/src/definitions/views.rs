@@ -18,9 +18,11 @@ use stoa_protocol::{ErrorBody, ErrorCode, ViewId};
 
 use stoa_protocol::versions::ROLES_VERSION;
 
-use crate::definitions::define::{conflict, need_width, no_feature};
-use crate::state::catalog::{Catalog, KnownView};
-use crate::{Around, bad, refuse};
+use crate::context::Around;
+use crate::definitions::define::{conflict, need_width};
+use crate::error::{bad, no_feature, refuse};
+use crate::state::catalog::Catalog;
+use crate::state::entries::KnownView;
 
 impl Catalog {
     /// Validates and stores a view. Returns whether it is new.

@@ -9,7 +9,9 @@ use stoa_protocol::source_status::SourceAction;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
 use super::{Federation, Mirror, standalone};
-use crate::{Around, Catalog, bad, refuse};
+use crate::context::Around;
+use crate::error::{bad, refuse};
+use crate::state::catalog::Catalog;
 
 /// The writer epoch of a fenced copy. It is never issued.
 const FENCED: u64 = u64::MAX;

@@ -9,7 +9,9 @@ use stoa_protocol::{ErrorBody, ErrorCode, MapVersion};
 
 use super::failover::next_term;
 use super::{Federation, ask_home, standalone};
-use crate::{Around, Catalog, bad, named, refuse};
+use crate::context::Around;
+use crate::error::{bad, named, refuse};
+use crate::state::catalog::Catalog;
 
 impl Catalog {
     /// Returns whether anything changed. Feature groups with an ID of at least `first_new_id` were created by this

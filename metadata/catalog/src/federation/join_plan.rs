@@ -7,8 +7,9 @@ use stoa_protocol::catalog::Definition;
 use stoa_protocol::federation::{Definitions, LocationDefinition, Step};
 
 use super::Federation;
-use crate::Catalog;
 use crate::access::permissions::project_of;
+use crate::state::catalog::Catalog;
+use crate::state::names::name_of;
 
 /// One of the two clusters of a join.
 #[derive(Debug, Clone, Copy)]
@@ -121,7 +122,7 @@ impl JoinPlan {
         changes.retain(|step| match step {
             Step::Advance => false,
             Step::Remove(DefinitionId::Of(Subject::Group(name)))
-                if member.catalog.fenced_groups().any(|group| super::name_of(group) == *name) =>
+                if member.catalog.fenced_groups().any(|group| name_of(group) == *name) =>
             {
                 false
             }

@@ -9,7 +9,9 @@ use stoa_protocol::federation::{Deletion, Location, LocationDefinition, Membersh
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion};
 
 use super::{Federation, standalone};
-use crate::{Around, Catalog, bad, refuse};
+use crate::context::Around;
+use crate::error::{bad, refuse};
+use crate::state::catalog::Catalog;
 
 /// The most failed steps that a response lists.
 const FAILURES_MAX: usize = 20;

@@ -26,69 +26,26 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use stoa_protocol::about::{ABOUT_TEXT_BYTES_MAX, FullName};
+use stoa_protocol::about::ABOUT_TEXT_BYTES_MAX;
 use stoa_protocol::access::PRINCIPALS_MAX;
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list};
 use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::federation::{
-    ClusterInfo, Deletion, FeatureSet, FederationCommand, FederationOutcome, Location, LocationDefinition, Promotion,
+    ClusterInfo, FeatureSet, FederationCommand, FederationOutcome, Location, LocationDefinition, Promotion,
 };
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
 pub use self::join_plan::{JoinPlan, JoinSide};
 pub use self::relocations::Relocations;
 pub use self::replacement::{Replacements, can_become, extends};
-use crate::{ADMINISTRATOR, Around, Catalog, Who, bad, refuse};
+use crate::access::permissions::{ADMINISTRATOR, Who};
+use crate::context::Around;
+use crate::error::{bad, refuse};
+use crate::state::catalog::Catalog;
+pub use crate::state::entries::{Federation, Mirror};
 
 /// The retry delay while a project is being moved or a mirror is being filled.
 const RETRY_MS: u32 = 50;
-
-/// What a cluster knows about its federation.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Federation {
-    /// Chosen at random by the first join.
-    pub id: u128,
-    /// This cluster's name.
-    pub name: String,
-    /// The home cluster's name.
-    pub home: String,
-    /// All clusters, starting with the home cluster.
-    pub clusters: Vec<ClusterInfo>,
-    /// At a member, the newest revision that changed its catalog.
-    pub revision: MapVersion,
-    /// At a member, whether the home cluster has since been seen at an older revision. It could then reach this
-    /// revision again with different contents.
-    pub has_diverged: bool,
-    /// At home, the deletions that members have not confirmed.
-    pub deletions: Vec<Deletion>,
-    /// The callers that this cluster rejects.
-    pub denied: Vec<String>,
-    /// The feature groups that have mirrored rows here.
-    pub mirrors: Vec<Mirror>,
-}
-stoa_protocol::wire_struct!(Federation {
-    id,
-    name,
-    home,
-    clusters: list,
-    revision,
-    has_diverged,
-    deletions: list,
-    denied: list,
-    mirrors: list,
-});
-
-/// A mirror that has started.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mirror {
-    /// The local feature group.
-    pub group: FeatureGroupId,
-    /// Only the writer with this epoch may write to the mirror.
-    pub epoch: u64,
-    /// The features that have been copied completely.
-    pub readable: FeatureSet,
-}
-stoa_protocol::wire_struct!(Mirror { group, epoch, readable });
 
 impl Federation {
     /// Whether this cluster is the home.
@@ -412,10 +369,6 @@ impl Catalog {
         before.grants().filter(|grant| is_removed(&grant.to)).for_each(|grant| self.remove_grant(grant));
         before.projects().filter(|of| is_removed(&of.name)).for_each(|of| self.remove_project(&of.name));
     }
-}
-
-pub(crate) fn name_of(group: &FeatureGroup) -> FullName {
-    FullName { project: group.project.clone(), name: group.name.clone(), version: group.version }
 }
 
 fn standalone() -> ErrorBody {

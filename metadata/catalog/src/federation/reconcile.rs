@@ -9,8 +9,12 @@ use stoa_protocol::catalog::Definition;
 use stoa_protocol::federation::{Deletion, FeatureSet, MIRRORS_MAX};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, MapVersion};
 
-use super::{Mirror, ask_home, name_of};
-use crate::{Around, Catalog, KnownGroup, refuse};
+use super::{Mirror, ask_home};
+use crate::context::Around;
+use crate::error::refuse;
+use crate::state::catalog::Catalog;
+use crate::state::entries::KnownGroup;
+use crate::state::names::name_of;
 
 impl Catalog {
     /// Checks a user's change from `before`, and records the deletions that members must follow.

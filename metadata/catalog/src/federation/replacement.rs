@@ -15,9 +15,10 @@ use stoa_protocol::federation::{Deletion, Step};
 use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, Feature, FeatureGroup, FeatureGroupId, MapVersion};
 
-use super::name_of;
-use crate::query::lineage::subject_of;
-use crate::{Catalog, KnownGroup, refuse};
+use crate::error::refuse;
+use crate::state::catalog::Catalog;
+use crate::state::entries::KnownGroup;
+use crate::state::names::{name_of, subject_of};
 
 /// The definitions that mirrors have to switch to, by their current generation.
 pub type Replacements = BTreeMap<FeatureGroupId, GroupDefinition>;

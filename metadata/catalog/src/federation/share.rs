@@ -7,10 +7,12 @@ use stoa_protocol::about::{About, DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::{ExtensionMap, replacements};
 use stoa_protocol::federation::{Definitions, Deletion, Step};
+use stoa_protocol::requirements::version_of;
 use stoa_protocol::{FeatureGroup, FeatureView, MapVersion};
 
-use super::{Federation, name_of};
-use crate::{Catalog, version_of};
+use super::Federation;
+use crate::state::catalog::Catalog;
+use crate::state::names::name_of;
 
 impl Catalog {
     /// A member's share: all entities, the projects that it hosts, and the feature groups that are granted to them. For

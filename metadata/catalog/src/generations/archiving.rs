@@ -4,8 +4,8 @@
 use stoa_protocol::generation::{Fill, Switch};
 use stoa_protocol::{FeatureGroup, FeatureGroupId};
 
-use super::KnownGenerations;
-use crate::Catalog;
+use crate::state::catalog::Catalog;
+use crate::state::entries::KnownGenerations;
 
 /// The discarded generations per feature group whose changes can still be read. Each costs a copy of its definition.
 const DISCARDED_MAX: usize = 4;

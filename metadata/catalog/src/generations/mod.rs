@@ -2,49 +2,18 @@
 //! rows, but cannot be looked up by name.
 
 mod archiving;
-pub(crate) mod rebuild;
+mod rebuild;
 mod switch;
 
 use std::sync::Arc;
 
-use stoa_protocol::about::{About, FullName};
-use stoa_protocol::backup::RestoreSource;
+use stoa_protocol::about::FullName;
 use stoa_protocol::codec::{DecodeError, Reader, get_list};
-use stoa_protocol::extension::Extensions;
 use stoa_protocol::generation::{Cause, Generations};
-use stoa_protocol::{FeatureGroup, FeatureGroupId, MapVersion};
+use stoa_protocol::{FeatureGroup, FeatureGroupId};
 
-use crate::state::catalog::pieces;
-use crate::{Catalog, KnownGroup};
-
-/// The generations of a feature group, with the definitions of the hidden ones.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KnownGenerations {
-    summary: Generations,
-    hidden: Vec<Hidden>,
-    /// The first and last of a run of the current generation's schema versions that only fence writers, and so have
-    /// identical schemas.
-    fences: Option<(u32, u32)>,
-    /// With history: generations whose changes an archiver may still need, oldest first.
-    discarded: Vec<FeatureGroup>,
-    /// At a federation's home, the revision of the last switch to a schema that does not extend the one before.
-    pub(crate) replaced_at: Option<MapVersion>,
-}
-stoa_protocol::wire_struct!(KnownGenerations { summary, hidden: list, fences, discarded: list, replaced_at });
-
-/// A staged or previous generation.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Hidden {
-    /// Its definition.
-    pub known: KnownGroup,
-    /// Its annotations. It may have personal features that the current generation lacks.
-    pub about: Option<About>,
-    /// The extensions that a previous generation had.
-    pub extensions: Extensions,
-    /// The topics and checkpoints that a previous generation's sources had. `paused` means that they may be unsafe.
-    pub sources: Vec<(String, RestoreSource)>,
-}
-stoa_protocol::wire_struct!(Hidden { known, about, extensions, sources: list });
+use crate::state::catalog::{Catalog, pieces};
+use crate::state::entries::{Hidden, KnownGenerations, KnownGroup};
 
 impl Catalog {
     /// The generations of the feature groups that have had more than one.

@@ -3,33 +3,17 @@
 use std::sync::Arc;
 
 use stoa_protocol::about::Subject;
-use stoa_protocol::aggregate::writable_count;
 use stoa_protocol::backup::CatalogEntry;
-use stoa_protocol::catalog::{Definition, GroupDefinition};
+use stoa_protocol::catalog::Definition;
 use stoa_protocol::key::partition_hash;
 use stoa_protocol::rebuild::Redefinition;
-use stoa_protocol::widen::widens;
-use stoa_protocol::{ErrorBody, ErrorCode, Feature, FeatureGroup, FeatureGroupId, Wire};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, Wire};
 
-use crate::query::lineage::subject_of;
-use crate::{Catalog, KnownGroup, KnownSource, bad, refuse};
-
-/// The reason why a rebuild cannot turn `old` into `new`, or `None` if it can.
-pub(crate) fn rebuild_obstacle(old: &GroupDefinition, new: &GroupDefinition) -> Option<String> {
-    if ![old, new].iter().all(|of| of.features.last().is_some_and(Feature::is_aggregate_state)) {
-        return Some("a feature group cannot gain its first aggregate or lose its last".into());
-    }
-    if (&old.entity, &old.event_time, old.late_horizon_us) != (&new.entity, &new.event_time, new.late_horizon_us) {
-        return Some("the entity, event time and late_horizon cannot be changed".into());
-    }
-    // Writers keep using the old definition until the switch.
-    old.features[..writable_count(&old.features)].iter().find_map(|field| {
-        let at = new.features.iter().position(|other| other.name == field.name)?;
-        let ty = new.features[at].ty;
-        let fits = at < writable_count(&new.features) && (field.ty == ty || widens(field.ty, ty));
-        (!fits).then(|| format!("{} must remain a feature of type {} or a wider one", field.name, field.ty))
-    })
-}
+use crate::definitions::define::rebuild_obstacle;
+use crate::error::{bad, refuse};
+use crate::state::catalog::Catalog;
+use crate::state::entries::{KnownGroup, KnownSource};
+use crate::state::names::subject_of;
 
 impl Catalog {
     /// Advice for an error message on how to change a feature group's aggregates. Its rows and its definition must

@@ -7,11 +7,13 @@ use stoa_protocol::generation::{Activation, Cause, FILL_SCHEMA, FILLING_HORIZON_
 use stoa_protocol::versions::MEMBER_ROLLBACK_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
-use super::Hidden;
+use crate::context::Around;
 use crate::definitions::checks::set_checks;
+use crate::error::{bad, refuse};
 use crate::federation::can_become;
-use crate::query::lineage::subject_of;
-use crate::{Around, Catalog, KnownGroup, bad, refuse};
+use crate::state::catalog::Catalog;
+use crate::state::entries::{Hidden, KnownGroup};
+use crate::state::names::subject_of;
 
 impl Catalog {
     /// Adds a staged generation, unless there is one for the same input and definition.

@@ -3,18 +3,17 @@
 use std::collections::BTreeSet;
 
 use stoa_protocol::about::{FullName, Subject};
-use stoa_protocol::expression::{Program, Source};
+use stoa_protocol::expression::{Output, Program, Source};
 use stoa_protocol::message::{GroupRequest, ViewRequest};
 use stoa_protocol::search::{LineageAnswer, LineageRequest, Link};
 use stoa_protocol::view::ViewFeature;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureView};
 
 use crate::access::permissions::Who;
-use crate::definitions::define::no_feature;
-use crate::definitions::lookups::through_lookup;
-use crate::refuse;
-use crate::sources::KnownSource;
+use crate::error::{no_feature, refuse};
 use crate::state::catalog::Catalog;
+use crate::state::entries::KnownSource;
+use crate::state::names::{subject_of, subject_of_view};
 
 impl Catalog {
     /// The upstream and downstream links of a source, feature group or view, or of a single feature.
@@ -88,7 +87,7 @@ impl Catalog {
         let outputs = program.iter().flat_map(Program::outputs);
         let names = view.features.iter().map(|of| of.name.as_str()).chain(outputs.clone().map(|of| of.name.as_str()));
         if let Some(missing) = feature.filter(|name| !names.clone().any(|known| known == *name)) {
-            let known = crate::named(names);
+            let known = crate::error::named(names);
             let message = format!("view {} has no feature {missing}; it has: {known}", view.full_name());
             return refuse(ErrorCode::NotFound, message);
         }
@@ -113,6 +112,36 @@ impl Catalog {
         Ok(LineageAnswer { name: view_name(view), above, below: self.models_of(view) })
     }
 
+    /// The links from the sources of an on-demand feature to the feature, and from there to its view.
+    fn links_of_output(&self, view: &FeatureView, output: &Output) -> Vec<Link> {
+        let name_of = |source: &Source| match *source {
+            Source::Stored(at) => {
+                let stored = &view.features[at];
+                Some(feature_name(&self.group(stored.group)?.group, stored.feature))
+            }
+            Source::Input(at) => {
+                let inputs = self.on_demand(view)?.inputs.iter().map(|input| &input.name);
+                let name = inputs.chain(view.keys.iter().map(|key| &key.name)).nth(at)?;
+                Some(format!("input {}.{name}", view.full_name()))
+            }
+            Source::Now => None,
+        };
+        links_through(view, output, output.sources.iter().filter_map(name_of))
+    }
+
+    /// The links from `from` to a view, through the on-demand features that use one of the selected stored features.
+    fn links_to_outputs(
+        &self,
+        from: &str,
+        view: &FeatureView,
+        is_selected: impl Fn(&ViewFeature) -> bool,
+    ) -> Vec<Link> {
+        let Some(program) = self.program(view) else { return Vec::new() };
+        let is_selected = |source: &Source| matches!(source, Source::Stored(at) if is_selected(&view.features[*at]));
+        let outputs = program.outputs().iter().filter(|output| output.sources.iter().any(is_selected));
+        outputs.flat_map(|output| links_through(view, output, [from.to_owned()])).collect()
+    }
+
     fn origins_of(&self, group: &FeatureGroup, who: &Who) -> Vec<Link> {
         let sources = self.about(&subject_of(group)).map_or(&[][..], |about| &about.sources);
         let annotated = sources.iter().map(|source| Link { from: format!("source {source}"), to: group_name(group) });
@@ -124,18 +153,6 @@ impl Catalog {
         let models = self.about(&subject_of_view(view)).map_or(&[][..], |about| &about.models);
         models.iter().map(|model| Link { from: view_name(view), to: format!("model {model}") }).collect()
     }
-}
-
-/// The key of a feature group's annotations and extensions.
-pub(crate) fn subject_of(group: &FeatureGroup) -> Subject {
-    let (project, name) = (group.project.clone(), group.name.clone());
-    Subject::Group(stoa_protocol::about::FullName { project, name, version: group.version })
-}
-
-/// The key of a view's annotations and extensions.
-pub(crate) fn subject_of_view(view: &FeatureView) -> Subject {
-    let (project, name) = (view.project.clone(), view.name.clone());
-    Subject::View(stoa_protocol::about::FullName { project, name, version: view.version })
 }
 
 fn source_links(KnownSource { definition, .. }: &KnownSource) -> [Link; 2] {
@@ -150,12 +167,24 @@ fn group_name(group: &FeatureGroup) -> String {
     format!("group {}", group.full_name())
 }
 
-pub(crate) fn feature_name(group: &FeatureGroup, place: u16) -> String {
+fn feature_name(group: &FeatureGroup, place: u16) -> String {
     format!("feature {}.{}", group.full_name(), group.features[usize::from(place)].name)
 }
 
-pub(crate) fn view_name(view: &FeatureView) -> String {
+fn view_name(view: &FeatureView) -> String {
     format!("view {}", view.full_name())
+}
+
+fn links_through(view: &FeatureView, output: &Output, sources: impl IntoIterator<Item = String>) -> Vec<Link> {
+    let name = format!("expression {}.{}", view.full_name(), output.name);
+    let incoming = sources.into_iter().map(|from| Link { from, to: name.clone() });
+    incoming.chain([Link { from: name.clone(), to: view_name(view) }]).collect()
+}
+
+/// The lineage from a link to its view.
+fn through_lookup(from: String, view: &FeatureView, role: &str) -> [Link; 2] {
+    let name = format!("lookup {}.{role}", view.full_name());
+    [Link { from, to: name.clone() }, Link { from: name, to: view_name(view) }]
 }
 
 #[cfg(test)]

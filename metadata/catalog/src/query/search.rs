@@ -13,10 +13,11 @@ use stoa_protocol::search::{FOUND_MAX, Found, FoundKind, SEARCH_TEXT_BYTES_MAX, 
 use stoa_protocol::{ErrorBody, FeatureGroup, FeatureType, FeatureView};
 
 use crate::access::permissions::{Sight, Who};
-use crate::bad;
-use crate::query::lineage::{subject_of, subject_of_view};
-use crate::state::catalog::{Catalog, KnownGroup};
+use crate::error::bad;
+use crate::state::catalog::Catalog;
 use crate::state::diff::{Change, Item, ItemId};
+use crate::state::entries::KnownGroup;
+use crate::state::names::{subject_of, subject_of_view};
 
 /// The weight of a word by its field. The context is the owner, project, entity and similar.
 const IN_NAME: u8 = 8;

@@ -9,7 +9,7 @@ use stoa_protocol::erasure::ListId;
 use stoa_protocol::erasure_status::{ERASURE_RECORDS_MAX, ErasureId, ErasureRequest, destination_of};
 use stoa_protocol::{Entity, ErrorBody, ErrorCode};
 
-use crate::refuse;
+use crate::error::refuse;
 use crate::state::catalog::pieces;
 
 /// History tables that a cluster tracks, including those of dropped feature groups.

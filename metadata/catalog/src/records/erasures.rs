@@ -11,7 +11,9 @@ use stoa_protocol::erasure::{
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup};
 
-use crate::{ADMINISTRATOR, Catalog, Who, refuse};
+use crate::access::permissions::{ADMINISTRATOR, Who};
+use crate::error::refuse;
+use crate::state::catalog::Catalog;
 
 /// Records that are examined for one page, or encoded at a time: about a millisecond of work.
 const PAGE_RECORDS: usize = 16_384;

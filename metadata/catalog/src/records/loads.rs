@@ -12,9 +12,9 @@ use stoa_protocol::loads::{
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
-use crate::federation::name_of;
-use crate::state::catalog::pieces;
-use crate::{Catalog, refuse};
+use crate::error::refuse;
+use crate::state::catalog::{Catalog, pieces};
+use crate::state::names::name_of;
 
 /// The load records of a cluster, by the name of the feature group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -16,8 +16,9 @@ use stoa_protocol::training::{
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
-use crate::state::catalog::pieces;
-use crate::{Catalog, KnownHistory, refuse};
+use crate::error::refuse;
+use crate::state::catalog::{Catalog, pieces};
+use crate::state::entries::KnownHistory;
 
 /// The records of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

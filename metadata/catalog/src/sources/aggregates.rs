@@ -5,7 +5,9 @@ use stoa_protocol::source_status::TOPIC_RECREATED;
 use stoa_protocol::versions::STREAMS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup};
 
-use crate::{Catalog, KnownSource, bad, refuse};
+use crate::error::{bad, refuse};
+use crate::state::catalog::Catalog;
+use crate::state::entries::KnownSource;
 
 impl Catalog {
     pub(crate) fn check_aggregated_source(

@@ -9,30 +9,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use stoa_protocol::about::Subject;
-use stoa_protocol::source::{SOURCES_MAX, SourceDefinition, StartPosition};
+use stoa_protocol::source::{SOURCES_MAX, SourceDefinition};
 use stoa_protocol::source_status::SourceAction;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
-use crate::definitions::define::no_feature;
-use crate::{Around, Catalog, Who, bad, named, refuse};
-
-/// A source. See [`SourceStatus`](stoa_protocol::source_status::SourceStatus) for the fields.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KnownSource {
-    /// The latest definition.
-    pub definition: SourceDefinition,
-    /// The ID of its feature group.
-    pub group: FeatureGroupId,
-    /// Identifies its checkpoints.
-    pub epoch: u64,
-    /// Where this epoch starts.
-    pub start: StartPosition,
-    /// Whether a user paused it.
-    pub paused: bool,
-    /// Why it was stopped.
-    pub stopped: Option<String>,
-}
-stoa_protocol::wire_struct!(KnownSource { definition, group, epoch, start, paused, stopped });
+use crate::access::permissions::Who;
+use crate::context::Around;
+use crate::error::{bad, named, no_feature, refuse};
+use crate::state::catalog::Catalog;
+use crate::state::entries::KnownSource;
 
 impl Catalog {
     /// All sources, ordered by `project/name`.

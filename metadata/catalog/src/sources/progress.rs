@@ -15,7 +15,9 @@ use stoa_protocol::source_status::{
 };
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::{Catalog, KnownSource, refuse};
+use crate::error::refuse;
+use crate::state::catalog::Catalog;
+use crate::state::entries::KnownSource;
 
 /// The progress of all sources.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

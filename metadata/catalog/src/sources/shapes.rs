@@ -7,7 +7,8 @@ use stoa_protocol::source::{Deletes, RecordFormat, SourceDefinition};
 use stoa_protocol::source_shape::{Shape, SourceFilter};
 use stoa_protocol::versions::STREAMS_VERSION;
 
-use crate::{Catalog, bad};
+use crate::error::bad;
+use crate::state::catalog::Catalog;
 
 impl Catalog {
     /// The options of a source, if it has any.

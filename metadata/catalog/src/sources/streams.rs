@@ -11,7 +11,10 @@ use stoa_protocol::source_shape::Explode;
 use stoa_protocol::source_status::SourceAction;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::{Around, Catalog, KnownSource, bad, refuse};
+use crate::context::Around;
+use crate::error::{bad, refuse};
+use crate::state::catalog::Catalog;
+use crate::state::entries::KnownSource;
 
 impl Catalog {
     /// Keeps or assigns the streams of the sources that a user has just defined, with their extensions.

@@ -10,7 +10,7 @@ use stoa_protocol::search::{LineageRequest, SearchRequest};
 use stoa_protocol::source::{RecordFormat, SCHEMA_BYTES_MAX};
 
 use super::*;
-use crate::SearchIndex;
+use crate::query::search::SearchIndex;
 use crate::test_support::{Shop, define, group, state, view};
 
 const NAME: &str = "crm/people";

@@ -9,43 +9,17 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use stoa_protocol::about::{About, FullName, Subject};
 use stoa_protocol::access::ApiKey;
-use stoa_protocol::catalog::{
-    Entity, FeatureGroup, FeatureView, GrantDefinition, GroupDefinition, ProjectDefinition, ViewDefinition,
-};
+use stoa_protocol::catalog::{Entity, FeatureGroup, FeatureView, GrantDefinition, ProjectDefinition};
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list};
 use stoa_protocol::extension::Extensions;
-use stoa_protocol::message::{GroupRequest, ViewAnswer, ViewRequest};
-use stoa_protocol::on_demand::OnDemand;
+use stoa_protocol::message::ViewAnswer;
 use stoa_protocol::quota::Quota;
 use stoa_protocol::revocation::{Revocation, Rule};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, ViewId};
 
-use crate::access::permissions::Who;
-use crate::definitions::histories::KnownHistory;
-use crate::named;
-use crate::query::lineage::{subject_of, subject_of_view};
-use crate::sources::KnownSource;
-
-/// One version of a feature group: its definition and its resolved form.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KnownGroup {
-    /// The latest definition, which refers to other objects by name.
-    pub definition: GroupDefinition,
-    /// The resolved form with IDs, which partitions and clients use.
-    pub group: FeatureGroup,
-}
-stoa_protocol::wire_struct!(KnownGroup { definition, group });
-
-/// One version of a feature view: its definition and its resolved form.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KnownView {
-    /// The definition, which refers to other objects by name.
-    pub definition: ViewDefinition,
-    /// The resolved form with IDs, which clients use.
-    pub view: FeatureView,
-    /// Its request inputs and on-demand features.
-    pub on_demand: Option<OnDemand>,
-}
+use crate::error::named;
+use crate::state::entries::{Federation, KnownGenerations, KnownGroup, KnownHistory, KnownSource, KnownView};
+use crate::state::names::{subject_of, subject_of_view};
 
 /// All definitions of a cluster, with their indexes. Cloning takes constant time.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -70,11 +44,11 @@ pub struct Catalog {
     /// The feature groups that have history.
     pub(crate) histories: OrdMap<FeatureGroupId, Arc<KnownHistory>>,
     /// The generations of feature groups, by the ID of the current one.
-    pub(crate) generations: OrdMap<FeatureGroupId, Arc<crate::KnownGenerations>>,
+    pub(crate) generations: OrdMap<FeatureGroupId, Arc<KnownGenerations>>,
     /// The ID of the current generation, for each staged or previous one.
     pub(crate) current_ids: OrdMap<FeatureGroupId, FeatureGroupId>,
     /// Absent in a standalone cluster.
-    pub(crate) federation: Option<Arc<crate::federation::Federation>>,
+    pub(crate) federation: Option<Arc<Federation>>,
     /// The projects that were assigned to a cluster.
     pub(crate) locations: OrdMap<String, Arc<stoa_protocol::federation::Location>>,
     /// The extensions of the definitions that have any.
@@ -82,8 +56,8 @@ pub struct Catalog {
     /// The revocation list.
     pub(crate) revocations: OrdMap<Rule, Arc<Revocation>>,
     /// Feature group and view IDs by name.
-    group_ids: OrdMap<FullName, FeatureGroupId>,
-    view_ids: OrdMap<FullName, ViewId>,
+    pub(crate) group_ids: OrdMap<FullName, FeatureGroupId>,
+    pub(crate) view_ids: OrdMap<FullName, ViewId>,
     /// The views that read each feature group.
     readers: OrdSet<(FeatureGroupId, ViewId)>,
 }
@@ -199,41 +173,6 @@ impl Catalog {
             return Err(missing_of("feature view", &asked, &self.view_ids, &|_| true));
         };
         Ok(ViewAnswer { view: known.view.clone(), groups: self.groups_of(&known.view).cloned().collect() })
-    }
-
-    /// A feature group by its full name, [redacted](Self::redacted_for) for the caller.
-    ///
-    /// # Errors
-    /// [`ErrorCode::NotFound`], [`ErrorCode::Forbidden`].
-    pub fn open_group(&self, who: &Who, asked: &GroupRequest) -> Result<FeatureGroup, ErrorBody> {
-        let name = FullName { project: asked.project.clone(), name: asked.name.clone(), version: asked.version };
-        let Some(known) = self.group_named(&name.project, &name.name, name.version) else {
-            let seen = |name: &FullName| self.sees(who, &Subject::Group(name.clone()));
-            return Err(missing_of("feature group", &name, &self.group_ids, &seen));
-        };
-        match self.seen_by(who, &known.group) {
-            Some(group) => Ok(group),
-            None => self.forbid(who, &format!("see feature group {name}"), &name.project),
-        }
-    }
-
-    /// A view by its full name, with the feature groups that it reads, [redacted](Self::redacted_for) for the caller.
-    ///
-    /// # Errors
-    /// [`ErrorCode::NotFound`], [`ErrorCode::Forbidden`].
-    pub fn open_view(&self, who: &Who, asked: &ViewRequest) -> Result<ViewAnswer, ErrorBody> {
-        let name = FullName { project: asked.project.clone(), name: asked.name.clone(), version: asked.version };
-        let Some(known) = self.view_named(&name.project, &name.name, name.version) else {
-            let seen = |name: &FullName| self.sees(who, &Subject::View(name.clone()));
-            return Err(missing_of("feature view", &name, &self.view_ids, &seen));
-        };
-        if !self.sees_view(who, &known.view) {
-            return self.forbid(who, &format!("see view {name}"), &name.project);
-        }
-        // The caller has a role in the view's project, which has grants for the features that the view reads from other
-        // projects.
-        let groups = self.groups_of(&known.view).map(|group| self.seen_by(who, group).unwrap_or_else(|| group.clone()));
-        Ok(ViewAnswer { view: known.view.clone(), groups: groups.map(|group| self.unfenced(group)).collect() })
     }
 
     /// The distinct feature groups that a view reads.
@@ -377,7 +316,7 @@ impl Catalog {
 
 /// A `NotFound` error that suggests names which the caller may see: other versions of the name, or else the project's
 /// names, or else all names.
-fn missing_of<V>(
+pub(crate) fn missing_of<V>(
     what: &str,
     asked: &FullName,
     known: &OrdMap<FullName, V>,

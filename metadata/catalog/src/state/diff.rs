@@ -11,9 +11,8 @@ use stoa_protocol::extension::Extensions;
 use stoa_protocol::revocation::{Revocation, Rule};
 use stoa_protocol::{FeatureGroupId, ViewId};
 
-use crate::definitions::histories::KnownHistory;
-use crate::sources::KnownSource;
-use crate::state::catalog::{Catalog, KnownGroup, KnownView};
+use crate::state::catalog::Catalog;
+use crate::state::entries::{Federation, KnownGenerations, KnownGroup, KnownHistory, KnownSource, KnownView};
 
 /// An entry of the catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,11 +38,11 @@ pub enum Item {
     /// The history setting of a feature group.
     History(Arc<KnownHistory>),
     /// The generations of a feature group.
-    Generations(Arc<crate::KnownGenerations>),
+    Generations(Arc<KnownGenerations>),
     /// The location of a project.
     Location(Arc<stoa_protocol::federation::Location>),
     /// The state of the federation.
-    Federation(Option<Arc<crate::federation::Federation>>),
+    Federation(Option<Arc<Federation>>),
     /// The extensions of a definition.
     Extensions(Arc<(Subject, Extensions)>),
 }

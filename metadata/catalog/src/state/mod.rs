@@ -4,3 +4,5 @@
 
 pub(crate) mod catalog;
 pub(crate) mod diff;
+pub(crate) mod entries;
+pub(crate) mod names;

@@ -1,4 +1,4 @@
-use stoa_protocol::about::{AboutFeature, FullName};
+use stoa_protocol::about::AboutFeature;
 use stoa_protocol::catalog::{Entity, GroupDefinition};
 
 use super::*;

@@ -7,10 +7,11 @@ use stoa_protocol::versions::AGGREGATES_VERSION;
 use stoa_protocol::{Feature, FeatureType, MapVersion, OnExpired, PartitionSetId, Ttl};
 
 use super::*;
-use crate::federation::Federation;
-use crate::query::lineage::subject_of;
+use crate::access::permissions::Who;
+use crate::context::Around;
+use crate::state::entries::Federation;
+use crate::state::names::subject_of;
 use crate::test_support::{group, state};
-use crate::{Around, Who};
 
 /// `age`, then counts of all events, of ages and of adults.
 fn counts() -> Definition {
