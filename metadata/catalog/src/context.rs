@@ -6,7 +6,7 @@ use stoa_protocol::PartitionSetId;
 
 /// The cluster state that a catalog change depends on.
 #[derive(Debug)]
-pub struct Around<'a> {
+pub struct ApplyContext<'a> {
     /// The cluster version, which every node supports.
     pub cluster_version: u32,
     /// The partition set for new feature groups, by pool name. Empty while the cluster has no partitions.
@@ -15,7 +15,7 @@ pub struct Around<'a> {
     pub next_id: &'a mut u64,
 }
 
-impl Around<'_> {
+impl ApplyContext<'_> {
     pub(crate) fn issue_id(&mut self) -> u64 {
         let id = *self.next_id;
         *self.next_id += 1;

@@ -3,7 +3,7 @@
 //!
 //! It is a deterministic state machine: the same commands always produce the same catalog. It must not know about
 //! sockets, files, clocks, randomness, Raft or partition placement. A change receives what it needs from the rest of the
-//! cluster in an [`Around`].
+//! cluster in an [`ApplyContext`].
 //!
 //! Start reading at [`Catalog`], and then at `definitions/define.rs`. Most folders add methods to [`Catalog`], and each
 //! imports only from those above it:
@@ -33,13 +33,14 @@ mod sources;
 mod state;
 #[cfg(test)]
 mod test_support;
+mod transitional;
 mod yaml;
 
-pub use access::permissions::{ADMINISTRATOR, Sight, Who};
-pub use context::Around;
+pub use access::permissions::{ADMINISTRATOR, Principal, Visibility};
+pub use context::ApplyContext;
 pub use definitions::define::{CATALOG_ITEMS_MAX, CATALOG_ITEMS_MAX_BEFORE_6};
-pub use definitions::pools::pools_named;
-pub use definitions::transaction::Changed;
+pub use definitions::pools::assigned_pools;
+pub use definitions::transaction::TransactionCounts;
 pub use query::search::SearchIndex;
 pub use records::erasure_log::{ErasureLog, ErasureProgress, ErasureRecord, KnownTable};
 pub use records::erasures::{ErasureList, Erasures};
@@ -47,10 +48,13 @@ pub use records::loads::LoadRecords;
 pub use records::training::Records;
 pub use sources::progress::SourceProgress;
 pub use state::catalog::Catalog;
-pub use state::diff::{Change, Item, ItemId};
-pub use state::entries::{Hidden, KnownGenerations, KnownGroup, KnownHistory, KnownSource, KnownView};
+pub use state::diff::{Difference, Item, ItemId};
+pub use state::entries::{HiddenGeneration, KnownGenerations, KnownGroup, KnownHistory, KnownSource, KnownView};
 pub use stoa_protocol::requirements::version_of;
 pub use yaml::{
     append_extensions, json_as_yaml, write_aggregate, write_aggregate_as, write_definition, write_document,
     write_documents, write_event_id, write_extended, write_extensions, write_period,
 };
+
+#[doc(hidden)]
+pub use transitional::*;

@@ -10,23 +10,23 @@ use stoa_protocol::requirements::version_of;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureType, KeyType, PartitionSetId, Reader};
 
-use crate::context::Around;
-use crate::error::refuse;
+use crate::context::ApplyContext;
+use crate::error::reject;
 use crate::state::catalog::Catalog;
 
 /// A catalog with the cluster state that changes need.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Shop {
+pub(crate) struct TestCatalog {
     pub catalog: Catalog,
     pub cluster_version: u32,
     pub next_id: u64,
 }
 
-impl Shop {
+impl TestCatalog {
     /// Applies definitions atomically, as the metadata group does.
     pub fn apply(&mut self, definitions: Vec<Definition>) -> Result<(u32, u32), ErrorBody> {
         if definitions.iter().any(|definition| version_of(definition) > self.cluster_version) {
-            return refuse(ErrorCode::WrongVersion, "it is of a later version");
+            return reject(ErrorCode::WrongVersion, "it is of a later version");
         }
         let mut next = self.clone();
         let counts = define(&mut next, &definitions)?;
@@ -34,20 +34,20 @@ impl Shop {
         Ok(counts)
     }
 
-    pub fn drop_one(&mut self, asked: &DropRequest) -> Result<u32, ErrorBody> {
-        self.catalog.drop_one(asked, self.next_id)
+    pub fn drop_one(&mut self, request: &DropRequest) -> Result<u32, ErrorBody> {
+        self.catalog.drop_one(request, self.next_id)
     }
 
     /// Asserts that the catalog round-trips through its encoding.
-    pub fn check_bytes(&self) {
-        let bytes: Vec<u8> = self.catalog.clone().pieces(true).flatten().collect();
+    pub fn assert_round_trip(&self) {
+        let bytes: Vec<u8> = self.catalog.clone().chunks(true).flatten().collect();
         assert_eq!(Catalog::read(&mut Reader::new(&bytes), true).as_ref(), Ok(&self.catalog));
     }
 }
 
 /// A catalog with the projects shop and crm, and the entity customer.
-pub(crate) fn state() -> Shop {
-    let mut state = Shop { catalog: Catalog::default(), cluster_version: SPOKEN_VERSIONS.1, next_id: 7 };
+pub(crate) fn state() -> TestCatalog {
+    let mut state = TestCatalog { catalog: Catalog::default(), cluster_version: SPOKEN_VERSIONS.1, next_id: 7 };
     for name in ["shop", "crm"] {
         let project = ProjectDefinition { name: name.into(), description: String::new() };
         define(&mut state, &[Definition::Project(project)]).unwrap();
@@ -62,32 +62,32 @@ pub(crate) fn state() -> Shop {
     state
 }
 
-pub(crate) fn define(state: &mut Shop, definitions: &[Definition]) -> Result<(u32, u32), ErrorBody> {
-    let Shop { catalog, cluster_version, next_id } = state;
-    let mut around =
-        Around { cluster_version: *cluster_version, sets: [("shared", PartitionSetId(1))].into(), next_id };
-    catalog.define(definitions, &mut around)
+pub(crate) fn define(state: &mut TestCatalog, definitions: &[Definition]) -> Result<(u32, u32), ErrorBody> {
+    let TestCatalog { catalog, cluster_version, next_id } = state;
+    let mut context =
+        ApplyContext { cluster_version: *cluster_version, sets: [("shared", PartitionSetId(1))].into(), next_id };
+    catalog.define(definitions, &mut context)
 }
 
 /// Returns whether the definition was created or changed.
-fn define_one(state: &mut Shop, definition: Definition) -> Result<bool, ErrorBody> {
+fn define_one(state: &mut TestCatalog, definition: Definition) -> Result<bool, ErrorBody> {
     define(state, &[definition]).map(|(created, _)| created == 1)
 }
 
-pub(crate) fn define_group(state: &mut Shop, group: &GroupDefinition) -> Result<bool, ErrorBody> {
+pub(crate) fn define_group(state: &mut TestCatalog, group: &GroupDefinition) -> Result<bool, ErrorBody> {
     define_one(state, Definition::Group(group.clone()))
 }
 
-pub(crate) fn define_view(state: &mut Shop, view: &ViewDefinition) -> Result<bool, ErrorBody> {
+pub(crate) fn define_view(state: &mut TestCatalog, view: &ViewDefinition) -> Result<bool, ErrorBody> {
     define_one(state, Definition::View(view.clone()))
 }
 
-pub(crate) fn define_grant(state: &mut Shop, grant: &GrantDefinition) -> Result<bool, ErrorBody> {
+pub(crate) fn define_grant(state: &mut TestCatalog, grant: &GrantDefinition) -> Result<bool, ErrorBody> {
     define_one(state, Definition::Grant(grant.clone()))
 }
 
 pub(crate) fn find_group<'a>(
-    state: &'a Shop,
+    state: &'a TestCatalog,
     project: &str,
     name: &str,
     version: u32,
@@ -95,7 +95,7 @@ pub(crate) fn find_group<'a>(
     state.catalog.find_group(project, name, version)
 }
 
-pub(crate) fn find_view(state: &Shop, project: &str, name: &str, version: u32) -> Result<ViewAnswer, ErrorBody> {
+pub(crate) fn find_view(state: &TestCatalog, project: &str, name: &str, version: u32) -> Result<ViewAnswer, ErrorBody> {
     state.catalog.find_view(project, name, version)
 }
 

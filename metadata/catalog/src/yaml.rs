@@ -20,19 +20,19 @@ use stoa_protocol::value::Value;
 
 /// The document of each definition. Annotations, history settings and locations are written into those of their subjects.
 pub fn write_documents(definitions: &[Definition]) -> Vec<(DefinitionId, String)> {
-    let (mut abouts, mut histories, mut own) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    let (mut annotations, mut histories, mut own) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     let mut locations = BTreeMap::new();
     for definition in definitions {
         let id = definition.id().document();
         match definition {
-            Definition::About(about) => _ = abouts.insert(id, about),
+            Definition::About(about) => _ = annotations.insert(id, about),
             Definition::History(history) => _ = histories.insert(id, history.setting),
             Definition::Location(_) => _ = locations.insert(id, write_definition(definition, None)),
             _ => own.push((id, definition)),
         }
     }
     let write = |(id, definition)| {
-        let text = write_document(definition, abouts.get(&id).copied(), histories.get(&id).copied());
+        let text = write_document(definition, annotations.get(&id).copied(), histories.get(&id).copied());
         let text = text + locations.get(&id).map_or("", String::as_str);
         (id, text)
     };
@@ -100,7 +100,7 @@ pub fn write_document(definition: &Definition, about: Option<&About>, history: O
         Definition::Project(ProjectDefinition { name, description }) => {
             line(&mut out, "kind", "project");
             line(&mut out, "name", &scalar(name));
-            said(&mut out, description, about);
+            write_annotations(&mut out, description, about);
         }
         Definition::Entity(entity) => write_entity(&mut out, entity, about),
         Definition::Group(group) => write_group(&mut out, group, about, history),
@@ -117,7 +117,7 @@ pub fn write_document(definition: &Definition, about: Option<&About>, history: O
             write_on_demand(&mut out, &of.on_demand);
         }
         Definition::Source(source) => write_source(&mut out, source),
-        Definition::About(about) => said(&mut out, "", Some(about)),
+        Definition::About(about) => write_annotations(&mut out, "", Some(about)),
         Definition::History(history) => write_history(&mut out, history.setting),
         Definition::Location(location) => {
             line(&mut out, "cluster", &scalar(&location.cluster));
@@ -132,7 +132,7 @@ pub fn write_document(definition: &Definition, about: Option<&About>, history: O
 fn write_entity(out: &mut String, entity: &Entity, about: Option<&About>) {
     line(out, "kind", "entity");
     line(out, "name", &scalar(&entity.name));
-    said(out, &entity.description, about);
+    write_annotations(out, &entity.description, about);
     let keys = entity.keys.iter().map(|key| format!("{{name: {}, type: {}}}", scalar(&key.name), key.ty));
     line(out, "keys", &list(keys));
     if usize::from(entity.partition_by) < entity.keys.len() {
@@ -144,7 +144,7 @@ fn write_entity(out: &mut String, entity: &Entity, about: Option<&About>) {
 fn write_group(out: &mut String, group: &GroupDefinition, about: Option<&About>, history: Option<HistorySetting>) {
     line(out, "kind", "feature_group");
     full_name(out, &group.project, &group.name, group.version);
-    said(out, &group.description, about);
+    write_annotations(out, &group.description, about);
     line(out, "entity", &scalar(&group.entity));
     match (&group.event_time, group.event_time_unit) {
         (Some(column), Some(unit)) => {
@@ -177,17 +177,18 @@ fn write_group(out: &mut String, group: &GroupDefinition, about: Option<&About>,
         if at == writable {
             out.push_str("aggregates:\n");
         }
-        let more = about.and_then(|about| about.features.iter().find(|more| more.name == feature.name));
+        let annotation =
+            about.and_then(|about| about.features.iter().find(|annotation| annotation.name == feature.name));
         let mut fields = feature_fields(feature);
         if let Some(aggregate) = at.checked_sub(writable) {
             // An aggregate's function replaces the `type` field.
             fields[1] = write_aggregate_as(&aggregates[aggregate], options.variant(aggregate), &group.features);
         }
-        if let Some(more) = more {
-            fields.extend((!more.owner.is_empty()).then(|| format!("owner: {}", scalar(&more.owner))));
-            let tags = || list(more.tags.iter().map(|tag| scalar(tag)));
-            fields.extend((!more.tags.is_empty()).then(|| format!("tags: {}", tags())));
-            fields.extend(more.personal.map(|personal| format!("personal: {personal}")));
+        if let Some(annotation) = annotation {
+            fields.extend((!annotation.owner.is_empty()).then(|| format!("owner: {}", scalar(&annotation.owner))));
+            let tags = || list(annotation.tags.iter().map(|tag| scalar(tag)));
+            fields.extend((!annotation.tags.is_empty()).then(|| format!("tags: {}", tags())));
+            fields.extend(annotation.personal.map(|personal| format!("personal: {personal}")));
         }
         *out += &format!("  - {{{}}}\n", fields.join(", "));
     }
@@ -258,7 +259,7 @@ fn feature_fields(feature: &Feature) -> Vec<String> {
 fn write_view(out: &mut String, view: &ViewDefinition, about: Option<&About>) {
     line(out, "kind", "feature_view");
     full_name(out, &view.project, &view.name, view.version);
-    said(out, &view.description, about);
+    write_annotations(out, &view.description, about);
     line(out, "entities", &list(view.entities.iter().map(write_view_entity)));
     out.push_str("features:\n");
     for feature in &view.features {
@@ -308,7 +309,7 @@ fn write_source(out: &mut String, source: &SourceDefinition) {
     line(out, "kind", "source");
     line(out, "project", &scalar(&source.project));
     line(out, "name", &scalar(&source.name));
-    said(out, &source.description, None);
+    write_annotations(out, &source.description, None);
     line(out, "topic", &scalar(&source.topic));
     line(out, "format", source.format.name());
     line(out, "group", &source.group.to_string());
@@ -345,7 +346,7 @@ fn full_name(out: &mut String, project: &str, name: &str, version: u32) {
 }
 
 /// Writes the description and the annotations.
-fn said(out: &mut String, description: &str, about: Option<&About>) {
+fn write_annotations(out: &mut String, description: &str, about: Option<&About>) {
     if !description.is_empty() {
         line(out, "description", &quoted(description));
     }
@@ -423,12 +424,12 @@ fn quoted(text: &str) -> String {
 /// Escapes the characters that JSON allows in a string, but YAML rejects or treats as line breaks.
 pub fn json_as_yaml(json: &str) -> String {
     let mut yaml = String::with_capacity(json.len());
-    for letter in json.chars() {
-        match letter {
+    for character in json.chars() {
+        match character {
             '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {
-                yaml += &format!("\\u{:04x}", u32::from(letter));
+                yaml += &format!("\\u{:04x}", u32::from(character));
             }
-            _ => yaml.push(letter),
+            _ => yaml.push(character),
         }
     }
     yaml

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use stoa_protocol::access::{ApiKey, KEYS_MAX, KeysAnswer, KeysRequest};
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::error::{bad, refuse};
+use crate::error::{bad_request, reject};
 use crate::state::catalog::Catalog;
 
 impl Catalog {
@@ -13,35 +13,35 @@ impl Catalog {
     ///
     /// # Errors
     /// If the project does not exist, the key is invalid, its prefix is taken, or the cluster has reached its limit.
-    pub fn change_keys(&mut self, asked: &KeysRequest) -> Result<KeysAnswer, ErrorBody> {
-        let told = |key: &ApiKey| ApiKey { hash: Vec::new(), ..key.clone() };
-        let keys: Vec<ApiKey> = match asked {
+    pub fn change_keys(&mut self, request: &KeysRequest) -> Result<KeysAnswer, ErrorBody> {
+        let without_hash = |key: &ApiKey| ApiKey { hash: Vec::new(), ..key.clone() };
+        let keys: Vec<ApiKey> = match request {
             KeysRequest::List(project) => {
-                self.need_project(project)?;
-                self.keys_of(project).map(told).collect()
+                self.require_project(project)?;
+                self.keys_of(project).map(without_hash).collect()
             }
             KeysRequest::Add(key) => {
-                key.check().or_else(bad)?;
-                self.need_project(&key.project)?;
+                key.check().or_else(bad_request)?;
+                self.require_project(&key.project)?;
                 // An identical key is not a conflict, because this may be a retry after a lost response.
                 if self.key(&key.prefix).is_some_and(|known| known != key) {
-                    return refuse(ErrorCode::Conflict, format!("API key {} already exists", key.prefix));
+                    return reject(ErrorCode::Conflict, format!("API key {} already exists", key.prefix));
                 }
                 if self.keys.len() >= KEYS_MAX {
-                    return refuse(
+                    return reject(
                         ErrorCode::TooLarge,
                         format!("a cluster is limited to {KEYS_MAX} API keys; revoke unused keys"),
                     );
                 }
                 self.keys.insert(key.prefix.clone(), Arc::new(key.clone()));
-                vec![told(key)]
+                vec![without_hash(key)]
             }
             KeysRequest::Remove(of) => {
-                self.need_project(&of.project)?;
-                let is_meant = |key: &&ApiKey| key.name == of.name || key.prefix == of.name;
-                let gone: Vec<ApiKey> = self.keys_of(&of.project).filter(is_meant).map(told).collect();
-                gone.iter().for_each(|key| _ = self.keys.remove(&key.prefix));
-                gone
+                self.require_project(&of.project)?;
+                let is_selected = |key: &&ApiKey| key.name == of.name || key.prefix == of.name;
+                let revoked: Vec<ApiKey> = self.keys_of(&of.project).filter(is_selected).map(without_hash).collect();
+                revoked.iter().for_each(|key| _ = self.keys.remove(&key.prefix));
+                revoked
             }
         };
         Ok(KeysAnswer { keys })
@@ -56,7 +56,7 @@ mod tests {
     use crate::test_support::state;
 
     #[test]
-    fn two_keys_of_one_name_are_good_at_once_and_end_together_or_alone() {
+    fn keys_with_one_name_coexist_and_are_revoked_by_name_or_prefix() {
         let mut state = state();
         let key = |prefix: &str| ApiKey {
             prefix: prefix.into(),
@@ -67,11 +67,11 @@ mod tests {
             expires_us: None,
         };
         let (one, two) = (key("aaaaaaaaaaaa"), key("bbbbbbbbbbbb"));
-        for asked in [&one, &two, &one].map(|key| KeysRequest::Add(key.clone())) {
-            assert_eq!(state.catalog.change_keys(&asked).unwrap().keys[0].hash, Vec::<u8>::new());
+        for request in [&one, &two, &one].map(|key| KeysRequest::Add(key.clone())) {
+            assert_eq!(state.catalog.change_keys(&request).unwrap().keys[0].hash, Vec::<u8>::new());
         }
-        state.check_bytes();
-        let list = |state: &mut crate::test_support::Shop| {
+        state.assert_round_trip();
+        let list = |state: &mut crate::test_support::TestCatalog| {
             state.catalog.change_keys(&KeysRequest::List("shop".into())).unwrap().keys.len()
         };
         assert_eq!(list(&mut state), 2);
@@ -80,6 +80,6 @@ mod tests {
         assert_eq!(state.catalog.change_keys(&remove("ranker")).unwrap().keys[0].prefix, "bbbbbbbbbbbb");
         assert_eq!(list(&mut state), 0);
         let refused = [KeysRequest::Add(key("short")), KeysRequest::List("nowhere".into())];
-        refused.iter().for_each(|asked| assert!(state.catalog.change_keys(asked).is_err()));
+        refused.iter().for_each(|request| assert!(state.catalog.change_keys(request).is_err()));
     }
 }

@@ -27,8 +27,8 @@ use stoa_protocol::quota::Quota;
 use stoa_protocol::read::Projection;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
-use crate::error::{named, refuse};
-use crate::state::catalog::{Catalog, missing_of};
+use crate::error::{name_list, reject};
+use crate::state::catalog::{Catalog, not_found};
 use crate::state::names::{subject_of, subject_of_view};
 
 /// The name of the principal that may see and change all definitions.
@@ -36,7 +36,7 @@ pub const ADMINISTRATOR: &str = "admin";
 
 /// An authenticated caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Who {
+pub enum Principal {
     /// A node of this cluster, acting on its own behalf. It may do everything.
     Node,
     /// The holder of a client certificate, with the name in it.
@@ -57,7 +57,7 @@ pub enum Who {
     Cluster(String),
 }
 
-impl std::fmt::Display for Who {
+impl std::fmt::Display for Principal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Node => f.write_str("a node"),
@@ -69,7 +69,7 @@ impl std::fmt::Display for Who {
     }
 }
 
-impl Who {
+impl Principal {
     /// The names that access rules are matched against.
     fn names(&self) -> impl Iterator<Item = &str> {
         let names = match self {
@@ -79,9 +79,9 @@ impl Who {
         };
         // A certificate must not impersonate a token's user or group. Such a name is replaced by "", which matches only
         // `*`.
-        let is_borrowed =
+        let is_impersonating =
             move |name: &str| matches!((self, name.split_once(':')), (Self::Principal(_), Some(("user" | "group", _))));
-        names.iter().map(move |name| if is_borrowed(name) { "" } else { name })
+        names.iter().map(move |name| if is_impersonating(name) { "" } else { name })
     }
 
     /// Whether a project's `personal` list includes this caller. `key:NAME` matches only that project's API keys, and
@@ -104,7 +104,7 @@ impl Who {
 
 /// How much of a feature group's definition a caller may see.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Sight {
+pub enum Visibility {
     /// The whole definition.
     All,
     /// The features at these positions.
@@ -125,67 +125,73 @@ impl Catalog {
     }
 
     /// The caller's role in a project.
-    pub fn role(&self, who: &Who, project: &str) -> Option<Role> {
-        match who {
-            Who::Node => Some(Role::Owner),
-            Who::Cluster(_) => None,
-            Who::Key { project: of, role, .. } => (of == project).then_some(*role),
-            Who::Principal(_) | Who::Token(_) => self
+    pub fn role(&self, principal: &Principal, project: &str) -> Option<Role> {
+        match principal {
+            Principal::Node => Some(Role::Owner),
+            Principal::Cluster(_) => None,
+            Principal::Key { project: of, role, .. } => (of == project).then_some(*role),
+            Principal::Principal(_) | Principal::Token(_) => self
                 .access(project)
-                .map_or(Some(Role::Owner), |access| who.names().filter_map(|name| access.role(name)).max()),
+                .map_or(Some(Role::Owner), |access| principal.names().filter_map(|name| access.role(name)).max()),
         }
     }
 
     /// How much of a feature group's definition the caller may see.
-    pub fn sight(&self, who: &Who, group: &FeatureGroup) -> Sight {
-        if who.is_administrator() || self.role(who, &group.project).is_some() || self.may_mirror(who, group) {
-            return Sight::All;
+    pub fn visibility(&self, principal: &Principal, group: &FeatureGroup) -> Visibility {
+        if principal.is_administrator()
+            || self.role(principal, &group.project).is_some()
+            || self.may_mirror(principal, group)
+        {
+            return Visibility::All;
         }
-        let granted = self.granted(who, group);
-        if granted.is_empty() { Sight::Nothing } else { Sight::Some(granted) }
+        let granted = self.granted(principal, group);
+        if granted.is_empty() { Visibility::Nothing } else { Visibility::Some(granted) }
     }
 
     /// Whether the caller may see that a subject exists.
-    pub fn sees(&self, who: &Who, subject: &Subject) -> bool {
+    pub fn may_see(&self, principal: &Principal, subject: &Subject) -> bool {
         match subject {
             Subject::Entity(_) => true,
-            Subject::Project(project) => who.is_administrator() || self.role(who, project).is_some(),
-            Subject::View(name) => who.is_administrator() || self.role(who, &name.project).is_some(),
+            Subject::Project(project) => principal.is_administrator() || self.role(principal, project).is_some(),
+            Subject::View(name) => principal.is_administrator() || self.role(principal, &name.project).is_some(),
             Subject::Source(_) => {
-                who.is_administrator() || subject.project().is_some_and(|of| self.role(who, of).is_some())
+                principal.is_administrator() || subject.project().is_some_and(|of| self.role(principal, of).is_some())
             }
             Subject::Group(name) => {
                 let group = self.group_named(&name.project, &name.name, name.version);
-                group.is_none_or(|known| self.sight(who, &known.group) != Sight::Nothing)
+                group.is_none_or(|known| self.visibility(principal, &known.group) != Visibility::Nothing)
             }
         }
     }
 
     /// Whether the caller may see a complete definition, as it was submitted.
-    pub fn sees_definition(&self, who: &Who, definition: &Definition) -> bool {
+    pub fn may_see_definition(&self, principal: &Principal, definition: &Definition) -> bool {
         match definition.id() {
             DefinitionId::Grant(grant) => {
-                who.is_administrator() || [&grant.project, &grant.to].iter().any(|of| self.role(who, of).is_some())
+                principal.is_administrator()
+                    || [&grant.project, &grant.to].iter().any(|of| self.role(principal, of).is_some())
             }
             // These reveal all features of the feature group, so a grant is not enough.
             DefinitionId::Of(Subject::Group(name))
             | DefinitionId::About(Subject::Group(name))
-            | DefinitionId::History(name) => who.is_administrator() || self.role(who, &name.project).is_some(),
-            DefinitionId::Location(project) => self.sees(who, &Subject::Project(project)),
-            DefinitionId::Of(subject) | DefinitionId::About(subject) => self.sees(who, &subject),
+            | DefinitionId::History(name) => {
+                principal.is_administrator() || self.role(principal, &name.project).is_some()
+            }
+            DefinitionId::Location(project) => self.may_see(principal, &Subject::Project(project)),
+            DefinitionId::Of(subject) | DefinitionId::About(subject) => self.may_see(principal, &subject),
         }
     }
 
     /// Whether the caller is a cluster that may copy some features of a feature group.
-    pub fn may_mirror(&self, who: &Who, group: &FeatureGroup) -> bool {
-        matches!(who, Who::Cluster(name) if !self.features_at(name, group).is_empty())
+    pub fn may_mirror(&self, principal: &Principal, group: &FeatureGroup) -> bool {
+        matches!(principal, Principal::Cluster(name) if !self.features_at(name, group).is_empty())
     }
 
     /// The positions of the features that are granted to projects in which the caller has a role.
-    fn granted(&self, who: &Who, group: &FeatureGroup) -> BTreeSet<u16> {
-        let to_them = self.grants_of(group).filter(|grant| self.role(who, &grant.to).is_some());
+    fn granted(&self, principal: &Principal, group: &FeatureGroup) -> BTreeSet<u16> {
+        let grants = self.grants_of(group).filter(|grant| self.role(principal, &grant.to).is_some());
         let places = LazyCell::new(|| group.places());
-        to_them.flat_map(|grant| &grant.features).filter_map(|name| places.get(name.as_str()).copied()).collect()
+        grants.flat_map(|grant| &grant.features).filter_map(|name| places.get(name.as_str()).copied()).collect()
     }
 
     /// The quotas, by project.
@@ -198,18 +204,20 @@ impl Catalog {
     /// An API key uses its own project. For other callers, the `requested` project applies if its access rules list
     /// them by name, or if it has a quota and they have a role in it. Otherwise, the first project with a quota that
     /// lists them by name applies.
-    pub fn quota_of(&self, who: &Who, named: &str) -> Option<(&str, &Quota)> {
-        match who {
-            Who::Node | Who::Cluster(_) => None,
-            Who::Key { project, .. } => self.quotas.get_key_value(project),
-            Who::Principal(_) | Who::Token(_) => {
-                let names_him = |project: &str| {
-                    self.access(project).is_some_and(|access| who.names().any(|name| access.names(name)))
+    pub fn quota_of(&self, principal: &Principal, requested: &str) -> Option<(&str, &Quota)> {
+        match principal {
+            Principal::Node | Principal::Cluster(_) => None,
+            Principal::Key { project, .. } => self.quotas.get_key_value(project),
+            Principal::Principal(_) | Principal::Token(_) => {
+                let lists_caller = |project: &str| {
+                    self.access(project).is_some_and(|access| principal.names().any(|name| access.names(name)))
                 };
-                if names_him(named) || (self.quotas.contains_key(named) && self.role(who, named).is_some()) {
-                    self.quotas.get_key_value(named)
+                if lists_caller(requested)
+                    || (self.quotas.contains_key(requested) && self.role(principal, requested).is_some())
+                {
+                    self.quotas.get_key_value(requested)
                 } else {
-                    self.quotas.iter().find(|(project, _)| names_him(project))
+                    self.quotas.iter().find(|(project, _)| lists_caller(project))
                 }
             }
         }
@@ -218,9 +226,9 @@ impl Catalog {
 
     /// As [`Self::quota_of`], for a read through a view. If the view's project has a quota, it replaces the `requested`
     /// one.
-    pub fn quota_by_view(&self, who: &Who, named: &str, view: &FeatureView) -> Option<(&str, &Quota)> {
-        let is_of_view = named.is_empty() || self.quotas.contains_key(&view.project);
-        self.quota_of(who, if is_of_view { &view.project } else { named })
+    pub fn quota_by_view(&self, principal: &Principal, requested: &str, view: &FeatureView) -> Option<(&str, &Quota)> {
+        let is_of_view = requested.is_empty() || self.quotas.contains_key(&view.project);
+        self.quota_of(principal, if is_of_view { &view.project } else { requested })
     }
 
     /// Checks that the caller may read through a view, and requests only features of that view. Each feature group must
@@ -228,16 +236,21 @@ impl Catalog {
     ///
     /// # Errors
     /// [`ErrorCode::Forbidden`], which names the owners to ask.
-    pub fn may_read_by(&self, who: &Who, view: &FeatureView, asked: &[Projection]) -> Result<(), ErrorBody> {
-        if self.role(who, &view.project).is_none() {
-            return self.forbid(who, &format!("read view {}", view.id), &view.project);
+    pub fn may_read_by(
+        &self,
+        principal: &Principal,
+        view: &FeatureView,
+        projections: &[Projection],
+    ) -> Result<(), ErrorBody> {
+        if self.role(principal, &view.project).is_none() {
+            return self.forbid(principal, &format!("read view {}", view.id), &view.project);
         }
-        let has: BTreeSet<_> = view.features.iter().map(|feature| (feature.group, feature.feature)).collect();
-        match asked.iter().all(|asked| asked.features.iter().all(|at| has.contains(&(asked.group, *at)))) {
+        let in_view: BTreeSet<_> = view.features.iter().map(|feature| (feature.group, feature.feature)).collect();
+        match projections.iter().all(|read| read.features.iter().all(|at| in_view.contains(&(read.group, *at)))) {
             true => Ok(()),
-            false => refuse(
+            false => reject(
                 ErrorCode::Forbidden,
-                format!("{who} requested features that are not in view {}", view.full_name()),
+                format!("{principal} requested features that are not in view {}", view.full_name()),
             ),
         }
     }
@@ -246,13 +259,13 @@ impl Catalog {
     ///
     /// # Errors
     /// [`ErrorCode::Forbidden`], which names the owners to ask.
-    pub fn may_read_view(&self, who: &Who, view: &FeatureView) -> Result<(), ErrorBody> {
-        if self.role(who, &view.project).is_none() {
-            return self.forbid(who, &format!("read view {}", view.full_name()), &view.project);
+    pub fn may_read_view(&self, principal: &Principal, view: &FeatureView) -> Result<(), ErrorBody> {
+        if self.role(principal, &view.project).is_none() {
+            return self.forbid(principal, &format!("read view {}", view.full_name()), &view.project);
         }
         self.groups_of(view).try_for_each(|group| {
             let read = view.features.iter().filter(|feature| feature.group == group.id);
-            self.may_read(who, group.id, &read.map(|feature| feature.feature).collect::<Vec<_>>())
+            self.may_read(principal, group.id, &read.map(|feature| feature.feature).collect::<Vec<_>>())
         })
     }
 
@@ -260,16 +273,18 @@ impl Catalog {
     ///
     /// # Errors
     /// [`ErrorCode::Forbidden`], which names the owners to ask.
-    pub fn may_read(&self, who: &Who, id: FeatureGroupId, features: &[u16]) -> Result<(), ErrorBody> {
-        let Some(group) = self.stored_group(id).map(|known| &known.group) else { return self.unknown(who, id) };
-        self.may_read_granted(who, group, features)?;
-        let withheld = self.withheld(who, group);
-        match features.iter().find(|at| withheld.contains(at)) {
+    pub fn may_read(&self, principal: &Principal, id: FeatureGroupId, features: &[u16]) -> Result<(), ErrorBody> {
+        let Some(group) = self.stored_group(id).map(|known| &known.group) else {
+            return self.check_unknown_group(principal, id);
+        };
+        self.may_read_granted(principal, group, features)?;
+        let denied_personal = self.denied_personal(principal, group);
+        match features.iter().find(|at| denied_personal.contains(at)) {
             None => Ok(()),
             Some(at) => {
                 let name = &group.features[usize::from(*at)].name;
                 let what = format!("read personal feature {name} of feature group {}", group.full_name());
-                self.forbid(who, &what, &group.project)
+                self.forbid(principal, &what, &group.project)
             }
         }
     }
@@ -279,65 +294,67 @@ impl Catalog {
     ///
     /// # Errors
     /// [`ErrorCode::Forbidden`], which names the owners to ask.
-    pub fn may_follow(&self, who: &Who, group: &FeatureGroup) -> Result<(), ErrorBody> {
-        if self.role(who, &group.project).is_none() {
+    pub fn may_consume(&self, principal: &Principal, group: &FeatureGroup) -> Result<(), ErrorBody> {
+        if self.role(principal, &group.project).is_none() {
             return self.forbid(
-                who,
+                principal,
                 &format!("read all rows or consume the change stream of feature group {}", group.full_name()),
                 &group.project,
             );
         }
-        self.may_read(who, group.id, &group.live_features().map(|(at, _)| at).collect::<Vec<_>>())
+        self.may_read(principal, group.id, &group.live_features().map(|(at, _)| at).collect::<Vec<_>>())
     }
 
     /// The positions of all features of a feature group that the caller may read.
-    pub fn readable(&self, who: &Who, id: FeatureGroupId) -> BTreeSet<u16> {
+    pub fn readable(&self, principal: &Principal, id: FeatureGroupId) -> BTreeSet<u16> {
         let Some(group) = self.group(id).map(|known| &known.group) else { return BTreeSet::new() };
-        let given = match self.role(who, &group.project) {
+        let given = match self.role(principal, &group.project) {
             Some(_) => (0..group.features.len() as u16).collect(),
-            None => self.granted(who, group),
+            None => self.granted(principal, group),
         };
-        &given - &self.withheld(who, group)
+        &given - &self.denied_personal(principal, group)
     }
 
     /// The positions of the personal features that the caller may not read.
-    fn withheld(&self, who: &Who, group: &FeatureGroup) -> BTreeSet<u16> {
-        let has_right = self.role(who, &group.project) == Some(Role::Owner)
-            || self.access(&group.project).is_none_or(|access| who.reads_personal(&group.project, access));
-        if has_right {
+    fn denied_personal(&self, principal: &Principal, group: &FeatureGroup) -> BTreeSet<u16> {
+        let is_permitted = self.role(principal, &group.project) == Some(Role::Owner)
+            || self.access(&group.project).is_none_or(|access| principal.reads_personal(&group.project, access));
+        if is_permitted {
             return BTreeSet::new();
         }
-        let abouts = [self.about(&subject_of(group)), self.hidden(group.id).and_then(|hidden| hidden.about.as_ref())];
-        abouts.into_iter().flatten().flat_map(|about| about.personal_features(group)).collect()
+        let annotations =
+            [self.about(&subject_of(group)), self.hidden(group.id).and_then(|hidden| hidden.about.as_ref())];
+        annotations.into_iter().flatten().flat_map(|about| about.personal_features(group)).collect()
     }
 
     /// Whether the caller may see who reads a project's data, through a view of project `by` or without a view.
     ///
     /// Owners may. But everyone owns an open project, and that must not reveal anything about closed projects.
-    pub fn sees_reader(&self, who: &Who, project: &str, by: Option<&str>) -> bool {
+    pub fn may_see_reader(&self, principal: &Principal, project: &str, by: Option<&str>) -> bool {
         let is_named = self.access(project).is_some_and(|access| !access.owners.iter().any(|owner| owner == EVERYBODY));
-        let sees_anyway = by.map_or(self.is_open(), |by| self.role(who, by).is_some());
-        who.is_administrator() || (self.role(who, project) == Some(Role::Owner) && (is_named || sees_anyway))
+        let is_visible_anyway = by.map_or(self.is_open(), |by| self.role(principal, by).is_some());
+        principal.is_administrator()
+            || (self.role(principal, project) == Some(Role::Owner) && (is_named || is_visible_anyway))
     }
 
-    fn may_read_granted(&self, who: &Who, group: &FeatureGroup, features: &[u16]) -> Result<(), ErrorBody> {
-        if self.role(who, &group.project).is_some() {
+    fn may_read_granted(&self, principal: &Principal, group: &FeatureGroup, features: &[u16]) -> Result<(), ErrorBody> {
+        if self.role(principal, &group.project).is_some() {
             return Ok(());
         }
-        let granted = self.granted(who, group);
+        let granted = self.granted(principal, group);
         match !granted.is_empty() && features.iter().all(|at| granted.contains(at)) {
             true => Ok(()),
-            false => self.forbid(who, &format!("read feature group {}", group.full_name()), &group.project),
+            false => self.forbid(principal, &format!("read feature group {}", group.full_name()), &group.project),
         }
     }
 
     /// Checks access to a feature group that was dropped or is newer than this catalog. Its project is unknown, so
     /// clients are allowed only if all projects are open.
-    fn unknown(&self, who: &Who, id: FeatureGroupId) -> Result<(), ErrorBody> {
-        match who {
-            Who::Node => Ok(()),
-            Who::Principal(_) | Who::Token(_) if self.is_open() => Ok(()),
-            _ => refuse(
+    fn check_unknown_group(&self, principal: &Principal, id: FeatureGroupId) -> Result<(), ErrorBody> {
+        match principal {
+            Principal::Node => Ok(()),
+            Principal::Principal(_) | Principal::Token(_) if self.is_open() => Ok(()),
+            _ => reject(
                 ErrorCode::SchemaNotReady,
                 format!("feature group {id} and its permissions are unknown to this node"),
             ),
@@ -348,11 +365,13 @@ impl Catalog {
     ///
     /// # Errors
     /// [`ErrorCode::Forbidden`], which names the owners to ask.
-    pub fn may_write(&self, who: &Who, id: FeatureGroupId) -> Result<(), ErrorBody> {
-        let Some(group) = self.stored_group(id).map(|known| &known.group) else { return self.unknown(who, id) };
-        match self.role(who, &group.project) >= Some(Role::Writer) {
+    pub fn may_write(&self, principal: &Principal, id: FeatureGroupId) -> Result<(), ErrorBody> {
+        let Some(group) = self.stored_group(id).map(|known| &known.group) else {
+            return self.check_unknown_group(principal, id);
+        };
+        match self.role(principal, &group.project) >= Some(Role::Writer) {
             true => Ok(()),
-            false => self.forbid(who, &format!("write to feature group {}", group.full_name()), &group.project),
+            false => self.forbid(principal, &format!("write to feature group {}", group.full_name()), &group.project),
         }
     }
 
@@ -360,10 +379,10 @@ impl Catalog {
     ///
     /// # Errors
     /// [`ErrorCode::Forbidden`], which names the owners to ask.
-    pub fn may_define(&self, who: &Who, project: &str) -> Result<(), ErrorBody> {
-        match who.is_administrator() || self.role(who, project) >= Some(Role::Owner) {
+    pub fn may_define(&self, principal: &Principal, project: &str) -> Result<(), ErrorBody> {
+        match principal.is_administrator() || self.role(principal, project) >= Some(Role::Owner) {
             true => Ok(()),
-            false => self.forbid(who, &format!("change project {project}"), project),
+            false => self.forbid(principal, &format!("change project {project}"), project),
         }
     }
 
@@ -373,42 +392,42 @@ impl Catalog {
     /// [`ErrorCode::Forbidden`], which names the owners to ask.
     pub fn may_change<'a>(
         &self,
-        who: &Who,
+        principal: &Principal,
         definitions: impl IntoIterator<Item = &'a Definition>,
-        gone: &[DefinitionId],
+        deleted: &[DefinitionId],
     ) -> Result<(), ErrorBody> {
         let mut projects: BTreeSet<String> = BTreeSet::new();
-        for definition in definitions.into_iter().filter(|definition| !self.stands(definition)) {
+        for definition in definitions.into_iter().filter(|definition| !self.is_unchanged(definition)) {
             match project_of(&definition.id()) {
                 Some(project) => _ = projects.insert(project),
-                None => self.may_define_entity(who, definition)?,
+                None => self.may_define_entity(principal, definition)?,
             }
             if let Some(view) = definition.view() {
-                self.may_have_view(who, view)?;
+                self.may_have_view(principal, view)?;
             }
             // A quota protects other projects, so owners cannot change their own.
             if let Definition::About(About { subject: Subject::Project(project), quota: Some(quota), .. }) = definition
                 && *quota != self.quotas.get(project).copied().unwrap_or_default()
             {
-                self.may_operate(who)?;
+                self.may_operate(principal)?;
             }
             if let Definition::Location(wanted) = definition
                 && *wanted != self.location(&wanted.project).definition
             {
-                self.may_operate(who)?;
+                self.may_operate(principal)?;
             }
             // Nor can owners move their project to nodes that are dedicated to others.
             if let Definition::About(About { subject: Subject::Project(project), pool: Some(pool), .. }) = definition
                 && pool != self.pool_of(project)
             {
-                self.may_operate(who)?;
+                self.may_operate(principal)?;
             }
         }
-        projects.iter().try_for_each(|project| self.may_define(who, project))?;
-        for id in gone {
+        projects.iter().try_for_each(|project| self.may_define(principal, project))?;
+        for id in deleted {
             match project_of(id) {
-                Some(project) => self.may_define(who, &project)?,
-                None => self.may_operate(who)?,
+                Some(project) => self.may_define(principal, &project)?,
+                None => self.may_operate(principal)?,
             }
             // Deleting a project or its annotations would also remove its quotas and its pool.
             if let DefinitionId::Of(Subject::Project(project)) | DefinitionId::About(Subject::Project(project)) = id
@@ -416,7 +435,7 @@ impl Catalog {
                     || self.memory_quota(project).is_some()
                     || self.pool_of(project) != SHARED_POOL)
             {
-                self.may_operate(who)?;
+                self.may_operate(principal)?;
             }
         }
         Ok(())
@@ -424,46 +443,46 @@ impl Catalog {
 
     /// Entities belong to no project. Any caller except a reader's or writer's API key may add one, but only an
     /// [operator](Self::may_operate) may change an existing entity or its annotations.
-    fn may_define_entity(&self, who: &Who, definition: &Definition) -> Result<(), ErrorBody> {
-        if let Who::Key { role: Role::Reader | Role::Writer, .. } = who {
-            return refuse(
+    fn may_define_entity(&self, principal: &Principal, definition: &Definition) -> Result<(), ErrorBody> {
+        if let Principal::Key { role: Role::Reader | Role::Writer, .. } = principal {
+            return reject(
                 ErrorCode::Forbidden,
-                format!("{who} may not define entities; use an API key with the owner role"),
+                format!("{principal} may not define entities; use an API key with the owner role"),
             );
         }
         let known = match definition {
             Definition::About(about) => self.about(&about.subject).is_some(),
             _ => self.definition(&definition.id()).is_some(),
         };
-        if known { self.may_operate(who) } else { Ok(()) }
+        if known { self.may_operate(principal) } else { Ok(()) }
     }
 
     /// Rejects a view that reads features which are not granted to its project. The error is the same whether or not
     /// the feature exists, so that it reveals nothing.
-    fn may_have_view(&self, who: &Who, view: &ViewDefinition) -> Result<(), ErrorBody> {
+    fn may_have_view(&self, principal: &Principal, view: &ViewDefinition) -> Result<(), ErrorBody> {
         for wanted in view.features.iter().filter(|wanted| wanted.project != view.project) {
-            if self.access(&wanted.project).is_none() || self.may_define(who, &wanted.project).is_ok() {
+            if self.access(&wanted.project).is_none() || self.may_define(principal, &wanted.project).is_ok() {
                 continue;
             }
             let group = self.group_named(&wanted.project, &wanted.group, wanted.version).map(|known| &known.group);
             let is_granted = group.is_some_and(|group| {
-                let place = group.feature(&wanted.feature);
-                let to_it = self.grants_of(group).filter(|grant| grant.to == view.project);
-                let mut granted = to_it.flat_map(|grant| &grant.features).map(|name| group.feature(name));
-                place.is_some() && granted.any(|granted| granted == place)
+                let position = group.feature(&wanted.feature);
+                let grants = self.grants_of(group).filter(|grant| grant.to == view.project);
+                let mut granted = grants.flat_map(|grant| &grant.features).map(|name| group.feature(name));
+                position.is_some() && granted.any(|granted| granted == position)
             });
             if !is_granted {
                 let (group, feature) =
                     (format!("{}/{}@{}", wanted.project, wanted.group, wanted.version), &wanted.feature);
                 let what =
                     format!("read {feature} of feature group {group} through a view of project {}", view.project);
-                return self.forbid(who, &what, &wanted.project);
+                return self.forbid(principal, &what, &wanted.project);
             }
         }
         Ok(())
     }
 
-    fn stands(&self, definition: &Definition) -> bool {
+    fn is_unchanged(&self, definition: &Definition) -> bool {
         self.definition(&definition.id()).as_ref() == Some(definition)
     }
 
@@ -471,18 +490,18 @@ impl Catalog {
     ///
     /// # Errors
     /// [`ErrorCode::Forbidden`], which names the owners to ask.
-    pub fn may_drop(&self, who: &Who, asked: &DropRequest) -> Result<(), ErrorBody> {
-        let project = match asked {
+    pub fn may_drop(&self, principal: &Principal, request: &DropRequest) -> Result<(), ErrorBody> {
+        let project = match request {
             DropRequest::View(id) => self.view(*id).map(|known| &known.view.project),
             DropRequest::Group(id) => self.group(*id).map(|known| &known.group.project),
             DropRequest::Grant(grant) => self.group(grant.group).map(|known| &known.group.project),
         };
-        project.map_or(Ok(()), |project| self.may_define(who, project))
+        project.map_or(Ok(()), |project| self.may_define(principal, project))
     }
 
     /// The definitions that a drop request would remove.
-    pub fn ids_of(&self, asked: &DropRequest) -> Vec<DefinitionId> {
-        match asked {
+    pub fn ids_of(&self, request: &DropRequest) -> Vec<DefinitionId> {
+        match request {
             DropRequest::View(id) => {
                 self.view(*id).map(|known| DefinitionId::Of(subject_of_view(&known.view))).into_iter().collect()
             }
@@ -503,38 +522,40 @@ impl Catalog {
     ///
     /// # Errors
     /// [`ErrorCode::Forbidden`].
-    pub fn may_operate(&self, who: &Who) -> Result<(), ErrorBody> {
+    pub fn may_operate(&self, principal: &Principal) -> Result<(), ErrorBody> {
         // A member does not know all projects, so it cannot tell whether they are open.
         let is_open = self.is_open() && self.federation().is_none_or(|federation| federation.is_home());
-        if who.is_administrator() || (is_open && !matches!(who, Who::Key { .. } | Who::Cluster(_))) {
+        if principal.is_administrator()
+            || (is_open && !matches!(principal, Principal::Key { .. } | Principal::Cluster(_)))
+        {
             return Ok(());
         }
-        let message = format!("{who} may not change cluster-wide resources; only {ADMINISTRATOR} may");
-        refuse(ErrorCode::Forbidden, message)
+        let message = format!("{principal} may not change cluster-wide resources; only {ADMINISTRATOR} may");
+        reject(ErrorCode::Forbidden, message)
     }
 
-    pub(crate) fn forbid<V>(&self, who: &Who, what: &str, project: &str) -> Result<V, ErrorBody> {
+    pub(crate) fn forbid<V>(&self, principal: &Principal, what: &str, project: &str) -> Result<V, ErrorBody> {
         let owners = self.access(project).map_or(&[][..], |access| &access.owners);
-        let ask = match owners.is_empty() {
+        let contacts = match owners.is_empty() {
             true => ADMINISTRATOR.to_owned(),
-            false => named(owners.iter().map(String::as_str)),
+            false => name_list(owners.iter().map(String::as_str)),
         };
-        refuse(
+        reject(
             ErrorCode::Forbidden,
-            format!("{who} may not {what}; ask an owner of project {project} for access: {ask}"),
+            format!("{principal} may not {what}; ask an owner of project {project} for access: {contacts}"),
         )
     }
 
     /// A feature group as the caller may see it, or `None` if it is invisible. Features that the caller may not see
     /// lose their names and descriptions, but keep their position and type, which readers of views need.
-    pub fn seen_by(&self, who: &Who, group: &FeatureGroup) -> Option<FeatureGroup> {
-        let some = match self.sight(who, group) {
-            Sight::All => return Some(group.clone()),
-            Sight::Some(some) => some,
-            Sight::Nothing => return None,
+    pub fn redacted_for(&self, principal: &Principal, group: &FeatureGroup) -> Option<FeatureGroup> {
+        let visible = match self.visibility(principal, group) {
+            Visibility::All => return Some(group.clone()),
+            Visibility::Some(visible) => visible,
+            Visibility::Nothing => return None,
         };
-        let mut seen = group.clone();
-        for (at, feature) in (0..).zip(&mut seen.features).filter(|(at, _)| !some.contains(at)) {
+        let mut redacted = group.clone();
+        for (at, feature) in (0..).zip(&mut redacted.features).filter(|(at, _)| !visible.contains(at)) {
             if feature.is_aggregate_state() {
                 // This default value holds the definitions of all aggregates, whose filters can name hidden features.
                 feature.default = None;
@@ -542,22 +563,22 @@ impl Catalog {
             feature.name = format!("hidden_{at}");
             (feature.aliases, feature.description) = (Vec::new(), String::new());
         }
-        Some(seen)
+        Some(redacted)
     }
 
     /// A feature group by its full name, [redacted](Self::redacted_for) for the caller.
     ///
     /// # Errors
     /// [`ErrorCode::NotFound`], [`ErrorCode::Forbidden`].
-    pub fn open_group(&self, who: &Who, asked: &GroupRequest) -> Result<FeatureGroup, ErrorBody> {
-        let name = FullName { project: asked.project.clone(), name: asked.name.clone(), version: asked.version };
+    pub fn open_group(&self, principal: &Principal, request: &GroupRequest) -> Result<FeatureGroup, ErrorBody> {
+        let name = FullName { project: request.project.clone(), name: request.name.clone(), version: request.version };
         let Some(known) = self.group_named(&name.project, &name.name, name.version) else {
-            let seen = |name: &FullName| self.sees(who, &Subject::Group(name.clone()));
-            return Err(missing_of("feature group", &name, &self.group_ids, &seen));
+            let is_visible = |name: &FullName| self.may_see(principal, &Subject::Group(name.clone()));
+            return Err(not_found("feature group", &name, &self.group_ids, &is_visible));
         };
-        match self.seen_by(who, &known.group) {
+        match self.redacted_for(principal, &known.group) {
             Some(group) => Ok(group),
-            None => self.forbid(who, &format!("see feature group {name}"), &name.project),
+            None => self.forbid(principal, &format!("see feature group {name}"), &name.project),
         }
     }
 
@@ -565,18 +586,20 @@ impl Catalog {
     ///
     /// # Errors
     /// [`ErrorCode::NotFound`], [`ErrorCode::Forbidden`].
-    pub fn open_view(&self, who: &Who, asked: &ViewRequest) -> Result<ViewAnswer, ErrorBody> {
-        let name = FullName { project: asked.project.clone(), name: asked.name.clone(), version: asked.version };
+    pub fn open_view(&self, principal: &Principal, request: &ViewRequest) -> Result<ViewAnswer, ErrorBody> {
+        let name = FullName { project: request.project.clone(), name: request.name.clone(), version: request.version };
         let Some(known) = self.view_named(&name.project, &name.name, name.version) else {
-            let seen = |name: &FullName| self.sees(who, &Subject::View(name.clone()));
-            return Err(missing_of("feature view", &name, &self.view_ids, &seen));
+            let is_visible = |name: &FullName| self.may_see(principal, &Subject::View(name.clone()));
+            return Err(not_found("feature view", &name, &self.view_ids, &is_visible));
         };
-        if !self.sees_view(who, &known.view) {
-            return self.forbid(who, &format!("see view {name}"), &name.project);
+        if !self.may_see_view(principal, &known.view) {
+            return self.forbid(principal, &format!("see view {name}"), &name.project);
         }
         // The caller has a role in the view's project, which has grants for the features that the view reads from other
         // projects.
-        let groups = self.groups_of(&known.view).map(|group| self.seen_by(who, group).unwrap_or_else(|| group.clone()));
+        let groups = self
+            .groups_of(&known.view)
+            .map(|group| self.redacted_for(principal, group).unwrap_or_else(|| group.clone()));
         Ok(ViewAnswer { view: known.view.clone(), groups: groups.map(|group| self.unfenced(group)).collect() })
     }
 
@@ -586,8 +609,8 @@ impl Catalog {
     }
 
     /// Whether the caller may see a view. Reading through it also needs [`Self::may_read_by`] and [`Self::may_read`].
-    pub fn sees_view(&self, who: &Who, view: &FeatureView) -> bool {
-        who.is_administrator() || self.role(who, &view.project).is_some()
+    pub fn may_see_view(&self, principal: &Principal, view: &FeatureView) -> bool {
+        principal.is_administrator() || self.role(principal, &view.project).is_some()
     }
 }
 

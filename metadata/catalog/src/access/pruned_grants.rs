@@ -8,7 +8,7 @@ use crate::state::catalog::Catalog;
 impl Catalog {
     /// Replaces the remainder of a grant in `before`, the catalog before a rollback, with the whole grant. Nothing
     /// changes if the owner has revoked one of its features in the meantime.
-    pub fn revive_grant(&mut self, grant: &GrantDefinition, before: &Self) {
+    pub fn restore_grant(&mut self, grant: &GrantDefinition, before: &Self) {
         let GrantDefinition { project, group: name, version, to, .. } = grant;
         let [Some(old), Some(new)] = [before, &*self].map(|of| of.group_named(project, name, *version)) else { return };
         let mut rest = grant.clone();

@@ -10,8 +10,8 @@ use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::codec::{DecodeError, Reader, get_list};
 use stoa_protocol::revocation::{Effect, REVOCATIONS_MAX, Revocation, Rule, RuleKind};
 
-use crate::state::catalog::{Catalog, pieces};
-use crate::state::diff::{Change, Item, ItemId};
+use crate::state::catalog::{Catalog, chunks};
+use crate::state::diff::{Difference, Item, ItemId};
 
 impl Catalog {
     /// The records after a rule, or all.
@@ -104,11 +104,11 @@ impl Catalog {
     }
 
     /// The encoding of the list, which [`Self::pieces`] omits.
-    pub fn revocation_pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
-        pieces(self.revocations.into_iter().map(|(_, record)| record))
+    pub fn revocation_chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
+        chunks(self.revocations.into_iter().map(|(_, record)| record))
     }
 
-    /// Adds the contents of [`Self::revocation_pieces`].
+    /// Adds the contents of [`Self::revocation_chunks`].
     ///
     /// # Errors
     /// If the input is malformed.
@@ -144,7 +144,7 @@ impl Catalog {
         record.apply(&mut after);
         before.grants.iter().for_each(|grant| self.remove_grant(grant));
         for grant in after.grants {
-            self.need_project(&grant.to)?;
+            self.require_project(&grant.to)?;
             self.put_grant(grant);
         }
         let about = after.about.unwrap_or_else(|| About::nothing(subject.clone()));
@@ -174,15 +174,15 @@ impl Catalog {
             })
         };
         let subject = |change| match change {
-            Change::Put(Item::About(about)) => Some(about.subject.clone()),
-            Change::Remove(ItemId::About(subject)) => Some(subject),
-            Change::Put(Item::Grant(grant)) => Some(granted(&grant)),
-            Change::Remove(ItemId::Grant(grant)) => Some(granted(&grant)),
-            Change::Put(Item::Key(key)) => Some(Subject::Project(key.project.clone())),
-            Change::Remove(ItemId::Key(prefix)) => Some(Subject::Project(before.key(&prefix)?.project.clone())),
+            Difference::Put(Item::About(about)) => Some(about.subject.clone()),
+            Difference::Remove(ItemId::About(subject)) => Some(subject),
+            Difference::Put(Item::Grant(grant)) => Some(granted(&grant)),
+            Difference::Remove(ItemId::Grant(grant)) => Some(granted(&grant)),
+            Difference::Put(Item::Key(key)) => Some(Subject::Project(key.project.clone())),
+            Difference::Remove(ItemId::Key(prefix)) => Some(Subject::Project(before.key(&prefix)?.project.clone())),
             _ => None,
         };
-        self.changes_since(before).filter_map(subject).collect()
+        self.diff_since(before).filter_map(subject).collect()
     }
 
     fn entry(&self, subject: &Subject) -> Option<CatalogEntry> {
@@ -227,7 +227,7 @@ mod tests {
         for readers in [&["anna"][..], &[], &["anna"], &[]] {
             states.push(with_readers(states.last().unwrap(), readers));
         }
-        let reads = |catalog: &Catalog| catalog.role(&crate::Who::Principal("anna".into()), "crm").is_some();
+        let reads = |catalog: &Catalog| catalog.role(&crate::Principal::Principal("anna".into()), "crm").is_some();
         for (our_age, ours) in states.iter().enumerate() {
             for (their_age, theirs) in states.iter().enumerate() {
                 // As after a restore, which merges the list and then creates the definitions.
@@ -240,10 +240,10 @@ mod tests {
                 assert_eq!(reads(&merged), expected, "{their_age} into {our_age}");
 
                 let mut copy = ours.clone();
-                theirs.changes_since(ours).for_each(|change| copy.take(change));
+                theirs.diff_since(ours).for_each(|change| copy.apply_difference(change));
                 assert_eq!(copy, *theirs);
             }
-            let bytes: Vec<u8> = ours.clone().revocation_pieces().flatten().collect();
+            let bytes: Vec<u8> = ours.clone().revocation_chunks().flatten().collect();
             let mut decoded = ours.clone().without_revocations();
             decoded.read_revocations(&mut Reader::new(&bytes)).unwrap();
             assert_eq!(decoded, *ours);

@@ -8,10 +8,10 @@ use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::versions::FIRST_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, ViewId};
 
-use crate::access::permissions::{ADMINISTRATOR, Who};
-use crate::context::Around;
+use crate::access::permissions::{ADMINISTRATOR, Principal};
+use crate::context::ApplyContext;
 use crate::definitions::views::resolve;
-use crate::error::{bad, refuse};
+use crate::error::{bad_request, reject};
 use crate::state::catalog::Catalog;
 use crate::state::entries::{KnownGroup, KnownView};
 use crate::state::names::subject_of;
@@ -21,15 +21,15 @@ impl Catalog {
     ///
     /// # Errors
     /// [`ErrorCode::Forbidden`], unless the caller is an operator or owns the project.
-    pub fn may_back_up(&self, who: &Who, project: Option<&str>) -> Result<(), ErrorBody> {
+    pub fn may_back_up(&self, principal: &Principal, project: Option<&str>) -> Result<(), ErrorBody> {
         match project {
-            Some(project) => self.may_define(who, project).or_else(|_| self.forbid(who, &format!("back up project {project}"), project)),
-            None => self.may_operate(who).or_else(|_| {
+            Some(project) => self.may_define(principal, project).or_else(|_| self.forbid(principal, &format!("back up project {project}"), project)),
+            None => self.may_operate(principal).or_else(|_| {
                 let message = format!(
-                    "{who} may not back up the whole cluster or restore into it; only {ADMINISTRATOR} may. An owner can \
+                    "{principal} may not back up the whole cluster or restore into it; only {ADMINISTRATOR} may. An owner can \
                      back up a project with --project"
                 );
-                refuse(ErrorCode::Forbidden, message)
+                reject(ErrorCode::Forbidden, message)
             }),
         }
     }
@@ -60,8 +60,8 @@ impl Catalog {
     ///
     /// # Errors
     /// The entry is invalid, refers to something missing, or would break a view. Discard the catalog after an error.
-    pub fn restore(&mut self, entry: &CatalogEntry, around: &mut Around<'_>) -> Result<(), ErrorBody> {
-        self.restore_as(entry, None, around)
+    pub fn restore(&mut self, entry: &CatalogEntry, context: &mut ApplyContext<'_>) -> Result<(), ErrorBody> {
+        self.restore_as(entry, None, context)
     }
 
     /// As [`Self::restore`]. If `generation` is given, it is used instead of an empty feature group.
@@ -69,7 +69,7 @@ impl Catalog {
         &mut self,
         entry: &CatalogEntry,
         generation: Option<KnownGroup>,
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<(), ErrorBody> {
         let mut readers = Vec::new();
         match &entry.definition {
@@ -78,12 +78,12 @@ impl Catalog {
                 stoa_protocol::codec::check_name("the name of a project", &project.name)?;
                 self.put_project(project.clone());
             }
-            Definition::Group(group) => readers = self.replace_group(group, generation, around)?,
-            Definition::View(view) => self.replace_view(view, None, around)?,
-            Definition::OnDemandView(of) => self.replace_view(&of.view, Some(&of.on_demand), around)?,
-            other => _ = self.define(std::slice::from_ref(other), around)?,
+            Definition::Group(group) => readers = self.replace_group(group, generation, context)?,
+            Definition::View(view) => self.replace_view(view, None, context)?,
+            Definition::OnDemandView(of) => self.replace_view(&of.view, Some(&of.on_demand), context)?,
+            other => _ = self.define(std::slice::from_ref(other), context)?,
         }
-        self.define(&Vec::from_iter(entry.about.clone().map(Definition::About)), around)?;
+        self.define(&Vec::from_iter(entry.about.clone().map(Definition::About)), context)?;
         for key in &entry.keys {
             if self.key(&key.prefix) != Some(key) {
                 self.change_keys(&KeysRequest::Add(key.clone()))?;
@@ -91,14 +91,14 @@ impl Catalog {
         }
         // Bypass `define`, because a grant may still name a feature that was dropped.
         for grant in &entry.grants {
-            self.need_project(&grant.to)?;
+            self.require_project(&grant.to)?;
             self.find_group(&grant.project, &grant.group, grant.version)?;
             self.put_grant(grant.clone());
         }
         for view in readers {
-            self.replace_view(&view.definition, view.on_demand.as_ref(), around).or_else(|error| {
+            self.replace_view(&view.definition, view.on_demand.as_ref(), context).or_else(|error| {
                 let (name, why) = (view.to_definition().id(), error.message);
-                refuse(ErrorCode::Conflict, format!("{name} does not fit the restored schema; drop it first ({why})"))
+                reject(ErrorCode::Conflict, format!("{name} does not fit the restored schema; drop it first ({why})"))
             })?;
         }
         Ok(())
@@ -109,25 +109,25 @@ impl Catalog {
         &mut self,
         group: &GroupDefinition,
         generation: Option<KnownGroup>,
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<Vec<KnownView>, ErrorBody> {
         let existing = self.group_named(&group.project, &group.name, group.version).map(|known| known.group.id);
-        let old = existing.and_then(|id| self.forget_group(id));
+        let old = existing.and_then(|id| self.detach_group(id));
         match generation {
             Some(known) => self.put_group(known),
-            None => _ = self.define(&[Definition::Group(group.clone())], around)?,
+            None => _ = self.define(&[Definition::Group(group.clone())], context)?,
         }
         let Some(old) = old else { return Ok(Vec::new()) };
 
         // History stays on, but loses `from_creation`, because the restored rows are not in the change stream.
         if let Some(history) = self.histories.remove(&old.group.id) {
-            self.define(&[Definition::History(history.definition.clone())], around)?;
+            self.define(&[Definition::History(history.definition.clone())], context)?;
         }
         for source in self.sources_of(old.group.id).map(|known| known.definition.clone()).collect::<Vec<_>>() {
-            let defined = self.define_source(&source, around);
+            let defined = self.define_source(&source, context);
             defined.and_then(|_| self.check_shape(&source, self.source_options(&source))).or_else(|error| {
                 let (name, why) = (source.full_name(), error.message);
-                refuse(
+                reject(
                     ErrorCode::Conflict,
                     format!("source {name} does not fit the restored schema; drop it first ({why})"),
                 )
@@ -135,7 +135,7 @@ impl Catalog {
         }
         // Annotations and grants stay, except for features that no longer exist.
         if let Some(mut about) = self.about(&subject_of(&old.group)).cloned() {
-            about.features.retain(|said| group.features.iter().any(|feature| feature.name == said.name));
+            about.features.retain(|annotation| group.features.iter().any(|feature| feature.name == annotation.name));
             self.put_about(about);
         }
         for mut grant in self.grants_of(&old.group).cloned().collect::<Vec<GrantDefinition>>() {
@@ -152,15 +152,15 @@ impl Catalog {
         &mut self,
         definition: &ViewDefinition,
         on_demand: Option<&OnDemand>,
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<(), ErrorBody> {
-        self.need_project(&definition.project)?;
+        self.require_project(&definition.project)?;
         // The rules of the first release, which accept every view that any release has accepted.
         let mut view = resolve(self, definition, FIRST_VERSION)?;
-        view.id = ViewId(around.issue_id());
-        view.check().or_else(bad)?;
+        view.id = ViewId(context.issue_id());
+        view.check().or_else(bad_request)?;
         if let Some(old) = self.view_named(&view.project, &view.name, view.version).map(|known| known.view.id) {
-            self.forget_view(old);
+            self.detach_view(old);
         }
         self.put_checked_view(KnownView { definition: definition.clone(), view, on_demand: on_demand.cloned() })?;
         Ok(())

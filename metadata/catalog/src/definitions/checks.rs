@@ -5,7 +5,7 @@ use stoa_protocol::checks::Checks;
 use stoa_protocol::extension::{ExtensionMap, Extensions};
 use stoa_protocol::{ErrorBody, FeatureGroup};
 
-use crate::access::permissions::{Sight, Who};
+use crate::access::permissions::{Principal, Visibility};
 use crate::state::catalog::Catalog;
 use crate::state::names::subject_of;
 
@@ -16,24 +16,28 @@ impl Catalog {
     }
 
     /// The checks, if the caller may see the whole feature group. They can name features that a grant does not include.
-    pub fn visible_checks(&self, who: &Who, group: &FeatureGroup) -> Checks {
-        if self.sight(who, group) == Sight::All { self.checks(group) } else { Checks::default() }
+    pub fn visible_checks(&self, principal: &Principal, group: &FeatureGroup) -> Checks {
+        if self.visibility(principal, group) == Visibility::All { self.checks(group) } else { Checks::default() }
     }
 
-    /// As [`Self::extend`], for a restored or rolled back definition. Checks of features that it lacks are removed.
+    /// As [`Self::set_extensions`], for a restored or rolled back definition. Checks of features that it lacks are removed.
     ///
     /// # Errors
     /// If another extension does not fit.
-    pub fn extend_restored(&mut self, definition: &Definition, wanted: &ExtensionMap) -> Result<bool, ErrorBody> {
+    pub fn set_restored_extensions(
+        &mut self,
+        definition: &Definition,
+        wanted: &ExtensionMap,
+    ) -> Result<bool, ErrorBody> {
         if let (Definition::Group(group), Some(subject)) = (definition, definition.subject())
             && let Some(mut options) = wanted.get(&subject).or(self.extensions(&subject)).cloned()
             && let Some(mut checks) = options.value::<Checks>()?
         {
             checks.all.retain(|check| check.fits(&group.features).is_ok());
             set_checks(&mut options, &checks);
-            return self.extend(definition, &[(subject, options)].into());
+            return self.set_extensions(definition, &[(subject, options)].into());
         }
-        self.extend(definition, wanted)
+        self.set_extensions(definition, wanted)
     }
 }
 

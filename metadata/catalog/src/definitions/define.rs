@@ -20,9 +20,9 @@ use stoa_protocol::versions::{
 use stoa_protocol::widen::widens;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
-use crate::context::Around;
-use crate::definitions::pools::pools_named;
-use crate::error::{bad, named, no_feature, refuse};
+use crate::context::ApplyContext;
+use crate::definitions::pools::assigned_pools;
+use crate::error::{bad_request, name_list, no_feature, reject};
 use crate::state::catalog::Catalog;
 use crate::state::entries::KnownGroup;
 
@@ -38,41 +38,45 @@ impl Catalog {
     ///
     /// # Errors
     /// The error of the first definition that is rejected.
-    pub fn define(&mut self, definitions: &[Definition], around: &mut Around<'_>) -> Result<(u32, u32), ErrorBody> {
+    pub fn define(
+        &mut self,
+        definitions: &[Definition],
+        context: &mut ApplyContext<'_>,
+    ) -> Result<(u32, u32), ErrorBody> {
         let (mut created, mut unchanged) = (0, 0);
         // The annotation that sets a project's pool may come after its feature groups.
-        let pools = pools_named(definitions);
-        let first_new_id = *around.next_id;
+        let pools = assigned_pools(definitions);
+        let first_new_id = *context.next_id;
         for definition in definitions {
             let new = match definition {
-                Definition::Project(project) => self.define_project(project, around)?,
+                Definition::Project(project) => self.define_project(project, context)?,
                 Definition::Entity(entity) => self.define_entity(entity)?,
                 Definition::Group(group) => {
-                    self.define_group(group, pools.get(group.project.as_str()).copied(), around)?
+                    self.define_group(group, pools.get(group.project.as_str()).copied(), context)?
                 }
                 Definition::Grant(grant) => self.define_grant(grant)?,
-                Definition::View(view) => self.define_view(view, None, around)?,
-                Definition::OnDemandView(of) => self.define_view(&of.view, Some(&of.on_demand), around)?,
+                Definition::View(view) => self.define_view(view, None, context)?,
+                Definition::OnDemandView(of) => self.define_view(&of.view, Some(&of.on_demand), context)?,
                 Definition::About(about) => self.define_about(about)?,
-                Definition::Source(source) => self.define_source(source, around)?,
+                Definition::Source(source) => self.define_source(source, context)?,
                 Definition::History(history) => self.define_history(history, first_new_id)?,
-                Definition::Location(location) => self.define_location(location, first_new_id, around)?,
+                Definition::Location(location) => self.define_location(location, first_new_id, context)?,
             };
             *if new { &mut created } else { &mut unchanged } += 1;
         }
         // Last, so that one change can drop a feature and remove it from a source's `fields`.
         for definition in definitions {
             if let Definition::Group(group) = definition {
-                self.need_source_fields(self.find_group(&group.project, &group.name, group.version)?)?;
+                self.check_source_fields(self.find_group(&group.project, &group.name, group.version)?)?;
             }
         }
-        pools.keys().try_for_each(|project| self.need_in_pool(project, around))?;
-        let items_max = match around.cluster_version >= CATALOG_VERSION {
+        pools.keys().try_for_each(|project| self.check_in_pool(project, context))?;
+        let items_max = match context.cluster_version >= CATALOG_VERSION {
             true => CATALOG_ITEMS_MAX,
             false => CATALOG_ITEMS_MAX_BEFORE_6,
         };
         if self.sizes().iter().any(|&size| size > items_max) {
-            return refuse(
+            return reject(
                 ErrorCode::TooLarge,
                 format!("the catalog is limited to {items_max} definitions of each kind"),
             );
@@ -80,10 +84,10 @@ impl Catalog {
         Ok((created, unchanged))
     }
 
-    fn define_project(&mut self, project: &ProjectDefinition, around: &Around<'_>) -> Result<bool, ErrorBody> {
-        check_name("the name of a project", &project.name).or_else(bad)?;
-        if around.cluster_version >= CATALOG_VERSION && project.description.len() > DESCRIPTION_BYTES_MAX {
-            return bad(format!(
+    fn define_project(&mut self, project: &ProjectDefinition, context: &ApplyContext<'_>) -> Result<bool, ErrorBody> {
+        check_name("the name of a project", &project.name).or_else(bad_request)?;
+        if context.cluster_version >= CATALOG_VERSION && project.description.len() > DESCRIPTION_BYTES_MAX {
+            return bad_request(format!(
                 "the description of project {} is over {DESCRIPTION_BYTES_MAX} bytes long",
                 project.name
             ));
@@ -96,7 +100,7 @@ impl Catalog {
     }
 
     fn define_entity(&mut self, entity: &Entity) -> Result<bool, ErrorBody> {
-        entity.check().or_else(bad)?;
+        entity.check().or_else(bad_request)?;
         match self.entity(&entity.name) {
             Some(known) if known == entity => Ok(false),
             Some(_) => conflict(format!("entity {}", entity.name)),
@@ -107,16 +111,16 @@ impl Catalog {
         }
     }
 
-    pub(crate) fn need_project(&self, name: &str) -> Result<(), ErrorBody> {
+    pub(crate) fn require_project(&self, name: &str) -> Result<(), ErrorBody> {
         match self.project(name) {
             Some(_) => Ok(()),
-            None => refuse(ErrorCode::NotFound, format!("there is no project {name}; define it first")),
+            None => reject(ErrorCode::NotFound, format!("there is no project {name}; define it first")),
         }
     }
 
-    pub(crate) fn need_entity(&self, name: &str) -> Result<&Entity, ErrorBody> {
+    pub(crate) fn require_entity(&self, name: &str) -> Result<&Entity, ErrorBody> {
         self.entity(name).ok_or_else(|| {
-            let known = named(self.entities().map(|entity| entity.name.as_str()));
+            let known = name_list(self.entities().map(|entity| entity.name.as_str()));
             ErrorBody::new(ErrorCode::NotFound, format!("there is no entity {name}; the catalog has: {known}"))
         })
     }
@@ -125,31 +129,31 @@ impl Catalog {
         &mut self,
         definition: &GroupDefinition,
         pool: Option<&str>,
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<bool, ErrorBody> {
-        self.need_project(&definition.project)?;
-        need_width(around, "a feature group", definition.features.len(), GROUP_FEATURES_MAX_BEFORE_5)?;
-        if around.cluster_version < FILE_COLUMNS_VERSION {
-            need_plain_names(around, definition)?;
+        self.require_project(&definition.project)?;
+        check_width(context, "a feature group", definition.features.len(), GROUP_FEATURES_MAX_BEFORE_5)?;
+        if context.cluster_version < FILE_COLUMNS_VERSION {
+            check_plain_names(context, definition)?;
         }
-        let entity = self.need_entity(&definition.entity)?.clone();
+        let entity = self.require_entity(&definition.entity)?.clone();
         if let Some(known) = self.group_named(&definition.project, &definition.name, definition.version) {
             if known.definition == *definition {
                 return Ok(false);
             }
-            let group = self.grown(known, definition, around.cluster_version)?;
+            let group = self.evolve_group(known, definition, context.cluster_version)?;
             self.put_group(KnownGroup { definition: definition.clone(), group });
             return Ok(true);
         }
-        let Some(&set) = around.sets.get(pool.unwrap_or_else(|| self.pool_of(&definition.project))) else {
-            return refuse(ErrorCode::NotFormed, "the cluster has no partitions yet");
+        let Some(&set) = context.sets.get(pool.unwrap_or_else(|| self.pool_of(&definition.project))) else {
+            return reject(ErrorCode::NotFormed, "the cluster has no partitions yet");
         };
-        let features = match around.cluster_version >= CATALOG_VERSION {
-            true => with_dropped(&definition.features).or_else(bad)?,
-            false => evolve(&[], &definition.features, 1).or_else(bad)?,
+        let features = match context.cluster_version >= CATALOG_VERSION {
+            true => with_dropped(&definition.features).or_else(bad_request)?,
+            false => evolve(&[], &definition.features, 1).or_else(bad_request)?,
         };
         let group = FeatureGroup {
-            id: FeatureGroupId(around.issue_id()),
+            id: FeatureGroupId(context.issue_id()),
             project: definition.project.clone(),
             name: definition.name.clone(),
             version: definition.version,
@@ -163,14 +167,14 @@ impl Catalog {
             features,
             description: definition.description.clone(),
         };
-        group.check().or_else(bad)?;
+        group.check().or_else(bad_request)?;
         self.put_group(KnownGroup { definition: definition.clone(), group });
         Ok(true)
     }
 
     /// Applies a schema change to a feature group. Features can be added, dropped, widened or given aliases, and the
     /// TTL, descriptions and time units can change.
-    fn grown(
+    fn evolve_group(
         &self,
         known: &KnownGroup,
         definition: &GroupDefinition,
@@ -178,17 +182,17 @@ impl Catalog {
     ) -> Result<FeatureGroup, ErrorBody> {
         let KnownGroup { definition: known, group } = known;
         let name = group.full_name();
-        let contradicts = |why: String| {
-            refuse(
+        let incompatible = |why: String| {
+            reject(
                 ErrorCode::Conflict,
                 format!("feature group {name} already exists: {why}; incompatible changes require a new version"),
             )
         };
-        let same_rest = known.entity == definition.entity
+        let is_rest_unchanged = known.entity == definition.entity
             && known.event_time == definition.event_time
             && known.late_horizon_us == definition.late_horizon_us;
-        if !same_rest {
-            return contradicts("the entity, event time and late_horizon cannot be changed".into());
+        if !is_rest_unchanged {
+            return incompatible("the entity, event time and late_horizon cannot be changed".into());
         }
         let schema_version = group.schema_version + u32::from(!planted!(GrowUnderOneVersion));
         let evolved = evolve(&group.features, &definition.features, schema_version).and_then(|features| {
@@ -206,13 +210,13 @@ impl Catalog {
                     "feature group {name} already exists, and this change needs its aggregates to be computed again. \
                      {remedy}"
                 );
-                return refuse(ErrorCode::Conflict, message);
+                return reject(ErrorCode::Conflict, message);
             }
-            Err(why) => return contradicts(why),
+            Err(why) => return incompatible(why),
         };
         if features.iter().any(Feature::has_more) && cluster_version < EVOLUTION_VERSION {
             // Older releases reject a type change, and all replicas must reach the same result for a log entry.
-            return refuse(
+            return reject(
                 ErrorCode::WrongVersion,
                 format!(
                     "widening a type in feature group {name} requires cluster version \
@@ -220,7 +224,7 @@ impl Catalog {
                 ),
             );
         }
-        let is_gone = |at: u16| {
+        let is_newly_dropped = |at: u16| {
             let known = group.features.get(usize::from(at));
             features[usize::from(at)].dropped && known.is_some_and(|feature| !feature.dropped)
         };
@@ -228,29 +232,29 @@ impl Catalog {
         for known in self.readers(group.id) {
             let view = &known.view;
             let read: BTreeSet<u16> = view.features.iter().filter(|f| f.group == group.id).map(|f| f.feature).collect();
-            let gone = read.into_iter().filter(|at| is_gone(*at));
-            gone.for_each(|at| readers.entry(at).or_default().push(view.full_name()));
+            let dropped_now = read.into_iter().filter(|at| is_newly_dropped(*at));
+            dropped_now.for_each(|at| readers.entry(at).or_default().push(view.full_name()));
         }
         if let Some((at, views)) = readers.first_key_value() {
             let name = &features[usize::from(*at)].name;
-            let views = named(views.iter().map(String::as_str));
-            return contradicts(format!("{name} is read by views and cannot be dropped: {views}"));
+            let views = name_list(views.iter().map(String::as_str));
+            return incompatible(format!("{name} is read by views and cannot be dropped: {views}"));
         }
-        let mut grown = group.clone();
-        grown.features = features;
-        grown.ttl = definition.ttl;
-        grown.event_time_unit = definition.event_time_unit;
-        grown.description = definition.description.clone();
-        grown.schema_version = schema_version;
-        grown.check().or_else(bad)?;
-        Ok(grown)
+        let mut updated = group.clone();
+        updated.features = features;
+        updated.ttl = definition.ttl;
+        updated.event_time_unit = definition.event_time_unit;
+        updated.description = definition.description.clone();
+        updated.schema_version = schema_version;
+        updated.check().or_else(bad_request)?;
+        Ok(updated)
     }
 
     fn define_grant(&mut self, grant: &GrantDefinition) -> Result<bool, ErrorBody> {
         if self.has_grant(grant) {
             return Ok(false);
         }
-        self.need_project(&grant.to)?;
+        self.require_project(&grant.to)?;
         let group = self.find_group(&grant.project, &grant.group, grant.version)?;
         let known = group.places();
         grant
@@ -259,7 +263,7 @@ impl Catalog {
             .find(|name| !known.contains_key(name.as_str()))
             .map_or(Ok(()), |name| no_feature(group, name))?;
         if grant.features.is_empty() {
-            return bad("a grant must list at least one feature");
+            return bad_request("a grant must list at least one feature");
         }
         self.put_grant(grant.clone());
         Ok(true)
@@ -275,32 +279,37 @@ fn with_dropped(wanted: &[Feature]) -> Result<Vec<Feature>, String> {
 }
 
 pub(crate) fn conflict<T>(what: String) -> Result<T, ErrorBody> {
-    refuse(ErrorCode::Conflict, format!("{what} already exists with a different definition; use a new version or name"))
+    reject(ErrorCode::Conflict, format!("{what} already exists with a different definition; use a new version or name"))
 }
 
 /// Rejects a number of features that older releases reject. They can decode the log entry, and must reach the same
 /// result.
-pub(crate) fn need_width(around: &Around<'_>, what: &str, features: usize, max_before: usize) -> Result<(), ErrorBody> {
-    if features <= max_before || around.cluster_version >= WIDE_VERSION {
+pub(crate) fn check_width(
+    context: &ApplyContext<'_>,
+    what: &str,
+    features: usize,
+    max_before: usize,
+) -> Result<(), ErrorBody> {
+    if features <= max_before || context.cluster_version >= WIDE_VERSION {
         return Ok(());
     }
     let message = format!(
         "{what} with more than {max_before} features requires cluster version {WIDE_VERSION}, but the \
          cluster is at {}",
-        around.cluster_version
+        context.cluster_version
     );
-    refuse(ErrorCode::WrongVersion, message)
+    reject(ErrorCode::WrongVersion, message)
 }
 
 /// Rejects feature names that older releases reject. They can decode the log entry, and must reach the same result.
-fn need_plain_names(around: &Around<'_>, definition: &GroupDefinition) -> Result<(), ErrorBody> {
+fn check_plain_names(context: &ApplyContext<'_>, definition: &GroupDefinition) -> Result<(), ErrorBody> {
     let mut names = definition.features.iter().flat_map(Feature::names);
     let Some(name) = names.find(|name| check_name("the name of a feature", name).is_err()) else { return Ok(()) };
     let message = format!(
         "the feature name {name:?} requires cluster version {FILE_COLUMNS_VERSION}, but the cluster is at {}",
-        around.cluster_version
+        context.cluster_version
     );
-    refuse(ErrorCode::WrongVersion, message)
+    reject(ErrorCode::WrongVersion, message)
 }
 
 /// The reason why a rebuild cannot turn `old` into `new`, or `None` if it can.

@@ -7,7 +7,7 @@ use stoa_protocol::catalog::FeatureView;
 use stoa_protocol::drops::{DropRequest, GrantDrop};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, ViewId};
 
-use crate::error::{named, refuse};
+use crate::error::{name_list, reject};
 use crate::state::catalog::Catalog;
 use crate::state::names::subject_of_view;
 
@@ -17,18 +17,18 @@ impl Catalog {
     ///
     /// # Errors
     /// [`ErrorCode::Conflict`] if it is in use, with a list of its users.
-    pub fn drop_one(&mut self, asked: &DropRequest, next_id: u64) -> Result<u32, ErrorBody> {
-        match asked {
+    pub fn drop_one(&mut self, request: &DropRequest, next_id: u64) -> Result<u32, ErrorBody> {
+        match request {
             DropRequest::View(id) => {
-                need_issued(next_id, id.0, "view")?;
+                check_issued(next_id, id.0, "view")?;
                 self.drop_view(*id).map(u32::from)
             }
             DropRequest::Group(id) => {
-                need_issued(next_id, id.0, "feature group")?;
+                check_issued(next_id, id.0, "feature group")?;
                 self.drop_group(*id)
             }
             DropRequest::Grant(grant) => {
-                need_issued(next_id, grant.group.0, "feature group")?;
+                check_issued(next_id, grant.group.0, "feature group")?;
                 self.drop_grants(grant)
             }
         }
@@ -44,9 +44,9 @@ impl Catalog {
         let Some(view) = self.view(id).map(|known| &known.view) else { return Ok(false) };
         let models = self.about(&subject_of_view(view)).map_or(&[][..], |about| &about.models);
         if !models.is_empty() {
-            let (name, models) = (view.full_name(), named(models.iter().map(String::as_str)));
+            let (name, models) = (view.full_name(), name_list(models.iter().map(String::as_str)));
             let message = format!("view {name} is read by models ({models}): remove them from its `models` first");
-            return refuse(ErrorCode::Conflict, message);
+            return reject(ErrorCode::Conflict, message);
         }
         Ok(self.remove_view(id))
     }
@@ -57,52 +57,52 @@ impl Catalog {
         let granted: BTreeSet<&str> = self.grants_of(group).map(|grant| grant.to.as_str()).collect();
         let mut why = Vec::new();
         if !views.is_empty() {
-            why.push(format!("is read by views ({}): drop these first", named(views.iter().map(String::as_str))));
+            why.push(format!("is read by views ({}): drop these first", name_list(views.iter().map(String::as_str))));
         }
         let sources: Vec<String> = self.sources_of(id).map(|source| source.definition.full_name()).collect();
         if !sources.is_empty() {
             why.push(format!(
                 "is written by sources ({}): drop these first",
-                named(sources.iter().map(String::as_str))
+                name_list(sources.iter().map(String::as_str))
             ));
         }
         if !granted.is_empty() {
-            why.push(format!("is granted to projects ({}): drop the grants first", named(granted)));
+            why.push(format!("is granted to projects ({}): drop the grants first", name_list(granted)));
         }
         if !why.is_empty() {
-            return refuse(ErrorCode::Conflict, format!("feature group {} {}", group.full_name(), why.join("; it ")));
+            return reject(ErrorCode::Conflict, format!("feature group {} {}", group.full_name(), why.join("; it ")));
         }
         Ok(u32::from(self.remove_group(id)))
     }
 
-    fn drop_grants(&mut self, asked: &GrantDrop) -> Result<u32, ErrorBody> {
-        let Some(group) = self.group(asked.group).map(|known| &known.group) else { return Ok(0) };
-        let views = self.views_of(asked.group, |view| view.project == asked.to && view.project != group.project);
+    fn drop_grants(&mut self, request: &GrantDrop) -> Result<u32, ErrorBody> {
+        let Some(group) = self.group(request.group).map(|known| &known.group) else { return Ok(0) };
+        let views = self.views_of(request.group, |view| view.project == request.to && view.project != group.project);
         if !views.is_empty() {
             let message = format!(
                 "project {} reads feature group {} through views ({}): drop these first",
-                asked.to,
+                request.to,
                 group.full_name(),
-                named(views.iter().map(String::as_str))
+                name_list(views.iter().map(String::as_str))
             );
-            return refuse(ErrorCode::Conflict, message);
+            return reject(ErrorCode::Conflict, message);
         }
-        let gone: Vec<_> = self.grants_of(group).filter(|grant| grant.to == asked.to).cloned().collect();
-        gone.iter().for_each(|grant| self.remove_grant(grant));
-        Ok(gone.len() as u32)
+        let removed: Vec<_> = self.grants_of(group).filter(|grant| grant.to == request.to).cloned().collect();
+        removed.iter().for_each(|grant| self.remove_grant(grant));
+        Ok(removed.len() as u32)
     }
 
     /// The full names of the views that read a feature group and match `filter`.
-    fn views_of(&self, group: FeatureGroupId, counts: impl Fn(&FeatureView) -> bool) -> Vec<String> {
-        self.readers(group).map(|known| &known.view).filter(|view| counts(view)).map(FeatureView::full_name).collect()
+    fn views_of(&self, group: FeatureGroupId, filter: impl Fn(&FeatureView) -> bool) -> Vec<String> {
+        self.readers(group).map(|known| &known.view).filter(|view| filter(view)).map(FeatureView::full_name).collect()
     }
 }
 
 /// Rejects an ID that was never issued.
-fn need_issued(next_id: u64, id: u64, what: &str) -> Result<(), ErrorBody> {
+fn check_issued(next_id: u64, id: u64, what: &str) -> Result<(), ErrorBody> {
     match id < next_id {
         true => Ok(()),
-        false => refuse(ErrorCode::NotFound, format!("no {what} with ID {id} has ever existed")),
+        false => reject(ErrorCode::NotFound, format!("no {what} with ID {id} has ever existed")),
     }
 }
 

@@ -9,8 +9,8 @@ use stoa_protocol::codec::{DecodeError, Reader, get_list};
 use stoa_protocol::extension::{ExtensionMap, Extensions};
 use stoa_protocol::memory_quota::MemoryQuota;
 
-use crate::error::bad;
-use crate::state::catalog::{Catalog, pieces};
+use crate::error::bad_request;
+use crate::state::catalog::{Catalog, chunks};
 
 impl Catalog {
     /// The extensions of a definition, if it has any.
@@ -53,10 +53,10 @@ impl Catalog {
     #[must_use]
     pub fn without_extensions(mut self) -> Self {
         // That release would run these sources without their options.
-        let shaped = self.sources().map(|known| &known.definition).filter(|source| !self.suits_worker(source, None));
+        let shaped = self.sources().map(|known| &known.definition).filter(|source| !self.worker_can_run(source, None));
         for name in Vec::from_iter(shaped.map(|source| source.full_name())) {
-            self.forget_source(&name);
-            self.abouts.remove(&Subject::Source(name));
+            self.detach_source(&name);
+            self.annotations.remove(&Subject::Source(name));
         }
         self.extensions.clear();
         self
@@ -67,14 +67,14 @@ impl Catalog {
     /// # Errors
     /// If they are invalid for the definition. If `wanted` has no entry for it, the current extensions are checked
     /// instead.
-    pub fn extend(&mut self, definition: &Definition, wanted: &ExtensionMap) -> Result<bool, ErrorBody> {
+    pub fn set_extensions(&mut self, definition: &Definition, wanted: &ExtensionMap) -> Result<bool, ErrorBody> {
         let Some(subject) = definition.subject() else { return Ok(false) };
         let current = self.extensions(&subject);
         if let Definition::Source(source) = definition {
             self.check_shape(source, wanted.get(&subject).or(current))?;
         }
         let Some(wanted) = wanted.get(&subject).or(current).cloned() else { return Ok(false) };
-        wanted.check(definition).or_else(|error| bad(format!("{subject}: {error}")))?;
+        wanted.check(definition).or_else(|error| bad_request(format!("{subject}: {error}")))?;
         let differs = current.map_or(!wanted.is_empty(), |current| *current != wanted);
         if differs {
             self.put_extensions(Arc::new((subject, wanted)));
@@ -83,11 +83,11 @@ impl Catalog {
     }
 
     /// The encoding of the extensions, which [`Self::pieces`] omits.
-    pub fn extension_pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
-        pieces(self.extensions.into_iter().map(|(_, entry)| entry))
+    pub fn extension_chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
+        chunks(self.extensions.into_iter().map(|(_, entry)| entry))
     }
 
-    /// Adds the contents of [`Self::extension_pieces`].
+    /// Adds the contents of [`Self::extension_chunks`].
     ///
     /// # Errors
     /// If the input is malformed.

@@ -6,8 +6,8 @@ use stoa_protocol::about::FullName;
 use stoa_protocol::history::{HistoryDefinition, HistorySetting};
 use stoa_protocol::{ErrorBody, FeatureGroupId};
 
-use crate::access::permissions::Who;
-use crate::error::bad;
+use crate::access::permissions::Principal;
+use crate::error::bad_request;
 use crate::state::catalog::Catalog;
 use crate::state::entries::KnownHistory;
 
@@ -26,9 +26,9 @@ impl Catalog {
     ///
     /// # Errors
     /// `Forbidden`, unless the caller may both write the feature group and consume its change stream.
-    pub fn may_archive(&self, who: &Who, id: FeatureGroupId) -> Result<(), ErrorBody> {
-        self.may_write(who, id)?;
-        self.group(id).map_or(Ok(()), |known| self.may_follow(who, &known.group))
+    pub fn may_archive(&self, principal: &Principal, id: FeatureGroupId) -> Result<(), ErrorBody> {
+        self.may_write(principal, id)?;
+        self.group(id).map_or(Ok(()), |known| self.may_consume(principal, &known.group))
     }
 
     pub(crate) fn history_named(&self, name: &FullName) -> Option<&KnownHistory> {
@@ -38,7 +38,7 @@ impl Catalog {
     /// Returns whether anything changed. Feature groups with an ID of at least `first_new_id` were created by this
     /// command.
     pub(crate) fn define_history(&mut self, wanted: &HistoryDefinition, first_new_id: u64) -> Result<bool, ErrorBody> {
-        wanted.setting.check().or_else(bad)?;
+        wanted.setting.check().or_else(bad_request)?;
         let group = self.find_group(&wanted.group.project, &wanted.group.name, wanted.group.version)?.id;
         if wanted.setting == HistorySetting::Off {
             return Ok(self.histories.remove(&group).is_some());

@@ -8,7 +8,7 @@ use stoa_protocol::expression::{Program, Source};
 use stoa_protocol::lookup::{Hidden, Lookup};
 use stoa_protocol::{ErrorBody, FeatureView};
 
-use crate::error::{bad, named};
+use crate::error::{bad_request, name_list};
 use crate::state::catalog::Catalog;
 use crate::state::entries::KnownView;
 
@@ -28,33 +28,33 @@ impl Catalog {
     /// Validates the links and hidden features of a view. `program` has its on-demand features.
     pub(crate) fn check_lookups(&self, known: &KnownView, program: Option<&Program>) -> Result<(), ErrorBody> {
         let KnownView { definition, view, .. } = known;
-        let refuse = |why: String| bad(format!("view {}: {why}", view.full_name()));
+        let reject = |why: String| bad_request(format!("view {}: {why}", view.full_name()));
         let links = BTreeSet::from_iter(definition.links());
         let stored = view.features.iter().map(|feature| feature.name.as_str());
         if let Some(link) = links.iter().find(|link| !stored.clone().any(|name| name == **link)) {
-            return refuse(format!(
+            return reject(format!(
                 "link {link} is not one of its stored features ({}); add it to `features`, with `hidden: true` if \
                  callers do not need it",
-                named(stored)
+                name_list(stored)
             ));
         }
         if !links.is_empty() {
-            self.lookups(view).map(drop).or_else(refuse)?;
+            self.lookups(view).map(drop).or_else(reject)?;
         }
         if program.is_none() && definition.features.iter().all(|feature| feature.is_hidden()) {
-            return refuse("all of its features are hidden, so it would return nothing".into());
+            return reject("all of its features are hidden, so it would return nothing".into());
         }
         for (at, feature) in definition.features.iter().enumerate() {
             let (name, is_link) = (feature.name(), links.contains(feature.name()));
             if (is_link || feature.is_hidden()) && view.keys.iter().any(|key| key.name == name) {
-                return refuse(format!(
+                return reject(format!(
                     "{name} is both a feature and a key that callers pass; take it from the feature in every entity \
                      that has this key column, or rename the feature with `as`"
                 ));
             }
             let mut outputs = program.into_iter().flat_map(Program::outputs);
             if feature.is_hidden() && !is_link && !outputs.any(|output| output.sources.contains(&Source::Stored(at))) {
-                return refuse(format!("no key or expression uses hidden feature {name}; remove it or its `hidden`"));
+                return reject(format!("no key or expression uses hidden feature {name}; remove it or its `hidden`"));
             }
         }
         Ok(())

@@ -6,7 +6,7 @@ use stoa_protocol::extension::options::OfflineOnly;
 use stoa_protocol::federation::FeatureSet;
 use stoa_protocol::{ErrorBody, FeatureGroup};
 
-use crate::error::bad;
+use crate::error::bad_request;
 use crate::state::catalog::Catalog;
 use crate::state::names::subject_of;
 
@@ -32,7 +32,7 @@ impl Catalog {
         if !self.is_offline(group) {
             return Ok(());
         }
-        bad(format!(
+        bad_request(format!(
             "feature group {} is offline-only and accepts no online writes; use `stoa load` or the Python client of a \
              current release, which write to its history",
             group.full_name()
@@ -60,6 +60,6 @@ impl Catalog {
             None if self.history(group.id).is_none() => "needs `history: true`".to_owned(),
             None => return Ok(()),
         };
-        bad(format!("feature group {} has `online: false`, so it {problem}", group.full_name()))
+        bad_request(format!("feature group {} has `online: false`, so it {problem}", group.full_name()))
     }
 }

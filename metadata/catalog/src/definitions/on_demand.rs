@@ -9,7 +9,7 @@ use stoa_protocol::requirements::version_of;
 use stoa_protocol::versions::RANKING_VERSION;
 use stoa_protocol::{DecodeError, ErrorBody, FeatureView, Reader, Wire};
 
-use crate::error::bad;
+use crate::error::bad_request;
 use crate::state::catalog::Catalog;
 use crate::state::entries::KnownView;
 
@@ -54,7 +54,9 @@ impl Catalog {
             && version_of(&known.to_definition()) < RANKING_VERSION
         {
             let name = known.view.full_name();
-            return bad(format!("view {name}: to test an Array `a` for null in this view, write len(a) IS NULL"));
+            return bad_request(format!(
+                "view {name}: to test an Array `a` for null in this view, write len(a) IS NULL"
+            ));
         }
         self.check_lookups(&known, program.as_ref())?;
         self.put_view(known);
@@ -73,12 +75,14 @@ impl Catalog {
             Some((of.name.as_str(), feature.ty))
         });
         let program = Program::compile_with_keys(on_demand, stored, &view.keys)
-            .or_else(|error| bad(format!("view {name}: {error}")))?;
+            .or_else(|error| bad_request(format!("view {name}: {error}")))?;
         // Keys, inputs and features are columns of one table in a training set.
         let inputs = on_demand.inputs.iter().map(|input| &input.name);
         let mut names = inputs.chain(on_demand.features.iter().map(|feature| &feature.name));
         match names.find(|name| view.keys.iter().any(|key| key.name == **name)) {
-            Some(key) => bad(format!("view {name}: {key} is a key column; rename the input or on-demand feature")),
+            Some(key) => {
+                bad_request(format!("view {name}: {key} is a key column; rename the input or on-demand feature"))
+            }
             None => Ok(program),
         }
     }

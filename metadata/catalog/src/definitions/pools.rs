@@ -8,19 +8,19 @@ use stoa_protocol::catalog::Definition;
 use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::context::Around;
-use crate::error::{named, refuse};
+use crate::context::ApplyContext;
+use crate::error::{name_list, reject};
 use crate::state::catalog::Catalog;
 
 /// The pools that `definitions` assign, by project.
-pub fn pools_named(definitions: &[Definition]) -> BTreeMap<&str, &str> {
-    let named = definitions.iter().filter_map(|definition| match definition {
+pub fn assigned_pools(definitions: &[Definition]) -> BTreeMap<&str, &str> {
+    let pools = definitions.iter().filter_map(|definition| match definition {
         Definition::About(About { subject: Subject::Project(project), pool: Some(pool), .. }) => {
             Some((project.as_str(), pool.as_str()))
         }
         _ => None,
     });
-    named.collect()
+    pools.collect()
 }
 
 impl Catalog {
@@ -31,20 +31,20 @@ impl Catalog {
     }
 
     /// Fails if the project has a feature group outside its pool.
-    pub(crate) fn need_in_pool(&self, project: &str, around: &Around<'_>) -> Result<(), ErrorBody> {
+    pub(crate) fn check_in_pool(&self, project: &str, context: &ApplyContext<'_>) -> Result<(), ErrorBody> {
         let pool = self.pool_of(project);
-        let set = around.sets.get(pool).copied();
+        let set = context.sets.get(pool).copied();
         let groups = self.groups().map(|known| &known.group).filter(|group| group.project == project);
         let outside: Vec<String> =
             groups.filter(|group| Some(group.set) != set).map(|group| group.full_name()).collect();
         if outside.is_empty() {
             return Ok(());
         }
-        let outside = named(outside.iter().map(String::as_str));
+        let outside = name_list(outside.iter().map(String::as_str));
         let message = format!(
             "cannot move project {project} to pool {pool}: it contains {outside}, and rows cannot move \
              between pools; define a new project in that pool and load the data into it"
         );
-        refuse(ErrorCode::Conflict, message)
+        reject(ErrorCode::Conflict, message)
     }
 }

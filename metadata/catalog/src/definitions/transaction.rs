@@ -10,13 +10,13 @@ use stoa_protocol::extension::{ExtensionMap, Extensions};
 use stoa_protocol::history::HistorySetting;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::context::Around;
-use crate::error::{bad, named, no_feature, refuse};
+use crate::context::ApplyContext;
+use crate::error::{bad_request, name_list, no_feature, reject};
 use crate::state::catalog::Catalog;
 
 /// The numbers of definitions that a transaction has affected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Changed {
+pub struct TransactionCounts {
     /// Definitions that were created or changed.
     pub changed: u32,
     /// Definitions that already existed unchanged.
@@ -46,12 +46,12 @@ impl Catalog {
         let views = self.views().skip(views).map(|known| known.to_definition());
         let sources = self.sources().skip(left).map(|known| Definition::Source(known.definition.clone()));
         let left = left.saturating_sub(self.sources.len());
-        let abouts = self.abouts.values().skip(left).map(|about| Definition::About(about.as_ref().clone()));
-        let left = left.saturating_sub(self.abouts.len());
+        let annotations = self.annotations.values().skip(left).map(|about| Definition::About(about.as_ref().clone()));
+        let left = left.saturating_sub(self.annotations.len());
         let histories = self.histories().skip(left).map(|known| Definition::History(known.definition.clone()));
         let left = left.saturating_sub(self.histories.len());
         let locations = self.locations().skip(left).map(|known| Definition::Location(known.definition.clone()));
-        let parts = abouts.chain(histories).chain(locations);
+        let parts = annotations.chain(histories).chain(locations);
         projects.chain(entities).chain(groups).chain(grants).chain(views).chain(sources).chain(parts)
     }
 
@@ -80,7 +80,7 @@ impl Catalog {
 
     /// The annotations of a subject, if it has any.
     pub fn about(&self, subject: &Subject) -> Option<&About> {
-        self.abouts.get(subject).map(AsRef::as_ref)
+        self.annotations.get(subject).map(AsRef::as_ref)
     }
 
     /// Applies a transaction. After an error it may be partly applied, so the caller must work on a copy.
@@ -88,21 +88,25 @@ impl Catalog {
     /// # Errors
     /// [`ErrorCode::Conflict`] if a precondition fails or a deleted definition is still in use, or the error of an
     /// invalid definition.
-    pub fn change(&mut self, asked: &ChangeRequest, around: &mut Around<'_>) -> Result<Changed, ErrorBody> {
-        self.change_extended(asked, &ExtensionMap::new(), around)
+    pub fn change(
+        &mut self,
+        request: &ChangeRequest,
+        context: &mut ApplyContext<'_>,
+    ) -> Result<TransactionCounts, ErrorBody> {
+        self.change_extended(request, &ExtensionMap::new(), context)
     }
 
     /// As [`Self::change`], with extensions. If a definition has an entry in `extensions`, its precondition also covers
     /// its current extensions.
     ///
     /// # Errors
-    /// As [`Self::change`] and [`Self::extend`].
+    /// As [`Self::change`] and [`Self::set_extensions`].
     pub fn change_extended(
         &mut self,
-        asked: &ChangeRequest,
+        request: &ChangeRequest,
         extensions: &ExtensionMap,
-        around: &mut Around<'_>,
-    ) -> Result<Changed, ErrorBody> {
+        context: &mut ApplyContext<'_>,
+    ) -> Result<TransactionCounts, ErrorBody> {
         let entry = |definition: &Definition| extensions.get_key_value(&definition.subject()?);
         let fingerprint = |id: &DefinitionId| {
             let Some(known) = self.definition(id) else { return 0 };
@@ -111,7 +115,7 @@ impl Catalog {
         };
         // A precondition does not fail if the definition is already in its requested state, because this may be a retry
         // after a lost response.
-        let wanted = asked.definitions.iter().map(|definition| match definition {
+        let wanted = request.definitions.iter().map(|definition| match definition {
             Definition::About(about) => {
                 let about = about.over(self.about(&about.subject));
                 (definition.id(), if about.is_empty() { 0 } else { Definition::About(about).fingerprint() })
@@ -121,24 +125,24 @@ impl Catalog {
                 (definition.id(), definition.fingerprint() ^ entry(definition).map_or(0, |(_, new)| new.fingerprint()))
             }
         });
-        let wanted: BTreeMap<DefinitionId, u64> = wanted.chain(asked.gone.iter().map(|id| (id.clone(), 0))).collect();
+        let wanted: BTreeMap<DefinitionId, u64> = wanted.chain(request.gone.iter().map(|id| (id.clone(), 0))).collect();
         // The caller controls the number of preconditions. Bound the work by deduplicating them and rejecting unrelated
         // ones.
-        let seen: BTreeMap<&DefinitionId, u64> = asked.seen.iter().map(|seen| (&seen.id, seen.fingerprint)).collect();
-        if let Some(strange) = seen.keys().find(|id| !wanted.contains_key(id)) {
-            return bad(format!("{strange} has a precondition but is not part of the change"));
+        let seen: BTreeMap<&DefinitionId, u64> = request.seen.iter().map(|seen| (&seen.id, seen.fingerprint)).collect();
+        if let Some(unrelated) = seen.keys().find(|id| !wanted.contains_key(id)) {
+            return bad_request(format!("{unrelated} has a precondition but is not part of the change"));
         }
-        let is_other = |(id, seen): &(&&DefinitionId, &u64)| {
+        let is_stale = |(id, seen): &(&&DefinitionId, &u64)| {
             let now = fingerprint(id);
             now != **seen && wanted.get(**id) != Some(&now)
         };
-        if let Some(other) = seen.iter().find(is_other) {
+        if let Some(other) = seen.iter().find(is_stale) {
             let message = format!("{} was modified concurrently; review it and try again", other.0);
-            return refuse(ErrorCode::Conflict, message);
+            return reject(ErrorCode::Conflict, message);
         }
         // Delete dependents before their dependencies: views and sources first, and projects last.
-        let mut gone: Vec<&DefinitionId> = asked.gone.iter().collect();
-        gone.sort_by_key(|id| match id {
+        let mut deleted: Vec<&DefinitionId> = request.gone.iter().collect();
+        deleted.sort_by_key(|id| match id {
             DefinitionId::Of(Subject::View(_) | Subject::Source(_)) => 0,
             DefinitionId::About(_) | DefinitionId::History(_) => 1,
             DefinitionId::Grant(_) => 2,
@@ -147,30 +151,30 @@ impl Catalog {
             DefinitionId::Of(Subject::Project(_)) => 5,
             DefinitionId::Location(_) => 6,
         });
-        let first = gone.partition_point(|id| matches!(id, DefinitionId::Of(Subject::View(_) | Subject::Source(_))));
-        let mut changed = Changed::default();
-        for id in &gone[..first] {
-            changed.gone += u32::from(self.remove(id)?);
+        let first = deleted.partition_point(|id| matches!(id, DefinitionId::Of(Subject::View(_) | Subject::Source(_))));
+        let mut counts = TransactionCounts::default();
+        for id in &deleted[..first] {
+            counts.gone += u32::from(self.remove(id)?);
         }
         let definitions = match planted!(HalfChange) {
-            true => &asked.definitions[..asked.definitions.len().div_ceil(2)],
-            false => &asked.definitions[..],
+            true => &request.definitions[..request.definitions.len().div_ceil(2)],
+            false => &request.definitions[..],
         };
         let before = self.clone();
-        (changed.changed, changed.unchanged) = self.define(definitions, around)?;
+        (counts.changed, counts.unchanged) = self.define(definitions, context)?;
         for definition in definitions {
-            changed.changed += u32::from(self.extend(definition, extensions)?);
+            counts.changed += u32::from(self.set_extensions(definition, extensions)?);
         }
-        self.assign_streams(&before, definitions, around)?;
-        for id in &gone[first..] {
-            changed.gone += u32::from(self.remove(id)?);
+        self.assign_streams(&before, definitions, context)?;
+        for id in &deleted[first..] {
+            counts.gone += u32::from(self.remove(id)?);
         }
-        for id in gone {
+        for id in deleted {
             if let DefinitionId::About(Subject::Project(project)) = id {
-                self.need_in_pool(project, around)?;
+                self.check_in_pool(project, context)?;
             }
         }
-        Ok(changed)
+        Ok(counts)
     }
 
     /// Deletes a definition, unless it is in use. Returns whether it existed.
@@ -191,26 +195,26 @@ impl Catalog {
                 let groups = self.groups().filter(|known| known.group.project == *name);
                 let views = self.views().filter(|known| known.view.project == *name);
                 let has = groups.map(|known| known.group.full_name()).chain(views.map(|known| known.view.full_name()));
-                need_none(id, "has", has.collect())?;
+                check_unused(id, "has", has.collect())?;
                 let granted = self.grants().filter(|grant| grant.to == *name);
                 let granted = granted.map(|grant| DefinitionId::Grant(grant.clone()).to_string());
-                need_none(id, "reads", granted.collect())?;
+                check_unused(id, "reads", granted.collect())?;
                 self.remove_project(name);
             }
             DefinitionId::Of(Subject::Entity(name)) => {
                 let groups = self.groups().filter(|known| known.group.entity.name == *name);
                 let views = self.views().filter(|known| known.definition.entities.iter().any(|e| e.entity == *name));
                 let of = groups.map(|known| known.group.full_name()).chain(views.map(|known| known.view.full_name()));
-                need_none(id, "is used by", of.collect())?;
+                check_unused(id, "is used by", of.collect())?;
                 self.remove_entity(name);
             }
             DefinitionId::Of(Subject::Source(name)) => self.remove_source(name),
             DefinitionId::Grant(grant) => {
                 self.remove_grant(grant);
-                self.need_granted(grant)?;
+                self.check_grant_unused(grant)?;
             }
             DefinitionId::About(subject) => self.put_about(About::nothing(subject.clone())),
-            DefinitionId::Location(_) => return bad(format!("the {id} can be changed, but not deleted")),
+            DefinitionId::Location(_) => return bad_request(format!("the {id} can be changed, but not deleted")),
             DefinitionId::History(name) => {
                 let group = self.find_group(&name.project, &name.name, name.version)?.id;
                 self.histories.remove(&group);
@@ -220,28 +224,29 @@ impl Catalog {
     }
 
     /// Fails if a view reads a feature that is no longer granted after this grant was removed.
-    fn need_granted(&self, gone: &GrantDefinition) -> Result<(), ErrorBody> {
-        let group = self.find_group(&gone.project, &gone.group, gone.version)?;
+    fn check_grant_unused(&self, deleted: &GrantDefinition) -> Result<(), ErrorBody> {
+        let group = self.find_group(&deleted.project, &deleted.group, deleted.version)?;
         let places = group.places();
-        let left = self.grants_of(group).filter(|grant| grant.to == gone.to).flat_map(|grant| &grant.features);
+        let left = self.grants_of(group).filter(|grant| grant.to == deleted.to).flat_map(|grant| &grant.features);
         let left: BTreeSet<u16> = left.filter_map(|name| places.get(name.as_str()).copied()).collect();
         let reads_more = |view: &&FeatureView| {
             let mut read = view.features.iter().filter(|feature| feature.group == group.id);
-            view.project == gone.to && view.project != group.project && read.any(|f| !left.contains(&f.feature))
+            view.project == deleted.to && view.project != group.project && read.any(|f| !left.contains(&f.feature))
         };
         let views = self.readers(group.id).map(|known| &known.view).filter(reads_more).map(FeatureView::full_name);
-        need_none(&DefinitionId::Grant(gone.clone()), "is required by", views.collect())
+        check_unused(&DefinitionId::Grant(deleted.clone()), "is required by", views.collect())
     }
 
     pub(crate) fn define_about(&mut self, about: &About) -> Result<bool, ErrorBody> {
-        about.check().or_else(bad)?;
+        about.check().or_else(bad_request)?;
         if self.definition(&DefinitionId::Of(about.subject.clone())).is_none() {
-            return refuse(ErrorCode::NotFound, format!("there is no {}; define it first", about.subject));
+            return reject(ErrorCode::NotFound, format!("there is no {}; define it first", about.subject));
         }
         if let Subject::Group(name) = &about.subject {
             let group = self.find_group(&name.project, &name.name, name.version)?;
-            let unknown = about.features.iter().find(|said| !group.features.iter().any(|f| f.name == said.name));
-            unknown.map_or(Ok(()), |said| no_feature(group, &said.name))?;
+            let unknown =
+                about.features.iter().find(|annotation| !group.features.iter().any(|f| f.name == annotation.name));
+            unknown.map_or(Ok(()), |annotation| no_feature(group, &annotation.name))?;
         }
         let about = about.over(self.about(&about.subject));
         let same = self.about(&about.subject).map_or(about.is_empty(), |known| *known == about);
@@ -252,12 +257,12 @@ impl Catalog {
     }
 }
 
-fn need_none(id: &DefinitionId, does: &str, others: Vec<String>) -> Result<(), ErrorBody> {
+fn check_unused(id: &DefinitionId, relation: &str, others: Vec<String>) -> Result<(), ErrorBody> {
     if others.is_empty() {
         return Ok(());
     }
-    let others = named(others.iter().map(String::as_str));
-    refuse(ErrorCode::Conflict, format!("cannot delete {id}: it {does} {others}"))
+    let others = name_list(others.iter().map(String::as_str));
+    reject(ErrorCode::Conflict, format!("cannot delete {id}: it {relation} {others}"))
 }
 
 #[cfg(test)]
@@ -267,21 +272,21 @@ mod tests {
     use stoa_protocol::change::Seen;
 
     use super::*;
-    use crate::test_support::{Shop, group, state, view};
+    use crate::test_support::{TestCatalog, group, state, view};
 
-    fn change(state: &mut Shop, asked: &ChangeRequest) -> Result<Changed, ErrorBody> {
+    fn change(state: &mut TestCatalog, request: &ChangeRequest) -> Result<TransactionCounts, ErrorBody> {
         let mut next = state.clone();
-        let Shop { catalog, cluster_version, next_id } = &mut next;
-        let mut around =
-            Around { cluster_version: *cluster_version, sets: [("shared", PartitionSetId(1))].into(), next_id };
-        let changed = catalog.change(asked, &mut around)?;
+        let TestCatalog { catalog, cluster_version, next_id } = &mut next;
+        let mut context =
+            ApplyContext { cluster_version: *cluster_version, sets: [("shared", PartitionSetId(1))].into(), next_id };
+        let changed = catalog.change(request, &mut context)?;
         *state = next;
-        state.check_bytes();
+        state.assert_round_trip();
         Ok(changed)
     }
 
-    fn asked(definitions: Vec<Definition>, gone: Vec<DefinitionId>) -> ChangeRequest {
-        ChangeRequest { definitions, gone, seen: Vec::new() }
+    fn request_for(definitions: Vec<Definition>, deleted: Vec<DefinitionId>) -> ChangeRequest {
+        ChangeRequest { definitions, gone: deleted, seen: Vec::new() }
     }
 
     fn all() -> Vec<Definition> {
@@ -302,50 +307,53 @@ mod tests {
     }
 
     #[test]
-    fn what_was_exported_changes_nothing_and_all_of_it_goes_at_once_or_nothing_does() {
+    fn reapplying_an_export_changes_nothing_and_deletion_is_atomic() {
         let mut state = state();
-        assert_eq!(change(&mut state, &asked(all(), vec![])).unwrap(), Changed { changed: 5, unchanged: 0, gone: 0 });
+        assert_eq!(
+            change(&mut state, &request_for(all(), vec![])).unwrap(),
+            TransactionCounts { changed: 5, unchanged: 0, gone: 0 }
+        );
         let exported: Vec<Definition> = state.catalog.definitions().collect();
         assert_eq!(exported.len(), 8);
         let before = state.clone();
-        let again = change(&mut state, &asked(exported.clone(), vec![])).unwrap();
-        assert_eq!((again, &state), (Changed { changed: 0, unchanged: 8, gone: 0 }, &before));
+        let again = change(&mut state, &request_for(exported.clone(), vec![])).unwrap();
+        assert_eq!((again, &state), (TransactionCounts { changed: 0, unchanged: 8, gone: 0 }, &before));
 
         let ids: Vec<DefinitionId> = exported.iter().map(Definition::id).collect();
-        let refused = change(&mut state, &asked(vec![], ids.clone())).unwrap_err();
+        let refused = change(&mut state, &request_for(vec![], ids.clone())).unwrap_err();
         assert!(refused.message.contains("is read by models (ranker@3)"), "{refused}");
-        let silent = exported.iter().filter_map(|definition| match definition {
+        let cleared = exported.iter().filter_map(|definition| match definition {
             Definition::About(about) => Some(Definition::About(About::nothing(about.subject.clone()))),
             _ => None,
         });
-        assert_eq!(change(&mut state, &asked(silent.collect(), vec![])).unwrap().changed, 2);
-        assert_eq!(change(&mut state, &asked(vec![], ids)).unwrap().gone, 6);
+        assert_eq!(change(&mut state, &request_for(cleared.collect(), vec![])).unwrap().changed, 2);
+        assert_eq!(change(&mut state, &request_for(vec![], ids)).unwrap().gone, 6);
         assert_eq!(state.catalog, Catalog::default());
     }
 
     #[test]
-    fn what_somebody_else_has_changed_or_reads_stays_as_it_is() {
+    fn concurrent_changes_and_deleting_definitions_in_use_are_rejected() {
         let mut state = state();
         let definitions = all();
-        change(&mut state, &asked(definitions.clone(), vec![])).unwrap();
+        change(&mut state, &request_for(definitions.clone(), vec![])).unwrap();
         let id = definitions[0].id();
         let mut seen = Seen { id: id.clone(), fingerprint: definitions[0].fingerprint() };
         let wider = Definition::Group(group(&["age", "income", "size"]));
-        let mut asks = ChangeRequest { definitions: vec![wider.clone()], gone: vec![], seen: vec![seen.clone()] };
-        assert_eq!(change(&mut state, &asks).unwrap().changed, 1);
-        assert_eq!(change(&mut state, &asks).unwrap().unchanged, 1, "the same again, after an answer that was lost");
-        asks.definitions = vec![Definition::Group(group(&["age", "income", "height"]))];
-        let refused = change(&mut state, &asks).unwrap_err();
+        let mut request = ChangeRequest { definitions: vec![wider.clone()], gone: vec![], seen: vec![seen.clone()] };
+        assert_eq!(change(&mut state, &request).unwrap().changed, 1);
+        assert_eq!(change(&mut state, &request).unwrap().unchanged, 1, "the same again, after an answer that was lost");
+        request.definitions = vec![Definition::Group(group(&["age", "income", "height"]))];
+        let refused = change(&mut state, &request).unwrap_err();
         assert_eq!(refused.code, ErrorCode::Conflict);
         assert!(refused.message.starts_with("group crm/profile@1 was modified concurrently"), "{refused}");
-        asks.definitions = vec![wider.clone()];
+        request.definitions = vec![wider.clone()];
         seen.fingerprint = wider.fingerprint();
         let unknown = DefinitionId::Of(Subject::View(FullName { project: "crm".into(), name: "x".into(), version: 1 }));
-        asks.seen = vec![seen];
-        assert_eq!(change(&mut state, &asks).unwrap().unchanged, 1);
-        asks.seen.push(Seen { id: unknown, fingerprint: 0 });
+        request.seen = vec![seen];
+        assert_eq!(change(&mut state, &request).unwrap().unchanged, 1);
+        request.seen.push(Seen { id: unknown, fingerprint: 0 });
         assert_eq!(
-            change(&mut state, &asks).unwrap_err().code,
+            change(&mut state, &request).unwrap_err().code,
             ErrorCode::BadRequest,
             "it has nothing to do with that"
         );
@@ -356,7 +364,7 @@ mod tests {
             (DefinitionId::Of(Subject::Project("crm".into())), "cannot delete project crm: it has crm/profile@1"),
             (DefinitionId::Of(Subject::Entity("customer".into())), "cannot delete entity customer: it is used by"),
         ] {
-            let refused = change(&mut state, &asked(vec![], vec![id])).unwrap_err();
+            let refused = change(&mut state, &request_for(vec![], vec![id])).unwrap_err();
             assert!(refused.message.starts_with(why), "{refused}");
         }
         let Definition::About(mut about) = definitions[3].clone() else { panic!("what is said of the group") };
@@ -367,11 +375,11 @@ mod tests {
             personal: Some(true),
         };
         about.features = vec![feature("agee")];
-        let refused = change(&mut state, &asked(vec![Definition::About(about.clone())], vec![])).unwrap_err();
+        let refused = change(&mut state, &request_for(vec![Definition::About(about.clone())], vec![])).unwrap_err();
         assert!(refused.message.contains("there is no feature agee; it has: age, income, size"), "{refused}");
         about.subject = Subject::Group(FullName { project: "crm".into(), name: "other".into(), version: 1 });
         assert_eq!(
-            change(&mut state, &asked(vec![Definition::About(about)], vec![])).unwrap_err().code,
+            change(&mut state, &request_for(vec![Definition::About(about)], vec![])).unwrap_err().code,
             ErrorCode::NotFound
         );
     }

@@ -18,9 +18,9 @@ use stoa_protocol::{ErrorBody, ErrorCode, ViewId};
 
 use stoa_protocol::versions::ROLES_VERSION;
 
-use crate::context::Around;
-use crate::definitions::define::{conflict, need_width};
-use crate::error::{bad, no_feature, refuse};
+use crate::context::ApplyContext;
+use crate::definitions::define::{check_width, conflict};
+use crate::error::{bad_request, no_feature, reject};
 use crate::state::catalog::Catalog;
 use crate::state::entries::KnownView;
 
@@ -30,17 +30,17 @@ impl Catalog {
         &mut self,
         definition: &ViewDefinition,
         on_demand: Option<&OnDemand>,
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<bool, ErrorBody> {
-        self.need_project(&definition.project)?;
+        self.require_project(&definition.project)?;
         if let Some(known) = self.view_named(&definition.project, &definition.name, definition.version) {
             let same = known.definition == *definition && known.on_demand.as_ref() == on_demand;
             return if same { Ok(false) } else { conflict(format!("view {}", known.view.full_name())) };
         }
-        need_width(around, "a view", definition.features.len(), VIEW_FEATURES_MAX_BEFORE_5)?;
-        let mut view = resolve(self, definition, around.cluster_version)?;
-        view.id = ViewId(around.issue_id());
-        view.check().or_else(bad)?;
+        check_width(context, "a view", definition.features.len(), VIEW_FEATURES_MAX_BEFORE_5)?;
+        let mut view = resolve(self, definition, context.cluster_version)?;
+        view.id = ViewId(context.issue_id());
+        view.check().or_else(bad_request)?;
         self.put_checked_view(KnownView { definition: definition.clone(), view, on_demand: on_demand.cloned() })?;
         Ok(true)
     }
@@ -53,38 +53,43 @@ pub(crate) fn resolve(
     cluster_version: u32,
 ) -> Result<FeatureView, ErrorBody> {
     let name = format!("{}/{}@{}", definition.project, definition.name, definition.version);
-    let entities: Result<Vec<Given<'_>>, ErrorBody> = definition
+    let entities: Result<Vec<Role<'_>>, ErrorBody> = definition
         .entities
         .iter()
-        .map(|entity| Given::new(&name, entity, catalog.need_entity(&entity.entity)?))
+        .map(|entity| Role::new(&name, entity, catalog.require_entity(&entity.entity)?))
         .collect();
     let roles =
-        Roles { view: &name, keys: view_keys(&name, entities.as_ref().map_err(Clone::clone)?)?, given: entities? };
+        Roles { view: &name, keys: view_keys(&name, entities.as_ref().map_err(Clone::clone)?)?, entities: entities? };
     // Older releases accepted more views, and their log entries must replay with the same result.
     let is_strict = cluster_version >= ROLES_VERSION;
     if is_strict {
-        roles.need_keys_of_their_own()?;
+        roles.check_distinct()?;
     }
     let mut features = Vec::with_capacity(definition.features.len());
-    let mut by = Vec::with_capacity(definition.features.len());
+    let mut feature_roles = Vec::with_capacity(definition.features.len());
     let mut groups = BTreeMap::new();
     for wanted in &definition.features {
         let readable = match groups.entry((&wanted.project, &wanted.group, wanted.version)) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(Readable::new(catalog, &definition.project, wanted)?),
+            Entry::Vacant(new) => new.insert(ReadableGroup::new(catalog, &definition.project, wanted)?),
         };
         let (group, feature) = (readable.group, readable.feature(wanted, &definition.project)?);
-        by.push((group, roles.role_of(wanted, group)?));
+        feature_roles.push((group, roles.role_of(wanted, group)?));
         features.push(ViewFeature { name: wanted.name().to_owned(), group: group.id, feature });
     }
     if is_strict {
-        roles.need_use(&by)?;
+        roles.check_all_used(&feature_roles)?;
     }
-    let renamed = (0..).zip(&roles.given).filter(|(_, role)| !role.wanted.keys.is_empty()).map(|(at, role)| ViewRole {
-        name: role.wanted.name().to_owned(),
-        keys: role.wanted.keys.clone(),
-        features: (0..).zip(&by).filter(|(_, (_, role))| *role == Some(at)).map(|(place, _)| place).collect(),
-    });
+    let renamed =
+        (0..).zip(&roles.entities).filter(|(_, role)| !role.wanted.keys.is_empty()).map(|(at, role)| ViewRole {
+            name: role.wanted.name().to_owned(),
+            keys: role.wanted.keys.clone(),
+            features: (0..)
+                .zip(&feature_roles)
+                .filter(|(_, (_, role))| *role == Some(at))
+                .map(|(position, _)| position)
+                .collect(),
+        });
     let renamed = renamed.collect();
     Ok(FeatureView {
         id: ViewId(0),
@@ -99,29 +104,32 @@ pub(crate) fn resolve(
 }
 
 /// An entity of a view, with the mapping of its key columns.
-struct Given<'a> {
+struct Role<'a> {
     wanted: &'a ViewEntity,
     entity: &'a Entity,
     /// The key columns in the entity's order, under the names that callers pass or the names of their links.
     keys: Vec<KeyColumn>,
 }
 
-impl<'a> Given<'a> {
+impl<'a> Role<'a> {
     fn new(view: &str, wanted: &'a ViewEntity, entity: &'a Entity) -> Result<Self, ErrorBody> {
         let (mut keys, name) = (entity.keys.clone(), wanted.name());
         for renamed in &wanted.keys {
-            check_name("the name of a key column", renamed.link().unwrap_or(&renamed.given)).or_else(bad)?;
+            check_name("the name of a key column", renamed.link().unwrap_or(&renamed.given)).or_else(bad_request)?;
             let Some(at) = entity.keys.iter().position(|key| key.name == renamed.key) else {
                 let known = names(entity.keys.iter().map(|key| key.name.as_str()));
                 let (key, entity) = (&renamed.key, &entity.name);
-                return bad(format!(
+                return bad_request(format!(
                     "view {view}: {name} has no key column {key}; the key columns of entity {entity} are {known}"
                 ));
             };
             keys[at].name.clone_from(&renamed.given);
         }
-        if let Some(twice) = (1..keys.len()).find(|at| keys[..*at].iter().any(|key| key.name == keys[*at].name)) {
-            return bad(format!("view {view}: two key columns of {name} are mapped to {}", keys[twice].name));
+        if let Some(duplicate) = (1..keys.len()).find(|at| keys[..*at].iter().any(|key| key.name == keys[*at].name)) {
+            return bad_request(format!(
+                "view {view}: two key columns of {name} are mapped to {}",
+                keys[duplicate].name
+            ));
         }
         Ok(Self { wanted, entity, keys })
     }
@@ -141,7 +149,7 @@ impl<'a> Given<'a> {
 /// The entities of a view.
 struct Roles<'a> {
     view: &'a str,
-    given: Vec<Given<'a>>,
+    entities: Vec<Role<'a>>,
     /// The key columns that callers pass for all entities, without duplicate names.
     keys: Vec<KeyColumn>,
 }
@@ -152,70 +160,70 @@ impl<'a> Roles<'a> {
     fn role_of(&self, wanted: &ViewFeatureDefinition, group: &FeatureGroup) -> Result<Option<usize>, ErrorBody> {
         let (view, feature, group_name, entity) = (self.view, &wanted.feature, group.full_name(), &group.entity.name);
         if let Some(of) = &wanted.of {
-            let Some(at) = self.given.iter().position(|role| role.wanted.name() == of) else {
-                let known = names(self.given.iter().map(|role| role.wanted.name()));
-                return bad(format!(
+            let Some(at) = self.entities.iter().position(|role| role.wanted.name() == of) else {
+                let known = names(self.entities.iter().map(|role| role.wanted.name()));
+                return bad_request(format!(
                     "view {view}: {feature} specifies `of: {of}`, but the view's entities are {known}"
                 ));
             };
-            return match self.given[at].keys_of(group) {
+            return match self.entities[at].keys_of(group) {
                 Some(_) => Ok(Some(at)),
                 None => {
-                    let other = &self.given[at].entity.name;
-                    bad(format!(
+                    let other = &self.entities[at].entity.name;
+                    bad_request(format!(
                         "view {view}: {feature} of feature group {group_name} belongs to entity \
                          {entity}, but {of} refers to entity {other}"
                     ))
                 }
             };
         }
-        let all = || (0..self.given.len()).filter(|at| self.given[*at].keys_of(group).is_some());
-        let own: Vec<usize> = all().filter(|at| self.given[*at].entity.name == *entity).collect();
+        let all = || (0..self.entities.len()).filter(|at| self.entities[*at].keys_of(group).is_some());
+        let own: Vec<usize> = all().filter(|at| self.entities[*at].entity.name == *entity).collect();
         // A path through a link is never chosen or skipped implicitly.
-        let is_chained = all().any(|at| group.entity.keys.iter().any(|key| self.given[at].link(key).is_some()));
+        let is_chained = all().any(|at| group.entity.keys.iter().any(|key| self.entities[at].link(key).is_some()));
         let others = all().filter(|at| own.is_empty() || (is_chained && !own.contains(at)));
-        let fitting: Vec<usize> = own.iter().copied().chain(others).collect();
-        let keys = |at: &usize| self.given[*at].keys_of(group);
-        if fitting.iter().any(|at| keys(at) != keys(&fitting[0])) {
-            let known = fitting.iter().map(|at| self.given[*at].wanted.name());
-            let first = self.given[fitting[0]].wanted.name();
-            return bad(format!(
+        let candidates: Vec<usize> = own.iter().copied().chain(others).collect();
+        let keys = |at: &usize| self.entities[*at].keys_of(group);
+        if candidates.iter().any(|at| keys(at) != keys(&candidates[0])) {
+            let known = candidates.iter().map(|at| self.entities[*at].wanted.name());
+            let first = self.entities[candidates[0]].wanted.name();
+            return bad_request(format!(
                 "view {view}: {feature} of feature group {group_name} could belong to {}: specify which, \
                  such as `of: {first}`",
                 known.collect::<Vec<_>>().join(" or ")
             ));
         }
-        for key in group.entity.keys.iter().filter(|_| fitting.is_empty()) {
-            if let Some(link) = self.given.iter().find_map(|role| role.link(key)) {
+        for key in group.entity.keys.iter().filter(|_| candidates.is_empty()) {
+            if let Some(link) = self.entities.iter().find_map(|role| role.link(key)) {
                 let key = &key.name;
-                return bad(format!(
+                return bad_request(format!(
                     "view {view} does not say where key column {key} of feature group {group_name} comes from: list \
                      its entity, such as `{{entity: {entity}, keys: {{{key}: {{feature: {link}}}}}}}`"
                 ));
             }
         }
-        if let Some(missing) = group.entity.keys.iter().find(|key| fitting.is_empty() && !self.keys.contains(key)) {
-            return bad(format!(
+        if let Some(missing) = group.entity.keys.iter().find(|key| candidates.is_empty() && !self.keys.contains(key)) {
+            return bad_request(format!(
                 "view {view} reads feature group {group_name} of entity {entity}, but none of the view's \
                  entities has its key column {} ({})",
                 missing.name, missing.ty
             ));
         }
-        Ok(fitting.first().copied())
+        Ok(candidates.first().copied())
     }
 
     /// Rejects two roles with the same name, or with the same entity and key columns.
-    fn need_keys_of_their_own(&self) -> Result<(), ErrorBody> {
+    fn check_distinct(&self) -> Result<(), ErrorBody> {
         let view = self.view;
-        for (at, role) in self.given.iter().enumerate() {
+        for (at, role) in self.entities.iter().enumerate() {
             let name = role.wanted.name();
-            for other in &self.given[..at] {
+            for other in &self.entities[..at] {
                 if other.wanted.name() == name {
-                    return bad(format!("view {view} has two entities named {name}: rename one with `as`"));
+                    return bad_request(format!("view {view} has two entities named {name}: rename one with `as`"));
                 }
                 if other.entity.name == role.entity.name && other.keys == role.keys {
                     let (key, first) = (&role.entity.keys[0].name, other.wanted.name());
-                    return bad(format!(
+                    return bad_request(format!(
                         "view {view}: {first} and {name} both refer to entity {} and would share the \
                          same key: rename the key column of {name}, such as `keys: {{{key}: {name}_{key}}}`",
                         role.entity.name
@@ -228,23 +236,23 @@ impl<'a> Roles<'a> {
 
     /// Rejects an entity that no feature is looked up by. A caller would pass its key, and receive the values of
     /// another entity.
-    fn need_use(&self, read: &[(&'a FeatureGroup, Option<usize>)]) -> Result<(), ErrorBody> {
-        let (mut used, mut lent) = (BTreeSet::new(), BTreeSet::new());
+    fn check_all_used(&self, read: &[(&'a FeatureGroup, Option<usize>)]) -> Result<(), ErrorBody> {
+        let (mut used, mut supplied) = (BTreeSet::new(), BTreeSet::new());
         let by_group: BTreeMap<_, _> = read.iter().map(|(group, role)| ((group.id, *role), *group)).collect();
         for ((_, role), group) in by_group {
-            match role.map(|at| (at, &self.given[at])) {
+            match role.map(|at| (at, &self.entities[at])) {
                 Some((at, role)) if role.entity.name == group.entity.name => _ = used.insert(at),
-                Some((_, role)) => lent.extend(role.keys_of(group).into_iter().flatten().map(|key| &key.name)),
-                None => lent.extend(group.entity.keys.iter().map(|key| &key.name)),
+                Some((_, role)) => supplied.extend(role.keys_of(group).into_iter().flatten().map(|key| &key.name)),
+                None => supplied.extend(group.entity.keys.iter().map(|key| &key.name)),
             }
         }
-        let is_idle = |(at, role): &(usize, &Given<'_>)| {
-            !used.contains(at) && !role.keys.iter().all(|key| lent.contains(&key.name))
+        let is_unused = |(at, role): &(usize, &Role<'_>)| {
+            !used.contains(at) && !role.keys.iter().all(|key| supplied.contains(&key.name))
         };
-        let Some((_, idle)) = self.given.iter().enumerate().find(is_idle) else { return Ok(()) };
-        let name = idle.wanted.name();
+        let Some((_, unused)) = self.entities.iter().enumerate().find(is_unused) else { return Ok(()) };
+        let name = unused.wanted.name();
         let of = |(group, role): &(&'a FeatureGroup, Option<usize>)| {
-            role.map_or(group.entity.name.as_str(), |at| self.given[at].wanted.name())
+            role.map_or(group.entity.name.as_str(), |at| self.entities[at].wanted.name())
         };
         let others: BTreeSet<&str> = read.iter().map(of).collect();
         let mut message = format!(
@@ -254,9 +262,10 @@ impl<'a> Roles<'a> {
             names(others.into_iter())
         );
         // The user may have defined a second entity to express a second role, so show the syntax for roles.
-        let alike = |entity: &&Entity| entity.name != idle.entity.name && entity.key_types() == idle.entity.key_types();
-        if let Some(entity) = read.iter().map(|(group, _)| &group.entity).find(alike) {
-            let keys = entity.keys.iter().zip(&idle.keys).filter(|(key, given)| key.name != given.name);
+        let has_same_key_types =
+            |entity: &&Entity| entity.name != unused.entity.name && entity.key_types() == unused.entity.key_types();
+        if let Some(entity) = read.iter().map(|(group, _)| &group.entity).find(has_same_key_types) {
+            let keys = entity.keys.iter().zip(&unused.keys).filter(|(key, given)| key.name != given.name);
             let keys = keys.map(|(key, given)| format!("{}: {}", key.name, given.name)).collect::<Vec<_>>().join(", ");
             message += &format!(
                 "; or, if it is another {0} in the same row, declare it as `{{entity: {0}, as: {name}, \
@@ -264,7 +273,7 @@ impl<'a> Roles<'a> {
                 entity.name
             );
         }
-        bad(message)
+        bad_request(message)
     }
 }
 
@@ -273,7 +282,7 @@ fn names<'a>(names: impl Iterator<Item = &'a str>) -> String {
 }
 
 /// The key columns that callers pass for the view's entities, without duplicate names.
-fn view_keys(view: &str, entities: &[Given<'_>]) -> Result<Vec<KeyColumn>, ErrorBody> {
+fn view_keys(view: &str, entities: &[Role<'_>]) -> Result<Vec<KeyColumn>, ErrorBody> {
     let mut keys: Vec<KeyColumn> = Vec::new();
     let passed = entities
         .iter()
@@ -283,22 +292,24 @@ fn view_keys(view: &str, entities: &[Given<'_>]) -> Result<Vec<KeyColumn>, Error
             Some(known) if known.ty == column.ty => {}
             Some(known) => {
                 let (name, first, second) = (&column.name, known.ty, column.ty);
-                return bad(format!("key column {name} is {first} in one entity and {second} in another"));
+                return bad_request(format!("key column {name} is {first} in one entity and {second} in another"));
             }
             None => keys.push(column.clone()),
         }
     }
     if entities.is_empty() {
-        return bad("a view must list at least one entity");
+        return bad_request("a view must list at least one entity");
     }
     if keys.is_empty() {
-        return bad(format!("view {view}: all keys come from features; start the chain from a key that callers pass"));
+        return bad_request(format!(
+            "view {view}: all keys come from features; start the chain from a key that callers pass"
+        ));
     }
     Ok(keys)
 }
 
 /// A feature group, with the features that a project's views may read.
-struct Readable<'a> {
+struct ReadableGroup<'a> {
     group: &'a FeatureGroup,
     /// Feature positions by name and alias.
     places: BTreeMap<&'a str, u16>,
@@ -306,31 +317,31 @@ struct Readable<'a> {
     granted: Option<BTreeSet<u16>>,
 }
 
-impl<'a> Readable<'a> {
+impl<'a> ReadableGroup<'a> {
     fn new(catalog: &'a Catalog, project: &str, wanted: &ViewFeatureDefinition) -> Result<Self, ErrorBody> {
         let group = catalog.find_group(&wanted.project, &wanted.group, wanted.version)?;
         let places = group.places();
         let granted = || catalog.grants_of(group).filter(|grant| grant.to == project).flat_map(|grant| &grant.features);
         // A grant may name a feature by any of its aliases.
-        let place = |name: &String| places.get(name.as_str()).copied();
-        let granted = (wanted.project != project).then(|| granted().filter_map(place).collect());
+        let position = |name: &String| places.get(name.as_str()).copied();
+        let granted = (wanted.project != project).then(|| granted().filter_map(position).collect());
         Ok(Self { group, places, granted })
     }
 
     /// The position of a feature. Fails if it does not exist or is not granted.
     fn feature(&self, wanted: &ViewFeatureDefinition, project: &str) -> Result<u16, ErrorBody> {
-        let Some(&place) = self.places.get(wanted.feature.as_str()) else {
+        let Some(&position) = self.places.get(wanted.feature.as_str()) else {
             return no_feature(self.group, &wanted.feature);
         };
-        if self.granted.as_ref().is_none_or(|granted| granted.contains(&place)) {
-            return Ok(place);
+        if self.granted.as_ref().is_none_or(|granted| granted.contains(&position)) {
+            return Ok(position);
         }
         let message = format!(
             "project {project} may not read feature {} of {}: its owner has to grant it",
             wanted.feature,
             self.group.full_name()
         );
-        refuse(ErrorCode::Forbidden, message)
+        reject(ErrorCode::Forbidden, message)
     }
 }
 

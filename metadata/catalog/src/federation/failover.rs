@@ -9,8 +9,8 @@ use stoa_protocol::source_status::SourceAction;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
 use super::{Federation, Mirror, standalone};
-use crate::context::Around;
-use crate::error::{bad, refuse};
+use crate::context::ApplyContext;
+use crate::error::{bad_request, reject};
 use crate::state::catalog::Catalog;
 
 /// The writer epoch of a fenced copy. It is never issued.
@@ -31,14 +31,14 @@ impl Catalog {
     ///
     /// # Errors
     /// If the command is not valid in this cluster's state.
-    pub fn failover(&mut self, command: &FailoverCommand, around: &mut Around<'_>) -> Result<(), ErrorBody> {
+    pub fn failover(&mut self, command: &FailoverCommand, context: &mut ApplyContext<'_>) -> Result<(), ErrorBody> {
         match command {
-            FailoverCommand::TakeOver(takeover) => self.take_over(takeover, around),
+            FailoverCommand::TakeOver(takeover) => self.take_over(takeover, context),
             FailoverCommand::Assign(assignment) => self.assign(assignment),
             FailoverCommand::Discard(project) => self.discard_fenced(project),
-            FailoverCommand::Overwrite(group) => self.claim(*group, around).map(drop),
+            FailoverCommand::Overwrite(group) => self.claim(*group, context).map(drop),
             FailoverCommand::Recreate(group) => self.recreate(*group),
-            _ => bad("unknown failover command"),
+            _ => bad_request("unknown failover command"),
         }
     }
 
@@ -64,7 +64,7 @@ impl Catalog {
             "cluster {name} has a fenced copy of project {project}, which may have writes that cluster {primary} lacks. \
              In cluster {name}, back it up with --mirror if you need them, then run `stoa federation discard {project}`"
         );
-        refuse(ErrorCode::Conflict, message)
+        reject(ErrorCode::Conflict, message)
     }
 
     /// Whether this cluster is a project's primary, and `location` replaces it other than by its pending promotion.
@@ -98,7 +98,7 @@ impl Catalog {
         for location in &assignment.locations {
             let project = &location.definition.project;
             if location.term < self.location(project).term {
-                return refuse(ErrorCode::Conflict, format!("project {project} has moved meanwhile; try again"));
+                return reject(ErrorCode::Conflict, format!("project {project} has moved meanwhile; try again"));
             }
             self.force_location(Location { promotion: None, ..location.clone() })?;
         }
@@ -117,10 +117,10 @@ impl Catalog {
         location
     }
 
-    fn take_over(&mut self, takeover: &Takeover, around: &mut Around<'_>) -> Result<(), ErrorBody> {
+    fn take_over(&mut self, takeover: &Takeover, context: &mut ApplyContext<'_>) -> Result<(), ErrorBody> {
         let Takeover { project, cluster, .. } = takeover;
         let federation = self.federation().ok_or_else(standalone)?;
-        self.need_project(project)?;
+        self.require_project(project)?;
         let (Location { mut definition, term, .. }, was_primary) = (self.location(project), self.is_primary(project));
         if takeover.term <= term {
             return Ok(());
@@ -133,7 +133,7 @@ impl Catalog {
         if self.is_primary(project) && !was_primary {
             for source in self.clone().sources().filter(|source| source.definition.project == *project) {
                 let name = source.definition.full_name();
-                let epoch = self.control_source(&name, SourceAction::Rewind(source.start), around)?;
+                let epoch = self.control_source(&name, SourceAction::Rewind(source.start), context)?;
                 self.stop_source(epoch, CHECKPOINTS_LOST);
             }
         }

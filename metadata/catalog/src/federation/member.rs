@@ -9,8 +9,8 @@ use stoa_protocol::federation::{Deletion, Location, LocationDefinition, Membersh
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion};
 
 use super::{Federation, standalone};
-use crate::context::Around;
-use crate::error::{bad, refuse};
+use crate::context::ApplyContext;
+use crate::error::{bad_request, reject};
 use crate::state::catalog::Catalog;
 
 /// The most failed steps that a response lists.
@@ -21,7 +21,7 @@ impl Catalog {
         let Membership { federation: id, home, member, revision, locations } = membership;
         let known = self.federation().cloned().unwrap_or_default();
         if (known.is_home() && known.clusters.len() > 1) || home.name == member.name {
-            return refuse(ErrorCode::Conflict, "the home cluster of a federation cannot become a member");
+            return reject(ErrorCode::Conflict, "the home cluster of a federation cannot become a member");
         }
         // The operator has reviewed the differences, so an older revision and older terms are accepted from now on.
         let revision = if known.id == *id { known.revision.min(*revision) } else { MapVersion(0) };
@@ -30,12 +30,12 @@ impl Catalog {
             Federation { id: *id, name, home: home.name.clone(), clusters, revision, has_diverged: false, ..known };
         [home, member].into_iter().try_for_each(|cluster| federation.put_cluster(cluster))?;
         let is_outdated = |location: &LocationDefinition| {
-            self.need_member().is_ok() && self.is_primary(&location.project) != (location.cluster == member.name)
+            self.require_member().is_ok() && self.is_primary(&location.project) != (location.cluster == member.name)
         };
         if !locations.iter().map(|location| &location.project).eq(self.projects.keys())
             || locations.iter().any(is_outdated)
         {
-            return refuse(ErrorCode::Conflict, "the cluster's projects changed during the join; try again");
+            return reject(ErrorCode::Conflict, "the cluster's projects changed during the join; try again");
         }
         for definition in locations {
             self.put_location(Location {
@@ -51,7 +51,7 @@ impl Catalog {
     pub(super) fn leave(&mut self) -> Result<(), ErrorBody> {
         self.fenced_groups().try_for_each(|group| self.check_unfenced(group))?;
         // A standalone cluster has no deny list, so the keys on it are revoked.
-        let denied = self.need_member()?.denied.clone();
+        let denied = self.require_member()?.denied.clone();
         let is_kept = |key: &ApiKey| !denied.contains(&format!("key:{}/{}", key.project, key.name));
         self.keys = self.keys.clone().into_iter().filter(|(_, key)| is_kept(key)).collect();
         self.remove_projects(|catalog, project| !catalog.is_primary(project));
@@ -66,16 +66,16 @@ impl Catalog {
         &mut self,
         steps: &Steps,
         extensions: &ExtensionMap,
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<Vec<String>, ErrorBody> {
         self.check_revision(steps.federation, steps.revision)?;
         let mut failures = Vec::new();
         for step in &steps.steps {
-            let (mut next, next_id) = (self.clone(), *around.next_id);
-            match next.apply_step(step, steps.revision, extensions, around) {
+            let (mut next, next_id) = (self.clone(), *context.next_id);
+            match next.apply_step(step, steps.revision, extensions, context) {
                 Ok(()) => *self = next,
                 Err(error) => {
-                    *around.next_id = next_id;
+                    *context.next_id = next_id;
                     failures
                         .extend((failures.len() < FAILURES_MAX).then(|| format!("cannot {step}: {}", error.message)));
                 }
@@ -89,7 +89,7 @@ impl Catalog {
     /// # Errors
     /// [`ErrorCode::Conflict`].
     pub fn check_revision(&self, federation: u128, revision: MapVersion) -> Result<(), ErrorBody> {
-        let known = self.need_member()?;
+        let known = self.require_member()?;
         let why = match known {
             _ if known.id != federation => "belongs to a different federation".to_owned(),
             _ if known.has_diverged || known.revision > revision => {
@@ -98,7 +98,7 @@ impl Catalog {
             _ => return Ok(()),
         };
         let option = if known.id == federation { "" } else { " --replace" };
-        refuse(
+        reject(
             ErrorCode::Conflict,
             format!("the home cluster {why}; run `stoa federation join{option}` again to accept it"),
         )
@@ -109,20 +109,20 @@ impl Catalog {
         step: &Step,
         revision: MapVersion,
         extensions: &ExtensionMap,
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<(), ErrorBody> {
         match step {
             Step::Put(definitions) => {
-                let (before, first_new_id) = (self.clone(), *around.next_id);
+                let (before, first_new_id) = (self.clone(), *context.next_id);
                 for definition in &definitions.all {
                     // A view must keep its ID if only its extensions change.
                     let is_extended = definition.subject().is_some_and(|subject| extensions.contains_key(&subject));
                     if !is_extended || self.definition(&definition.id()).as_ref() != Some(definition) {
-                        self.put_copied(definition, first_new_id, around)?;
+                        self.put_copied(definition, first_new_id, context)?;
                     }
-                    self.extend(definition, extensions)?;
+                    self.set_extensions(definition, extensions)?;
                 }
-                self.restart_changed_streams(&before, &definitions.all, around)?;
+                self.restart_changed_streams(&before, &definitions.all, context)?;
             }
             Step::Remove(id) => self.remove_copied(id)?,
             Step::Locate(location) => self.relocate(location)?,
@@ -141,27 +141,27 @@ impl Catalog {
         &mut self,
         definition: &Definition,
         first_new_id: u64,
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<(), ErrorBody> {
         match definition {
-            Definition::Group(group) => self.put_copied_group(group, around)?,
+            Definition::Group(group) => self.put_copied_group(group, context)?,
             Definition::History(history) => _ = self.define_history(history, first_new_id)?,
             Definition::Location(location) => {
                 location.check()?;
-                self.need_project(&location.project)?;
+                self.require_project(&location.project)?;
                 self.put_location(Location::from(location.clone()));
             }
             Definition::About(about) => {
                 about.check()?;
                 if self.definition(&DefinitionId::Of(about.subject.clone())).is_none() {
-                    return refuse(ErrorCode::NotFound, format!("there is no {}", about.subject));
+                    return reject(ErrorCode::NotFound, format!("there is no {}", about.subject));
                 }
                 // Node pools are specific to a cluster.
                 let pool = self.about(&about.subject).and_then(|known| known.pool.clone());
                 self.put_about(About { pool, ..about.clone() });
             }
             Definition::Grant(grant) => {
-                self.need_project(&grant.to)?;
+                self.require_project(&grant.to)?;
                 self.find_group(&grant.project, &grant.group, grant.version)?;
                 self.put_grant(grant.clone());
             }
@@ -170,7 +170,7 @@ impl Catalog {
                     self.remove(&other.id())?;
                 }
                 let (definition, grants, keys) = (other.clone(), Vec::new(), Vec::new());
-                self.restore(&CatalogEntry { definition, group: None, about: None, grants, keys }, around)?;
+                self.restore(&CatalogEntry { definition, group: None, about: None, grants, keys }, context)?;
             }
         }
         Ok(())
@@ -179,25 +179,25 @@ impl Catalog {
     pub(crate) fn put_copied_group(
         &mut self,
         group: &GroupDefinition,
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<(), ErrorBody> {
         // A feature may have been added and then dropped in the meantime, which takes two schema changes.
         if let Some(known) = self.group_named(&group.project, &group.name, group.version) {
             let mut added = group.clone();
             added.features.iter_mut().skip(known.group.features.len()).for_each(|feature| feature.dropped = false);
-            self.define_group(&added, None, around)?;
+            self.define_group(&added, None, context)?;
         }
-        self.define_group(group, None, around).map(drop)
+        self.define_group(group, None, context).map(drop)
     }
 
     fn remove_copied(&mut self, id: &DefinitionId) -> Result<(), ErrorBody> {
         match id {
             DefinitionId::Of(Subject::Group(name)) if self.is_primary(&name.project) => {
                 let message = "the home cluster has no record of its deletion, so its rows are kept; define it there";
-                return refuse(ErrorCode::Conflict, message);
+                return reject(ErrorCode::Conflict, message);
             }
             DefinitionId::Of(Subject::Group(name)) => {
-                if let Some(group) = self.group_called(name) {
+                if let Some(group) = self.group_by_name(name) {
                     self.check_unfenced(&group)?;
                     self.remove_group_and_dependents(&group);
                 }
@@ -215,7 +215,7 @@ impl Catalog {
     /// A home cluster that has lost changes must not turn the only current copy into a mirror, or create a second writer.
     fn relocate(&mut self, location: &Location) -> Result<(), ErrorBody> {
         let project = &location.definition.project;
-        self.need_project(project)?;
+        self.require_project(project)?;
         let known = self.location(project);
         let is_unfenced = self.is_primary(project) && known.promotion.is_none();
         if known.definition.cluster != location.definition.cluster
@@ -224,15 +224,15 @@ impl Catalog {
         {
             let message =
                 format!("its rows are in cluster {}, which has not handed them over", known.definition.cluster);
-            return refuse(ErrorCode::Conflict, message);
+            return reject(ErrorCode::Conflict, message);
         }
         self.put_location(location.clone());
         Ok(())
     }
 
     fn delete(&mut self, deletion: &Deletion) -> Result<(), ErrorBody> {
-        let is_new = deletion.revision > self.need_member()?.revision;
-        if let Some(group) = self.group_called(&deletion.group).filter(|_| is_new)
+        let is_new = deletion.revision > self.require_member()?.revision;
+        if let Some(group) = self.group_by_name(&deletion.group).filter(|_| is_new)
             && !(deletion.is_copy && (self.check_writable(&group, None).is_ok() || self.is_fenced(group.id)))
         {
             self.remove_group_and_dependents(&group);
@@ -242,7 +242,7 @@ impl Catalog {
 
     /// Removes a feature group and its dependents, so that the next synchronization defines them again.
     pub(super) fn recreate(&mut self, id: FeatureGroupId) -> Result<(), ErrorBody> {
-        self.need_member()?;
+        self.require_member()?;
         if let Some(known) = self.group(id).cloned() {
             self.check_primary(&known.group.project)?;
             self.remove_group_and_dependents(&known.group);
@@ -250,12 +250,12 @@ impl Catalog {
         Ok(())
     }
 
-    fn group_called(&self, name: &FullName) -> Option<FeatureGroup> {
+    fn group_by_name(&self, name: &FullName) -> Option<FeatureGroup> {
         self.group_named(&name.project, &name.name, name.version).map(|known| known.group.clone())
     }
 
-    fn need_member(&self) -> Result<&Federation, ErrorBody> {
+    fn require_member(&self) -> Result<&Federation, ErrorBody> {
         let federation = self.federation().ok_or_else(standalone)?;
-        if federation.is_home() { bad("this is the home cluster, not a member") } else { Ok(federation) }
+        if federation.is_home() { bad_request("this is the home cluster, not a member") } else { Ok(federation) }
     }
 }

@@ -38,9 +38,9 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 pub use self::join_plan::{JoinPlan, JoinSide};
 pub use self::relocations::Relocations;
 pub use self::replacement::{Replacements, can_become, extends};
-use crate::access::permissions::{ADMINISTRATOR, Who};
-use crate::context::Around;
-use crate::error::{bad, refuse};
+use crate::access::permissions::{ADMINISTRATOR, Principal};
+use crate::context::ApplyContext;
+use crate::error::{bad_request, reject};
 use crate::state::catalog::Catalog;
 pub use crate::state::entries::{Federation, Mirror};
 
@@ -64,14 +64,14 @@ impl Federation {
     }
 
     /// Whether this cluster rejects a caller.
-    pub fn denies(&self, who: &Who) -> bool {
-        match who {
+    pub fn denies(&self, principal: &Principal) -> bool {
+        match principal {
             _ if self.denied.is_empty() => false,
-            Who::Principal(name) => self.denied.contains(name),
-            Who::Token(names) => names.iter().any(|name| self.denied.contains(name)),
-            Who::Key { name, project, .. } => self.denied.contains(&format!("key:{project}/{name}")),
-            Who::Cluster(name) => self.denied.contains(&format!("cluster:{name}")),
-            Who::Node => false,
+            Principal::Principal(name) => self.denied.contains(name),
+            Principal::Token(names) => names.iter().any(|name| self.denied.contains(name)),
+            Principal::Key { name, project, .. } => self.denied.contains(&format!("key:{project}/{name}")),
+            Principal::Cluster(name) => self.denied.contains(&format!("cluster:{name}")),
+            Principal::Node => false,
         }
     }
 
@@ -115,8 +115,8 @@ impl Catalog {
     }
 
     /// Whether the caller is the cluster that a project is being moved to.
-    pub fn is_moving_to(&self, who: &Who, project: &str) -> bool {
-        matches!((who, self.promotion(project)), (Who::Cluster(name), Some(promotion)) if promotion.to == *name)
+    pub fn is_moving_to(&self, principal: &Principal, project: &str) -> bool {
+        matches!((principal, self.promotion(project)), (Principal::Cluster(name), Some(promotion)) if promotion.to == *name)
     }
 
     /// Whether a cluster has a whole project, as its primary or as a mirror.
@@ -170,7 +170,7 @@ impl Catalog {
         }
         if covers(&self.features_at(&federation.name, group)) && self.wants_mirror(group) {
             let (name, source) = (group.full_name(), self.primary(&group.project));
-            return not_yet(format!("feature group {name} is still being copied from cluster {source}"));
+            return not_ready(format!("feature group {name} is still being copied from cluster {source}"));
         }
         self.check_primary(&group.project)
     }
@@ -183,25 +183,29 @@ impl Catalog {
         let Some(federation) = self.federation().filter(|_| !self.is_primary(project)) else { return Ok(()) };
         let primary = self.primary(project);
         let seeds = federation.cluster(primary).map_or("not joined".to_owned(), |cluster| cluster.seeds.join(","));
-        refuse(
+        reject(
             ErrorCode::WrongCluster,
             format!("project {project} is in cluster {primary} ({seeds}), but this is cluster {}", federation.name),
         )
     }
 
     /// Whether a caller has a role in a project or, unless it is an API key, a grant on one of its feature groups.
-    pub fn uses_project(&self, who: &Who, project: &str) -> bool {
-        let is_granted = || self.groups_of_project(project).any(|group| !self.readable(who, group.id).is_empty());
-        who.is_administrator() || self.role(who, project).is_some() || (!matches!(who, Who::Key { .. }) && is_granted())
+    pub fn uses_project(&self, principal: &Principal, project: &str) -> bool {
+        let is_granted = || self.groups_of_project(project).any(|group| !self.readable(principal, group.id).is_empty());
+        principal.is_administrator()
+            || self.role(principal, project).is_some()
+            || (!matches!(principal, Principal::Key { .. }) && is_granted())
     }
 
     /// Whether a caller's credential may be sent to a cluster. A cluster could reuse an API key or token elsewhere.
-    pub fn may_present(&self, who: &Who, cluster: &str) -> bool {
+    pub fn may_present(&self, principal: &Principal, cluster: &str) -> bool {
         let mut hosted = self.locations().map(|of| &of.definition.project).filter(|of| self.hosts(cluster, of));
-        match who {
+        match principal {
             _ if self.federation().is_none_or(|of| cluster == of.home || cluster == of.name) => true,
-            Who::Key { project, .. } => self.hosts(cluster, project),
-            Who::Token(_) => self.may_operate(who).is_ok() || hosted.any(|project| self.uses_project(who, project)),
+            Principal::Key { project, .. } => self.hosts(cluster, project),
+            Principal::Token(_) => {
+                self.may_operate(principal).is_ok() || hosted.any(|project| self.uses_project(principal, project))
+            }
             _ => true,
         }
     }
@@ -224,7 +228,7 @@ impl Catalog {
     pub fn check_accepts_writes(&self, project: &str) -> Result<(), ErrorBody> {
         self.check_primary(project)?;
         self.promotion(project).map_or(Ok(()), |promotion| {
-            not_yet(format!("project {project} is being moved to cluster {}", promotion.to))
+            not_ready(format!("project {project} is being moved to cluster {}", promotion.to))
         })
     }
 
@@ -235,7 +239,7 @@ impl Catalog {
     pub fn check_epoch(&self, group: FeatureGroupId, epoch: u64) -> Result<(), ErrorBody> {
         match self.federation().and_then(|federation| federation.mirror(group)) {
             Some(mirror) if mirror.epoch == epoch => Ok(()),
-            _ => refuse(ErrorCode::Conflict, "the mirror has ended, or has a newer writer"),
+            _ => reject(ErrorCode::Conflict, "the mirror has ended, or has a newer writer"),
         }
     }
 
@@ -247,29 +251,29 @@ impl Catalog {
         &mut self,
         command: &FederationCommand,
         extensions: &ExtensionMap,
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<FederationOutcome, ErrorBody> {
         use FederationCommand as C;
         let mut outcome = FederationOutcome::default();
         match command {
             C::Create((id, home)) => self.create_federation(*id, home)?,
-            C::Import(steps) => self.import(steps, extensions, around)?,
+            C::Import(steps) => self.import(steps, extensions, context)?,
             C::AddCluster(cluster) => self.add_cluster(cluster)?,
             C::RemoveCluster(name) => self.remove_cluster(name)?,
             C::Acknowledge((name, (contact, revision))) => self.acknowledge(name, contact, *revision)?,
-            C::Promote((project, to)) => outcome.id = self.promote(project, to, around)?,
+            C::Promote((project, to)) => outcome.id = self.promote(project, to, context)?,
             C::FinishPromotion((project, id)) => self.finish_promotion(project, *id)?,
             C::AbortPromotion((project, id)) => self.abort_promotion(project, *id)?,
             C::Join(membership) => self.join(membership)?,
             C::Leave => self.leave()?,
-            C::Sync(steps) => outcome.failures = self.sync(steps, extensions, around)?,
+            C::Sync(steps) => outcome.failures = self.sync(steps, extensions, context)?,
             C::Diverge(revision) => {
                 let federation = self.federation_mut()?;
                 federation.has_diverged |= *revision < federation.revision;
             }
             C::Deny(name) => self.deny(name)?,
             C::Allow(name) => self.federation_mut()?.denied.retain(|denied| denied != name),
-            C::Claim(group) => outcome.id = self.claim(*group, around)?,
+            C::Claim(group) => outcome.id = self.claim(*group, context)?,
             C::Ready(((group, epoch), features)) => {
                 self.check_epoch(*group, *epoch)?;
                 let mirrors = self.federation_mut()?.mirrors.iter_mut();
@@ -280,12 +284,12 @@ impl Catalog {
     }
 
     /// The encoding of the federation and the locations, which [`Self::pieces`] omits.
-    pub fn federation_pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
-        let locations = crate::state::catalog::pieces(self.locations.into_iter().map(|(_, item)| item));
+    pub fn federation_chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
+        let locations = crate::state::catalog::chunks(self.locations.into_iter().map(|(_, item)| item));
         std::iter::once(self.federation.unwrap_or_default().to_bytes()).chain(locations)
     }
 
-    /// Adds the contents of [`Self::federation_pieces`].
+    /// Adds the contents of [`Self::federation_chunks`].
     ///
     /// # Errors
     /// If the input is malformed.
@@ -309,14 +313,14 @@ impl Catalog {
     fn deny(&mut self, name: &String) -> Result<(), ErrorBody> {
         if name == ADMINISTRATOR || !(1..=ABOUT_TEXT_BYTES_MAX).contains(&name.len()) || name.contains(char::is_control)
         {
-            return bad(format!(
+            return bad_request(format!(
                 "specify a principal other than {ADMINISTRATOR}, of up to {ABOUT_TEXT_BYTES_MAX} bytes"
             ));
         }
         if let Some(key) = name.strip_prefix("key:")
             && !key.split_once('/').is_some_and(|(project, key)| self.keys_of(project).any(|known| known.name == key))
         {
-            return refuse(ErrorCode::NotFound, format!("there is no API key {key}; specify it as key:PROJECT/NAME"));
+            return reject(ErrorCode::NotFound, format!("there is no API key {key}; specify it as key:PROJECT/NAME"));
         }
         let denied = &mut self.federation_mut()?.denied;
         if let Err(at) = denied.binary_search(name) {
@@ -324,20 +328,20 @@ impl Catalog {
         }
         match denied.len() <= PRINCIPALS_MAX {
             true => Ok(()),
-            false => refuse(ErrorCode::TooLarge, format!("a cluster can deny at most {PRINCIPALS_MAX} principals")),
+            false => reject(ErrorCode::TooLarge, format!("a cluster can deny at most {PRINCIPALS_MAX} principals")),
         }
     }
 
-    fn claim(&mut self, group: FeatureGroupId, around: &mut Around<'_>) -> Result<u64, ErrorBody> {
+    fn claim(&mut self, group: FeatureGroupId, context: &mut ApplyContext<'_>) -> Result<u64, ErrorBody> {
         let current = self.generations(group).map_or(group, |of| of.current.id);
         if !self.mirrored().any(|(mirrored, _)| mirrored.id == current) {
-            return refuse(ErrorCode::Conflict, "the mirror has ended");
+            return reject(ErrorCode::Conflict, "the mirror has ended");
         }
         // Discard any other staged generation, so that an earlier writer cannot switch to it.
         if let Some(staged) = self.generations(group).and_then(|of| of.staged.as_ref()).filter(|of| of.id != group) {
             self.discard(staged.id);
         }
-        let (epoch, mirrors) = (around.issue_id(), &mut self.federation_mut()?.mirrors);
+        let (epoch, mirrors) = (context.issue_id(), &mut self.federation_mut()?.mirrors);
         match mirrors.iter_mut().find(|mirror| mirror.group == group) {
             Some(mirror) => mirror.epoch = epoch,
             None => mirrors.push(Mirror { group, epoch, readable: FeatureSet::default() }),
@@ -375,17 +379,17 @@ fn standalone() -> ErrorBody {
     ErrorBody::new(ErrorCode::Conflict, "this cluster is not part of a federation; see `stoa federation join`")
 }
 
-fn not_yet(message: String) -> Result<(), ErrorBody> {
+fn not_ready(message: String) -> Result<(), ErrorBody> {
     Err(ErrorBody { retry_after_ms: RETRY_MS, ..ErrorBody::new(ErrorCode::NotReady, message) })
 }
 
 /// The error for a change that only the home cluster may make.
-fn ask_home<T>(federation: &Federation) -> Result<T, ErrorBody> {
+fn not_home_error<T>(federation: &Federation) -> Result<T, ErrorBody> {
     let Federation { name, home, .. } = federation;
     let seeds = federation.cluster(home).map(|cluster| cluster.seeds.join(",")).unwrap_or_default();
     let message = format!(
         "cluster {name} is a member of a federation; make this change in cluster {home} ({seeds}). To block a caller \
          while that cluster is down, use `stoa federation deny`"
     );
-    refuse(ErrorCode::WrongCluster, message)
+    reject(ErrorCode::WrongCluster, message)
 }

@@ -9,9 +9,9 @@ use stoa_protocol::catalog::Definition;
 use stoa_protocol::federation::{Deletion, FeatureSet, MIRRORS_MAX};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, MapVersion};
 
-use super::{Mirror, ask_home};
-use crate::context::Around;
-use crate::error::refuse;
+use super::{Mirror, not_home_error};
+use crate::context::ApplyContext;
+use crate::error::reject;
 use crate::state::catalog::Catalog;
 use crate::state::entries::KnownGroup;
 use crate::state::names::name_of;
@@ -24,13 +24,13 @@ impl Catalog {
     pub fn check_edit(&mut self, before: &Self, revision: MapVersion) -> Result<(), ErrorBody> {
         let Some(federation) = before.federation().filter(|_| self != before) else { return Ok(()) };
         if !federation.is_home() {
-            return ask_home(federation);
+            return not_home_error(federation);
         }
         let mut touched = BTreeSet::new();
         for difference in before.groups.diff(&self.groups) {
             let (DiffItem::Add(id, known) | DiffItem::Remove(id, known) | DiffItem::Update { old: (id, known), .. }) =
                 difference;
-            before.need_no_promotion(&known.group.project)?;
+            before.check_no_promotion(&known.group.project)?;
             touched.insert(*id);
         }
         let relocated = self.relocated_since(before);
@@ -42,7 +42,7 @@ impl Catalog {
         for cluster in federation.clusters.iter().map(|cluster| &cluster.name) {
             if self.mirror_count(cluster) > MIRRORS_MAX && self.mirror_count(cluster) > before.mirror_count(cluster) {
                 let message = format!("cluster {cluster} would mirror more than {MIRRORS_MAX} feature groups");
-                return refuse(ErrorCode::TooLarge, message);
+                return reject(ErrorCode::TooLarge, message);
             }
             for group in touched.iter().filter(|group| !before.features_at(cluster, group).is_empty()) {
                 let is_copy = self.group(group.id).is_some();
@@ -59,7 +59,7 @@ impl Catalog {
     ///
     /// # Errors
     /// If an ended mirror cannot be replaced by an empty feature group.
-    pub fn settle(&mut self, before: &Self, around: &mut Around<'_>) -> Result<(), ErrorBody> {
+    pub fn reconcile(&mut self, before: &Self, context: &mut ApplyContext<'_>) -> Result<(), ErrorBody> {
         let Some(federation) = self.federation.clone() else { return Ok(()) };
         let mut mirrors = federation.mirrors.clone();
         for project in self.relocated_since(before) {
@@ -102,7 +102,7 @@ impl Catalog {
             if !federation.is_home() {
                 self.clone().readers(mirror.group).for_each(|known| _ = self.remove_view(known.view.id));
             }
-            self.restore(&CatalogEntry { definition, group: None, about: None, grants, keys }, around)?;
+            self.restore(&CatalogEntry { definition, group: None, about: None, grants, keys }, context)?;
         }
         if kept != federation.mirrors {
             self.federation_mut()?.mirrors = kept;

@@ -15,7 +15,7 @@ use stoa_protocol::federation::{Deletion, Step};
 use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, Feature, FeatureGroup, FeatureGroupId, MapVersion};
 
-use crate::error::refuse;
+use crate::error::reject;
 use crate::state::catalog::Catalog;
 use crate::state::entries::KnownGroup;
 use crate::state::names::{name_of, subject_of};
@@ -42,7 +42,7 @@ impl Catalog {
     pub fn record_replacements(&mut self, before: &Self, revision: MapVersion) {
         let Some(federation) = before.federation().filter(|federation| federation.is_home()) else { return };
         for old in before.all_generations().filter_map(|of| before.group(of.current.id)) {
-            let new = self.namesake(&old.group).filter(|new| !can_become(&old.definition, &new.definition));
+            let new = self.same_named_group(&old.group).filter(|new| !can_become(&old.definition, &new.definition));
             let Some(group) = new.map(|new| new.group.clone()) else { continue };
             self.update_generations(&group, |generations| generations.replaced_at = Some(revision));
             let deletions = &mut self.federation_mut().expect("this is a home").deletions;
@@ -66,7 +66,7 @@ impl Catalog {
         let mut deletions = self.federation().into_iter().flat_map(|federation| &federation.deletions);
         if deletions.any(|of| of.cluster == member && of.group == name_of(group) && self.is_replacement(of)) {
             let message = format!("cluster {member} has not synchronized the new schema of {}", group.full_name());
-            return refuse(ErrorCode::Conflict, message);
+            return reject(ErrorCode::Conflict, message);
         }
         Ok(())
     }
@@ -83,7 +83,7 @@ impl Catalog {
 
     /// The mirrors of the home cluster's feature groups in which `share` removes a `personal` mark. Each is paired with
     /// the ID of its generation in the home cluster.
-    pub fn losing_marks(&self, share: &Self) -> Vec<(FeatureGroupId, FeatureGroupId)> {
+    pub fn losing_personal_marks(&self, share: &Self) -> Vec<(FeatureGroupId, FeatureGroupId)> {
         let is_at_home = |project: &str| share.federation().is_some_and(|of| of.home == share.primary(project));
         self.copies_of(share)
             .filter(|(ours, _)| is_at_home(&ours.group.project) && !share.has_marks_of(self, &ours.group))
@@ -131,10 +131,10 @@ impl Catalog {
     fn copies_of<'a>(&'a self, share: &'a Self) -> impl Iterator<Item = (&'a KnownGroup, &'a KnownGroup)> {
         let copies =
             self.groups().filter(|of| !self.is_primary(&of.group.project) && !share.is_primary(&of.group.project));
-        copies.filter_map(|ours| Some((ours, share.namesake(&ours.group)?)))
+        copies.filter_map(|ours| Some((ours, share.same_named_group(&ours.group)?)))
     }
 
-    fn namesake(&self, group: &FeatureGroup) -> Option<&KnownGroup> {
+    fn same_named_group(&self, group: &FeatureGroup) -> Option<&KnownGroup> {
         self.group_named(&group.project, &group.name, group.version)
     }
 

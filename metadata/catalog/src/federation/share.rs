@@ -45,7 +45,7 @@ impl Catalog {
         let sources = self.sources.values().filter(|source| hosted.contains(&source.definition.project));
         sources.for_each(|source| share.put_source(source.clone()));
         share.keys = self.keys.clone().into_iter().filter(|(_, key)| hosted.contains(&key.project)).collect();
-        for about in self.abouts.values() {
+        for about in self.annotations.values() {
             if share.has(&about.subject) {
                 share.put_about(about.clone());
             }
@@ -127,8 +127,8 @@ impl Catalog {
             steps.push(Step::Advance);
             return steps;
         }
-        let gone = ours.clusters.iter().filter(|cluster| theirs.cluster(&cluster.name).is_none());
-        steps.extend(gone.map(|cluster| Step::RemoveCluster(cluster.name.clone())));
+        let removed = ours.clusters.iter().filter(|cluster| theirs.cluster(&cluster.name).is_none());
+        steps.extend(removed.map(|cluster| Step::RemoveCluster(cluster.name.clone())));
         steps.extend(theirs.clusters.iter().filter(|of| !ours.clusters.contains(of)).cloned().map(Step::PutCluster));
         let revoked = self.keys.iter().filter(|(prefix, key)| share.keys.get(*prefix) != Some(key));
         steps.extend(revoked.map(|(prefix, _)| Step::RemoveKey(prefix.clone())));

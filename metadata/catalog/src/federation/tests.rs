@@ -9,7 +9,7 @@ use stoa_protocol::access::{Access, ApiKey, KeysRequest, Role};
 use stoa_protocol::catalog::{Definition, GrantDefinition, ProjectDefinition};
 use stoa_protocol::change::ChangeRequest;
 use stoa_protocol::federation::{FederationCommand as Command, Membership, Steps};
-use stoa_protocol::{ClusterId, PartitionSetId};
+use stoa_protocol::{ClusterId, MapVersion, PartitionSetId};
 
 use super::*;
 use crate::test_support::{group, state, view};
@@ -25,13 +25,13 @@ struct Cluster {
 impl Cluster {
     fn run<V>(
         &mut self,
-        work: impl FnOnce(&mut Catalog, &mut Around<'_>) -> Result<V, ErrorBody>,
+        work: impl FnOnce(&mut Catalog, &mut ApplyContext<'_>) -> Result<V, ErrorBody>,
     ) -> Result<V, ErrorBody> {
         let Self { mut catalog, mut next_id, version } = self.clone();
         let sets = [("shared", PartitionSetId(1))].into();
-        let mut around = Around { cluster_version: 13, sets, next_id: &mut next_id };
-        let done = work(&mut catalog, &mut around)?;
-        catalog.settle(&self.catalog, &mut around)?;
+        let mut context = ApplyContext { cluster_version: 13, sets, next_id: &mut next_id };
+        let done = work(&mut catalog, &mut context)?;
+        catalog.reconcile(&self.catalog, &mut context)?;
         *self = Self { catalog, next_id, version: version + 1 };
         Ok(done)
     }
@@ -40,11 +40,13 @@ impl Cluster {
         let (before, revision) = (self.catalog.clone(), MapVersion(self.version + 1));
         let gone = gone.iter().map(Definition::id).collect();
         let request = ChangeRequest { definitions: definitions.to_vec(), gone, seen: Vec::new() };
-        self.run(|catalog, around| catalog.change(&request, around).and_then(|_| catalog.check_edit(&before, revision)))
+        self.run(|catalog, context| {
+            catalog.change(&request, context).and_then(|_| catalog.check_edit(&before, revision))
+        })
     }
 
     fn federate(&mut self, command: Command) -> Result<FederationOutcome, ErrorBody> {
-        self.run(|catalog, around| catalog.federate(&command, &ExtensionMap::new(), around))
+        self.run(|catalog, context| catalog.federate(&command, &ExtensionMap::new(), context))
     }
 
     fn next_sync(&self, home: &Self) -> Command {
@@ -298,7 +300,7 @@ fn plan(home: &Catalog, (name, member): (&str, &Catalog)) -> JoinPlan {
 }
 
 #[test]
-fn joining_imports_new_projects_and_refuses_namesakes() {
+fn joining_imports_new_projects_and_rejects_name_conflicts() {
     let ([mut home, ..], mut member) = (federation(), state().catalog);
     member.put_project(ProjectDefinition { name: "ads".into(), description: String::new() });
     ["ads", "crm"].into_iter().for_each(|project| add_key(&mut member, project));
@@ -330,9 +332,10 @@ fn secrets_go_only_to_the_clusters_that_their_holders_use() {
         home.edit(&[Definition::About(About { access, ..About::nothing(Subject::Project(project.into())) })], &[])
             .unwrap();
     }
-    let token = Who::Token(vec!["user:analyst".into(), "group:shop".into()]);
-    let key = Who::Key { name: "key".into(), project: "shop".into(), role: Role::Owner };
-    let allowed = |home: &Cluster, who| ["home", "a", "b"].map(|cluster| home.catalog.may_present(who, cluster));
+    let token = Principal::Token(vec!["user:analyst".into(), "group:shop".into()]);
+    let key = Principal::Key { name: "key".into(), project: "shop".into(), role: Role::Owner };
+    let allowed =
+        |home: &Cluster, principal| ["home", "a", "b"].map(|cluster| home.catalog.may_present(principal, cluster));
     assert_eq!(allowed(&home, &token), [true, false, true]);
     home.edit(&[grant("age")], &[]).unwrap();
     assert_eq!((allowed(&home, &token), allowed(&home, &key)), ([true; 3], [true, false, true]));

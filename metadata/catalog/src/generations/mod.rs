@@ -12,8 +12,8 @@ use stoa_protocol::codec::{DecodeError, Reader, get_list};
 use stoa_protocol::generation::{Cause, Generations};
 use stoa_protocol::{FeatureGroup, FeatureGroupId};
 
-use crate::state::catalog::{Catalog, pieces};
-use crate::state::entries::{Hidden, KnownGenerations, KnownGroup};
+use crate::state::catalog::{Catalog, chunks};
+use crate::state::entries::{HiddenGeneration, KnownGenerations, KnownGroup};
 
 impl Catalog {
     /// The generations of the feature groups that have had more than one.
@@ -33,7 +33,7 @@ impl Catalog {
     }
 
     /// A staged or previous generation.
-    pub fn hidden(&self, id: FeatureGroupId) -> Option<&Hidden> {
+    pub fn hidden(&self, id: FeatureGroupId) -> Option<&HiddenGeneration> {
         self.generations.get(self.current_ids.get(&id)?)?.hidden.iter().find(|hidden| hidden.known.group.id == id)
     }
 
@@ -79,7 +79,7 @@ impl Catalog {
         for (id, known) in self.generations.clone() {
             let project = &known.summary.name.project;
             if self.group(id).is_none() {
-                self.forget_generations(id);
+                self.remove_generations(id);
             } else if self.is_primary(project) != before.is_primary(project) {
                 known.hidden.iter().for_each(|hidden| self.discard(hidden.known.group.id));
             }
@@ -87,11 +87,11 @@ impl Catalog {
     }
 
     /// The encoding of the generations, which [`Self::pieces`] omits.
-    pub fn generation_pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
-        pieces(self.generations.into_iter().map(|(_, known)| known))
+    pub fn generation_chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
+        chunks(self.generations.into_iter().map(|(_, known)| known))
     }
 
-    /// Adds the contents of [`Self::generation_pieces`].
+    /// Adds the contents of [`Self::generation_chunks`].
     ///
     /// # Errors
     /// If the input is malformed.
@@ -102,12 +102,12 @@ impl Catalog {
 
     pub(crate) fn put_generations(&mut self, known: Arc<KnownGenerations>) {
         let current = known.summary.current.id;
-        self.forget_generations(current);
+        self.remove_generations(current);
         self.current_ids.extend(known.hidden.iter().map(|hidden| (hidden.known.group.id, current)));
         self.generations.insert(current, known);
     }
 
-    pub(crate) fn forget_generations(&mut self, current: FeatureGroupId) -> Option<Arc<KnownGenerations>> {
+    pub(crate) fn remove_generations(&mut self, current: FeatureGroupId) -> Option<Arc<KnownGenerations>> {
         let known = self.generations.remove(&current)?;
         known.hidden.iter().for_each(|hidden| _ = self.current_ids.remove(&hidden.known.group.id));
         Some(known)
@@ -116,7 +116,7 @@ impl Catalog {
     /// Changes the generations of a feature group. Hidden ones that the summary no longer lists are deleted.
     pub(crate) fn update_generations(&mut self, group: &FeatureGroup, update: impl FnOnce(&mut KnownGenerations)) {
         let current = *self.current_ids.get(&group.id).unwrap_or(&group.id);
-        let mut known = self.forget_generations(current).map(Arc::unwrap_or_clone).unwrap_or_else(|| {
+        let mut known = self.remove_generations(current).map(Arc::unwrap_or_clone).unwrap_or_else(|| {
             let name = FullName { project: group.project.clone(), name: group.name.clone(), version: group.version };
             KnownGenerations {
                 summary: Generations::new(name, current),

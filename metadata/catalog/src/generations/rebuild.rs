@@ -10,7 +10,7 @@ use stoa_protocol::rebuild::Redefinition;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, Wire};
 
 use crate::definitions::define::rebuild_obstacle;
-use crate::error::{bad, refuse};
+use crate::error::{bad_request, reject};
 use crate::state::catalog::Catalog;
 use crate::state::entries::{KnownGroup, KnownSource};
 use crate::state::names::subject_of;
@@ -36,7 +36,7 @@ impl Catalog {
     /// If a rebuild cannot make this change.
     pub fn rebuild_entry(&self, current: &KnownGroup, change: &Redefinition) -> Result<CatalogEntry, ErrorBody> {
         let (subject, name, mut about) = (subject_of(&current.group), current.group.full_name(), None);
-        let conflict = |why: String| refuse(ErrorCode::Conflict, format!("cannot rebuild {name}: {why}"));
+        let conflict = |why: String| reject(ErrorCode::Conflict, format!("cannot rebuild {name}: {why}"));
         if !change.definitions.is_empty() && self.federation().is_some_and(|federation| !federation.is_home()) {
             let remedy = match change.group().filter(|new| new.features != current.definition.features) {
                 Some(_) => self.rebuild_remedy(&current.group),
@@ -47,7 +47,7 @@ impl Catalog {
         for definition in &change.definitions {
             match definition {
                 Definition::Group(_) if definition.subject().as_ref() == Some(&subject) => {}
-                Definition::About(said) if said.subject == subject => about = Some(said.clone()),
+                Definition::About(annotation) if annotation.subject == subject => about = Some(annotation.clone()),
                 Definition::Source(new) => {
                     let old = self.source(&new.full_name()).filter(|old| old.group == current.group.id);
                     if old.is_none_or(|old| (&old.definition.topic, &old.definition.group) != (&new.topic, &new.group))
@@ -55,7 +55,7 @@ impl Catalog {
                         return conflict(format!("source {} must keep its topic and feature group", new.full_name()));
                     }
                 }
-                other => return bad(format!("a rebuild of {name} cannot change {}", other.id())),
+                other => return bad_request(format!("a rebuild of {name} cannot change {}", other.id())),
             }
         }
         let group = change.group().unwrap_or(&current.definition).clone();
@@ -92,7 +92,9 @@ impl Catalog {
             let subject = Subject::Source(new.full_name());
             let had = self.extensions(&subject).cloned().unwrap_or_default();
             let wanted = change.extensions.get(&subject).unwrap_or(&had).clone();
-            wanted.check(&Definition::Source(new.clone())).or_else(|error| bad(format!("{subject}: {error}")))?;
+            wanted
+                .check(&Definition::Source(new.clone()))
+                .or_else(|error| bad_request(format!("{subject}: {error}")))?;
             reverse.definitions.push(Definition::Source(old.definition.clone()));
             reverse.extensions.insert(subject.clone(), had);
             self.put_extensions(Arc::new((subject, wanted)));

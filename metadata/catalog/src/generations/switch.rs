@@ -7,12 +7,12 @@ use stoa_protocol::generation::{Activation, Cause, FILL_SCHEMA, FILLING_HORIZON_
 use stoa_protocol::versions::MEMBER_ROLLBACK_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
-use crate::context::Around;
+use crate::context::ApplyContext;
 use crate::definitions::checks::set_checks;
-use crate::error::{bad, refuse};
+use crate::error::{bad_request, reject};
 use crate::federation::can_become;
 use crate::state::catalog::Catalog;
-use crate::state::entries::{Hidden, KnownGroup};
+use crate::state::entries::{HiddenGeneration, KnownGroup};
 use crate::state::names::subject_of;
 
 impl Catalog {
@@ -20,12 +20,14 @@ impl Catalog {
     ///
     /// # Errors
     /// If the feature group is missing, has another entity or accepts no writes here, or the definition is invalid.
-    pub fn stage(&mut self, entry: &CatalogEntry, fill: Fill, around: &mut Around<'_>) -> Result<(), ErrorBody> {
-        let Definition::Group(definition) = &entry.definition else { return bad("only feature groups can be staged") };
+    pub fn stage(&mut self, entry: &CatalogEntry, fill: Fill, context: &mut ApplyContext<'_>) -> Result<(), ErrorBody> {
+        let Definition::Group(definition) = &entry.definition else {
+            return bad_request("only feature groups can be staged");
+        };
         let current = self.find_group(&definition.project, &definition.name, definition.version)?.clone();
         self.check_cause(&current, fill.cause)?;
         if definition.entity != current.entity.name {
-            return refuse(ErrorCode::Conflict, format!("{} has another entity", current.full_name()));
+            return reject(ErrorCode::Conflict, format!("{} has another entity", current.full_name()));
         }
         if let Some(staged) = self.generations(current.id).and_then(|of| of.staged.as_ref())
             && staged.fill.is_some_and(|known| (known.cause, known.input) == (fill.cause, fill.input))
@@ -34,8 +36,8 @@ impl Catalog {
             return Ok(());
         }
         let mut scratch = self.clone();
-        scratch.forget_group(current.id);
-        scratch.define_group(definition, None, around)?;
+        scratch.detach_group(current.id);
+        scratch.define_group(definition, None, context)?;
         let group = FeatureGroup {
             set: current.set,
             schema_version: FILL_SCHEMA,
@@ -47,7 +49,12 @@ impl Catalog {
         self.update_generations(&current, |generations| {
             generations.summary.staged = Some(Generation::new(group.id, Some(fill)));
             let (known, about) = (KnownGroup { definition: definition.clone(), group }, entry.about.clone());
-            generations.hidden.push(Hidden { known, about, extensions: Extensions::default(), sources: Vec::new() });
+            generations.hidden.push(HiddenGeneration {
+                known,
+                about,
+                extensions: Extensions::default(),
+                sources: Vec::new(),
+            });
         });
         Ok(())
     }
@@ -64,14 +71,19 @@ impl Catalog {
     ///
     /// # Errors
     /// If `id` is not a current generation, or its feature group accepts no writes here.
-    pub fn stage_load(&mut self, id: FeatureGroupId, fill: Fill, around: &mut Around<'_>) -> Result<(), ErrorBody> {
+    pub fn stage_load(
+        &mut self,
+        id: FeatureGroupId,
+        fill: Fill,
+        context: &mut ApplyContext<'_>,
+    ) -> Result<(), ErrorBody> {
         if !fill.cause.is_load() {
-            return bad(format!("a {} is not a load", fill.cause.name()));
+            return bad_request(format!("a {} is not a load", fill.cause.name()));
         }
-        let Some(current) = self.group(id) else { return gone(id, "current") };
+        let Some(current) = self.group(id) else { return no_longer(id, "current") };
         let definition = Definition::Group(current.definition.clone());
         let entry = CatalogEntry { definition, group: None, about: None, grants: Vec::new(), keys: Vec::new() };
-        self.stage(&entry, fill, around)
+        self.stage(&entry, fill, context)
     }
 
     /// Saves source checkpoints with the generation that is staged for `id`, unless it already has some.
@@ -107,7 +119,7 @@ impl Catalog {
         &mut self,
         activation: &Activation,
         (now_us, sources): (i64, &SourcesOf<'_>),
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<(), ErrorBody> {
         for (id, start) in &activation.generations {
             if start.is_none() {
@@ -115,17 +127,17 @@ impl Catalog {
             }
             let (mut next, hidden) = self.staged(*id)?;
             if hidden.known.group.is_filling() {
-                return bad(format!("generation {id} has not been sealed"));
+                return bad_request(format!("generation {id} has not been sealed"));
             }
             next.start.clone_from(start);
             let (fill, mut entry) = (next.fill.unwrap_or_default(), entry_of(&hidden));
             if let Some(given) = activation.entries.iter().find(|given| given.definition == entry.definition) {
                 (entry.about, entry.grants) = (given.about.clone(), given.grants.clone());
             }
-            let retired = self.activate(next, fill, &entry, (now_us, sources), around)?;
+            let retired = self.activate(next, fill, &entry, (now_us, sources), context)?;
             match fill.cause {
-                Cause::Rebuild => self.extend(&entry.definition, &activation.extensions)?,
-                _ => self.extend_restored(&entry.definition, &activation.extensions)?,
+                Cause::Rebuild => self.set_extensions(&entry.definition, &activation.extensions)?,
+                _ => self.set_restored_extensions(&entry.definition, &activation.extensions)?,
             };
             if start.is_none() || fill.cause == Cause::Mirror {
                 self.discard(retired);
@@ -143,20 +155,20 @@ impl Catalog {
         &mut self,
         id: FeatureGroupId,
         (now_us, sources): (i64, &SourcesOf<'_>),
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<(), ErrorBody> {
-        if self.rollback_keeps_definitions(around.cluster_version) {
-            self.redefine_previous(id, around)?;
+        if self.rollback_keeps_definitions(context.cluster_version) {
+            self.redefine_previous(id, context)?;
         }
         let found = self.generations(id).zip(self.hidden(id)).filter(|_| self.is_retired(id));
-        let Some((generations, hidden)) = found else { return gone(id, "previous") };
+        let Some((generations, hidden)) = found else { return no_longer(id, "previous") };
         if let Some(staged) = &generations.staged {
             let (name, what) = (&generations.name, if staged.is_load() { "replacement" } else { "restore" });
             let what = if staged.is_rebuild() { "rebuild" } else { what };
             let message = format!(
                 "a {what} of {name} has not finished; run it again, or cancel it with `stoa rollback {name} --discard staged`"
             );
-            return refuse(ErrorCode::Conflict, message);
+            return reject(ErrorCode::Conflict, message);
         }
         let mut fill = Fill::new(Cause::Rollback, 0, generations.retired_us().unwrap_or(now_us));
         fill.started_us = now_us;
@@ -164,8 +176,8 @@ impl Catalog {
         set_checks(&mut options, &self.checks(&hidden.known.group));
         let extensions = ExtensionMap::from([(subject_of(&hidden.known.group), options)]);
         let (next, entry) = (generations.previous.clone().expect("it is retired"), entry_of(hidden));
-        self.activate(next, fill, &entry, (now_us, sources), around)?;
-        self.extend_restored(&entry.definition, &extensions).map(drop)
+        self.activate(next, fill, &entry, (now_us, sources), context)?;
+        self.set_restored_extensions(&entry.definition, &extensions).map(drop)
     }
 
     /// Deletes a staged or previous generation, if there is one with this ID.
@@ -180,7 +192,7 @@ impl Catalog {
 
     /// Call after a recovery, when hidden generations may lack rows. Deletes the staged ones, and marks saved
     /// checkpoints as unsafe.
-    pub fn distrust_hidden(&mut self) {
+    pub fn invalidate_hidden(&mut self) {
         for id in Vec::from_iter(self.current_ids.keys().copied()) {
             let group = self.stored_group(id).expect("it is hidden").group.clone();
             self.update_generations(&group, |generations| {
@@ -203,7 +215,7 @@ impl Catalog {
     }
 
     /// Gives a previous generation the current definition.
-    fn redefine_previous(&mut self, id: FeatureGroupId, around: &mut Around<'_>) -> Result<(), ErrorBody> {
+    fn redefine_previous(&mut self, id: FeatureGroupId, context: &mut ApplyContext<'_>) -> Result<(), ErrorBody> {
         let Some(mut hidden) = self.hidden(id).filter(|_| self.is_retired(id)).cloned() else { return Ok(()) };
         let KnownGroup { definition, group } = KnownGroup::clone(&self.groups[&self.current_ids[&id]]);
         if !can_become(&hidden.known.definition, &definition) {
@@ -211,15 +223,15 @@ impl Catalog {
                 "the previous generation of {} does not fit the current schema, which only the home cluster can change",
                 group.full_name()
             );
-            return refuse(ErrorCode::Conflict, message);
+            return reject(ErrorCode::Conflict, message);
         }
         // Without annotations of its own, it takes over the current ones.
         hidden.about = None;
         hidden.extensions = self.extensions(&subject_of(&group)).cloned().unwrap_or_default();
         let mut scratch = self.clone();
-        scratch.forget_group(group.id);
+        scratch.detach_group(group.id);
         scratch.put_group(hidden.known);
-        scratch.put_copied_group(&definition, around)?;
+        scratch.put_copied_group(&definition, context)?;
         hidden.known = KnownGroup::clone(&scratch.groups[&id]);
         self.update_generations(&group, |generations| {
             generations.hidden.retain(|of| of.known.group.id != id);
@@ -235,7 +247,7 @@ impl Catalog {
         fill: Fill,
         entry: &CatalogEntry,
         (now_us, sources): (i64, &SourcesOf<'_>),
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<FeatureGroupId, ErrorBody> {
         let known = self.fenced(self.current_ids[&next.id]);
         let (old, subject) = (known.group.clone(), subject_of(&known.group));
@@ -244,19 +256,20 @@ impl Catalog {
             && self.federation().is_some_and(|federation| federation.is_home())
             && self.stored_group(next.id).is_none_or(|staged| staged.definition != known.definition)
         {
-            return refuse(ErrorCode::Conflict, format!("{} was changed while its mirror was filled", old.full_name()));
+            return reject(ErrorCode::Conflict, format!("{} was changed while its mirror was filled", old.full_name()));
         }
         if fill.cause.is_load()
             && fill.cause != Cause::Rebuild
             && self.stored_group(next.id).is_none_or(|staged| staged.definition != known.definition)
         {
             let message = format!("the definition of {} changed during the replacement; run it again", old.full_name());
-            return refuse(ErrorCode::Conflict, message);
+            return reject(ErrorCode::Conflict, message);
         }
         let (about, extensions) = (self.about(&subject).cloned(), self.extensions(&subject).cloned());
-        let retired = Hidden { known, about, extensions: extensions.unwrap_or_default(), sources: sources(old.id) };
+        let retired =
+            HiddenGeneration { known, about, extensions: extensions.unwrap_or_default(), sources: sources(old.id) };
         let history = self.history(old.id).cloned();
-        self.restore_as(entry, self.stored_group(next.id).cloned(), around)?;
+        self.restore_as(entry, self.stored_group(next.id).cloned(), context)?;
         // The rows of a load are in the change stream, so an archiver that starts later has missed nothing.
         let was_loaded = next.is_load() || self.generations(old.id).is_some_and(|of| of.current.is_load());
         if let Some(mut history) =
@@ -281,14 +294,16 @@ impl Catalog {
         known
     }
 
-    fn staged(&self, id: FeatureGroupId) -> Result<(Generation, Hidden), ErrorBody> {
+    fn staged(&self, id: FeatureGroupId) -> Result<(Generation, HiddenGeneration), ErrorBody> {
         let staged = self.generations(id).and_then(|of| of.staged.clone()).filter(|staged| staged.id == id);
-        staged.zip(self.hidden(id).cloned()).map_or_else(|| gone(id, "staged"), Ok)
+        staged.zip(self.hidden(id).cloned()).map_or_else(|| no_longer(id, "staged"), Ok)
     }
 
     fn check_cause(&self, group: &FeatureGroup, cause: Cause) -> Result<(), ErrorBody> {
         match cause {
-            Cause::Mirror if self.is_primary(&group.project) => bad(format!("{} is not a mirror", group.full_name())),
+            Cause::Mirror if self.is_primary(&group.project) => {
+                bad_request(format!("{} is not a mirror", group.full_name()))
+            }
             Cause::Mirror => self.check_unfenced(group),
             _ => self.check_writable(group, None),
         }
@@ -297,11 +312,11 @@ impl Catalog {
 
 type SourcesOf<'a> = dyn Fn(FeatureGroupId) -> Vec<(String, RestoreSource)> + 'a;
 
-fn entry_of(hidden: &Hidden) -> CatalogEntry {
+fn entry_of(hidden: &HiddenGeneration) -> CatalogEntry {
     let definition = Definition::Group(hidden.known.definition.clone());
     CatalogEntry { definition, group: None, about: hidden.about.clone(), grants: Vec::new(), keys: Vec::new() }
 }
 
-fn gone<T>(id: FeatureGroupId, role: &str) -> Result<T, ErrorBody> {
-    refuse(ErrorCode::NotFound, format!("generation {id} is no longer the {role} one; it may have been discarded"))
+fn no_longer<T>(id: FeatureGroupId, role: &str) -> Result<T, ErrorBody> {
+    reject(ErrorCode::NotFound, format!("generation {id} is no longer the {role} one; it may have been discarded"))
 }

@@ -9,8 +9,8 @@ use stoa_protocol::search::{LineageAnswer, LineageRequest, Link};
 use stoa_protocol::view::ViewFeature;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureView};
 
-use crate::access::permissions::Who;
-use crate::error::{no_feature, refuse};
+use crate::access::permissions::Principal;
+use crate::error::{no_feature, reject};
 use crate::state::catalog::Catalog;
 use crate::state::entries::KnownSource;
 use crate::state::names::{subject_of, subject_of_view};
@@ -20,92 +20,106 @@ impl Catalog {
     ///
     /// # Errors
     /// [`ErrorCode::NotFound`], with a list of similar names, or [`ErrorCode::Forbidden`].
-    pub fn lineage(&self, asked: &LineageRequest, who: &Who) -> Result<LineageAnswer, ErrorBody> {
-        match &asked.of {
+    pub fn lineage(&self, request: &LineageRequest, principal: &Principal) -> Result<LineageAnswer, ErrorBody> {
+        match &request.of {
             Subject::Group(name) => {
                 let FullName { project, name, version } = name.clone();
-                let group = self.open_group(who, &GroupRequest { project, name, version })?;
-                self.of_group(&group, asked.feature.as_deref(), who)
+                let group = self.open_group(principal, &GroupRequest { project, name, version })?;
+                self.group_lineage(&group, request.feature.as_deref(), principal)
             }
             Subject::View(name) => {
                 let FullName { project, name, version } = name.clone();
-                let view = self.open_view(who, &ViewRequest { project, name, version })?.view;
-                self.of_view(&view, asked.feature.as_deref(), who)
+                let view = self.open_view(principal, &ViewRequest { project, name, version })?.view;
+                self.view_lineage(&view, request.feature.as_deref(), principal)
             }
             Subject::Source(name) => {
-                let source = self.open_source(who, name)?;
+                let source = self.open_source(principal, name)?;
                 let group = &source.definition.group;
                 let group = self.find_group(&group.project, &group.name, group.version)?;
                 let [from_topic, to_group] = source_links(source);
-                let below = [to_group].into_iter().chain(self.of_group(group, None, who)?.below).collect();
+                let below = [to_group].into_iter().chain(self.group_lineage(group, None, principal)?.below).collect();
                 Ok(LineageAnswer { name: from_topic.to.clone(), above: vec![from_topic], below })
             }
-            other => refuse(ErrorCode::BadRequest, format!("{other} is not a feature group, view or source")),
+            other => reject(ErrorCode::BadRequest, format!("{other} is not a feature group, view or source")),
         }
     }
 
-    fn of_group(&self, group: &FeatureGroup, feature: Option<&str>, who: &Who) -> Result<LineageAnswer, ErrorBody> {
-        let place = match feature {
+    fn group_lineage(
+        &self,
+        group: &FeatureGroup,
+        feature: Option<&str>,
+        principal: &Principal,
+    ) -> Result<LineageAnswer, ErrorBody> {
+        let position = match feature {
             None => None,
             Some(feature) => Some(group.feature(feature).map_or_else(|| no_feature(group, feature), Ok)?),
         };
-        let name = place.map_or_else(|| group_name(group), |place| feature_name(group, place));
-        let mut above = self.origins_of(group, who);
-        above.extend(place.map(|_| Link { from: group_name(group), to: name.clone() }));
+        let name = position.map_or_else(|| group_name(group), |position| feature_name(group, position));
+        let mut above = self.origins_of(group, principal);
+        above.extend(position.map(|_| Link { from: group_name(group), to: name.clone() }));
         // A grant does not reveal the other features.
-        if who.is_administrator() || self.role(who, &group.project).is_some() {
-            let inputs = group.aggregate_inputs().filter(|(at, _)| place == Some(*at)).flat_map(|(_, inputs)| inputs);
+        if principal.is_administrator() || self.role(principal, &group.project).is_some() {
+            let inputs =
+                group.aggregate_inputs().filter(|(at, _)| position == Some(*at)).flat_map(|(_, inputs)| inputs);
             above.extend(
                 BTreeSet::from_iter(inputs)
                     .into_iter()
                     .map(|at| Link { from: feature_name(group, at), to: name.clone() }),
             );
         }
-        let derived = group.aggregate_inputs().filter(|(_, inputs)| place.is_some_and(|at| inputs.contains(&at)));
+        let derived = group.aggregate_inputs().filter(|(_, inputs)| position.is_some_and(|at| inputs.contains(&at)));
         let derived = BTreeSet::from_iter(derived.map(|(at, _)| at));
-        let is_meant = |read: &ViewFeature| {
-            read.group == group.id && place.is_none_or(|place| read.feature == place || derived.contains(&read.feature))
+        let is_selected = |read: &ViewFeature| {
+            read.group == group.id
+                && position.is_none_or(|position| read.feature == position || derived.contains(&read.feature))
         };
-        let reads = |view: &FeatureView| view.features.iter().any(is_meant);
+        let reads = |view: &FeatureView| view.features.iter().any(is_selected);
         let mut below = Vec::new();
-        for view in
-            self.readers(group.id).map(|known| &known.view).filter(|view| reads(view) && self.sees_view(who, view))
+        for view in self
+            .readers(group.id)
+            .map(|known| &known.view)
+            .filter(|view| reads(view) && self.may_see_view(principal, view))
         {
             below.push(Link { from: name.clone(), to: view_name(view) });
-            below.extend(self.links_to_outputs(&name, view, is_meant));
+            below.extend(self.links_to_outputs(&name, view, is_selected));
             let links = self.links_behind(view, 0..view.features.len()).into_iter();
             let roles =
-                BTreeSet::from_iter(links.filter(|(at, _)| is_meant(&view.features[*at])).map(|(_, role)| role));
+                BTreeSet::from_iter(links.filter(|(at, _)| is_selected(&view.features[*at])).map(|(_, role)| role));
             below.extend(roles.into_iter().flat_map(|role| through_lookup(name.clone(), view, role)));
             below.extend(self.models_of(view));
         }
         Ok(LineageAnswer { name, above, below })
     }
 
-    fn of_view(&self, view: &FeatureView, feature: Option<&str>, who: &Who) -> Result<LineageAnswer, ErrorBody> {
+    fn view_lineage(
+        &self,
+        view: &FeatureView,
+        feature: Option<&str>,
+        principal: &Principal,
+    ) -> Result<LineageAnswer, ErrorBody> {
         let program = self.program(view);
         let outputs = program.iter().flat_map(Program::outputs);
         let names = view.features.iter().map(|of| of.name.as_str()).chain(outputs.clone().map(|of| of.name.as_str()));
         if let Some(missing) = feature.filter(|name| !names.clone().any(|known| known == *name)) {
-            let known = crate::error::named(names);
+            let known = crate::error::name_list(names);
             let message = format!("view {} has no feature {missing}; it has: {known}", view.full_name());
-            return refuse(ErrorCode::NotFound, message);
+            return reject(ErrorCode::NotFound, message);
         }
-        let is_meant = |name: &str| feature.is_none_or(|feature| feature == name);
-        let outputs = outputs.filter(|output| is_meant(&output.name));
+        let is_selected = |name: &str| feature.is_none_or(|feature| feature == name);
+        let outputs = outputs.filter(|output| is_selected(&output.name));
         let mut above: BTreeSet<_> = outputs.clone().flat_map(|output| self.links_of_output(view, output)).collect();
         let is_used = |at| outputs.clone().any(|output| output.sources.contains(&Source::Stored(at)));
-        let selected = (0..view.features.len()).filter(|at| is_meant(&view.features[*at].name) || is_used(*at));
+        let selected = (0..view.features.len()).filter(|at| is_selected(&view.features[*at].name) || is_used(*at));
         let links = self.links_behind(view, selected.clone()).into_iter().map(|(at, role)| (at, Some(role)));
         for (at, role) in selected.map(|at| (at, None)).chain(links) {
             let read = &view.features[at];
             let Some(group) = self.group(read.group).map(|known| &known.group) else { continue };
             let from = feature_name(group, read.feature);
-            above.extend(self.origins_of(group, who));
+            above.extend(self.origins_of(group, principal));
             above.insert(Link { from: group_name(group), to: from.clone() });
             match role {
                 Some(role) => above.extend(through_lookup(from, view, role)),
-                None => above.extend(is_meant(&read.name).then(|| Link { from, to: view_name(view) })),
+                None => above.extend(is_selected(&read.name).then(|| Link { from, to: view_name(view) })),
             }
         }
         let above = above.into_iter().collect();
@@ -142,10 +156,10 @@ impl Catalog {
         outputs.flat_map(|output| links_through(view, output, [from.to_owned()])).collect()
     }
 
-    fn origins_of(&self, group: &FeatureGroup, who: &Who) -> Vec<Link> {
+    fn origins_of(&self, group: &FeatureGroup, principal: &Principal) -> Vec<Link> {
         let sources = self.about(&subject_of(group)).map_or(&[][..], |about| &about.sources);
         let annotated = sources.iter().map(|source| Link { from: format!("source {source}"), to: group_name(group) });
-        let defined = self.sources_of(group.id).filter(|source| self.sees_source(who, source));
+        let defined = self.sources_of(group.id).filter(|source| self.may_see_source(principal, source));
         annotated.chain(defined.flat_map(source_links)).collect()
     }
 
@@ -167,8 +181,8 @@ fn group_name(group: &FeatureGroup) -> String {
     format!("group {}", group.full_name())
 }
 
-fn feature_name(group: &FeatureGroup, place: u16) -> String {
-    format!("feature {}.{}", group.full_name(), group.features[usize::from(place)].name)
+fn feature_name(group: &FeatureGroup, position: u16) -> String {
+    format!("feature {}.{}", group.full_name(), group.features[usize::from(position)].name)
 }
 
 fn view_name(view: &FeatureView) -> String {
@@ -214,7 +228,9 @@ mod tests {
         let links =
             |links: &[Link]| links.iter().map(|link| format!("{} > {}", link.from, link.to)).collect::<Vec<_>>();
         let ask = |of: &Subject, feature: Option<&str>| {
-            state.catalog.lineage(&LineageRequest { of: of.clone(), feature: feature.map(Into::into) }, &Who::Node)
+            state
+                .catalog
+                .lineage(&LineageRequest { of: of.clone(), feature: feature.map(Into::into) }, &Principal::Node)
         };
         let age = ask(&group_id, Some("age")).unwrap();
         let fed = "source kafka:people > group crm/profile@1";

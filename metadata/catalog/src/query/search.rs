@@ -12,28 +12,28 @@ use stoa_protocol::about::{About, Subject};
 use stoa_protocol::search::{FOUND_MAX, Found, FoundKind, SEARCH_TEXT_BYTES_MAX, SearchAnswer, SearchRequest};
 use stoa_protocol::{ErrorBody, FeatureGroup, FeatureType, FeatureView};
 
-use crate::access::permissions::{Sight, Who};
-use crate::error::bad;
+use crate::access::permissions::{Principal, Visibility};
+use crate::error::bad_request;
 use crate::state::catalog::Catalog;
-use crate::state::diff::{Change, Item, ItemId};
+use crate::state::diff::{Difference, Item, ItemId};
 use crate::state::entries::KnownGroup;
 use crate::state::names::{subject_of, subject_of_view};
 
 /// The weight of a word by its field. The context is the owner, project, entity and similar.
-const IN_NAME: u8 = 8;
-const IN_TAGS: u8 = 5;
-const IN_PLACE: u8 = 2;
-const IN_DESCRIPTION: u8 = 2;
+const NAME_WEIGHT: u8 = 8;
+const TAG_WEIGHT: u8 = 5;
+const CONTEXT_WEIGHT: u8 = 2;
+const DESCRIPTION_WEIGHT: u8 = 2;
 
 /// Score factors for a prefix match and for a match with typos.
-const BEGINS: f32 = 0.7;
-const MISSPELT: f32 = 0.5;
+const PREFIX_FACTOR: f32 = 0.7;
+const TYPO_FACTOR: f32 = 0.5;
 
 /// Further words of a query are ignored.
 const WORDS_MAX: usize = 16;
 
 /// This many of the best text matches are reranked by usage and deprecation.
-const RANKED_AGAIN: usize = 256;
+const RERANKED_MAX: usize = 256;
 
 /// A search result: a subject, or the feature at a position of a feature group.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ struct Indexed {
 }
 
 /// A document that matches some query words: its score, a bit mask of those words, and its ID.
-type Fit = (f32, u32, u32);
+type Match = (f32, u32, u32);
 
 /// A search index over a catalog.
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ pub struct SearchIndex {
     catalog: Catalog,
     /// Indexed by document ID. Removed documents leave `None`.
     documents: Vec<Option<Document>>,
-    gone: usize,
+    removed: usize,
     of_subject: BTreeMap<Arc<Subject>, Vec<u32>>,
     /// For each word, the documents that contain it and its weight in each.
     words: BTreeMap<String, Vec<(u32, u8)>>,
@@ -68,38 +68,38 @@ pub struct SearchIndex {
 
 impl SearchIndex {
     /// Updates the index to match `catalog`, reindexing only what has changed.
-    pub fn follow(&mut self, catalog: &Catalog) {
-        if self.gone > self.documents.len() / 2 {
+    pub fn update(&mut self, catalog: &Catalog) {
+        if self.removed > self.documents.len() / 2 {
             *self = Self::default();
         }
         let before = std::mem::replace(&mut self.catalog, catalog.clone());
         let mut changed = BTreeSet::new();
-        for change in catalog.changes_since(&before) {
+        for change in catalog.diff_since(&before) {
             changed.insert(match change {
-                Change::Put(Item::Project(project)) => Subject::Project(project.name.clone()),
-                Change::Put(Item::Entity(entity)) => Subject::Entity(entity.name.clone()),
-                Change::Put(Item::Group(known)) => subject_of(&known.group),
-                Change::Put(Item::View(known)) => subject_of_view(&known.view),
-                Change::Put(Item::Source(known)) => Subject::Source(known.definition.full_name()),
-                Change::Remove(ItemId::Source(name)) => Subject::Source(name),
-                Change::Put(Item::About(about)) => about.subject.clone(),
-                Change::Remove(ItemId::Project(name)) => Subject::Project(name),
-                Change::Remove(ItemId::Entity(name)) => Subject::Entity(name),
-                Change::Remove(ItemId::About(subject)) => subject,
-                Change::Remove(ItemId::Group(id)) => match before.group(id) {
+                Difference::Put(Item::Project(project)) => Subject::Project(project.name.clone()),
+                Difference::Put(Item::Entity(entity)) => Subject::Entity(entity.name.clone()),
+                Difference::Put(Item::Group(known)) => subject_of(&known.group),
+                Difference::Put(Item::View(known)) => subject_of_view(&known.view),
+                Difference::Put(Item::Source(known)) => Subject::Source(known.definition.full_name()),
+                Difference::Remove(ItemId::Source(name)) => Subject::Source(name),
+                Difference::Put(Item::About(about)) => about.subject.clone(),
+                Difference::Remove(ItemId::Project(name)) => Subject::Project(name),
+                Difference::Remove(ItemId::Entity(name)) => Subject::Entity(name),
+                Difference::Remove(ItemId::About(subject)) => subject,
+                Difference::Remove(ItemId::Group(id)) => match before.group(id) {
                     Some(known) => subject_of(&known.group),
                     None => continue,
                 },
-                Change::Remove(ItemId::View(id)) => match before.view(id) {
+                Difference::Remove(ItemId::View(id)) => match before.view(id) {
                     Some(known) => subject_of_view(&known.view),
                     None => continue,
                 },
-                Change::Put(
+                Difference::Put(
                     Item::Grant(_) | Item::Key(_) | Item::History(_) | Item::Location(_) | Item::Federation(_),
                 )
-                | Change::Put(Item::Extensions(_) | Item::Generations(_) | Item::Revocation(_))
-                | Change::Remove(ItemId::Extensions(_) | ItemId::Generations(_) | ItemId::Revocation(_))
-                | Change::Remove(ItemId::Grant(_) | ItemId::Key(_) | ItemId::History(_) | ItemId::Location(_)) => {
+                | Difference::Put(Item::Extensions(_) | Item::Generations(_) | Item::Revocation(_))
+                | Difference::Remove(ItemId::Extensions(_) | ItemId::Generations(_) | ItemId::Revocation(_))
+                | Difference::Remove(ItemId::Grant(_) | ItemId::Key(_) | ItemId::History(_) | ItemId::Location(_)) => {
                     continue;
                 }
             });
@@ -108,9 +108,9 @@ impl SearchIndex {
     }
 
     fn index(&mut self, subject: &Arc<Subject>) {
-        for number in self.of_subject.remove(subject).unwrap_or_default() {
-            self.documents[number as usize] = None;
-            self.gone += 1;
+        for id in self.of_subject.remove(subject).unwrap_or_default() {
+            self.documents[id as usize] = None;
+            self.removed += 1;
         }
         let catalog = self.catalog.clone();
         let group = match subject.as_ref() {
@@ -121,195 +121,210 @@ impl SearchIndex {
         let of = &Arc::new(Indexed {
             subject: subject.clone(),
             group,
-            about: catalog.abouts.get(subject.as_ref()).cloned(),
+            about: catalog.annotations.get(subject.as_ref()).cloned(),
         });
         let nothing = About::nothing(subject.as_ref().clone());
         let about = of.about.as_deref().unwrap_or(&nothing);
-        let said = |name: &str, place: &[&str], description: &str| {
-            let mut text = vec![(IN_NAME, name.to_owned()), (IN_PLACE, about.owner.clone())];
-            text.extend(about.tags.iter().map(|tag| (IN_TAGS, tag.clone())));
-            text.extend(about.sources.iter().chain(&about.models).map(|source| (IN_PLACE, source.clone())));
-            text.extend(place.iter().map(|place| (IN_PLACE, (*place).to_owned())));
-            text.push((IN_DESCRIPTION, description.to_owned()));
+        let fields = |name: &str, context: &[&str], description: &str| {
+            let mut text = vec![(NAME_WEIGHT, name.to_owned()), (CONTEXT_WEIGHT, about.owner.clone())];
+            text.extend(about.tags.iter().map(|tag| (TAG_WEIGHT, tag.clone())));
+            text.extend(about.sources.iter().chain(&about.models).map(|source| (CONTEXT_WEIGHT, source.clone())));
+            text.extend(context.iter().map(|word| (CONTEXT_WEIGHT, (*word).to_owned())));
+            text.push((DESCRIPTION_WEIGHT, description.to_owned()));
             text
         };
         match subject.as_ref() {
             Subject::Project(name) => {
                 let Some(project) = catalog.project(name) else { return };
-                self.add(of, None, &said(name, &[], &project.description));
+                self.add(of, None, &fields(name, &[], &project.description));
             }
             Subject::Entity(name) => {
                 let Some(entity) = catalog.entity(name) else { return };
                 let keys: Vec<&str> = entity.keys.iter().map(|key| key.name.as_str()).collect();
-                self.add(of, None, &said(name, &keys, &entity.description));
+                self.add(of, None, &fields(name, &keys, &entity.description));
             }
             Subject::View(name) => {
                 let Some(known) = catalog.view_named(&name.project, &name.name, name.version) else { return };
-                let mut text = said(&name.name, &[&name.project], &known.view.description);
+                let mut text = fields(&name.name, &[&name.project], &known.view.description);
                 for feature in known.on_demand.iter().flat_map(|on_demand| &on_demand.features) {
-                    text.extend([(IN_TAGS, feature.name.clone()), (IN_DESCRIPTION, feature.description.clone())]);
+                    text.extend([
+                        (TAG_WEIGHT, feature.name.clone()),
+                        (DESCRIPTION_WEIGHT, feature.description.clone()),
+                    ]);
                 }
                 self.add(of, None, &text);
             }
             Subject::Source(name) => {
                 let Some(source) = catalog.source(name).map(|known| &known.definition) else { return };
-                let place = [&source.project, &source.topic, &source.group.name].map(String::as_str);
-                self.add(of, None, &said(&source.name, &place, &source.description));
+                let context = [&source.project, &source.topic, &source.group.name].map(String::as_str);
+                self.add(of, None, &fields(&source.name, &context, &source.description));
             }
             Subject::Group(name) => {
                 let Some(known) = &of.group else { return };
                 let group = &known.group;
-                let text = said(&name.name, &[&name.project, &group.entity.name], &group.description);
+                let text = fields(&name.name, &[&name.project, &group.entity.name], &group.description);
                 self.add(of, None, &text);
-                for (place, feature) in group.live_features() {
-                    let mut text: Vec<_> = feature.names().map(|name| (IN_NAME, name.to_owned())).collect();
-                    text.extend([(IN_DESCRIPTION, feature.description.clone()), (IN_PLACE, name.name.clone())]);
-                    text.push((IN_PLACE, name.project.clone()));
-                    if let Some(more) = about.features.iter().find(|more| more.name == feature.name) {
-                        text.push((IN_PLACE, more.owner.clone()));
-                        text.extend(more.tags.iter().map(|tag| (IN_TAGS, tag.clone())));
+                for (position, feature) in group.live_features() {
+                    let mut text: Vec<_> = feature.names().map(|name| (NAME_WEIGHT, name.to_owned())).collect();
+                    text.extend([
+                        (DESCRIPTION_WEIGHT, feature.description.clone()),
+                        (CONTEXT_WEIGHT, name.name.clone()),
+                    ]);
+                    text.push((CONTEXT_WEIGHT, name.project.clone()));
+                    if let Some(annotation) = about.features.iter().find(|annotation| annotation.name == feature.name) {
+                        text.push((CONTEXT_WEIGHT, annotation.owner.clone()));
+                        text.extend(annotation.tags.iter().map(|tag| (TAG_WEIGHT, tag.clone())));
                     }
-                    self.add(of, Some(place), &text);
+                    self.add(of, Some(position), &text);
                 }
             }
         }
     }
 
     fn add(&mut self, of: &Arc<Indexed>, feature: Option<u16>, text: &[(u8, String)]) {
-        let number = self.documents.len() as u32;
-        let mut counts: BTreeMap<String, u8> = BTreeMap::new();
-        for (count, text) in text {
+        let id = self.documents.len() as u32;
+        let mut weights: BTreeMap<String, u8> = BTreeMap::new();
+        for (weight, text) in text {
             for word in words(text) {
-                let known = counts.entry(word).or_default();
-                *known = (*known).max(*count);
+                let known = weights.entry(word).or_default();
+                *known = (*known).max(*weight);
             }
         }
-        counts.into_iter().for_each(|(word, count)| self.words.entry(word).or_default().push((number, count)));
+        weights.into_iter().for_each(|(word, weight)| self.words.entry(word).or_default().push((id, weight)));
         self.documents.push(Some(Document { of: of.clone(), feature }));
-        self.of_subject.entry(of.subject.clone()).or_default().push(number);
+        self.of_subject.entry(of.subject.clone()).or_default().push(id);
     }
 
     /// The best matches that the caller may see.
     ///
     /// # Errors
     /// If the query is too long.
-    pub fn search(&self, asked: &SearchRequest, who: &Who) -> Result<SearchAnswer, ErrorBody> {
-        if asked.text.len() > SEARCH_TEXT_BYTES_MAX {
-            return bad(format!(
+    pub fn search(&self, request: &SearchRequest, principal: &Principal) -> Result<SearchAnswer, ErrorBody> {
+        if request.text.len() > SEARCH_TEXT_BYTES_MAX {
+            return bad_request(format!(
                 "the search query is {} bytes long; the limit is {SEARCH_TEXT_BYTES_MAX}",
-                asked.text.len()
+                request.text.len()
             ));
         }
-        let mut wanted = words(&asked.text);
+        let mut wanted = words(&request.text);
         wanted.dedup();
         wanted.truncate(WORDS_MAX);
         let scored = self.scores(&wanted);
         // Return the documents that match all words, or else those that match some. Documents that the caller may not
         // see must not affect that choice.
         let every = (1_u32 << wanted.len()) - 1;
-        let mut fits = self.shown(scored.iter().filter(|(_, has, _)| *has == every), asked, who);
-        if fits.is_empty() {
-            fits = self.shown(scored.iter().filter(|(_, has, _)| *has != every), asked, who);
+        let mut matches = self.visible_matches(scored.iter().filter(|(_, has, _)| *has == every), request, principal);
+        if matches.is_empty() {
+            matches = self.visible_matches(scored.iter().filter(|(_, has, _)| *has != every), request, principal);
         }
-        let total = fits.len() as u32;
-        let limit = asked.limit.min(FOUND_MAX) as usize;
+        let total = matches.len() as u32;
+        let limit = request.limit.min(FOUND_MAX) as usize;
         let better = |a: &(f32, u32), b: &(f32, u32)| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1));
-        let first = limit.max(RANKED_AGAIN);
-        if fits.len() > first {
-            fits.select_nth_unstable_by(first, better);
-            fits.truncate(first);
+        let first = limit.max(RERANKED_MAX);
+        if matches.len() > first {
+            matches.select_nth_unstable_by(first, better);
+            matches.truncate(first);
         }
-        let mut found: Vec<(f32, u32, Found)> = Vec::with_capacity(fits.len());
-        for (score, number) in fits {
-            let Some(one) = self.documents[number as usize].as_ref().and_then(|document| self.found(document)) else {
+        let mut found: Vec<(f32, u32, Found)> = Vec::with_capacity(matches.len());
+        for (score, id) in matches {
+            let Some(one) = self.documents[id as usize].as_ref().and_then(|document| self.found(document)) else {
                 continue;
             };
             // Prefer results that are widely used, and demote deprecated ones.
-            let use_of = 1.0 + (one.readers as f32).ln_1p() / 4.0;
-            let stays = if one.deprecated.is_empty() { 1.0 } else { 0.4 };
-            found.push((score * use_of * stays, number, one));
+            let usage_factor = 1.0 + (one.readers as f32).ln_1p() / 4.0;
+            let deprecation_factor = if one.deprecated.is_empty() { 1.0 } else { 0.4 };
+            found.push((score * usage_factor * deprecation_factor, id, one));
         }
         found.sort_by(|a, b| better(&(a.0, a.1), &(b.0, b.1)));
         Ok(SearchAnswer { found: found.into_iter().take(limit).map(|(_, _, found)| found).collect(), total })
     }
 
     /// Scores the documents that match any of the words. Without words, all documents match.
-    fn scores(&self, wanted: &[String]) -> Vec<Fit> {
-        let all = || (0..).zip(&self.documents).filter(|(_, document)| document.is_some()).map(|(number, _)| number);
+    fn scores(&self, wanted: &[String]) -> Vec<Match> {
+        let all = || (0..).zip(&self.documents).filter(|(_, document)| document.is_some()).map(|(id, _)| id);
         if wanted.is_empty() {
-            return all().map(|number| (1.0, 0, number)).collect();
+            return all().map(|id| (1.0, 0, id)).collect();
         }
         let mut scores = vec![(0_f32, 0_u32); self.documents.len()];
         for (at, word) in wanted.iter().enumerate() {
             let mut best = vec![0_f32; self.documents.len()];
-            for (nearness, postings) in self.like(word) {
-                let rare = (1.0 + self.documents.len() as f32 / postings.len() as f32).ln();
-                for (number, count) in postings {
-                    let known = &mut best[*number as usize];
-                    *known = known.max(nearness * rare * f32::from(*count));
+            for (factor, postings) in self.matching_words(word) {
+                let idf = (1.0 + self.documents.len() as f32 / postings.len() as f32).ln();
+                for (id, weight) in postings {
+                    let known = &mut best[*id as usize];
+                    *known = known.max(factor * idf * f32::from(*weight));
                 }
             }
             for ((sum, has), score) in scores.iter_mut().zip(best).filter(|(_, score)| *score > 0.0) {
                 (*sum, *has) = (*sum + score, *has | 1 << at);
             }
         }
-        let scored = all().map(|number| (scores[number as usize].0, scores[number as usize].1, number));
+        let scored = all().map(|id| (scores[id as usize].0, scores[id as usize].1, id));
         scored.filter(|(_, has, _)| *has != 0).collect()
     }
 
     /// The score factor and postings of each indexed word that matches: exact and prefix matches, or else matches with
     /// typos.
-    fn like(&self, word: &str) -> Vec<(f32, &Vec<(u32, u8)>)> {
+    fn matching_words(&self, word: &str) -> Vec<(f32, &Vec<(u32, u8)>)> {
         // A word stays in the index after its documents are removed.
-        let is_there = |all: &[(u32, u8)]| all.iter().any(|(number, _)| self.documents[*number as usize].is_some());
-        let begin = self.words.range(word.to_owned()..).take_while(|(known, _)| known.starts_with(word));
-        let begin = begin.filter(|(_, all)| is_there(all));
-        let same: Vec<_> = begin.map(|(known, all)| (if known == word { 1.0 } else { BEGINS }, all)).collect();
+        let is_live = |all: &[(u32, u8)]| all.iter().any(|(id, _)| self.documents[*id as usize].is_some());
+        let prefixed = self.words.range(word.to_owned()..).take_while(|(known, _)| known.starts_with(word));
+        let prefixed = prefixed.filter(|(_, all)| is_live(all));
+        let same: Vec<_> =
+            prefixed.map(|(known, all)| (if known == word { 1.0 } else { PREFIX_FACTOR }, all)).collect();
         let letters = word.chars().count();
-        let mistakes = match letters {
+        let typos_max = match letters {
             0..=3 => 0,
             4..=7 => 1,
             _ => 2,
         };
-        if !same.is_empty() || mistakes == 0 {
+        if !same.is_empty() || typos_max == 0 {
             return same;
         }
         let is_near = |known: &str| {
-            known.chars().count().abs_diff(letters) <= mistakes
-                && known.chars().filter(|letter| !word.contains(*letter)).count() <= mistakes
-                && strsim::osa_distance(known, word) <= mistakes
+            known.chars().count().abs_diff(letters) <= typos_max
+                && known.chars().filter(|letter| !word.contains(*letter)).count() <= typos_max
+                && strsim::osa_distance(known, word) <= typos_max
         };
         self.words
             .iter()
-            .filter(|(known, all)| is_near(known) && is_there(all))
-            .map(|(_, all)| (MISSPELT, all))
+            .filter(|(known, all)| is_near(known) && is_live(all))
+            .map(|(_, all)| (TYPO_FACTOR, all))
             .collect()
     }
 
     /// The scores and IDs of the matches that pass the filters and are visible to the caller.
-    fn shown<'a>(&self, fits: impl Iterator<Item = &'a Fit>, asked: &SearchRequest, who: &Who) -> Vec<(f32, u32)> {
-        let mut filter = Filter::new(asked);
-        let mut last: Option<(&Arc<Indexed>, Sight)> = None;
-        let is_shown = |(_, _, number): &&Fit| {
-            let Some(document) = self.documents[*number as usize].as_ref().filter(|document| filter.passes(document))
+    fn visible_matches<'a>(
+        &self,
+        matches: impl Iterator<Item = &'a Match>,
+        request: &SearchRequest,
+        principal: &Principal,
+    ) -> Vec<(f32, u32)> {
+        let mut filter = Filter::new(request);
+        let mut last: Option<(&Arc<Indexed>, Visibility)> = None;
+        let is_visible = |(_, _, id): &&Match| {
+            let Some(document) = self.documents[*id as usize].as_ref().filter(|document| filter.passes(document))
             else {
                 return false;
             };
             last.take_if(|(of, _)| !Arc::ptr_eq(of, &document.of));
-            match (&last.get_or_insert_with(|| (&document.of, self.sight(&document.of, who))).1, document.feature) {
-                (Sight::All, _) | (Sight::Some(_), None) => true,
-                (Sight::Some(places), Some(place)) => places.contains(&place),
-                (Sight::Nothing, _) => false,
+            match (
+                &last.get_or_insert_with(|| (&document.of, self.visibility(&document.of, principal))).1,
+                document.feature,
+            ) {
+                (Visibility::All, _) | (Visibility::Some(_), None) => true,
+                (Visibility::Some(positions), Some(position)) => positions.contains(&position),
+                (Visibility::Nothing, _) => false,
             }
         };
-        fits.filter(is_shown).map(|(score, _, number)| (*score, *number)).collect()
+        matches.filter(is_visible).map(|(score, _, id)| (*score, *id)).collect()
     }
 
-    fn sight(&self, of: &Indexed, who: &Who) -> Sight {
+    fn visibility(&self, of: &Indexed, principal: &Principal) -> Visibility {
         match &of.group {
-            Some(known) => self.catalog.sight(who, &known.group),
-            None if self.catalog.sees(who, &of.subject) => Sight::All,
-            None => Sight::Nothing,
+            Some(known) => self.catalog.visibility(principal, &known.group),
+            None if self.catalog.may_see(principal, &of.subject) => Visibility::All,
+            None => Visibility::Nothing,
         }
     }
 
@@ -345,7 +360,7 @@ impl SearchIndex {
                 let group: &FeatureGroup = &document.of.group.as_ref()?.group;
                 let readers = || catalog.readers(group.id).map(|known| &known.view);
                 let entity = &group.entity.name;
-                let Some(place) = document.feature else {
+                let Some(position) = document.feature else {
                     return Some(found(
                         FoundKind::Group,
                         name.to_string(),
@@ -354,18 +369,19 @@ impl SearchIndex {
                         readers().count(),
                     ));
                 };
-                let feature = group.features.get(usize::from(place))?;
+                let feature = group.features.get(usize::from(position))?;
                 let reads = |view: &&FeatureView| {
-                    view.features.iter().any(|read| (read.group, read.feature) == (group.id, place))
+                    view.features.iter().any(|read| (read.group, read.feature) == (group.id, position))
                 };
                 let name = format!("{name}.{}", feature.name);
                 let count = readers().filter(reads).count();
                 let mut one = found(FoundKind::Feature, name, &feature.description, entity, count);
                 one.ty = feature.ty.to_string();
-                if let Some(more) = about.and_then(|about| about.features.iter().find(|f| f.name == feature.name)) {
-                    one.tags.extend(more.tags.iter().cloned());
-                    if !more.owner.is_empty() {
-                        one.owner.clone_from(&more.owner);
+                if let Some(annotation) = about.and_then(|about| about.features.iter().find(|f| f.name == feature.name))
+                {
+                    one.tags.extend(annotation.tags.iter().cloned());
+                    if !annotation.owner.is_empty() {
+                        one.owner.clone_from(&annotation.owner);
                     }
                 }
                 one
@@ -376,22 +392,23 @@ impl SearchIndex {
 
 /// The filters of a search request.
 struct Filter<'a> {
-    asked: &'a SearchRequest,
+    request: &'a SearchRequest,
     /// The last owner and type that were tested, with the results. Consecutive documents usually share them.
     owner: Option<(&'a str, bool)>,
     ty: Option<(FeatureType, bool)>,
 }
 
 impl<'a> Filter<'a> {
-    fn new(asked: &'a SearchRequest) -> Self {
-        Self { asked, owner: None, ty: None }
+    fn new(request: &'a SearchRequest) -> Self {
+        Self { request, owner: None, ty: None }
     }
 
     fn passes(&mut self, Document { of, feature }: &'a Document) -> bool {
-        let SearchRequest { kind, project, owner, tag, entity, ty, .. } = self.asked;
+        let SearchRequest { kind, project, owner, tag, entity, ty, .. } = self.request;
         let (group, about) = (of.group.as_ref().map(|known| &known.group), of.about.as_deref());
-        let feature = group.zip(*feature).map(|(group, place)| &group.features[usize::from(place)]);
-        let more = || about?.features.iter().find(|more| feature.is_some_and(|feature| feature.name == more.name));
+        let feature = group.zip(*feature).map(|(group, position)| &group.features[usize::from(position)]);
+        let annotation =
+            || about?.features.iter().find(|annotation| feature.is_some_and(|feature| feature.name == annotation.name));
         let (its_kind, its_entity) = match of.subject.as_ref() {
             Subject::Project(_) => (FoundKind::Project, None),
             Subject::Entity(name) => (FoundKind::Entity, Some(name)),
@@ -401,29 +418,37 @@ impl<'a> Filter<'a> {
                 (feature.map_or(FoundKind::Group, |_| FoundKind::Feature), group.map(|group| &group.entity.name))
             }
         };
-        let tags =
-            || about.into_iter().flat_map(|about| &about.tags).chain(more().into_iter().flat_map(|more| &more.tags));
-        let its_owner =
-            || more().map(|more| &more.owner).filter(|owner| !owner.is_empty()).or(about.map(|about| &about.owner));
+        let tags = || {
+            about
+                .into_iter()
+                .flat_map(|about| &about.tags)
+                .chain(annotation().into_iter().flat_map(|annotation| &annotation.tags))
+        };
+        let its_owner = || {
+            annotation()
+                .map(|annotation| &annotation.owner)
+                .filter(|owner| !owner.is_empty())
+                .or(about.map(|about| &about.owner))
+        };
         kind.is_none_or(|kind| kind == its_kind)
             && project.as_deref().is_none_or(|project| of.subject.project() == Some(project))
             && entity.as_ref().is_none_or(|entity| its_entity == Some(entity))
             && tag.as_ref().is_none_or(|tag| tags().any(|known| known.eq_ignore_ascii_case(tag)))
             && owner.as_ref().is_none_or(|part| {
                 let has = |owner: &str| owner.to_lowercase().contains(&part.to_lowercase());
-                remembered(&mut self.owner, its_owner().map_or("", String::as_str), has)
+                memoized(&mut self.owner, its_owner().map_or("", String::as_str), has)
             })
             && ty.as_ref().is_none_or(|name| {
                 feature.is_some_and(|feature| {
-                    remembered(&mut self.ty, feature.ty, |ty| ty.to_string().eq_ignore_ascii_case(name))
+                    memoized(&mut self.ty, feature.ty, |ty| ty.to_string().eq_ignore_ascii_case(name))
                 })
             })
     }
 }
 
-fn remembered<K: Copy + PartialEq>(last: &mut Option<(K, bool)>, key: K, find_out: impl FnOnce(K) -> bool) -> bool {
+fn memoized<K: Copy + PartialEq>(last: &mut Option<(K, bool)>, key: K, compute: impl FnOnce(K) -> bool) -> bool {
     last.take_if(|(known, _)| *known != key);
-    last.get_or_insert_with(|| (key, find_out(key))).1
+    last.get_or_insert_with(|| (key, compute(key))).1
 }
 
 /// Splits text into lowercase alphanumeric words.
@@ -438,9 +463,9 @@ mod tests {
     use stoa_protocol::catalog::Definition;
 
     use super::*;
-    use crate::test_support::{Shop, define, group, state};
+    use crate::test_support::{TestCatalog, define, group, state};
 
-    fn shop() -> Shop {
+    fn shop() -> TestCatalog {
         let mut state = state();
         let mut baskets = group(&["basket_size", "basket_value", "returns_7d"]);
         baskets.name = "baskets".into();
@@ -455,8 +480,8 @@ mod tests {
         state
     }
 
-    fn names(index: &SearchIndex, asked: &SearchRequest) -> Vec<String> {
-        let answer = index.search(&SearchRequest { limit: 10, ..asked.clone() }, &Who::Node).unwrap();
+    fn names(index: &SearchIndex, request: &SearchRequest) -> Vec<String> {
+        let answer = index.search(&SearchRequest { limit: 10, ..request.clone() }, &Principal::Node).unwrap();
         answer.found.into_iter().map(|found| found.name).collect()
     }
 
@@ -465,13 +490,13 @@ mod tests {
     }
 
     #[test]
-    fn features_are_found_by_words_in_any_order_and_with_a_mistake() {
+    fn features_are_found_by_words_in_any_order_and_with_a_typo() {
         let state = shop();
         let mut index = SearchIndex::default();
-        index.follow(&state.catalog);
-        for asked in ["basket size", "size basket", "Basket_Size", "baskte size", "bask siz", "size of a basket"] {
-            let asked = text(asked);
-            assert_eq!(names(&index, &asked)[0], "crm/baskets@1.basket_size", "{asked:?}");
+        index.update(&state.catalog);
+        for query in ["basket size", "size basket", "Basket_Size", "baskte size", "bask siz", "size of a basket"] {
+            let request = text(query);
+            assert_eq!(names(&index, &request)[0], "crm/baskets@1.basket_size", "{request:?}");
         }
         assert!(names(&index, &text("themselves")) == ["crm/profile@1"]);
         assert!(names(&index, &text("zebra")).is_empty());
@@ -483,25 +508,25 @@ mod tests {
         assert!(names(&index, &SearchRequest { ty: Some("String".into()), ..size }).is_empty());
         let groups = SearchRequest { kind: Some(FoundKind::Group), ..text("") };
         assert_eq!(names(&index, &groups).len(), 2);
-        assert!(index.search(&text(&"x".repeat(SEARCH_TEXT_BYTES_MAX + 1)), &Who::Node).is_err());
+        assert!(index.search(&text(&"x".repeat(SEARCH_TEXT_BYTES_MAX + 1)), &Principal::Node).is_err());
     }
 
     #[test]
-    fn the_index_follows_the_catalog_and_finds_what_a_new_one_finds() {
+    fn an_updated_index_finds_the_same_as_a_new_one() {
         let mut state = shop();
         let mut index = SearchIndex::default();
-        index.follow(&state.catalog);
+        index.update(&state.catalog);
         for round in 0..20 {
             let mut changed = group(&["age", "shoe_size"]);
             changed.description = format!("Round {round}");
             define(&mut state, &[Definition::Group(changed)]).unwrap();
-            index.follow(&state.catalog);
+            index.update(&state.catalog);
             let mut new = SearchIndex::default();
-            new.follow(&state.catalog);
-            for asked in ["size", "round", &round.to_string(), "", "customers"] {
-                let mut both = [&index, &new].map(|index| names(index, &text(asked)));
+            new.update(&state.catalog);
+            for query in ["size", "round", &round.to_string(), "", "customers"] {
+                let mut both = [&index, &new].map(|index| names(index, &text(query)));
                 both.iter_mut().for_each(|names| names.sort());
-                assert_eq!(both[0], both[1], "{asked:?} in round {round}");
+                assert_eq!(both[0], both[1], "{query:?} in round {round}");
             }
         }
         assert!(index.documents.len() < 40, "what is gone leaves no trace in the end");

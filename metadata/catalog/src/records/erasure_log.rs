@@ -9,8 +9,8 @@ use stoa_protocol::erasure::ListId;
 use stoa_protocol::erasure_status::{ERASURE_RECORDS_MAX, ErasureId, ErasureRequest, destination_of};
 use stoa_protocol::{Entity, ErrorBody, ErrorCode};
 
-use crate::error::refuse;
-use crate::state::catalog::pieces;
+use crate::error::reject;
+use crate::state::catalog::chunks;
 
 /// History tables that a cluster tracks, including those of dropped feature groups.
 const TABLES_MAX: usize = 200_000;
@@ -130,7 +130,7 @@ impl ErasureLog {
             let Some((number, id)) = oldest.map(|(number, record)| (*number, record.request.id)) else {
                 let message =
                     format!("{ERASURE_RECORDS_MAX} erasures are pending; finish them with `stoa forget --purge`");
-                return refuse(ErrorCode::TooLarge, message);
+                return reject(ErrorCode::TooLarge, message);
             };
             self.records.remove(&number);
             self.numbers.remove(&id);
@@ -170,7 +170,7 @@ impl ErasureLog {
                     "the cluster tracks {TABLES_MAX} history tables; remove deleted ones with `stoa forget \
                      --untrack-history DEST`"
                 );
-                return refuse(ErrorCode::TooLarge, message);
+                return reject(ErrorCode::TooLarge, message);
             }
             _ => {}
         }
@@ -184,7 +184,7 @@ impl ErasureLog {
     }
 
     /// The encoding, one record at a time.
-    pub fn pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
+    pub fn chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
         std::iter::once((self.covers_lists, self.counter).to_bytes())
             .chain(entries(self.tables))
             .chain(entries(self.destinations))
@@ -214,7 +214,7 @@ impl ErasureLog {
 }
 
 fn entries<K: Wire + Ord + Clone, V: Wire + Clone>(map: OrdMap<K, V>) -> impl Iterator<Item = Vec<u8>> {
-    pieces(map.into_iter().map(Arc::new))
+    chunks(map.into_iter().map(Arc::new))
 }
 
 #[cfg(test)]
@@ -239,7 +239,7 @@ mod tests {
         }
         log.add(record(0)).unwrap();
         assert_eq!([0, 1, 7, 9].map(|id| log.get(id.into()).is_some()), [true, true, false, true]);
-        let bytes: Vec<u8> = log.clone().pieces().flatten().collect();
+        let bytes: Vec<u8> = log.clone().chunks().flatten().collect();
         assert!(ErasureLog::read(&mut Reader::new(&bytes)).unwrap() == log);
     }
 }

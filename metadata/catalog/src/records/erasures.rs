@@ -11,8 +11,8 @@ use stoa_protocol::erasure::{
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup};
 
-use crate::access::permissions::{ADMINISTRATOR, Who};
-use crate::error::refuse;
+use crate::access::permissions::{ADMINISTRATOR, Principal};
+use crate::error::reject;
 use crate::state::catalog::Catalog;
 
 /// Records that are examined for one page, or encoded at a time: about a millisecond of work.
@@ -61,7 +61,7 @@ impl Erasures {
         let new = || ErasureList { id: change.list.clone().into(), revision: 0, records: OrdMap::new() };
         let mut list = self.lists.get(&change.list.salt).cloned().unwrap_or_else(new);
         if *list.id != change.list {
-            return refuse(ErrorCode::Conflict, "an erasure list with this salt exists for other key columns");
+            return reject(ErrorCode::Conflict, "an erasure list with this salt exists for other key columns");
         }
         let before = list.records.len();
         list.revision += 1;
@@ -79,10 +79,10 @@ impl Erasures {
                 "the erasure list holds {held} keys and has no room for {added} more; the limit is {ERASURES_MAX}. \
                  `stoa delete` still removes rows, but does not block replays after the late horizon"
             );
-            return refuse(ErrorCode::TooLarge, message);
+            return reject(ErrorCode::TooLarge, message);
         }
         if before == 0 && self.lists.len() >= ERASURE_LISTS_MAX {
-            return refuse(
+            return reject(
                 ErrorCode::TooLarge,
                 format!("a cluster can have at most {ERASURE_LISTS_MAX} erasure lists"),
             );
@@ -112,7 +112,7 @@ impl Erasures {
                  {ADMINISTRATOR} may erase",
                 self.lists.len()
             );
-            return refuse(ErrorCode::TooLarge, message);
+            return reject(ErrorCode::TooLarge, message);
         }
         Ok(())
     }
@@ -147,9 +147,9 @@ impl Erasures {
     }
 
     /// The encoding, a few records at a time.
-    pub fn pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
+    pub fn chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
         let count = (self.lists.len() as u32).to_bytes();
-        std::iter::once(count).chain(self.lists.into_iter().flat_map(|(_, list)| list.pieces()))
+        std::iter::once(count).chain(self.lists.into_iter().flat_map(|(_, list)| list.chunks()))
     }
 
     /// Decodes the bytes of [`Self::pieces`].
@@ -201,13 +201,13 @@ impl ErasureList {
         known != Some(merged)
     }
 
-    fn pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
+    fn chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
         let head = ((self.id, self.revision), self.records.len() as u32).to_bytes();
         let mut records = self.records.into_iter().fuse();
         std::iter::once(head).chain(std::iter::from_fn(move || {
-            let mut piece = Vec::new();
-            records.by_ref().take(PAGE_RECORDS).for_each(|record| record.put(&mut piece));
-            (!piece.is_empty()).then_some(piece)
+            let mut chunk = Vec::new();
+            records.by_ref().take(PAGE_RECORDS).for_each(|record| record.put(&mut chunk));
+            (!chunk.is_empty()).then_some(chunk)
         }))
     }
 }
@@ -222,30 +222,31 @@ impl Catalog {
     ///
     /// # Errors
     /// [`ErrorCode::Forbidden`], unless the caller is an operator or owns every project in the scope.
-    pub fn may_erase(&self, who: &Who, scope: &ErasureScope) -> Result<(), ErrorBody> {
+    pub fn may_erase(&self, principal: &Principal, scope: &ErasureScope) -> Result<(), ErrorBody> {
         let mut groups = self.groups_in(scope).peekable();
-        let owns_all = groups.peek().is_some() && groups.all(|group| self.may_define(who, &group.project).is_ok());
-        if owns_all || self.may_operate(who).is_ok() {
+        let owns_all =
+            groups.peek().is_some() && groups.all(|group| self.may_define(principal, &group.project).is_ok());
+        if owns_all || self.may_operate(principal).is_ok() {
             return Ok(());
         }
         let columns: Vec<&str> = scope.columns.iter().map(|column| column.name.as_str()).collect();
         let message = format!(
-            "{who} may not erase by {}; only {ADMINISTRATOR} may, or an owner of every project that has feature groups \
+            "{principal} may not erase by {}; only {ADMINISTRATOR} may, or an owner of every project that has feature groups \
              with that key",
             columns.join(", ")
         );
-        refuse(ErrorCode::Forbidden, message)
+        reject(ErrorCode::Forbidden, message)
     }
 
     /// Whether the caller may download an erasure list, as archivers, backups and member clusters do.
-    pub fn sees_erasures(&self, who: &Who, scope: &ErasureScope) -> bool {
+    pub fn may_see_erasures(&self, principal: &Principal, scope: &ErasureScope) -> bool {
         let is_home = self.federation().is_some_and(|federation| federation.is_home());
         let has_all_keys = |group: &FeatureGroup| {
-            self.role(who, &group.project).is_some()
-                || self.is_moving_to(who, &group.project)
-                || (is_home && self.may_mirror(who, group))
+            self.role(principal, &group.project).is_some()
+                || self.is_moving_to(principal, &group.project)
+                || (is_home && self.may_mirror(principal, group))
         };
-        self.may_operate(who).is_ok() || self.groups_in(scope).any(has_all_keys)
+        self.may_operate(principal).is_ok() || self.groups_in(scope).any(has_all_keys)
     }
 }
 
@@ -274,10 +275,10 @@ mod tests {
         }
         assert_eq!(erasures.apply(&change(1, 0..9, 5)), Ok(0));
         for before in &states {
-            let bytes: Vec<u8> = erasures.since(before).pieces().flatten().collect();
+            let bytes: Vec<u8> = erasures.since(before).chunks().flatten().collect();
             assert_eq!(before.clone().with(Erasures::read(&mut Reader::new(&bytes)).unwrap()), erasures);
         }
-        assert!(erasures.since(&states[2]).pieces().flatten().count() < 200);
+        assert!(erasures.since(&states[2]).chunks().flatten().count() < 200);
 
         let salt = Salt { bits: 1 };
         let page = |since, from| erasures.list(salt).unwrap().page(&ListPageRequest { salt, since, from });

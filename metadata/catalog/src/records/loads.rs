@@ -12,8 +12,8 @@ use stoa_protocol::loads::{
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
-use crate::error::refuse;
-use crate::state::catalog::{Catalog, pieces};
+use crate::error::reject;
+use crate::state::catalog::{Catalog, chunks};
 use crate::state::names::name_of;
 
 /// The load records of a cluster, by the name of the feature group.
@@ -69,7 +69,7 @@ impl LoadRecords {
             && (load.mode, load.outcome) == (LoadMode::Replace, Finished)
             && stored.loads.iter().all(|known| known.id != load.id || known.outcome == Running)
         {
-            stored.distrust_tables();
+            stored.invalidate_tables();
         }
         let Some(known) = stored.loads.iter_mut().find(|known| known.id == load.id) else {
             stored.add(load);
@@ -77,7 +77,7 @@ impl LoadRecords {
         };
         match (known.outcome, load.outcome) {
             (Running, _) if known.principal != load.principal => {
-                return refuse(ErrorCode::Forbidden, format!("this load belongs to {}", known.principal));
+                return reject(ErrorCode::Forbidden, format!("this load belongs to {}", known.principal));
             }
             (Running, _) => {
                 let started_us = known.started_us;
@@ -86,7 +86,7 @@ impl LoadRecords {
             }
             (Finished, RolledBack) | (RolledBack, Finished) => {
                 known.outcome = load.outcome;
-                stored.distrust_tables();
+                stored.invalidate_tables();
             }
             _ => {}
         }
@@ -100,7 +100,7 @@ impl LoadRecords {
     pub fn set_table(&mut self, position: &TablePosition, catalog: &Catalog) -> Result<(), ErrorBody> {
         let id = position.generation;
         let Some(known) = catalog.stored_group(id).filter(|_| !catalog.is_retired(id)) else {
-            return refuse(ErrorCode::Conflict, "the feature group was replaced during the load; run it again");
+            return reject(ErrorCode::Conflict, "the feature group was replaced during the load; run it again");
         };
         catalog.check_primary(&known.group.project)?;
         let tables = &mut Arc::make_mut(self.0.entry(name_of(&known.group)).or_default()).tables;
@@ -118,9 +118,9 @@ impl LoadRecords {
     }
 
     /// Invalidates the table positions of some feature groups.
-    pub fn distrust_tables(&mut self, is_affected: impl Fn(&FullName) -> bool) {
+    pub fn invalidate_tables(&mut self, is_affected: impl Fn(&FullName) -> bool) {
         for name in Vec::from_iter(self.0.keys().filter(|name| is_affected(name)).cloned()) {
-            Arc::make_mut(&mut self.0[&name]).distrust_tables();
+            Arc::make_mut(&mut self.0[&name]).invalidate_tables();
         }
     }
 
@@ -134,13 +134,13 @@ impl LoadRecords {
         for name in Vec::from_iter(self.0.keys().filter(|name| !catalog.is_primary(&name.project)).cloned()) {
             let stored = Arc::make_mut(&mut self.0[&name]);
             stored.loads.clear();
-            stored.distrust_tables();
+            stored.invalidate_tables();
         }
     }
 
     /// The encoding, one feature group at a time.
-    pub fn pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
-        pieces(self.0.into_iter().map(Arc::new))
+    pub fn chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
+        chunks(self.0.into_iter().map(Arc::new))
     }
 
     /// Decodes [`Self::pieces`].
@@ -162,7 +162,7 @@ impl Stored {
         self.loads.insert(at, load.clone());
     }
 
-    fn distrust_tables(&mut self) {
+    fn invalidate_tables(&mut self) {
         self.tables.iter_mut().for_each(|position| position.generation = FeatureGroupId(0));
     }
 }

@@ -16,8 +16,8 @@ use stoa_protocol::training::{
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
-use crate::error::refuse;
-use crate::state::catalog::{Catalog, pieces};
+use crate::error::reject;
+use crate::state::catalog::{Catalog, chunks};
 use crate::state::entries::KnownHistory;
 
 /// The records of a cluster.
@@ -142,18 +142,18 @@ impl Records {
     }
 
     /// Discards the training sets of some views.
-    pub fn drop_sets_of(&mut self, is_gone: impl Fn(&FullName) -> bool) {
-        let gone = self.training_sets(None).filter(|set| is_gone(&set.view)).map(|set| set.name.clone());
-        for name in gone.collect::<Vec<_>>() {
+    pub fn drop_sets_of(&mut self, is_dropped: impl Fn(&FullName) -> bool) {
+        let dropped = self.training_sets(None).filter(|set| is_dropped(&set.view)).map(|set| set.name.clone());
+        for name in dropped.collect::<Vec<_>>() {
             self.remove_set(&name);
         }
     }
 
     /// The encoding, one record at a time.
-    pub fn pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
-        pieces(self.histories.into_iter().map(Arc::new))
-            .chain(pieces(self.sets.into_iter().map(|(_, saved)| saved)))
-            .chain(pieces(self.exports.into_iter().map(|(_, export)| export)))
+    pub fn chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
+        chunks(self.histories.into_iter().map(Arc::new))
+            .chain(chunks(self.sets.into_iter().map(|(_, saved)| saved)))
+            .chain(chunks(self.exports.into_iter().map(|(_, export)| export)))
             .chain([self.exports_dropped.to_bytes()])
     }
 
@@ -180,10 +180,10 @@ impl Records {
             let name = &set.name;
             let message =
                 format!("training set {name} already exists; use another name, or `stoa drop training-set {name}`");
-            return refuse(ErrorCode::Conflict, message);
+            return reject(ErrorCode::Conflict, message);
         }
         if !has_view(catalog, &set.view) {
-            return refuse(ErrorCode::NotFound, format!("there is no feature view {}", set.view));
+            return reject(ErrorCode::NotFound, format!("there is no feature view {}", set.view));
         }
         if self.sets.len() >= TRAINING_SETS_MAX || self.profile_bytes + set.profile.len() > PROFILES_BYTES_MAX {
             let message = format!(
@@ -191,7 +191,7 @@ impl Records {
                  with `stoa drop training-set`",
                 PROFILES_BYTES_MAX >> 20
             );
-            return refuse(ErrorCode::TooLarge, message);
+            return reject(ErrorCode::TooLarge, message);
         }
         self.put_set(SavedSet { set: set.clone(), request });
         Ok(())

@@ -5,7 +5,7 @@ use stoa_protocol::source_status::TOPIC_RECREATED;
 use stoa_protocol::versions::STREAMS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup};
 
-use crate::error::{bad, refuse};
+use crate::error::{bad_request, reject};
 use crate::state::catalog::Catalog;
 use crate::state::entries::KnownSource;
 
@@ -19,24 +19,25 @@ impl Catalog {
         if !group.has_aggregates() {
             return Ok(());
         }
-        let refusal =
-            |why: &str| bad(format!("source {}: {} has aggregates, so {why}", source.full_name(), source.group));
+        let reject = |why: &str| {
+            bad_request(format!("source {}: {} has aggregates, so {why}", source.full_name(), source.group))
+        };
         if source.format == RecordFormat::Debezium && !group.has_event_id() {
-            return refusal("it needs an `event_id`, such as the table's primary key, because Debezium repeats events");
+            return reject("it needs an `event_id`, such as the table's primary key, because Debezium repeats events");
         }
         if matches!(source.deletes, Deletes::When(_)) {
-            return refusal("it needs a topic of events, without updates or deletes");
+            return reject("it needs a topic of events, without updates or deletes");
         }
         if cluster_version < STREAMS_VERSION
             && self
                 .sources_of(group.id)
                 .any(|other| other.definition.name != source.name && other.definition.topic == source.topic)
         {
-            return refusal("only one of its sources can read each topic");
+            return reject("only one of its sources can read each topic");
         }
         let is_mapped = |at| source.fields.iter().any(|(name, _)| group.feature(name) == Some(at));
         if group.aggregates().any(|(at, _)| is_mapped(at)) {
-            return refusal("`fields` can map only its keys and `features`");
+            return reject("`fields` can map only its keys and `features`");
         }
         Ok(())
     }
@@ -55,7 +56,7 @@ impl Catalog {
                     let message = format!(
                         "{name} has aggregates, so cluster {cluster} cannot mirror it before all nodes are upgraded"
                     );
-                    return refuse(ErrorCode::Conflict, message);
+                    return reject(ErrorCode::Conflict, message);
                 }
             }
         }
@@ -80,7 +81,7 @@ impl Catalog {
             (_, StartPosition::Time(_) | StartPosition::Latest, StartPosition::Earliest) => BEFORE_START,
             _ => return Ok(()),
         };
-        refuse(ErrorCode::Conflict, format!("source {} feeds aggregates, so {why}", source.definition.full_name()))
+        reject(ErrorCode::Conflict, format!("source {} feeds aggregates, so {why}", source.definition.full_name()))
     }
 }
 

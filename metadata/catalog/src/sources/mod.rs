@@ -13,9 +13,9 @@ use stoa_protocol::source::{SOURCES_MAX, SourceDefinition};
 use stoa_protocol::source_status::SourceAction;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
-use crate::access::permissions::Who;
-use crate::context::Around;
-use crate::error::{bad, named, no_feature, refuse};
+use crate::access::permissions::Principal;
+use crate::context::ApplyContext;
+use crate::error::{bad_request, name_list, no_feature, reject};
 use crate::state::catalog::Catalog;
 use crate::state::entries::KnownSource;
 
@@ -41,23 +41,23 @@ impl Catalog {
     }
 
     /// Whether the caller may see a source. A grant is not enough, because the definition names other features too.
-    pub fn sees_source(&self, who: &Who, source: &KnownSource) -> bool {
+    pub fn may_see_source(&self, principal: &Principal, source: &KnownSource) -> bool {
         let project = &source.definition.project;
-        who.is_administrator() || self.role(who, project).is_some() || self.is_moving_to(who, project)
+        principal.is_administrator() || self.role(principal, project).is_some() || self.is_moving_to(principal, project)
     }
 
     /// A source that the caller may see.
     ///
     /// # Errors
     /// [`ErrorCode::Forbidden`] for any name in a project that the caller cannot see, or else [`ErrorCode::NotFound`].
-    pub fn open_source(&self, who: &Who, name: &str) -> Result<&KnownSource, ErrorBody> {
+    pub fn open_source(&self, principal: &Principal, name: &str) -> Result<&KnownSource, ErrorBody> {
         let subject = Subject::Source(name.to_owned());
-        if !self.sees(who, &subject) {
-            return self.forbid(who, &format!("see {subject}"), subject.project().unwrap_or_default());
+        if !self.may_see(principal, &subject) {
+            return self.forbid(principal, &format!("see {subject}"), subject.project().unwrap_or_default());
         }
         self.source(name).ok_or_else(|| {
-            let visible = self.sources.iter().filter(|(_, source)| self.sees_source(who, source));
-            let known = named(visible.map(|(name, _)| name.as_str()));
+            let visible = self.sources.iter().filter(|(_, source)| self.may_see_source(principal, source));
+            let known = name_list(visible.map(|(name, _)| name.as_str()));
             let known = if known.is_empty() { "none" } else { &known };
             ErrorBody::new(ErrorCode::NotFound, format!("there is no {subject}; the catalog has: {known}"))
         })
@@ -71,16 +71,16 @@ impl Catalog {
         &mut self,
         name: &str,
         action: SourceAction,
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<u64, ErrorBody> {
         let Some(mut source) = self.source(name).cloned() else {
-            return refuse(ErrorCode::NotFound, format!("there is no source {name}"));
+            return reject(ErrorCode::NotFound, format!("there is no source {name}"));
         };
         match action {
             SourceAction::Pause => source.paused = true,
             SourceAction::Resume => (source.paused, source.stopped) = (false, None),
             SourceAction::Rewind(start) => {
-                (source.epoch, source.start, source.stopped) = (around.issue_id(), start, None)
+                (source.epoch, source.start, source.stopped) = (context.issue_id(), start, None)
             }
         }
         let epoch = source.epoch;
@@ -99,15 +99,15 @@ impl Catalog {
     pub(crate) fn define_source(
         &mut self,
         definition: &SourceDefinition,
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<bool, ErrorBody> {
         let name = definition.full_name();
-        definition.check().or_else(|(_, error)| bad(format!("source {name}: {error}")))?;
-        self.need_project(&definition.project)?;
+        definition.check().or_else(|(_, error)| bad_request(format!("source {name}: {error}")))?;
+        self.require_project(&definition.project)?;
         let group = self.find_group(&definition.project, &definition.group.name, definition.group.version)?;
         check_fields(definition, group)
-            .or_else(|error| refuse(error.code, format!("source {name}: {}", error.message)))?;
-        self.check_aggregated_source(definition, group, around.cluster_version)?;
+            .or_else(|error| reject(error.code, format!("source {name}: {}", error.message)))?;
+        self.check_aggregated_source(definition, group, context.cluster_version)?;
         let source = match self.source(&name) {
             Some(old) if old.group == group.id && old.definition == *definition => return Ok(false),
             Some(old) if old.group == group.id && old.definition.topic == definition.topic => KnownSource {
@@ -117,12 +117,12 @@ impl Catalog {
                 ..old.clone()
             },
             None if self.sources.len() >= SOURCES_MAX => {
-                return refuse(ErrorCode::TooLarge, format!("the catalog is limited to {SOURCES_MAX} sources"));
+                return reject(ErrorCode::TooLarge, format!("the catalog is limited to {SOURCES_MAX} sources"));
             }
             old => KnownSource {
                 definition: definition.clone(),
                 group: group.id,
-                epoch: around.issue_id(),
+                epoch: context.issue_id(),
                 start: definition.start,
                 paused: old.is_some_and(|old| old.paused),
                 stopped: None,
@@ -133,11 +133,11 @@ impl Catalog {
     }
 
     /// Refuses a schema that lacks a feature named in the `fields` of one of the group's sources.
-    pub(crate) fn need_source_fields(&self, group: &FeatureGroup) -> Result<(), ErrorBody> {
+    pub(crate) fn check_source_fields(&self, group: &FeatureGroup) -> Result<(), ErrorBody> {
         self.sources_of(group.id).map(|source| &source.definition).try_for_each(|source| {
             check_fields(source, group).or_else(|error| {
                 let (name, why) = (source.full_name(), error.message);
-                refuse(
+                reject(
                     ErrorCode::Conflict,
                     format!(
                         "source {name} maps a feature that would be removed; change its `fields` or drop it ({why})"
@@ -150,18 +150,18 @@ impl Catalog {
     pub(crate) fn put_source(&mut self, source: impl Into<Arc<KnownSource>>) {
         let source: Arc<KnownSource> = source.into();
         let name = source.definition.full_name();
-        self.forget_source(&name);
+        self.detach_source(&name);
         self.source_epochs.insert(source.epoch, name.clone());
         self.sources.insert(name, source);
     }
 
     pub(crate) fn remove_source(&mut self, name: &str) {
-        self.forget_source(name);
+        self.detach_source(name);
         self.extensions.remove(&Subject::Source(name.to_owned()));
     }
 
     /// Removes a source, but not its extensions.
-    pub(crate) fn forget_source(&mut self, name: &str) {
+    pub(crate) fn detach_source(&mut self, name: &str) {
         if let Some(source) = self.sources.remove(name) {
             self.source_epochs.remove(&source.epoch);
         }
@@ -176,12 +176,14 @@ pub(crate) fn check_fields(source: &SourceDefinition, group: &FeatureGroup) -> R
             _ if group.entity.keys.iter().any(|key| key.name == *name) => name,
             Some(at) => &group.features[usize::from(*at)].name,
             None if group.event_time.as_ref() == Some(name) => {
-                return bad(format!("{name} is the event time; give its path in `event_time`, not in `fields`"));
+                return bad_request(format!(
+                    "{name} is the event time; give its path in `event_time`, not in `fields`"
+                ));
             }
             None => return no_feature(group, name),
         };
         if !mapped.insert(column) {
-            return bad(format!("`fields` maps {column} more than once"));
+            return bad_request(format!("`fields` maps {column} more than once"));
         }
     }
     Ok(())

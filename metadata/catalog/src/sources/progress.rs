@@ -15,7 +15,7 @@ use stoa_protocol::source_status::{
 };
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::error::refuse;
+use crate::error::reject;
 use crate::state::catalog::Catalog;
 use crate::state::entries::KnownSource;
 
@@ -56,10 +56,10 @@ impl SourceProgress {
     /// Records a report about a current epoch. Its checkpoints are ignored if they exceed the
     /// [limits](Self::check_limits).
     pub fn record(&mut self, worker: &str, report: &SourceReport, now_us: i64) {
-        let has_room = self.check_room(report.epoch, &report.partitions).is_ok();
+        let is_within_limits = self.check_limits(report.epoch, &report.partitions).is_ok();
         let epoch = self.epochs.entry(report.epoch).or_default();
         // Only the first `Start` decides where the epoch starts, and no progress counts before it.
-        if has_room && (report.kind == ReportKind::Start) == epoch.partitions.is_empty() {
+        if is_within_limits && (report.kind == ReportKind::Start) == epoch.partitions.is_empty() {
             for &progress in &report.partitions {
                 let status = PartitionStatus { progress, worker: worker.to_owned(), reported_us: now_us };
                 self.checkpoints += usize::from(epoch.advance(status));
@@ -71,7 +71,7 @@ impl SourceProgress {
             ReportKind::Stop => None,
             ReportKind::Start | ReportKind::Progress => report.problem.clone(),
         };
-        epoch.note_worker(WorkerStatus { name: worker.to_owned(), problem, reported_us: now_us });
+        epoch.record_worker(WorkerStatus { name: worker.to_owned(), problem, reported_us: now_us });
     }
 
     /// The counters of an epoch.
@@ -98,12 +98,12 @@ impl SourceProgress {
     }
 
     /// The encoding of the counters, if there are any. [`Self::pieces`] omits them.
-    pub fn count_pieces(&self) -> Option<impl Iterator<Item = Vec<u8>> + Send + use<>> {
+    pub fn count_chunks(&self) -> Option<impl Iterator<Item = Vec<u8>> + Send + use<>> {
         let count = (!self.counts.is_empty()).then(|| (self.counts.len() as u32).to_bytes())?;
         Some(std::iter::once(count).chain(self.counts.clone().into_iter().map(|counts| counts.to_bytes())))
     }
 
-    /// Decodes [`Self::count_pieces`].
+    /// Decodes [`Self::count_chunks`].
     ///
     /// # Errors
     /// If the input is malformed.
@@ -121,7 +121,7 @@ impl SourceProgress {
         let partitions: Vec<_> = checkpoints
             .map(|&checkpoint| PartitionProgress { checkpoint, end_offset: checkpoint.next_offset, delay_us: 0 })
             .collect();
-        self.check_room(epoch, &partitions)?;
+        self.check_limits(epoch, &partitions)?;
         let epoch = self.epochs.entry(epoch).or_default();
         for progress in partitions {
             let status = PartitionStatus { progress, worker: String::new(), reported_us: backup.taken_us };
@@ -134,17 +134,17 @@ impl SourceProgress {
     ///
     /// # Errors
     /// [`ErrorCode::TooLarge`].
-    pub fn check_room(&self, epoch: u64, partitions: &[PartitionProgress]) -> Result<(), ErrorBody> {
+    pub fn check_limits(&self, epoch: u64, partitions: &[PartitionProgress]) -> Result<(), ErrorBody> {
         let known = self.epochs.get(&epoch).map(|epoch| epoch.partitions.clone()).unwrap_or_default();
         let new = partitions.iter().filter(|progress| !known.contains_key(&progress.checkpoint.partition)).count();
         if known.len() + new > SOURCE_PARTITIONS_MAX {
             let message = format!("the topic has more than {SOURCE_PARTITIONS_MAX} partitions, the limit for a source");
-            return refuse(ErrorCode::TooLarge, message);
+            return reject(ErrorCode::TooLarge, message);
         }
         if self.checkpoints + new > CHECKPOINTS_MAX {
             let message =
                 format!("all sources together are limited to {CHECKPOINTS_MAX} Kafka partitions; drop a source");
-            return refuse(ErrorCode::TooLarge, message);
+            return reject(ErrorCode::TooLarge, message);
         }
         Ok(())
     }
@@ -159,7 +159,7 @@ impl SourceProgress {
     }
 
     /// The encoding, one epoch at a time.
-    pub fn pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
+    pub fn chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
         let count = (self.epochs.len() as u32).to_bytes();
         std::iter::once(count).chain(self.epochs.into_iter().map(|epoch| epoch.to_bytes()))
     }
@@ -189,7 +189,7 @@ impl Epoch {
         stored.is_none()
     }
 
-    fn note_worker(&mut self, worker: WorkerStatus) {
+    fn record_worker(&mut self, worker: WorkerStatus) {
         if !self.workers.contains_key(&worker.name) {
             let current = self.workers.clone().into_iter().filter(|(_, known)| is_current(known, worker.reported_us));
             self.workers = current.collect();
@@ -259,7 +259,7 @@ mod tests {
             let offsets = status(&progress, 0).partitions.into_iter().map(|of| of.progress.checkpoint.next_offset);
             assert_eq!(Vec::from_iter(offsets), stored, "{kind:?} {reported:?}");
         }
-        let bytes: Vec<u8> = progress.clone().pieces().flatten().collect();
+        let bytes: Vec<u8> = progress.clone().chunks().flatten().collect();
         assert_eq!(SourceProgress::read(&mut Reader::new(&bytes)).as_ref(), Ok(&progress));
         progress.prune(&Catalog::default());
         assert_eq!(progress, SourceProgress::default());

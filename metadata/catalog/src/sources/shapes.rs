@@ -7,7 +7,7 @@ use stoa_protocol::source::{Deletes, RecordFormat, SourceDefinition};
 use stoa_protocol::source_shape::{Shape, SourceFilter};
 use stoa_protocol::versions::STREAMS_VERSION;
 
-use crate::error::bad;
+use crate::error::bad_request;
 use crate::state::catalog::Catalog;
 
 impl Catalog {
@@ -17,7 +17,7 @@ impl Catalog {
     }
 
     /// Whether a worker that applies the options up to a cluster version, if any, would run the source as defined.
-    pub fn suits_worker(&self, source: &SourceDefinition, options_version: Option<u32>) -> bool {
+    pub fn worker_can_run(&self, source: &SourceDefinition, options_version: Option<u32>) -> bool {
         self.source_options(source).is_none_or(|of| of.version() <= options_version.unwrap_or(STREAMS_VERSION - 1))
     }
 
@@ -27,7 +27,7 @@ impl Catalog {
         let Some(group) = self.source(&name).and_then(|known| self.group(known.group)) else { return Ok(()) };
         let group = &group.group;
         if let Some(options) = options.filter(|options| options.version() >= STREAMS_VERSION) {
-            Shape::new(source, options, group).or_else(|why| bad(format!("source {name}: {why}")))?;
+            Shape::new(source, options, group).or_else(|why| bad_request(format!("source {name}: {why}")))?;
         }
         let deletes_rejected_rows = |source: &SourceDefinition, options: Option<&Extensions>| {
             source.format == RecordFormat::Debezium
@@ -35,12 +35,12 @@ impl Catalog {
                 && options.is_some_and(Extensions::has::<SourceFilter>)
                 && !group.has_aggregates()
         };
-        let rival = self.sources_of(group.id).map(|known| &known.definition).find(|other| {
+        let conflicting = self.sources_of(group.id).map(|known| &known.definition).find(|other| {
             (other.name != source.name && other.topic == source.topic)
                 && (deletes_rejected_rows(source, options) || deletes_rejected_rows(other, self.source_options(other)))
         });
-        rival.map_or(Ok(()), |other| {
-            bad(format!(
+        conflicting.map_or(Ok(()), |other| {
+            bad_request(format!(
                 "sources {name} and {} write the same change events to one feature group, so the filter of one would \
                  delete the rows of the other; use one source, with CASE in `computed`",
                 other.full_name()

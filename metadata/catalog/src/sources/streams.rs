@@ -11,8 +11,8 @@ use stoa_protocol::source_shape::Explode;
 use stoa_protocol::source_status::SourceAction;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::context::Around;
-use crate::error::{bad, refuse};
+use crate::context::ApplyContext;
+use crate::error::{bad_request, reject};
 use crate::state::catalog::Catalog;
 use crate::state::entries::KnownSource;
 
@@ -25,7 +25,7 @@ impl Catalog {
         &mut self,
         before: &Self,
         definitions: &[Definition],
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<(), ErrorBody> {
         for source in sources(definitions) {
             let mut options = self.options_of(source);
@@ -40,7 +40,7 @@ impl Catalog {
             }
         }
         definitions.iter().try_for_each(|definition| self.check_stream(definition))?;
-        self.restart_changed_streams(before, definitions, around)
+        self.restart_changed_streams(before, definitions, context)
     }
 
     /// Checks that no other source of the same topic and aggregates uses this source's stream.
@@ -50,7 +50,7 @@ impl Catalog {
     pub fn check_stream(&self, definition: &Definition) -> Result<(), ErrorBody> {
         let Definition::Source(source) = definition else { return Ok(()) };
         let Some(other) = self.sibling_with_same_stream(source) else { return Ok(()) };
-        bad(format!(
+        bad_request(format!(
             "sources {} and {} read the same topic into aggregates, so each needs a different `stream`",
             source.full_name(),
             other.full_name()
@@ -62,11 +62,11 @@ impl Catalog {
         &mut self,
         before: &Self,
         definitions: &[Definition],
-        around: &mut Around<'_>,
+        context: &mut ApplyContext<'_>,
     ) -> Result<(), ErrorBody> {
         for source in sources(definitions) {
             if before.same_source(source).is_some() && before.stream(source) != self.stream(source) {
-                self.control_source(&source.full_name(), SourceAction::Rewind(source.start), around)?;
+                self.control_source(&source.full_name(), SourceAction::Rewind(source.start), context)?;
             }
         }
         Ok(())
@@ -85,14 +85,14 @@ impl Catalog {
         };
         // Event IDs do not help: the new source starts far behind the IDs that busy keys remember.
         if !options.has::<AllowOverlap>()
-            && let Some(twin) = self.siblings(source).find(|other| mapping(other) == mapping(source))
+            && let Some(duplicate) = self.siblings(source).find(|other| mapping(other) == mapping(source))
         {
-            return bad(format!(
+            return bad_request(format!(
                 "source {}: {} has aggregates, so only one of its sources can read a topic in the \
                  same way. Drop {} first, or give them different `fields` or filters",
                 source.full_name(),
                 source.group,
-                twin.full_name()
+                duplicate.full_name()
             ));
         }
         options.set(&StreamName::new(&source.name));
@@ -113,7 +113,7 @@ impl Catalog {
             "source {name}: adding or removing `explode` while it runs could count records twice. Run `stoa source \
              pause {name}`, wait until its offsets stop changing, apply again, and resume it"
         );
-        refuse(ErrorCode::Conflict, message)
+        reject(ErrorCode::Conflict, message)
     }
 
     fn counts_repeats(&self, source: &SourceDefinition) -> bool {

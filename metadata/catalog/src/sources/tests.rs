@@ -7,11 +7,11 @@ use stoa_protocol::catalog::{Definition, GrantDefinition};
 use stoa_protocol::change::ChangeRequest;
 use stoa_protocol::drops::DropRequest;
 use stoa_protocol::search::{LineageRequest, SearchRequest};
-use stoa_protocol::source::{RecordFormat, SCHEMA_BYTES_MAX};
+use stoa_protocol::source::{RecordFormat, SCHEMA_BYTES_MAX, StartPosition};
 
 use super::*;
 use crate::query::search::SearchIndex;
-use crate::test_support::{Shop, define, group, state, view};
+use crate::test_support::{TestCatalog, define, group, state, view};
 
 const NAME: &str = "crm/people";
 
@@ -28,21 +28,21 @@ fn profile() -> stoa_protocol::catalog::GroupDefinition {
     profile
 }
 
-fn with_source() -> Shop {
+fn with_source() -> TestCatalog {
     let mut state = state();
     define(&mut state, &[Definition::Group(profile()), Definition::Source(source())]).unwrap();
     state
 }
 
-fn around<V>(state: &mut Shop, change: impl FnOnce(&mut Catalog, &mut Around<'_>) -> V) -> V {
-    let Shop { catalog, cluster_version, next_id } = state;
+fn with_context<V>(state: &mut TestCatalog, change: impl FnOnce(&mut Catalog, &mut ApplyContext<'_>) -> V) -> V {
+    let TestCatalog { catalog, cluster_version, next_id } = state;
     change(
         catalog,
-        &mut Around { cluster_version: *cluster_version, sets: [("shared", PartitionSetId(1))].into(), next_id },
+        &mut ApplyContext { cluster_version: *cluster_version, sets: [("shared", PartitionSetId(1))].into(), next_id },
     )
 }
 
-fn known(state: &Shop) -> KnownSource {
+fn known(state: &TestCatalog) -> KnownSource {
     state.catalog.source(NAME).unwrap().clone()
 }
 
@@ -90,7 +90,7 @@ fn the_number_of_sources_is_limited() {
 fn only_another_topic_or_group_or_a_rewind_starts_an_epoch() {
     let mut state = with_source();
     let mut epochs = vec![known(&state).epoch];
-    let mut is_new = |state: &Shop| {
+    let mut is_new = |state: &TestCatalog| {
         let epoch = known(state).epoch;
         let current = epochs.iter().filter(|old| state.catalog.source_with_epoch(**old).is_some());
         assert!(current.into_iter().all(|old| *old == epoch));
@@ -98,8 +98,8 @@ fn only_another_topic_or_group_or_a_rewind_starts_an_epoch() {
         epochs.push(epoch);
         is_new
     };
-    let control = |state: &mut Shop, action| {
-        around(state, |catalog, around| catalog.control_source(NAME, action, around)).unwrap()
+    let control = |state: &mut TestCatalog, action| {
+        with_context(state, |catalog, context| catalog.control_source(NAME, action, context)).unwrap()
     };
     let epoch = control(&mut state, SourceAction::Pause);
     assert!(!is_new(&state));
@@ -118,7 +118,7 @@ fn only_another_topic_or_group_or_a_rewind_starts_an_epoch() {
     assert_eq!((is_new(&state), known(&state).start, known(&state).paused), (true, StartPosition::Earliest, true));
 
     let entry = state.catalog.export(Definition::Group(profile())).unwrap();
-    around(&mut state, |catalog, around| catalog.restore(&entry, around)).unwrap();
+    with_context(&mut state, |catalog, context| catalog.restore(&entry, context)).unwrap();
     assert!(is_new(&state));
     assert_eq!(known(&state).group, state.catalog.find_group("crm", "profile", 1).unwrap().id);
 }
@@ -138,7 +138,7 @@ fn what_a_source_uses_can_only_be_dropped_with_it() {
 
     let gone = state.catalog.definitions().map(|definition| definition.id()).collect();
     let change = ChangeRequest { definitions: Vec::new(), gone, seen: Vec::new() };
-    around(&mut state, |catalog, around| catalog.change(&change, around)).unwrap();
+    with_context(&mut state, |catalog, context| catalog.change(&change, context)).unwrap();
     assert_eq!(state.catalog, Catalog::default());
 }
 
@@ -155,7 +155,7 @@ fn differences_and_pages_contain_sources() {
     catalogs.push(state.catalog);
     for (before, after) in catalogs.iter().flat_map(|before| catalogs.iter().map(move |after| (before, after))) {
         let mut copy = before.clone();
-        after.changes_since(before).for_each(|change| copy.take(change));
+        after.diff_since(before).for_each(|change| copy.apply_difference(change));
         assert_eq!(copy, *after);
     }
 }
@@ -169,16 +169,19 @@ fn search_and_lineage_show_a_source_to_its_project_but_not_through_a_grant() {
     let grant = GrantDefinition { project, group, version: 1, features, to: "shop".into() };
     state.apply(vec![Definition::About(closed), Definition::Grant(grant), Definition::View(view("age"))]).unwrap();
     let mut index = SearchIndex::default();
-    index.follow(&state.catalog);
-    let links = |of: Subject, who: &Who| {
-        let answer = state.catalog.lineage(&LineageRequest { of, feature: None }, who)?;
+    index.update(&state.catalog);
+    let links = |of: Subject, principal: &Principal| {
+        let answer = state.catalog.lineage(&LineageRequest { of, feature: None }, principal)?;
         let links = answer.above.iter().chain(&answer.below).map(|link| format!("{} > {}", link.from, link.to));
         Ok::<_, ErrorBody>(links.collect::<Vec<_>>())
     };
-    let found = |who| {
-        index.search(&SearchRequest { text: "signups".into(), limit: 9, ..Default::default() }, who).unwrap().total
+    let found = |principal| {
+        index
+            .search(&SearchRequest { text: "signups".into(), limit: 9, ..Default::default() }, principal)
+            .unwrap()
+            .total
     };
-    let [anna, bert] = ["anna", "bert"].map(|name| Who::Principal(name.into()));
+    let [anna, bert] = ["anna", "bert"].map(|name| Principal::Principal(name.into()));
     let all = [
         "topic signups > source crm/people",
         "source crm/people > group crm/profile@1",

@@ -17,7 +17,7 @@ use stoa_protocol::quota::Quota;
 use stoa_protocol::revocation::{Revocation, Rule};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, ViewId};
 
-use crate::error::named;
+use crate::error::name_list;
 use crate::state::entries::{Federation, KnownGenerations, KnownGroup, KnownHistory, KnownSource, KnownView};
 use crate::state::names::{subject_of, subject_of_view};
 
@@ -30,7 +30,7 @@ pub struct Catalog {
     pub(crate) views: OrdMap<ViewId, Arc<KnownView>>,
     pub(crate) grants: OrdSet<Arc<GrantDefinition>>,
     /// The annotations of the subjects that have any.
-    pub(crate) abouts: OrdMap<Subject, Arc<About>>,
+    pub(crate) annotations: OrdMap<Subject, Arc<About>>,
     /// API keys by prefix.
     pub(crate) keys: OrdMap<String, Arc<ApiKey>>,
     /// The annotations of closed projects, which are those with access rules. An index into `annotations`.
@@ -158,8 +158,8 @@ impl Catalog {
     /// [`ErrorCode::NotFound`], with a list of similar names.
     pub fn find_group(&self, project: &str, name: &str, version: u32) -> Result<&FeatureGroup, ErrorBody> {
         self.group_named(project, name, version).map(|known| &known.group).ok_or_else(|| {
-            let asked = FullName { project: project.to_owned(), name: name.to_owned(), version };
-            missing_of("feature group", &asked, &self.group_ids, &|_| true)
+            let request = FullName { project: project.to_owned(), name: name.to_owned(), version };
+            not_found("feature group", &request, &self.group_ids, &|_| true)
         })
     }
 
@@ -169,8 +169,8 @@ impl Catalog {
     /// [`ErrorCode::NotFound`], with a list of similar names.
     pub fn find_view(&self, project: &str, name: &str, version: u32) -> Result<ViewAnswer, ErrorBody> {
         let Some(known) = self.view_named(project, name, version) else {
-            let asked = FullName { project: project.to_owned(), name: name.to_owned(), version };
-            return Err(missing_of("feature view", &asked, &self.view_ids, &|_| true));
+            let request = FullName { project: project.to_owned(), name: name.to_owned(), version };
+            return Err(not_found("feature view", &request, &self.view_ids, &|_| true));
         };
         Ok(ViewAnswer { view: known.view.clone(), groups: self.groups_of(&known.view).cloned().collect() })
     }
@@ -205,7 +205,7 @@ impl Catalog {
         let known: Arc<KnownView> = known.into();
         let view = &known.view;
         // If this replaces a view, remove the old one's index entries first.
-        self.forget_view(view.id);
+        self.detach_view(view.id);
         self.view_ids.insert(
             FullName { project: view.project.clone(), name: view.name.clone(), version: view.version },
             view.id,
@@ -243,8 +243,8 @@ impl Catalog {
             }
         }
         match about.is_empty() {
-            true => _ = self.abouts.remove(&about.subject),
-            false => _ = self.abouts.insert(about.subject.clone(), about),
+            true => _ = self.annotations.remove(&about.subject),
+            false => _ = self.annotations.insert(about.subject.clone(), about),
         }
     }
 
@@ -264,20 +264,20 @@ impl Catalog {
 
     pub(crate) fn remove_entity(&mut self, name: &str) {
         self.entities.remove(name);
-        self.abouts.remove(&Subject::Entity(name.to_owned()));
+        self.annotations.remove(&Subject::Entity(name.to_owned()));
     }
 
     /// Removes a feature group with its annotations, extensions and history setting. Returns whether it existed.
     pub(crate) fn remove_group(&mut self, id: FeatureGroupId) -> bool {
-        let Some(known) = self.forget_group(id) else { return false };
-        self.abouts.remove(&subject_of(&known.group));
+        let Some(known) = self.detach_group(id) else { return false };
+        self.annotations.remove(&subject_of(&known.group));
         self.extensions.remove(&subject_of(&known.group));
         self.histories.remove(&id);
         true
     }
 
     /// Removes a feature group, but keeps its annotations, extensions and history setting.
-    pub(crate) fn forget_group(&mut self, id: FeatureGroupId) -> Option<Arc<KnownGroup>> {
+    pub(crate) fn detach_group(&mut self, id: FeatureGroupId) -> Option<Arc<KnownGroup>> {
         let known = self.groups.remove(&id)?;
         let KnownGroup { group, .. } = known.as_ref();
         self.group_ids.remove(&FullName {
@@ -290,14 +290,14 @@ impl Catalog {
 
     /// Removes a view with its annotations and extensions. Returns whether it existed.
     pub(crate) fn remove_view(&mut self, id: ViewId) -> bool {
-        let Some(known) = self.forget_view(id) else { return false };
-        self.abouts.remove(&subject_of_view(&known.view));
+        let Some(known) = self.detach_view(id) else { return false };
+        self.annotations.remove(&subject_of_view(&known.view));
         self.extensions.remove(&subject_of_view(&known.view));
         true
     }
 
     /// Removes a view, but keeps its annotations and extensions.
-    pub(crate) fn forget_view(&mut self, id: ViewId) -> Option<Arc<KnownView>> {
+    pub(crate) fn detach_view(&mut self, id: ViewId) -> Option<Arc<KnownView>> {
         let known = self.views.remove(&id)?;
         let KnownView { view, .. } = known.as_ref();
         self.view_ids.remove(&FullName {
@@ -316,22 +316,22 @@ impl Catalog {
 
 /// A `NotFound` error that suggests names which the caller may see: other versions of the name, or else the project's
 /// names, or else all names.
-pub(crate) fn missing_of<V>(
+pub(crate) fn not_found<V>(
     what: &str,
-    asked: &FullName,
+    request: &FullName,
     known: &OrdMap<FullName, V>,
-    seen: &dyn Fn(&FullName) -> bool,
+    is_visible: &dyn Fn(&FullName) -> bool,
 ) -> ErrorBody {
-    let FullName { project, name, version } = asked;
-    let is_near: [&dyn Fn(&FullName) -> bool; 3] =
+    let FullName { project, name, version } = request;
+    let is_similar: [&dyn Fn(&FullName) -> bool; 3] =
         [&|known| known.project == *project && known.name == *name, &|known| known.project == *project, &|_| true];
-    let near = |is_near: &&dyn Fn(&FullName) -> bool| {
-        known.keys().filter(|known| is_near(known) && seen(known)).map(ToString::to_string).collect()
+    let similar = |is_similar: &&dyn Fn(&FullName) -> bool| {
+        known.keys().filter(|known| is_similar(known) && is_visible(known)).map(ToString::to_string).collect()
     };
-    let near = is_near.iter().map(near);
-    let near = near.into_iter().find(|near: &Vec<String>| !near.is_empty()).unwrap_or_default();
-    let near = if near.is_empty() { "none".to_owned() } else { named(near.iter().map(String::as_str)) };
-    let message = format!("there is no {what} {project}/{name}@{version}; the catalog has: {near}");
+    let similar = is_similar.iter().map(similar);
+    let similar = similar.into_iter().find(|similar: &Vec<String>| !similar.is_empty()).unwrap_or_default();
+    let similar = if similar.is_empty() { "none".to_owned() } else { name_list(similar.iter().map(String::as_str)) };
+    let message = format!("there is no {what} {project}/{name}@{version}; the catalog has: {similar}");
     ErrorBody::new(ErrorCode::NotFound, message)
 }
 
@@ -339,28 +339,33 @@ pub(crate) fn missing_of<V>(
 impl Catalog {
     /// Encodes the catalog lazily, in chunks, because encoding a large one at once would block for too long.
     /// Annotations and API keys are omitted unless `with_annotations` is set, for formats that predate them.
-    pub fn pieces(self, with_abouts: bool) -> impl Iterator<Item = Vec<u8>> + Send {
-        pieces(self.projects.into_iter().map(|(_, item)| item))
-            .chain(pieces(self.entities.into_iter().map(|(_, item)| item)))
-            .chain(pieces(self.groups.into_iter().map(|(_, item)| item)))
-            .chain(pieces(self.grants.into_iter()))
-            .chain(pieces(self.views.into_iter().map(|(_, item)| item)))
-            .chain(with_abouts.then(|| pieces(self.abouts.into_iter().map(|(_, item)| item))).into_iter().flatten())
-            .chain(with_abouts.then(|| pieces(self.keys.into_iter().map(|(_, item)| item))).into_iter().flatten())
+    pub fn chunks(self, with_annotations: bool) -> impl Iterator<Item = Vec<u8>> + Send {
+        chunks(self.projects.into_iter().map(|(_, item)| item))
+            .chain(chunks(self.entities.into_iter().map(|(_, item)| item)))
+            .chain(chunks(self.groups.into_iter().map(|(_, item)| item)))
+            .chain(chunks(self.grants.into_iter()))
+            .chain(chunks(self.views.into_iter().map(|(_, item)| item)))
+            .chain(
+                with_annotations
+                    .then(|| chunks(self.annotations.into_iter().map(|(_, item)| item)))
+                    .into_iter()
+                    .flatten(),
+            )
+            .chain(with_annotations.then(|| chunks(self.keys.into_iter().map(|(_, item)| item))).into_iter().flatten())
     }
 
     /// Decodes [`Self::chunks`].
     ///
     /// # Errors
     /// If the input is malformed.
-    pub fn read(input: &mut Reader<'_>, with_abouts: bool) -> Result<Self, DecodeError> {
+    pub fn read(input: &mut Reader<'_>, with_annotations: bool) -> Result<Self, DecodeError> {
         let mut catalog = Self::default();
         get_list(input, "projects")?.into_iter().for_each(|item: ProjectDefinition| catalog.put_project(item));
         get_list(input, "entities")?.into_iter().for_each(|item: Entity| catalog.put_entity(item));
         get_list(input, "groups")?.into_iter().for_each(|item: KnownGroup| catalog.put_group(item));
         get_list(input, "grants")?.into_iter().for_each(|item: GrantDefinition| catalog.put_grant(item));
         get_list(input, "views")?.into_iter().for_each(|item: KnownView| catalog.put_view(item));
-        if with_abouts {
+        if with_annotations {
             get_list(input, "annotations")?.into_iter().for_each(|item: About| catalog.put_about(item));
             let keys = get_list(input, "keys")?.into_iter().map(|key: ApiKey| (key.prefix.clone(), Arc::new(key)));
             catalog.keys = keys.collect();
@@ -369,11 +374,11 @@ impl Catalog {
     }
 
     /// The encoding of the sources, which [`Self::pieces`] omits.
-    pub fn source_pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
-        pieces(self.sources.into_iter().map(|(_, item)| item))
+    pub fn source_chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
+        chunks(self.sources.into_iter().map(|(_, item)| item))
     }
 
-    /// Adds the sources of [`Self::source_pieces`].
+    /// Adds the sources of [`Self::source_chunks`].
     ///
     /// # Errors
     /// If the input is malformed.
@@ -383,11 +388,11 @@ impl Catalog {
     }
 
     /// The encoding of the history settings, which [`Self::pieces`] omits.
-    pub fn history_pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
-        pieces(self.histories.into_iter().map(|(_, item)| item))
+    pub fn history_chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
+        chunks(self.histories.into_iter().map(|(_, item)| item))
     }
 
-    /// Adds the settings of [`Self::history_pieces`].
+    /// Adds the settings of [`Self::history_chunks`].
     ///
     /// # Errors
     /// If the input is malformed.
@@ -397,7 +402,7 @@ impl Catalog {
     }
 }
 
-pub(crate) fn pieces<T: Wire>(items: impl ExactSizeIterator<Item = Arc<T>>) -> impl Iterator<Item = Vec<u8>> {
+pub(crate) fn chunks<T: Wire>(items: impl ExactSizeIterator<Item = Arc<T>>) -> impl Iterator<Item = Vec<u8>> {
     let count = u32::try_from(items.len()).expect("limits are far below").to_bytes();
     std::iter::once(count).chain(items.map(|item| item.to_bytes()))
 }

@@ -92,106 +92,109 @@ stoa_protocol::wire_enum!(ItemId {
 
 /// One difference between two catalogs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
+pub enum Difference {
     /// The item was added or replaced.
     Put(Item),
     /// The item was removed.
     Remove(ItemId),
 }
-stoa_protocol::wire_enum!(Change { 1 => Put(x), 2 => Remove(x) });
+stoa_protocol::wire_enum!(Difference { 1 => Put(x), 2 => Remove(x) });
 
 impl Catalog {
     /// The differences that turn `before` into this catalog, in a deterministic order. Shared structure is skipped.
-    pub fn changes_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = Change> + 'a {
+    pub fn diff_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = Difference> + 'a {
         // Removals come first, because a new item may reuse the name of a removed one.
-        let gone = gone(&before.groups, &self.groups, |id| ItemId::Group(*id))
-            .chain(gone(&before.views, &self.views, |id| ItemId::View(*id)))
-            .chain(gone(&before.sources, &self.sources, |name| ItemId::Source(name.clone())))
-            .chain(gone(&before.generations, &self.generations, |id| ItemId::Generations(*id)))
-            .chain(gone(&before.histories, &self.histories, |group| ItemId::History(*group)))
-            .chain(gone(&before.locations, &self.locations, |project| ItemId::Location(project.clone())))
-            .chain(gone(&before.abouts, &self.abouts, |subject| ItemId::About(subject.clone())))
-            .chain(gone(&before.extensions, &self.extensions, |subject| ItemId::Extensions(subject.clone())))
-            .chain(gone(&before.keys, &self.keys, |prefix| ItemId::Key(prefix.clone())))
-            .chain(gone(&before.revocations, &self.revocations, |rule| ItemId::Revocation(rule.clone())))
-            .chain(gone(&before.projects, &self.projects, |name| ItemId::Project(name.clone())))
-            .chain(gone(&before.entities, &self.entities, |name| ItemId::Entity(name.clone())));
-        let there = there(&before.projects, &self.projects, Item::Project)
-            .chain(there(&before.entities, &self.entities, Item::Entity))
-            .chain(there(&before.groups, &self.groups, Item::Group))
-            .chain(there(&before.views, &self.views, Item::View))
-            .chain(there(&before.sources, &self.sources, Item::Source))
-            .chain(there(&before.generations, &self.generations, Item::Generations))
-            .chain(there(&before.histories, &self.histories, Item::History))
-            .chain(there(&before.locations, &self.locations, Item::Location))
+        let removals = removed(&before.groups, &self.groups, |id| ItemId::Group(*id))
+            .chain(removed(&before.views, &self.views, |id| ItemId::View(*id)))
+            .chain(removed(&before.sources, &self.sources, |name| ItemId::Source(name.clone())))
+            .chain(removed(&before.generations, &self.generations, |id| ItemId::Generations(*id)))
+            .chain(removed(&before.histories, &self.histories, |group| ItemId::History(*group)))
+            .chain(removed(&before.locations, &self.locations, |project| ItemId::Location(project.clone())))
+            .chain(removed(&before.annotations, &self.annotations, |subject| ItemId::About(subject.clone())))
+            .chain(removed(&before.extensions, &self.extensions, |subject| ItemId::Extensions(subject.clone())))
+            .chain(removed(&before.keys, &self.keys, |prefix| ItemId::Key(prefix.clone())))
+            .chain(removed(&before.revocations, &self.revocations, |rule| ItemId::Revocation(rule.clone())))
+            .chain(removed(&before.projects, &self.projects, |name| ItemId::Project(name.clone())))
+            .chain(removed(&before.entities, &self.entities, |name| ItemId::Entity(name.clone())));
+        let puts = added_or_updated(&before.projects, &self.projects, Item::Project)
+            .chain(added_or_updated(&before.entities, &self.entities, Item::Entity))
+            .chain(added_or_updated(&before.groups, &self.groups, Item::Group))
+            .chain(added_or_updated(&before.views, &self.views, Item::View))
+            .chain(added_or_updated(&before.sources, &self.sources, Item::Source))
+            .chain(added_or_updated(&before.generations, &self.generations, Item::Generations))
+            .chain(added_or_updated(&before.histories, &self.histories, Item::History))
+            .chain(added_or_updated(&before.locations, &self.locations, Item::Location))
             .chain(
-                (before.federation != self.federation).then(|| Change::Put(Item::Federation(self.federation.clone()))),
+                (before.federation != self.federation)
+                    .then(|| Difference::Put(Item::Federation(self.federation.clone()))),
             )
-            .chain(there(&before.revocations, &self.revocations, Item::Revocation))
-            .chain(there(&before.abouts, &self.abouts, Item::About))
-            .chain(there(&before.extensions, &self.extensions, Item::Extensions))
-            .chain(there(&before.keys, &self.keys, Item::Key));
+            .chain(added_or_updated(&before.revocations, &self.revocations, Item::Revocation))
+            .chain(added_or_updated(&before.annotations, &self.annotations, Item::About))
+            .chain(added_or_updated(&before.extensions, &self.extensions, Item::Extensions))
+            .chain(added_or_updated(&before.keys, &self.keys, Item::Key));
         let grants = before.grants.diff(&self.grants).map(|difference| match difference {
-            ordset::DiffItem::Add(grant) => Change::Put(Item::Grant(grant.clone())),
-            ordset::DiffItem::Remove(grant) => Change::Remove(ItemId::Grant(grant.as_ref().clone())),
+            ordset::DiffItem::Add(grant) => Difference::Put(Item::Grant(grant.clone())),
+            ordset::DiffItem::Remove(grant) => Difference::Remove(ItemId::Grant(grant.as_ref().clone())),
         });
-        gone.chain(there).chain(grants)
+        removals.chain(puts).chain(grants)
     }
 
     /// Applies a difference without validation, because the catalog that it came from was already valid.
-    pub fn take(&mut self, change: Change) {
+    pub fn apply_difference(&mut self, change: Difference) {
         match change {
-            Change::Put(Item::Project(project)) => self.put_project(project),
-            Change::Put(Item::Entity(entity)) => self.put_entity(entity),
-            Change::Put(Item::Group(group)) => self.put_group(group),
-            Change::Put(Item::View(view)) => self.put_view(view),
-            Change::Put(Item::Grant(grant)) => self.put_grant(grant),
-            Change::Put(Item::About(about)) => self.put_about(about),
-            Change::Put(Item::Revocation(record)) => self.put_revocation(record),
-            Change::Remove(ItemId::Revocation(rule)) => _ = self.revocations.remove(&rule),
-            Change::Put(Item::Source(source)) => self.put_source(source),
-            Change::Remove(ItemId::Source(name)) => self.forget_source(&name),
-            Change::Put(Item::Generations(known)) => self.put_generations(known),
-            Change::Remove(ItemId::Generations(id)) => _ = self.forget_generations(id),
-            Change::Put(Item::History(history)) => self.put_history(history),
-            Change::Remove(ItemId::History(group)) => _ = self.histories.remove(&group),
-            Change::Put(Item::Location(location)) => self.put_location(location),
-            Change::Remove(ItemId::Location(project)) => _ = self.locations.remove(&project),
-            Change::Put(Item::Federation(federation)) => self.federation = federation,
-            Change::Put(Item::Extensions(entry)) => self.put_extensions(entry),
-            Change::Remove(ItemId::Extensions(subject)) => _ = self.extensions.remove(&subject),
-            Change::Put(Item::Key(key)) => _ = self.keys.insert(key.prefix.clone(), key),
-            Change::Remove(ItemId::About(subject)) => self.put_about(About::nothing(subject)),
-            Change::Remove(ItemId::Key(prefix)) => _ = self.keys.remove(&prefix),
+            Difference::Put(Item::Project(project)) => self.put_project(project),
+            Difference::Put(Item::Entity(entity)) => self.put_entity(entity),
+            Difference::Put(Item::Group(group)) => self.put_group(group),
+            Difference::Put(Item::View(view)) => self.put_view(view),
+            Difference::Put(Item::Grant(grant)) => self.put_grant(grant),
+            Difference::Put(Item::About(about)) => self.put_about(about),
+            Difference::Put(Item::Revocation(record)) => self.put_revocation(record),
+            Difference::Remove(ItemId::Revocation(rule)) => _ = self.revocations.remove(&rule),
+            Difference::Put(Item::Source(source)) => self.put_source(source),
+            Difference::Remove(ItemId::Source(name)) => self.detach_source(&name),
+            Difference::Put(Item::Generations(known)) => self.put_generations(known),
+            Difference::Remove(ItemId::Generations(id)) => _ = self.remove_generations(id),
+            Difference::Put(Item::History(history)) => self.put_history(history),
+            Difference::Remove(ItemId::History(group)) => _ = self.histories.remove(&group),
+            Difference::Put(Item::Location(location)) => self.put_location(location),
+            Difference::Remove(ItemId::Location(project)) => _ = self.locations.remove(&project),
+            Difference::Put(Item::Federation(federation)) => self.federation = federation,
+            Difference::Put(Item::Extensions(entry)) => self.put_extensions(entry),
+            Difference::Remove(ItemId::Extensions(subject)) => _ = self.extensions.remove(&subject),
+            Difference::Put(Item::Key(key)) => _ = self.keys.insert(key.prefix.clone(), key),
+            Difference::Remove(ItemId::About(subject)) => self.put_about(About::nothing(subject)),
+            Difference::Remove(ItemId::Key(prefix)) => _ = self.keys.remove(&prefix),
             // Keep the annotations. They have their own differences, and a new item of the same name may have identical
             // ones.
-            Change::Remove(ItemId::Project(name)) => _ = self.projects.remove(&name),
-            Change::Remove(ItemId::Entity(name)) => _ = self.entities.remove(&name),
-            Change::Remove(ItemId::Group(id)) => _ = self.forget_group(id),
-            Change::Remove(ItemId::View(id)) => _ = self.forget_view(id),
-            Change::Remove(ItemId::Grant(grant)) => self.remove_grant(&grant),
+            Difference::Remove(ItemId::Project(name)) => _ = self.projects.remove(&name),
+            Difference::Remove(ItemId::Entity(name)) => _ = self.entities.remove(&name),
+            Difference::Remove(ItemId::Group(id)) => _ = self.detach_group(id),
+            Difference::Remove(ItemId::View(id)) => _ = self.detach_view(id),
+            Difference::Remove(ItemId::Grant(grant)) => self.remove_grant(&grant),
         }
     }
 }
 
-fn gone<'a, K: Ord, V: PartialEq>(
+fn removed<'a, K: Ord, V: PartialEq>(
     before: &'a imbl::OrdMap<K, Arc<V>>,
     after: &'a imbl::OrdMap<K, Arc<V>>,
     id: impl Fn(&K) -> ItemId + 'a,
-) -> impl Iterator<Item = Change> + 'a {
+) -> impl Iterator<Item = Difference> + 'a {
     before.diff(after).filter_map(move |difference| match difference {
-        DiffItem::Remove(key, _) => Some(Change::Remove(id(key))),
+        DiffItem::Remove(key, _) => Some(Difference::Remove(id(key))),
         DiffItem::Add(..) | DiffItem::Update { .. } => None,
     })
 }
 
-fn there<'a, K: Ord, V: PartialEq>(
+fn added_or_updated<'a, K: Ord, V: PartialEq>(
     before: &'a imbl::OrdMap<K, Arc<V>>,
     after: &'a imbl::OrdMap<K, Arc<V>>,
     item: impl Fn(Arc<V>) -> Item + 'a,
-) -> impl Iterator<Item = Change> + 'a {
+) -> impl Iterator<Item = Difference> + 'a {
     before.diff(after).filter_map(move |difference| match difference {
-        DiffItem::Add(_, value) | DiffItem::Update { new: (_, value), .. } => Some(Change::Put(item(value.clone()))),
+        DiffItem::Add(_, value) | DiffItem::Update { new: (_, value), .. } => {
+            Some(Difference::Put(item(value.clone())))
+        }
         DiffItem::Remove(..) => None,
     })
 }
@@ -207,7 +210,7 @@ mod tests {
     use crate::test_support::{define, find_group, find_view, group, state, view};
 
     #[test]
-    fn each_catalog_becomes_each_other_by_the_changes_between_them() {
+    fn applying_a_diff_turns_any_catalog_into_any_other() {
         let mut state = state();
         let grant = GrantDefinition {
             project: "crm".into(),
@@ -216,47 +219,47 @@ mod tests {
             features: vec!["age".into()],
             to: "shop".into(),
         };
-        let mut seen = vec![Catalog::default(), state.catalog.clone()];
-        let mut both = group(&["age"]);
+        let mut versions = vec![Catalog::default(), state.catalog.clone()];
+        let mut profile = group(&["age"]);
         let subject = Subject::Group(FullName { project: "crm".into(), name: "profile".into(), version: 1 });
         let personal = About { features: vec![AboutFeature::personal("age")], ..About::nothing(subject) };
         for definition in [
-            Definition::Group(both.clone()),
+            Definition::Group(profile.clone()),
             Definition::Grant(grant),
             Definition::View(view("age")),
             Definition::Project(ProjectDefinition { name: "shop".into(), description: "sells".into() }),
             Definition::Group(group(&["age", "income"])),
         ] {
             define(&mut state, &[definition]).unwrap();
-            seen.push(state.catalog.clone());
+            versions.push(state.catalog.clone());
         }
         let group = find_group(&state, "crm", "profile", 1).unwrap().id;
         let read = find_view(&state, "shop", "rank", 1).unwrap().view.id;
         let to = "shop".to_owned();
         for drop in [DropRequest::View(read), DropRequest::Grant(GrantDrop { group, to }), DropRequest::Group(group)] {
             assert_eq!(state.drop_one(&drop), Ok(1));
-            seen.push(state.catalog.clone());
+            versions.push(state.catalog.clone());
         }
         // Recreate the feature group with identical annotations, and then add a second version.
-        define(&mut state, &[Definition::Group(both.clone()), Definition::About(personal.clone())]).unwrap();
-        seen.push(state.catalog.clone());
+        define(&mut state, &[Definition::Group(profile.clone()), Definition::About(personal.clone())]).unwrap();
+        versions.push(state.catalog.clone());
         let group = find_group(&state, "crm", "profile", 1).unwrap().id;
         state.drop_one(&DropRequest::Group(group)).unwrap();
-        define(&mut state, &[Definition::Group(both.clone()), Definition::About(personal)]).unwrap();
-        seen.push(state.catalog.clone());
-        both.version = 2;
-        define(&mut state, &[Definition::Group(both)]).unwrap();
-        seen.push(state.catalog.clone());
-        for before in &seen {
-            for after in &seen {
-                let changes: Vec<Change> = after.changes_since(before).collect();
+        define(&mut state, &[Definition::Group(profile.clone()), Definition::About(personal)]).unwrap();
+        versions.push(state.catalog.clone());
+        profile.version = 2;
+        define(&mut state, &[Definition::Group(profile)]).unwrap();
+        versions.push(state.catalog.clone());
+        for before in &versions {
+            for after in &versions {
+                let changes: Vec<Difference> = after.diff_since(before).collect();
                 assert_eq!(changes.is_empty(), before == after);
-                let mut became = before.clone();
+                let mut patched = before.clone();
                 for change in changes {
-                    assert_eq!(Change::from_bytes(&change.to_bytes()).as_ref(), Ok(&change));
-                    became.take(change);
+                    assert_eq!(Difference::from_bytes(&change.to_bytes()).as_ref(), Ok(&change));
+                    patched.apply_difference(change);
                 }
-                assert_eq!(became, *after);
+                assert_eq!(patched, *after);
             }
         }
     }

@@ -66,7 +66,7 @@ stoa_protocol::wire_struct!(KnownHistory { definition, group, from_creation });
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownGenerations {
     pub(crate) summary: Generations,
-    pub(crate) hidden: Vec<Hidden>,
+    pub(crate) hidden: Vec<HiddenGeneration>,
     /// The first and last of a run of the current generation's schema versions that only fence writers, and so have
     /// identical schemas.
     pub(crate) fences: Option<(u32, u32)>,
@@ -79,7 +79,7 @@ stoa_protocol::wire_struct!(KnownGenerations { summary, hidden: list, fences, di
 
 /// A staged or previous generation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Hidden {
+pub struct HiddenGeneration {
     /// Its definition.
     pub known: KnownGroup,
     /// Its annotations. It may have personal features that the current generation lacks.
@@ -89,7 +89,7 @@ pub struct Hidden {
     /// The topics and checkpoints that a previous generation's sources had. `paused` means that they may be unsafe.
     pub sources: Vec<(String, RestoreSource)>,
 }
-stoa_protocol::wire_struct!(Hidden { known, about, extensions, sources: list });
+stoa_protocol::wire_struct!(HiddenGeneration { known, about, extensions, sources: list });
 
 /// What a cluster knows about its federation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

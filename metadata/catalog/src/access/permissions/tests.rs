@@ -2,10 +2,10 @@ use stoa_protocol::about::AboutFeature;
 use stoa_protocol::catalog::{Entity, GroupDefinition};
 
 use super::*;
-use crate::test_support::{Shop, define, group, state};
+use crate::test_support::{TestCatalog, define, group, state};
 
-fn who(name: &str) -> Who {
-    Who::Principal(name.into())
+fn certificate(name: &str) -> Principal {
+    Principal::Principal(name.into())
 }
 
 fn access(owners: &[&str], writers: &[&str], readers: &[&str], personal: &[&str]) -> Access {
@@ -14,14 +14,14 @@ fn access(owners: &[&str], writers: &[&str], readers: &[&str], personal: &[&str]
     Access { owners, writers, readers, personal, audit_reads: 0 }
 }
 
-fn close(state: &mut Shop, project: &str, access: Access) {
+fn close(state: &mut TestCatalog, project: &str, access: Access) {
     let about = About { access: Some(access), ..About::nothing(Subject::Project(project.into())) };
     define(state, &[Definition::About(about)]).unwrap();
 }
 
 /// Project crm has a feature group with three features, the first of them personal, and grants the first two to project
 /// shop. Both projects are closed.
-fn two_teams() -> (Shop, FeatureGroup) {
+fn two_teams() -> (TestCatalog, FeatureGroup) {
     let mut state = state();
     let profile = group(&["age", "size", "income"]);
     let name = FullName { project: "crm".into(), name: "profile".into(), version: 1 };
@@ -48,57 +48,57 @@ fn roles_actions_projects_and_grants_are_a_table() {
     let (state, group) = two_teams();
     let catalog = &state.catalog;
     let [yes, no] = [true, false];
-    let rows: [(Who, [bool; 5], usize); 16] = [
+    let rows: [(Principal, [bool; 5], usize); 16] = [
         (token(&["user:anna", "crm_reader", "crm_writer"]), [yes, no, yes, yes, no], 3),
         (token(&["user:anna", "shop_analyst"]), [yes, yes, no, no, no], 2),
         (token(&[ADMINISTRATOR]), [no, no, no, no, no], 0),
-        (who("crm_owner"), [yes, yes, yes, yes, yes], 3),
-        (who("crm_writer"), [yes, no, yes, yes, no], 3),
-        (who("crm_reader"), [yes, no, yes, no, no], 3),
-        (who("shop_owner"), [yes, no, no, no, no], 2),
-        (who("shop_writer"), [yes, no, no, no, no], 2),
-        (who("shop_reader"), [yes, no, no, no, no], 2),
-        (who("shop_analyst"), [yes, yes, no, no, no], 2),
-        (who("stranger"), [no, no, no, no, no], 0),
-        (who(ADMINISTRATOR), [no, no, no, no, yes], 3),
-        (Who::Node, [yes, yes, yes, yes, yes], 3),
+        (certificate("crm_owner"), [yes, yes, yes, yes, yes], 3),
+        (certificate("crm_writer"), [yes, no, yes, yes, no], 3),
+        (certificate("crm_reader"), [yes, no, yes, no, no], 3),
+        (certificate("shop_owner"), [yes, no, no, no, no], 2),
+        (certificate("shop_writer"), [yes, no, no, no, no], 2),
+        (certificate("shop_reader"), [yes, no, no, no, no], 2),
+        (certificate("shop_analyst"), [yes, yes, no, no, no], 2),
+        (certificate("stranger"), [no, no, no, no, no], 0),
+        (certificate(ADMINISTRATOR), [no, no, no, no, yes], 3),
+        (Principal::Node, [yes, yes, yes, yes, yes], 3),
         (key("crm", Role::Writer), [yes, no, yes, yes, no], 3),
         (key("shop", Role::Owner), [yes, no, no, no, no], 2),
         (key("other", Role::Owner), [no, no, no, no, no], 0),
     ];
-    for (who, wanted, sees) in rows {
-        let read = |at: u16| catalog.may_read(&who, group.id, &[at]).is_ok();
-        let may = [read(1), read(0), read(2), catalog.may_write(&who, group.id).is_ok()];
-        let defines = catalog.may_define(&who, "crm").is_ok();
-        assert_eq!([may[0], may[1], may[2], may[3], defines], wanted, "{who}");
-        assert_eq!(catalog.readable(&who, group.id), (0..3).filter(|at| read(*at)).collect(), "{who}");
-        let seen = catalog.seen_by(&who, &group);
-        let named = seen.map_or(0, |seen| seen.features.iter().filter(|f| !f.name.starts_with("hidden_")).count());
-        assert_eq!(named, sees, "{who}");
+    for (principal, wanted, visible_count) in rows {
+        let read = |at: u16| catalog.may_read(&principal, group.id, &[at]).is_ok();
+        let may = [read(1), read(0), read(2), catalog.may_write(&principal, group.id).is_ok()];
+        let defines = catalog.may_define(&principal, "crm").is_ok();
+        assert_eq!([may[0], may[1], may[2], may[3], defines], wanted, "{principal}");
+        assert_eq!(catalog.readable(&principal, group.id), (0..3).filter(|at| read(*at)).collect(), "{principal}");
+        let seen = catalog.redacted_for(&principal, &group);
+        let visible = seen.map_or(0, |seen| seen.features.iter().filter(|f| !f.name.starts_with("hidden_")).count());
+        assert_eq!(visible, visible_count, "{principal}");
     }
-    let unknown = catalog.may_read(&who("crm_owner"), FeatureGroupId(99), &[]).unwrap_err();
+    let unknown = catalog.may_read(&certificate("crm_owner"), FeatureGroupId(99), &[]).unwrap_err();
     assert_eq!(unknown.code, ErrorCode::SchemaNotReady, "nobody knows whose it is");
-    let refused = catalog.may_read(&who("stranger"), group.id, &[1]).unwrap_err();
+    let refused = catalog.may_read(&certificate("stranger"), group.id, &[1]).unwrap_err();
     assert_eq!(refused.code, ErrorCode::Forbidden);
     let wanted = "stranger may not read feature group crm/profile@1; ask an owner of project crm for access: crm_owner";
     assert_eq!(refused.message, wanted);
 }
 
-fn token(names: &[&str]) -> Who {
-    Who::Token(names.iter().map(|name| (*name).to_owned()).collect())
+fn token(names: &[&str]) -> Principal {
+    Principal::Token(names.iter().map(|name| (*name).to_owned()).collect())
 }
 
-fn key(project: &str, role: Role) -> Who {
-    Who::Key { name: "k".into(), project: project.into(), role }
+fn key(project: &str, role: Role) -> Principal {
+    Principal::Key { name: "k".into(), project: project.into(), role }
 }
 
 #[test]
-fn an_open_project_is_as_it_was_for_certificates_and_a_key_stays_in_its_own() {
+fn an_open_project_allows_any_certificate_but_only_its_own_api_keys() {
     let mut state = state();
     define(&mut state, &[Definition::Group(group(&["age"]))]).unwrap();
     let id = state.catalog.find_group("crm", "profile", 1).unwrap().id;
     let catalog = &state.catalog;
-    let anybody = who("anybody");
+    let anybody = certificate("anybody");
     assert!(catalog.is_open() && catalog.open_projects().count() == 2);
     assert!(catalog.may_read(&anybody, id, &[0]).is_ok() && catalog.may_write(&anybody, id).is_ok());
     assert!(catalog.may_define(&anybody, "crm").is_ok() && catalog.may_operate(&anybody).is_ok());
@@ -112,85 +112,89 @@ fn an_open_project_is_as_it_was_for_certificates_and_a_key_stays_in_its_own() {
 }
 
 #[test]
-fn what_stands_already_needs_no_right_and_what_changes_needs_that_of_its_project() {
+fn only_changed_definitions_need_permission_in_their_project() {
     let (state, _) = two_teams();
     let catalog = &state.catalog;
     let all: Vec<Definition> = catalog.definitions().collect();
-    assert!(catalog.may_change(&who("shop_owner"), &all, &[]).is_ok(), "nothing would change");
+    assert!(catalog.may_change(&certificate("shop_owner"), &all, &[]).is_ok(), "nothing would change");
     let wider = Definition::Group(GroupDefinition { description: "new".into(), ..group(&["age", "size", "income"]) });
-    assert!(catalog.may_change(&who("shop_owner"), [&wider], &[]).is_err());
-    assert!(catalog.may_change(&who("crm_owner"), [&wider], &[]).is_ok());
+    assert!(catalog.may_change(&certificate("shop_owner"), [&wider], &[]).is_err());
+    assert!(catalog.may_change(&certificate("crm_owner"), [&wider], &[]).is_ok());
     let customer = DefinitionId::Of(Subject::Entity("customer".into()));
-    assert!(catalog.may_change(&who("crm_owner"), [], std::slice::from_ref(&customer)).is_err());
-    assert!(catalog.may_change(&who(ADMINISTRATOR), [], &[customer]).is_ok());
+    assert!(catalog.may_change(&certificate("crm_owner"), [], std::slice::from_ref(&customer)).is_err());
+    assert!(catalog.may_change(&certificate(ADMINISTRATOR), [], &[customer]).is_ok());
     let age = |feature: &str| ViewDefinition {
         project: "shop".into(),
         name: "new".into(),
         ..crate::test_support::view(feature)
     };
-    let plan = |feature: &str| catalog.may_change(&who("shop_owner"), [&Definition::View(age(feature))], &[]);
+    let plan = |feature: &str| catalog.may_change(&certificate("shop_owner"), [&Definition::View(age(feature))], &[]);
     assert!(plan("age").is_ok());
     let [hidden, missing] = ["income", "zzz"].map(|feature| plan(feature).unwrap_err().message.replace(feature, "x"));
     assert_eq!(hidden, missing, "what is hidden is refused as what is not there");
     let entity = Entity { name: "store".into(), ..catalog.entity("customer").unwrap().clone() };
     let entity = Definition::Entity(entity);
     assert!(catalog.may_change(&key("shop", Role::Reader), [&entity], &[]).is_err());
-    assert!(catalog.may_change(&who("shop_owner"), [&entity], &[]).is_ok());
-    let seen = |name: &str| all.iter().filter(|definition| catalog.sees_definition(&who(name), definition)).count();
+    assert!(catalog.may_change(&certificate("shop_owner"), [&entity], &[]).is_ok());
+    let seen =
+        |name: &str| all.iter().filter(|definition| catalog.may_see_definition(&certificate(name), definition)).count();
     // Everyone sees the entity. A reader of shop also sees that project, its annotations and the grant. A reader of crm
     // sees the same of crm, and the feature group with its annotations.
     assert_eq!(["stranger", "shop_reader", "crm_reader", ADMINISTRATOR].map(seen), [1, 4, 6, 8]);
 }
 
 #[test]
-fn requests_count_for_a_project_with_a_quota_and_its_owners_do_not_take_that_away() {
+fn requests_count_against_a_project_quota_that_its_owners_cannot_change() {
     let (mut state, _) = two_teams();
-    let said = |project: &str, rows_per_s| {
+    let with_quota = |project: &str, rows_per_s| {
         let quota = Some(Quota { rows_per_s, ..Quota::default() });
         Definition::About(About { quota, ..About::nothing(Subject::Project(project.into())) })
     };
-    assert!(state.catalog.may_change(&who("crm_owner"), [&said("crm", 5)], &[]).is_err());
-    assert!(state.catalog.may_change(&who(ADMINISTRATOR), [&said("crm", 5)], &[]).is_ok());
-    define(&mut state, &[said("crm", 5)]).unwrap();
+    assert!(state.catalog.may_change(&certificate("crm_owner"), [&with_quota("crm", 5)], &[]).is_err());
+    assert!(state.catalog.may_change(&certificate(ADMINISTRATOR), [&with_quota("crm", 5)], &[]).is_ok());
+    define(&mut state, &[with_quota("crm", 5)]).unwrap();
     assert!(state.catalog.access("crm").is_some(), "what is silent of access leaves it");
-    let counted = |state: &Shop, who: &Who, named: &str| state.catalog.quota_of(who, named).map(|of| of.0.to_owned());
-    for (who, named, of) in [
-        (who("crm_reader"), "crm", Some("crm")),
-        (who("crm_reader"), "", Some("crm")),
-        (who("crm_reader"), "shop", Some("crm")),
-        (who("shop_reader"), "shop", None),
-        (who("shop_reader"), "crm", None),
-        (who(ADMINISTRATOR), "", None),
+    let counted = |state: &TestCatalog, principal: &Principal, requested: &str| {
+        state.catalog.quota_of(principal, requested).map(|of| of.0.to_owned())
+    };
+    for (principal, requested, of) in [
+        (certificate("crm_reader"), "crm", Some("crm")),
+        (certificate("crm_reader"), "", Some("crm")),
+        (certificate("crm_reader"), "shop", Some("crm")),
+        (certificate("shop_reader"), "shop", None),
+        (certificate("shop_reader"), "crm", None),
+        (certificate(ADMINISTRATOR), "", None),
         (key("crm", Role::Reader), "shop", Some("crm")),
-        (Who::Node, "crm", None),
+        (Principal::Node, "crm", None),
     ] {
-        assert_eq!(counted(&state, &who, named).as_deref(), of, "{who} for {named:?}");
+        assert_eq!(counted(&state, &principal, requested).as_deref(), of, "{principal} for {requested:?}");
     }
     let crm = DefinitionId::About(Subject::Project("crm".into()));
-    assert!(state.catalog.may_change(&who("crm_owner"), [], &[crm]).is_err());
+    assert!(state.catalog.may_change(&certificate("crm_owner"), [], &[crm]).is_err());
     close(&mut state, "crm", access(&["crm_owner"], &[], &[EVERYBODY], &[]));
-    assert_eq!(counted(&state, &who("shop_reader"), "shop"), None, "everybody is nobody's name");
-    define(&mut state, &[said("crm", 0)]).unwrap();
+    assert_eq!(counted(&state, &certificate("shop_reader"), "shop"), None, "everybody is nobody's name");
+    define(&mut state, &[with_quota("crm", 0)]).unwrap();
     assert_eq!(state.catalog.quotas().count(), 0);
 }
 
 #[test]
-fn an_open_project_does_not_tell_who_reads_it_for_a_closed_one() {
+fn an_open_project_does_not_reveal_readers_from_a_closed_one() {
     let mut state = state();
     close(&mut state, "shop", access(&["anna"], &[], &[], &[]));
-    let told = |state: &Shop| {
-        ["anna", "bert", ADMINISTRATOR].map(|name| state.catalog.sees_reader(&who(name), "crm", Some("shop")))
+    let visible_to = |state: &TestCatalog| {
+        ["anna", "bert", ADMINISTRATOR]
+            .map(|name| state.catalog.may_see_reader(&certificate(name), "crm", Some("shop")))
     };
-    assert_eq!(told(&state), [true, false, true]);
+    assert_eq!(visible_to(&state), [true, false, true]);
     close(&mut state, "crm", access(&["bert"], &[], &["anna"], &[]));
-    assert_eq!(told(&state), [false, true, true]);
+    assert_eq!(visible_to(&state), [false, true, true]);
 }
 
 #[test]
-fn no_certificate_passes_for_the_holder_of_a_token() {
+fn a_certificate_cannot_impersonate_a_token() {
     let mut state = state();
     close(&mut state, "shop", access(&["group:ranking"], &[], &[EVERYBODY], &[]));
-    let roles =
-        [who("group:ranking"), token(&["user:anna", "group:ranking"])].map(|who| state.catalog.role(&who, "shop"));
+    let roles = [certificate("group:ranking"), token(&["user:anna", "group:ranking"])]
+        .map(|principal| state.catalog.role(&principal, "shop"));
     assert_eq!(roles, [Some(Role::Reader), Some(Role::Owner)]);
 }

@@ -5,7 +5,7 @@ use stoa_protocol::{FeatureType, Storage};
 
 use super::*;
 use crate::test_support::{
-    Shop, define, define_grant, define_group, define_view, find_group, find_view, group, state, view,
+    TestCatalog, define, define_grant, define_group, define_view, find_group, find_view, group, state, view,
 };
 
 #[test]
@@ -31,7 +31,7 @@ fn a_view_reads_another_projects_feature_only_when_granted() {
 }
 
 #[test]
-fn a_group_grows_at_its_end_alone() {
+fn features_can_only_be_appended() {
     let mut state = state();
     define_group(&mut state, &group(&["age"])).unwrap();
     assert!(!define_group(&mut state, &group(&["age"])).unwrap());
@@ -42,7 +42,7 @@ fn a_group_grows_at_its_end_alone() {
 }
 
 #[test]
-fn a_time_to_live_is_given_changed_and_taken_away_once_every_node_speaks_of_it() {
+fn a_ttl_can_be_set_changed_and_removed_from_its_cluster_version() {
     let mut state = state();
     let with = |ttl| vec![Definition::Group(GroupDefinition { ttl, ..group(&["age"]) })];
     let ttl = |after_us, on_expired| Some(Ttl { after_us, on_expired });
@@ -56,14 +56,14 @@ fn a_time_to_live_is_given_changed_and_taken_away_once_every_node_speaks_of_it()
         state.apply(with(wanted)).unwrap();
         let group = find_group(&state, "crm", "profile", 1).unwrap();
         assert_eq!((group.ttl, group.schema_version), (wanted, at as u32 + 2));
-        state.check_bytes();
+        state.assert_round_trip();
     }
     let refused = state.apply(with(ttl(0, OnExpired::Expire))).unwrap_err();
     assert!(refused.message.contains("the time to live is 0; expected 1000000 to"), "{}", refused.message);
 }
 
 #[test]
-fn a_feature_that_views_read_is_not_dropped_and_one_that_was_dropped_is_read_by_none() {
+fn a_feature_in_use_cannot_be_dropped_and_a_dropped_one_cannot_be_used() {
     let mut state = state();
     define_group(&mut state, &group(&["age", "income"])).unwrap();
     let mut of_crm = view("age");
@@ -87,7 +87,7 @@ fn a_feature_that_views_read_is_not_dropped_and_one_that_was_dropped_is_read_by_
 }
 
 #[test]
-fn a_feature_goes_by_all_of_its_names_in_views_and_grants() {
+fn views_and_grants_accept_any_alias_of_a_feature() {
     let mut state = state();
     define_group(&mut state, &group(&["age", "income"])).unwrap();
     let grant = |name: &str| GrantDefinition {
@@ -116,7 +116,7 @@ fn a_feature_goes_by_all_of_its_names_in_views_and_grants() {
 }
 
 #[test]
-fn types_are_widened_once_every_node_knows_how_and_a_new_version_stands_beside_the_old() {
+fn widening_needs_its_cluster_version_but_a_new_group_version_does_not() {
     let mut state = state();
     let wide = |version: u32| {
         let mut wide = group(&["age"]);
@@ -126,7 +126,7 @@ fn types_are_widened_once_every_node_knows_how_and_a_new_version_stands_beside_t
     define_group(&mut state, &group(&["age"])).unwrap();
     state.cluster_version = EVOLUTION_VERSION - 1;
     assert_eq!(define_group(&mut state, &wide(1)).unwrap_err().code, ErrorCode::WrongVersion);
-    let with_default = |state: &mut Shop| {
+    let with_default = |state: &mut TestCatalog| {
         let mut more = group(&["age", "income"]);
         more.features[1].default = Some(vec![0; 4]);
         let definitions = vec![Definition::Group(more)];
@@ -140,11 +140,11 @@ fn types_are_widened_once_every_node_knows_how_and_a_new_version_stands_beside_t
     assert_eq!(first.features[0].type_at(1), FeatureType::Int32);
     assert_eq!((first.schema_version, second.schema_version), (2, 1));
     assert_ne!(first.id, second.id);
-    state.check_bytes();
+    state.assert_round_trip();
 }
 
 #[test]
-fn a_storage_is_given_once_every_node_knows_it_and_does_not_change() {
+fn quantization_needs_its_cluster_version_and_cannot_change() {
     let mut state = state();
     let with = |storage: &[Option<Storage>]| {
         let mut group = group(&["taste", "colour"]);
@@ -161,7 +161,7 @@ fn a_storage_is_given_once_every_node_knows_it_and_does_not_change() {
     state.cluster_version = STORAGE_VERSION;
     state.apply(with(&[None, float16])).unwrap();
     assert_eq!(find_group(&state, "crm", "profile", 1).unwrap().features[1].storage, float16);
-    state.check_bytes();
+    state.assert_round_trip();
     for (storage, wanted) in [
         ([int8, float16], "the storage of taste cannot change from none to int8_scaled"),
         ([None, None], "the storage of colour cannot change from float16 to none"),
@@ -198,7 +198,7 @@ fn a_group_and_a_view_of_all_its_features_are_as_wide_as_the_cluster_version_all
 }
 
 #[test]
-fn definitions_that_name_what_is_not_there_are_refused_with_what_is() {
+fn the_error_for_a_missing_reference_lists_existing_names() {
     let mut state = state();
     define_group(&mut state, &group(&["age"])).unwrap();
     let mut wrong = group(&["age"]);
@@ -209,7 +209,7 @@ fn definitions_that_name_what_is_not_there_are_refused_with_what_is() {
 }
 
 #[test]
-fn a_definition_with_a_dropped_feature_begins_anew_elsewhere() {
+fn a_group_can_be_created_with_a_dropped_feature() {
     let mut dropped = group(&["age", "income"]);
     dropped.features[0].dropped = true;
     let mut state = state();

@@ -1,10 +1,10 @@
 use stoa_protocol::catalog::{Definition, GrantDefinition};
 
 use super::*;
-use crate::test_support::{Shop, define, find_group, find_view, group, state, view};
+use crate::test_support::{TestCatalog, define, find_group, find_view, group, state, view};
 
 #[test]
-fn what_is_read_says_by_whom_and_stays_until_they_are_gone_and_names_are_free_again() {
+fn a_drop_fails_while_dependents_exist_and_then_frees_the_name() {
     let mut state = state();
     let granted = || GrantDefinition {
         project: "crm".into(),
@@ -15,7 +15,7 @@ fn what_is_read_says_by_whom_and_stays_until_they_are_gone_and_names_are_free_ag
     };
     let all = [Definition::Group(group(&["age"])), Definition::Grant(granted()), Definition::View(view("age"))];
     define(&mut state, &all).unwrap();
-    let id = |state: &Shop| find_group(state, "crm", "profile", 1).unwrap().id;
+    let id = |state: &TestCatalog| find_group(state, "crm", "profile", 1).unwrap().id;
     let first = id(&state);
     let behind = self::state();
     assert!(
@@ -49,11 +49,11 @@ fn what_is_read_says_by_whom_and_stays_until_they_are_gone_and_names_are_free_ag
     define(&mut state, &all).unwrap();
     assert_ne!(id(&state), first, "a namesake has a number of its own");
     assert_eq!(state.drop_one(&DropRequest::Group(first)), Ok(0), "and is not meant by the old one");
-    state.check_bytes();
+    state.assert_round_trip();
 }
 
 #[test]
-fn an_unknown_number_is_a_mistake() {
+fn dropping_an_id_that_was_never_issued_fails() {
     let mut state = state();
     let unknown = DropRequest::Group(FeatureGroupId(state.next_id));
     assert_eq!(state.drop_one(&unknown).unwrap_err().code, ErrorCode::NotFound);

@@ -2,11 +2,11 @@ use stoa_protocol::KeyType;
 use stoa_protocol::catalog::{Definition, Entity, GroupDefinition, KeyGiven};
 
 use super::*;
-use crate::test_support::{Shop, define, define_view, find_view, group, state};
+use crate::test_support::{TestCatalog, define, define_view, find_view, group, state};
 
 /// Entities for products, stores, products x stores and shoppers. Each has a feature group and a feature of the same
 /// name.
-fn shop() -> Shop {
+fn shop() -> TestCatalog {
     let mut state = state();
     for keys in [&["product"][..], &["store"], &["product", "store"], &["shopper"]] {
         let name = keys.join("_");
@@ -43,7 +43,7 @@ fn view(entities: &[&str], groups: &[&str]) -> ViewDefinition {
 }
 
 #[test]
-fn an_entity_that_no_feature_is_of_is_refused_by_name_from_the_version_on_that_knows_roles() {
+fn an_unused_entity_is_rejected_from_the_cluster_version_with_roles() {
     for (entities, groups, unused) in [
         (&["product", "shopper"][..], &["product"][..], Some("shopper")),
         (&["shopper", "product"], &["product"], Some("shopper")),
@@ -99,7 +99,7 @@ fn one_entity_has_two_roles_and_each_feature_is_read_by_the_key_of_its_own() {
     assert_eq!(state.apply(command.clone()).unwrap_err().code, ErrorCode::WrongVersion);
     state.cluster_version = ROLES_VERSION;
     state.apply(command).unwrap();
-    state.check_bytes();
+    state.assert_round_trip();
     let view = find_view(&state, "crm", "v", 1).unwrap().view;
     let keys: Vec<&str> = view.keys.iter().map(|key| key.name.as_str()).collect();
     assert_eq!(keys, ["shopper_id", "seller_id"]);
@@ -109,7 +109,7 @@ fn one_entity_has_two_roles_and_each_feature_is_read_by_the_key_of_its_own() {
 }
 
 #[test]
-fn roles_that_contradict_themselves_are_refused_with_the_way_out() {
+fn the_error_for_inconsistent_roles_suggests_a_fix() {
     let buyer = || role("shopper", "buyer", &[]);
     let seller = |keys: &[(&str, &str)]| role("shopper", "seller", keys);
     let both = || vec![buyer(), seller(&[("shopper_id", "seller_id")])];

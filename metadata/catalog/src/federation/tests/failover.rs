@@ -7,7 +7,7 @@ const ELSEWHERE: Option<ErrorCode> = Some(ErrorCode::WrongCluster);
 
 impl Cluster {
     fn failover(&mut self, command: FailoverCommand) -> Result<(), ErrorBody> {
-        self.run(|catalog, around| catalog.failover(&command, around))
+        self.run(|catalog, context| catalog.failover(&command, context))
     }
 
     fn take_over(&mut self, cluster: &str, term: u64) {
@@ -126,9 +126,9 @@ fn a_restored_home_learns_the_newest_location_in_any_order_of_joins() {
 }
 
 #[test]
-fn a_namesake_in_a_new_member_is_not_relocated() {
-    let ([home, ..], stranger) = (mirrored(), Cluster { catalog: state().catalog, ..Cluster::default() });
-    assert_eq!(relocations(&home, "c", &stranger), Relocations::default());
+fn a_project_of_the_same_name_in_a_new_member_is_not_relocated() {
+    let ([home, ..], new_member) = (mirrored(), Cluster { catalog: state().catalog, ..Cluster::default() });
+    assert_eq!(relocations(&home, "c", &new_member), Relocations::default());
 }
 
 #[test]

@@ -8,7 +8,7 @@ impl Cluster {
     fn stage(&mut self, features: &[&str], cause: Cause) -> FeatureGroupId {
         let definition = Definition::Group(group(features));
         let entry = CatalogEntry { definition, group: None, about: None, grants: vec![], keys: vec![] };
-        self.run(|catalog, around| catalog.stage(&entry, Fill::new(cause, 1, 0), around)).unwrap();
+        self.run(|catalog, context| catalog.stage(&entry, Fill::new(cause, 1, 0), context)).unwrap();
         self.catalog.other_generations(self.profile().unwrap().id).next().unwrap().id
     }
 
@@ -16,9 +16,9 @@ impl Cluster {
         let (before, revision, mut activation) =
             (self.catalog.clone(), MapVersion(self.version + 1), Activation::default());
         activation.generations.push((id, None));
-        self.run(|catalog, around| {
+        self.run(|catalog, context| {
             catalog.seal(id)?;
-            catalog.switch(&activation, (0, &|_| Vec::new()), around)?;
+            catalog.switch(&activation, (0, &|_| Vec::new()), context)?;
             catalog.record_replacements(&before, revision);
             Ok(())
         })
@@ -82,7 +82,7 @@ fn old_rows_keep_their_mark_if_the_name_is_reused_without_one() {
     let (mut home, mut a) = restored();
     home.edit(&[profile()], &[]).unwrap();
     let ids = (a.profile().unwrap().id, home.profile().unwrap().id);
-    assert_eq!(a.catalog.losing_marks(&home.catalog.share("a")), [ids]);
+    assert_eq!(a.catalog.losing_personal_marks(&home.catalog.share("a")), [ids]);
     a.sync_staging(&home, &[ids.0], GENERATIONS_VERSION);
     assert_eq!((a.shape(), home.shape()), ((2, 1), (2, 0)));
 }

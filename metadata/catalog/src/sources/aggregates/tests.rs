@@ -7,8 +7,8 @@ use stoa_protocol::versions::AGGREGATES_VERSION;
 use stoa_protocol::{Feature, FeatureType, MapVersion, OnExpired, PartitionSetId, Ttl};
 
 use super::*;
-use crate::access::permissions::Who;
-use crate::context::Around;
+use crate::access::permissions::Principal;
+use crate::context::ApplyContext;
 use crate::state::entries::Federation;
 use crate::state::names::subject_of;
 use crate::test_support::{group, state};
@@ -42,7 +42,8 @@ fn an_aggregate_that_uses_a_personal_feature_is_personal() {
     let access = Some(Access { readers: vec!["bert".into()], ..Access::default() });
     catalog.put_about(About { access, ..About::nothing(Subject::Project("crm".into())) });
     catalog.put_about(About { features: vec![AboutFeature::personal("age")], ..About::nothing(subject_of(&group)) });
-    let may_read = [0, 1, 2, 3].map(|at| catalog.may_read(&Who::Principal("bert".into()), group.id, &[at]).is_ok());
+    let may_read =
+        [0, 1, 2, 3].map(|at| catalog.may_read(&Principal::Principal("bert".into()), group.id, &[at]).is_ok());
     assert_eq!(may_read, [false, true, false, false]);
 }
 
@@ -69,9 +70,12 @@ fn a_member_can_have_aggregates_but_older_clusters_cannot_mirror_them() {
     assert_eq!(home.check_edit(&before, MapVersion(1)), Ok(()));
 
     let steps = Steps { federation: 0, revision: MapVersion(1), steps: member.steps_to(&home.share("edge")) };
-    let mut around =
-        Around { cluster_version: AGGREGATES_VERSION, sets: [("shared", PartitionSetId(1))].into(), next_id: &mut 100 };
-    member.federate(&FederationCommand::Sync(steps), &Default::default(), &mut around).unwrap();
+    let mut context = ApplyContext {
+        cluster_version: AGGREGATES_VERSION,
+        sets: [("shared", PartitionSetId(1))].into(),
+        next_id: &mut 100,
+    };
+    member.federate(&FederationCommand::Sync(steps), &Default::default(), &mut context).unwrap();
     assert_eq!(member.definition(&counts().id()), Some(counts()));
 
     let (mut mirrored, mut granted) = (home.clone(), home.clone());
