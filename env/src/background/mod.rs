@@ -141,7 +141,8 @@ impl Background {
 
     /// Charges disk traffic and waits until the budget covers it, for at most 10 s.
     ///
-    /// Cancellation refunds the wait. Otherwise a transfer that may not wait would run up a debt that stalls other jobs.
+    /// Cancellation refunds the wait. Otherwise a transfer that may not wait would run up a debt that stalls other
+    /// jobs.
     pub async fn pay_disk(&self, bytes: usize) {
         let mut time = Duration::ZERO;
         let wait = self.charge(|budget, now| {

@@ -264,7 +264,8 @@ pub trait Handler: Send + Sync + 'static {
         false
     }
 
-    /// Whether a request from TCP is background work, whose connection belongs on a low-priority thread. Must not panic.
+    /// Whether a request from TCP is background work, whose connection belongs on a low-priority thread. Must not
+    /// panic.
     fn is_bulk(&self, _request: &[u8]) -> bool {
         false
     }

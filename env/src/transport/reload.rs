@@ -50,7 +50,8 @@ impl CurrentCredentials {
         error
     }
 
-    /// Passes renewed credentials to `install` until cancelled. Unusable files are retried: they may be partly replaced.
+    /// Passes renewed credentials to `install` until cancelled. Unusable files are retried: they may be partly
+    /// replaced.
     pub async fn reload(self: Arc<Self>, clock: Arc<dyn Clock>, install: impl Fn(Credentials)) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;

@@ -2,8 +2,8 @@
 //! who may use them. The metadata group replicates the commands that change it, and every node has a copy.
 //!
 //! It is a deterministic state machine: the same commands always produce the same catalog. It must not know about
-//! sockets, files, clocks, randomness, Raft or partition placement. A change receives what it needs from the rest of the
-//! cluster in an [`ApplyContext`].
+//! sockets, files, clocks, randomness, Raft or partition placement. A change receives what it needs from the rest of
+//! the cluster in an [`ApplyContext`].
 //!
 //! Start reading at [`Catalog`], and then at `definitions/define.rs`. Most folders add methods to [`Catalog`], and each
 //! imports only from those above it:
@@ -48,7 +48,7 @@ pub use records::loads::LoadRecords;
 pub use records::training::Records;
 pub use sources::progress::SourceProgress;
 pub use state::catalog::Catalog;
-pub use state::diff::{Difference, Item, ItemId};
+pub use state::diff::{Change, Item, ItemId};
 pub use state::entries::{HiddenGeneration, KnownGenerations, KnownGroup, KnownHistory, KnownSource, KnownView};
 pub use stoa_protocol::requirements::version_of;
 pub use yaml::{

@@ -10,12 +10,12 @@ use stoa_protocol::source_status::PartitionProgress;
 use stoa_protocol::{ErrorBody, FeatureGroup, FeatureGroupId, FeatureView};
 
 use crate::{
-    ApplyContext, Catalog, Difference, ErasureLog, Erasures, KnownSource, LoadRecords, Principal, Records, SearchIndex,
+    ApplyContext, Catalog, Change, ErasureLog, Erasures, KnownSource, LoadRecords, Principal, Records, SearchIndex,
     SourceProgress, Visibility,
 };
 pub use crate::{
-    ApplyContext as Around, Difference as Change, HiddenGeneration as Hidden, Principal as Who,
-    TransactionCounts as Changed, Visibility as Sight, assigned_pools as pools_named,
+    ApplyContext as Around, HiddenGeneration as Hidden, Principal as Who, TransactionCounts as Changed,
+    Visibility as Sight, assigned_pools as pools_named,
 };
 
 #[doc(hidden)]
@@ -47,10 +47,10 @@ impl Catalog {
     pub fn may_follow(&self, principal: &Principal, group: &FeatureGroup) -> Result<(), ErrorBody> {
         self.may_consume(principal, group)
     }
-    pub fn changes_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = Difference> + 'a {
+    pub fn changes_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = Change> + 'a {
         self.diff_since(before)
     }
-    pub fn take(&mut self, change: Difference) {
+    pub fn take(&mut self, change: Change) {
         self.apply_difference(change)
     }
     pub fn pieces(self, with_annotations: bool) -> impl Iterator<Item = Vec<u8>> + Send {

@@ -18,7 +18,8 @@ use stoa_protocol::source::{Deletes, KeyFormat, SourceDefinition, StartPosition}
 use stoa_protocol::text;
 use stoa_protocol::value::Value;
 
-/// The document of each definition. Annotations, history settings and locations are written into those of their subjects.
+/// The document of each definition. Annotations, history settings and locations are written into those of their
+/// subjects.
 pub fn write_documents(definitions: &[Definition]) -> Vec<(DefinitionId, String)> {
     let (mut annotations, mut histories, mut own) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     let mut locations = BTreeMap::new();

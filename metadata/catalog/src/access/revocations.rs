@@ -11,7 +11,7 @@ use stoa_protocol::codec::{DecodeError, Reader, get_list};
 use stoa_protocol::revocation::{Effect, REVOCATIONS_MAX, Revocation, Rule, RuleKind};
 
 use crate::state::catalog::{Catalog, chunks};
-use crate::state::diff::{Difference, Item, ItemId};
+use crate::state::diff::{Change, Item, ItemId};
 
 impl Catalog {
     /// The records after a rule, or all.
@@ -103,7 +103,7 @@ impl Catalog {
         self
     }
 
-    /// The encoding of the list, which [`Self::pieces`] omits.
+    /// The encoding of the list, which [`Self::chunks`] omits.
     pub fn revocation_chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
         chunks(self.revocations.into_iter().map(|(_, record)| record))
     }
@@ -174,12 +174,12 @@ impl Catalog {
             })
         };
         let subject = |change| match change {
-            Difference::Put(Item::About(about)) => Some(about.subject.clone()),
-            Difference::Remove(ItemId::About(subject)) => Some(subject),
-            Difference::Put(Item::Grant(grant)) => Some(granted(&grant)),
-            Difference::Remove(ItemId::Grant(grant)) => Some(granted(&grant)),
-            Difference::Put(Item::Key(key)) => Some(Subject::Project(key.project.clone())),
-            Difference::Remove(ItemId::Key(prefix)) => Some(Subject::Project(before.key(&prefix)?.project.clone())),
+            Change::Put(Item::About(about)) => Some(about.subject.clone()),
+            Change::Remove(ItemId::About(subject)) => Some(subject),
+            Change::Put(Item::Grant(grant)) => Some(granted(&grant)),
+            Change::Remove(ItemId::Grant(grant)) => Some(granted(&grant)),
+            Change::Put(Item::Key(key)) => Some(Subject::Project(key.project.clone())),
+            Change::Remove(ItemId::Key(prefix)) => Some(Subject::Project(before.key(&prefix)?.project.clone())),
             _ => None,
         };
         self.diff_since(before).filter_map(subject).collect()

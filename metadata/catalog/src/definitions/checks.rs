@@ -20,7 +20,8 @@ impl Catalog {
         if self.visibility(principal, group) == Visibility::All { self.checks(group) } else { Checks::default() }
     }
 
-    /// As [`Self::set_extensions`], for a restored or rolled back definition. Checks of features that it lacks are removed.
+    /// As [`Self::set_extensions`], for a restored or rolled back definition. Checks of features that it lacks are
+    /// removed.
     ///
     /// # Errors
     /// If another extension does not fit.

@@ -1,4 +1,5 @@
-//! The [extensions](stoa_protocol::extension) of definitions. They are stored by name, and removed with their definition.
+//! The [extensions](stoa_protocol::extension) of definitions. They are stored by name, and removed with their
+//! definition.
 
 use std::sync::Arc;
 
@@ -82,7 +83,7 @@ impl Catalog {
         Ok(differs)
     }
 
-    /// The encoding of the extensions, which [`Self::pieces`] omits.
+    /// The encoding of the extensions, which [`Self::chunks`] omits.
     pub fn extension_chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
         chunks(self.extensions.into_iter().map(|(_, entry)| entry))
     }

@@ -1,6 +1,7 @@
 //! Views with on-demand features: validation and encoding.
 //!
-//! Expressions can only use keys and stored features of their own view, so the view's grants and permissions cover them.
+//! Expressions can only use keys and stored features of their own view, so the view's grants and permissions cover
+//! them.
 
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::expression::Program;

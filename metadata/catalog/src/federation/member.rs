@@ -212,7 +212,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// A home cluster that has lost changes must not turn the only current copy into a mirror, or create a second writer.
+    /// A home cluster that has lost changes must not turn the only current copy into a mirror, or create a second
+    /// writer.
     fn relocate(&mut self, location: &Location) -> Result<(), ErrorBody> {
         let project = &location.definition.project;
         self.require_project(project)?;

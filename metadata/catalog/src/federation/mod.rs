@@ -283,7 +283,7 @@ impl Catalog {
         Ok(outcome)
     }
 
-    /// The encoding of the federation and the locations, which [`Self::pieces`] omits.
+    /// The encoding of the federation and the locations, which [`Self::chunks`] omits.
     pub fn federation_chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
         let locations = crate::state::catalog::chunks(self.locations.into_iter().map(|(_, item)| item));
         std::iter::once(self.federation.unwrap_or_default().to_bytes()).chain(locations)

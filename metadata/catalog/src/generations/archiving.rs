@@ -27,13 +27,14 @@ impl Catalog {
         });
     }
 
-    /// The current generation of a feature group, by the ID of a hidden or discarded one. Other IDs are returned as they are.
+    /// The current generation of a feature group, by the ID of a hidden or discarded one. Other IDs are returned as
+    /// they are.
     pub fn current_generation(&self, id: FeatureGroupId) -> FeatureGroupId {
         self.generations(id).map(|of| of.current.id).or_else(|| Some(self.discarded(id)?.1)).unwrap_or(id)
     }
 
-    /// A generation that was discarded after it had been current, and the ID of the current one, whose permissions apply.
-    /// Features that those do not cover are marked as dropped.
+    /// A generation that was discarded after it had been current, and the ID of the current one, whose permissions
+    /// apply. Features that those do not cover are marked as dropped.
     pub fn discarded(&self, id: FeatureGroupId) -> Option<(FeatureGroup, FeatureGroupId)> {
         if self.stored_group(id).is_some() {
             return None;

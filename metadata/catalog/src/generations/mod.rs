@@ -74,7 +74,8 @@ impl Catalog {
         }
     }
 
-    /// Removes the generations of dropped feature groups, and the hidden ones of projects that have moved since `before`.
+    /// Removes the generations of dropped feature groups, and the hidden ones of projects that have moved since
+    /// `before`.
     pub fn prune_generations(&mut self, before: &Self) {
         for (id, known) in self.generations.clone() {
             let project = &known.summary.name.project;
@@ -86,7 +87,7 @@ impl Catalog {
         }
     }
 
-    /// The encoding of the generations, which [`Self::pieces`] omits.
+    /// The encoding of the generations, which [`Self::chunks`] omits.
     pub fn generation_chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
         chunks(self.generations.into_iter().map(|(_, known)| known))
     }

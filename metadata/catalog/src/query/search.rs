@@ -15,7 +15,7 @@ use stoa_protocol::{ErrorBody, FeatureGroup, FeatureType, FeatureView};
 use crate::access::permissions::{Principal, Visibility};
 use crate::error::bad_request;
 use crate::state::catalog::Catalog;
-use crate::state::diff::{Difference, Item, ItemId};
+use crate::state::diff::{Change, Item, ItemId};
 use crate::state::entries::KnownGroup;
 use crate::state::names::{subject_of, subject_of_view};
 
@@ -76,30 +76,30 @@ impl SearchIndex {
         let mut changed = BTreeSet::new();
         for change in catalog.diff_since(&before) {
             changed.insert(match change {
-                Difference::Put(Item::Project(project)) => Subject::Project(project.name.clone()),
-                Difference::Put(Item::Entity(entity)) => Subject::Entity(entity.name.clone()),
-                Difference::Put(Item::Group(known)) => subject_of(&known.group),
-                Difference::Put(Item::View(known)) => subject_of_view(&known.view),
-                Difference::Put(Item::Source(known)) => Subject::Source(known.definition.full_name()),
-                Difference::Remove(ItemId::Source(name)) => Subject::Source(name),
-                Difference::Put(Item::About(about)) => about.subject.clone(),
-                Difference::Remove(ItemId::Project(name)) => Subject::Project(name),
-                Difference::Remove(ItemId::Entity(name)) => Subject::Entity(name),
-                Difference::Remove(ItemId::About(subject)) => subject,
-                Difference::Remove(ItemId::Group(id)) => match before.group(id) {
+                Change::Put(Item::Project(project)) => Subject::Project(project.name.clone()),
+                Change::Put(Item::Entity(entity)) => Subject::Entity(entity.name.clone()),
+                Change::Put(Item::Group(known)) => subject_of(&known.group),
+                Change::Put(Item::View(known)) => subject_of_view(&known.view),
+                Change::Put(Item::Source(known)) => Subject::Source(known.definition.full_name()),
+                Change::Remove(ItemId::Source(name)) => Subject::Source(name),
+                Change::Put(Item::About(about)) => about.subject.clone(),
+                Change::Remove(ItemId::Project(name)) => Subject::Project(name),
+                Change::Remove(ItemId::Entity(name)) => Subject::Entity(name),
+                Change::Remove(ItemId::About(subject)) => subject,
+                Change::Remove(ItemId::Group(id)) => match before.group(id) {
                     Some(known) => subject_of(&known.group),
                     None => continue,
                 },
-                Difference::Remove(ItemId::View(id)) => match before.view(id) {
+                Change::Remove(ItemId::View(id)) => match before.view(id) {
                     Some(known) => subject_of_view(&known.view),
                     None => continue,
                 },
-                Difference::Put(
+                Change::Put(
                     Item::Grant(_) | Item::Key(_) | Item::History(_) | Item::Location(_) | Item::Federation(_),
                 )
-                | Difference::Put(Item::Extensions(_) | Item::Generations(_) | Item::Revocation(_))
-                | Difference::Remove(ItemId::Extensions(_) | ItemId::Generations(_) | ItemId::Revocation(_))
-                | Difference::Remove(ItemId::Grant(_) | ItemId::Key(_) | ItemId::History(_) | ItemId::Location(_)) => {
+                | Change::Put(Item::Extensions(_) | Item::Generations(_) | Item::Revocation(_))
+                | Change::Remove(ItemId::Extensions(_) | ItemId::Generations(_) | ItemId::Revocation(_))
+                | Change::Remove(ItemId::Grant(_) | ItemId::Key(_) | ItemId::History(_) | ItemId::Location(_)) => {
                     continue;
                 }
             });

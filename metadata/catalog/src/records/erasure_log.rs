@@ -191,7 +191,7 @@ impl ErasureLog {
             .chain(entries(self.records))
     }
 
-    /// Decodes the bytes of [`Self::pieces`].
+    /// Decodes the bytes of [`Self::chunks`].
     ///
     /// # Errors
     /// If they are malformed.

@@ -152,7 +152,7 @@ impl Erasures {
         std::iter::once(count).chain(self.lists.into_iter().flat_map(|(_, list)| list.chunks()))
     }
 
-    /// Decodes the bytes of [`Self::pieces`].
+    /// Decodes the bytes of [`Self::chunks`].
     ///
     /// # Errors
     /// If they are malformed.

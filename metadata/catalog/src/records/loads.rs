@@ -143,7 +143,7 @@ impl LoadRecords {
         chunks(self.0.into_iter().map(Arc::new))
     }
 
-    /// Decodes [`Self::pieces`].
+    /// Decodes [`Self::chunks`].
     ///
     /// # Errors
     /// If the input is malformed.

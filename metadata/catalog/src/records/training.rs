@@ -157,7 +157,7 @@ impl Records {
             .chain([self.exports_dropped.to_bytes()])
     }
 
-    /// Decodes [`Self::pieces`].
+    /// Decodes [`Self::chunks`].
     ///
     /// # Errors
     /// If the input is malformed.

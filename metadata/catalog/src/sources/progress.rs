@@ -97,7 +97,7 @@ impl SourceProgress {
         }
     }
 
-    /// The encoding of the counters, if there are any. [`Self::pieces`] omits them.
+    /// The encoding of the counters, if there are any. [`Self::chunks`] omits them.
     pub fn count_chunks(&self) -> Option<impl Iterator<Item = Vec<u8>> + Send + use<>> {
         let count = (!self.counts.is_empty()).then(|| (self.counts.len() as u32).to_bytes())?;
         Some(std::iter::once(count).chain(self.counts.clone().into_iter().map(|counts| counts.to_bytes())))
@@ -164,7 +164,7 @@ impl SourceProgress {
         std::iter::once(count).chain(self.epochs.into_iter().map(|epoch| epoch.to_bytes()))
     }
 
-    /// Decodes [`Self::pieces`].
+    /// Decodes [`Self::chunks`].
     ///
     /// # Errors
     /// If the input is malformed.

@@ -373,7 +373,7 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// The encoding of the sources, which [`Self::pieces`] omits.
+    /// The encoding of the sources, which [`Self::chunks`] omits.
     pub fn source_chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
         chunks(self.sources.into_iter().map(|(_, item)| item))
     }
@@ -387,7 +387,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// The encoding of the history settings, which [`Self::pieces`] omits.
+    /// The encoding of the history settings, which [`Self::chunks`] omits.
     pub fn history_chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
         chunks(self.histories.into_iter().map(|(_, item)| item))
     }

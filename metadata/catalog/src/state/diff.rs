@@ -92,17 +92,17 @@ stoa_protocol::wire_enum!(ItemId {
 
 /// One difference between two catalogs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Difference {
+pub enum Change {
     /// The item was added or replaced.
     Put(Item),
     /// The item was removed.
     Remove(ItemId),
 }
-stoa_protocol::wire_enum!(Difference { 1 => Put(x), 2 => Remove(x) });
+stoa_protocol::wire_enum!(Change { 1 => Put(x), 2 => Remove(x) });
 
 impl Catalog {
     /// The differences that turn `before` into this catalog, in a deterministic order. Shared structure is skipped.
-    pub fn diff_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = Difference> + 'a {
+    pub fn diff_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = Change> + 'a {
         // Removals come first, because a new item may reuse the name of a removed one.
         let removals = removed(&before.groups, &self.groups, |id| ItemId::Group(*id))
             .chain(removed(&before.views, &self.views, |id| ItemId::View(*id)))
@@ -125,52 +125,51 @@ impl Catalog {
             .chain(added_or_updated(&before.histories, &self.histories, Item::History))
             .chain(added_or_updated(&before.locations, &self.locations, Item::Location))
             .chain(
-                (before.federation != self.federation)
-                    .then(|| Difference::Put(Item::Federation(self.federation.clone()))),
+                (before.federation != self.federation).then(|| Change::Put(Item::Federation(self.federation.clone()))),
             )
             .chain(added_or_updated(&before.revocations, &self.revocations, Item::Revocation))
             .chain(added_or_updated(&before.annotations, &self.annotations, Item::About))
             .chain(added_or_updated(&before.extensions, &self.extensions, Item::Extensions))
             .chain(added_or_updated(&before.keys, &self.keys, Item::Key));
         let grants = before.grants.diff(&self.grants).map(|difference| match difference {
-            ordset::DiffItem::Add(grant) => Difference::Put(Item::Grant(grant.clone())),
-            ordset::DiffItem::Remove(grant) => Difference::Remove(ItemId::Grant(grant.as_ref().clone())),
+            ordset::DiffItem::Add(grant) => Change::Put(Item::Grant(grant.clone())),
+            ordset::DiffItem::Remove(grant) => Change::Remove(ItemId::Grant(grant.as_ref().clone())),
         });
         removals.chain(puts).chain(grants)
     }
 
     /// Applies a difference without validation, because the catalog that it came from was already valid.
-    pub fn apply_difference(&mut self, change: Difference) {
+    pub fn apply_difference(&mut self, change: Change) {
         match change {
-            Difference::Put(Item::Project(project)) => self.put_project(project),
-            Difference::Put(Item::Entity(entity)) => self.put_entity(entity),
-            Difference::Put(Item::Group(group)) => self.put_group(group),
-            Difference::Put(Item::View(view)) => self.put_view(view),
-            Difference::Put(Item::Grant(grant)) => self.put_grant(grant),
-            Difference::Put(Item::About(about)) => self.put_about(about),
-            Difference::Put(Item::Revocation(record)) => self.put_revocation(record),
-            Difference::Remove(ItemId::Revocation(rule)) => _ = self.revocations.remove(&rule),
-            Difference::Put(Item::Source(source)) => self.put_source(source),
-            Difference::Remove(ItemId::Source(name)) => self.detach_source(&name),
-            Difference::Put(Item::Generations(known)) => self.put_generations(known),
-            Difference::Remove(ItemId::Generations(id)) => _ = self.remove_generations(id),
-            Difference::Put(Item::History(history)) => self.put_history(history),
-            Difference::Remove(ItemId::History(group)) => _ = self.histories.remove(&group),
-            Difference::Put(Item::Location(location)) => self.put_location(location),
-            Difference::Remove(ItemId::Location(project)) => _ = self.locations.remove(&project),
-            Difference::Put(Item::Federation(federation)) => self.federation = federation,
-            Difference::Put(Item::Extensions(entry)) => self.put_extensions(entry),
-            Difference::Remove(ItemId::Extensions(subject)) => _ = self.extensions.remove(&subject),
-            Difference::Put(Item::Key(key)) => _ = self.keys.insert(key.prefix.clone(), key),
-            Difference::Remove(ItemId::About(subject)) => self.put_about(About::nothing(subject)),
-            Difference::Remove(ItemId::Key(prefix)) => _ = self.keys.remove(&prefix),
+            Change::Put(Item::Project(project)) => self.put_project(project),
+            Change::Put(Item::Entity(entity)) => self.put_entity(entity),
+            Change::Put(Item::Group(group)) => self.put_group(group),
+            Change::Put(Item::View(view)) => self.put_view(view),
+            Change::Put(Item::Grant(grant)) => self.put_grant(grant),
+            Change::Put(Item::About(about)) => self.put_about(about),
+            Change::Put(Item::Revocation(record)) => self.put_revocation(record),
+            Change::Remove(ItemId::Revocation(rule)) => _ = self.revocations.remove(&rule),
+            Change::Put(Item::Source(source)) => self.put_source(source),
+            Change::Remove(ItemId::Source(name)) => self.detach_source(&name),
+            Change::Put(Item::Generations(known)) => self.put_generations(known),
+            Change::Remove(ItemId::Generations(id)) => _ = self.remove_generations(id),
+            Change::Put(Item::History(history)) => self.put_history(history),
+            Change::Remove(ItemId::History(group)) => _ = self.histories.remove(&group),
+            Change::Put(Item::Location(location)) => self.put_location(location),
+            Change::Remove(ItemId::Location(project)) => _ = self.locations.remove(&project),
+            Change::Put(Item::Federation(federation)) => self.federation = federation,
+            Change::Put(Item::Extensions(entry)) => self.put_extensions(entry),
+            Change::Remove(ItemId::Extensions(subject)) => _ = self.extensions.remove(&subject),
+            Change::Put(Item::Key(key)) => _ = self.keys.insert(key.prefix.clone(), key),
+            Change::Remove(ItemId::About(subject)) => self.put_about(About::nothing(subject)),
+            Change::Remove(ItemId::Key(prefix)) => _ = self.keys.remove(&prefix),
             // Keep the annotations. They have their own differences, and a new item of the same name may have identical
             // ones.
-            Difference::Remove(ItemId::Project(name)) => _ = self.projects.remove(&name),
-            Difference::Remove(ItemId::Entity(name)) => _ = self.entities.remove(&name),
-            Difference::Remove(ItemId::Group(id)) => _ = self.detach_group(id),
-            Difference::Remove(ItemId::View(id)) => _ = self.detach_view(id),
-            Difference::Remove(ItemId::Grant(grant)) => self.remove_grant(&grant),
+            Change::Remove(ItemId::Project(name)) => _ = self.projects.remove(&name),
+            Change::Remove(ItemId::Entity(name)) => _ = self.entities.remove(&name),
+            Change::Remove(ItemId::Group(id)) => _ = self.detach_group(id),
+            Change::Remove(ItemId::View(id)) => _ = self.detach_view(id),
+            Change::Remove(ItemId::Grant(grant)) => self.remove_grant(&grant),
         }
     }
 }
@@ -179,9 +178,9 @@ fn removed<'a, K: Ord, V: PartialEq>(
     before: &'a imbl::OrdMap<K, Arc<V>>,
     after: &'a imbl::OrdMap<K, Arc<V>>,
     id: impl Fn(&K) -> ItemId + 'a,
-) -> impl Iterator<Item = Difference> + 'a {
+) -> impl Iterator<Item = Change> + 'a {
     before.diff(after).filter_map(move |difference| match difference {
-        DiffItem::Remove(key, _) => Some(Difference::Remove(id(key))),
+        DiffItem::Remove(key, _) => Some(Change::Remove(id(key))),
         DiffItem::Add(..) | DiffItem::Update { .. } => None,
     })
 }
@@ -190,11 +189,9 @@ fn added_or_updated<'a, K: Ord, V: PartialEq>(
     before: &'a imbl::OrdMap<K, Arc<V>>,
     after: &'a imbl::OrdMap<K, Arc<V>>,
     item: impl Fn(Arc<V>) -> Item + 'a,
-) -> impl Iterator<Item = Difference> + 'a {
+) -> impl Iterator<Item = Change> + 'a {
     before.diff(after).filter_map(move |difference| match difference {
-        DiffItem::Add(_, value) | DiffItem::Update { new: (_, value), .. } => {
-            Some(Difference::Put(item(value.clone())))
-        }
+        DiffItem::Add(_, value) | DiffItem::Update { new: (_, value), .. } => Some(Change::Put(item(value.clone()))),
         DiffItem::Remove(..) => None,
     })
 }
@@ -252,11 +249,11 @@ mod tests {
         versions.push(state.catalog.clone());
         for before in &versions {
             for after in &versions {
-                let changes: Vec<Difference> = after.diff_since(before).collect();
+                let changes: Vec<Change> = after.diff_since(before).collect();
                 assert_eq!(changes.is_empty(), before == after);
                 let mut patched = before.clone();
                 for change in changes {
-                    assert_eq!(Difference::from_bytes(&change.to_bytes()).as_ref(), Ok(&change));
+                    assert_eq!(Change::from_bytes(&change.to_bytes()).as_ref(), Ok(&change));
                     patched.apply_difference(change);
                 }
                 assert_eq!(patched, *after);
