@@ -1,10 +1,10 @@
-//! Asks git for the commit. Packagers who build from an archive may set `STOA_COMMIT`.
+//! Gets the commit ID from Git. Packagers who build from an archive can set `STOA_COMMIT` instead.
 
 use std::process::Command;
 
 fn main() {
     println!("cargo::rerun-if-env-changed=STOA_COMMIT");
-    // Written at each commit, checkout and merge; in a linked worktree it is not below the sources.
+    // Git appends to this log at each commit, checkout and merge. In a linked worktree, it is outside the source tree.
     if let Some(log) = git(&["rev-parse", "--path-format=absolute", "--git-path", "logs/HEAD"]) {
         println!("cargo::rerun-if-changed={log}");
     }

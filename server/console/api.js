@@ -3,7 +3,7 @@
 /** The node's URL as the browser sees it, with any proxy sub-path and a trailing slash. Build every URL from it. */
 export const ROOT = new URL("../", import.meta.url).href;
 
-/** A person waits longer than a model does. */
+/** The console is interactive, so its deadline is longer than the default for reads. */
 const DEADLINE_MS = 20_000;
 
 export class Problem extends Error {
@@ -29,7 +29,7 @@ export async function send(path, init = {}) {
   throw new Problem(answer.status, told.detail ?? `The request failed with status ${answer.status}.`);
 }
 
-/** Integers that JavaScript would round arrive as strings, which the node also takes back.
+/** Integers that JavaScript would round arrive as strings, which the node also accepts.
  * @param {string} path @param {RequestInit} [init] */
 export async function ask(path, init) {
   const text = await (await send(path, init)).text();
@@ -51,5 +51,5 @@ export const exported = async (which) => (await send(`definitions?${query(which)
 
 export const ownedProjects = () => Object.keys(session.roles).filter((project) => session.roles[project] === "owner");
 
-/** Somebody has to be offered the first project of an empty catalog. */
+/** A caller without any role also gets the forms, so that someone can create the first project of an empty catalog. */
 export const mayDefine = () => ownedProjects().length > 0 || Object.keys(session.roles).length === 0;

@@ -1,4 +1,4 @@
-// Small forms for the usual changes of groups, views and features.
+// Forms for common changes to feature groups, views and features.
 
 import { ask, exported, ownedProjects } from "./api.js";
 import { h } from "./dom.js";
@@ -53,7 +53,7 @@ function describe(which, described, feature) {
     field("Tags", "tags", { value: before.tags }, "Comma-separated"),
   ];
   return form(fields, "Review", async (values) => {
-    // Untouched fields are not written: a feature's owner may be that of its group, and must go on following it.
+    // Untouched fields are not written: a feature may inherit its owner from its group, and must keep inheriting it.
     /** @type {Row} */
     const changed = Object.fromEntries(Object.entries(values).filter(([name, value]) => value !== before[name]));
     const tags = values.tags.split(",").flatMap((tag) => tag.trim() || []);

@@ -1,4 +1,4 @@
-// Lines over time, whose values the pointer or the arrow keys pick.
+// Time series charts. The pointer or the arrow keys select a point.
 
 import { fill, h, svg } from "./dom.js";
 import { clock, short } from "./format.js";
@@ -88,7 +88,7 @@ export class Chart {
     return marks;
   }
 
-  /** A line breaks where nothing was measured. @param {string} measure */
+  /** The line has a gap where there is no data. @param {string} measure */
   #runs(measure) {
     /** @type {number[][][]} */
     const runs = [];

@@ -1,4 +1,4 @@
-// The cluster: what is wrong first, then where everything lies, then the last hour.
+// The cluster page: problems first, then nodes and partitions, then the last hour's traffic.
 
 import { ask } from "./api.js";
 import { Chart } from "./chart.js";

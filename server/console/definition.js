@@ -1,4 +1,4 @@
-// The page of a group, a view or a feature.
+// The page of a feature group, a view or a feature.
 
 import { aggregateOfFeature, aggregateTable } from "./aggregates.js";
 import { ask, Problem, query } from "./api.js";
@@ -126,7 +126,7 @@ function liveFacts(kind, path, feature) {
 
 /** @param {Facts} facts @param {string} feature */
 function rowFacts(facts, feature) {
-  // An old newest event misses the target, but a recent one need not meet it.
+  // If the newest event is old, the target is missed. A recent one does not prove that it is met.
   const isMet = facts.fresh && facts.freshness?.find((target) => !target.feature)?.fresh;
   const verdict = isMet != null && (isMet ? badge("met", "serves") : badge("missed", "troubled"));
   return {

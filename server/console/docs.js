@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { area, field, form, select } from "./forms.js";
 import { badge, code, heading, note, prose, section, table } from "./parts.js";
 
-/** A longer answer is offered as a file. */
+/** A longer response is offered as a download. */
 const SHOWN_BYTES_MAX = 200_000;
 
 /** @typedef {Operation & {method: string, path: string}} Route */

@@ -1,4 +1,4 @@
-// Makes elements. Strings become text nodes and never markup, so what people typed is safe wherever it is shown.
+// Creates DOM elements. Strings become text nodes and never markup, so user input is safe to show anywhere.
 
 /** @typedef {Record<string, string | number | boolean | undefined | ((event: Event) => unknown)>} Attributes Functions are listeners. */
 

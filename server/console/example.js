@@ -1,4 +1,4 @@
-// A read with keys that have rows, and the code that does the same.
+// An example read with sample keys, and the equivalent client code.
 
 import { ask, post, query, ROOT } from "./api.js";
 import { fill, h } from "./dom.js";
@@ -84,7 +84,7 @@ function values({ rows: [row] }, features) {
   });
 }
 
-/** The client for Rust reads views, so a group's code is that of a view that has it.
+/** The Rust client only reads views, so the snippet for a feature group uses a view that includes it.
  * @param {Kind} kind @param {Description} described @param {Row} keys @param {Feature} [feature] */
 async function rustCode(kind, described, keys, feature) {
   /** @type {Cluster | null} */

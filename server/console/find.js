@@ -1,4 +1,4 @@
-// The landing page: an overview, which search results replace. The node searches; the page holds no more than it shows.
+// The landing page: an overview, which search results replace. The node runs the search, so the page loads only what it shows.
 
 import { ask, query, ROOT } from "./api.js";
 import { fill, h } from "./dom.js";
@@ -11,7 +11,7 @@ import { badge, button, choice, empty, heading, link, pairs } from "./parts.js";
 const KINDS = { "": "All", feature: "Features", group: "Feature groups", view: "Views", source: "Sources", project: "Projects" };
 const FILTER = /\b(project|owner|tag|entity|type):(?:"([^"]*)"|(\S+))/g;
 const FIRST = 30;
-/** The most that the node gives. */
+/** The node's limit on results. */
 const FOUND_MAX = 1000;
 const TYPING_PAUSE_MS = 120;
 const NO_RESULTS = "Try fewer keywords. Results from restricted projects depend on your permissions.";

@@ -1,4 +1,4 @@
-// Numbers and times for people. What is not known is a dash, never a zero.
+// Formats numbers and times. An unknown value is shown as a dash, never as zero.
 
 const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 
@@ -40,7 +40,7 @@ export function duration(us) {
 export function ago(us) {
   if (us == null) return "–";
   const age = Date.now() * 1000 - us;
-  // Clocks differ a little; an event further ahead than that is worth seeing as such.
+  // Allow for small clock skew, but show an event further ahead as being in the future.
   return age < -60e6 ? `in ${span(-age)}` : `${span(age)} ago`;
 }
 

@@ -23,7 +23,7 @@ export function select(label, name, values, hint) {
 /** @type {(label: string, name: string, text: string, rows: number) => HTMLElement} */
 export const area = (label, name, text, rows) => labelled(label, h("textarea", { name, rows, spellcheck: "false" }, text));
 
-/** What `submit` gives stands below the form until a field changes, so that nobody applies the plan of an earlier input.
+/** Shows the result of `submit` below the form until a field changes, so that an outdated plan cannot be applied.
  * @param {Child} fields @param {string} verb @param {(values: Record<string, string>) => Promise<Child | void>} submit */
 export function form(fields, verb, submit) {
   let edits = 0;

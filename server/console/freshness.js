@@ -1,4 +1,4 @@
-// The freshness of search results. Facts cost a request to every partition, so only results in sight get theirs.
+// The freshness of search results. It costs a request to every partition, so only visible results load it.
 
 import { ask } from "./api.js";
 import { fill, h } from "./dom.js";
@@ -29,7 +29,7 @@ export function freshness(group) {
   return place;
 }
 
-/** Lets go of results that are about to be replaced. */
+/** Stops observing the results that are about to be replaced. */
 export const forgetResults = () => sight.disconnect();
 
 function advance() {

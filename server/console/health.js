@@ -1,4 +1,4 @@
-// The data health report: whether the data is all right, and which kinds of problems it has.
+// The data health report: whether the data is healthy, and which kinds of problems it has.
 
 import { ask, query } from "./api.js";
 import { fill, h } from "./dom.js";
@@ -9,7 +9,7 @@ import { kindName, problemList, severityTone } from "./problems.js";
 
 const REPORT_EVERY_MS = 10_000;
 const UNKNOWN_MAX = 20;
-/** The kinds that always have a counter, and what it says if there was nothing to evaluate.
+/** The kinds that always have a counter, and its text if there was nothing to evaluate.
  * @type {Record<string, string>} */
 const UNMONITORED = {
   stale: "no freshness targets",
@@ -20,7 +20,7 @@ const UNMONITORED = {
   quota: "no quotas",
 };
 
-/** Calls `show` with each report, and with null while there is none. Returns the place that tells why.
+/** Calls `show` with each report, and with null while there is none. Returns the element that shows errors.
  * @param {Record<string, string>} scope @param {(report: DataHealth | null) => void} show */
 function watch(scope, show) {
   return live(REPORT_EVERY_MS, async () => {
@@ -33,7 +33,7 @@ function watch(scope, show) {
   });
 }
 
-/** The verdict, a counter for each kind of problem, and the problems. @param {Record<string, string>} scope */
+/** The overall status, a counter for each kind of problem, and the problems. @param {Record<string, string>} scope */
 export function healthPanel(scope = {}) {
   const [verdict, time] = [h("div", { role: "status" }), h("small", "muted")];
   const counters = h("div", { class: "counters", role: "group", "aria-label": "Filter by kind" });

@@ -7,7 +7,7 @@ import { missingClusters } from "./parts.js";
 
 const COLUMNS = [["topic"], ["source", "table"], ["group"], ["feature", "input"], ["expression", "lookup"], ["history", "view"], ["model", "training set"]];
 const [LETTER, SMALL_LETTER, LETTERS_MAX] = [7.3, 6.5, 32];
-/** A longer column ends in one box for all the rest, which unfolds it. */
+/** A longer column ends in a box that expands the rest. */
 const BOXES_MAX = 7;
 
 /** @typedef {{kind: string, name: string, isRest: boolean, x: number, y: number, width: number}} Box */
@@ -40,14 +40,14 @@ export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
   });
   const picture = svg("svg", { width, height, role: "group", "aria-label": "From sources to models" }, curves, drawn);
   const frame = h("div", { class: "card padded scroll lineage", tabindex: 0 }, picture, missingClusters(lineage));
-  // A narrow screen starts with the subject in sight.
+  // A narrow screen starts scrolled to the subject.
   const subject = boxes[lineage.name];
   requestAnimationFrame(() => frame.scrollTo(subject.x + (subject.width - frame.clientWidth) / 2, 0));
   return frame;
 }
 
 /** Sorts the boxes into columns, so that every link leads to the right.
- * @param {string} subject Like both ends of a link, a kind, a blank and a name.
+ * @param {string} subject A kind, a space and a name, like both ends of a link.
  * @param {Link[]} links @param {number} boxesMax @param {number} lettersMin */
 function arrange(subject, links, boxesMax, lettersMin) {
   const ids = [...new Set([subject, ...links.flatMap(({ from, to }) => [from, to])])];

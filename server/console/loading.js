@@ -1,4 +1,4 @@
-// What is shown while an answer is on its way, and when none comes.
+// Loading indicators, error messages and periodic refresh.
 
 import { Problem } from "./api.js";
 import { fill, h } from "./dom.js";
@@ -13,7 +13,7 @@ const TITLES = {
   412: "Conflicting change",
 };
 
-/** Draws the page anew, after the catalog or the session has changed. @param {string} hash */
+/** Redraws the page, after the catalog or the session has changed. @param {string} hash */
 export function refresh(hash = location.hash) {
   if (hash === location.hash) dispatchEvent(new Event("hashchange"));
   else location.hash = hash;
@@ -35,7 +35,7 @@ export function failure(error, retry) {
 
 export const skeleton = () => h("div", { class: "skeleton", role: "img", "aria-label": "Loading" });
 
-/** A place that fills itself. @param {() => Promise<Child>} load */
+/** An element that loads its own content. @param {() => Promise<Child>} load */
 export function later(load) {
   const place = h("div", "stack");
   async function run() {
@@ -46,7 +46,7 @@ export function later(load) {
   return place;
 }
 
-/** Runs `update` for as long as the page has the returned place, which tells of failures. A hidden tab asks nothing.
+/** Calls `update` periodically while the returned element, which shows errors, is on the page. A hidden tab does not poll.
  * @param {number} everyMs @param {() => Promise<void>} update */
 export function live(everyMs, update) {
   const place = h("div", "stack", skeleton());
@@ -76,7 +76,7 @@ export function live(everyMs, update) {
   return place;
 }
 
-/** Like `fill`, but leaves alone what is the same, and keeps the keyboard's place.
+/** Like `fill`, but leaves unchanged content alone and preserves the keyboard focus.
  * @param {Element} place @param {Child[]} children */
 export function renew(place, ...children) {
   const next = /** @type {Element} */ (place.cloneNode());
@@ -88,7 +88,7 @@ export function renew(place, ...children) {
   stops()[at]?.focus({ preventScroll: true });
 }
 
-/** Marks a section, and keeps it in view while the page around it loads, until the visitor acts or leaves.
+/** Marks a section, and keeps it in view while the page around it loads, until the user acts or leaves.
  * @param {HTMLElement} page @param {string} title In lower case. */
 export function reveal(page, title) {
   const target = [...page.querySelectorAll("section")].find((one) => one.ariaLabel?.toLowerCase() === title);

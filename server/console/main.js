@@ -1,4 +1,4 @@
-// Start here: the address says which page is drawn.
+// Start here: the router, which draws the page that the URL names.
 
 import { ask, Problem, ROOT, session } from "./api.js";
 import { clusterPage } from "./cluster.js";
@@ -33,7 +33,7 @@ async function page(path, parameters) {
   if (path === "federation") return federationPage();
   if (path === "sources") return sourcesPage();
   if (path === "change") return changePage();
-  // Names go into the addresses of requests, so nothing but names gets past here.
+  // Names become part of request URLs, so only valid names are accepted.
   const [, kind, name, feature] = /^(\w+)\/(\w+(?:\/\w+(?:@\d+)?)?)(?:\.(\w+))?$/.exec(path.replace("%40", "@")) ?? [];
   if (kind === "group" || kind === "view") return definitionPage(kind, name, parameters);
   if (kind === "feature") return definitionPage("group", name, parameters, feature);
@@ -77,7 +77,7 @@ function shortcut(event) {
   else location.assign(`${ROOT}#/`);
 }
 
-/** The system's colors count unless the visitor has chosen the others. */
+/** The system's color scheme applies unless the user has chosen the other one. */
 function followTheme() {
   const system = matchMedia("(prefers-color-scheme: dark)");
   const usual = () => (system.matches ? "dark" : "light");

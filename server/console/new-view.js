@@ -1,4 +1,4 @@
-// Puts a view together from features that are searched for.
+// Builds a new view from features that the user searches for.
 
 import { ask, ownedProjects, query } from "./api.js";
 import { fill, h } from "./dom.js";
@@ -49,7 +49,7 @@ function picker(chosen) {
   return [labelled("Search features", search), list];
 }
 
-/** Features of one name are told apart by their groups. @param {string[]} names */
+/** Features with the same name are distinguished by their feature groups. @param {string[]} names */
 function columns(names) {
   const all = names.map((name) => name.split("."));
   return all.map(([group, feature]) => {

@@ -1,10 +1,10 @@
-// What all pages are made of.
+// Components that all pages share.
 
 import { ROOT } from "./api.js";
 import { byId, fill, h } from "./dom.js";
 import { whole } from "./format.js";
 
-/** A view has up to 4,096 features: so many are drawn at a time. */
+/** The number of rows drawn at a time, because a view can have 4,096 features. */
 const ROWS_AT_ONCE = 25;
 
 /** @type {(eyebrow: Child, title: string, lead?: Child) => HTMLElement} */
@@ -95,7 +95,7 @@ export function code(text) {
   return h("div", "code", block, copier);
 }
 
-/** Buttons of which one is pressed.
+/** A group of toggle buttons, exactly one of which is selected.
  * @param {string} label @param {Record<string, string>} options @param {string} first @param {(value: string) => void} choose */
 export function choice(label, options, first, choose) {
   const values = Object.keys(options);

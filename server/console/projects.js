@@ -1,4 +1,4 @@
-// Projects with their keys and grants, entities, and the page where changes begin.
+// Projects with their keys and grants, entities, and the page for changing definitions.
 
 import { ask, exported, mayDefine, ownedProjects, post, query, session } from "./api.js";
 import { memoryOfProject } from "./causes.js";
@@ -123,7 +123,7 @@ function keys(project) {
   return [place, action("New API key", make)];
 }
 
-/** Grants are known from the export of the whole project, which may be large: it waits until it is wanted.
+/** Grants come from the export of the whole project. That can be large, so it is loaded on demand.
  * @param {string} project */
 function grants(project) {
   const place = h("div");

@@ -1,4 +1,4 @@
-// Every change goes the same way: its YAML, what the node says would differ, and only then the button that does it.
+// The review of a change: first its YAML and the node's plan, and only then the button that applies it.
 
 import { exported, Problem, send } from "./api.js";
 import { byId, h } from "./dom.js";
@@ -56,7 +56,7 @@ export function editor(which) {
     const before = await exported(which);
     return form(area("YAML", "yaml", before, 14), "Review", async ({ yaml }) => {
       const reviewed = await review(yaml);
-      // The plan's tag guards the time from now on; this guards the time that the typing took.
+      // The plan's ETag detects later changes. This detects those made while the user was editing.
       if ((await exported(which)) !== before)
         throw new Problem(412, "The definition changed while you edited it. Copy your text and reopen the editor.");
       return reviewed;

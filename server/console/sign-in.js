@@ -1,4 +1,4 @@
-// Trades a key or token for the cookie of a session.
+// Exchanges an API key or token for a session cookie.
 
 import { ROOT, send, session } from "./api.js";
 import { h } from "./dom.js";
@@ -26,7 +26,7 @@ export function signInPage() {
 }
 
 export function visitor() {
-  // Loading the page anew forgets all that this visitor was shown.
+  // Reloading the page discards everything that this user was shown.
   const signOut = () =>
     send("session", { method: "DELETE" }).then(
       () => location.reload(),

@@ -1,4 +1,4 @@
-// What the console uses of /openapi.json. For the type checker alone: this file is not served.
+// The types from /openapi.json that the console uses. Only the type checker reads this file; it is not served.
 
 type Child = Node | string | number | null | undefined | false | Child[];
 type Maybe = number | null;

@@ -40,7 +40,7 @@ function members(fields) {
   return Object.entries(fields).flatMap(([name, value]) => (value === undefined ? [] : `${name}: ${flow(value)}`));
 }
 
-/** Divides at the commas outside of quotes and brackets. @param {string} text */
+/** Splits at the commas outside quotes and brackets. @param {string} text */
 function divided(text) {
   const parts = [""];
   let depth = 0;

@@ -1,5 +1,5 @@
-//! The `stoa` program: its entry point, and the commit that it was built from. All else is in `server/cli`: the library is not built anew
-//! with each commit.
+//! The entry point of the `stoa` binary. It only embeds the commit ID. Everything else is in `stoa-cli`, which
+//! therefore is not recompiled for each commit.
 
 #[global_allocator]
 static HEAP: stoa_cli::Heap = stoa_cli::Heap;

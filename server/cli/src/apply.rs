@@ -1,4 +1,4 @@
-//! `stoa apply`: definitions from files into the catalog.
+//! `stoa apply`: applies definition files to the catalog.
 
 use clap::Args;
 use stoa_definitions::Applied;
@@ -26,7 +26,6 @@ pub struct ApplyCommand {
 }
 
 impl ApplyCommand {
-    /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
         let definitions = self.files.load()?;
         let client = self.connect.client().await?;
@@ -34,7 +33,7 @@ impl ApplyCommand {
             stoa_definitions::apply(&client, definitions, self.files.deletes()).await?;
         warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
         losses.iter().for_each(|(name, loss)| note(&format!("{name}: {loss}")));
-        // Also without changes, so that repeating the command checks again.
+        // Confirm even if nothing changed, so that repeating the command repeats the check.
         let (unconfirmed, clusters) = (confirm(&client).await, confirm_clusters(&client).await);
         if self.json {
             let version = version.0;

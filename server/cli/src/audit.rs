@@ -1,4 +1,4 @@
-//! `stoa audit`: who changed what, and who was refused.
+//! `stoa audit`: exports and verifies the audit log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use super::{Connect, note, say};
 use stoa_node::audit::{COPIED, COPIES, check_line};
 
 const DEADLINE: Duration = Duration::from_secs(10);
-/// For all pages of one member.
+/// The timeout for fetching all pages from one member cluster.
 const CLUSTER_LIMIT: Duration = Duration::from_hours(1);
 /// Starts the field that an export puts before a record's own. The record's hash does not cover it.
 const CLUSTER_FIELD: &str = r#"{"cluster":""#;
@@ -59,7 +59,6 @@ pub struct VerifyCommand {
 }
 
 impl AuditCommand {
-    /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
         match self {
             Self::Export(command) => {
@@ -183,7 +182,7 @@ impl VerifyCommand {
 /// The node with its cluster, and which of its chains.
 type Chain = (String, String);
 
-/// Records that each follow the one before.
+/// A sequence of consecutive records, each linked to the previous one's hash.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Run {
     /// The time of the first record, in whole seconds.
@@ -196,7 +195,7 @@ struct Run {
 /// The runs of each chain by their last hash.
 type Runs = BTreeMap<Chain, BTreeMap<String, Run>>;
 
-/// Also returns what is wrong.
+/// Links the records into runs, and returns the runs and the verification failures.
 fn verify(lines: &[String]) -> (Runs, Vec<String>) {
     let (mut records, mut wrong, mut removals) = (Vec::new(), Vec::new(), BTreeSet::<String>::new());
     for (at, line) in lines.iter().enumerate() {

@@ -198,7 +198,7 @@ impl Action {
     }
 }
 
-/// By cluster, the projects of this catalog that have another primary.
+/// The projects whose primary is another cluster, by cluster.
 fn projects_elsewhere(federation: &FederationStatus) -> BTreeMap<String, Vec<String>> {
     let mut projects = BTreeMap::<_, Vec<_>>::new();
     for location in federation.projects.iter().map(|of| &of.definition).filter(|of| of.cluster != federation.name) {

@@ -1,4 +1,4 @@
-//! `stoa certificate`: a certificate for another principal.
+//! `stoa certificate`: issues a client certificate for a local cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -21,7 +21,6 @@ pub struct CertificateCommand {
 }
 
 impl CertificateCommand {
-    /// Runs the command.
     pub fn run(self) -> anyhow::Result<u8> {
         let dir = match self.certs {
             Some(dir) => dir,

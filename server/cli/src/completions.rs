@@ -1,4 +1,4 @@
-//! `stoa completions`: what a shell needs to complete the command line.
+//! `stoa completions`: prints a shell completion script.
 
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;
@@ -19,7 +19,6 @@ pub struct CompletionsCommand {
 }
 
 impl CompletionsCommand {
-    /// Runs the command.
     pub fn run(&self) -> anyhow::Result<u8> {
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut Cli::command(), "stoa", &mut script);

@@ -18,7 +18,7 @@ pub(crate) async fn confirm(client: &Client<QuicTransport>) -> Vec<UnconfirmedNo
     nodes
 }
 
-/// The same for the members of a home cluster. `None` if the check failed.
+/// Waits for the members of a home cluster, and warns about those that have not confirmed. `None` if the check failed.
 pub(crate) async fn confirm_clusters(client: &Client<QuicTransport>) -> Option<Vec<MissingCluster>> {
     let clusters = stoa_definitions::confirm_clusters(client).await;
     let warn = |error| crate::note(&format!("warning: cannot check for member clusters that lack the change: {error}"));

@@ -1,4 +1,4 @@
-//! `stoa delete`: rows of a feature group, by their keys.
+//! `stoa delete`: deletes rows of a feature group by key.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use stoa_protocol::{KeyType, KeyValue};
 use super::{Connect, say, values};
 use stoa_runtime::cli::keys::{KEYS_HELP, parse_key, parse_keys};
 
-/// How long the whole of one question or deletion may take.
+/// The deadline of each key status lookup and of the delete.
 const DELETE_DEADLINE: Duration = Duration::from_secs(10);
 
 const EXAMPLES: &str = "Examples:
@@ -39,14 +39,14 @@ pub struct DeleteCommand {
     connect: Connect,
 }
 
-/// What became of a row.
+/// The result of deleting one row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
-    /// It was there and is not; or whether it was there is not known.
+    /// The row was deleted, or it is unknown whether it existed.
     Deleted,
-    /// There was none; older events stay out all the same.
+    /// There was no row. The tombstone still blocks older events.
     WasNotThere,
-    /// What is there is newer than the deletion.
+    /// The stored row is newer than the delete.
     Newer,
 }
 
@@ -57,7 +57,7 @@ struct Row {
 }
 
 impl DeleteCommand {
-    /// Runs the command; exit status 1 if a row stays.
+    /// Exits with status 1 if a row is newer than the delete.
     pub async fn run(self) -> anyhow::Result<u8> {
         let at_us = match &self.at {
             None => None,
@@ -95,7 +95,7 @@ impl DeleteCommand {
     }
 }
 
-/// The keys with their values in the order of the entity's key columns, each once.
+/// The distinct keys, with their values in the order of the entity's key columns.
 fn in_order(group: &Group<QuicTransport>, rows: &Rows) -> Vec<Vec<KeyValue>> {
     let place = |name: &String| rows.columns().iter().position(|column| column == name);
     let places: Vec<usize> = group.definition().entity.keys.iter().filter_map(|key| place(&key.name)).collect();
@@ -111,9 +111,9 @@ fn in_order(group: &Group<QuicTransport>, rows: &Rows) -> Vec<Vec<KeyValue>> {
 
 async fn delete(group: &Group<QuicTransport>, keys: Vec<Vec<KeyValue>>, event_time: i64) -> anyhow::Result<Vec<Row>> {
     let canonical: Vec<Vec<u8>> = keys.iter().map(|key| group.key(key)).collect::<Result<_, _>>()?;
-    // Whether a row was there is worth a word and no failure: nodes of an earlier version cannot say.
+    // The key status only improves the message, and older nodes cannot report it, so a failure is ignored.
     let before = group.fates(&canonical, DELETE_DEADLINE).await.ok();
-    // A session, so that a batch whose answer is lost is sent again and applied once.
+    // With a session, a batch whose response is lost is resent and applied once.
     let session = Some(OsEntropy.next_u128());
     let writer = group.writer(&[], WriterOptions { deadline: DELETE_DEADLINE, session, ..WriterOptions::default() })?;
     let row = |key: &Vec<KeyValue>| WriteRow { key: key.clone(), event_time, sequence: 0, values: None };
@@ -125,7 +125,7 @@ async fn delete(group: &Group<QuicTransport>, keys: Vec<Vec<KeyValue>>, event_ti
     let after = group.fates(&canonical, DELETE_DEADLINE).await.ok();
     let rows = keys.into_iter().enumerate().map(|(at, key)| {
         let was_there = before.as_ref().is_none_or(|before| matches!(before[at], KeyFate::Row(_)));
-        // A delete that is late for one value of a row may be in time for another.
+        // A delete can be older than some values of a row and newer than others, so check whether the row remains.
         let stands = after.as_ref().is_some_and(|after| matches!(after[at], KeyFate::Row(_)));
         let outcome = match was_there {
             _ if newer[at] || stands => Outcome::Newer,

@@ -1,4 +1,4 @@
-//! `stoa describe`: what the catalog says of a group, view or source, and what is so of it now.
+//! `stoa describe`: shows the definition and current statistics of a feature group, view or source.
 
 use anyhow::{Context, bail};
 use clap::Args;
@@ -41,7 +41,6 @@ pub struct DescribeCommand {
 }
 
 impl DescribeCommand {
-    /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
         let client = locate::client_or_local(&self.connect, &self.name).await?;
         if self.view {
@@ -97,7 +96,8 @@ impl DescribeCommand {
             as_text += &facts::line("not served", &why.explain(&group.full_name()));
             as_json["unserved"] = why.name().into();
         }
-        // The definition is worth showing without it, if the cluster is older or has no metadata leader.
+        // Show the definition even without history status, which an older cluster or one without a metadata leader
+        // cannot provide.
         let histories = client.histories(HISTORY_DEADLINE).await.unwrap_or_default();
         if let Some(found) = histories.iter().find(|history| history.group_id == group.id) {
             as_text += &facts::line("history", &history::status::summary(found));
@@ -223,7 +223,7 @@ fn add_on_demand(program: &Program, as_text: &mut String, as_json: &mut serde_js
     as_json["on_demand"] = rows.map(|row| serde_json::Value::from_iter(fields.into_iter().zip(row))).collect();
 }
 
-/// A definition is worth showing without facts, which nodes of an earlier program do not have.
+/// Older nodes have no statistics, so a failure only prints a warning and the definition is still shown.
 fn or_say_why(facts: Result<Facts, AdminError>) -> Option<Facts> {
     facts.inspect_err(|error| eprintln!("stoa: row and reader statistics are unavailable: {error}")).ok()
 }
@@ -264,7 +264,7 @@ fn text(group: &FeatureGroup, rows: &RowFacts) -> String {
     )
 }
 
-/// What rows have that were written without a value for the feature.
+/// The value of the feature in rows that were written without it.
 fn default_of(feature: &Feature) -> Option<Value> {
     feature.default_as_read().and_then(|bytes| Value::decode(feature.ty, &bytes).ok())
 }
@@ -276,7 +276,7 @@ fn on_expired(policy: OnExpired) -> &'static str {
     }
 }
 
-/// As definitions have it, if it is of whole seconds.
+/// Formats a duration as in definition files, or in microseconds if it is not a whole number of seconds.
 pub(super) fn duration(us: i64) -> String {
     let seconds = us / 1_000_000;
     let unit = [("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)];

@@ -1,7 +1,7 @@
-//! `stoa dev`: a cluster of three nodes in three zones, in this process, for a person who tries or builds something.
+//! `stoa dev`: a development cluster of three nodes in three zones.
 //!
-//! The nodes are those of `stoa node`, with sockets, certificates and files of their own. They share one process, so that one
-//! Ctrl-C ends all; what a lost zone does is shown by `stoa demo`.
+//! The nodes are the same as those of `stoa node`, each with its own sockets, certificates and files. They share this
+//! process so that one Ctrl-C stops them all. To see a zone failure, use `stoa demo`.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -19,9 +19,9 @@ use stoa_runtime::config::{Config, HttpConfig};
 use stoa_runtime::dev::{DIR, DataDir, DataDirError, DevNode, Place};
 use stoa_runtime::local_cluster::lack_of_room;
 
-/// How long the cluster may take until it answers.
+/// How long the cluster may take to start responding.
 const FORM_LIMIT: Duration = Duration::from_secs(60);
-/// How often it is asked whether it does.
+/// The pause between connection attempts.
 const ASK_EVERY: Duration = Duration::from_millis(20);
 const HTTP_PORT: u16 = 8080;
 /// Appears in the data directory once the cluster responds, and has the console URL. `stoa.local()` waits for it.
@@ -46,7 +46,7 @@ pub struct DevCommand {
 }
 
 impl DevCommand {
-    /// Runs the cluster.
+    /// Runs the cluster until a signal or a fatal error.
     pub async fn run(self) -> anyhow::Result<u8> {
         let mine = DataDir::take(&self.dir).map_err(|error| match error {
             DataDirError::InUse { holder, .. } => anyhow::anyhow!(
@@ -78,7 +78,7 @@ impl DevCommand {
         ended.map(|()| 0)
     }
 
-    /// The first node has a port for guests, unless somebody has given it one in its configuration.
+    /// Starts one node. The first node also serves HTTP, unless its configuration already has an `http` section.
     async fn start(&self, config: &Config) -> anyhow::Result<DevNode> {
         let on = |port| async move {
             let listen = (Ipv4Addr::LOCALHOST, port).into();
@@ -110,7 +110,7 @@ impl DevCommand {
     }
 }
 
-/// Waits for the cluster, says so, and watches its nodes; comes back only if something is wrong.
+/// Waits for the cluster, announces that it is ready, and watches the nodes. Returns only on failure.
 async fn run(place: &Place, nodes: &[DevNode], is_new: bool) -> anyhow::Result<()> {
     let fatal = async { select_all(nodes.iter().map(DevNode::wait_fatal)).await.0 };
     let ready = async {
@@ -157,7 +157,7 @@ async fn wait_until_it_answers(place: &Place) -> anyhow::Result<()> {
     }
 }
 
-/// What a person would type next, as it can be typed.
+/// The startup message, with commands that the user can copy.
 fn next_steps(place: &Place, url: Option<String>, is_new: bool) -> String {
     let (dir, seeds) = (place.dir.display(), place.seeds());
     let addrs: Vec<String> = seeds.iter().map(ToString::to_string).collect();
@@ -177,7 +177,7 @@ fn next_steps(place: &Place, url: Option<String>, is_new: bool) -> String {
     text + "\nCtrl-C stops the cluster and keeps its data; `stoa dev --fresh` starts from scratch."
 }
 
-/// Commands do not look for a cluster in any directory but the usual one.
+/// Commands only look for a cluster in the default directory, so any other needs environment variables.
 fn other_place(place: &Place) -> String {
     let seeds: Vec<String> = place.seeds().iter().map(ToString::to_string).collect();
     format!("  export STOA_CERTS={} STOA_SEEDS={}\n", place.certs().display(), seeds.join(","))

@@ -1,4 +1,4 @@
-//! `stoa drop`: views, groups, sources, grants and training sets leave the catalog.
+//! `stoa drop`: removes views, feature groups, sources, grants and training sets from the catalog.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use stoa_definitions::Loss;
 use super::confirm::{confirm, confirm_clusters};
 use super::{Connect, note, say};
 
-/// How long the catalog may take to answer.
+/// The deadline of the catalog change.
 const DROP_DEADLINE: Duration = Duration::from_secs(10);
 
 const EXAMPLES: &str = "Examples:
@@ -78,7 +78,6 @@ enum What {
 }
 
 impl DropCommand {
-    /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
         let dry_run = matches!(self.what, What::Group { dry_run: true, .. } | What::Source { dry_run: true, .. });
         let (connect, what, told) = match self.what {
@@ -105,7 +104,8 @@ impl DropCommand {
         confirm(&client).await;
         confirm_clusters(&client).await;
         match answer.dropped {
-            // A view or a group was there when it was looked up: an attempt whose answer was lost has dropped it.
+            // A view or feature group existed when it was looked up, so a count of 0 means that an attempt whose
+            // response was lost dropped it.
             0 if matches!(what, Droppable::Grant { .. }) => say(&format!("{told}: nothing to drop"))?,
             _ => say(&format!("{told}: dropped"))?,
         }

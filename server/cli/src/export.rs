@@ -1,4 +1,4 @@
-//! `stoa export`: the catalog as files.
+//! `stoa export`: writes the catalog to definition files.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,6 @@ pub struct ExportCommand {
 }
 
 impl ExportCommand {
-    /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
         let client = self.connect.client().await?;
         let definitions = client.definitions_extended(&[]).await?;

@@ -1,4 +1,4 @@
-//! Facts as `stoa describe` shows them beside a definition.
+//! Formats the row and reader statistics that `stoa describe` shows with a definition.
 
 use serde_json::{Value, json};
 use stoa_client::Facts;
@@ -9,7 +9,7 @@ use stoa_runtime::operator::data_health::FreshnessStatus;
 
 use super::describe::duration;
 
-/// Lines of what is said of a group or view, each behind a line end.
+/// The annotations of a feature group or view, such as its owner and tags. Each line starts with a line break.
 pub(super) fn about(facts: &Facts, group: Option<&FeatureGroup>) -> String {
     let Some(about) = &facts.about else { return String::new() };
     let personal = Vec::from_iter(group.into_iter().flat_map(|group| {
@@ -26,7 +26,7 @@ pub(super) fn about(facts: &Facts, group: Option<&FeatureGroup>) -> String {
     lines.iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| line(name, text)).collect()
 }
 
-/// The same of a group's rows.
+/// The row statistics of a feature group. Each line starts with a line break.
 pub(super) fn rows(facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) -> String {
     let moment = |us: i64| format!("{}, {}", timestamp(us - us.rem_euclid(1_000_000)), ago(now_us.saturating_sub(us)));
     let mut out = line("rows", &facts.rows.rows.to_string());
@@ -52,7 +52,7 @@ pub(super) fn rows(facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) ->
     out
 }
 
-/// The same of who reads.
+/// The read rate and the readers. Each line starts with a line break.
 pub(super) fn readers(facts: &Facts) -> String {
     let mut out = line("reads", &format!("{:.1} per second", reads_per_s(facts)));
     if !facts.nodes_missing.is_empty() {
@@ -67,7 +67,7 @@ pub(super) fn readers(facts: &Facts) -> String {
     out
 }
 
-/// Adds what is said, and who reads, to the JSON of a definition.
+/// Adds the annotations and readers to the JSON of a definition.
 pub(super) fn add_json(to: &mut Value, facts: &Facts) {
     let about = facts.about.as_ref();
     let deprecated = about.and_then(|about| about.deprecated.as_ref());
@@ -83,9 +83,9 @@ pub(super) fn add_json(to: &mut Value, facts: &Facts) {
     to["nodes_missing"] = facts.nodes_missing.iter().map(|node| node.0).collect();
 }
 
-/// Adds the rows to the JSON of a group.
+/// Adds the row statistics to the JSON of a feature group.
 pub(super) fn add_rows_json(to: &mut Value, facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) {
-    // `fresh` is about the newest event alone.
+    // `fresh` depends only on the newest event.
     let (promised, is_kept) = promise(facts, None, now_us).unzip();
     to["rows"] = facts.rows.rows.into();
     to["rows_sampled"] = facts.rows.sampled.into();

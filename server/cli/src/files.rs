@@ -1,4 +1,4 @@
-//! The files of definitions that a command is given.
+//! The definition file arguments of `stoa plan` and `stoa apply`.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use stoa_protocol::extension::Extended;
 
 use stoa_definitions::{Delete, load_files_extended};
 
-/// Which files, and whether what is in none of them goes.
+/// The definition files, and whether to delete what they omit.
 #[derive(Debug, Args)]
 pub struct Files {
     /// YAML files, with documents separated by `---`. Directories are searched recursively for .yaml and .yml files. A
@@ -28,12 +28,12 @@ pub struct Files {
 }
 
 impl Files {
-    /// The definitions of all files.
+    /// Reads the definitions from all files.
     pub fn load(&self) -> anyhow::Result<Extended<Vec<Definition>>> {
         load_files_extended(&[&self.paths[..], &self.file[..]].concat())
     }
 
-    /// What is to be taken away.
+    /// Which omitted definitions to delete.
     pub fn deletes(&self) -> Delete {
         match (self.delete, self.delete_all) {
             (_, true) => Delete::All,

@@ -1,4 +1,4 @@
-//! `stoa get`: a view's features for some rows.
+//! `stoa get`: reads rows of a view.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use stoa_protocol::text::timestamp;
 use super::{Connect, say, values};
 use stoa_runtime::cli::keys::{KEYS_HELP, parse_inputs, parse_key, parse_nullable_keys};
 
-/// How long the reason of a (NotFound) may take to be found.
+/// The timeout for looking up why a key was not found.
 const REASON_LIMIT: Duration = Duration::from_millis(500);
 
-/// Rows for which it is looked for: as many as anybody reads.
+/// The number of missing keys per feature group that are looked up. Nobody reads more explanations than that.
 const REASONS_MAX: usize = 20;
 
 /// Invalid keys that were probably meant as null.
@@ -78,7 +78,7 @@ enum Level {
 }
 
 impl GetCommand {
-    /// The level asked for; `None` if none is, which is the newest that there is.
+    /// The requested consistency level, or `None` for the default: linearizable with a fallback to local.
     fn level(&self) -> anyhow::Result<Option<ReadLevel>> {
         let max_staleness = self.max_staleness_ms.map(Duration::from_millis);
         let by = match self.level {
@@ -96,7 +96,7 @@ impl GetCommand {
         Ok(Some(ReadLevel::Linearizable { by }))
     }
 
-    /// Runs the command; exit status 1 if a value was unavailable.
+    /// Exits with status 1 if a value was unavailable.
     pub async fn run(self) -> anyhow::Result<u8> {
         let level = self.level()?;
         let client = crate::locate::client_or_local(&self.connect, &self.view).await?;
@@ -138,7 +138,7 @@ impl GetCommand {
         if let Some(level) = level {
             return Ok(view.get(rows, &options(deadline).at_level(level)).await?);
         }
-        // The rest of the time is for what is there without a leader.
+        // Reserve a third of the time for a local read, which needs no leader.
         let newest = view.get(rows, &options(deadline / 3 * 2).linearizable()).await?;
         if newest.is_complete() {
             return Ok(newest);
@@ -175,7 +175,7 @@ fn table(rows: &Rows, answer: &ViewAnswer) -> Table {
     table
 }
 
-/// A value, or why there is none in brackets. An empty text is seen to be one.
+/// A value, or its status in parentheses. An empty string is shown as `""`.
 fn cell(column: Column<'_>, row: usize) -> String {
     let text = column.text(row).map(|text| if text.is_empty() { "\"\"".to_owned() } else { text });
     match (column.status(row), text) {
@@ -186,8 +186,7 @@ fn cell(column: Column<'_>, row: usize) -> String {
     }
 }
 
-/// Why rows are not there that were: for those that were deleted, and not so long ago that nobody remembers. Nothing if it
-/// cannot be found out in a moment.
+/// Explains the missing rows that were deleted and still have a tombstone. Lookups that fail or time out are skipped.
 async fn reasons(
     client: &Client<QuicTransport>,
     view: &View<QuicTransport>,

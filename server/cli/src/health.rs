@@ -1,4 +1,4 @@
-//! `stoa health`: what is wrong with the data.
+//! `stoa health`: reports problems with the data.
 
 use clap::Args;
 use stoa_protocol::about::{FullName, Subject};

@@ -1,4 +1,4 @@
-//! `stoa import`: the definitions of another feature store as YAML.
+//! `stoa import`: converts another feature store's definitions to YAML.
 
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,6 @@ enum System {
 }
 
 impl ImportCommand {
-    /// Runs the command.
     pub fn run(self) -> anyhow::Result<u8> {
         let exports =
             self.files.iter().map(|path| read(path).with_context(|| format!("reading {} as JSON", path.display())));

@@ -1,4 +1,4 @@
-//! `stoa infer`: definitions from a file.
+//! `stoa infer`: infers definitions from a data file.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `stoa key`: keys that stand for a role in a project.
+//! `stoa key`: manages API keys, each of which grants a role in one project.
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand, ValueEnum};
@@ -33,7 +33,7 @@ pub enum KeyCommand {
     Delete(DeleteCommand),
 }
 
-/// Makes a key.
+/// Creates an API key.
 #[derive(Debug, Args)]
 pub struct CreateCommand {
     /// Name of the API key.
@@ -58,7 +58,7 @@ pub struct ListCommand {
     connect: Connect,
 }
 
-/// Ends keys.
+/// Revokes API keys.
 #[derive(Debug, Args)]
 pub struct DeleteCommand {
     /// API key name, or a prefix shown by `stoa key list`.
@@ -85,7 +85,6 @@ impl From<RoleName> for Role {
 }
 
 impl KeyCommand {
-    /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
         match self {
             Self::Create(command) => command.run().await,

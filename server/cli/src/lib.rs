@@ -65,16 +65,16 @@ use crate::dev::DevCommand;
 pub use stoa_runtime::cli::Heap;
 use stoa_runtime::cli::{Connect, LOG_FILTER, begin_in_small_pages, keep_code_in_memory, logged_above};
 
-/// The log filter for three nodes in one terminal, whose lines would bury what a person has to read.
+/// The log filter of `stoa dev`. The usual logs of three nodes in one terminal would bury its instructions.
 const DEV_LOG_FILTER: &str = "error,openraft=off";
 
-/// The `stoa` program: reads the command line and runs what it says. The whole of it, so that a program of another
-/// package (the one that the end-to-end tests start) is the same program.
+/// Parses the command line and runs the command. This is the entire `stoa` binary, so that the binary of the end-to-end
+/// tests behaves identically.
 pub fn main() -> ExitCode {
     main_of("")
 }
 
-/// As [`main`], for a program that was built from `commit`; empty if that is not known.
+/// Like [`main`], for a binary built from `commit`, which `--version` shows. An empty string means unknown.
 pub fn main_of(commit: &str) -> ExitCode {
     begin_in_small_pages();
     let release = env!("CARGO_PKG_VERSION");
@@ -204,7 +204,7 @@ impl Cli {
         if matches!(self.command, Command::Dev(_)) { DEV_LOG_FILTER } else { LOG_FILTER }
     }
 
-    /// Runs the command; the number is the exit status.
+    /// Runs the command and returns its exit status.
     pub fn run(self) -> anyhow::Result<u8> {
         match self.command {
             Command::Dev(command) => tokio::runtime::Runtime::new()?.block_on(command.run()),
@@ -262,7 +262,8 @@ fn finish(command: LocalBoxFuture<'_, anyhow::Result<u8>>) -> anyhow::Result<u8>
     tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?.block_on(command)
 }
 
-/// Prints a result. Nobody reading on (`stoa get … | head -1`) is no fault; output that cannot be written is one.
+/// Prints a line to standard output. A closed pipe, as in `stoa get … | head -1`, is not an error, but any other
+/// failure is.
 pub(crate) fn say(text: &str) -> anyhow::Result<()> {
     say_to(&mut std::io::stdout().lock(), text)
 }

@@ -1,4 +1,4 @@
-//! `stoa lineage`: what features are made of, and who reads them.
+//! `stoa lineage`: shows where features come from and who reads them.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,6 @@ pub struct LineageCommand {
 }
 
 impl LineageCommand {
-    /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
         let client = self.connect.client().await?;
         let Gathered { found: answer, missing } = self.fetch(&client).await?;
@@ -70,13 +69,13 @@ impl LineageCommand {
             None => (self.name.as_str(), None),
         };
         let name = FullName::parse("a group or view", name)?;
-        // A view may be called as a group is; the group is meant then.
+        // If a feature group and a view have the same name, the feature group wins.
         let of = |of: fn(FullName) -> Subject| LineageRequest { of: of(name.clone()), feature: feature.clone() };
         Ok(match client.gather_lineage(&of(Subject::Group)).await {
             Ok(answer) => answer,
             Err(of_group) => match client.gather_lineage(&of(Subject::View)).await {
                 Ok(answer) => answer,
-                // Each says what there is, or whom to ask.
+                // Show both errors, because each lists the known names or says whom to ask for access.
                 Err(of_view) => bail!("{of_group}\n{of_view}"),
             },
         })
@@ -85,7 +84,7 @@ impl LineageCommand {
 
 type End<'a> = &'a dyn Fn(&Link) -> &String;
 
-/// What hangs together with `root` on one side, a line for each, deeper ones further in.
+/// Appends an indented tree of everything linked to `root` in one direction.
 fn tree(title: &str, root: &str, links: &[Link], near: End<'_>, far: End<'_>, out: &mut Vec<String>) {
     out.push(format!("{root} is {title}{}", if links.is_empty() { " nothing in the catalog" } else { ":" }));
     let mut open = vec![(root.to_owned(), 1)];

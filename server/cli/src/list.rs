@@ -1,4 +1,4 @@
-//! `stoa list`: what the catalog has.
+//! `stoa list`: lists the catalog.
 
 use clap::{Args, ValueEnum};
 use comfy_table::Table;
@@ -41,7 +41,6 @@ enum Kind {
 }
 
 impl ListCommand {
-    /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
         let client = self.connect.client().await?;
         let kind = match self.kind {

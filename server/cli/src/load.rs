@@ -1,4 +1,4 @@
-//! `stoa load`: files into a feature group.
+//! `stoa load`: loads files into a feature group.
 
 mod bad_rows;
 mod bar;
@@ -37,9 +37,9 @@ use stoa_load::{
     PreviewInput, TableInput, UnknownColumns,
 };
 
-/// The exit status when bad rows were left out and the user wants to be told so.
+/// The exit status when `--on-bad report` has skipped invalid rows.
 const ROWS_LEFT_OUT: u8 = 3;
-/// The exit status when the files had rows, and no read shows any of them.
+/// The exit status when the files had rows, but none of them is readable afterward.
 const NOTHING_READABLE: u8 = 4;
 
 const MORE: &str = "Examples:
@@ -148,7 +148,6 @@ enum OnBadArg {
 }
 
 impl LoadCommand {
-    /// Runs the command; the number is the exit status.
     pub async fn run(self) -> anyhow::Result<u8> {
         let buckets = Buckets::open(&self.files)?;
         let client = crate::locate::client_for(&self.connect, &self.group).await?;
@@ -230,7 +229,7 @@ impl LoadCommand {
         }
     }
 
-    /// Loads file after file, up to the first that fails. All are checked before the first row of any is written.
+    /// Loads the files in order, and stops at the first failure. All files are validated before any row is written.
     async fn load_all(
         &self,
         client: &Client<QuicTransport>,
@@ -326,7 +325,7 @@ impl LoadCommand {
         }
     }
 
-    /// Reads all files, also behind one that cannot be loaded, and writes nothing.
+    /// The dry run. It reads all files, even after one that cannot be loaded, and writes nothing.
     async fn preview_all(
         &self,
         client: &Client<QuicTransport>,
@@ -374,7 +373,7 @@ impl LoadCommand {
         }
         let memory = if failed == 0 { self.estimate(client, buckets, &tables).await } else { None };
         let missing = if self.replace { "cleared" } else { "left unchanged" };
-        // A file alone whose columns do not fit has nothing to show beside the error.
+        // A single file whose columns do not match has nothing to show but the error.
         match self.json {
             _ if files.len() == 1 && !files[0].ended.has_report() => {}
             true => {

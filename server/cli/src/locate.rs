@@ -7,18 +7,18 @@ use crate::{Connect, note};
 
 type Client = stoa_client::Client<QuicTransport>;
 
-/// A client of the cluster that has a project, or the project of `PROJECT/NAME`.
+/// A client of the cluster that owns a project. `name` is the project, or a name of the form `PROJECT/NAME`.
 pub(crate) async fn client_for(connect: &Connect, name: &str) -> anyhow::Result<Client> {
     route(&connect.client().await?, name).await
 }
 
-/// The same for a command that can read a mirror instead.
+/// Like [`client_for`], but an error suggests `--mirror`.
 pub(crate) async fn primary_for(connect: &Connect, name: &str) -> anyhow::Result<Client> {
     let found = route(&connect.client().await?, name).await;
     found.map_err(|error| anyhow::anyhow!("{error:#}. To read a mirror in the cluster of --seeds, pass --mirror"))
 }
 
-/// The same from a connected client. An error names the cluster.
+/// Like [`client_for`], starting from a connected client. An error names the cluster.
 pub(crate) async fn route(client: &Client, name: &str) -> anyhow::Result<Client> {
     let error = match client.for_project(name).await {
         Ok(found) => return Ok(found),
@@ -30,7 +30,8 @@ pub(crate) async fn route(client: &Client, name: &str) -> anyhow::Result<Client>
     })
 }
 
-/// For commands that a definition or a mirror is enough for: falls back to the seeds' cluster, with a warning.
+/// Like [`client_for`], but falls back to the seeds' cluster with a warning. For commands that only need a definition
+/// or a mirror.
 pub(crate) async fn client_or_local(connect: &Connect, name: &str) -> anyhow::Result<Client> {
     let client = connect.client().await?;
     let found = route(&client, name).await;
@@ -39,7 +40,7 @@ pub(crate) async fn client_or_local(connect: &Connect, name: &str) -> anyhow::Re
         .unwrap_or(client))
 }
 
-/// The name of that cluster, in a federation.
+/// The name of the cluster that owns a project, if this cluster is in a federation.
 pub(crate) async fn cluster_of(client: &Client, name: &str) -> Option<String> {
     client.clusters_of(name.split('/').take(1).collect()).await.into_values().next()
 }

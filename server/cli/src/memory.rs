@@ -1,4 +1,4 @@
-//! `stoa status --memory`: what the memory of nodes is used for, by group, and how far partitions are from their limits.
+//! `stoa status --memory`: each node's memory usage by feature group, and how close partitions are to their limits.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use stoa_protocol::NodeId;
 use stoa_protocol::message::{MemoryUse, NodeMemory, PartitionMemory, RoomAnswer};
 
-/// What each node said, or why it said nothing.
+/// Each node's response or error.
 pub(super) type Answers = BTreeMap<NodeId, Result<NodeMemory, String>>;
 
 const SHARED: &str = "shared by feature groups";
@@ -78,12 +78,12 @@ pub(super) fn text(answers: &Answers, rooms: &BTreeMap<NodeId, RoomAnswer>) -> S
     )
 }
 
-/// What rows gave back, and is there for other ones.
+/// Memory that rows have released, and that new rows can reuse.
 fn free(room: &RoomAnswer) -> u64 {
     room.own.saturating_sub(room.used)
 }
 
-/// What is neither rows nor log: the program itself, connections, the catalog, and gaps between what is used.
+/// Memory other than rows and log: the binary, connections, the catalog and fragmentation.
 fn rest(room: &RoomAnswer) -> u64 {
     room.used.saturating_sub(room.rows + room.log)
 }
@@ -96,7 +96,7 @@ pub(super) fn json_of_process(room: &RoomAnswer) -> Value {
     })
 }
 
-/// What one node said, for the object of that node.
+/// One node's memory usage as JSON.
 pub(super) fn json(answer: &Result<NodeMemory, String>) -> Value {
     let memory = match answer {
         Ok(memory) => memory,

@@ -1,4 +1,4 @@
-//! The options shared by `stoa node`, `stoa placement`, `stoa source` and `stoa capacity`.
+//! The `--json`, `--wait` and connection options that many commands share.
 
 use std::fmt::Display;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `stoa partition`: partitions are listed, split and merged.
+//! `stoa partition`: lists, splits and merges partitions.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::{Connect, say};
 use stoa_runtime::survey;
 
 const DEADLINE: Duration = Duration::from_secs(10);
-/// Between two looks at a split or merge.
+/// The interval for polling a split or merge.
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
 
 /// Lists, splits and merges partitions.
@@ -53,7 +53,6 @@ pub struct AbortCommand {
 }
 
 impl PartitionCommand {
-    /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
         match self {
             Self::List(connect) => list(&connect.client().await?).await,

@@ -1,4 +1,4 @@
-//! `stoa plan`: what files of definitions would change.
+//! `stoa plan`: shows what definition files would change.
 
 use clap::Args;
 
@@ -30,7 +30,6 @@ pub struct PlanCommand {
 }
 
 impl PlanCommand {
-    /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
         let wanted = self.files.load()?;
         let client = self.connect.client().await?;

@@ -27,7 +27,7 @@ pub async fn run(options: Options) -> anyhow::Result<u8> {
     Ok(u8::from(!usage.unreachable.is_empty()))
 }
 
-/// Each project with what it uses of the node that it uses most, and how often it was refused on all of them.
+/// Each project's highest usage on any node, and its rejections summed over all nodes.
 fn by_project<'a>(answers: impl Iterator<Item = &'a OpenAnswer>) -> Vec<QuotaUse> {
     let mut all: BTreeMap<&str, QuotaUse> = BTreeMap::new();
     for used in answers.flat_map(|answer| &answer.quotas) {
@@ -70,7 +70,7 @@ pub(super) fn text<'a>(answers: impl Iterator<Item = &'a OpenAnswer>) -> String 
     format!("\n{table}\nquotas are per node; usage is shown for each project's busiest node")
 }
 
-/// The same for programs.
+/// The traffic quotas as JSON.
 pub(super) fn json<'a>(answers: impl Iterator<Item = &'a OpenAnswer>) -> serde_json::Value {
     let all = by_project(answers).into_iter().map(|used| {
         let quota = used.quota;

@@ -1,4 +1,4 @@
-//! `stoa replica`: replicas that are damaged or lost are replaced.
+//! `stoa replica`: replaces damaged or lost replicas.
 
 mod move_node;
 
@@ -63,7 +63,6 @@ pub struct AbortCommand {
 }
 
 impl ReplicaCommand {
-    /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
         match self {
             Self::Replace(command) => command.run().await,
@@ -104,7 +103,7 @@ impl ReplaceCommand {
     }
 }
 
-/// Gives up a node's data, unless it is already being rebuilt. Returns the moves that it started.
+/// Discards a node's data, unless it is already being rebuilt. Returns the moves that this started.
 async fn rebuild_node(
     client: &Client<QuicTransport>,
     overview: &Overview,
@@ -216,7 +215,7 @@ fn describe(moved: &MoveInfo) -> String {
     format!("partition {partition}: replica {replica}, node {from} to node {to}: {stage}")
 }
 
-/// A move as a line of a table: partition, replicas, nodes, stage.
+/// A move as a table row: partition, replica IDs, source node, destination node and stage.
 pub fn row_of(moved: &MoveInfo) -> [String; 5] {
     let partition = match moved.partition {
         ROOT_PARTITION => "root".into(),

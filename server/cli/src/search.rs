@@ -1,4 +1,4 @@
-//! `stoa search`: features by words.
+//! `stoa search`: searches the catalog.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -80,7 +80,6 @@ impl From<Kind> for FoundKind {
 }
 
 impl SearchCommand {
-    /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
         let request = SearchRequest {
             text: self.text.join(" "),
@@ -116,7 +115,7 @@ impl SearchCommand {
     }
 }
 
-/// A cluster of the list.
+/// An entry of the `--clusters` file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Listed {
@@ -126,7 +125,7 @@ struct Listed {
     principal: Option<String>,
 }
 
-/// How to reach each cluster of a list, as whoever asks unless it says otherwise.
+/// The connection options for each listed cluster. Settings that an entry omits come from `defaults`.
 fn clusters(file: &Path, asks: &Connect) -> anyhow::Result<Vec<(String, Connect)>> {
     let reading = || format!("reading {}", file.display());
     let text = std::fs::read_to_string(file).with_context(reading)?;
@@ -145,7 +144,7 @@ fn clusters(file: &Path, asks: &Connect) -> anyhow::Result<Vec<(String, Connect)
     listed.into_iter().map(connect).collect()
 }
 
-/// Shows what each cluster has; one that cannot be asked keeps nobody from the others, and is told.
+/// Searches each cluster. A failure is reported and does not stop the search of the others.
 async fn in_clusters(clusters: &[(String, Connect)], request: &SearchRequest, as_json: bool) -> anyhow::Result<u8> {
     let (mut all, mut failed) = (Vec::new(), 0);
     for (name, connect) in clusters {

@@ -38,7 +38,6 @@ pub struct StatisticsCommand {
 }
 
 impl StatisticsCommand {
-    /// Runs the command.
     pub async fn run(self) -> anyhow::Result<u8> {
         let client = crate::locate::client_or_local(&self.options.connect, &self.name).await?;
         let (group, view);

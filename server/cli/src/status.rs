@@ -1,4 +1,4 @@
-//! `stoa status`: nodes, zones, partitions, leaders, lag; what memory is used for is in [`super::memory`].
+//! `stoa status`: shows nodes, zones, partitions, leaders and lag. [`memory`] implements `--memory`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,16 +31,16 @@ const MORE: &str = "Examples:
 Exit status: 0 if every node responds and has no fault, and any one node can stop; 1 otherwise. Drained and lost \
 nodes without replicas do not count.";
 
-/// How full the memory of each node is, of those that say it.
+/// The memory usage of the nodes that report it.
 type Rooms = BTreeMap<NodeId, RoomAnswer>;
 
 /// The progress of the nodes that report hydration.
 type Hydrations = BTreeMap<NodeId, Hydration>;
 
-/// Which projects are open, as each node says it.
+/// The projects without access rules, as each node reports them.
 type Open = BTreeMap<NodeId, OpenAnswer>;
 
-/// For how long a node may not have heard of the root group before that is worth a word.
+/// A node that has had no contact with the metadata group for longer than this is reported.
 const HEARD_US_MAX: u64 = 5_000_000;
 
 /// Show the status of every node.
@@ -61,7 +61,7 @@ pub struct StatusCommand {
 }
 
 impl StatusCommand {
-    /// Runs the command; the exit status is 1 unless the cluster is healthy.
+    /// Exits with status 1 unless the cluster is healthy.
     pub async fn run(self) -> anyhow::Result<u8> {
         let mut wait = Wait::new(Duration::from_secs(self.wait), note);
         // Any error is retried: a starting cluster may not have created its certificates yet.
@@ -143,7 +143,7 @@ fn successes<V>(answers: BTreeMap<NodeId, Result<V, String>>) -> BTreeMap<NodeId
     answers.into_iter().filter_map(|(node, answer)| Some((node, answer.ok()?))).collect()
 }
 
-/// Placement, capacity, every fault, and the verdict.
+/// Placement, capacity, every fault, and whether the cluster is healthy.
 fn summary(overview: &Overview) -> String {
     let mut lines = Vec::from_iter(overview.placement().map(|placement| placement.to_string()));
     lines.extend(overview.health.iter().filter_map(|health| health.planner.as_ref()).map(capacity::summary));
@@ -171,7 +171,7 @@ fn state(overview: &Overview, node: NodeId) -> String {
     if parts.is_empty() { "serving".into() } else { parts.join(", ") }
 }
 
-/// Which nodes are kept for some projects.
+/// The nodes of each dedicated pool.
 fn pools(open: &Open) -> String {
     let mut pools: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     open.iter().for_each(|(node, answer)| pools.entry(&answer.pool).or_default().push(node.to_string()));
@@ -179,7 +179,7 @@ fn pools(open: &Open) -> String {
     pools.iter().map(|(pool, nodes)| format!("\npool {pool}: nodes {}", nodes.join(", "))).collect()
 }
 
-/// Pools, whether projects are open, and which nodes may go by rights that were taken away.
+/// The pools, the open projects, and the nodes that may still apply revoked permissions.
 fn rights(overview: &Overview, open: &Open) -> String {
     let mut out = pools(open);
     if let Some(answer) = open.values().min_by_key(|answer| answer.heard_us).filter(|answer| answer.total > 0) {

@@ -1,10 +1,11 @@
-//! Values as JSON, for the commands that print some.
+//! Converts values and keys to JSON for command output.
 
 use serde_json::{Map, Value as Json};
 use stoa_protocol::{FeatureType, ItemType, KeyValue, Value, text};
 
-/// A value of a feature. A Date is its days and a Timestamp its microseconds since 1970 ([`json_text`] has them as people write
-/// them); what JSON has no number for is text: a Decimal128, which may have 38 digits, NaN, infinities.
+/// A feature value. A date is in days and a timestamp in microseconds since 1970; [`json_text`] formats them as
+/// strings. Values that a JSON number cannot hold become strings: NaN, infinities, and decimals, which can have 38
+/// digits.
 pub fn json(ty: FeatureType, value: &Value) -> Json {
     match value {
         Value::Null => Json::Null,
@@ -19,7 +20,7 @@ pub fn json(ty: FeatureType, value: &Value) -> Json {
     }
 }
 
-/// The Float64 that is written as shortly as the Float32 is: 1.111, where the same number would be 1.1109999418258667.
+/// Uses the shortest decimal form of the `f32`, such as 1.111. Widening it directly would print 1.1109999418258667.
 fn float32(v: f32) -> Json {
     match text::float32(v).parse::<f64>() {
         Ok(short) if short.is_finite() => short.into(),
@@ -27,7 +28,7 @@ fn float32(v: f32) -> Json {
     }
 }
 
-/// Dates and timestamps as people write them, single ones and those of arrays; `None` for all else, which [`json`] has so.
+/// Formats a date or timestamp, or an array of them, as strings. `None` for other types, for which [`json`] is enough.
 pub fn json_text(ty: FeatureType, value: &Value) -> Option<Json> {
     match (ty, value) {
         (FeatureType::Date | FeatureType::Timestamp, Value::Date(_) | Value::Timestamp(_)) => {
@@ -40,8 +41,8 @@ pub fn json_text(ty: FeatureType, value: &Value) -> Option<Json> {
     }
 }
 
-/// Adds the key of a row to what is told of it: `keys` has its values as [`json`] has them, and `keys_text` dates and timestamps as people
-/// write them, if there are any.
+/// Adds a row's key to its JSON. `keys` has the values in the form of [`json`], and `keys_text` has any dates and
+/// timestamps as strings.
 pub fn add_key<'a>(row: &mut Json, key: impl Iterator<Item = (&'a str, impl Into<Option<&'a KeyValue>>)>) {
     let (mut values, mut texts) = (Map::new(), Map::new());
     for (name, value) in key {

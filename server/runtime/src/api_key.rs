@@ -1,25 +1,26 @@
-//! How a key is made.
+//! Generates API keys, and the records that the cluster stores for them.
 
 use ring::digest::{SHA256, SHA512, digest};
 use stoa_env::{Clock, Entropy, OsEntropy, RealClock};
 use stoa_protocol::access::{ApiKey, KEY_MARK, KEY_PREFIX_BYTES, Role};
 use stoa_protocol::calendar::DAY_US;
 
-/// Letters of a key that are secret: each is one of 62, so that 33 of them have more than 192 bits of chance.
+/// The number of secret characters in a key. Each is one of 62, so 33 of them carry more than 192 bits of entropy.
 const SECRET_BYTES: usize = 33;
 const LETTERS: &[u8] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// Letters before the dot in a key of Hopsworks.
+/// The number of characters before the dot in a Hopsworks API key.
 const HOPSWORKS_PREFIX_BYTES: usize = 16;
 
-/// A key as its holder has it, and as the cluster does.
+/// Generates an API key. Returns the full key for its owner, and the record for the cluster to store.
 pub fn make(project: String, name: String, role: Role, days: Option<u32>) -> (String, ApiKey) {
     let whole = format!("{KEY_MARK}{}", letters(KEY_PREFIX_BYTES + SECRET_BYTES));
     let key = record(&whole, project, name, role, days);
     (whole, key)
 }
 
-/// The key that one of Hopsworks stands for, if it has that form. Stored keys depend on this rule.
+/// Derives a Stoa key from a Hopsworks key, or returns `None` if the format is wrong. Stored keys depend on this
+/// derivation, so it must not change.
 pub fn of_hopsworks(theirs: &str) -> Option<String> {
     let (prefix, secret) = theirs.split_once('.')?;
     let hash = digest(&SHA512, theirs.as_bytes());
@@ -28,7 +29,8 @@ pub fn of_hopsworks(theirs: &str) -> Option<String> {
     fits.then(|| KEY_MARK.chars().chain(letters.take(KEY_PREFIX_BYTES + SECRET_BYTES)).collect())
 }
 
-/// What the cluster keeps of a key that was made here.
+/// Builds the record that the cluster stores for a key from [`make`] or [`of_hopsworks`]. It holds a hash, not the
+/// secret.
 pub fn record(whole: &str, project: String, name: String, role: Role, days: Option<u32>) -> ApiKey {
     let prefix = whole[KEY_MARK.len()..][..KEY_PREFIX_BYTES].to_owned();
     let expires_us = days.map(|days| RealClock.wall().0.saturating_add(DAY_US.saturating_mul(days.into())));
@@ -36,7 +38,7 @@ pub fn record(whole: &str, project: String, name: String, role: Role, days: Opti
     ApiKey { prefix, name, project, role, hash, expires_us }
 }
 
-/// Letters by chance, each as likely as any other.
+/// Returns `count` uniformly random alphanumeric characters.
 pub fn letters(count: usize) -> String {
     let mut out = String::with_capacity(count);
     while out.len() < count {
@@ -50,7 +52,8 @@ pub fn letters(count: usize) -> String {
     out
 }
 
-/// The prefix of a whole key that somebody gives where its name belongs, which would be written down; else the name.
+/// Returns `name`, or only its prefix if it is a full API key. A key passed in place of its name must not reach the
+/// audit log.
 pub fn without_secret(name: String) -> String {
     let whole = name.strip_prefix(KEY_MARK).filter(|rest| {
         rest.len() == KEY_PREFIX_BYTES + SECRET_BYTES && rest.bytes().all(|byte| LETTERS.contains(&byte))

@@ -1,20 +1,20 @@
-//! Certificates of a cluster: its certificate authority (CA), and what it signs for nodes and clients. Which names
-//! they carry is said in `env/src/transport/credentials.rs`.
+//! Issues a cluster's certificate authority (CA) and its node and client certificates.
+//! `env/src/transport/credentials.rs` defines the names in them.
 //!
-//! | file | what | mode |
+//! | File | Contents | Mode |
 //! |---|---|---|
-//! | `ca.pem`, `ca.key` | the CA; whoever reads the key can be anybody | 0644, 0600 |
-//! | `node-<id>.pem`, `node-<id>.key` | a node | 0644, 0600 |
-//! | `client-<principal>.pem`, `client-<principal>.key` | a client | 0644, 0600 |
-//! | `.lock` | held while files are made | 0600 |
+//! | `ca.pem`, `ca.key` | The CA. Anyone who can read the key can impersonate any identity. | 0644, 0600 |
+//! | `node-<id>.pem`, `node-<id>.key` | A node certificate | 0644, 0600 |
+//! | `client-<principal>.pem`, `client-<principal>.key` | A client certificate | 0644, 0600 |
+//! | `.lock` | Locked while files are created | 0600 |
 //!
-//! [`ensure_local`] may be run by many processes at once, and may be killed at any point:
-//! 1. It takes the lock, so that one process at a time decides what is missing.
-//! 2. A file is written under a temporary name, synced, and renamed, which fails rather than replace a file. A reader
-//!    without the lock sees a whole file or none.
-//! 3. A key comes before its certificate. After a crash between the two, the key is there alone; the next run issues
-//!    the certificate for that key. A certificate alone is therefore never a crash, and is reported.
-//! 4. The directory is synced before the lock is released.
+//! Many processes can run [`ensure_local`] concurrently, and each can be killed at any point:
+//! 1. It takes the lock, so that only one process at a time decides what is missing.
+//! 2. It writes each file under a temporary name, syncs it, and renames it without replacing an existing file. A reader
+//!    without the lock sees a complete file or none.
+//! 3. It writes a key before its certificate. If a crash leaves only the key, the next run issues the certificate for
+//!    it. A crash never leaves a certificate without its key, so that case is an error.
+//! 4. It syncs the directory before it releases the lock.
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -31,14 +31,14 @@ use rustix::io::Errno;
 use stoa_env::transport::credentials::{ANY_NODE_NAME, CLIENT_NAME, PRINCIPAL_BYTES_MAX, node_name};
 use stoa_env::{Credentials, CredentialsError, PeerIdentity, WallTime};
 
-/// How long a CA is valid: long, because replacing it means touching every machine.
+/// The CA's lifetime. It is long because replacing the CA affects every machine.
 const CA_VALIDITY: Duration = Duration::from_hours(10 * 365 * 24);
-/// How long the certificate of a node or client is valid.
+/// The lifetime of a node or client certificate.
 const LEAF_VALIDITY: Duration = Duration::from_hours(365 * 24);
-/// Certificates are valid from a little before their time, because calendars of machines differ.
+/// Certificates are backdated by this much, to tolerate clock skew between machines.
 const CALENDAR_SLACK: Duration = Duration::from_hours(1);
 
-/// Why certificates could not be made or used.
+/// Why certificates could not be issued or loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum CertsError {
     /// A file or directory could not be read or written.
@@ -46,12 +46,12 @@ pub enum CertsError {
     Io {
         /// The file.
         path: PathBuf,
-        /// What was tried.
+        /// The operation that failed, such as `read`.
         action: &'static str,
-        /// The system's answer.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// An existing file is of no use. It is never replaced: that is the operator's decision.
+    /// An existing file is invalid. It is never replaced automatically; the operator must decide.
     #[error("{}: {reason}; fix the file, or remove both the certificate and its key and try again", path.display())]
     Broken {
         /// The file.
@@ -59,10 +59,10 @@ pub enum CertsError {
         /// What is wrong with it.
         reason: String,
     },
-    /// Existing files do not fit each other.
+    /// Existing files do not match each other.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
-    /// The principal cannot be part of a file's name.
+    /// The principal is not usable in a file name.
     #[error(
         "invalid principal {principal:?}: must be 1 to {PRINCIPAL_BYTES_MAX} characters from a-z, A-Z, 0-9, '-', '_' \
          and '.', and must not start with '.'"
@@ -74,12 +74,12 @@ pub enum CertsError {
     /// Another process has held the lock for too long.
     #[error("{}: another process has been generating certificates for {waited:?}; stop it and try again", path.display())]
     Locked {
-        /// The lock's file.
+        /// The lock file.
         path: PathBuf,
-        /// Time that was waited.
+        /// How long this process waited.
         waited: Duration,
     },
-    /// Making keys or signatures failed.
+    /// Generating a key or signing failed.
     #[error("failed to generate the certificate ({0})")]
     Signing(#[from] rcgen::Error),
 }
@@ -93,7 +93,7 @@ pub struct Issued {
     pub key_pem: String,
 }
 
-/// Where a certificate and its private key are.
+/// The paths of a certificate and its private key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertFiles {
     /// The certificate.
@@ -107,21 +107,21 @@ pub struct CertFiles {
 pub struct LocalCerts {
     /// The CA's certificate.
     pub ca: PathBuf,
-    /// The node's, if one was asked for.
+    /// The node's files, if a node was requested.
     pub node: Option<CertFiles>,
-    /// The clients', by principal.
+    /// The clients' files, by principal.
     pub clients: BTreeMap<String, CertFiles>,
 }
 
-/// Makes a new CA, valid for ten years from `now`.
+/// Creates a CA that is valid for ten years from `now`.
 ///
 /// # Errors
-/// [`CertsError::Signing`] if the machine gives no random bytes.
+/// [`CertsError::Signing`] if the system's random number generator fails.
 pub fn issue_ca(now: WallTime) -> Result<Issued, CertsError> {
     sign_ca(&KeyPair::generate()?, now)
 }
 
-/// Makes the certificate of node `node`, valid for one year from `now`.
+/// Issues a certificate for `node`, valid for one year from `now`.
 ///
 /// # Errors
 /// [`CertsError::Signing`] if `ca` is not a certificate and key.
@@ -129,7 +129,7 @@ pub fn issue_node(ca: &Issued, node: u64, now: WallTime) -> Result<Issued, Certs
     sign_leaf(ca, &Subject::Node(node), &KeyPair::generate()?, now)
 }
 
-/// Makes the certificate of the client `principal`, valid for one year from `now`.
+/// Issues a certificate for the client `principal`, valid for one year from `now`.
 ///
 /// # Errors
 /// [`CertsError::BadPrincipal`]; [`CertsError::Signing`] if `ca` is not a certificate and key.
@@ -137,8 +137,8 @@ pub fn issue_client(ca: &Issued, principal: &str, now: WallTime) -> Result<Issue
     sign_leaf(ca, &Subject::client(principal)?, &KeyPair::generate()?, now)
 }
 
-/// Makes what is missing in `dir` of a local cluster's certificates: the CA, those of `node_id`, those of
-/// `principals`. What exists is checked and never changed.
+/// Creates any missing certificates in `dir` for the CA, `node_id` and `principals`. Existing files are validated and
+/// never changed.
 ///
 /// # Errors
 /// [`CertsError`], which names the file at fault.
@@ -161,7 +161,7 @@ pub fn ensure_local(
     Ok(LocalCerts { ca: dir.join("ca.pem"), node, clients: client_files })
 }
 
-/// Whom a certificate names.
+/// The identity in a certificate.
 enum Subject {
     Node(u64),
     Client(String),
@@ -198,7 +198,7 @@ impl Subject {
         }
     }
 
-    /// Nodes dial each other, so they are TLS clients as well; a client must never be taken for a server.
+    /// Nodes connect to each other, so they are also TLS clients. A client must never be accepted as a server.
     fn usages(&self) -> Vec<ExtendedKeyUsagePurpose> {
         match self {
             Self::Node(_) => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
@@ -217,7 +217,7 @@ impl Subject {
 fn sign_ca(key: &KeyPair, now: WallTime) -> Result<Issued, CertsError> {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "Stoa cluster CA");
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0)); // signs leaves alone
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0)); // no intermediate CAs
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     set_validity(&mut params, now, CA_VALIDITY);
     Ok(Issued { cert_pem: params.self_signed(key)?.pem(), key_pem: key.serialize_pem() })
@@ -241,13 +241,13 @@ fn set_validity(params: &mut CertificateParams, now: WallTime, length: Duration)
     params.not_after = now + length;
 }
 
-/// The directory, while the lock is held.
+/// The certificate directory, used while its lock is held.
 struct Directory<'a> {
     dir: &'a Path,
     now: WallTime,
 }
 
-/// The CA as far as it is here: its key may be kept elsewhere once all certificates are issued.
+/// The CA's files. The key may be absent, because operators can move it away once all certificates are issued.
 struct LocalCa {
     cert_pem: String,
     key_pem: Option<String>,
@@ -272,7 +272,7 @@ impl Directory<'_> {
         Ok(LocalCa { cert_pem: ca.cert_pem, key_pem: Some(ca.key_pem) })
     }
 
-    /// Signs a trial certificate, which shows all that can be wrong with a CA and its key.
+    /// Validates the CA and its key by signing and verifying a trial certificate.
     fn check_ca(&self, ca: &Issued, cert_path: &Path, key_path: &Path) -> Result<(), CertsError> {
         let broken = |path: &Path, reason: String| CertsError::Broken { path: path.to_owned(), reason };
         let key = KeyPair::from_pem(&ca.key_pem)
@@ -316,7 +316,7 @@ impl Directory<'_> {
         Ok(Issued { cert_pem: ca.cert_pem.clone(), key_pem })
     }
 
-    /// The existing key, or a new one that has been written.
+    /// Parses the existing key, or generates and writes a new one.
     fn key_or_new(&self, path: &Path, existing: Option<&str>) -> Result<KeyPair, CertsError> {
         if let Some(pem) = existing {
             return KeyPair::from_pem(pem).map_err(|error| CertsError::Broken {
@@ -330,12 +330,12 @@ impl Directory<'_> {
         Ok(key)
     }
 
-    /// Writes a new file: temporary name, sync, rename without replacing, sync of the directory.
+    /// Creates a file atomically and durably. Fails if it already exists.
     fn put(&self, name: &str, text: &str, mode: u32) -> Result<(), CertsError> {
         let (temporary, path) = (self.dir.join(format!(".{name}.new")), self.dir.join(name));
         match std::fs::remove_file(&temporary) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(io(&temporary, "removed")(error)),
-            _ => {} // it was left by a process that was killed; the lock says that nobody writes it now
+            _ => {} // A killed process may have left it. We hold the lock, so nobody is writing it.
         }
         let mut file = OpenOptions::new()
             .write(true)
@@ -350,9 +350,9 @@ impl Directory<'_> {
     }
 }
 
-/// Takes the lock of `dir`; it is released when the file is dropped, also by the death of the process.
+/// Locks `dir` until the returned file is dropped or the process exits.
 fn lock(dir: &Path) -> Result<File, CertsError> {
-    /// Making all certificates takes milliseconds; a process that needs this long hangs.
+    /// Issuing all certificates takes milliseconds, so a process that holds the lock for this many attempts is hung.
     const ATTEMPTS_MAX: u32 = 500;
     const PAUSE: Duration = Duration::from_millis(20);
     let path = dir.join(".lock");
@@ -463,7 +463,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         ensure_local(dir.path(), Some(1), &[], NOW).unwrap();
         let key = std::fs::read(dir.path().join("node-1.key")).unwrap();
-        // Killed between the key and its certificate, in the midst of writing the latter.
+        // Simulate a process that was killed after writing the key, while it wrote the certificate.
         std::fs::remove_file(dir.path().join("node-1.pem")).unwrap();
         std::fs::write(dir.path().join(".node-1.pem.new"), "-----BEGIN CERT").unwrap();
         let certs = ensure_local(dir.path(), Some(1), &[], NOW).unwrap();

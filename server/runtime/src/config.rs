@@ -1,22 +1,21 @@
-//! The configuration of one node: a YAML file, read once at start. What holds for the whole cluster (definitions,
-//! placement, limits) is not here: the root group has it.
+//! The configuration of one node: a YAML file that is read once at startup. Cluster-wide state, such as definitions,
+//! placement and limits, is in the metadata group instead.
 //!
-//! Relations between values are checked in [`Config::load`], before anything is opened; each refusal names both values
-//! ([`ConfigProblem`]). The times of replication are those of [`RaftTiming`], whose defaults are the defaults here. Their
-//! relations, and why each must hold:
+//! [`Config::load`] checks the constraints between values before anything is opened, and each [`ConfigProblem`] names
+//! both values. The Raft timing defaults come from [`RaftTiming`], and the timing must satisfy:
 //!
 //! ```text
-//! heartbeat x 3 <= election_min          one lost heartbeat, and one late one, must not start an election
-//! heartbeat > 2 x zone_delay + fsync     a heartbeat is answered before the next one is due, else they pile up
-//! heartbeat > 2 x zone_delay + 2 x fsync   ... also by a follower that syncs first; less is a warning, and no refusal
-//! election_max >= election_min + 100 ms  candidates of one group must spread, or they split their votes for ever;
-//!              >= election_min + 4 x zone_delay   two round trips between zones at the least
-//! drift <= 100,000 ppm                   a tenth: more would eat the lease
+//! heartbeat x 3 <= election_min                  one lost and one late heartbeat must not start an election
+//! heartbeat > 2 x zone_delay + fsync             each heartbeat is answered before the next, so none pile up
+//! heartbeat > 2 x zone_delay + 2 x fsync         the same if the follower syncs first (only a warning)
+//! election_max >= election_min + 100 ms          timeouts must differ, or candidates keep splitting the vote
+//! election_max >= election_min + 4 x zone_delay  the range covers two round trips between zones
+//! drift <= 100,000 ppm                           more than 10% would use up the lease
 //! ```
 //!
-//! The lease of a leader is `election_max`: a follower that has heard its leader votes for nobody for that long. What is
-//! left of it when two clocks drift apart as far as is declared outlives the round that renews it, a heartbeat and its
-//! answer; that follows from the relations above, and is asserted.
+//! The leader lease is `election_max`: a follower grants no vote for that long after it hears from its leader. Even at
+//! the maximum clock drift, the lease outlasts the heartbeat round trip that renews it. This follows from the
+//! constraints above, and is asserted.
 
 mod added;
 mod http;
@@ -48,95 +47,96 @@ pub use http::{ClientAuthMethod, HttpConfig, LoginConfig, TracesConfig, WebUrl};
 pub use oidc::{KeySource, OidcConfig};
 pub use placement::{CapacityConfig, PlacementConfig, ScheduleEntry};
 
-/// Bytes of a configuration file: a hundred times what one needs.
+/// The size limit of a configuration file, about a hundred times the typical size.
 const CONFIG_BYTES_MAX: usize = 256 << 10;
 
-/// Members of the root group at its start, each in a zone of its own.
+/// The number of initial members of the metadata group, each in a different zone.
 const ROOT_MEMBERS: usize = 3;
 
-/// How far apart the shortest and the longest election timeout lie at least, in milliseconds: some round trips between
-/// zones, so that two candidates seldom start within one.
+/// The minimum difference between the shortest and longest election timeout. It covers several round trips between
+/// zones, so two candidates rarely start within the same one.
 const ELECTION_SPREAD_MS_MIN: u64 = 100;
 
-/// The longest time of replication that may be given, in milliseconds: ten minutes without a leader are an outage, and far
-/// below what arithmetic on times can hold.
+/// The upper limit of every Raft timing value. Ten minutes without a leader is already an outage, and the limit keeps
+/// time arithmetic far from overflow.
 const RAFT_MS_MAX: u64 = 600_000;
 
-/// The largest drift of a clock that may be declared, in microseconds a second.
+/// The largest clock drift that may be configured, in microseconds per second.
 const DRIFT_PPM_MAX: u64 = 100_000;
 
-/// A replica that is out is built anew after this: longer than a person needs to bring a file back that is missing.
+/// The default delay before a failed replica is rebuilt. It gives an operator time to restore a missing file.
 const REBUILD_AFTER_S: u64 = 60;
 
-/// The configuration of one node; every path in it is absolute or relative to the process, never to the file.
+/// The configuration of one node. Paths are already resolved: they are absolute or relative to the working directory,
+/// not to the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// The cluster's name, for people.
+    /// The cluster's display name.
     pub cluster_name: String,
-    /// The cluster's id, which every frame carries.
+    /// The cluster ID, which every frame carries.
     pub cluster: ClusterId,
-    /// The highest cluster version that this node says it speaks; the highest that its program does unless given. Held below
-    /// that, the cluster stays at it, and an upgrade can be taken back.
+    /// The highest cluster version that this node advertises. Default: the highest that the binary supports. A lower
+    /// value holds the cluster at that version, so that an upgrade can be rolled back.
     pub version_max: u32,
-    /// This node, 1 and up.
+    /// This node's ID, starting at 1.
     pub node: NodeId,
     /// The zone that this node is in.
     pub zone: String,
-    /// The pool that it is of; the shared one unless given.
+    /// The node's pool. Default: the shared pool.
     pub pool: String,
     /// Where this node listens.
     pub listen: SocketAddr,
-    /// Where others reach this node; `listen` unless given.
+    /// The address at which others reach this node. Default: `listen`.
     pub advertise: Address,
-    /// Where this node keeps its log, its snapshots and its identity.
+    /// The directory for the write-ahead log, snapshots and node identity.
     pub data_dir: PathBuf,
     /// Where the certificates are.
     pub tls: TlsConfig,
     /// Whether native clients need a certificate.
     pub client_certificates: stoa_env::transport::ClientCertificates,
-    /// The first members of the root group: three nodes in three zones.
+    /// The initial members of the metadata group: three nodes in three zones.
     pub root: Vec<RootMember>,
-    /// How the default partition set is made.
+    /// How the default partition set is created.
     pub bootstrap: BootstrapConfig,
-    /// Which sizes partitions should have; without it, see [`PlacementConfig::split_by_size`].
+    /// Target partition sizes. If absent, see [`PlacementConfig::split_by_size`].
     pub partitions: Option<PartitionsConfig>,
     /// Automatic repair, drain and balancing.
     pub placement: PlacementConfig,
     /// Targets for capacity recommendations.
     pub capacity: CapacityConfig,
-    /// Times of replication.
+    /// Raft timing.
     pub raft: RaftConfig,
-    /// Sizes of the log, and its pace.
+    /// Write-ahead log sizes and write flow control.
     pub log: LogConfig,
-    /// Memory of the process.
+    /// The memory limit.
     pub memory: MemoryConfig,
-    /// How long it is known who did what.
+    /// Audit log retention.
     pub audit: AuditConfig,
-    /// Whose tokens are believed; nobody's unless given.
+    /// The OpenID Connect issuer whose tokens are accepted. Default: none.
     pub oidc: Option<OidcConfig>,
-    /// The HTTP port; without it, none opens.
+    /// The HTTP server. Default: disabled.
     pub http: Option<HttpConfig>,
-    /// Where spans go; without it, nowhere.
+    /// Trace export. Default: disabled.
     pub traces: Option<TracesConfig>,
-    /// How long a replica must have been out for good before it is built anew by itself, in seconds; 0 for never.
+    /// Seconds after which a permanently failed replica is rebuilt automatically. 0 disables rebuilding.
     pub rebuild_after_s: u64,
-    /// Threads of the runtime; the number of cores unless given.
+    /// The number of runtime threads. Default: the number of cores.
     pub threads: Option<u16>,
 }
 
 /// Where the certificates are.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TlsConfig {
-    /// A directory with the files of a cluster that makes its own authority.
+    /// A directory with the standard file names, for a cluster with its own CA.
     Dir {
         /// The directory.
         dir: PathBuf,
-        /// Whether files that are missing are made, for a local cluster; `false` unless given.
+        /// Whether to create missing files, for a local cluster. Default: `false`.
         create: bool,
     },
-    /// PEM files from elsewhere.
+    /// PEM files from an external CA.
     Files {
-        /// The certificate of the cluster's authority.
+        /// The CA certificate.
         ca: PathBuf,
         /// This node's certificate.
         cert: PathBuf,
@@ -145,24 +145,25 @@ pub enum TlsConfig {
     },
 }
 
-/// One of the first members of the root group.
+/// An initial member of the metadata group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RootMember {
     /// The node.
     pub node: NodeId,
     /// Its zone.
     pub zone: String,
-    /// Where others reach it.
+    /// Its advertised address.
     pub addr: Address,
 }
 
-/// How the default partition set is made.
+/// How the default partition set is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct BootstrapConfig {
-    /// Its partitions, 1 to [`SET_PARTITIONS_MAX`]; see [`Self::for_nodes`] for the default.
+    /// The number of partitions, from 1 to [`SET_PARTITIONS_MAX`]. See [`Self::for_nodes`] for the default.
     pub partitions: usize,
-    /// How many nodes must have joined before the partitions are placed, 3 and up; 3 unless given.
+    /// How many nodes must join before the partitions are placed: at least 3, or 0 to disable bootstrapping. Default:
+    /// 3.
     pub nodes: usize,
 }
 
@@ -179,21 +180,21 @@ impl BootstrapConfig {
     }
 }
 
-/// Times of replication; the relations between them are at the top of this file, the defaults those of [`RaftTiming`].
+/// Raft timing. The module documentation lists the constraints, and [`RaftTiming`] provides the defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RaftConfig {
-    /// Time between two heartbeats of a leader, in milliseconds.
+    /// The leader's heartbeat interval.
     pub heartbeat_ms: u64,
-    /// Shortest wait of a follower before it stands for election, after the leader's lease has run out, in milliseconds.
+    /// The shortest election timeout, counted from the end of the leader's lease.
     pub election_ms_min: u64,
-    /// Longest such wait, and the leader's lease, in milliseconds.
+    /// The longest election timeout, which is also the leader's lease.
     pub election_ms_max: u64,
-    /// Longest delay of a message between two zones, one way, in milliseconds.
+    /// The maximum one-way network delay between zones.
     pub zone_delay_ms_max: u64,
-    /// Longest time that a sync of the log is expected to take, in milliseconds.
+    /// The longest expected sync of the write-ahead log.
     pub fsync_ms_max: u64,
-    /// How much faster or slower than true time a clock may run, in microseconds a second.
+    /// The maximum drift of a clock from true time, in microseconds per second.
     pub clock_drift_ppm_max: u64,
 }
 
@@ -213,7 +214,7 @@ impl Default for RaftConfig {
 }
 
 impl RaftConfig {
-    /// The times as replication takes them.
+    /// Converts the values to the Raft layer's type.
     pub fn timing(&self) -> RaftTiming {
         RaftTiming {
             heartbeat: Duration::from_millis(self.heartbeat_ms),
@@ -225,8 +226,8 @@ impl RaftConfig {
         }
     }
 
-    /// What is too tight where a follower's device is as slow as is declared: it syncs what came before a heartbeat first, and then
-    /// answers late. Such times are taken, since leaders only fail then to renew their leases by some of the heartbeats.
+    /// Returns a warning if a follower that must first finish a slow sync could answer a heartbeat late. Such timing is
+    /// still accepted, because the leader only misses some lease renewals.
     pub fn doubt(&self) -> Option<String> {
         let Self { heartbeat_ms, zone_delay_ms_max, fsync_ms_max, .. } = *self;
         let round_ms = 2 * zone_delay_ms_max + 2 * fsync_ms_max;
@@ -239,7 +240,7 @@ impl RaftConfig {
         })
     }
 
-    /// Checks the relations at the top of this file.
+    /// Checks the constraints in the module documentation.
     pub fn check(&self) -> Result<(), ConfigProblem> {
         let Self { heartbeat_ms, election_ms_min, election_ms_max, zone_delay_ms_max, fsync_ms_max, .. } = *self;
         check_range("raft.heartbeat_ms", heartbeat_ms, 1, RAFT_MS_MAX)?;
@@ -267,18 +268,18 @@ impl RaftConfig {
     }
 }
 
-/// Sizes of the log, and its pace.
+/// Write-ahead log sizes and write flow control.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogConfig {
-    /// Size of one segment, in MiB; 64 unless given.
+    /// The size of one segment. Default: 64.
     pub segment_mib: u64,
-    /// Size of all live segments beyond which snapshots are forced, in MiB; 1,024 unless given.
+    /// The total size of live segments above which snapshots are forced. Default: 1,024.
     pub live_mib_max: u64,
-    /// Size of all that a start would have to apply, beyond which snapshots are taken, in MiB; 128 unless given. A start
-    /// serves sooner with less, which costs more writing, as each snapshot writes again what has changed.
+    /// The amount of log to replay at startup above which snapshots are taken. Default: 128. A lower value speeds up
+    /// startup but costs more disk writes, because each snapshot rewrites the changed data.
     pub replay_mib_max: u64,
-    /// How long a batch of a heavy writer may wait for a node that lags, in milliseconds; 1,000 unless given. With 0 none waits.
+    /// How long a heavy writer's batch may be throttled for a lagging node. Default: 1,000. 0 disables throttling.
     pub hold_ms_max: u64,
 }
 
@@ -288,13 +289,14 @@ impl Default for LogConfig {
     }
 }
 
-/// Which sizes partitions should have.
+/// Target partition sizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PartitionsConfig {
-    /// MiB of rows, as they count themselves, above which one is split; neighbours with less than a quarter of it together are merged.
+    /// The logical size above which a partition is split. Adjacent partitions merge if together they have less than a
+    /// quarter of it.
     pub split_mib: u64,
-    /// Partitions of a pool below which none are merged.
+    /// The number of partitions in a pool below which none are merged.
     pub min: u64,
 }
 
@@ -304,13 +306,13 @@ impl Default for PartitionsConfig {
     }
 }
 
-/// How long a node keeps its records of who did what, and how many bytes of them.
+/// Audit log retention on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AuditConfig {
-    /// Days.
+    /// How many days records are kept.
     pub days: u64,
-    /// MiB, beyond which the oldest go earlier.
+    /// The size limit. Above it, the oldest records are deleted early.
     pub max_mib: u64,
 }
 
@@ -320,12 +322,12 @@ impl Default for AuditConfig {
     }
 }
 
-/// Memory of the process.
+/// The memory limit of the process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MemoryConfig {
-    /// What the process may have, in MiB, before it refuses rows; 80 % of what the machine has, or the control group of the process
-    /// allows, unless given.
+    /// The memory usage above which the node rejects new rows. Default: 80% of the machine's memory or of the cgroup
+    /// limit.
     pub max_mib: Option<u64>,
 }
 
@@ -340,7 +342,7 @@ pub enum ConfigError {
         /// The operating system's reason.
         source: std::io::Error,
     },
-    /// The file is not a configuration: no YAML, an unknown or missing field, a value of another type, an unset variable.
+    /// The file has invalid YAML, an unknown or missing field, a value of the wrong type, or an unset variable.
     #[error("{path}: {message}")]
     Yaml {
         /// The file.
@@ -361,28 +363,28 @@ pub enum ConfigError {
 /// A value that is out of its range, or contradicts another one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigProblem {
-    /// A name is not of the protocol's form.
+    /// A name has invalid characters or length.
     #[error(transparent)]
     Name(#[from] DecodeError),
-    /// Guests would come from other machines.
+    /// Unauthenticated access is enabled on an address that other machines can reach.
     #[error(
         "http.guests allows unauthenticated access, but http.listen is {listen}, which is not a loopback address; \
          use API keys instead"
     )]
     Guests {
-        /// The port's address.
+        /// The HTTP listen address.
         listen: SocketAddr,
     },
-    /// There is nowhere to sign in.
+    /// `http.login` is set without `oidc`.
     #[error("http.login requires an OpenID Connect issuer; add `oidc`")]
     Login,
-    /// The cluster id is not 32 hexadecimal digits.
+    /// The cluster ID is not 32 hexadecimal digits.
     #[error("cluster.id is {given:?}; expected 32 hexadecimal digits")]
     ClusterId {
         /// The text given.
         given: String,
     },
-    /// A node number is 0.
+    /// A node ID is 0.
     #[error("{field} is 0; node IDs start at 1")]
     NodeZero {
         /// Which field.
@@ -399,19 +401,19 @@ pub enum ConfigProblem {
         /// The address.
         addr: Address,
     },
-    /// The certificates are named twice or not wholly.
+    /// The `tls` section mixes its two forms, or is incomplete.
     #[error("tls has {given}; set either `dir` (and `create`) or all of `ca`, `cert` and `key`")]
     Tls {
         /// The fields given.
         given: String,
     },
-    /// The root group does not begin with three members.
+    /// The metadata group does not have exactly three initial members.
     #[error("root has {given} nodes; expected exactly {ROOT_MEMBERS} initial members, in three zones")]
     RootCount {
         /// How many there are.
         given: usize,
     },
-    /// Two members of the root group share what must be their own.
+    /// Two initial members have the same ID, zone or address.
     #[error("node {first} and node {second} under root both have {what}; it must be unique")]
     RootShared {
         /// One member.
@@ -433,7 +435,7 @@ pub enum ConfigProblem {
         /// Its value under `root`.
         there: String,
     },
-    /// A first member is kept for some projects.
+    /// An initial member is in a dedicated pool.
     #[error(
         "pool is {pool}, but this node is listed under root; the three initial members serve all projects, so use \
          other nodes for a dedicated pool"
@@ -493,7 +495,7 @@ pub enum ConfigProblem {
         /// How far apart they must lie.
         spread_ms: u64,
     },
-    /// Replication refuses its times.
+    /// The Raft layer rejects the timing.
     #[error("raft: {0}")]
     Timing(#[from] TimingError),
     /// The log could not free a segment before it is full.
@@ -623,7 +625,7 @@ impl Config {
         match self.root.iter().find(|member| member.node == self.node || member.addr == self.advertise) {
             Some(same) if same.node != self.node => disagrees("node", self.node.to_string(), same.node.to_string()),
             Some(same) if same.zone != self.zone => disagrees("zone", self.zone.clone(), same.zone.clone()),
-            // A name may stand for the other address.
+            // A host name may resolve to the other address, so a name is not compared with an IP address.
             Some(same)
                 if same.addr != self.advertise && same.addr.socket().is_some() == self.advertise.socket().is_some() =>
             {
@@ -633,7 +635,7 @@ impl Config {
         }
     }
 
-    /// Whether this node is one of the first members of the root group.
+    /// Whether this node is an initial member of the metadata group.
     pub fn is_root_member(&self) -> bool {
         self.root.iter().any(|member| member.node == self.node)
     }
@@ -651,7 +653,7 @@ fn check_reachable(field: &'static str, addr: &Address) -> Result<(), ConfigProb
     if is_reachable { Ok(()) } else { Err(ConfigProblem::NotReachable { field, addr: addr.clone() }) }
 }
 
-// The file as it is written; `resolve` makes a `Config` of it.
+// The YAML form of the file. `resolve` converts it to a `Config`.
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -709,7 +711,7 @@ struct RootFile {
     addr: Called,
 }
 
-/// Where others reach a node.
+/// An address at which others reach a node.
 #[derive(Deserialize)]
 #[serde(try_from = "String")]
 struct Called(Address);
@@ -722,7 +724,7 @@ impl TryFrom<String> for Called {
     }
 }
 
-/// An address of this machine, whose refusal says what would be right.
+/// A local socket address, with a parse error that shows the expected form.
 #[derive(Deserialize, Clone, Copy)]
 #[serde(try_from = "String")]
 struct Listen(SocketAddr);

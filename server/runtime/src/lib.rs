@@ -1,9 +1,17 @@
-//! Runs a [`node`] on a real machine: configuration, certificates, the HTTP API, the console and local clusters. It owns
-//! sockets, files and clocks. Subcommands are in `stoa-cli`.
+//! Runs a [`node`] in a real process, with sockets, files and clocks. It knows nothing about subcommands, which are in
+//! `stoa-cli`.
 //!
-//! Applications use it through the `stoa` library, so log events name their target as `stoa::MODULE`.
+//! - [`config`] and [`certs`] provide a node's settings and certificates.
+//! - `process` starts the node and the background tasks that need the operating system.
+//! - `http` serves the REST API, probes, metrics and the console.
+//! - [`operator`], [`statistics`], [`survey`] and [`api_key`] are client-side operations that the CLI and the REST API
+//!   share.
+//! - [`cli`], [`dev`], [`demo`], [`local_cluster`] and [`port`] are building blocks for commands, tests and benchmarks.
 //!
-//! Start at [`config`], then `machine`.
+//! Applications use this crate through the `stoa` library, so log events set their target to `stoa::MODULE`. Log
+//! filters depend on these targets, so those of `process` are `stoa::machine`.
+//!
+//! Start at [`config`], then `process`.
 
 pub mod api_key;
 pub mod certs;

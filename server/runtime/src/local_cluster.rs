@@ -1,5 +1,5 @@
-//! A cluster of real processes on this machine, with sockets, certificates and files of their own: what the demo shows
-//! and what tests and measurements run against. No node outlives the process that started it.
+//! A cluster of real node processes on this machine, each with its own sockets, certificates and files. The demo, tests
+//! and benchmarks use it. No node outlives the process that started it.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -18,43 +18,43 @@ use tokio::process::{Child, ChildStdin, Command};
 
 use crate::port::Port;
 
-/// Three zones, which is what a cluster needs.
+/// The default zones. A cluster needs three.
 pub const ZONES: [&str; 3] = ["a", "b", "c"];
-/// The root group begins with one node in each of so many zones.
+/// The number of initial members of the metadata group, one per zone.
 const ROOT_MEMBERS: usize = 3;
-/// Lines of each node's log that [`LocalCluster::last_words`] shows.
+/// The number of lines of each node's log that [`LocalCluster::log_tails`] returns.
 const LAST_LINES: usize = 5;
 
-/// What a cluster is made of.
+/// The size and settings of a local cluster.
 #[derive(Debug, Clone)]
 pub struct LocalClusterOptions {
-    /// The cluster's name, of the form of all names; its directory carries it too.
+    /// The cluster's name, which must be a valid Stoa name. It also appears in the directory name.
     pub name: String,
-    /// The program that has the subcommand `node`.
+    /// The binary to run. It must have the `node` subcommand.
     pub program: PathBuf,
     /// The zones, three or more.
     pub zones: Vec<String>,
-    /// Nodes of each zone.
+    /// The number of nodes per zone.
     pub nodes_per_zone: usize,
-    /// Partitions of the default set.
+    /// The number of partitions in the default set.
     pub partitions: u64,
-    /// Further lines of each node's configuration.
+    /// Extra lines for each node's configuration file.
     pub config: String,
-    /// The project that clients ask for.
+    /// The project that clients act for.
     pub project: String,
-    /// What becomes of the files at the end.
+    /// Whether the files are kept afterward.
     pub files: Files,
-    /// Where the nodes of a zone run, if not in the network of this process and on its loopback address.
+    /// Where each zone's nodes run. Default: on loopback in this process's network namespace.
     pub places: BTreeMap<String, Place>,
 }
 
-/// Where nodes run, and how they are started there.
+/// The address of a zone's nodes, and the command that launches them.
 #[derive(Debug, Clone)]
 pub struct Place {
     /// The address on which they listen.
     pub ip: IpAddr,
-    /// A command that runs what follows it in its own place, such as `ip netns exec NAME`. It must become that program
-    /// rather than start it beside itself: signals are meant for the node.
+    /// A command prefix such as `ip netns exec NAME`. It must `exec` the node instead of forking it, so that signals
+    /// reach the node.
     pub launch: Vec<String>,
 }
 
@@ -65,7 +65,7 @@ impl Default for Place {
 }
 
 impl LocalClusterOptions {
-    /// One node in each of [`ZONES`], each with one thread, 8 partitions, files removed.
+    /// The defaults: one single-threaded node in each of [`ZONES`], 8 partitions, and files removed afterward.
     pub fn new(name: &str, program: impl Into<PathBuf>) -> Self {
         Self {
             name: name.to_owned(),
@@ -85,12 +85,12 @@ impl LocalClusterOptions {
     }
 }
 
-/// What becomes of a cluster's files when it ends.
+/// What happens to a cluster's files when it is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Files {
-    /// They go.
+    /// They are deleted.
     Remove,
-    /// They stay, and standard error says where.
+    /// They are kept, and their path is printed to standard error.
     Keep,
 }
 
@@ -102,7 +102,8 @@ struct Member {
     config: PathBuf,
     log: PathBuf,
     process: Option<Child>,
-    /// The other end of the process's standard input. Kept apart from it, since waiting for a process closes its input.
+    /// The write end of the node's standard input; the node exits when it closes. It is stored separately because
+    /// waiting for a `Child` closes its input.
     lifeline: Option<ChildStdin>,
 }
 
@@ -125,7 +126,7 @@ impl LocalCluster {
         Ok(cluster)
     }
 
-    /// Everything but the processes: the directory, addresses and configurations.
+    /// Creates the directory and configuration files and reserves the ports, without starting any node.
     pub fn prepare(options: LocalClusterOptions) -> anyhow::Result<Self> {
         let mut dir = tempfile::Builder::new().prefix(&format!("stoa-{}-", options.name)).tempdir()?;
         if options.files == Files::Keep {
@@ -140,12 +141,12 @@ impl LocalCluster {
         Ok(cluster)
     }
 
-    /// Further arguments behind `node` for processes that start from now on, for a program that takes more than `stoa` does.
+    /// Sets extra arguments after `node` for processes started from now on, for a binary with more options than `stoa`.
     pub fn set_node_args(&mut self, args: impl IntoIterator<Item = OsString>) {
         self.node_args = args.into_iter().collect();
     }
 
-    /// The program of processes that start from now on: for clusters of nodes of several releases.
+    /// Sets the binary for processes started from now on, to build a mixed-version cluster.
     pub fn set_program(&mut self, program: impl Into<PathBuf>) {
         self.options.program = program.into();
     }
@@ -174,7 +175,7 @@ impl LocalCluster {
         }
     }
 
-    /// A node that ends at its start has said why, and no waiting will help.
+    /// Fails with the log tails if a node has exited, because further waiting cannot help.
     fn check_running(&mut self) -> anyhow::Result<()> {
         for at in 0..self.members.len() {
             let Some(process) = &mut self.members[at].process else { continue };
@@ -210,7 +211,8 @@ impl LocalCluster {
         Ok(node)
     }
 
-    /// Kills a node for good, and drops it from [`Self::nodes`] and [`Self::seeds`]. The other nodes are not told.
+    /// Kills a node permanently, and drops it from [`Self::nodes`] and [`Self::seeds`]. The other nodes are not
+    /// notified.
     pub async fn retire(&mut self, node: u64) -> anyhow::Result<()> {
         self.kill(&[node]).await?;
         let member = self.members.remove(self.at(node)?);
@@ -221,7 +223,7 @@ impl LocalCluster {
     fn spawn(&mut self, at: usize) -> anyhow::Result<()> {
         let member = &mut self.members[at];
         let log = std::fs::File::options().create(true).append(true).open(&member.log)?;
-        // Standard input is a pipe that nobody writes to: it ends with this process.
+        // Standard input is an unused pipe. It closes when this process exits, which stops the node.
         let mut line = self.options.place(&member.zone).launch;
         line.push(self.options.program.to_str().context("the path of the binary is not valid UTF-8")?.to_owned());
         let mut process = Command::new(&line[0])
@@ -245,19 +247,19 @@ impl LocalCluster {
         Ok(Client::connect(self.seeds(), zone, &self.options.project, self.client_credentials()?).await?)
     }
 
-    /// Who clients of this cluster are.
+    /// The credentials of the client `app`.
     pub fn client_credentials(&self) -> anyhow::Result<Credentials> {
         let file = |name: &str| self.certs().join(name);
         let (ca, cert, key) = (file("ca.pem"), file("client-app.pem"), file("client-app.key"));
         Ok(Credentials::from_pem_files(&ca, &cert, &key, RealClock.wall())?)
     }
 
-    /// What the cluster was made of.
+    /// The options that the cluster was created with.
     pub fn options(&self) -> &LocalClusterOptions {
         &self.options
     }
 
-    /// The directory with everything.
+    /// The directory with all of the cluster's files.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
@@ -272,7 +274,7 @@ impl LocalCluster {
         self.members.iter().map(|member| member.addr).collect()
     }
 
-    /// The numbers of all nodes, ascending.
+    /// The IDs of all nodes, in ascending order.
     pub fn nodes(&self) -> Vec<u64> {
         self.members.iter().map(|member| member.node).collect()
     }
@@ -287,7 +289,7 @@ impl LocalCluster {
         Ok(&self.members[self.at(node)?].zone)
     }
 
-    /// A node's configuration.
+    /// The path of a node's configuration file.
     pub fn config(&self, node: u64) -> anyhow::Result<&Path> {
         Ok(&self.members[self.at(node)?].config)
     }
@@ -297,12 +299,12 @@ impl LocalCluster {
         self.dir().join(format!("node-{node}"))
     }
 
-    /// What a node has said on standard error, in all its lives.
+    /// Everything that a node has written to standard error, across restarts.
     pub fn log(&self, node: u64) -> anyhow::Result<String> {
         Ok(std::fs::read_to_string(&self.members[self.at(node)?].log)?)
     }
 
-    /// Where a node has opened its HTTP port at its last start.
+    /// The HTTP address from a node's latest start.
     pub fn http(&self, node: u64) -> anyhow::Result<SocketAddr> {
         let log = self.log(node)?;
         let line = log.lines().rfind(|line| line.contains("the HTTP port is open"));
@@ -318,9 +320,9 @@ impl LocalCluster {
         at.with_context(|| format!("the cluster has no node {node}; it has {:?}", self.nodes()))
     }
 
-    /// Kills nodes with signal 9, all at once.
+    /// Kills nodes simultaneously with SIGKILL.
     pub async fn kill(&mut self, nodes: &[u64]) -> anyhow::Result<()> {
-        // All signals first, then the waiting: they go together.
+        // Send all signals before waiting, so that the nodes die together.
         for &node in nodes {
             let at = self.at(node)?;
             if let Some(process) = &mut self.members[at].process {
@@ -336,29 +338,29 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Starts a node again that was killed or has ended.
+    /// Restarts a node that was killed or has exited.
     pub fn start_node(&mut self, node: u64) -> anyhow::Result<()> {
         let at = self.at(node)?;
         self.spawn(at)
     }
 
-    /// Asks a node to end (SIGTERM) and waits until it has.
+    /// Sends SIGTERM to a node and waits for it to exit.
     pub async fn terminate(&mut self, node: u64, limit: Duration) -> anyhow::Result<ExitStatus> {
         self.signal(node, Signal::TERM)?;
         self.ended(node, limit).await
     }
 
-    /// Stops a node's process in the middle of whatever it does (SIGSTOP); its sockets go on taking what comes.
+    /// Freezes a node with SIGSTOP. Its sockets keep receiving data.
     pub fn pause(&self, node: u64) -> anyhow::Result<()> {
         self.signal(node, Signal::STOP)
     }
 
-    /// Lets a node that was paused go on (SIGCONT).
+    /// Resumes a paused node with SIGCONT.
     pub fn resume(&self, node: u64) -> anyhow::Result<()> {
         self.signal(node, Signal::CONT)
     }
 
-    /// The number of a node's process.
+    /// A node's process ID.
     pub fn process_id(&self, node: u64) -> anyhow::Result<u32> {
         let id = self.members[self.at(node)?].process.as_ref().and_then(Child::id);
         id.with_context(|| format!("node {node} is not running"))
@@ -369,14 +371,14 @@ impl LocalCluster {
         Ok(kill_process(id, signal)?)
     }
 
-    /// Whether a node's process runs.
+    /// Whether a node's process is running.
     pub fn runs(&mut self, node: u64) -> anyhow::Result<bool> {
         let at = self.at(node)?;
         let Some(process) = &mut self.members[at].process else { return Ok(false) };
         Ok(process.try_wait()?.is_none())
     }
 
-    /// Waits until a node has ended by itself.
+    /// Waits for a node to exit, without signaling it.
     pub async fn ended(&mut self, node: u64, limit: Duration) -> anyhow::Result<ExitStatus> {
         let at = self.at(node)?;
         let Some(process) = &mut self.members[at].process else { bail!("node {node} is not running") };
@@ -386,7 +388,7 @@ impl LocalCluster {
         Ok(status)
     }
 
-    /// Kills all processes of a zone with signal 9.
+    /// Kills all nodes of a zone with SIGKILL.
     pub async fn kill_zone(&mut self, zone: &str) -> anyhow::Result<()> {
         self.kill(&self.nodes_in(zone)).await
     }
@@ -400,7 +402,7 @@ impl LocalCluster {
         self.members.iter().filter(|member| member.zone == zone).map(|member| member.node).collect()
     }
 
-    /// The ends of the nodes' logs.
+    /// The last lines of each node's log.
     pub fn last_words(&self) -> String {
         let mut out = String::new();
         for member in &self.members {
@@ -412,18 +414,19 @@ impl LocalCluster {
         out
     }
 
-    /// Ends all processes.
+    /// Kills all nodes.
     pub async fn stop(&mut self) {
         for member in &mut self.members {
             if let Some(mut process) = member.process.take() {
-                // There is nothing left to say good-bye for; whatever cannot be killed is gone already.
+                // No graceful shutdown is needed. Killing fails only if the process has already exited.
                 let _ = process.kill().await;
             }
         }
     }
 }
 
-/// What there is to say of the device of `dir`: a node takes no writes without its reserve, and so forms nothing.
+/// A suffix for an error message if the disk of `dir` cannot hold the nodes' reserved space, or else an empty string.
+/// Without its reserve a node accepts no writes, so the cluster cannot form.
 pub fn lack_of_room(dir: &Path, nodes: usize) -> String {
     let free = rustix::fs::statvfs(dir).map_or(u64::MAX, |found| found.f_bavail * found.f_frsize);
     let reserve = WalOptions::default().reserve_bytes * nodes as u64;

@@ -1,4 +1,4 @@
-//! Ports for nodes of clusters that share this machine.
+//! Reserves ports for local clusters that share this machine.
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -9,29 +9,31 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use anyhow::Context;
 use stoa_env::{Entropy, OsEntropy};
 
-/// Ports of nodes lie below those that Linux hands out by itself (32,768 and up): while a node is down, no client's
-/// socket may take its port.
+/// Node ports are below Linux's ephemeral range (32,768 and up), so that no client socket takes the port of a node that
+/// is down.
 const PORTS: Range<u16> = 10_000..32_000;
-/// Ports tried for one node.
+/// The number of random ports to try.
 const ATTEMPTS: usize = 100;
 
-/// A port that no other `Port` of any process gets while this one lives, even if nobody listens there.
+/// A reserved port. No other `Port` in any process gets the same number while this one exists, even if nothing listens
+/// on it.
 #[derive(Debug)]
 pub struct Port {
     number: u16,
-    /// Holds an abstract name. Like the port, that is of one network namespace and ends with its process.
+    /// A socket bound to an abstract name. Like the port, the name is local to a network namespace and is released when
+    /// the process exits.
     _claim: UnixDatagram,
 }
 
 impl Port {
-    /// Claims one that is free for UDP and TCP.
+    /// Reserves a random port that is free for both UDP and TCP.
     pub fn free() -> anyhow::Result<Self> {
         let any = || Self::claim(PORTS.start + (OsEntropy.next_u64() % PORTS.len() as u64) as u16);
         let found = (1..ATTEMPTS).find_map(|_| any().ok()).map_or_else(any, Ok);
         found.with_context(|| format!("none of {ATTEMPTS} ports in {PORTS:?} is free; last error"))
     }
 
-    /// Its number.
+    /// The port number.
     pub fn number(&self) -> u16 {
         self.number
     }

@@ -113,10 +113,10 @@ impl Overview {
     }
 }
 
-/// What each node has said, or why it has not.
+/// Each node's status, or the error from requesting it.
 pub type Nodes = BTreeMap<NodeId, Result<NodeStatus, String>>;
 
-/// Asks all at once.
+/// Requests the status of all nodes concurrently.
 pub async fn ask(client: &Client<impl Transport>, map: &ClusterMap, limit: Duration) -> Nodes {
     let ask = |node| async move { (node, client.status(node, limit).await.map_err(|error| error.to_string())) };
     let nodes: Vec<NodeId> = map.nodes.iter().map(|node| node.id).collect();
@@ -130,8 +130,8 @@ pub async fn hydrations(client: &Client<impl Transport>, limit: Duration) -> BTr
     join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
 }
 
-/// What a node lacks to serve all that it should, in words. A node that has just started does not have its replicas yet, and says
-/// nothing of them.
+/// Describes a node's missing and unhealthy replicas, or returns `None` if all are serving. A node that has just
+/// started does not report the replicas that it has yet to open, so they are compared with the map.
 pub fn lacks(map: &ClusterMap, node: NodeId, status: &NodeStatus) -> Option<String> {
     let of_root = map.root.iter().filter(|replica| replica.node == node).map(|_| ROOT_PARTITION);
     let of_sets =
@@ -150,13 +150,13 @@ pub fn lacks(map: &ClusterMap, node: NodeId, status: &NodeStatus) -> Option<Stri
     (!lacks.is_empty()).then(|| lacks.join(", "))
 }
 
-/// The moves that are under way, by the node whose map is the newest.
+/// The moves in progress, according to the node with the newest map.
 pub fn moves(nodes: &Nodes) -> Vec<MoveInfo> {
     let newest = nodes.values().filter_map(|status| status.as_ref().ok()).max_by_key(|status| status.map_version);
     newest.map(|status| status.moves.clone()).unwrap_or_default()
 }
 
-/// What the replicas of each partition have said.
+/// The status of all reported replicas, by partition.
 pub fn by_partition(nodes: &Nodes) -> BTreeMap<PartitionId, Vec<(NodeId, ReplicaStatus)>> {
     let mut out: BTreeMap<PartitionId, Vec<_>> = BTreeMap::new();
     for (node, status) in nodes.iter().filter_map(|(node, status)| Some((*node, status.as_ref().ok()?))) {
@@ -167,7 +167,7 @@ pub fn by_partition(nodes: &Nodes) -> BTreeMap<PartitionId, Vec<(NodeId, Replica
     out
 }
 
-/// Whether every replica that the map knows is there and serves.
+/// Whether every node has responded, and every replica in the map is running and healthy.
 pub fn serves(map: &ClusterMap, nodes: &Nodes) -> bool {
     nodes.iter().all(|(node, status)| status.as_ref().is_ok_and(|status| lacks(map, *node, status).is_none()))
 }

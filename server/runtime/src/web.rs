@@ -1,4 +1,4 @@
-//! Requests to the servers that a configuration names: an issuer, a collector.
+//! The HTTP client for external servers that the configuration names: the token issuer and the trace collector.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -11,7 +11,7 @@ use ureq::Agent;
 use ureq::http::Uri;
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 
-/// For a request and its answer.
+/// The timeout of a request, including its response.
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// Whether the host of a URL is this machine.
@@ -20,7 +20,8 @@ pub fn is_local(url: &Uri) -> bool {
     host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
-/// What asks the server of `url`, and none that it points to. Its calls block. `ca` has its authorities, unless they are the public ones.
+/// A blocking client for the server of `url`. It follows no redirects, and trusts the CAs in `ca`, or else the public
+/// ones.
 pub fn agent(url: &Uri, ca: Option<&Path>) -> anyhow::Result<Agent> {
     let mut agent = Agent::config_builder().timeout_global(Some(LIMIT)).max_redirects(0);
     if is_local(url) {

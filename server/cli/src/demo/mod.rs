@@ -1,6 +1,8 @@
-//! `stoa demo`: what Stoa is for, in half a minute. A cluster of three zones with two nodes each, as real processes with
-//! real sockets, certificates and files; real retail features; a ranking service's requests on a schedule that does not
-//! wait for answers; one zone killed half way; and at the end the proof that nothing was lost and nothing was wrong.
+//! `stoa demo`: a half-minute demonstration of a zone failure.
+//!
+//! It starts six node processes in three zones, loads retail features, and sends a ranking service's requests in an
+//! open loop. Halfway through, it kills one zone. At the end, it verifies that no write was lost and no value was
+//! wrong.
 
 mod report;
 mod workload;
@@ -24,11 +26,11 @@ use stoa_runtime::local_cluster::{Files, LocalCluster, LocalClusterOptions, ZONE
 use workload::{Phases, Workload};
 use writers::Writers;
 
-/// The zone that is lost.
+/// The zone that is killed.
 const LOST_ZONE: &str = "a";
 /// How long forming the cluster may take.
 const FORM_LIMIT: Duration = Duration::from_secs(60);
-/// How long all replicas may take to be equal after the run.
+/// How long the replicas may take to converge after the run.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 
 /// Run a ranking workload through a zone failure.
@@ -102,7 +104,7 @@ impl DemoCommand {
         let truth = Arc::new(Truth::read(&admin, data).await?);
         let start = RealClock.boot();
         let half = Duration::from_secs(self.seconds) / 2;
-        // The zone is away for at least the five seconds that are judged by themselves.
+        // The zone stays down for at least the five-second window that the report evaluates separately.
         let away = (Duration::from_secs(self.seconds) / 4).max(Duration::from_millis(5_500));
         let phases = Phases { start, loss: start.plus(half), back: start.plus(half + away) };
         let writers = Writers::start(&clients, truth.clone()).await?;
@@ -164,7 +166,7 @@ async fn sleep_until(when: stoa_env::BootTime) {
     tokio::time::sleep(when.since(RealClock.boot())).await;
 }
 
-/// Tells how far the demo is. Nobody reading on is no fault.
+/// Prints progress to standard error, and ignores a failed write.
 fn progress(text: &str) {
     let _nobody_reads = writeln!(std::io::stderr(), "{text}");
 }

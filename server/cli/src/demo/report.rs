@@ -1,4 +1,4 @@
-//! What the demo found, for people and for programs.
+//! The demo's results, as a table and as JSON.
 
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
@@ -6,23 +6,19 @@ use hdrhistogram::Histogram;
 use stoa_protocol::PartitionId;
 use stoa_protocol::message::DigestAnswer;
 
-/// Latencies of one phase, microseconds from schedule to answer.
+/// The latencies of one phase, in microseconds from the scheduled send time to the response.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PhaseReport {
-    /// Requests.
+    /// The number of requests.
     pub count: u64,
-    /// Half of them were faster.
     pub p50: u64,
-    /// 99 of 100 were faster.
     pub p99: u64,
-    /// 999 of 1000 were faster.
     pub p999: u64,
-    /// The slowest.
     pub max: u64,
 }
 
 impl PhaseReport {
-    /// Of a histogram in microseconds.
+    /// Summarizes a histogram of microseconds.
     pub fn of(histogram: &Histogram<u64>) -> Self {
         Self {
             count: histogram.len(),
@@ -34,7 +30,7 @@ impl PhaseReport {
     }
 }
 
-/// What the demo found.
+/// The demo's results.
 #[derive(Debug, Default)]
 pub struct Report {
     rate: u64,
@@ -43,19 +39,19 @@ pub struct Report {
     pub rows_loaded: u64,
     /// How long that took.
     pub load_seconds: f64,
-    /// Requests of the workload.
+    /// The number of requests in the workload.
     pub reads_total: u64,
-    /// Requests that erred, came after their deadline, or had an unavailable value.
+    /// Requests that returned an error, missed their deadline, or had an unavailable value.
     pub reads_failed: u64,
-    /// The first failures, in words.
+    /// Descriptions of the first failures.
     pub failures: Vec<String>,
-    /// The whole run.
+    /// The latencies of the whole run.
     pub whole: PhaseReport,
-    /// Before, during and after the loss.
+    /// The latencies before, during and after the zone failure.
     pub phases: [PhaseReport; 3],
-    /// Share of the requests in the 5 s after the loss that were complete within 10 ms of their schedule.
+    /// The share of requests in the 5 s after the failure that completed within 10 ms of their scheduled time.
     pub good_share: f64,
-    /// Second requests sent because a first one was slow.
+    /// The number of hedged requests.
     pub hedges: u64,
     /// Values compared with the files.
     pub values_checked: u64,
@@ -63,27 +59,26 @@ pub struct Report {
     pub values_wrong: u64,
     /// Writes acknowledged during the run.
     pub writes_acknowledged: u64,
-    /// Writes that failed for good.
+    /// Writes that failed after all retries.
     pub writes_failed: u64,
-    /// From the kill until every partition had acknowledged a write sent after it; `None` if one never did.
+    /// The time from the kill until every partition had acknowledged a new write. `None` if one never did.
     pub writes_resumed_ms: Option<u64>,
-    /// Partitions.
+    /// The number of partitions.
     pub partitions: usize,
-    /// Partitions whose replicas are equal.
+    /// The partitions whose replicas have equal digests.
     pub digests: Vec<(PartitionId, DigestAnswer)>,
-    /// Partitions whose replicas are not.
+    /// The partitions whose digests differ or are missing.
     pub digests_open: Vec<PartitionId>,
-    /// How long it took until all were.
+    /// How long the digests took to converge.
     pub settled_ms: u64,
 }
 
 impl Report {
-    /// An empty report of a run.
     pub fn new(rate: u64, seconds: u64) -> Self {
         Self { rate, seconds, ..Self::default() }
     }
 
-    /// Rows loaded a second.
+    /// The load throughput.
     pub fn rows_per_s(&self) -> f64 {
         self.rows_loaded as f64 / self.load_seconds.max(1e-9)
     }
@@ -92,7 +87,7 @@ impl Report {
         self.digests_open.is_empty() && self.digests.len() == self.partitions && self.partitions > 0
     }
 
-    /// Whether every promise of the demo was kept.
+    /// Whether all checks passed.
     pub fn holds(&self) -> bool {
         self.reads_total > 0
             && self.reads_failed == 0
@@ -102,7 +97,6 @@ impl Report {
             && self.writes_resumed_ms.is_some()
     }
 
-    /// One JSON object.
     pub fn json(&self) -> serde_json::Value {
         serde_json::json!({
             "rate_per_s": self.rate,
@@ -131,7 +125,6 @@ impl Report {
         })
     }
 
-    /// A table for people.
     pub fn table(&self) -> String {
         let mut latencies = Table::new();
         latencies.load_style(UTF8_FULL_CONDENSED).set_header([

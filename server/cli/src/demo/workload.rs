@@ -1,5 +1,5 @@
-//! The ranking service: requests leave on schedule whatever happens to earlier ones, and each is measured from the moment
-//! at which it should have left.
+//! The ranking workload, an open loop. Requests are sent on schedule regardless of earlier ones, and latency is
+//! measured from the scheduled time to avoid coordinated omission.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,25 +15,25 @@ use super::report::{PhaseReport, Report};
 use stoa_runtime::demo::shop::VIEW;
 use stoa_runtime::demo::truth::Truth;
 
-/// Candidate products of a request.
+/// The number of candidate products per request.
 const CANDIDATES: usize = 100;
-/// When the answer must be there, from the call.
+/// The read deadline, measured from the actual call.
 const DEADLINE: Duration = Duration::from_millis(200);
-/// One answer in this many is compared with the files, value by value.
+/// One response in this many is compared with the files, value by value.
 const CHECK_EVERY: u64 = 10;
-/// The window after the loss that is judged by itself.
+/// The period after the zone failure that is evaluated separately.
 const LOSS_WINDOW: Duration = Duration::from_secs(5);
-/// What complete answers are counted against in it.
+/// The latency target in that period.
 const GOOD: Duration = Duration::from_millis(10);
-/// Requests under way at once; beyond it the schedule waits, and the waiting counts as latency.
+/// The capacity of the request and result queues. If they fill up, sending falls behind, which counts as latency.
 const IN_FLIGHT_MAX: usize = 4_096;
 
-/// The longest latency that is told apart, a minute.
+/// The upper bound of the latency histograms: one minute.
 const LATENCY_US_MAX: u32 = 60_000_000;
-/// Failures that are told in words.
+/// The number of failures that the report describes.
 const FAILURES_SHOWN: usize = 10;
 
-/// When what happens.
+/// The timeline of the run.
 #[derive(Debug, Clone, Copy)]
 pub struct Phases {
     /// The first request.
@@ -53,13 +53,13 @@ struct Outcome {
     hedges: u32,
 }
 
-/// The requests under way.
+/// A running workload.
 pub struct Workload {
     tally: JoinHandle<Option<Tally>>,
     expected: u64,
 }
 
-/// What the requests came to, added up as they end.
+/// Accumulates the results as requests finish.
 struct Tally {
     phases: Phases,
     whole: Histogram<u64>,
@@ -69,7 +69,7 @@ struct Tally {
     report: TallyReport,
 }
 
-/// Counts that go into the report as they are.
+/// Counts that are copied to the report unchanged.
 #[derive(Default)]
 struct TallyReport {
     ended: u64,
@@ -81,7 +81,7 @@ struct TallyReport {
 }
 
 impl Workload {
-    /// Begins to send.
+    /// Starts sending requests.
     pub async fn start(
         clients: &[Client<QuicTransport>],
         truth: Arc<Truth>,
@@ -94,7 +94,7 @@ impl Workload {
             views.push(client.view(VIEW).await?);
         }
         let (tick, mut ticks) = mpsc::channel::<(u64, BootTime)>(IN_FLIGHT_MAX);
-        // A thread of its own keeps time: tokio's timers are no finer than a millisecond.
+        // A dedicated thread keeps the schedule, because Tokio's timers have only millisecond resolution.
         std::thread::spawn(move || {
             for number in 0..rate * seconds {
                 let due = phases.start.plus(Duration::from_nanos(number * 1_000_000_000 / rate));
@@ -118,7 +118,7 @@ impl Workload {
                 let (truth, done) = (truth.clone(), done.clone());
                 spawn("demo request", async move {
                     let outcome = one(&view, &truth, number, due).await;
-                    // Nobody listens any more only when the demo is being given up.
+                    // The receiver is gone only if the demo is being aborted.
                     let _ = done.send(outcome).await;
                 });
             }
@@ -126,7 +126,7 @@ impl Workload {
         Ok(Self { tally, expected: rate * seconds })
     }
 
-    /// Waits for the last answer and adds everything up. A request that has no outcome at all has failed.
+    /// Waits for the last response and fills in the report. A request without an outcome counts as failed.
     pub async fn finish(self, report: &mut Report) -> anyhow::Result<()> {
         let tally = self.tally.await?.context("failed to collect the demo's request results")?;
         let TallyReport { ended, failed, failures, checked, wrong, hedges } = tally.report;

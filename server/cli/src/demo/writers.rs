@@ -1,5 +1,5 @@
-//! Writes go on during the whole demo, one stream for each partition: rows of the products' activity are written again
-//! with the values of the file and the present time. They show when each partition takes writes after the loss.
+//! The demo's writers, one per partition. Each keeps rewriting product activity rows with their original values and the
+//! current time, which shows when each partition accepts writes again after the zone failure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,19 +15,19 @@ use tokio::task::JoinHandle;
 use super::report::Report;
 use stoa_runtime::demo::truth::{Acknowledged, Truth};
 
-/// Rows that each stream writes again and again.
+/// The number of rows that each writer rewrites.
 const ROWS: usize = 10;
-/// Between two writes of a stream.
+/// The pause between a writer's batches.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// When each write was sent and acknowledged.
 type Acks = Vec<(BootTime, BootTime)>;
 
-/// What a stream has to tell at its end.
+/// The results of one writer.
 struct Written {
     acks: Acks,
     failures: u64,
-    /// Its rows, and the event time of the last write of them that was acknowledged.
+    /// Its keys. `event_time` is that of its last acknowledged write.
     keys: Vec<Vec<u8>>,
     event_time: i64,
 }
@@ -35,14 +35,14 @@ struct Written {
 /// A row's key and values.
 type KeyAndValues = (Vec<u8>, Vec<Value>);
 
-/// The streams.
+/// The running writers.
 pub struct Writers {
     stop: Arc<AtomicBool>,
     streams: Vec<JoinHandle<Option<Written>>>,
 }
 
 impl Writers {
-    /// Begins to write, from clients of all zones in turn.
+    /// Starts the writers, spread over the clients of all zones.
     pub async fn start(clients: &[Client<QuicTransport>], truth: Arc<Truth>) -> anyhow::Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let (group, rows) = truth.written();
@@ -78,8 +78,8 @@ impl Writers {
         Ok(Self { stop, streams })
     }
 
-    /// Ends the streams; what they had acknowledged. The time until writes resumed is that of the partition that took
-    /// longest, from when the zone was `killed` to the acknowledgement of its first write after the zone was `gone`.
+    /// Stops the writers and returns their acknowledged rows. The reported recovery time is that of the slowest
+    /// partition: from `killed` until the acknowledgment of its first write that was sent after `gone`.
     pub async fn finish(self, killed: BootTime, gone: BootTime, report: &mut Report) -> Vec<Acknowledged> {
         self.stop.store(true, Ordering::Relaxed);
         let (mut resumed, mut acknowledged) = (Some(Duration::ZERO), Vec::new());

@@ -1,7 +1,7 @@
 //! `stoa federation promote --force`.
 //!
-//! The target becomes the primary first, and its home is told afterwards. If the two were apart, the target's agent
-//! tells it. Otherwise home accepts the promotion only from an operator of its own.
+//! The target becomes the primary first, and the home cluster is notified afterward. If the two were disconnected, the
+//! target's agent notifies it. Otherwise the home cluster accepts the promotion only from one of its own operators.
 
 use std::time::Duration;
 

@@ -31,7 +31,7 @@ impl StatusCommand {
     }
 }
 
-/// One cluster's place in its federation, as JSON and as a line. `None` if it is standalone.
+/// One cluster's role in its federation, as JSON and as a line of text. `None` if it is standalone.
 pub fn summary(status: &FederationStatus) -> Option<(Value, String)> {
     let FederationStatus { name, home, clusters, .. } = Some(status).filter(|status| !status.name.is_empty())?;
     let copy = |name: &str| status.member(name).map(CatalogCopy::from);

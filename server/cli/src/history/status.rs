@@ -1,4 +1,4 @@
-//! `stoa history status`, and what `stoa status` and `stoa describe` say about history.
+//! `stoa history status`, and the history summaries in `stoa status` and `stoa describe`.
 
 use anyhow::bail;
 use clap::Args;

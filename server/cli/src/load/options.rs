@@ -1,4 +1,4 @@
-//! How files are read, where they leave it open.
+//! Options that override the detected format of input files.
 
 use clap::Args;
 use serde::{Serialize, Serializer};
@@ -9,7 +9,7 @@ use stoa_protocol::Unit;
 
 use stoa_load::{ColumnMap, TextOptions};
 
-/// What the user says of the files. Nothing is needed where they tell it themselves.
+/// The file format options. They are only needed where detection is ambiguous or wrong.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "File format (detected by default)")]
 pub struct ReadingArgs {
@@ -66,7 +66,7 @@ impl ReadingArgs {
         flags
     }
 
-    /// What is said of texts and numbers.
+    /// The options for parsing strings and numbers.
     pub fn text(&self) -> TextOptions {
         let Self { map: _, encoding, delimiter, decimal, dates, unit } = self;
         TextOptions {

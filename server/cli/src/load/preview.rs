@@ -1,4 +1,4 @@
-//! `stoa load --dry-run`: what a load would do, and what each column was taken for.
+//! `stoa load --dry-run`: shows what a load would do, and how each column was interpreted.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,19 +15,19 @@ use super::report::{self, Ended};
 use crate::values;
 use stoa_load::{LoadError, LoadFailure, LoadRow, OnBad, Preview};
 
-/// Letters of a value that are shown to people.
+/// The number of characters of a value that the table shows.
 const LETTERS_MAX: usize = 60;
 
-/// What a file would become; of one that cannot be read there are no columns and rows.
+/// The preview of one file. An unreadable file has no columns or rows.
 pub(super) struct Previewed {
-    /// As that of a load.
+    /// The outcome that a real load would have.
     pub ended: Ended,
     pub columns: Vec<SourceColumn>,
     pub rows: Vec<LoadRow>,
 }
 
 impl Previewed {
-    /// Fails where a load would.
+    /// Records a failure wherever a real load would fail.
     pub fn new(file: &Path, found: Result<Preview, LoadError>, on_bad: OnBad, seconds: f64) -> Self {
         match found {
             Ok(Preview { columns, rows, report }) => {
@@ -47,7 +47,7 @@ impl Previewed {
     }
 }
 
-/// For people. `if_missing` is what happens to the features that a file lacks.
+/// The text output. `if_missing` says what happens to the features that a file lacks.
 pub(super) fn text(group: &FeatureGroup, files: &[Previewed], if_missing: &str) -> String {
     let mut lines = Vec::new();
     for file in files {
@@ -66,7 +66,7 @@ pub(super) fn text(group: &FeatureGroup, files: &[Previewed], if_missing: &str) 
     lines.join("\n")
 }
 
-/// A line for each column of the file: what it is to the group, how it was read, and its first values.
+/// A table with one row per file column: what it maps to, how it was parsed, and its first values.
 fn table(group: &FeatureGroup, file: &Previewed) -> Table {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Dynamic);
@@ -101,7 +101,7 @@ fn table(group: &FeatureGroup, file: &Previewed) -> Table {
     table
 }
 
-/// An empty text is seen to be one, as in `stoa get`.
+/// Truncates a value for display. An empty string is shown as `""`, as in `stoa get`.
 fn short(text: String) -> String {
     match text.char_indices().nth(LETTERS_MAX) {
         Some((at, _)) => format!("{}…", &text[..at]),
@@ -118,14 +118,14 @@ fn event_time_of(group: &FeatureGroup) -> &String {
     group.event_time.as_ref().expect("a column was taken for it")
 }
 
-/// Features of the group that the file has not.
+/// The group's features that the file lacks.
 fn missing<'a>(group: &'a FeatureGroup, file: &Previewed) -> Vec<&'a str> {
     let there: BTreeSet<Role> = file.columns.iter().map(|column| column.role).collect();
     let missing = group.writable_features().filter(|(at, _)| !there.contains(&Role::Feature(*at)));
     missing.map(|(_, feature)| feature.name.as_str()).collect()
 }
 
-/// For programs: as the report of a load, with columns and rows.
+/// The JSON output: the report of a load, plus columns and rows.
 pub(super) fn json(group: &FeatureGroup, files: &[Previewed]) -> Json {
     let each = files.iter().map(|file| {
         let mut json = report::json_of(&file.ended);

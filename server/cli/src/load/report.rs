@@ -1,4 +1,4 @@
-//! What `stoa load` says at its end: what became of every row.
+//! The final report of `stoa load`, which accounts for every row.
 
 use std::path::{Path, PathBuf};
 
@@ -9,26 +9,26 @@ use stoa_protocol::checks::{CheckOutcome, CheckResult};
 
 use stoa_load::{LoadFailure, LoadReport, Replaced};
 
-/// The end of one file's load.
+/// The outcome of loading one file.
 pub(super) struct Ended {
     pub file: PathBuf,
     pub report: LoadReport,
-    /// From the opening of the file on.
+    /// The time since the file was opened.
     pub seconds: f64,
     pub has_history: bool,
     pub table: Option<TableRead>,
-    /// Why it ended early.
+    /// Why the load ended early.
     pub failure: Option<LoadFailure>,
 }
 
 impl Ended {
-    /// A load that failed.
+    /// The outcome of a failed load.
     pub fn failed(file: &Path, failure: LoadFailure, seconds: f64) -> Self {
         let report = failure.report().cloned().unwrap_or_default();
         Self { file: file.to_owned(), report, seconds, has_history: false, table: None, failure: Some(failure) }
     }
 
-    /// Whether it came so far that there is something to tell beside the failure.
+    /// Whether the load got far enough to have a report besides its failure.
     pub fn has_report(&self) -> bool {
         self.failure.as_ref().is_none_or(|failure| failure.report().is_some())
     }
@@ -45,19 +45,19 @@ impl Ended {
         if self.has_history { self.report.rows_not_served() } else { 0 }
     }
 
-    /// Of this run: what an earlier one had written took no time.
+    /// The throughput of this run, excluding rows that an earlier run wrote.
     fn rows_per_s(&self) -> f64 {
         (self.report.rows_acknowledged - self.report.rows_before) as f64 / self.seconds.max(1e-9)
     }
 }
 
-/// Whether the files had rows, and no read shows any of them.
+/// Whether the files had rows, but none of them is readable.
 pub(super) fn is_in_vain(reports: &[&LoadReport]) -> bool {
     let sum = |of: fn(&LoadReport) -> u64| reports.iter().map(|report| of(report)).sum::<u64>();
     sum(|report| report.rows_read) > 0 && sum(|report| report.fates.readable()) == 0
 }
 
-/// For people.
+/// The text report.
 pub(super) fn text(ended: &[Ended], verbose: bool) -> String {
     let mut lines = Vec::new();
     for load in ended.iter().filter(|load| load.has_report()) {
@@ -118,7 +118,7 @@ fn tell(load: &Ended, verbose: bool, lines: &mut Vec<String>) {
     }
 }
 
-/// What is to be said of the file, whatever becomes of its rows.
+/// Appends the lines about the file itself: table version, notes, invalid rows and ignored columns.
 fn tell_file(Ended { report, table, .. }: &Ended, lines: &mut Vec<String>) {
     if let Some(TableRead { version, since, rows_removed, .. }) = table {
         let keys = stoa_erasure::count(*rows_removed, "key");
@@ -138,7 +138,7 @@ fn tell_file(Ended { report, table, .. }: &Ended, lines: &mut Vec<String>) {
     }
 }
 
-/// Of a load that was not to write anything; one that cannot be read says why.
+/// Appends the report of a dry run, or the error if the file cannot be read.
 pub(super) fn tell_dry(load: &Ended, lines: &mut Vec<String>) {
     let LoadReport { rows_read, rows_bad, fates, .. } = &load.report;
     if let (false, Some(failure)) = (load.has_report(), &load.failure) {
@@ -154,7 +154,7 @@ pub(super) fn tell_dry(load: &Ended, lines: &mut Vec<String>) {
     lines.extend(load.warning().map(|why| format!("warning: {why}")));
 }
 
-/// Every row in one of these.
+/// The summary line, which counts every row in exactly one category.
 fn became(Ended { report, failure, .. }: &Ended) -> String {
     let rest = match failure {
         Some(LoadFailure::Write { .. }) => "unconfirmed (some may be written)",
@@ -174,7 +174,7 @@ fn became(Ended { report, failure, .. }: &Ended) -> String {
     format!("{} rows read: {} written{}", report.rows_read, fates.written, others.collect::<String>())
 }
 
-/// What the numbers mean, and what can be done.
+/// Explanations of the counts, with advice.
 fn remarks(report: &LoadReport) -> Vec<String> {
     let (fates, mut said) = (&report.fates, Vec::new());
     if report.was_loaded_before() {
@@ -210,12 +210,12 @@ fn remarks(report: &LoadReport) -> Vec<String> {
     said
 }
 
-/// For programs: one object for one file; for several, their sums and a list of them.
+/// The JSON report: one object for a single file, or the totals and a list for several.
 pub(super) fn json(ended: &[Ended]) -> Value {
     json_of_all(ended.iter().map(json_of).collect())
 }
 
-/// Of the reports of several files.
+/// Combines the JSON reports of all files.
 pub(super) fn json_of_all(each: Vec<Value>) -> Value {
     let [one] = &each[..] else {
         let sum = |name: &str| -> u64 { each.iter().filter_map(|load| load[name].as_u64()).sum() };
@@ -228,7 +228,7 @@ pub(super) fn json_of_all(each: Vec<Value>) -> Value {
     one.clone()
 }
 
-/// The numbers of rows in a report.
+/// The row counts that are summed across files.
 const COUNTS: [&str; 10] = [
     "rows_read",
     "rows_acknowledged",
@@ -242,7 +242,7 @@ const COUNTS: [&str; 10] = [
     "rows_history_only",
 ];
 
-/// Of one file.
+/// The JSON report of one file.
 pub(super) fn json_of(load: &Ended) -> Value {
     let Ended { file, report, seconds, failure, .. } = load;
     let bad = report.bad.iter().map(|bad| json!({"line": bad.line, "reason": bad.reason}));
@@ -275,7 +275,7 @@ pub(super) fn json_of(load: &Ended) -> Value {
     })
 }
 
-/// To the second: nobody looks for more.
+/// Formats a time to the second.
 fn time_text(us: i64) -> String {
     Stamp::Timestamp(us.div_euclid(1_000_000).saturating_mul(1_000_000)).to_string()
 }

@@ -262,7 +262,7 @@ fn why_no_changes(loads: &Loads, known: Option<&TablePosition>, location: &str, 
     Some(format!("version {} is older than version {loaded}, which was loaded last", table.version))
 }
 
-/// The same text however the path is spelled.
+/// The table's canonical location, which is the same however the path is written.
 fn location_of(file: &Path) -> anyhow::Result<String> {
     Ok(match file.to_string_lossy().split_once("://") {
         Some((_, rest)) => format!("s3://{}", rest.trim_end_matches('/')),

@@ -45,7 +45,7 @@ impl Target {
 
 /// What a rollback without `--to` undoes: the first attempt at the last load, or else the last switch.
 ///
-/// Fails where the user may mean something else. `loads` are newest first.
+/// Fails if the user's intent is ambiguous. `loads` are newest first.
 pub fn last_load<'a>(generations: &Generations, loads: &'a [Load]) -> anyhow::Result<Option<&'a Load>> {
     let switches = in_effect(&generations.switches);
     let (name, switched_us) = (&generations.name, switches.last().map_or(i64::MIN, |switch| switch.at_us));

@@ -1,4 +1,4 @@
-//! How a command finds the cluster and says who it is.
+//! Connection options: how a command finds the cluster and authenticates.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -13,11 +13,11 @@ use stoa_protocol::access::KEY_MARK;
 
 use crate::dev;
 
-/// Where nodes are unless something else is said.
+/// The default seed node.
 const SEED: &str = "127.0.0.1:7001";
-/// Where certificates are unless something else is said.
+/// The default certificate directory.
 const CERTS: &str = "certs";
-/// How long `stoa dev` may take until it listens, and how often a command looks.
+/// How long a command waits for `stoa dev` to start listening.
 const DEV_STARTS: Duration = Duration::from_secs(2);
 const DEV_LOOKS: Duration = Duration::from_millis(50);
 
@@ -50,7 +50,7 @@ pub struct Connect {
 }
 
 impl Connect {
-    /// Makes first contact.
+    /// Connects to the cluster.
     pub async fn client(&self) -> anyhow::Result<Client<QuicTransport>> {
         let found = self.find(Path::new(dev::DIR))?;
         let has_secret = self.api_key.is_some() || self.token.is_some();
@@ -107,7 +107,7 @@ impl Connect {
     }
 }
 
-/// Waits for `stoa dev` to listen, which may have been started just now.
+/// Waits for `stoa dev` to listen, because it may have just been started.
 async fn wait_for_dev(seeds: &[Address]) -> anyhow::Result<()> {
     let start = RealClock.boot();
     while seeds.iter().filter_map(Address::socket).all(nobody_listens) {
@@ -119,20 +119,20 @@ async fn wait_for_dev(seeds: &[Address]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether nobody listens at an address of this machine: the system says so at once.
+/// Whether a local UDP port is closed. On loopback, the kernel reports that immediately.
 fn nobody_listens(addr: SocketAddr) -> bool {
     let ask = || {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
         socket.connect(addr)?;
         socket.set_nonblocking(true)?;
-        // No packet of any protocol: whoever listens drops it.
+        // This byte is not a valid packet, so a listener ignores it.
         socket.send(&[0])?;
         socket.recv(&mut [0])
     };
     ask().is_err_and(|error: std::io::Error| error.kind() == ErrorKind::ConnectionRefused)
 }
 
-/// Where a command's cluster is.
+/// The connection settings, with defaults resolved.
 #[derive(Debug, PartialEq)]
 pub struct Found {
     /// The seed nodes.

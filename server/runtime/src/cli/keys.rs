@@ -1,4 +1,4 @@
-//! Keys on the command line: `NAME=VALUE,VALUE,…` for each key column.
+//! Parses entity keys on the command line, given as `NAME=VALUE,VALUE,…` for each key column.
 
 use anyhow::{Context, anyhow, bail, ensure};
 use stoa_client::inputs::find_input;
@@ -9,21 +9,23 @@ use stoa_protocol::limits::READ_ROWS_MAX;
 use stoa_protocol::on_demand::RequestInput;
 use stoa_protocol::{FeatureType, KeyColumn, KeyType, KeyValue, Value};
 
-/// How keys are given, for the help of commands that take some.
+/// The help text for key arguments.
 pub const KEYS_HELP: &str = "Entity keys, as NAME=VALUE. Comma-separated values select multiple rows; a single value \
     applies to all rows. Put a value that contains a comma in double quotes, doubling any \
     quotes inside it as in CSV, and single-quote the whole argument for the shell. Write dates \
     as 2026-12-24, timestamps as 2026-11-30T17:05:00Z and binary keys in hexadecimal.";
 
-/// 9999-12-31, in days since 1970. No file has a day beyond, but the digits of dates: 20261224.
+/// 9999-12-31 in days since 1970. A larger number is read as a compact date, such as 20261224.
 const LAST_DAY: i64 = 2_932_896;
-/// The first number that is a time by its digits and not in microseconds, of which it would be 19 seconds: 19000101.
+/// The smallest number that is read as a compact date (1900-01-01) instead of microseconds since 1970. As microseconds,
+/// it would be only 19 seconds.
 const FIRST_DIGITS: i64 = 19_000_101;
 
-/// The rows that the arguments ask for: the values of each key column under its name, in the order given.
+/// Parses one argument per key column into rows. Columns keep the order of the arguments, and `of` names the view or
+/// feature group in errors.
 ///
 /// # Errors
-/// What is wrong with which argument, and what would be right.
+/// An argument is invalid or missing. The message names it and shows the expected form.
 pub fn parse_keys(of: &str, keys: &[KeyColumn], arguments: &[String]) -> anyhow::Result<Rows> {
     parse_nullable_keys(of, keys, arguments, None)
 }
@@ -56,7 +58,7 @@ pub fn parse_nullable_keys(
             .map(|text| (null != Some(text)).then(|| parse_key_column(column.ty, text)).transpose())
             .collect::<anyhow::Result<_>>()
             .with_context(|| format!("key column {name}"))?;
-        // A column that is named again goes on.
+        // A repeated column appends its values.
         match columns.iter_mut().find(|(known, _)| *known == name) {
             Some((_, known)) => known.extend(values),
             None => columns.push((name, values)),
@@ -123,7 +125,7 @@ fn parse_input(ty: FeatureType, text: &str) -> Result<Value, String> {
     }
 }
 
-/// The values of an argument. Quotes that do not enclose a whole value are part of it.
+/// Splits an argument into values at commas. Quotes are literal unless they enclose a complete value.
 fn split(texts: &str) -> Vec<String> {
     let mut values = Vec::new();
     let mut rest = Some(texts);
@@ -138,7 +140,7 @@ fn split(texts: &str) -> Vec<String> {
     values
 }
 
-/// A value in quotes at the start of the text, and what comes behind its comma, if there is one.
+/// Parses a quoted value at the start of `text`. Also returns the text after the following comma, if any.
 fn quoted(text: &str) -> Option<(String, Option<&str>)> {
     let inside = text.strip_prefix('"')?;
     let mut value = String::new();
@@ -166,10 +168,11 @@ fn parse_key_column(ty: KeyType, text: &str) -> anyhow::Result<KeyValue> {
     Ok(loaded.flatten().unwrap_or(key))
 }
 
-/// A value of a key column, as a person writes it, or as a number of days or microseconds since 1970. Digits of a date are one, as in files.
+/// Parses one value of a key column. A date or timestamp may also be a number: a compact date such as 20261224, as in
+/// files, or else days or microseconds since 1970.
 ///
 /// # Errors
-/// If the text is none of the type.
+/// The text is not a valid value of the type.
 pub fn parse_key(ty: KeyType, text: &str) -> anyhow::Result<KeyValue> {
     match (ty, text.parse::<i64>()) {
         (KeyType::Date, Ok(number)) => {

@@ -15,8 +15,8 @@ pub use node::NodeCommand;
 /// The default of `STOA_LOG`. `raft_inner` logs only errors that it also returns, as for calls during a normal shutdown.
 pub const LOG_FILTER: &str = "warn,stoa=info,openraft=error,openraft::raft::raft_inner=off";
 
-/// Runs a command, whose number is the exit status, with a log on standard error (filtered by `STOA_LOG`) that never waits for
-/// its reader. `STOA_LOG_FORMAT` selects the format.
+/// Runs a command with logging to standard error, and uses its result as the exit status. Logging never blocks on a
+/// slow reader. `STOA_LOG` sets the filter and `STOA_LOG_FORMAT` the format.
 pub fn logged(command: impl FnOnce() -> anyhow::Result<u8>) -> ExitCode {
     logged_above(LOG_FILTER, command)
 }

@@ -1,4 +1,4 @@
-//! `stoa node`: one process of a cluster.
+//! `stoa node`: runs one node in this process.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ impl NodeCommand {
         self.run_over(|_, transport| Ok(transport))
     }
 
-    /// Runs the node; what it sends goes through what `over` makes of its transport. Measurements put delays there.
+    /// Runs the node with its outgoing transport wrapped by `wrap`. Benchmarks use this to inject network delays.
     pub fn run_over<T: Transport>(
         self,
         over: impl FnOnce(&Config, QuicTransport) -> anyhow::Result<T>,
@@ -40,7 +40,7 @@ impl NodeCommand {
         self.run_by(Arc::new(RealClock), over)
     }
 
-    /// Runs the node as [`run_over`](Self::run_over) does, by a clock of the caller's. Tests have one that is wrong.
+    /// Like [`run_over`](Self::run_over), with a custom clock. Tests use this to inject clock skew.
     pub fn run_by<T: Transport>(
         self,
         clock: Arc<dyn Clock>,
@@ -54,14 +54,14 @@ impl NodeCommand {
         let (config, added) = Config::load_with_added(&self.config)?;
         if self.end_with_stdin {
             std::thread::spawn(|| {
-                // What comes is of no interest, and an error is an end too.
+                // Discard the input. A read error counts as end of input.
                 let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
                 std::process::exit(0);
             });
         }
         let mut builder = tokio::runtime::Builder::new_multi_thread();
-        // A task that is woken waits for its turn, and does not run next: by then more has come for it, and the same step of other groups has
-        // run before it and left its code in the cache.
+        // Queue a woken task instead of running it next. By its turn it has a larger batch of work, and the same step
+        // of other Raft groups has warmed the instruction cache.
         #[cfg(tokio_unstable)]
         builder.disable_lifo_slot();
         if let Some(threads) = config.threads {

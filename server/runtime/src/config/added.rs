@@ -24,7 +24,7 @@ pub(crate) struct ConnectionsConfig {
 }
 
 impl Default for ConnectionsConfig {
-    /// Room for 10,000 clients. A native client may have a second connection for large requests, and one to its seed.
+    /// Enough for 10,000 clients. A native client may have a second connection for large requests, and one to its seed.
     fn default() -> Self {
         Self { native_max: 32_768, http_max: 16_384 }
     }

@@ -1,4 +1,4 @@
-//! The HTTP port of a node, and where its spans go.
+//! The `http` and `traces` sections.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,28 +9,29 @@ use ureq::http::Uri;
 
 use super::{ConfigProblem, Listen, OidcConfig};
 
-/// A port for the REST interface, health, metrics and the console.
+/// The HTTP server, which provides the REST API, health checks, metrics and the console.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HttpConfig {
-    /// Its address; port 0 takes a free one.
+    /// The listen address. Port 0 selects a free port.
     #[serde(deserialize_with = "address")]
     pub listen: SocketAddr,
-    /// Whether it speaks TLS, with the node's certificate; unless given, wherever it is not on loopback.
+    /// Whether to use TLS, with the node's certificate. Default: yes, except on loopback.
     pub tls: Option<bool>,
-    /// Whether those without a key, token or certificate come in, as the principal `guest`. On loopback alone.
+    /// Whether to admit callers without a key, token or certificate, as the principal `guest`. Only allowed on
+    /// loopback.
     #[serde(default)]
     pub guests: bool,
-    /// Whether metrics, which name views and groups, are told to anybody; unless given, on loopback.
+    /// Whether metrics, which name views and feature groups, need no authentication. Default: only on loopback.
     pub open_metrics: Option<bool>,
     /// Who sees the metrics of all projects, besides `admin`. Default: every certificate holder.
     pub metrics_readers: Option<Vec<String>>,
-    /// For how long a node that is told to end says that it is not ready, and answers all the same.
+    /// How long a stopping node keeps serving requests while it reports that it is not ready.
     #[serde(default = "drain_s")]
     pub drain_s: u8,
-    /// How people sign in to the console at the issuer of `oidc`.
+    /// Single sign-on for the console, through the issuer in `oidc`.
     pub login: Option<LoginConfig>,
-    /// Whether it also has the REST interface of RonDB, for clients of Hopsworks.
+    /// Whether to also serve RonDB's REST API, for Hopsworks clients.
     #[serde(default)]
     pub rondb: bool,
 }
@@ -39,20 +40,20 @@ fn address<'de, D: Deserializer<'de>>(input: D) -> Result<SocketAddr, D::Error> 
     Listen::deserialize(input).map(|listen| listen.0)
 }
 
-/// Balancers hear of a pod's end within a second or two.
+/// Load balancers notice within a second or two that a pod is terminating.
 fn drain_s() -> u8 {
     2
 }
 
-/// The console as a client of the issuer.
+/// The console's registration as an OpenID Connect client.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LoginConfig {
-    /// Where people open the console.
+    /// The console's public URL.
     pub url: WebUrl,
     /// A file with the client's secret, if it has one.
     pub secret_file: Option<PathBuf>,
-    /// What is asked for; `openid email profile` unless given.
+    /// The scopes to request. Default: `openid email profile`.
     pub scope: Option<String>,
     /// The client ID, which is also an accepted audience. Default: `oidc.audience`.
     pub client_id: Option<String>,
@@ -71,15 +72,15 @@ pub enum ClientAuthMethod {
     ClientSecretPost,
 }
 
-/// A collector of OpenTelemetry.
+/// An OpenTelemetry collector.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TracesConfig {
-    /// Where it takes OTLP over HTTP, with or without `/v1/traces`.
+    /// Its OTLP/HTTP URL, with or without `/v1/traces`.
     pub endpoint: WebUrl,
-    /// The authorities of its certificate, as PEM; the public ones unless given.
+    /// A PEM file with the CAs that verify its certificate. Default: the public CAs.
     pub ca: Option<PathBuf>,
-    /// One of so many HTTP requests that come without a trace begins one; none unless given.
+    /// Starts a trace for one in this many HTTP requests that have none. Default: 0, which starts none.
     #[serde(default)]
     pub one_in: u64,
     /// Headers for each request to the collector.
@@ -87,7 +88,7 @@ pub struct TracesConfig {
     pub headers: BTreeMap<String, String>,
 }
 
-/// An `http://` or `https://` address, without a slash at its end.
+/// An `http://` or `https://` URL without a trailing slash.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct WebUrl(pub String);
@@ -104,12 +105,12 @@ impl TryFrom<String> for WebUrl {
 }
 
 impl HttpConfig {
-    /// Whether the port speaks TLS.
+    /// Whether the server uses TLS.
     pub fn has_tls(&self) -> bool {
         self.tls.unwrap_or(!self.listen.ip().is_loopback())
     }
 
-    /// Checked, and with paths that are relative to `base`.
+    /// Validates the section and resolves its paths against `base`.
     pub(super) fn resolve(mut self, base: &Path, oidc: Option<&OidcConfig>) -> Result<Self, ConfigProblem> {
         if self.guests && !self.listen.ip().is_loopback() {
             return Err(ConfigProblem::Guests { listen: self.listen });

@@ -1,4 +1,4 @@
-//! Whose tokens a node believes.
+//! The `oidc` section: which tokens a node accepts.
 
 use std::path::{Path, PathBuf};
 
@@ -6,21 +6,21 @@ use serde::Deserialize;
 use stoa_node::gate::{ClaimRules, IssuerOptions};
 use ureq::http::Uri;
 
-/// An issuer of tokens (OpenID Connect).
+/// An OpenID Connect issuer.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OidcConfig {
-    /// What its tokens have as `iss`.
+    /// The expected `iss` claim.
     pub issuer: String,
-    /// What those for this cluster have in `aud`.
+    /// The expected value in the `aud` claim.
     pub audience: String,
     /// Where its public keys are.
     pub keys: KeySource,
-    /// The authorities that the server of the keys has its certificate from, as PEM; the public ones unless given.
+    /// A PEM file with the CAs that verify the key server. Default: the public CAs.
     pub ca: Option<PathBuf>,
-    /// The claim that names the holder; `sub` unless given.
+    /// The claim that names the user. Default: `sub`.
     pub user_claim: Option<String>,
-    /// The claim that lists the holder's groups; `groups` unless given.
+    /// The claim that lists the user's groups. Default: `groups`.
     pub groups_claim: Option<String>,
     /// Other accepted audiences.
     #[serde(default)]
@@ -40,14 +40,14 @@ pub struct OidcConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub enum KeySource {
-    /// In a file.
+    /// A local file.
     File(PathBuf),
-    /// At a server.
+    /// A URL.
     Url(Uri),
 }
 
 impl KeySource {
-    /// Whether nothing leaves this machine to get it.
+    /// Whether it can be fetched without leaving this machine.
     pub fn is_local(&self) -> bool {
         let Self::Url(url) = self else { return true };
         crate::web::is_local(url)
@@ -91,7 +91,7 @@ impl OidcConfig {
         rules
     }
 
-    /// With paths that are relative to `base`.
+    /// Resolves the paths against `base`.
     pub(super) fn resolve(mut self, base: &Path) -> Self {
         if let KeySource::File(path) = &mut self.keys {
             *path = base.join(&*path);

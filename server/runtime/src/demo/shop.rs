@@ -1,4 +1,4 @@
-//! The shop whose features the demo serves: its catalog, its files, its view.
+//! The demo's sample data set: a shop's catalog, data files and ranking view.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use stoa_env::Transport;
 use crate::definitions::load_definitions;
 use crate::load::{LoadRequest, OnBad, Silent, TextOptions, UnknownColumns, load};
 
-/// The groups and their files, in the order in which they are loaded.
+/// The feature groups and their files, in load order.
 pub const GROUPS: [(&str, &str); 5] = [
     ("customers/household_profile@1", "household_profile.parquet"),
     ("shop/household_activity@1", "household_activity.parquet"),
@@ -19,14 +19,14 @@ pub const GROUPS: [(&str, &str); 5] = [
     ("shop/product_activity@1", "product_activity.parquet"),
     ("shop/product_store_promo@1", "product_store_promo.parquet"),
 ];
-/// The view of a ranking service: one household's features beside those of products, in one store.
+/// The ranking view. It combines a household's features with those of products in one store.
 pub const VIEW: &str = "shop/rank_products@1";
-/// The columns of its keys.
+/// The view's key columns.
 pub const VIEW_KEYS: [&str; 3] = ["household_id", "product_id", "store_id"];
-/// How long taking the definitions may take.
+/// The timeout for applying the definitions.
 const APPLY_LIMIT: Duration = Duration::from_secs(10);
 
-/// Takes the definitions into the catalog and loads all files; gives the number of rows that were acknowledged.
+/// Applies the definitions and loads all files. Returns the number of acknowledged rows.
 pub async fn load_shop<T: Transport>(client: &Client<T>, data: &Path) -> anyhow::Result<u64> {
     client.apply(load_definitions(&data.join("shop.yaml"))?, APPLY_LIMIT).await?;
     let mut rows = 0;
@@ -48,7 +48,7 @@ pub async fn load_shop<T: Transport>(client: &Client<T>, data: &Path) -> anyhow:
     Ok(rows)
 }
 
-/// The catalog and its rows, which travel inside the program.
+/// The definitions and data files, embedded in the binary.
 const FILES: [(&str, &[u8]); 6] = [
     ("shop.yaml", include_bytes!("../../../../examples/demo/shop.yaml")),
     ("data/household_profile.parquet", include_bytes!("../../../../examples/demo/data/household_profile.parquet")),
@@ -62,12 +62,12 @@ const FILES: [(&str, &[u8]); 6] = [
 #[derive(Debug)]
 pub struct ShopData {
     dir: PathBuf,
-    /// Goes with this, if it was made for it.
+    /// The temporary directory, if the embedded files were unpacked. Dropping it deletes them.
     _unpacked: Option<tempfile::TempDir>,
 }
 
 impl ShopData {
-    /// The given directory, in the form of the repository's `demo`, or else one with what the program has.
+    /// Uses the given directory, which must be laid out like `examples/demo`, or else unpacks the embedded files.
     pub fn open(given: Option<&Path>) -> anyhow::Result<Self> {
         if let Some(dir) = given {
             return Ok(Self { dir: dir.to_owned(), _unpacked: None });
@@ -80,7 +80,7 @@ impl ShopData {
         Ok(Self { dir: unpacked.path().to_owned(), _unpacked: Some(unpacked) })
     }
 
-    /// Where it is.
+    /// The directory's path.
     pub fn path(&self) -> &Path {
         &self.dir
     }

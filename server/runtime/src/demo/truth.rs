@@ -1,4 +1,4 @@
-//! What the files say, to compare with what is served.
+//! The expected values from the data files, used to verify what the cluster serves.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,11 +13,11 @@ use stoa_protocol::{FeatureGroup, KeyType, KeyValue, Value};
 use super::shop::{GROUPS, VIEW, VIEW_KEYS};
 use crate::load::{LoadOptions, SourceFile};
 
-/// The place of the group that is written during the run, the products' activity, among [`GROUPS`].
+/// The index in [`GROUPS`] of the product activity group, which the demo writes to while it runs.
 const WRITTEN: usize = 3;
-/// Rows of one read that looks for what was written.
+/// The number of rows per read when acknowledged writes are verified.
 const ROWS_OF_READ: usize = 100;
-/// How long such a read may take.
+/// The deadline of such a read.
 const AUDIT_DEADLINE: Duration = Duration::from_secs(5);
 
 /// One request: a household, and products in one store.
@@ -31,7 +31,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// The keys that it asks the view for.
+    /// The view keys of this request.
     pub fn rows(&self) -> Result<Rows, RowsError> {
         let mut rows = Rows::new(&VIEW_KEYS);
         for product in &self.products {
@@ -41,7 +41,7 @@ impl Request {
     }
 }
 
-/// One column of the view: whose file says it.
+/// The feature group and feature that supply one column of the view.
 struct Column {
     group: usize,
     feature: usize,
@@ -57,7 +57,7 @@ pub struct Truth {
     stores: Vec<(i64, Vec<i64>)>,
 }
 
-/// A row that was acknowledged: its key, and an event time that no read may fall behind.
+/// An acknowledged write. No later read may return an older event time for its key.
 pub struct Acknowledged {
     /// The canonical key.
     pub key: Vec<u8>,
@@ -104,7 +104,7 @@ impl Truth {
         Ok(Self { households, products, stores: stores.into_iter().collect(), groups, rows, columns })
     }
 
-    /// Features of the view.
+    /// The number of features in the view.
     pub fn features(&self) -> usize {
         self.columns.len()
     }
@@ -123,7 +123,7 @@ impl Truth {
         Request { household, store: *store, products }
     }
 
-    /// Compares every value of an answer with the files; counts those compared and those that differ.
+    /// Compares every value of a response with the files. Returns the numbers of values checked and wrong.
     pub fn compare(&self, request: &Request, answer: &ViewAnswer) -> anyhow::Result<(u64, u64)> {
         anyhow::ensure!(answer.columns().len() == self.columns.len(), "the response columns do not match the view");
         let (mut checked, mut wrong) = (0, 0);
@@ -143,8 +143,8 @@ impl Truth {
         Ok((checked, wrong))
     }
 
-    /// Reads the rows that were written during the run from every zone, and counts those that are missing, or older than
-    /// what was acknowledged.
+    /// Reads the acknowledged rows through each client. Returns the number of rows checked, and the number that are
+    /// missing or older than acknowledged.
     pub async fn compare_acknowledged(
         &self,
         clients: &[Client<QuicTransport>],
@@ -190,7 +190,7 @@ impl Truth {
         Ok(key)
     }
 
-    /// Keys and values of the group that the writers write to: the products' activity.
+    /// The product activity group, which the demo writes to, with its keys and values.
     pub fn written(&self) -> (&FeatureGroup, impl Iterator<Item = (&[u8], &[Value])>) {
         (&self.groups[WRITTEN], self.rows[WRITTEN].iter().map(|(key, values)| (key.as_slice(), values.as_slice())))
     }

@@ -8,7 +8,7 @@ use stoa_env::RealClock;
 use crate::config::{AddedConfig, Config};
 use crate::machine::RealNode;
 
-/// A running node. Its futures are boxed so that the generic node is compiled here and not again in each calling crate.
+/// A running in-process node. Its futures are boxed so that they are compiled here and not again in each calling crate.
 pub struct DevNode(RealNode);
 
 impl DevNode {

@@ -1,13 +1,13 @@
-//! The files of a cluster that `stoa dev` made, and how the other commands find it.
+//! The directory of a `stoa dev` cluster, through which other commands also find the cluster.
 //!
-//! | in `stoa-data/` | what |
+//! | Path in `stoa-data/` | Contents |
 //! |---|---|
-//! | `node-N.yaml` | the configuration of node N, as `stoa node --config` takes it; written once |
-//! | `node-N/` | its data |
-//! | `certs/` | the certificates of the nodes, and of the clients `admin` and `app` |
-//! | `example/` | a first catalog and its rows |
-//! | `made-by-stoa-dev` | says that `--fresh` may clear the directory; written last |
-//! | `lock` | held by the process that runs the cluster |
+//! | `node-N.yaml` | The configuration of node N, usable with `stoa node --config`. Written once. |
+//! | `node-N/` | Its data directory |
+//! | `certs/` | Certificates for the nodes, and for the clients `admin` and `app` |
+//! | `example/` | Example definitions and rows |
+//! | `made-by-stoa-dev` | A marker that allows `--fresh` to clear the directory. Written last. |
+//! | `lock` | Locked by the process that runs the cluster |
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -21,21 +21,21 @@ use crate::config::Config;
 use crate::local_cluster::ZONES;
 use crate::port::Port;
 
-/// The directory, unless another is named.
+/// The default directory.
 pub const DIR: &str = "stoa-data";
 
 const MARK: &str = "made-by-stoa-dev";
 
-/// Partitions: enough that a program meets keys in several, and few enough for a laptop.
+/// Enough partitions that an application's keys span several, and few enough for a laptop.
 const PARTITIONS: usize = 8;
 
-/// The port of the first node, where the commands look first; the others have the ports after it.
+/// The first node's port, which is also the default seed of commands. The other nodes use the next ports.
 const FIRST_PORT: u16 = 7001;
 
 const EXAMPLE: [(&str, &str); 2] =
     [("shop.yaml", include_str!("example/shop.yaml")), ("products.csv", include_str!("example/products.csv"))];
 
-/// The cluster of one directory.
+/// The directory and node configurations of a `stoa dev` cluster.
 #[derive(Debug)]
 pub struct Place {
     /// The directory.
@@ -47,7 +47,7 @@ pub struct Place {
 impl Place {
     /// The cluster in `dir`, if there is one.
     pub fn open(dir: &Path) -> anyhow::Result<Option<Self>> {
-        // Without it the making was interrupted, or somebody else's files lie here.
+        // Without the marker, creation was interrupted or the files are not ours.
         if !dir.join(MARK).is_file() {
             return Ok(None);
         }
@@ -58,7 +58,7 @@ impl Place {
         Ok(Some(Self { dir: dir.to_owned(), nodes }))
     }
 
-    /// Makes a cluster in `dir`, which holds none.
+    /// Creates a cluster in `dir`, which must not contain one.
     pub fn create(dir: &Path) -> anyhow::Result<Self> {
         let foreign = [config_file(dir, 1), certs(dir)].into_iter().find(|path| path.exists());
         if let Some(foreign) = foreign {
@@ -75,7 +75,7 @@ impl Place {
             .enumerate()
             .map(|(at, (addr, zone))| format!("  - {{node: {}, zone: {zone}, addr: \"{addr}\"}}\n", at + 1))
             .collect();
-        // Who has changed the example goes on with that.
+        // Keep an example that the user may have edited.
         if !dir.join("example").exists() {
             write(&dir.join("example"), &EXAMPLE)?;
         }
@@ -93,13 +93,13 @@ impl Place {
         Self::open(dir)?.context("cannot find the newly written node configurations")
     }
 
-    /// Removes the cluster that `stoa dev` has made in `dir`, and nothing else.
+    /// Removes the cluster that `stoa dev` created in `dir`, and leaves other files alone.
     pub fn clear(dir: &Path) -> anyhow::Result<()> {
         if !dir.join(MARK).is_file() {
             return Ok(());
         }
         let nodes = 1..=ZONES.len();
-        // The mark goes last: what is interrupted can be done again.
+        // Delete the marker last, so that an interrupted call can be repeated.
         let files = nodes.clone().map(|node| config_file(dir, node)).chain([dir.join(MARK)]);
         let dirs = nodes.map(|node| dir.join(format!("node-{node}"))).chain([certs(dir)]);
         for gone in dirs.map(std::fs::remove_dir_all).chain(files.map(std::fs::remove_file)) {

@@ -1,4 +1,5 @@
-//! The connections of the port. Anybody may open one, so each has a time limit for what it is doing.
+//! Limits the number of HTTP connections and their time in each phase, because anyone can open one without
+//! authenticating.
 //!
 //! Beyond the connection limit, a new connection gets one of a few spare slots, where probes are still served. Once its
 //! caller authenticates, it replaces the oldest unauthenticated connection, or is refused if there is none.
@@ -19,11 +20,11 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use super::lock;
 use super::problem::Problem;
 
-/// Seconds without a request: more than the minute after which balancers give up theirs.
+/// The idle timeout. It exceeds the 60 s after which load balancers close their idle connections.
 const IDLE_S: u32 = 75;
-/// Seconds for a handshake, and from the first byte of a request to the end of its headers.
+/// The timeout for the TLS handshake, and from the first byte of a request to the end of its headers.
 const HEAD_S: u32 = 5;
-/// Seconds for which nothing of an answer is taken.
+/// The timeout for a client that reads nothing of its response.
 const STUCK_S: u32 = 10;
 /// Spare slots. They come out of the reserved descriptors, so there is at most one per 32 open files.
 const SPARES_MAX: usize = 256;
@@ -32,12 +33,12 @@ const SPARES_MAX: usize = 256;
 pub(super) enum Phase {
     Idle,
     Head,
-    /// Bounded by the deadline of its request.
+    /// Bounded by the request's deadline.
     Answering,
     Stuck,
 }
 
-/// A permit of the port and, unless it is a spare one, a descriptor of the process.
+/// A connection permit and, except for a spare slot, a file descriptor permit.
 type Slot = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,9 +56,9 @@ pub(super) struct Connection {
     is_refused: AtomicBool,
     /// Held until the socket is closed.
     slot: Mutex<Option<Slot>>,
-    /// With the seconds that it has lasted.
+    /// The phase, and the seconds spent in it.
     phase: Mutex<(Phase, u32)>,
-    /// Is told when it has to end.
+    /// Notified when the connection must close.
     pub end: Notify,
 }
 
@@ -77,7 +78,7 @@ impl Connection {
         }
     }
 
-    /// A second has passed; whether its time has.
+    /// Counts one second, and returns whether the phase has timed out.
     fn tick(&self) -> bool {
         let (phase, seconds) = &mut *lock(&self.phase);
         *seconds += 1;
@@ -100,11 +101,11 @@ pub(super) struct Connections {
     open: Mutex<Open>,
     pub refused_at_limit: AtomicU64,
     pub refused_for_files: AtomicU64,
-    /// Is told when no more are to be accepted.
+    /// Notified when the listener must stop accepting.
     pub closed: Notify,
 }
 
-/// Ends the oldest connection of a class.
+/// Closes the oldest connection of a class.
 fn evict(open: &mut Open, class: Class) -> Option<Arc<Connection>> {
     let oldest = *open.range((class, 0)..=(class, u64::MAX)).next()?.0;
     open.remove(&oldest).inspect(|oldest| oldest.end.notify_one())
@@ -218,12 +219,12 @@ impl Connections {
         self.max > self.descriptors.listener_max() || self.descriptors.take().is_none()
     }
 
-    /// Once a second.
+    /// Closes the connections that have timed out. Call it once per second.
     pub fn tick(&self) {
         lock(&self.open).values().filter(|connection| connection.tick()).for_each(|late| late.end.notify_one());
     }
 
-    /// Accepts no more, and waits until all are idle.
+    /// Stops accepting connections, and waits until all are idle.
     pub async fn finish(&self) {
         self.closed.notify_one();
         loop {
@@ -235,7 +236,7 @@ impl Connections {
     }
 }
 
-/// A stream that tells its connection when a request begins, and when an answer is stuck.
+/// A stream that updates its connection's phase when a request starts or a response is blocked.
 pub(super) struct Watched<'a, S>(pub &'a mut S, pub &'a Connection);
 
 impl<S: AsyncRead + Unpin> AsyncRead for Watched<'_, S> {

@@ -1,4 +1,4 @@
-//! The files of `server/console`, which are part of the program.
+//! Serves the web console. The files of `server/console` are embedded in the binary.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::Door;
 use super::front::forwarded_prefix;
 use super::input::tag;
 
-/// Nothing of other hosts, nothing inline, and no text that becomes markup.
+/// The content security policy: no other origins, no inline code, and no strings parsed as markup.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 

@@ -1,4 +1,5 @@
-//! What every request passes on its way to a handler, and every answer on its way back.
+//! The middleware around every handler: cross-site checks, deadlines, load shedding, tracing, compression and response
+//! headers.
 
 use std::io::Write;
 use std::sync::{Arc, OnceLock};
@@ -24,32 +25,32 @@ use super::shedding::{self, Shedding};
 use super::{Door, api, console, health, login, openapi, rondb};
 
 pub(super) const DEADLINE: &str = "stoa-deadline-ms";
-/// Of requests that name none: an election, and a change behind it, end earlier.
+/// The default deadline, which outlasts an election and the change that waits for it.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
-/// After the deadline, for a handler that keeps it by itself to say what it has.
+/// Extra time after the deadline, so that a handler that enforces the deadline itself can return partial results.
 const GRACE: Duration = Duration::from_millis(20);
-/// Less fits a packet as it is.
+/// Smaller responses fit in one packet, and are not compressed.
 const PACKED_BYTES_MIN: u64 = 1_400;
-/// Less fits the buffer of a socket.
+/// Smaller responses fit in the socket buffer, and do not count against the memory limit.
 const COUNTED_BYTES_MIN: u64 = 64 << 10;
-/// Bytes of all larger answers that their callers have not taken: four of the largest.
+/// The memory limit for large responses that clients have not read yet: four of the largest size.
 const ANSWERS_BYTES_MAX: usize = 128 << 20;
 /// Well below the 1,024 bytes at which browsers ignore a cookie's path.
 const PREFIX_BYTES_MAX: usize = 256;
 
-/// What is known of a request beside its bytes.
+/// The connection, timing and route of a request.
 pub(super) struct Call {
     pub connection: Arc<Connection>,
-    /// Whom the connection's certificate names.
+    /// The principal in the connection's client certificate.
     pub principal: Option<Arc<str>>,
-    /// Its pattern, once a proven caller has reached a handler of the API.
+    /// The route pattern. It is set once an authenticated request reaches an API handler.
     pub route: OnceLock<MatchedPath>,
     came: BootTime,
     deadline: Option<Duration>,
 }
 
 impl Call {
-    /// What is left of the caller's time, or `default` if the caller names none.
+    /// The time until the caller's deadline, or `default` if the caller set none.
     pub fn left(&self, default: Duration) -> Result<Duration, Problem> {
         let left = self.deadline.map_or(default, |deadline| self.came.plus(deadline).since(RealClock.boot()));
         if left.is_zero() { Err(late()) } else { Ok(left) }
@@ -170,7 +171,7 @@ impl Front {
         Some(Box::new(trace.span(SpanKind::Server, "HTTP".into())))
     }
 
-    /// Gives an answer a place among all that wait for their callers, until its last byte has gone.
+    /// Counts a response against the memory limit until its last byte is sent.
     async fn count(&self, answer: Response) -> Result<Response, Problem> {
         let (parts, body) = answer.into_parts();
         let bytes = axum::body::to_bytes(body, usize::MAX).await.expect("answers are whole in memory");
@@ -196,7 +197,7 @@ fn is_traced(path: &str) -> bool {
     path.starts_with("/v1/") || path.strip_prefix("/0.1.0/").is_some_and(|rest| !matches!(rest, "ping" | "health"))
 }
 
-/// Unless the handler has said otherwise.
+/// Sets a header unless the handler has already set it.
 fn set(headers: &mut HeaderMap, name: HeaderName, value: &'static str) {
     headers.entry(name).or_insert(HeaderValue::from_static(value));
 }
@@ -232,7 +233,8 @@ pub(super) fn forwarded_prefix(headers: &HeaderMap) -> Option<&str> {
     (prefix.len() <= PREFIX_BYTES_MAX && prefix.strip_prefix('/')?.split('/').all(is_plain)).then_some(prefix)
 }
 
-/// A browser adds cookies and certificates to what the page of another site sends, and says where that came from. Programs say nothing.
+/// Prevents cross-site request forgery. A browser attaches cookies and certificates to requests from other sites, but
+/// also reports their origin. Other clients send neither header.
 fn check_site(headers: &HeaderMap) -> Result<(), Problem> {
     let is_own = match (headers.get("sec-fetch-site"), headers.get(header::ORIGIN)) {
         (Some(site), _) => site == "same-origin" || site == "none",

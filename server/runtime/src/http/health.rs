@@ -1,4 +1,4 @@
-//! For machines: the probes of Kubernetes, and metrics for Prometheus.
+//! Kubernetes probes and Prometheus metrics.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -24,7 +24,7 @@ use super::visitors::{Asker, names_this_machine};
 use super::{Door, lock};
 use crate::node::metrics::register;
 
-/// A node whose threads take up nothing for so long hangs.
+/// The node counts as hung if its runtime does not run a new task within this time.
 const STIR_LIMIT: Duration = Duration::from_secs(5);
 const WELL: &str = "ok\n";
 

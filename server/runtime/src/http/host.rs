@@ -1,4 +1,4 @@
-//! The node as the port sees it, whatever its transport is, and the port's client of the cluster.
+//! The HTTP server's access to its node, and the cluster client through which it serves requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +24,9 @@ use tokio::sync::{OnceCell, watch};
 use super::problem::Problem;
 use crate::node::Node;
 
-/// How long an answer waits until this node's copy of the catalog has a change.
+/// How long a response waits for a change to reach this node's copy of the catalog.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(2);
-/// A busy node must not cost a scrape its other metrics.
+/// The timeout for data health metrics, so that a busy node does not make the whole scrape fail.
 const HEALTH_LIMIT: Duration = Duration::from_millis(4_500);
 
 pub(super) trait Host: Send + Sync {
@@ -37,7 +37,7 @@ pub(super) trait Host: Send + Sync {
     /// Slows background work down while reads wait.
     fn note_read_delay(&self, waited: Duration);
     fn subscribe(&self) -> watch::Receiver<Arc<RootState>>;
-    /// Who somebody is; a refusal is written down.
+    /// Authenticates a caller, and audits a rejection.
     fn who(&self, caller: &Caller) -> Result<Who, ErrorBody>;
     fn at_once(&self, request: &Bytes) -> Option<Bytes>;
     fn answer(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Bytes>;
@@ -121,7 +121,7 @@ impl<T: Transport> Host for Node<RealDisk, T> {
     }
 }
 
-/// To this node without a socket; to others by connections that no replica shares.
+/// Calls this node in-process, and other nodes over connections that replication does not share.
 #[derive(Clone)]
 pub(super) struct Way {
     host: Arc<dyn Host>,
@@ -145,7 +145,7 @@ impl Transport for Way {
         if let Some(answer) = self.host.at_once(&request) {
             return Ok(answer);
         }
-        // It runs on when its caller has gone: it may be half-way through an effect.
+        // The task continues if the caller disconnects, because it may be partway through a side effect.
         let answer = tokio::time::timeout(limit, self.of_node.spawn(self.host.clone().answer(request))).await;
         let answer = answer.map_err(|_| TransportError::TimedOut { addr: to.addr, limit })?;
         answer.map_err(|error| TransportError::Broken { addr: to.addr, reason: error.to_string() })
@@ -181,9 +181,9 @@ impl Transport for Way {
 
 pub(super) struct Inside {
     way: Way,
-    /// With the rights of a node, so it never leaves this file.
+    /// Has a node's permissions, so it must never leave this file.
     client: OnceCell<Client<Way>>,
-    /// Its forks, through which each thread reads views.
+    /// One fork of the client per thread, for reading views.
     readers: Sharded<Client<Way>>,
     /// The transport that serves the native protocol.
     pub native: RealTransport,
@@ -227,23 +227,23 @@ impl Inside {
         all
     }
 
-    /// Waits for a moment until this node's copy of the catalog is so.
+    /// Waits briefly until this node's copy of the metadata satisfies `condition`.
     pub async fn wait_until(&self, is_so: impl Fn(&RootState) -> bool) {
         let _behind =
             tokio::time::timeout(CATCH_UP_LIMIT, self.host().subscribe().wait_for(|state| is_so(state))).await.is_err();
     }
 
-    /// So that who has changed something sees that here.
+    /// Waits briefly for a metadata version, so that a caller sees its own change on this node.
     pub async fn catch_up(&self, version: MapVersion) {
         self.wait_until(|state| state.map.version >= version).await;
     }
 
-    /// Whether the node's own threads take up a task within `limit`.
+    /// Whether the node's runtime runs a new task within `limit`.
     pub async fn stirs(&self, limit: Duration) -> bool {
         matches!(tokio::time::timeout(limit, self.way.of_node.spawn(async {})).await, Ok(Ok(())))
     }
 
-    /// A client with the rights of `caller`, and this node's map.
+    /// A client with the permissions of `caller` and this node's cluster map.
     pub async fn client(&self, caller: Caller) -> Result<Client<Way>, Problem> {
         assert!(!caller.principal.is_empty(), "who names nobody has the rights of a node");
         let (me, state) = (self.host().info(), self.state());

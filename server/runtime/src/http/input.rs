@@ -1,4 +1,4 @@
-//! Bodies, parameters and headers, each with a refusal that names its cause.
+//! Extracts bodies, parameters and headers from requests, with errors that name the cause.
 
 use std::future::poll_fn;
 use std::io::Read;
@@ -21,13 +21,14 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::Door;
 use super::problem::Problem;
 
-/// Bytes of a body, packed and unpacked: what a frame has.
+/// The size limit of a body, both before and after decompression. It equals that of a protocol frame.
 pub(super) const BODY_BYTES_MAX: usize = FRAME_BYTES_MAX;
-/// Bytes of all bodies of the port.
+/// The memory limit for all buffered request bodies.
 pub(super) const BODIES_BYTES_MAX: usize = 8 * BODY_BYTES_MAX;
-/// Commas and opening brackets of what is parsed at once, each of which may become some hundred bytes: 32 for each row of the largest read.
+/// The number of commas and opening brackets in JSON that is parsed at once. Each can allocate a few hundred bytes. The
+/// limit allows 32 per row of the largest read.
 const ITEMS_MAX: usize = 128 << 10;
-/// Time for a body: the largest at 7 Mbit/s.
+/// The timeout for receiving a body, enough for the largest at 7 Mbit/s.
 const BODY_LIMIT: Duration = Duration::from_secs(10);
 
 /// The body of a request.
@@ -79,10 +80,11 @@ impl Sent {
         self.json_in_pieces()
     }
 
-    /// For a type that keeps its pieces as text; each is checked before it is parsed.
+    /// Parses a type that keeps its parts as raw JSON. The caller must pass each part to [`check_items`] before parsing
+    /// it.
     pub fn json_in_pieces<'a, V: Deserialize<'a>>(&'a self) -> Result<V, Problem> {
         let text = self.text()?;
-        // serde would take a list for the fields in their order.
+        // serde would also accept an array as the fields in order.
         if !text.trim_start().starts_with('{') {
             return Err(Problem::malformed("the request body is not a JSON object"));
         }
@@ -110,7 +112,7 @@ impl Sent {
     }
 }
 
-/// Those within texts count too.
+/// Enforces [`ITEMS_MAX`]. Commas and brackets inside strings count too.
 pub(super) fn check_items(json: &str) -> Result<(), Problem> {
     match json.len() <= ITEMS_MAX || json.bytes().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() <= ITEMS_MAX
     {
@@ -135,7 +137,7 @@ fn check_size(bytes: u64) -> Result<(), Problem> {
     }
 }
 
-/// The parameters of the path.
+/// The path parameters.
 pub(super) struct At<V>(pub V);
 
 impl<V: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for At<V> {
@@ -149,7 +151,7 @@ impl<V: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for At<V> {
     }
 }
 
-/// Those of the query.
+/// The query parameters.
 pub(super) struct With<V>(pub V);
 
 impl<V: DeserializeOwned, S: Sync> FromRequestParts<S> for With<V> {
@@ -166,7 +168,7 @@ pub(super) fn text(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str>
     headers.get(name)?.to_str().ok()
 }
 
-/// Whether a header of the `Accept` family names something, with a weight above 0.
+/// Whether an `Accept`-style header lists `wanted` with a weight above 0.
 pub(super) fn accepts(headers: &HeaderMap, name: impl AsHeaderName, wanted: &str) -> bool {
     text(headers, name).unwrap_or_default().split(',').any(|item| {
         let mut parts = item.split(';').map(str::trim);
@@ -175,18 +177,19 @@ pub(super) fn accepts(headers: &HeaderMap, name: impl AsHeaderName, wanted: &str
     })
 }
 
-/// An `ETag`.
+/// Formats a hash as an `ETag`.
 pub(super) fn tag(hash: u64) -> String {
     format!("\"{hash:016x}\"")
 }
 
-/// Whether `If-Match` or `If-None-Match` has a tag. Proxies that pack an answer mark its tag as weak.
+/// Whether `If-Match` or `If-None-Match` lists a tag. Weak tags match too, because proxies weaken the tag when they
+/// compress a response.
 pub(super) fn has_tag(list: &HeaderValue, tag: &str) -> bool {
     let mut all = list.to_str().unwrap_or_default().split(',').map(|one| one.trim().trim_start_matches("W/"));
     all.any(|one| one == "*" || one.trim_matches('"') == tag.trim_matches('"'))
 }
 
-/// A cursor or a position, as callers get it.
+/// Encodes a cursor or position as an opaque string for callers.
 pub(super) fn seal(value: &impl Wire) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(value.to_bytes())
 }

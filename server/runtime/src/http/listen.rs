@@ -1,4 +1,4 @@
-//! Sockets: accepted, with TLS or without, and handed to hyper when their first byte has come.
+//! Accepts connections, with or without TLS, and passes each to hyper once its first byte arrives.
 
 use std::convert::Infallible;
 use std::io;
@@ -21,13 +21,14 @@ use super::connections::{Connection, Phase, Watched};
 use super::front::Front;
 use super::input::BODY_BYTES_MAX;
 
-/// Bytes of a request's line and headers: twice the longest token.
+/// The size limit of a request line and its headers: twice the longest token.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// Connections that wait to be accepted.
+/// The length of the accept queue.
 const BACKLOG: u32 = 4_096;
-/// The pause after the system has given no connection.
+/// The pause after `accept` fails.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long the rest of a refused request is thrown away: a reset would take the refusal from who sends first and reads then.
+/// How long the rest of a rejected request is discarded. Closing at once would reset the connection, and a client that
+/// sends everything before reading would lose the error.
 const LINGER: Duration = Duration::from_secs(2);
 /// The shortest time between two warnings about the connection limit.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,7 +1,9 @@
-//! Signing in at an issuer: the authorization code flow of OpenID Connect, with PKCE (RFC 7636).
+//! Single sign-on with the OpenID Connect authorization code flow and PKCE (RFC 7636).
 //!
-//! 1. `/login` gives the browser a secret in a cookie, and sends it to the issuer with the secret's hash as challenge and as state.
-//! 2. `/login/done` takes a code only with the state of that cookie, and trades both for a token, which the browser never sees.
+//! 1. `/login` stores a secret in a cookie and redirects to the issuer, with the secret's hash as both challenge and
+//!    state.
+//! 2. `/login/done` accepts a code only if the state matches that cookie. It exchanges the code and secret for a token,
+//!    which the browser never sees.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +25,10 @@ use super::sessions::{SECRET_LETTERS, cookie};
 use super::{Door, digest};
 use crate::config::LoginConfig;
 
-/// Questions to the issuer that are under way; each has a thread.
+/// The number of concurrent requests to the issuer. Each uses a thread.
 pub(super) const AT_ONCE_MAX: usize = 8;
 const COOKIE: &str = "stoa_login";
-/// For a password and a second factor.
+/// The lifetime of a login attempt, enough to enter a password and a second factor.
 const LASTS: Duration = Duration::from_mins(10);
 
 pub(super) fn routes() -> Router<Arc<Door>> {

@@ -1,19 +1,21 @@
-//! The HTTP port. It is a client of the cluster that asks on behalf of its callers, so it has no rights, quotas or audit of its own: the
-//! nodes that it asks judge each request as they judge any other. It has threads of its own, on which no replication waits.
+//! The HTTP server. It is a cluster client that acts for its callers, so it has no permissions, quotas or audit log of
+//! its own: nodes authorize its requests like any others. It has its own threads, so it never delays replication.
 //!
-//! | file | duty |
+//! Start at [`HttpServer`], then follow a request through `listen.rs`, `middleware.rs` and `api/`.
+//!
+//! | File | Purpose |
 //! |---|---|
-//! | `listen.rs`, `connections.rs` | sockets and TLS; how many there may be, and how slow |
-//! | `front.rs` | what every request passes: cross-site checks, the deadline, traces, compression, headers |
-//! | `shedding.rs` | refusing reads under overload |
-//! | `visitors.rs`, `sessions.rs`, `login.rs` | who asks; cookies; signing in at an issuer |
-//! | `oidc_client.rs`, `session_token.rs` | requests to the issuer; renewing a session's token |
-//! | `metrics_filter.rs` | which metrics a caller sees |
-//! | `host.rs` | the node, and the way to it and to the others |
-//! | `input.rs`, `problem.rs` | bodies and parameters; errors |
-//! | `api/`, `openapi.rs` | all under `/v1`; its description |
-//! | `rondb/` | all under `/0.1.0`, for clients of Hopsworks |
-//! | `health.rs`, `console.rs` | for machines; for people |
+//! | `listen.rs`, `connections.rs` | Sockets and TLS; connection limits and timeouts |
+//! | `middleware.rs` | Cross-site checks, deadlines, tracing, compression and response headers |
+//! | `shedding.rs` | Rejects reads under overload |
+//! | `auth.rs`, `sessions.rs`, `login.rs` | Authentication; session cookies; single sign-on |
+//! | `oidc_client.rs`, `session_token.rs` | Requests to the issuer; token renewal |
+//! | `node_handle.rs` | Access to this node, and the cluster client |
+//! | `extract.rs`, `problem.rs` | Request bodies and parameters; error responses |
+//! | `api/`, `openapi.rs` | The REST API under `/v1`; its OpenAPI document |
+//! | `rondb/` | The API under `/0.1.0`, for Hopsworks clients |
+//! | `health.rs`, `metrics_filter.rs` | Probes and metrics; which metrics a caller sees |
+//! | `console.rs` | The web console's files |
 
 mod api;
 mod connections;
@@ -51,22 +53,22 @@ use crate::node::Node;
 use host::Inside;
 use problem::Problem;
 
-/// How long the end waits for requests that are being answered.
+/// How long shutdown waits for requests in progress.
 const FINISH_LIMIT: Duration = Duration::from_secs(2);
 
-/// An open port, which closes when this is dropped.
+/// A running HTTP server. Dropping it closes the port.
 pub struct Port {
     door: Arc<Door>,
     addr: SocketAddr,
     runtime: Option<Runtime>,
 }
 
-/// What all requests share.
+/// The state that all requests share.
 struct Door {
     config: Config,
     http: HttpConfig,
     credentials: watch::Receiver<Credentials>,
-    /// From when the node has started.
+    /// Set once the node has started.
     inside: OnceLock<Inside>,
     is_draining: AtomicBool,
     connections: connections::Connections,
@@ -78,7 +80,7 @@ struct Door {
 }
 
 impl Port {
-    /// Opens it before the node starts, which may take its time: it says so meanwhile.
+    /// Opens the port. Call this before starting the node, which can be slow, so that probes get a response meanwhile.
     pub fn open(
         config: &Config,
         http: &HttpConfig,
@@ -118,12 +120,12 @@ impl Port {
         Ok(port)
     }
 
-    /// Where it is.
+    /// The server's base URL.
     pub fn url(&self) -> String {
         format!("{}://{}", if self.door.http.has_tls() { "https" } else { "http" }, self.addr)
     }
 
-    /// Answers for this node from now on. To be called on the node's runtime.
+    /// Starts serving requests for `node`. Must be called on the node's runtime.
     pub fn serve<T: Transport>(&self, node: Arc<Node<RealDisk, T>>, native: RealTransport) -> anyhow::Result<()> {
         let of_node = tokio::runtime::Handle::current();
         let _inside = self.runtime.as_ref().map(Runtime::enter);
@@ -132,7 +134,8 @@ impl Port {
         Ok(())
     }
 
-    /// Says that the node is not ready, answers on until balancers have heard that, and finishes what it has begun.
+    /// Reports that the node is not ready, keeps serving until load balancers have noticed, and then finishes the
+    /// requests in progress.
     pub async fn drain(&self) {
         self.door.is_draining.store(true, Ordering::Relaxed);
         tokio::time::sleep(Duration::from_secs(self.door.http.drain_s.into())).await;
@@ -160,7 +163,7 @@ fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What a secret is looked up by, so that the time of a search says nothing of it.
+/// Hashes a secret for use as a map key, so that lookup timing reveals nothing about it.
 fn digest(secret: &str) -> [u8; 32] {
     ring::digest::digest(&ring::digest::SHA256, secret.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }

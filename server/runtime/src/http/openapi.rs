@@ -1,4 +1,4 @@
-//! The description of the API: what the handlers and their types say, and what the front adds to all of them.
+//! Builds the OpenAPI document from the handlers, and adds the headers and errors that all operations share.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Errors in the form of RFC 9457, with the codes of the protocol.
+//! Error responses in the format of RFC 9457, with the protocol's error codes.
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -43,7 +43,8 @@ impl Problem {
         ErrorBody::new(code, message.to_string()).into()
     }
 
-    /// Of a request that is not as the description says. One that is, and does not fit the catalog, has status 422.
+    /// Status 400, for a request that violates the OpenAPI schema. A well-formed request that does not match the
+    /// catalog gets 422.
     pub fn malformed(message: impl ToString) -> Self {
         Self::unfit(message).with(StatusCode::BAD_REQUEST)
     }

@@ -1,4 +1,4 @@
-//! People who have signed in to the console. The cookie is a number by chance; the key or token stays in this node's memory.
+//! Console sessions. The cookie holds only a random ID; the API key or token stays in this node's memory.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,9 +17,9 @@ use super::{Door, digest, lock};
 const COOKIE: &str = "stoa_session";
 /// A working day. A session ends earlier with its key, or with a token that cannot be renewed.
 const LASTS: Duration = Duration::from_hours(12);
-/// Beyond so many the oldest ends: of the same person, if there is one.
+/// At this limit, a new session evicts the same user's oldest session, or else the oldest of all.
 const SESSIONS_MAX: usize = 4_096;
-/// Of 62: 256 bits.
+/// The length of a session ID. With 62 possible characters, it has 256 bits of entropy.
 pub(super) const SECRET_LETTERS: usize = 43;
 
 #[derive(Default)]
@@ -50,7 +50,8 @@ impl Door {
         })
     }
 
-    /// Begins a session in the place of the request's, if its key or token is good; gives `Set-Cookie`.
+    /// Authenticates `principal` and starts a session, replacing the request's current one. Returns the `Set-Cookie`
+    /// value.
     pub(super) async fn sign_in(
         &self,
         principal: String,
@@ -72,7 +73,7 @@ impl Door {
         Ok(self.session_cookie(&secret, LASTS, headers))
     }
 
-    /// Ends the session of a request; gives `Set-Cookie`.
+    /// Ends the request's session. Returns the `Set-Cookie` value.
     pub(super) fn sign_out(&self, headers: &HeaderMap) -> String {
         if let Some(secret) = cookie(headers, COOKIE) {
             lock(&self.sessions.0).remove(&digest(secret));

@@ -1,4 +1,5 @@
-//! Who asks. What a key, token or certificate stands for is remembered for a second, and until the catalog changes.
+//! Authenticates requests. The identity behind a key, token or certificate is cached for one second, or until the
+//! catalog changes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -21,24 +22,26 @@ use super::input::text;
 use super::problem::Problem;
 use super::{Door, digest};
 
-/// The principal of those who bring nothing, where they are let in.
+/// The principal of callers without credentials, if `http.guests` admits them.
 pub(super) const GUEST: &str = "guest";
-/// Beyond so many, all are forgotten.
+/// The cache is cleared when it reaches this size.
 const VISITORS_MAX: usize = 16_384;
-/// So long after its end a key or token may still find things in the catalog. Rows and changes are judged by the node, each time.
+/// How long an authentication is cached. An expired key or token can browse the catalog for this long, but nodes
+/// authorize every read, write and change.
 const PROOF_LASTS: Duration = Duration::from_secs(1);
-/// After so long without a request somebody's open views are given up.
+/// A caller's cached views are dropped after this long without a request.
 const KEPT: Duration = Duration::from_secs(60);
 /// Covers the pause between two fetches of the issuer's keys, and one fetch.
 const KEY_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Each with the end of its proof, and when idle ones are next removed.
+/// The identities by digest, each with the expiry of its authentication, and the time of the next sweep for idle
+/// entries.
 #[derive(Default)]
 pub(super) struct Visitors(RwLock<(BTreeMap<[u8; 32], Proven>, BootTime)>);
 
 type Proven = (Arc<Visitor>, BootTime);
 
-/// Somebody under one version of the catalog.
+/// An authenticated caller, valid for one catalog version.
 pub(super) struct Visitor {
     pub who: Who,
     pub caller: Caller,
@@ -48,7 +51,7 @@ pub(super) struct Visitor {
 }
 
 impl Visitors {
-    /// `principal` is as a [`Caller`] has it.
+    /// Returns the cached identity, or authenticates. `principal` has the format of [`Caller`]'s field.
     pub async fn find(&self, inside: &Inside, principal: String) -> Result<Arc<Visitor>, Problem> {
         let (key, now, version) = (digest(&principal), RealClock.boot(), inside.host().map_version());
         let known = self
@@ -102,7 +105,7 @@ async fn authenticate(inside: &Inside, caller: &Caller) -> Result<Who, ErrorBody
     }
 }
 
-/// A request of a proven caller.
+/// The extractor that authenticates a request.
 pub(super) struct Asker {
     door: Arc<Door>,
     visitor: Arc<Visitor>,
@@ -189,7 +192,8 @@ impl FromRequestParts<Arc<Door>> for Asker {
     }
 }
 
-/// The key or token of `Authorization`, always behind a mark: a bare name would be believed.
+/// The API key or token in `Authorization`. The result always has a marker prefix, because nodes would trust a bare
+/// name as a principal.
 pub(super) fn bearer(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     let Some(given) = headers.get(header::AUTHORIZATION) else { return Ok(None) };
     let parts = given.to_str().ok().and_then(|given| given.split_once(' '));
@@ -202,7 +206,8 @@ pub(super) fn bearer(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     }
 }
 
-/// Another site can point its own name at the loopback address, and its pages then count as this port's own.
+/// Whether the `Host` header names this machine. This prevents DNS rebinding, in which another site points its name at
+/// loopback to become same-origin.
 pub(super) fn names_this_machine(headers: &HeaderMap) -> bool {
     text(headers, header::HOST).and_then(|host| host.parse().ok()).is_some_and(|host| crate::web::is_local(&host))
 }

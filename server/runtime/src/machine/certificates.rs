@@ -1,8 +1,8 @@
-//! The certificates of this node: where they are, whether they are its own, and what happens when they change or end.
+//! Loads this node's certificates, reloads them when they change, and warns before they expire.
 //!
-//! Certificates are renewed by replacing the files. They are read again every [`LOOK_EVERY`]; new ones are used for connections from
-//! then on, and those that stand go on. Files that cannot be used (half of them replaced, another node's) are reported, and the node
-//! keeps what it has.
+//! To renew a certificate, replace its files. They are reread every [`RELOAD_INTERVAL`]. New connections use the new
+//! certificate, and existing ones stay open. Unusable files, such as a partial update or another node's certificate,
+//! are logged and the current certificate stays in use.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,16 +15,16 @@ use tokio::sync::watch;
 use crate::certs::ensure_local;
 use crate::config::{Config, TlsConfig};
 
-/// The clients that a local cluster's certificates are made for.
+/// The clients that get certificates in a local cluster.
 const LOCAL_PRINCIPALS: [&str; 2] = ["admin", "app"];
 
-/// How often the files are read again: soon enough for a person who has just replaced them and looks at the log.
+/// How often the files are reread. An operator who has just replaced them soon sees the result in the log.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// How long before the end of a certificate its renewal is asked for.
+/// How long before expiry the warnings start.
 const WARN_BEFORE: Duration = Duration::from_hours(30 * 24);
 
-/// How often it is asked for.
+/// How often the warning is repeated.
 const WARN_EVERY: Duration = Duration::from_hours(24);
 
 /// A node's certificates.
@@ -32,9 +32,9 @@ pub(super) struct Certificates {
     node: NodeId,
     files: Files,
     credentials: watch::Sender<Credentials>,
-    /// What the files held when these were read.
+    /// The file contents that the current credentials came from.
     contents: Vec<Vec<u8>>,
-    /// What they held since, and could not be used, as the log was told.
+    /// The last unusable contents, remembered so that they are logged only once.
     refused: Vec<Vec<u8>>,
 }
 
@@ -69,7 +69,7 @@ impl Files {
         super::apart("certificates", move || self.contents()).await?
     }
 
-    /// What the files hold, if it is this node's.
+    /// Loads the credentials, and checks that they belong to `node`.
     fn credentials(&self, node: NodeId) -> anyhow::Result<Credentials> {
         let credentials =
             Credentials::from_pem_files(&self.ca, &self.cert, &self.key, RealClock.wall()).context("tls")?;
@@ -88,10 +88,10 @@ impl Files {
 }
 
 impl Certificates {
-    /// Those that a configuration names, which must be of its node.
+    /// Loads the configured certificates, which must belong to the configured node.
     pub(super) fn of(config: &Config) -> anyhow::Result<Self> {
         let files = Files::of(config)?;
-        // Before they are loaded: what is replaced in between is then seen as new.
+        // Read the contents before loading, so that a replacement in between is detected at the next reload.
         let contents = files.contents().unwrap_or_default();
         let credentials = watch::Sender::new(files.credentials(config.node)?);
         Ok(Self { node: config.node, files, credentials, contents, refused: Vec::new() })
@@ -101,19 +101,19 @@ impl Certificates {
         self.credentials.borrow().clone()
     }
 
-    /// The same, and all that take their place.
+    /// Subscribes to the current credentials and their renewals.
     pub(super) fn watch(&self) -> watch::Receiver<Credentials> {
         self.credentials.subscribe()
     }
 
-    /// Looks after the certificates of `transport` for ever.
+    /// Reloads the certificates of `transport` and warns about expiry. Never returns.
     pub(super) async fn renew(mut self, transport: QuicTransport) {
         let mut warned: Option<BootTime> = None;
         loop {
             let now = RealClock.boot();
             let (from, until) = self.credentials.borrow().validity();
             let (left_us, whole_us) = (until.0 - RealClock.wall().0, until.0 - from.0);
-            // What is made for some days is renewed within its last third.
+            // For a short-lived certificate, warn only in the last third of its lifetime.
             if left_us < (WARN_BEFORE.as_micros() as i64).min(whole_us / 3)
                 && warned.is_none_or(|at| now.since(at) >= WARN_EVERY)
             {
@@ -129,9 +129,9 @@ impl Certificates {
         }
     }
 
-    /// Uses what the files hold now, if it is new; says whether it was.
+    /// Switches to the files' credentials if they have changed and are valid. Returns whether it did.
     fn take(&mut self, contents: std::io::Result<Vec<Vec<u8>>>, transport: &QuicTransport) -> bool {
-        // A file that is away for the moment is being replaced.
+        // A missing file is probably being replaced.
         let Ok(contents) = contents else { return false };
         if contents == self.contents {
             return false;
@@ -144,7 +144,7 @@ impl Certificates {
                 tracing::info!(target: "stoa::machine::certificates", cert = %self.files.cert.display(), "the certificates were renewed");
                 true
             }
-            // They are tried again: one may be valid from a minute later on.
+            // Rejected files are retried at each reload, because a certificate may not be valid yet.
             Err(error) if self.refused != contents => {
                 self.refused = contents;
                 let why = format!("{error:#}");

@@ -1,14 +1,14 @@
-//! The program's own code stays in memory.
+//! Locks the process's code in memory.
 //!
-//! A kernel that wants memory drops pages of code like those of any file, the least used first. Those are the ones that elect a leader or refuse
-//! a read: when a zone is lost, a node would first wait for its device.
+//! Under memory pressure, the kernel evicts the least used code pages like any other file pages. Those are the paths
+//! that elect a leader or reject a read, so a node would have to wait for its disk just when a zone fails.
 
 use super::mapping::Mapping;
 
-/// Has the kernel keep each page of the program and its libraries that has been used once. To be called before any other file is mapped.
+/// Locks each page of the binary and its libraries in memory on first use. Call it before any other file is mapped.
 ///
 /// # Errors
-/// If the process may not lock as much.
+/// The process's limit on locked memory is too low.
 pub fn keep_code_in_memory() -> std::io::Result<()> {
     Mapping::all()?.iter().filter(|mapping| mapping.is_file).try_for_each(Mapping::lock)
 }

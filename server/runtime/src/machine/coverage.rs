@@ -1,5 +1,5 @@
-//! Ends the intervals in which missing rows are counted, and keeps their baselines in a file. Without it, a restart
-//! during an incident would make the incident the baseline.
+//! Rotates the intervals in which reads of missing rows are counted, and saves their baselines to a file. Without the
+//! file, a restart during an incident would make the incident the baseline.
 
 use std::path::PathBuf;
 use std::sync::Weak;

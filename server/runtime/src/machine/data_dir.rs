@@ -1,7 +1,8 @@
-//! One process at a time has a data directory: a second one would delete segments of the log that the first still writes.
+//! Gives one process exclusive use of a data directory. A second process would delete log segments that the first is
+//! still writing.
 //!
-//! The file `lock` in it is locked (`flock`) for as long as the process lives, however it ends, and holds the process' number for
-//! people. It is never deleted: who would delete it could not know whether another has just locked it.
+//! The process holds an `flock` on the file `lock` until it exits, even by a crash. The file contains the process ID,
+//! for error messages only. It is never deleted, because another process may have just locked it.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -12,23 +13,23 @@ use rustix::io::Errno;
 
 const FILE: &str = "lock";
 
-/// Bytes of the lock's file that are read: a process' number has up to ten digits.
+/// The number of bytes read from the lock file. A process ID has at most ten digits.
 const HOLDER_BYTES_MAX: u64 = 32;
 
-/// A data directory that is this process' own until this is dropped.
+/// The exclusive lock on a data directory. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct DataDir {
     locked: File,
 }
 
-/// Why a data directory cannot be had.
+/// Why a data directory cannot be locked.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum DataDirError {
-    /// It cannot be made, or not written to.
+    /// It cannot be created or written to.
     #[error("the data directory {}: {source}", path.display())]
     Io { path: PathBuf, source: std::io::Error },
-    /// Another process has it.
+    /// Another process holds the lock.
     #[error(
         "the data directory {} is in use by process {holder}; sharing it would corrupt the write-ahead log. Stop that \
          process or use a different directory",
@@ -38,7 +39,7 @@ pub enum DataDirError {
 }
 
 impl DataDir {
-    /// Takes `dir`, which is made if it is missing.
+    /// Locks `dir`, creating it if necessary.
     pub fn take(dir: &Path) -> Result<Self, DataDirError> {
         let io = |source| DataDirError::Io { path: dir.to_owned(), source };
         std::fs::create_dir_all(dir).map_err(io)?;
@@ -48,7 +49,7 @@ impl DataDir {
             Ok(()) => {}
             Err(Errno::WOULDBLOCK) => {
                 let mut holder = String::new();
-                // The number is for people; without it the refusal stands.
+                // The process ID only improves the message, so a failed read is ignored.
                 let _unreadable = file.take(HOLDER_BYTES_MAX).read_to_string(&mut holder);
                 let holder = if holder.trim().is_empty() { "(unknown)" } else { holder.trim() }.to_owned();
                 return Err(DataDirError::InUse { path: dir.to_owned(), holder });
@@ -61,10 +62,11 @@ impl DataDir {
         Ok(Self { locked: file })
     }
 
-    /// Says whose it is. A node does so once it has started: one that is refused changes nothing here.
+    /// Writes this process's ID to the lock file. A node does this only after it has started, so that a failed start
+    /// changes nothing.
     pub fn sign(&self) {
         let mut file = &self.locked;
-        // A disk that is full must not keep a node from its start: the number is for people.
+        // The ID is only informational, so a full disk must not prevent startup.
         let _not_told = file.set_len(0).and_then(|()| write!(file, "{}", std::process::id()));
     }
 }

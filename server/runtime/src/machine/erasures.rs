@@ -66,7 +66,8 @@ impl Task {
     ) {
         let (mut kept, mut checks, mut pause) = (None, 0, CHECK_EVERY);
         while pending.changed().await.is_ok() {
-            // The client lasts only while there is work without failures, so that it gets renewed certificates.
+            // The client is reused only while work continues without failures. Recreating it picks up renewed
+            // certificates.
             let (known, current) = (kept.take(), pending.borrow_and_update().clone());
             let Some((state, now_us)) = current.as_deref() else { continue };
             checks += 1;
@@ -93,7 +94,7 @@ impl Task {
             } else {
                 pause = CHECK_EVERY;
             }
-            // The records that were read meanwhile lack this work.
+            // Metadata published in the meantime does not reflect this work, so skip it.
             pending.mark_unchanged();
         }
     }

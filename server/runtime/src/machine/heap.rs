@@ -1,28 +1,32 @@
-//! The heap of a program that runs a node: mimalloc, in huge pages unless the process is small.
+//! The allocator of a node process: mimalloc, with huge pages unless the process is small.
 //!
-//! A write passes a dozen tasks of its group, whose memory has left the caches since the last one; in small pages each of these misses walks
-//! the page tables too. But huge pages are mostly empty in a small process. So the heap begins in small ones, which become huge later.
+//! A write passes through a dozen tasks of its Raft group, whose memory has left the CPU caches since the previous
+//! write. With small pages, each of these cache misses also misses the TLB. But huge pages waste memory in a small
+//! process, so the heap starts with small pages and switches later.
 
 use std::sync::{Mutex, PoisonError};
 
 use super::mapping::Mapping;
 
-/// The global allocator of such a program.
+/// The global allocator for binaries that run a node.
 pub use mimalloc::MiMalloc as Heap;
 
-/// From so many bytes on a process is large: above what a thousand empty partitions may take, 100 KiB each.
+/// The memory usage at which the heap switches to huge pages. It is above that of a thousand empty partitions at 100
+/// KiB each.
 const LARGE_BYTES: u64 = 192 << 20;
 
-/// With a smaller budget the pages stay small: what is unused of huge ones would be missed.
+/// With a lower memory limit, pages stay small, because the unused parts of huge pages would matter.
 const BUDGET_BYTES_MIN: u64 = 1 << 30;
 
-/// From so many percent of the budget on the heap keeps nothing that is free: it would count as used, and rows would be refused.
+/// Above this percentage of the limit, free memory is returned to the kernel at once. Otherwise it would count as used,
+/// and writes would be rejected.
 const TIGHT_PERCENT: u64 = 90;
 
-/// The first GiB of the heap, while its pages are small.
+/// The heap's first mapping (1 GiB), for as long as it uses small pages.
 static BEGINNING: Mutex<Option<Mapping>> = Mutex::new(None);
 
-/// To be called first in `main`. mimalloc's own switch would deny huge pages to the whole process, the store included.
+/// Disables huge pages for the initial heap. Call it first in `main`. mimalloc's own option would disable them for the
+/// whole process, including the store.
 pub fn begin_in_small_pages() {
     let all = Mapping::all().unwrap_or_default();
     let in_heap = all.as_ptr().addr();
@@ -30,17 +34,17 @@ pub fn begin_in_small_pages() {
     *BEGINNING.lock().unwrap_or_else(PoisonError::into_inner) = beginning.inspect(Mapping::keep_pages_small);
 }
 
-/// Fits the heap to a process that has `own` bytes and may have `max`; 0 is no limit.
+/// Tunes the heap for a process that uses `own` bytes and is limited to `max`, where 0 means no limit.
 pub(super) fn fit(own: u64, max: u64) {
     if max > 0 && own >= max / 100 * TIGHT_PERCENT {
-        // By itself mimalloc gives memory back after some seconds, and only while it is used.
+        // On its own, mimalloc returns memory only after several seconds, and only during allocator calls.
         mimalloc::collect(true);
     }
     if own >= LARGE_BYTES
         && (max == 0 || max >= BUDGET_BYTES_MIN)
         && let Some(beginning) = BEGINNING.lock().unwrap_or_else(PoisonError::into_inner).take()
     {
-        // It is copied, which no thread of the runtime should wait for.
+        // This copies the pages, which must not block a runtime thread.
         let _small_pages_do =
             std::thread::Builder::new().name("heap".into()).spawn(move || beginning.make_pages_huge());
     }

@@ -1,5 +1,5 @@
-//! The keys by which tokens are checked, from a file or a server, again and again. While they cannot be had the last ones stay, also
-//! over a restart: an issuer that is down must not end reads.
+//! Periodically loads the OpenID Connect issuer's signing keys from a file or URL. If that fails, the previous keys
+//! stay in use, even across a restart, so that an issuer outage does not stop reads.
 
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -15,16 +15,16 @@ use crate::config::{KeySource, OidcConfig};
 use crate::node::Node;
 use crate::node::gate::Issuer;
 
-/// How often a file is read, and a server is asked that has failed or seems to have a new key.
+/// How often a key file is reread, and a server is retried after a failure or a token with an unknown key.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
 /// The shortest pause between fetches: anyone can send a token with an unknown key ID.
 const FETCH_PAUSE: Duration = Duration::from_secs(1);
-/// How often a server is asked otherwise: so long a key stays good that it has withdrawn.
+/// The normal refresh interval for a URL. A key that the issuer has revoked stays valid for this long.
 const FETCH_EVERY: Duration = Duration::from_mins(5);
-/// Bytes of a key set: some hundred keys with their certificates.
+/// The size limit of a key set, enough for a few hundred keys with their certificates.
 const KEY_SET_BYTES_MAX: u64 = 1 << 20;
 
-/// Keeps the node's keys those of the issuer, for as long as there is the node.
+/// Installs the cached keys at once, and returns a task that refreshes them until the node is dropped.
 pub(super) fn watch(
     node: &Arc<Node<RealDisk>>,
     config: OidcConfig,
@@ -32,7 +32,7 @@ pub(super) fn watch(
 ) -> impl Future<Output = ()> + use<> {
     let copy = match &config.keys {
         KeySource::File(_) => None,
-        // By its origin: the keys of an issuer that was configured before are not this one's.
+        // The cache file is named after the URL, so that the keys of a previously configured issuer are never used.
         KeySource::Url(url) => {
             Some(data_dir.join(format!("issuer-{:016x}.json", xxhash_rust::xxh3::xxh3_64(url.to_string().as_bytes()))))
         }
@@ -99,7 +99,7 @@ fn load(config: OidcConfig, copy: Option<&Path>) -> anyhow::Result<(Issuer, Vec<
     };
     let issuer = parse(&config, &bytes).context("oidc.keys is not a JSON Web Key Set; use the issuer's jwks_uri")?;
     if let Some(copy) = copy.filter(|copy| read(copy).ok().as_ref() != Some(&bytes)) {
-        // In place: half a copy is as none, and better than one with keys that were withdrawn.
+        // Overwrite in place. A partial file counts as no cache, which is safer than an old file with revoked keys.
         let written =
             std::fs::File::create(copy).and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_all()));
         let named = || copy.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all());
@@ -118,7 +118,7 @@ fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
 }
 
 fn fetch(config: &OidcConfig, url: &Uri) -> anyhow::Result<Vec<u8>> {
-    // Keys come from where the operator has said, and from nowhere that a server points to.
+    // The agent follows no redirects, so keys come only from the configured URL.
     let mut request = crate::web::agent(url, config.ca.as_deref()).context("oidc.ca")?.get(url);
     if let Some(file) = &config.keys_token_file {
         let token = std::fs::read_to_string(file).context("reading oidc.keys_token_file")?;

@@ -5,7 +5,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
-use stoa_env::{Clock, Disk, RealClock, RealDisk};
+use stoa_env::{Clock, RealClock, RealDisk};
 use stoa_node::Node;
 use stoa_protocol::health::Load;
 use stoa_protocol::traffic::{DURATIONS_S, quantile};

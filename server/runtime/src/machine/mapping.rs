@@ -1,16 +1,16 @@
-//! The mappings of this process, and wishes to the kernel about their pages. No wish changes a byte or who may touch it, so none can do harm
-//! to whatever lies at an address; where nothing does, it fails.
+//! Lists this process's memory mappings, and locks their pages or advises the kernel on page size. These calls change
+//! neither contents nor permissions, so they are safe for any address. For an unmapped address, they fail.
 
-#![allow(unsafe_code)] // no library asks this for memory that it does not own
+#![allow(unsafe_code)] // No library offers these calls for memory that it does not own.
 
 use std::ops::Range;
 use std::{io, ptr};
 
-/// Since Linux 6.1; libc names it for glibc alone.
+/// Available since Linux 6.1. The `libc` crate defines it only for glibc.
 const MADV_COLLAPSE: libc::c_int = 25;
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 
-/// One that may be read.
+/// A readable memory mapping.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Mapping {
     pub addresses: Range<usize>,
@@ -22,7 +22,7 @@ impl Mapping {
         Ok(String::from_utf8_lossy(&std::fs::read("/proc/self/maps")?).lines().filter_map(Self::of_line).collect())
     }
 
-    /// Its pages stay in memory once they have been used.
+    /// Locks each page in memory once it has been touched.
     pub fn lock(&self) -> io::Result<()> {
         let first = ptr::without_provenance(self.addresses.start);
         // SAFETY: see the top of the file.
@@ -32,15 +32,15 @@ impl Mapping {
         }
     }
 
-    /// It gets no huge pages from now on.
+    /// Disables huge pages for this mapping.
     pub fn keep_pages_small(&self) {
         advise(self.addresses.clone(), libc::MADV_NOHUGEPAGE);
     }
 
-    /// It gets huge pages, if the system has any; what is in use is copied into such.
+    /// Enables huge pages, and collapses the pages in use into huge ones if the system has any.
     pub fn make_pages_huge(&self) {
         advise(self.addresses.clone(), libc::MADV_HUGEPAGE);
-        // One by one: a call ends at the first that cannot be had.
+        // Collapse one huge page per call, because a call stops at the first failure.
         for page in self.addresses.start.div_ceil(HUGE_PAGE_BYTES)..self.addresses.end / HUGE_PAGE_BYTES {
             advise(page * HUGE_PAGE_BYTES..(page + 1) * HUGE_PAGE_BYTES, MADV_COLLAPSE);
         }
@@ -55,7 +55,7 @@ impl Mapping {
 }
 
 fn advise(addresses: Range<usize>, about_size: libc::c_int) {
-    // SAFETY: see the top of the file; all three callers advise on the size of pages.
+    // SAFETY: see the top of the file. All three callers only give advice on page size.
     unsafe { libc::madvise(ptr::without_provenance_mut(addresses.start), addresses.len(), about_size) };
 }
 

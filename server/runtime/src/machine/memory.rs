@@ -1,7 +1,8 @@
-//! What memory this process has, and how much it may have.
+//! Measures this process's memory usage and determines its limit.
 //!
-//! The kernel kills a process that exceeds the machine's memory or its cgroup's `memory.max`, and throttles one that exceeds
-//! `memory.high`. Unless configured, the budget is [`SHARE`] of the lowest of these, which are read again periodically.
+//! The kernel kills a process that exceeds the machine's memory or its cgroup's `memory.max`, and throttles one that
+//! exceeds `memory.high`. Unless configured, the budget is [`BUDGET_PERCENT`] of the lowest of these, which are reread
+//! periodically.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -12,16 +13,17 @@ use stoa_env::{Clock, RealClock, RealDisk};
 
 use crate::node::{Node, ProcessMemory};
 
-/// The budget's part of what there is, in percent. The rest is for what grows between two looks, and for the files that are mapped.
+/// The budget as a percentage of available memory. The rest covers growth between two samples, and mapped files.
 const SHARE: u64 = 80;
 
-/// How often the process is looked at, unless all groups rest. At the speed of a disk it grows by some 100 MiB meanwhile.
+/// The sampling interval, unless the node is quiescent. At disk speed, the process can grow by about 100 MiB in this
+/// time.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// How often the limits are read: a container can be resized while it runs.
 const LIMITS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The budget in bytes; 0 if nothing says how much there is.
+/// The budget in bytes, or 0 if the available memory is unknown.
 fn budget(max_mib: Option<u64>) -> io::Result<u64> {
     max_mib.map_or_else(|| Ok(available(Path::new("/"))? / 100 * SHARE), |mib| Ok(mib << 20))
 }
@@ -49,7 +51,7 @@ pub(super) async fn watch(node: Weak<Node<RealDisk>>, max_mib: Option<u64>) {
             Err(_) => {}
         }
         super::heap::fit(strong.room().own, max);
-        // Rows that are refused wake no group.
+        // Rejected writes do not wake a quiescent group, so there is no idle backoff while memory is tight.
         let (is_tight, lull) = (strong.is_tight(), strong.lull(LOOK_EVERY));
         drop(strong);
         if is_tight { tokio::time::sleep(LOOK_EVERY).await } else { lull.await }
@@ -61,13 +63,13 @@ fn of_process(status: &str, max: u64) -> ProcessMemory {
     ProcessMemory { max, own: bytes("RssAnon:") + bytes("RssShmem:"), mapped: bytes("RssFile:") }
 }
 
-/// A line of a file of /proc such as `RssAnon:  1234 kB`, in bytes.
+/// Parses a `/proc` line such as `RssAnon:  1234 kB` into bytes.
 fn field(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_ascii_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1_024)
 }
 
-/// What the machine has, or the control groups that this process is in allow it.
+/// The lowest of the machine's memory and the limits of this process's cgroups.
 fn available(root: &Path) -> io::Result<u64> {
     let read = |path: PathBuf| match std::fs::read_to_string(root.join(path)) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => Ok(String::new()),
@@ -76,7 +78,7 @@ fn available(root: &Path) -> io::Result<u64> {
     let of_machine = field(&read("proc/meminfo".into())?, "MemTotal:");
     let groups = read("proc/self/cgroup".into())?;
     let limits = groups.lines().flat_map(|line| {
-        // `0::/path` of the second version, `4:memory:/path` of the first.
+        // The format is `0::/path` in cgroup v2, and `4:memory:/path` in v1.
         let mut parts = line.splitn(3, ':');
         let (controllers, path) = (parts.nth(1).unwrap_or_default(), parts.next().unwrap_or_default());
         let (dir, files): (_, &[&str]) = match controllers {
@@ -84,12 +86,13 @@ fn available(root: &Path) -> io::Result<u64> {
             of if of.split(',').any(|name| name == "memory") => ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"]),
             _ => return Vec::new(),
         };
-        // Each group above counts as well. In a container these paths may not be there, and its own group is the root of what it sees.
+        // The limits of all ancestors apply too. In a container, these paths may not exist, and its own cgroup appears
+        // as the root.
         let path = Path::new(path.trim_start_matches('/'));
         path.ancestors().flat_map(|group| files.iter().map(move |file| Path::new(dir).join(group).join(file))).collect()
     });
     let limits = limits.map(read).collect::<io::Result<Vec<_>>>()?;
-    // `max` is no number, and no limit.
+    // The value `max` means no limit, and fails to parse.
     Ok(limits.iter().filter_map(|text| text.trim().parse().ok()).chain(of_machine).min().unwrap_or(0))
 }
 

@@ -1,20 +1,16 @@
-//! A node on a real machine: with its port, its certificates, its data directory and the machine's clocks. `stoa node` runs one
-//! a process, `stoa dev` three.
+//! The process runtime: starts a node with real sockets, certificates, disk and clocks, and runs the background tasks
+//! that need the operating system or a cluster client. `stoa node` runs one node per process, and `stoa dev` three.
+//! Nothing here runs in the simulator.
 //!
-//! - [`data_dir`]: one process at a time has a data directory.
-//! - [`certificates`]: who this node is, and how it stays that when its certificates are renewed.
-//! - [`issuer`]: the keys by which tokens are checked.
-//! - [`erasures`]: finishes pending erasures.
-//! - [`federation`]: other clusters, and the federation agent.
-//! - [`drift`]: periodic comparisons with training sets.
-//! - [`names`]: where this node and its neighbours are.
-//! - [`udp`]: peers that answer on TCP only.
-//! - [`memory`]: what the process has, and may have.
-//! - [`load`]: its traffic and CPU use.
-//! - [`code`]: the program's pages stay in memory.
-//! - [`heap`]: the allocator, and the size of its pages.
-//! - [`mapping`]: what both ask of the kernel.
-//! - [`telemetry`]: the last hour, and spans; [`collector`]: their delivery.
+//! Start at [`RealNode::start`].
+//!
+//! - [`data_dir`]: locks the data directory.
+//! - [`certificates`], [`issuer`]: reload the node's certificates and the keys that verify tokens.
+//! - [`dns`], [`udp`]: resolve host names, and detect peers that respond only on TCP.
+//! - [`erasures`], [`federation`], [`drift`]: work that the metadata leader does as a client.
+//! - [`memory`], [`load`], [`coverage`]: sample memory usage, traffic and CPU use, and reads of missing rows.
+//! - [`heap`], [`resident_code`], [`mapping`]: the allocator, locked code pages, and the system calls for both.
+//! - [`telemetry`], [`collector`]: the traffic history and trace export.
 
 mod certificates;
 mod code;
@@ -52,23 +48,24 @@ pub use code::keep_code_in_memory;
 pub use data_dir::{DataDir, DataDirError};
 pub use heap::{Heap, begin_in_small_pages};
 
-/// Turns the network transport of a node into the one that it sends through.
+/// Wraps a node's network transport for outgoing calls.
 pub type WrapTransport<'a> = Box<dyn FnOnce(&Config, RealTransport) -> anyhow::Result<BoxedTransport> + 'a>;
 
-/// How long an orderly end may take before the process ends anyhow; everything acknowledged is durable.
+/// How long a graceful shutdown may take before it is abandoned. That is safe, because all acknowledged data is
+/// durable.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
 
-/// How long other nodes are given to take over what a node leads that is told to end: some round trips for each hundred groups.
+/// How long a stopping node spends on leadership transfers. They take a few round trips per hundred groups.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
-/// How long requests that are open then are waited for. It leads nothing, so none waits for a commit.
+/// How long it then waits for open requests. It leads no group by then, so none waits for a commit.
 const REQUESTS_LIMIT: Duration = Duration::from_millis(500);
 
-/// How long a node is steady before it leads its share again: one that comes and goes is to lead nothing.
+/// How long a node must be stable before it takes back its share of leaders, so that a flapping node leads nothing.
 const LEAD_AFTER: Duration = Duration::from_secs(10);
-/// One group's log after which a snapshot is taken: replaying it takes about a second.
+/// The size of one group's log at which a snapshot is taken. Replaying it takes about a second.
 const SNAPSHOT_LOG_BYTES: u64 = 32 << 20;
 
-/// Logical bytes of one partition: 2^32 row numbers would be exhausted near it by the smallest rows.
+/// The logical size limit of a partition. Near this size, the smallest rows would exhaust the 2^32 row numbers.
 const PARTITION_BYTES_MAX: u64 = 64 << 30;
 
 /// Inbound connections that clients cannot take: four from each node of the largest cluster.
@@ -80,15 +77,15 @@ pub struct RealNode {
     transport: QuicTransport,
     port: Option<Port>,
     _upkeep: TaskGroup,
-    // The last field: the directory is given up when nothing uses it any more.
+    // This field is last, so that the lock is released after everything that uses the directory has been dropped.
     _data_dir: DataDir,
 }
 
 impl RealNode {
-    /// Starts a node; what it sends goes through what `over` makes of its transport.
+    /// Starts a node. Its outgoing calls go through the transport that `wrap` returns.
     ///
     /// # Errors
-    /// Whatever keeps the node from starting, in the operator's words.
+    /// Any startup failure, with a message for the operator.
     pub(crate) async fn start(
         config: &Config,
         added: &AddedConfig,
@@ -167,17 +164,18 @@ impl RealNode {
         self.node.background().configure(background.cpu_percent, background.disk_mib_per_s.map(|mib| mib << 20));
     }
 
-    /// Where its HTTP port is.
+    /// The URL of the HTTP server, if there is one.
     pub fn url(&self) -> Option<String> {
         self.port.as_ref().map(Port::url)
     }
 
-    /// Waits until the node cannot go on, and says why.
+    /// Waits for a fatal error and returns its description.
     pub async fn wait_fatal(&self) -> String {
         self.node.wait_fatal().await
     }
 
-    /// Drains its HTTP port, and leaves what the node leads to others, if any of them can take it soon.
+    /// Prepares for shutdown: drains the HTTP server, transfers leadership where another node can take it soon, and
+    /// finishes open requests.
     pub async fn hand_over(&self) {
         self.node.note_stopping();
         if let Some(port) = &self.port {
@@ -187,7 +185,7 @@ impl RealNode {
         self.node.finish_requests(REQUESTS_LIMIT).await;
     }
 
-    /// Ends the node in order, or anyhow after [`SHUTDOWN_LIMIT`].
+    /// Shuts the node down gracefully, waiting at most [`SHUTDOWN_LIMIT`].
     pub async fn stop(self) {
         drop(self.port);
         if tokio::time::timeout(SHUTDOWN_LIMIT, self.node.shutdown()).await.is_err() {
@@ -197,7 +195,7 @@ impl RealNode {
     }
 }
 
-/// Works on a thread of its own: a device or a server may hang, and the runtime's threads carry the node.
+/// Runs blocking work on a new thread. A disk or remote server can hang, and must not block the node's runtime.
 pub(crate) async fn apart<V: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> V + Send + 'static,

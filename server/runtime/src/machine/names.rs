@@ -1,5 +1,4 @@
-//! Nodes that are called by their names: who they are is looked up at the start, and again and again, since pods come back under other
-//! addresses.
+//! Resolves the host names of nodes, at startup and then periodically, because restarted pods get new addresses.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,13 +13,14 @@ use stoa_protocol::NodeId;
 use crate::config::Config;
 use crate::node::{Node, RootMember};
 
-/// How long a node waits for its own name at the start: that of a pod is known some seconds after the pod has begun.
+/// How long startup waits for this node's own name to resolve. A pod's DNS record appears several seconds after it
+/// starts.
 const NAME_LIMIT: Duration = Duration::from_secs(60);
 
-/// Between two looks.
+/// The interval between lookups.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// Where others reach this node.
+/// Resolves this node's advertised address, retrying for up to [`NAME_LIMIT`].
 pub(super) async fn own(config: &Config) -> anyhow::Result<SocketAddr> {
     let start = RealClock.boot();
     let mut is_told = false;
@@ -60,7 +60,7 @@ pub(super) async fn watch_own(node: Weak<Node<RealDisk>>, config: Config) {
     }
 }
 
-/// Of the addresses of this node's own name, one that others can reach. Many systems give a machine's own name a loopback address.
+/// Picks an address of this node that others can reach. Many systems resolve their own host name to a loopback address.
 fn reachable(found: &[SocketAddr], config: &Config) -> io::Result<SocketAddr> {
     let is_local = config.listen.ip().is_loopback() || config.advertise.socket().is_some();
     let others: Vec<SocketAddr> = found.iter().copied().filter(|addr| is_local || !addr.ip().is_loopback()).collect();
@@ -74,7 +74,7 @@ fn reachable(found: &[SocketAddr], config: &Config) -> io::Result<SocketAddr> {
     Ok(if others.contains(&config.listen) { config.listen } else { best(&others, config) })
 }
 
-/// The first members of the root group, with the addresses of those whose names are known.
+/// The initial members of the metadata group, with the addresses of those whose names resolve.
 pub(super) async fn members(config: &Config) -> Vec<RootMember> {
     let members = config.root.iter().map(|member| async {
         let found = member.addr.look_up().await.inspect_err(|error| {
@@ -86,13 +86,13 @@ pub(super) async fn members(config: &Config) -> Vec<RootMember> {
     join_all(members).await
 }
 
-/// Of the addresses of a name, one of the family that this node listens on.
+/// Prefers an address in the IP family that this node listens on.
 fn best(found: &[SocketAddr], config: &Config) -> SocketAddr {
     let same = found.iter().find(|addr| addr.is_ipv4() == config.listen.is_ipv4());
     *same.unwrap_or(&found[0])
 }
 
-/// Tells a node where its neighbours are by now, as long as there is one.
+/// Periodically resolves the names of the initial members and passes their addresses to the node, until it is dropped.
 pub(super) async fn watch(node: Weak<Node<RealDisk>>, config: Config) {
     let named: Vec<(NodeId, &Address)> = config
         .root
@@ -103,7 +103,7 @@ pub(super) async fn watch(node: Weak<Node<RealDisk>>, config: Config) {
     while !named.is_empty() {
         tokio::time::sleep(LOOK_EVERY).await;
         for (member, name) in &named {
-            // A name that is gone for the moment is that of a node which is.
+            // A name that does not resolve belongs to a node that is down for now.
             let Ok(found) = name.look_up().await else { continue };
             let Some(node) = node.upgrade() else { return };
             node.learn_named(*member, best(&found, &config));

@@ -1,4 +1,4 @@
-//! What a node keeps and sends of its own work: the intervals of the last hour, and spans as OTLP in JSON.
+//! Rotates the intervals of the last hour's traffic history, and exports spans as OTLP JSON.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
@@ -14,12 +14,12 @@ use super::collector::Collector;
 use crate::config::{Config, TracesConfig};
 use crate::node::Node;
 
-/// Spans that wait for the collector. More are dropped: no request waits for it.
+/// The length of the span queue. Further spans are dropped, so that no request waits for the collector.
 const WAITING_MAX: usize = 2_048;
-/// How long a span waits for others to go with.
+/// How long a span waits for others to form a batch.
 const GATHER: Duration = Duration::from_millis(200);
 
-/// Ends intervals by the calendar, so that those of all nodes can be added.
+/// Ends each interval on a wall clock boundary, so that the intervals of all nodes can be summed.
 pub(super) async fn turn(node: Weak<Node<RealDisk>>) {
     loop {
         let now_us = RealClock.wall().0;
@@ -30,7 +30,7 @@ pub(super) async fn turn(node: Weak<Node<RealDisk>>) {
     }
 }
 
-/// Starts a thread that sends spans, until the last handle of the sink is gone.
+/// Starts a thread that exports spans until the last handle to the sink is dropped.
 pub(super) fn export(traces: &TracesConfig, of: &Config) -> anyhow::Result<SpanSink> {
     let mut collector = Collector::new(traces)?;
     let resource = attributes(&[

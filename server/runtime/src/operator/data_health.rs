@@ -12,7 +12,7 @@ use stoa_protocol::data_health::{DataHealth, Freshness, LISTED_MAX, Problem};
 use stoa_protocol::{ErrorCode, FeatureGroup};
 use utoipa::ToSchema;
 
-/// A feature group is described without the metadata leader, so that waits only briefly for freshness.
+/// Describing a feature group must work without the metadata leader, so it waits only briefly for freshness.
 const FRESHNESS_LIMIT: Duration = Duration::from_secs(3);
 
 /// What is wrong with the data that the caller may see.

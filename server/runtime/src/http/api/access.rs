@@ -1,4 +1,4 @@
-//! Who is who, and who did what: sessions, keys, the audit.
+//! Sessions, API keys and the audit log.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
@@ -21,7 +21,7 @@ use crate::http::input::{At, Sent, With};
 use crate::http::problem::Problem;
 use crate::http::visitors::{Asker, bearer};
 
-/// For a node to read some of its records.
+/// The timeout for reading one page of a node's audit log.
 const AUDIT_LIMIT: Duration = Duration::from_secs(10);
 
 /// Each role includes the permissions of the roles before it.

@@ -24,7 +24,7 @@ pub(super) struct Aggregate {
 }
 
 impl Aggregate {
-    /// By position among the features.
+    /// The group's aggregates, by feature position.
     pub(super) fn all(group: &FeatureGroup) -> BTreeMap<u16, Self> {
         let options = Options::of(&group.features);
         let described = group.aggregates().enumerate().map(|(number, (at, one))| {

@@ -1,7 +1,8 @@
-//! The answer to a read as a stream of Arrow IPC with one batch: the features in view order, and then three columns for each group.
+//! Encodes a read response as an Arrow IPC stream with one batch: the features in view order, then three columns per
+//! feature group.
 //!
-//! Arrow's library makes the schema, once for a view, and the header of the batch. The buffers are filled here: arrays in between would
-//! cost several allocations and one more copy for each column.
+//! The Arrow library encodes the batch header and, once per view, the schema. This module fills the buffers directly,
+//! because intermediate arrays would cost several allocations and another copy per column.
 
 use std::borrow::Cow;
 use std::sync::OnceLock;
@@ -19,10 +20,10 @@ use stoa_protocol::value::array_items;
 use stoa_protocol::{FeatureType, Width};
 
 pub const ARROW: &str = "application/vnd.apache.arrow.stream";
-/// Before the length of each message.
+/// The marker that precedes the length of each IPC message.
 const CONTINUATION: [u8; 4] = [0xff; 4];
 
-/// `kept` holds the schema of answers whose types are those of the plan.
+/// `cached` holds the encoded schema for responses whose column types match the plan.
 pub(super) fn stream(plan: &ViewPlan, kept: &OnceLock<Vec<u8>>, answer: &ViewAnswer) -> Vec<u8> {
     let schema = match answer.columns().zip(&plan.columns).all(|(found, planned)| found.ty() == planned.ty) {
         true => Cow::Borrowed(kept.get_or_init(|| schema(answer))),
@@ -125,7 +126,7 @@ impl Batch {
         });
     }
 
-    /// Begins one; `validity` says how many values are null, and appends their bits if any are.
+    /// Starts a field. `validity` returns the number of nulls, and appends the validity bitmap if there are any.
     fn field(&mut self, length: usize, validity: impl FnOnce(&mut Vec<u8>) -> usize) {
         let nulls = self.buffer(validity);
         self.nodes.push(FieldNode(pair(length, nulls)));
@@ -172,7 +173,7 @@ fn put_bits(bits: impl Iterator<Item = bool>, out: &mut Vec<u8>) {
     }
 }
 
-/// Two numbers of 64 bits. The library's constructors are neither inlined nor optimised.
+/// Encodes two little-endian 64-bit integers. The library's constructors are neither inlined nor optimized.
 fn pair(first: usize, second: usize) -> [u8; 16] {
     (first as u128 | (second as u128) << 64).to_le_bytes()
 }

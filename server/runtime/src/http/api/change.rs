@@ -1,7 +1,7 @@
-//! Definitions as YAML: read, planned, applied and dropped.
+//! Exports, plans, applies and drops definitions, in YAML.
 //!
-//! An `ETag` stands for a set of documents as the catalog has them, in whatever order. So that of a `GET`, and that of a plan, is good for
-//! `If-Match` of a change that has the same documents.
+//! An `ETag` identifies the catalog's current version of a set of documents, in any order. The tag of an export or a
+//! plan is therefore valid in `If-Match` for a change to the same documents.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use crate::http::input::{At, Sent, With, has_tag, tag};
 use crate::http::problem::{Problem, Told};
 use crate::http::visitors::Asker;
 
-/// Within that of the request.
+/// Shorter than the default timeout of the whole request.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(20);
 
 #[derive(Deserialize, IntoParams)]
@@ -178,7 +178,7 @@ async fn changes(asker: &Asker, deleting: Deleting, sent: Sent) -> Result<Change
     })
 }
 
-/// Megabytes of YAML take their time, and reads must not wait for that.
+/// Runs slow work, such as parsing megabytes of YAML, on a blocking thread so that it does not delay reads.
 pub(super) async fn apart<V: Send + 'static>(work: impl FnOnce() -> V + Send + 'static) -> Result<V, Problem> {
     let work = || {
         stoa_env::priority::Priority::Runtime.apply();

@@ -1,4 +1,4 @@
-//! The cluster as its nodes tell of it: now, with what is wrong and what to do, and over the last hour.
+//! The cluster's current status with problems and advice, and its traffic over the last hour.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,9 +22,9 @@ use crate::http::visitors::Asker;
 use crate::operator::{Capacity, HydrationProgress, Move, NodeFault, Placement};
 use crate::survey::{self, Overview};
 
-/// A node that says nothing for so long counts as down.
+/// A node that does not respond within this time counts as down.
 const NODE_LIMIT: Duration = Duration::from_secs(1);
-/// The share of its memory from which a node is worth a word.
+/// The share of its memory limit above which a node is reported.
 const MEMORY_HIGH: f64 = 0.85;
 
 #[derive(Serialize, ToSchema)]
@@ -201,7 +201,7 @@ fn partition(id: PartitionId, placed: &[ReplicaInfo], told: &[(NodeId, ReplicaSt
             rows: status.map(|status| status.rows),
         }
     };
-    // One that nobody follows may still believe that it leads.
+    // A deposed leader may still believe that it leads, so at least two replicas must name the leader.
     let is_followed = |node: &NodeId| told.iter().filter(|(_, status)| status.leader == Some(*node)).count() > 1;
     let leader = told.iter().map(|(node, _)| *node).find(is_followed).map(|node| node.0);
     Partition { partition: id.0, leader, replicas: placed.iter().map(replica).collect() }

@@ -1,4 +1,4 @@
-//! What the catalog says of one group or view, as far as the caller may see it.
+//! Describes a feature group or view, limited to what the caller may see.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -211,7 +211,7 @@ fn said(catalog: &Catalog, who: &Who, of: Subject) -> Description {
     }
 }
 
-/// The features of a group, for one caller.
+/// A feature group's features and their metadata, as one caller sees them.
 struct Seen<'a> {
     group: &'a FeatureGroup,
     owner: &'a str,

@@ -1,4 +1,4 @@
-//! What is so now of a group or view, and keys to try it with.
+//! Row and reader statistics of a feature group or view, and sample keys.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -141,7 +141,7 @@ pub(super) async fn view_examples(asker: Asker, At(named): At<Named>) -> Answer<
     let plan = view.plan();
     let mut sources: Vec<_> =
         plan.groups.iter().map(|group| (group.id, Vec::from_iter(group.key().iter().map(KeyPart::given)))).collect();
-    // A product in a store is a product too.
+    // Start with the widest keys: a (product, store) key also supplies a matching product key.
     sources.sort_by_key(|(_, columns)| Reverse(columns.iter().flatten().count()));
     let mut values = vec![Vec::new(); plan.keys.len()];
     for (id, columns) in sources {
@@ -164,7 +164,7 @@ pub(super) async fn view_examples(asker: Asker, At(named): At<Named>) -> Answer<
 fn json(key: &KeyValue) -> serde_json::Value {
     match key {
         KeyValue::Bool(value) => (*value).into(),
-        // JavaScript would make another key of a larger one.
+        // Larger integers become strings, because JavaScript would round them to a different key.
         KeyValue::Int(value) if value.unsigned_abs() < 1 << 53 => (*value).into(),
         other => other.to_string().into(),
     }

@@ -1,4 +1,4 @@
-//! Lists, search and lineage.
+//! Catalog listing, search and lineage.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Keys and values as JSON has them. Each may also stand in quotes, in the spelling of definitions. Nothing is guessed: a number is a time
-//! only where the definition names its unit.
+//! Parses keys and values from JSON. Any value may also be a quoted string in the format of definition files. Nothing
+//! is guessed: a number is accepted as a time only if the definition gives its unit.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +13,14 @@ use stoa_protocol::{ErrorCode, FeatureType, KeyColumn, KeyType, KeyValue, Unit, 
 
 use crate::http::problem::Problem;
 
-/// By the names of key columns.
+/// Key values by column name.
 pub type Keys = BTreeMap<String, Json>;
 
-/// From here on a float is not the only whole number that it may have been.
+/// From this magnitude on, a float no longer identifies a unique integer.
 const WHOLE_FLOAT_MAX: f64 = (1_u64 << 53) as f64;
 const TIME_AS_TEXT: &str = "specify a date or time as a string, such as \"2026-12-24\" or \"2026-12-24T17:05:00Z\"";
 
-/// The rows that are given by columns or one by one, with their values in the order of `columns`.
+/// Builds rows from keys given either by column or by row. Values are in the order of `columns`.
 pub(super) fn rows(
     of: &str,
     columns: &[KeyColumn],
@@ -109,7 +109,7 @@ pub fn key(row: usize, column: &KeyColumn, json: &Json) -> Result<KeyValue, Rows
             let exact = number.as_i64().or_else(|| whole(number.as_f64()?));
             exact.map(KeyValue::Int).ok_or_else(|| format!("{number} is not an exact 64-bit integer"))
         }
-        // Before it is copied for each row. A byte may be two digits.
+        // Check the length before the string is copied for each row. A binary key has two hex digits per byte.
         (_, Json::String(text)) if text.len() > 2 * KEY_COLUMN_BYTES_MAX => {
             Err(format!("the key is longer than {KEY_COLUMN_BYTES_MAX} bytes"))
         }
@@ -125,7 +125,7 @@ pub fn key(row: usize, column: &KeyColumn, json: &Json) -> Result<KeyValue, Rows
     value.map_err(|why| RowsError::Key { row, column: column.name.clone(), ty: column.ty, why })
 }
 
-/// A value from its very digits, so that no decimal goes through a float.
+/// Parses a value from its raw JSON text, so that decimals are not rounded through a float.
 pub(super) fn value(
     row: usize,
     name: &str,
@@ -185,14 +185,14 @@ fn parse(ty: FeatureType, unit: Option<Unit>, json: &str) -> Result<Value, Strin
     }
 }
 
-/// For a member of a body: to JSON Schema `5.0` is an integer, and to serde it is not.
+/// Deserializes an integer field. JSON Schema accepts `5.0` as an integer, but serde does not.
 pub(super) fn integer<'de, D: Deserializer<'de>, V: DeserializeOwned>(input: D) -> Result<V, D::Error> {
     let json = Json::deserialize(input)?;
     let exact = json.as_f64().and_then(whole);
     serde_json::from_value(exact.map_or(json, Json::from)).map_err(D::Error::custom)
 }
 
-/// Data frames make floats of integers that have a gap.
+/// Converts an integral float. Data frames turn integer columns with missing values into floats.
 fn whole(number: f64) -> Option<i64> {
     (number.fract() == 0.0 && number.abs() < WHOLE_FLOAT_MAX).then_some(number as i64)
 }

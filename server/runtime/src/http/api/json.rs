@@ -1,4 +1,4 @@
-//! The answer to a read as JSON. Values are written from where they lie.
+//! Encodes a read response as JSON, directly from the response buffers.
 
 use serde::{Deserialize, Serialize, Serializer};
 use stoa_client::{Column, ValueStatus, ViewAnswer};
@@ -97,7 +97,7 @@ impl<'a> ReadAnswer<'a> {
     }
 }
 
-/// What a function says of each value of a row, or of a column of so many rows.
+/// Serializes the result of a function for each value of one row, or of one column with the given number of rows.
 enum Line<'a, V> {
     Row(&'a ViewAnswer, usize, fn(Column<'_>, usize) -> V),
     Column(Column<'a>, usize, fn(Column<'_>, usize) -> V),

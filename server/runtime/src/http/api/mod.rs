@@ -1,22 +1,24 @@
-//! All under `/v1`. The comments of handlers and of their types are the text of the OpenAPI document.
+//! The REST API under `/v1`. The doc comments of handlers and their types become the OpenAPI document, and handler
+//! names become operation IDs.
 //!
-//! | file | duty |
+//! | File | Purpose |
 //! |---|---|
-//! | `named.rs` | groups and views by their names |
-//! | `read.rs`, `write.rs` | rows |
-//! | `erasures.rs` | erasure requests and their state |
-//! | `given.rs`, `json.rs`, `arrow.rs` | keys and values that come as JSON; answers as JSON, and as Arrow |
-//! | `find.rs`, `describe.rs`, `aggregates.rs`, `facts.rs` | lists, search, lineage; one group or view; what is so of it now |
-//! | `overview.rs`, `statistics.rs`, `records.rs` | projects and views; feature statistics; training sets and history status |
-//! | `data_health.rs` | the data health report |
-//! | `change.rs`, `access.rs` | definitions; sessions, keys, the audit |
-//! | `cluster.rs` | nodes, partitions, the last hour |
-//! | `nodes.rs` | node lifecycle, placement and capacity |
-//! | `endpoints.rs` | node discovery for clients |
-//! | `memory.rs` | memory usage and quota of a project |
-//! | `sources.rs` | status and control of Kafka sources |
-//! | `federation.rs`, `remote.rs` | the status of all clusters; forwarding to a project's cluster |
-//! | `confirm.rs` | confirmation of revocations |
+//! | `read.rs`, `write.rs` | Reads, writes and deletes |
+//! | `lookup.rs` | Finds and opens feature groups and views by name |
+//! | `parse.rs`, `inputs.rs` | Parse keys, values and request inputs from JSON |
+//! | `json.rs`, `arrow.rs` | Encode read responses |
+//! | `erasures.rs` | Erasure requests and their state |
+//! | `search.rs`, `overview.rs` | Catalog listing, search and lineage; the summary by project |
+//! | `describe.rs`, `aggregates.rs` | The description of one feature group or view |
+//! | `usage.rs`, `statistics.rs` | Row and reader statistics, sample keys; feature statistics |
+//! | `records.rs`, `data_health.rs` | Training sets, loads and history status; the data health report |
+//! | `definitions.rs`, `confirm.rs` | Changes to definitions; confirmation of revocations |
+//! | `access.rs` | Sessions, API keys and the audit log |
+//! | `cluster.rs`, `nodes.rs` | Cluster status and traffic; node lifecycle, placement and capacity |
+//! | `endpoints.rs` | Node discovery for clients |
+//! | `memory.rs` | Memory usage and quota of a project |
+//! | `sources.rs` | Status and control of Kafka sources |
+//! | `federation.rs`, `remote.rs` | The status of all clusters; forwarding to a project's cluster |
 
 mod access;
 mod aggregates;

@@ -1,5 +1,5 @@
-//! Groups and views by their names, from this node's copy of the catalog. What that denies, the cluster is asked for: it may be new, and
-//! a refusal is then written down as any other.
+//! Finds feature groups and views by name in this node's copy of the catalog. If that lookup fails, the request goes to
+//! the cluster, because the definition may be new and because a denial must be audited.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -22,7 +22,7 @@ use crate::http::lock;
 use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
 
-/// Views that are kept open for one caller on one thread; beyond, all are opened anew.
+/// The number of views cached per caller and thread. When it is exceeded, the cache is cleared.
 const OPEN_MAX: usize = 64;
 
 #[derive(Clone, Deserialize, IntoParams, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,7 +48,7 @@ pub struct OpenViews(Sharded<Mutex<BTreeMap<Named, Arc<Open>>>>);
 /// A view that is ready to be read.
 pub struct Open {
     pub view: View<Way>,
-    /// What its answers in Arrow begin with.
+    /// The encoded Arrow schema, which starts each Arrow response.
     pub schema: OnceLock<Vec<u8>>,
     /// Whether it is a view of a member's catalog, with that cluster's IDs.
     is_forwarded: bool,
@@ -128,7 +128,8 @@ impl Asker {
         Ok(Open { view, schema: OnceLock::new(), is_forwarded: true })
     }
 
-    /// A view that no catalog has, of those features of a group that the caller may read. Nodes judge it by them.
+    /// Builds a temporary view of the group's features that the caller may read. It is not in the catalog, so nodes
+    /// authorize it by its features.
     pub async fn open_group(&self, named: &Named) -> Result<Open, Problem> {
         let group = self.group(named).await?;
         let readable = self.inside().state().catalog.readable(&self.who, group.id);
@@ -137,7 +138,7 @@ impl Asker {
             Some(_) if !is_here(&self.inside().state().catalog) => Box::pin(self.locate_group(named)).await?,
             _ => (self.client.clone(), self.inside().state().catalog.unfenced(group)),
         };
-        // Who may read none asks for all, and is told whom to ask.
+        // A caller who may read no feature requests all of them, to get an error that says whom to ask for access.
         let wanted = group.live_features().filter(|(at, _)| readable.is_empty() || readable.contains(at));
         let features =
             wanted.map(|(feature, of)| ViewFeature { name: of.name.clone(), group: group.id, feature }).collect();

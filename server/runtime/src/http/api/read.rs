@@ -1,4 +1,4 @@
-//! Reads.
+//! Reads of views and feature groups.
 
 use std::time::Duration;
 
@@ -23,13 +23,13 @@ use crate::http::input::{At, Sent, With, accepts, unseal};
 use crate::http::problem::Problem;
 use crate::http::visitors::{Asker, across_switches};
 
-/// Of those who name none, and are people more often than not.
+/// The default deadline. It is generous because callers that set none are usually interactive.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(1);
-/// Values of one answer, with the items of embeddings: 4,096 rows of 512.
+/// The number of values in one response, counting each item of an embedding: 4,096 rows of 512.
 pub const VALUES_MAX: usize = 2 << 20;
 /// Values that one read fetches, including hidden features: 4,096 rows with two embeddings of 2,048 items.
 const FETCHED_VALUES_MAX: usize = 16 << 20;
-/// Bytes of its texts and lists. A row that is asked for many times comes from a node once, and goes out each time.
+/// The total size of strings and lists in one response. A repeated key is fetched once, but its row is sent every time.
 const VARIABLE_BYTES_MAX: usize = 32 << 20;
 
 /// The rows to read (up to 4,096), specified by `keys` or `rows`. Every key column is required. A key may be null: the
@@ -64,7 +64,7 @@ pub struct ReadRequest {
     at_least: Option<String>,
 }
 
-/// The form of the answer, by `Accept`.
+/// The response format, selected by the `Accept` header.
 #[derive(Clone, Copy)]
 pub enum Wanted {
     Json,
@@ -175,7 +175,8 @@ async fn read(asker: &Asker, open: &Open, asked: ReadRequest, wanted: Wanted) ->
     })
 }
 
-/// Who is to slow down hears that, unless there are values to tell.
+/// Turns a quota or overload failure into an error response so that the caller backs off, unless there are values to
+/// return.
 fn check_refusal(answer: &ViewAnswer, plan: &ViewPlan, rows: &Rows) -> Result<(), Problem> {
     let lacks = |(at, group): (usize, &GroupPlan)| {
         let has_key =

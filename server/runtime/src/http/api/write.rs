@@ -24,9 +24,9 @@ use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
 use crate::operator::checks::CheckResult;
 
-/// An election ends earlier.
+/// The default deadline, which outlasts an election.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
-/// Rows that are parsed between two chances for reads to run.
+/// The number of rows parsed before yielding to reads.
 const ROWS_AT_ONCE: usize = 64;
 
 type Row<'a> = BTreeMap<String, &'a RawValue>;
@@ -165,7 +165,7 @@ async fn cluster_time_us(asker: &Asker) -> Result<i64, Problem> {
     Ok(asker.inside().host().wait_for_time(asker.call.left(DEADLINE_DEFAULT)? / 2).await?)
 }
 
-/// The features that a row names.
+/// The features that a row contains. An unknown column is an error.
 fn features_of<'a>(group: &'a FeatureGroup, row: &'a Row) -> Result<Vec<(&'a str, &'a Feature)>, Problem> {
     let (places, mut features) = (group.places(), Vec::new());
     let others = || group.entity.keys.iter().map(|key| &key.name).chain(&group.event_time);

@@ -1,5 +1,6 @@
-//! What stands where in a feature vector. Clients of Hopsworks go by places, have keys among the features, and know groups by the numbers
-//! that Hopsworks gave them. Tags say all that (docs/guides/hopsworks.md), and `stoa import` writes them.
+//! The layout of a feature vector. Hopsworks clients address features by position, expect keys among the features, and
+//! identify feature groups by their Hopsworks IDs. Tags record all of that (docs/guides/hopsworks.md), and `stoa
+//! import` writes them.
 
 use std::collections::BTreeMap;
 
@@ -15,16 +16,17 @@ use crate::http::api::given::Keys;
 pub(super) struct Layout<'a> {
     pub plan: &'a ViewPlan,
     pub slots: Vec<Slot<'a>>,
-    /// For each group of the plan, the number that callers know.
+    /// The ID that callers know for each feature group of the plan.
     pub group_ids: Vec<u64>,
-    /// For each key its names, the strongest first. Those of the plan come first; by the others nothing is read.
+    /// The names of each key, in order of precedence. The plan's keys come first; the remaining keys are not used for
+    /// reading.
     keys: Vec<Vec<&'a str>>,
 }
 
-/// A place in a vector.
+/// One position in a vector.
 pub(super) struct Slot<'a> {
     pub name: &'a str,
-    /// Not known of a key by which nothing is read.
+    /// `None` for a key that is not used for reading.
     pub ty: Option<FeatureType>,
     pub source: Source,
 }
@@ -75,7 +77,7 @@ impl<'a> Layout<'a> {
         Ok(layout)
     }
 
-    /// What an entry has for each key.
+    /// An entry's value for each key.
     pub fn keys_of<'e>(&self, entry: &'e Keys) -> Result<Vec<Option<&'e Json>>, Refusal> {
         let right = || {
             format!(
@@ -115,7 +117,7 @@ fn group_id(catalog: &Catalog, group: &FeatureGroup) -> Result<u64, Refusal> {
         .map_err(|_| Reason::Layout.of(format!("the tag rondb:id of {subject} is not a number")))
 }
 
-/// Both sides of each `rondb:LEFT=RIGHT`.
+/// The two sides of each tag of the form `rondb:LEFT=RIGHT`.
 fn tags<'a>(catalog: &'a Catalog, of: &Subject) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
     let all = catalog.about(of).into_iter().flat_map(|about| &about.tags);
     all.filter_map(|tag| tag.strip_prefix("rondb:")?.split_once('='))

@@ -1,11 +1,11 @@
-//! All under `/0.1.0`: the reads of RonDB's REST interface, which clients of Hopsworks speak. A feature store or database is a project,
-//! and the table `name_1` is the group `name@1`.
+//! The read endpoints of RonDB's REST API under `/0.1.0`, which Hopsworks clients use. A feature store or database maps
+//! to a project, and the table `name_1` to the feature group `name@1`.
 //!
-//! | file | duty |
+//! | File | Purpose |
 //! |---|---|
-//! | `vectors.rs`, `layout.rs` | feature vectors of views; what stands where in them |
-//! | `tables.rs` | rows of groups |
-//! | `values.rs`, `refusal.rs` | keys, values and types in RonDB's spelling; its errors |
+//! | `vectors.rs`, `layout.rs` | Feature vectors of views, and their layout |
+//! | `tables.rs` | Rows of feature groups |
+//! | `values.rs`, `error.rs` | Keys, values, types and errors in RonDB's formats |
 
 mod layout;
 mod refusal;
@@ -36,7 +36,7 @@ use super::visitors::{Asker, across_switches};
 use super::{Door, health};
 use refusal::{Reason, Refusal};
 
-/// Bytes of an answer. A row that is asked for many times comes from a node once, and goes out each time.
+/// The size limit of a response. A repeated key is fetched once, but its row is sent every time.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
 
 pub(super) fn routes() -> Router<Arc<Door>> {
@@ -73,7 +73,7 @@ async fn health(State(door): State<Arc<Door>>, body: Body) -> (StatusCode, &'sta
     }
 }
 
-/// A request of a proven caller, with its body.
+/// An authenticated request and its body.
 struct Asked {
     asker: Asker,
     sent: Sent,
@@ -103,7 +103,8 @@ impl Asked {
         self.sent.json().map_err(|problem| Refusal::Form(format!("Error:Field validation: {}", problem.error.message)))
     }
 
-    /// All or nothing: these clients would take the nulls of a partition that does not answer for rows that do not exist.
+    /// Fails unless the read is complete. These clients would mistake the nulls of an unavailable partition for missing
+    /// rows.
     async fn read(&self, open: &Open, rows: &Rows) -> Result<ViewAnswer, Refusal> {
         let options = ReadOptions { deadline: self.asker.call.left(DEADLINE_DEFAULT)?, ..ReadOptions::default() };
         let answer = self.asker.get(&open.view, rows, &options).await?;
@@ -129,14 +130,14 @@ fn no_rows(plan: &ViewPlan) -> Rows {
     Rows::new(&plan.keys.iter().map(|key| key.name.as_str()).collect::<Vec<_>>())
 }
 
-/// Refuses reads, each of so many rows, that are too large together.
+/// Rejects a set of reads, each given with its row count, if their combined response is too large.
 fn check_values<'a>(reads: impl IntoIterator<Item = (&'a ViewPlan, usize)>) -> Result<(), Problem> {
     let items = |ty| if let FeatureType::FixedArray { items } = ty { usize::from(items) } else { 1 };
     let width = |plan: &ViewPlan| plan.columns.iter().map(|column| items(column.ty)).sum::<usize>();
     check_size("values", reads.into_iter().map(|(plan, rows)| rows * width(plan)).sum(), VALUES_MAX)
 }
 
-/// An expired row counts where its group serves the last values.
+/// An expired row counts as found if its feature group still serves the last values.
 fn is_found(answer: &ViewAnswer, row: usize, group: usize) -> bool {
     match answer.status(row, group) {
         ValueStatus::Present => true,

@@ -10,10 +10,10 @@ use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
 
 pub(super) enum Refusal {
-    /// Of the request's form, as plain text.
+    /// A malformed request, reported as plain text.
     Form(String),
     Coded(Reason, String),
-    /// Of the port or the cluster.
+    /// An error of the HTTP server or the cluster.
     Problem(Problem),
 }
 
@@ -41,7 +41,8 @@ impl Reason {
         Refusal::Coded(self, message.to_string())
     }
 
-    /// Why a view or group could not be opened; `self` if it alone is missing.
+    /// Converts the error from opening a view or feature group. `self` is the reason if the project exists but the
+    /// object does not.
     pub fn unopened(self, asker: &Asker, named: &Named, mut problem: Problem) -> Refusal {
         let (Named { project, name }, message) = (named, &mut problem.error.message);
         match problem.error.code {

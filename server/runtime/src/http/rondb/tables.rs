@@ -1,4 +1,4 @@
-//! `pk-read` and `batch`: rows of groups by their keys.
+//! `pk-read` and `batch`: reads rows of feature groups by key.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use crate::http::visitors::Asker;
 
 /// As in RonDB.
 const OPERATION_ID_BYTES_MAX: usize = 256;
-/// Of one batch: each holds a copy of its definition.
+/// The number of tables in one batch. Each holds a copy of its definition.
 const TABLES_MAX: usize = 128;
 
 pub(super) async fn one(database: &str, table: &str, asked: &Asked) -> Result<Response, Refusal> {
@@ -33,7 +33,7 @@ pub(super) async fn one(database: &str, table: &str, asked: &Asked) -> Result<Re
     respond(status, &body)
 }
 
-/// Each table is read once, and all at the same time.
+/// Reads each table once, and all tables concurrently.
 pub(super) async fn many(asked: &Asked) -> Result<Response, Refusal> {
     let Batch { operations } = asked.json()?;
     if operations.is_empty() {
@@ -104,7 +104,7 @@ struct ReadColumn {
     data_return_type: Option<String>,
 }
 
-/// A group, and the rows that are wanted of it.
+/// A feature group and the keys to read from it.
 struct Table {
     group: FeatureGroup,
     open: Open,
@@ -174,7 +174,7 @@ impl Table {
 struct Wanted<'a> {
     id: Option<&'a str>,
     row: usize,
-    /// Their places, in order; none stands for all.
+    /// The column positions in ascending order. Empty means all columns.
     columns: Vec<usize>,
 }
 

@@ -1,4 +1,4 @@
-//! Keys, values and types as RonDB spells them.
+//! Keys, values and types in RonDB's formats.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::ser::Error;
@@ -11,7 +11,7 @@ use stoa_protocol::{FeatureType, KeyColumn, KeyType, KeyValue, Value, text};
 
 use crate::http::api::given;
 
-/// A key that a read will take, so that no row of a batch fails the others.
+/// Parses and fully validates a key, so that one bad row cannot fail the rest of its batch.
 pub(super) fn key(row: usize, column: &KeyColumn, json: &Json) -> Result<KeyValue, String> {
     let wrong = |why: &dyn std::fmt::Display| format!("key column {} ({}): {why}", column.name, column.ty);
     let value = match (column.ty, json, json.as_i64()) {
@@ -19,7 +19,7 @@ pub(super) fn key(row: usize, column: &KeyColumn, json: &Json) -> Result<KeyValu
             KeyValue::Binary(BASE64_STANDARD.decode(text).map_err(|_| wrong(&"expected base64"))?)
         }
         (KeyType::Bool, _, Some(bit @ (0 | 1))) => KeyValue::Bool(bit == 1),
-        // The Python client sends a datetime so.
+        // The Python client sends a datetime as milliseconds.
         (KeyType::Timestamp, _, Some(ms)) => KeyValue::Timestamp(
             ms.checked_mul(1_000).ok_or_else(|| wrong(&"out of range; numbers are interpreted as milliseconds"))?,
         ),
@@ -29,7 +29,7 @@ pub(super) fn key(row: usize, column: &KeyColumn, json: &Json) -> Result<KeyValu
     Ok(value)
 }
 
-/// As Hive names it.
+/// The type's name in Hive.
 pub(super) fn type_name(ty: FeatureType) -> String {
     use FeatureType as T;
     String::from(match ty {
@@ -51,7 +51,7 @@ pub(super) fn type_name(ty: FeatureType) -> String {
     })
 }
 
-/// Whether it is of the kind of JSON that values of a type have.
+/// Whether `json` has the JSON type that values of `ty` use.
 pub(super) fn is_of_kind(ty: FeatureType, json: &RawValue) -> bool {
     use FeatureType as T;
     let first = match ty {

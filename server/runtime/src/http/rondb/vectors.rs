@@ -23,7 +23,7 @@ use crate::http::api::named::{Named, Open};
 use crate::http::api::read::check_size;
 use crate::http::problem::Problem;
 
-/// Values that the caller puts in place of stored ones. They go back with their very digits.
+/// Values that the caller supplies in place of stored ones. They are returned verbatim.
 type Passed = BTreeMap<String, Box<RawValue>>;
 
 pub(super) async fn one(asked: &Asked) -> Result<Response, Refusal> {
@@ -104,7 +104,7 @@ struct Answer<F, S, D> {
 
 impl<E, P> Request<E, P> {
     async fn open(&self, asked: &Asked) -> Result<(FullName, Arc<Open>), Refusal> {
-        // Hopsworks does not mind the case of names.
+        // Hopsworks names are case-insensitive.
         let named = || Named {
             project: self.feature_store_name.to_ascii_lowercase(),
             name: format!("{}@{}", self.feature_view_name.to_ascii_lowercase(), self.feature_view_version),
@@ -183,7 +183,7 @@ struct Vector<'a> {
     slots: &'a [Slot<'a>],
     columns: &'a [Column<'a>],
     entry: Entry<'a>,
-    /// For each group of the plan.
+    /// The result for each feature group of the plan.
     reads: Vec<GroupRead>,
 }
 
