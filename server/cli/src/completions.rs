@@ -3,7 +3,7 @@
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;
 
-use super::{Cli, say};
+use crate::{Cli, say};
 
 const EXAMPLES: &str = "Examples:
   stoa completions bash > ~/.local/share/bash-completion/completions/stoa

@@ -40,7 +40,7 @@ fn classify(error: &(dyn std::error::Error + 'static)) -> Option<(ErrorClass, Op
     let of_call = |call: &CallError| call.refusal().map(|body| body.code);
     let (class, code) = if let Some(load) = error.downcast_ref::<FailedLoad>() {
         classify(&load.failure).map(|(class, code)| (class, code.or(load.code)))?
-    } else if error.is::<crate::load::table::TableUnavailable>() {
+    } else if error.is::<crate::rows::load::table::TableUnavailable>() {
         (ErrorClass::Retry, None)
     } else if let Some(ErasureError::Cluster(error)) = error.downcast_ref() {
         classify(error)?

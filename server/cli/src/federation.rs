@@ -13,8 +13,8 @@ use anyhow::ensure;
 use clap::{Args, Subcommand};
 use stoa_protocol::federation::FederationCommand as Change;
 
-use crate::confirm::confirm;
-use crate::options::Options;
+use crate::common::confirm::confirm;
+use crate::common::options::Options;
 use crate::say;
 
 #[derive(Debug, Subcommand)]

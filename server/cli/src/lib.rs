@@ -1,69 +1,41 @@
 //! The command line: one subcommand a file.
 
-mod apply;
-mod audit;
-mod backup;
-mod capacity;
-mod certificate;
-mod clock;
+mod access;
+mod catalog;
+mod cluster;
+mod common;
 mod completions;
-mod confirm;
-mod delete;
-mod demo;
-mod describe;
-mod dev;
-mod drop;
-mod dump;
-mod export;
-mod facts;
+mod definitions;
 mod failure;
 mod federation;
-mod files;
-mod forget;
-mod get;
-mod health;
 mod help;
-mod history;
-mod import;
-mod infer;
-mod ingest;
-mod key;
-mod lineage;
-mod list;
-mod load;
-mod loads;
-mod locate;
-mod memory;
-mod node;
+mod kafka;
+mod local;
 mod offline;
-mod options;
-mod partition;
-mod placement;
-mod plan;
-mod quotas;
-mod rebuild;
-mod recover;
+mod recovery;
 #[cfg(test)]
 mod reference;
-mod replica;
-mod restore;
-mod rollback;
-mod search;
-mod source;
-mod statistics;
-mod status;
-mod unserved;
-mod values;
+mod rows;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use futures_util::future::LocalBoxFuture;
 
-pub use crate::demo::DemoCommand;
-use crate::dev::DevCommand;
 pub use stoa_runtime::cli::Heap;
 use stoa_runtime::cli::{Connect, LOG_FILTER, begin_in_small_pages, keep_code_in_memory, logged_above};
+
+use crate::access::{audit, certificate, forget, key};
+use crate::catalog::{describe, health, lineage, list, search, statistics};
+use crate::cluster::{capacity, clock, node, partition, placement, quotas, replica, status};
+use crate::common::options;
+use crate::definitions::{apply, drop, export, import, infer, plan};
+use crate::kafka::{ingest, source};
+pub use crate::local::demo::DemoCommand;
+use crate::local::dev::DevCommand;
+use crate::offline::{commands, history};
+use crate::recovery::{backup, rebuild, recover, restore, rollback};
+use crate::rows::{delete, dump, get, load, loads};
 
 /// The log filter of `stoa dev`. The usual logs of three nodes in one terminal would bury its instructions.
 const DEV_LOG_FILTER: &str = "error,openraft=off";
@@ -124,14 +96,14 @@ enum Command {
     #[command(subcommand)]
     Source(source::SourceCommand),
     /// Archive the changes of feature groups with history to Delta Lake tables.
-    Archive(offline::ArchiveCommand),
+    Archive(commands::ArchiveCommand),
     /// Show, backfill and repair the history of feature groups.
     #[command(subcommand)]
     History(history::HistoryCommand),
     /// Join labels with the values that a view's features had at each label's time.
-    TrainingSet(offline::TrainingSetCommand),
+    TrainingSet(commands::TrainingSetCommand),
     /// Compare the online values of a view with its history, and explain the differences.
-    Compare(offline::CompareCommand),
+    Compare(commands::CompareCommand),
     /// Write the rows of a feature group to a Parquet file.
     Dump(dump::DumpCommand),
     /// Back up the catalog, access rules and rows, or list, verify and prune backups.
@@ -196,7 +168,7 @@ enum Command {
     /// Print a shell completion script.
     Completions(completions::CompletionsCommand),
     /// Run a ranking workload on retail features in three zones, and kill one zone.
-    Demo(crate::demo::DemoCommand),
+    Demo(DemoCommand),
 }
 
 impl Cli {

@@ -16,18 +16,19 @@
 pub mod api_key;
 pub mod certs;
 pub mod cli;
+mod compat;
 pub mod config;
 pub mod demo;
 pub mod dev;
 mod http;
-pub mod local_cluster;
-mod machine;
+mod local;
 pub mod operator;
-pub mod port;
+mod process;
 pub mod statistics;
-pub mod survey;
 mod web;
 
+pub use compat::{local_cluster, survey};
+pub use local::port;
 pub use stoa_definitions as definitions;
 pub use stoa_load as load;
 pub use stoa_node as node;

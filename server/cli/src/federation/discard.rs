@@ -5,8 +5,8 @@ use clap::Args;
 use stoa_federation::{compare, is_last_copy};
 use stoa_protocol::failover::FailoverCommand;
 
+use crate::common::options::Options;
 use crate::note;
-use crate::options::Options;
 
 const MORE: &str = "Run this in the cluster that has the fenced copy, or the mirror of a rolled-back cluster. To keep \
 its rows, first run `stoa backup DEST --project PROJECT --mirror` there.";

@@ -14,7 +14,7 @@ use stoa_protocol::failover::{FailoverCommand, ProjectCopy, Takeover};
 use stoa_protocol::federation::Location;
 use stoa_protocol::federation_status::{DISCONNECTED_AFTER_US, FederationStatus};
 
-use crate::confirm::confirm;
+use crate::common::confirm::confirm;
 use crate::note;
 
 const POLL_PAUSE: Duration = Duration::from_millis(100);

@@ -9,7 +9,7 @@ use stoa_env::Address;
 use stoa_federation::{Join, JoiningCluster, Loss};
 use stoa_protocol::federation::Step;
 
-use crate::options::Options;
+use crate::common::options::Options;
 use crate::{Connect, note};
 
 /// How long the first synchronization may take.

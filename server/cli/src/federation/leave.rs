@@ -8,8 +8,8 @@ use stoa_protocol::federation::FederationCommand;
 use stoa_protocol::federation_status::FederationStatus;
 use stoa_runtime::operator::CONFIRM_LIMIT;
 
+use crate::common::options::Options;
 use crate::note;
-use crate::options::Options;
 
 const MORE: &str = "Run this in the home cluster, which updates both sides. If one side is lost, run it with --force in \
 the other.";

@@ -13,9 +13,9 @@ use stoa_protocol::federation_status::{DISCONNECTED_AFTER_US, MirrorState, Mirro
 use stoa_runtime::operator::Wait;
 
 use super::force::ForceOptions;
-use crate::confirm::confirm;
+use crate::common::confirm::confirm;
+use crate::common::options::Options;
 use crate::note;
-use crate::options::Options;
 
 /// Writes are paused only once every mirror is at most this far behind, in microseconds.
 const LAG_US_MAX: i64 = 3_000_000;
@@ -116,7 +116,7 @@ impl PromoteCommand {
         let entries = home.export_catalog(Some(&self.name)).await?.entries;
         let history = entries.iter().map(|entry| entry.definition.id()).find(DefinitionId::is_history);
         let Some(history) = history.filter(|_| !self.restart_history) else { return Ok(()) };
-        let old = crate::locate::route(home, &self.name).await?;
+        let old = crate::common::locate::route(home, &self.name).await?;
         ensure!(
             supports_failover(&old).await && supports_failover(target).await,
             "the {history} moves only between clusters of version 15; pass --restart-history to start a new one, and \

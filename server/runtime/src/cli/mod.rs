@@ -7,7 +7,7 @@ mod node;
 
 use std::process::ExitCode;
 
-pub use crate::machine::{Heap, begin_in_small_pages, keep_code_in_memory};
+pub use crate::process::{Heap, begin_in_small_pages, keep_code_in_memory};
 pub use connect::{Connect, Found};
 pub use keys::parse_key;
 pub use node::NodeCommand;

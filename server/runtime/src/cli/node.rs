@@ -10,7 +10,7 @@ use stoa_env::{Clock, QuicTransport, RealClock, Transport};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::{AddedConfig, Config};
-use crate::machine::{RealNode, WrapTransport};
+use crate::process::{RealNode, WrapTransport};
 
 /// How long the exit waits for the runtime's threads. A DNS lookup cannot be cancelled and may take much longer.
 const RUNTIME_SHUTDOWN_LIMIT: Duration = Duration::from_secs(1);

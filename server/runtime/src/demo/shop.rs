@@ -8,8 +8,8 @@ use anyhow::Context;
 use stoa_client::Client;
 use stoa_env::Transport;
 
-use crate::definitions::load_definitions;
-use crate::load::{LoadRequest, OnBad, Silent, TextOptions, UnknownColumns, load};
+use stoa_definitions::load_definitions;
+use stoa_load::{LoadRequest, OnBad, Silent, TextOptions, UnknownColumns, load};
 
 /// The feature groups and their files, in load order.
 pub const GROUPS: [(&str, &str); 5] = [

@@ -11,7 +11,7 @@ use stoa_protocol::key::{decode_key, encode_key};
 use stoa_protocol::{FeatureGroup, KeyType, KeyValue, Value};
 
 use super::shop::{GROUPS, VIEW, VIEW_KEYS};
-use crate::load::{LoadOptions, SourceFile};
+use stoa_load::{LoadOptions, SourceFile};
 
 /// The index in [`GROUPS`] of the product activity group, which the demo writes to while it runs.
 const WRITTEN: usize = 3;

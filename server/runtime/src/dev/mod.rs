@@ -1,8 +1,8 @@
 //! The directory and the in-process nodes of a `stoa dev` cluster.
 
+mod directory;
 mod node;
-mod place;
 
-pub use crate::machine::{DataDir, DataDirError};
+pub use crate::process::{DataDir, DataDirError};
+pub use directory::{DIR, Place};
 pub use node::DevNode;
-pub use place::{DIR, Place};

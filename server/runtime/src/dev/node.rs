@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use stoa_env::RealClock;
 
 use crate::config::{AddedConfig, Config};
-use crate::machine::RealNode;
+use crate::process::RealNode;
 
 /// A running in-process node. Its futures are boxed so that they are compiled here and not again in each calling crate.
 pub struct DevNode(RealNode);

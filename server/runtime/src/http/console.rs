@@ -8,8 +8,8 @@ use axum::response::{IntoResponse, IntoResponseParts, Response};
 use axum::routing::get;
 
 use super::Door;
-use super::front::forwarded_prefix;
-use super::input::tag;
+use super::extract::tag;
+use super::middleware::forwarded_prefix;
 
 /// The content security policy: no other origins, no inline code, and no strings parsed as markup.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \

@@ -18,11 +18,11 @@ use stoa_env::transport::Descriptors;
 use stoa_protocol::traffic::DURATIONS_S;
 use stoa_protocol::{ClusterId, ErrorCode, NodeId};
 
+use super::auth::{Asker, names_this_machine};
 use super::metrics_filter::{hide_closed_projects, sees_all};
 use super::problem::Problem;
-use super::visitors::{Asker, names_this_machine};
 use super::{Door, lock};
-use crate::node::metrics::register;
+use stoa_node::metrics::register;
 
 /// The node counts as hung if its runtime does not run a new task within this time.
 const STIR_LIMIT: Duration = Duration::from_secs(5);

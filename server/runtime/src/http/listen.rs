@@ -18,8 +18,8 @@ use tokio_rustls::TlsAcceptor;
 
 use super::Door;
 use super::connections::{Connection, Phase, Watched};
-use super::front::Front;
-use super::input::BODY_BYTES_MAX;
+use super::extract::BODY_BYTES_MAX;
+use super::middleware::Front;
 
 /// The size limit of a request line and its headers: twice the longest token.
 const HEAD_BYTES_MAX: usize = 64 << 10;

@@ -18,7 +18,7 @@ use serde::Deserialize;
 use stoa_protocol::ErrorCode;
 use stoa_protocol::access::TOKEN_MARK;
 
-use super::input::With;
+use super::extract::With;
 use super::oidc_client::{OidcClient, Rejected};
 use super::problem::Problem;
 use super::sessions::{SECRET_LETTERS, cookie};
@@ -105,7 +105,7 @@ pub(super) async fn at_issuer<V: Send + 'static>(
     };
     let (oidc, login) = door.config.oidc.clone().zip(door.http.login.clone()).ok_or_else(none)?;
     let turn = door.logins.clone().acquire_owned().await;
-    let answer = crate::machine::apart("login", move || {
+    let answer = crate::process::apart("login", move || {
         (OidcClient::discover(oidc, login).and_then(|client| ask(&client)), turn).0
     })
     .await

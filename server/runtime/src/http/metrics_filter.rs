@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use prometheus::proto::{LabelPair, Metric, MetricFamily, MetricType};
 use stoa_catalog::{Catalog, Who};
 
-use super::visitors::GUEST;
+use super::auth::GUEST;
 use crate::config::HttpConfig;
-use crate::node::metrics::OTHER;
+use stoa_node::metrics::OTHER;
 
 /// Whether the caller may see the metrics of all projects.
 pub(super) fn sees_all(config: &HttpConfig, who: &Who) -> bool {

@@ -18,15 +18,16 @@
 //! | `console.rs` | The web console's files |
 
 mod api;
+mod auth;
 mod connections;
 mod console;
-mod front;
+mod extract;
 mod health;
-mod host;
-mod input;
 mod listen;
 mod login;
 mod metrics_filter;
+mod middleware;
+mod node_handle;
 mod oidc_client;
 mod openapi;
 mod problem;
@@ -34,7 +35,6 @@ mod rondb;
 mod session_token;
 mod sessions;
 mod shedding;
-mod visitors;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,9 +49,9 @@ use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, watch};
 
 use crate::config::{Config, HttpConfig};
-use crate::node::Node;
-use host::Inside;
+use node_handle::Inside;
 use problem::Problem;
+use stoa_node::Node;
 
 /// How long shutdown waits for requests in progress.
 const FINISH_LIMIT: Duration = Duration::from_secs(2);
@@ -72,7 +72,7 @@ struct Door {
     inside: OnceLock<Inside>,
     is_draining: AtomicBool,
     connections: connections::Connections,
-    visitors: visitors::Visitors,
+    visitors: auth::Visitors,
     sessions: sessions::Sessions,
     logins: Arc<Semaphore>,
     body_bytes: Arc<Semaphore>,
@@ -97,7 +97,7 @@ impl Port {
             visitors: Default::default(),
             sessions: Default::default(),
             logins: Arc::new(Semaphore::new(login::AT_ONCE_MAX)),
-            body_bytes: Arc::new(Semaphore::new(input::BODIES_BYTES_MAX)),
+            body_bytes: Arc::new(Semaphore::new(extract::BODIES_BYTES_MAX)),
             metrics: Default::default(),
         });
         let threads = tokio::runtime::Handle::current().metrics().num_workers();

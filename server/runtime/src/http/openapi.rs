@@ -12,7 +12,7 @@ use utoipa::PartialSchema;
 use utoipa::openapi::OpenApi;
 
 use super::Door;
-use super::front::forwarded_prefix;
+use super::middleware::forwarded_prefix;
 use super::problem::{PROBLEM_JSON, Told};
 
 const PROBLEMS: [(&str, &str); 13] = [

@@ -8,8 +8,8 @@ use axum::http::{HeaderMap, header};
 use stoa_env::{BootTime, Clock, RealClock};
 use stoa_protocol::ErrorCode;
 
-use super::front::forwarded_prefix;
-use super::input::text;
+use super::extract::text;
+use super::middleware::forwarded_prefix;
 use super::problem::Problem;
 use super::session_token::SessionToken;
 use super::{Door, digest, lock};

@@ -16,7 +16,7 @@ use utoipa::ToSchema;
 
 use super::rejection;
 use super::sources::seconds;
-use crate::survey::{Overview, ask};
+use crate::operator::survey::{Overview, ask};
 
 /// How long a node, a cluster's health check, and a whole cluster get to respond.
 const NODE_LIMIT: Duration = Duration::from_secs(2);

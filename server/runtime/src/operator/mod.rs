@@ -8,6 +8,7 @@ mod json;
 pub mod loads;
 pub mod source_counts;
 pub mod sources;
+pub(crate) mod survey;
 mod wait;
 
 use std::time::Duration;

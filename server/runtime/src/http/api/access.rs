@@ -15,11 +15,11 @@ use stoa_protocol::{ErrorCode, NodeId, text};
 use utoipa::{IntoParams, ToSchema};
 
 use super::confirm::{Unconfirmed, confirm, confirm_clusters};
-use super::{Answer, given};
+use super::{Answer, parse};
 use crate::http::Door;
-use crate::http::input::{At, Sent, With};
+use crate::http::auth::{Asker, bearer};
+use crate::http::extract::{At, Sent, With};
 use crate::http::problem::Problem;
-use crate::http::visitors::{Asker, bearer};
 
 /// The timeout for reading one page of a node's audit log.
 const AUDIT_LIMIT: Duration = Duration::from_secs(10);
@@ -136,7 +136,7 @@ pub struct KeyRequest {
     name: String,
     role: Role,
     /// Validity period in days. Default: no expiry.
-    #[serde(default, deserialize_with = "given::integer")]
+    #[serde(default, deserialize_with = "parse::integer")]
     #[schema(value_type = Option<u16>, minimum = 1, maximum = 65535)]
     days: Option<NonZeroU16>,
 }

@@ -18,9 +18,9 @@ use utoipa::ToSchema;
 
 use super::Answer;
 use crate::http::Door;
-use crate::http::visitors::Asker;
+use crate::http::auth::Asker;
+use crate::operator::survey::{self, Overview};
 use crate::operator::{Capacity, HydrationProgress, Move, NodeFault, Placement};
-use crate::survey::{self, Overview};
 
 /// A node that does not respond within this time counts as down.
 const NODE_LIMIT: Duration = Duration::from_secs(1);

@@ -7,8 +7,8 @@ use futures_util::future::join;
 use stoa_client::Client;
 use stoa_protocol::message::Caller;
 
-use crate::http::host::Way;
-use crate::http::visitors::Asker;
+use crate::http::auth::Asker;
+use crate::http::node_handle::Way;
 use crate::operator::{CONFIRM_LIMIT, unconfirmed_nodes};
 
 /// Reserved for the response, so that a committed change is not reported as a timeout.

@@ -6,9 +6,9 @@ use stoa_protocol::about::{FullName, Subject};
 use utoipa::IntoParams;
 
 use super::Answer;
-use crate::http::input::With;
+use crate::http::auth::Asker;
+use crate::http::extract::With;
 use crate::http::problem::Problem;
-use crate::http::visitors::Asker;
 use crate::operator::data_health::DataHealthReport;
 
 #[derive(Deserialize, IntoParams)]

@@ -13,10 +13,10 @@ use utoipa::ToSchema;
 
 use super::Answer;
 use super::aggregates::{Aggregate, EventId};
-use super::named::Named;
+use super::lookup::Named;
 use super::remote::cluster_of;
-use crate::http::input::At;
-use crate::http::visitors::Asker;
+use crate::http::auth::Asker;
+use crate::http::extract::At;
 use crate::operator::checks::CheckDefinition;
 
 /// A feature group or view. Unset fields are empty.

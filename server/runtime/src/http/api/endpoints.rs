@@ -11,8 +11,8 @@ use utoipa::ToSchema;
 
 use super::Answer;
 use crate::http::Door;
+use crate::http::auth::Asker;
 use crate::http::health::{instance, ready};
-use crate::http::visitors::Asker;
 
 #[derive(Serialize, ToSchema)]
 pub struct Endpoints {

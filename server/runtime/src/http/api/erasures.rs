@@ -15,10 +15,10 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use utoipa::{IntoParams, ToSchema};
 
 use super::Answer;
-use super::given::{self, Keys};
-use crate::http::input::{At, Sent, With};
+use super::parse::{self, Keys};
+use crate::http::auth::Asker;
+use crate::http::extract::{At, Sent, With};
 use crate::http::problem::Problem;
-use crate::http::visitors::Asker;
 
 /// Erasures that a process runs at a time. Each holds its keys in memory, and can outlive its request.
 const RUNNING_MAX: usize = 32;
@@ -103,7 +103,7 @@ pub(super) async fn request_erasure(asker: Asker, sent: Sent) -> Result<Response
     let (plan, mut distinct) = (erasure.plan().clone(), BTreeSet::new());
     if !dry_run || keys.is_some() || rows.is_some() {
         let types = Vec::from_iter(plan.scope.columns.iter().map(|column| column.ty));
-        let rows = given::rows(&format!("entity {entity}"), &plan.scope.columns, keys.as_ref(), rows.as_deref())?;
+        let rows = parse::rows(&format!("entity {entity}"), &plan.scope.columns, keys.as_ref(), rows.as_deref())?;
         if !(1..=KEYS_MAX).contains(&rows.len()) {
             return Err(Problem::unfit(format!("the request has {} keys; expected 1 to {KEYS_MAX}", rows.len())));
         }

@@ -11,8 +11,8 @@ use stoa_protocol::access::{AuditChain, AuditRequest};
 use utoipa::ToSchema;
 
 use super::Answer;
-use crate::http::host::Way;
-use crate::http::visitors::Asker;
+use crate::http::auth::Asker;
+use crate::http::node_handle::Way;
 use crate::operator::federation::{Federation, MissingCluster};
 
 const RECORDS_MAX: usize = 30;

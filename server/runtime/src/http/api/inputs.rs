@@ -8,7 +8,7 @@ use stoa_client::inputs::find_input;
 use stoa_protocol::FeatureType;
 use stoa_protocol::on_demand::RequestInput;
 
-use super::given;
+use super::parse;
 use crate::http::problem::Problem;
 
 /// By name: a list with one value per row, or a single value for all rows.
@@ -29,7 +29,7 @@ pub(super) fn set_inputs(rows: &mut Rows, wanted: &[RequestInput], given: &Input
         if items.len() > rows.len().max(1) {
             return Err(Problem::unfit(format!("input {name} has {} values for {} rows", items.len(), rows.len())));
         }
-        let values = items.iter().enumerate().map(|(row, item)| given::value(row, name, (ty, None), item));
+        let values = items.iter().enumerate().map(|(row, item)| parse::value(row, name, (ty, None), item));
         rows.set_input(name, values.collect::<Result<Vec<_>, _>>()?);
     }
     Ok(())

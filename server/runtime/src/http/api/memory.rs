@@ -8,9 +8,9 @@ use stoa_protocol::ErrorCode;
 use utoipa::ToSchema;
 
 use super::Answer;
-use crate::http::input::At;
+use crate::http::auth::Asker;
+use crate::http::extract::At;
 use crate::http::problem::Problem;
-use crate::http::visitors::Asker;
 
 const NODE_LIMIT: Duration = Duration::from_secs(2);
 

@@ -23,28 +23,28 @@
 mod access;
 mod aggregates;
 mod arrow;
-mod change;
 mod cluster;
 mod confirm;
 mod data_health;
+mod definitions;
 mod describe;
 mod endpoints;
 mod erasures;
-mod facts;
 mod federation;
-mod find;
-pub(super) mod given;
 mod inputs;
 mod json;
+pub(super) mod lookup;
 mod memory;
-pub(super) mod named;
 mod nodes;
 mod overview;
+pub(super) mod parse;
 pub(super) mod read;
 mod records;
 mod remote;
+mod search;
 mod sources;
 mod statistics;
+mod usage;
 mod write;
 
 use std::sync::Arc;
@@ -55,7 +55,7 @@ use utoipa_axum::routes;
 use super::Door;
 use super::problem::Problem;
 pub(super) use arrow::ARROW;
-pub(super) use named::OpenViews;
+pub(super) use lookup::OpenViews;
 
 type Answer<V> = Result<axum::Json<V>, Problem>;
 
@@ -68,30 +68,30 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Door>> {
         routes!(write::delete_rows),
         routes!(erasures::list_erasures, erasures::request_erasure),
         routes!(erasures::get_erasure),
-        routes!(find::list_catalog),
+        routes!(search::list_catalog),
         routes!(overview::get_overview),
         routes!(data_health::get_data_health),
-        routes!(find::search),
-        routes!(find::view_lineage),
-        routes!(find::group_lineage),
-        routes!(find::source_lineage),
-        routes!(describe::get_view, change::drop_view),
-        routes!(describe::get_group, change::drop_group),
-        routes!(facts::view_facts),
-        routes!(facts::group_facts),
-        routes!(facts::view_examples),
-        routes!(facts::group_examples),
+        routes!(search::search),
+        routes!(search::view_lineage),
+        routes!(search::group_lineage),
+        routes!(search::source_lineage),
+        routes!(describe::get_view, definitions::drop_view),
+        routes!(describe::get_group, definitions::drop_group),
+        routes!(usage::view_facts),
+        routes!(usage::group_facts),
+        routes!(usage::view_examples),
+        routes!(usage::group_examples),
         routes!(statistics::view_statistics),
         routes!(statistics::group_statistics),
         routes!(records::list_training_sets),
         routes!(records::list_histories),
         routes!(records::list_loads),
-        routes!(change::get_definitions),
-        routes!(change::plan),
-        routes!(change::apply),
-        routes!(change::drop_grant),
+        routes!(definitions::get_definitions),
+        routes!(definitions::plan),
+        routes!(definitions::apply),
+        routes!(definitions::drop_grant),
         routes!(sources::list_sources),
-        routes!(sources::get_source, change::drop_source),
+        routes!(sources::get_source, definitions::drop_source),
         routes!(sources::pause_source),
         routes!(sources::resume_source),
         routes!(sources::rewind_source),

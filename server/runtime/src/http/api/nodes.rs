@@ -10,9 +10,9 @@ use stoa_protocol::{ErrorCode, NodeId};
 use utoipa::IntoParams;
 
 use super::Answer;
-use crate::http::input::{At, With};
+use crate::http::auth::Asker;
+use crate::http::extract::{At, With};
 use crate::http::problem::Problem;
-use crate::http::visitors::Asker;
 use crate::operator::{self, Capacity, NodeList, NodeProgress, Placement, PlacementState, StopCheck, Wait};
 
 /// The deadline of a request without `Stoa-Deadline-Ms`.

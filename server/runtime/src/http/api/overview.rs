@@ -15,11 +15,11 @@ use stoa_protocol::{FeatureGroup, FeatureView};
 use utoipa::{IntoParams, ToSchema};
 
 use super::Answer;
-use super::change::apart;
+use super::definitions::apart;
 use super::records::History;
 use super::remote::cluster_of;
-use crate::http::input::With;
-use crate::http::visitors::Asker;
+use crate::http::auth::Asker;
+use crate::http::extract::With;
 use crate::operator::federation::MissingCluster;
 
 const PROJECTS_MAX: usize = 10;

@@ -15,13 +15,13 @@ use stoa_protocol::{ErrorCode, FeatureType};
 use utoipa::ToSchema;
 
 use super::arrow::{self, ARROW};
-use super::given::{self, Keys};
 use super::inputs::{Inputs, set_inputs};
 use super::json::{Layout, ReadAnswer};
-use super::named::{Named, Open};
-use crate::http::input::{At, Sent, With, accepts, unseal};
+use super::lookup::{Named, Open};
+use super::parse::{self, Keys};
+use crate::http::auth::{Asker, across_switches};
+use crate::http::extract::{At, Sent, With, accepts, unseal};
 use crate::http::problem::Problem;
-use crate::http::visitors::{Asker, across_switches};
 
 /// The default deadline. It is generous because callers that set none are usually interactive.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(1);
@@ -54,7 +54,7 @@ pub struct ReadRequest {
     #[serde(default)]
     linearizable: bool,
     /// Values that may lag by more than this have the status `stale`.
-    #[serde(default, deserialize_with = "given::integer")]
+    #[serde(default, deserialize_with = "parse::integer")]
     #[schema(maximum = 4294967295_u32, format = Int64)]
     max_staleness_ms: Option<u32>,
     /// Try other replicas instead of returning stale values. The status is `unavailable` if none is fresh enough.
@@ -143,7 +143,7 @@ pub(super) async fn read_group(
 
 async fn read(asker: &Asker, open: &Open, asked: ReadRequest, wanted: Wanted) -> Result<Response, Problem> {
     let plan = open.view.plan();
-    let mut rows = given::nullable_rows(&plan.name, &plan.keys, asked.keys.as_ref(), asked.rows.as_deref())?;
+    let mut rows = parse::nullable_rows(&plan.name, &plan.keys, asked.keys.as_ref(), asked.rows.as_deref())?;
     if let Some(inputs) = &asked.inputs {
         set_inputs(&mut rows, open.view.inputs(), inputs)?;
     }

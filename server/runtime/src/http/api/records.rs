@@ -12,10 +12,10 @@ use stoa_protocol::message::GroupRequest;
 use utoipa::{IntoParams, ToSchema};
 
 use super::Answer;
-use super::named::Named;
-use crate::http::input::{At, With};
+use super::lookup::Named;
+use crate::http::auth::Asker;
+use crate::http::extract::{At, With};
 use crate::http::problem::Problem;
-use crate::http::visitors::Asker;
 use crate::operator::REQUEST_LIMIT;
 use crate::operator::federation::MissingCluster;
 use crate::operator::loads::LoadList;

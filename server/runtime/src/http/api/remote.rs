@@ -9,10 +9,10 @@ use stoa_protocol::message::ViewAnswer;
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorCode, FeatureGroup};
 
-use super::named::Named;
-use crate::http::host::Way;
+use super::lookup::Named;
+use crate::http::auth::Asker;
+use crate::http::node_handle::Way;
 use crate::http::problem::Problem;
-use crate::http::visitors::Asker;
 
 /// How long a member gets to accept a connection and return a definition.
 const MEMBER_LIMIT: Duration = Duration::from_secs(5);

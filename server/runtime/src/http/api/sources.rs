@@ -8,13 +8,13 @@ use stoa_protocol::source_status::{SourceAction, SourceControl};
 use utoipa::{IntoParams, ToSchema};
 
 use super::Answer;
-use crate::definitions::parse_start;
-use crate::http::input::{At, Sent};
+use crate::http::auth::Asker;
+use crate::http::extract::{At, Sent};
 use crate::http::problem::Problem;
-use crate::http::visitors::Asker;
 use crate::operator::REQUEST_LIMIT;
 use crate::operator::federation::MissingCluster;
 use crate::operator::source_counts::{CountedSource, CountedSources};
+use stoa_definitions::parse_start;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Path)]

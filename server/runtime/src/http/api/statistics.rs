@@ -6,11 +6,11 @@ use stoa_client::Client;
 use utoipa::IntoParams;
 
 use super::Answer;
-use super::named::Named;
-use crate::http::host::Way;
-use crate::http::input::{At, With};
+use super::lookup::Named;
+use crate::http::auth::Asker;
+use crate::http::extract::{At, With};
+use crate::http::node_handle::Way;
 use crate::http::problem::Problem;
-use crate::http::visitors::Asker;
 use crate::statistics::{Report, StatisticsError, Target, report};
 
 #[derive(Deserialize, IntoParams)]

@@ -16,12 +16,12 @@ use stoa_protocol::{ErrorCode, Feature, FeatureGroup, FeatureType, KeyColumn, Po
 use utoipa::ToSchema;
 
 use super::Answer;
-use super::given::{self, Keys};
-use super::named::Named;
+use super::lookup::Named;
+use super::parse::{self, Keys};
 use crate::http::Door;
-use crate::http::input::{At, Sent, check_items, seal};
+use crate::http::auth::Asker;
+use crate::http::extract::{At, Sent, check_items, seal};
 use crate::http::problem::Problem;
-use crate::http::visitors::Asker;
 use crate::operator::checks::CheckResult;
 
 /// The default deadline, which outlasts an election.
@@ -148,7 +148,7 @@ pub(super) async fn delete_rows(input: Input) -> Answer<Written> {
 
 async fn delete(Input(asker, named, sent): Input) -> Answer<Written> {
     let (group, asked): (_, DeleteRequest) = (asker.group(&named).await?, sent.json()?);
-    let keys = given::rows(&group.full_name(), &group.entity.keys, asked.keys.as_ref(), asked.rows.as_deref())?;
+    let keys = parse::rows(&group.full_name(), &group.entity.keys, asked.keys.as_ref(), asked.rows.as_deref())?;
     let now_us = cluster_time_us(&asker).await?;
     // Writers date their events by wall clocks, which can be ahead of cluster time.
     let wall_us =
@@ -195,10 +195,10 @@ fn row_of(
             .ok_or_else(|| Problem::unfit(format!("row {at} is missing {name}, which {} requires", group.full_name())))
     };
     let key = |column: &KeyColumn| {
-        Ok(given::key(at, column, &serde_json::from_str(needed(&column.name)?.get()).map_err(Problem::unfit)?)?)
+        Ok(parse::key(at, column, &serde_json::from_str(needed(&column.name)?.get()).map_err(Problem::unfit)?)?)
     };
     let values =
-        features.iter().map(|(name, feature)| given::value(at, name, (feature.ty, feature.unit), needed(name)?));
+        features.iter().map(|(name, feature)| parse::value(at, name, (feature.ty, feature.unit), needed(name)?));
     Ok(WriteRow {
         key: group.entity.keys.iter().map(key).collect::<Result<_, Problem>>()?,
         event_time: group
@@ -211,7 +211,7 @@ fn row_of(
 }
 
 fn event_time(group: &FeatureGroup, row: usize, name: &str, json: &RawValue, now_us: i64) -> Result<i64, Problem> {
-    match given::value(row, name, (FeatureType::Timestamp, group.event_time_unit), json)? {
+    match parse::value(row, name, (FeatureType::Timestamp, group.event_time_unit), json)? {
         Value::Timestamp(us) if us <= now_us + EVENT_FUTURE_US_MAX => Ok(us),
         Value::Timestamp(_) => Err(Problem::new(
             ErrorCode::EventInFuture,

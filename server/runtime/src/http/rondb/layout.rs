@@ -10,8 +10,8 @@ use stoa_client::plan::{KeyPart, ViewPlan};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::{FeatureGroup, FeatureType};
 
-use super::refusal::{Reason, Refusal};
-use crate::http::api::given::Keys;
+use super::error::{Reason, Refusal};
+use crate::http::api::parse::Keys;
 
 pub(super) struct Layout<'a> {
     pub plan: &'a ViewPlan,

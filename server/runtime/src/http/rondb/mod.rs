@@ -7,8 +7,8 @@
 //! | `tables.rs` | Rows of feature groups |
 //! | `values.rs`, `error.rs` | Keys, values, types and errors in RonDB's formats |
 
+mod error;
 mod layout;
-mod refusal;
 mod tables;
 mod values;
 mod vectors;
@@ -28,13 +28,13 @@ use stoa_client::{ReadOptions, Rows, ValueStatus, ViewAnswer};
 use stoa_protocol::access::KEY_MARK;
 use stoa_protocol::{ErrorCode, FeatureType};
 
-use super::api::named::Open;
+use super::api::lookup::Open;
 use super::api::read::{DEADLINE_DEFAULT, VALUES_MAX, check_size};
-use super::input::{At, Sent};
+use super::auth::{Asker, across_switches};
+use super::extract::{At, Sent};
 use super::problem::Problem;
-use super::visitors::{Asker, across_switches};
 use super::{Door, health};
-use refusal::{Reason, Refusal};
+use error::{Reason, Refusal};
 
 /// The size limit of a response. A repeated key is fetched once, but its row is sent every time.
 const ANSWER_BYTES_MAX: usize = 32 << 20;

@@ -11,13 +11,13 @@ use stoa_client::{Rows, ViewAnswer};
 use stoa_protocol::FeatureGroup;
 use stoa_protocol::limits::READ_ROWS_MAX;
 
-use super::refusal::{Reason, Refusal};
+use super::error::{Reason, Refusal};
 use super::values::{self, Stored};
 use super::{Asked, check_values, is_found, no_rows, respond};
-use crate::http::api::named::{Named, Open};
+use crate::http::api::lookup::{Named, Open};
 use crate::http::api::read::check_size;
+use crate::http::auth::Asker;
 use crate::http::problem::Problem;
-use crate::http::visitors::Asker;
 
 /// As in RonDB.
 const OPERATION_ID_BYTES_MAX: usize = 256;

@@ -9,7 +9,7 @@ use stoa_client::Column;
 use stoa_protocol::key::encode_key;
 use stoa_protocol::{FeatureType, KeyColumn, KeyType, KeyValue, Value, text};
 
-use crate::http::api::given;
+use crate::http::api::parse;
 
 /// Parses and fully validates a key, so that one bad row cannot fail the rest of its batch.
 pub(super) fn key(row: usize, column: &KeyColumn, json: &Json) -> Result<KeyValue, String> {
@@ -23,7 +23,7 @@ pub(super) fn key(row: usize, column: &KeyColumn, json: &Json) -> Result<KeyValu
         (KeyType::Timestamp, _, Some(ms)) => KeyValue::Timestamp(
             ms.checked_mul(1_000).ok_or_else(|| wrong(&"out of range; numbers are interpreted as milliseconds"))?,
         ),
-        _ => given::key(row, column, json).map_err(|error| error.to_string())?,
+        _ => parse::key(row, column, json).map_err(|error| error.to_string())?,
     };
     encode_key(&[column.ty], std::slice::from_ref(&value), &mut Vec::new()).map_err(|error| wrong(&error))?;
     Ok(value)

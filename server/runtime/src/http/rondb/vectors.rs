@@ -14,12 +14,12 @@ use stoa_client::{Column, Rows, ViewAnswer};
 use stoa_protocol::about::FullName;
 use stoa_protocol::limits::READ_ROWS_MAX;
 
+use super::error::{Reason, Refusal};
 use super::layout::{Layout, Slot, Source};
-use super::refusal::{Reason, Refusal};
 use super::values::{self, Stored};
 use super::{Asked, check_values, is_found, no_rows, respond};
-use crate::http::api::given::Keys;
-use crate::http::api::named::{Named, Open};
+use crate::http::api::lookup::{Named, Open};
+use crate::http::api::parse::Keys;
 use crate::http::api::read::check_size;
 use crate::http::problem::Problem;
 

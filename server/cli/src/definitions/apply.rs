@@ -1,0 +1,51 @@
+//! `stoa apply`: applies definition files to the catalog.
+
+use clap::Args;
+use stoa_definitions::Applied;
+
+use crate::common::confirm::{confirm, confirm_clusters};
+use crate::definitions::files::Files;
+use crate::{Connect, note, say};
+
+const EXAMPLES: &str = "Examples:
+  stoa apply shop.yaml
+  stoa apply definitions/ --delete";
+
+/// Apply all definitions in the files atomically. Unchanged definitions are skipped. Use `stoa plan` to preview the
+/// changes.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct ApplyCommand {
+    #[command(flatten)]
+    files: Files,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+impl ApplyCommand {
+    pub async fn run(self) -> anyhow::Result<u8> {
+        let definitions = self.files.load()?;
+        let client = self.connect.client().await?;
+        let Applied { defined, unchanged, deleted, losses, version, warnings, .. } =
+            stoa_definitions::apply(&client, definitions, self.files.deletes()).await?;
+        warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
+        losses.iter().for_each(|(name, loss)| note(&format!("{name}: {loss}")));
+        // Confirm even if nothing changed, so that repeating the command repeats the check.
+        let (unconfirmed, clusters) = (confirm(&client).await, confirm_clusters(&client).await);
+        if self.json {
+            let version = version.0;
+            let json = serde_json::json!({
+                "defined": defined, "unchanged": unchanged, "deleted": deleted, "version": version,
+                "unconfirmed_nodes": unconfirmed, "unconfirmed_clusters": clusters, "losses": losses,
+            });
+            say(&json.to_string())?;
+            return Ok(0);
+        }
+        let deleted = if deleted > 0 { format!(", {deleted} deleted") } else { String::new() };
+        say(&format!("{defined} defined, {unchanged} unchanged{deleted}; catalog version {version}"))?;
+        Ok(0)
+    }
+}

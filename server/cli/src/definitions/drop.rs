@@ -1,0 +1,117 @@
+//! `stoa drop`: removes views, feature groups, sources, grants and training sets from the catalog.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use stoa_client::drops::Droppable;
+use stoa_definitions::Loss;
+
+use crate::common::confirm::{confirm, confirm_clusters};
+use crate::{Connect, note, say};
+
+/// The deadline of the catalog change.
+const DROP_DEADLINE: Duration = Duration::from_secs(10);
+
+const EXAMPLES: &str = "Examples:
+  stoa drop view shop/rank_products@1
+  stoa drop group shop/household_activity@1
+  stoa drop source shop/prices
+  stoa drop training-set shop/march
+  stoa drop grant customers/household_profile@1 --to shop";
+
+/// Remove a view, feature group, source, grant or training set from the catalog. If it is still in use, the command fails and lists its
+/// readers.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct DropCommand {
+    #[command(subcommand)]
+    what: What,
+}
+
+#[derive(Debug, Subcommand)]
+enum What {
+    /// Drop a version of a view and its named training sets. Clients that have it open can continue to read until its name is reused.
+    View {
+        /// Feature view, as PROJECT/NAME@VERSION.
+        name: String,
+        #[command(flatten)]
+        connect: Connect,
+    },
+    /// Drop a version of a feature group. Drop its views, sources and grants first. Its rows become inaccessible immediately,
+    /// and their memory is freed within seconds to minutes.
+    Group {
+        /// Feature group, as PROJECT/NAME@VERSION.
+        name: String,
+        /// Show how many rows would be deleted, and drop nothing.
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        connect: Connect,
+    },
+    /// Drop a source and its checkpoints. The rows that it wrote stay.
+    Source {
+        /// Source, as PROJECT/NAME.
+        name: String,
+        /// Show how many checkpoints would be deleted, and drop nothing.
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        connect: Connect,
+    },
+    /// Drop a named training set. Its files stay.
+    TrainingSet {
+        /// Training set, as PROJECT/NAME.
+        name: String,
+        #[command(flatten)]
+        connect: Connect,
+    },
+    /// Revoke a project's grants on a feature group. Drop that project's views of the feature group first.
+    Grant {
+        /// Feature group, as PROJECT/NAME@VERSION.
+        name: String,
+        /// Project that holds the grant.
+        #[arg(long)]
+        to: String,
+        #[command(flatten)]
+        connect: Connect,
+    },
+}
+
+impl DropCommand {
+    pub async fn run(self) -> anyhow::Result<u8> {
+        let dry_run = matches!(self.what, What::Group { dry_run: true, .. } | What::Source { dry_run: true, .. });
+        let (connect, what, told) = match self.what {
+            What::View { name, connect } => (connect, Droppable::View(name.clone()), format!("view {name}")),
+            What::Group { name, connect, .. } => (connect, Droppable::Group(name.clone()), format!("group {name}")),
+            What::Source { name, connect, .. } => (connect, Droppable::Source(name.clone()), format!("source {name}")),
+            What::TrainingSet { name, connect } => {
+                crate::common::locate::client_for(&connect, &name)
+                    .await?
+                    .drop_training_set(&name, DROP_DEADLINE)
+                    .await?;
+                return say(&format!("training set {name}: dropped")).map(|()| 0);
+            }
+            What::Grant { name, to, connect } => {
+                let told = format!("the grants of {name} to {to}");
+                (connect, Droppable::Grant { group: name, to }, told)
+            }
+        };
+        let client = connect.client().await?;
+        let loss = Loss::of_drop(&client, &what).await;
+        if let Some(loss) = loss.as_ref().filter(|_| dry_run) {
+            say(&format!("{told}: the drop {loss}; dry run, nothing was dropped"))?;
+            return Ok(loss.count().is_none().into());
+        }
+        let answer = client.drop(&what, DROP_DEADLINE).await?;
+        loss.iter().for_each(|loss| note(&format!("{told}: the drop {loss}")));
+        confirm(&client).await;
+        confirm_clusters(&client).await;
+        match answer.dropped {
+            // A view or feature group existed when it was looked up, so a count of 0 means that an attempt whose
+            // response was lost dropped it.
+            0 if matches!(what, Droppable::Grant { .. }) => say(&format!("{told}: nothing to drop"))?,
+            _ => say(&format!("{told}: dropped"))?,
+        }
+        Ok(0)
+    }
+}

@@ -1,0 +1,48 @@
+//! `stoa plan`: shows what definition files would change.
+
+use clap::Args;
+
+use crate::definitions::files::Files;
+use crate::{Connect, note, say};
+use stoa_definitions::Planned;
+
+/// The exit status of `--check` if something would change.
+const WOULD_CHANGE: u8 = 3;
+
+const EXAMPLES: &str = "Examples:
+  stoa plan definitions/
+  stoa plan definitions/ --delete --check";
+
+/// Show what `stoa apply` would change, without applying it.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct PlanCommand {
+    #[command(flatten)]
+    files: Files,
+    /// Exit with status 3 if there are changes, or 0 if there are none.
+    #[arg(long)]
+    check: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+impl PlanCommand {
+    pub async fn run(self) -> anyhow::Result<u8> {
+        let wanted = self.files.load()?;
+        let client = self.connect.client().await?;
+        let Planned { changes, warnings, .. } = stoa_definitions::plan(&client, wanted, self.files.deletes()).await?;
+        warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
+        match self.json {
+            true => say(&serde_json::json!(changes.list()).to_string())?,
+            false => {
+                let [new, differ, go, stay] = changes.counts();
+                let summary = format!("{new} to create, {differ} to change, {go} to delete; {stay} unchanged");
+                say(&format!("{}{summary}", changes.text()))?;
+            }
+        }
+        Ok(if self.check && !changes.is_empty() { WOULD_CHANGE } else { 0 })
+    }
+}

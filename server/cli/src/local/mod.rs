@@ -1,0 +1,4 @@
+//! Commands that start a cluster on this machine.
+
+pub(crate) mod demo;
+pub(crate) mod dev;

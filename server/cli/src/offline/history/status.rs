@@ -1,0 +1,114 @@
+//! `stoa history status`, and the history summaries in `stoa status` and `stoa describe`.
+
+use anyhow::bail;
+use clap::Args;
+use comfy_table::Table;
+use comfy_table::presets::UTF8_FULL_CONDENSED;
+use serde_json::{Value, json};
+use stoa_client::Gathered;
+use stoa_protocol::history::{HistoryState, HistoryStatus};
+use stoa_runtime::operator::REQUEST_LIMIT;
+
+use crate::catalog::describe::duration;
+use crate::catalog::describe::usage::ago;
+use crate::common::locate::{route, warn_of_missing};
+use crate::common::options::Options;
+
+#[derive(Debug, Args)]
+pub struct StatusCommand {
+    /// Show only this feature group.
+    #[arg(value_name = "PROJECT/NAME@VERSION")]
+    group: Option<String>,
+    #[command(flatten)]
+    options: Options,
+}
+
+impl StatusCommand {
+    pub async fn run(self) -> anyhow::Result<u8> {
+        let client = self.options.connect.client().await?;
+        let Gathered { found: histories, missing } = if let Some(name) = &self.group {
+            let client = route(&client, name).await?;
+            let mut histories = client.histories(REQUEST_LIMIT).await?;
+            let id = client.group(name).await?.definition().id;
+            histories.retain(|history| history.group_id == id);
+            if histories.is_empty() {
+                bail!(
+                    "{name} has no history, or is being restored; to turn it on, set `history: true` and `stoa apply`"
+                );
+            }
+            Gathered { found: histories, missing: Vec::new() }
+        } else {
+            client.all_histories(&[], REQUEST_LIMIT).await?
+        };
+        let mut listed = json!({"histories": Value::from_iter(histories.iter().map(json))});
+        if !missing.is_empty() {
+            listed["unreachable_clusters"] = json!(warn_of_missing(&missing));
+        }
+        self.options.print(&listed, &text(&histories))?;
+        Ok((!missing.is_empty() || histories.iter().any(|history| !warnings(history).is_empty())).into())
+    }
+}
+
+/// What needs a user's attention, one line each.
+pub fn warnings(history: &HistoryStatus) -> Vec<String> {
+    let (group, report) = (&history.group, &history.report);
+    let state = match history.state() {
+        HistoryState::Archiving => None,
+        HistoryState::Stalled => Some(report.problem.clone()),
+        HistoryState::NoArchiver => Some("no archiver is running; start one with `stoa archive --to DEST`".to_owned()),
+    };
+    let gaps = match report.open_gaps {
+        0 => None,
+        1 => Some(format!("1 open gap; see `stoa history gaps {group}`")),
+        gaps => Some(format!("{gaps} open gaps; see `stoa history gaps {group}`")),
+    };
+    state.into_iter().chain(gaps).map(|warning| format!("history of {group}: {warning}")).collect()
+}
+
+/// The retention period and the location, for `stoa describe`.
+pub fn summary(history: &HistoryStatus) -> String {
+    let kept = history.retention_us.map_or("indefinitely".to_owned(), |us| format!("for {}", duration(us)));
+    match history.report.location.as_str() {
+        "" => format!("kept {kept}, not archived yet"),
+        location => format!("kept {kept} in {location}"),
+    }
+}
+
+pub fn json(history: &HistoryStatus) -> Value {
+    let optional = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+    let report = &history.report;
+    json!({
+        "group": history.group.to_string(),
+        "state": history.state().name(),
+        "retention_us": history.retention_us,
+        "location": optional(&report.location),
+        "archiver": optional(&report.archiver),
+        "report_age_seconds": history.report_age_us.map(|us| (us / 1_000) as f64 / 1e3),
+        "rows": report.rows,
+        "open_gaps": report.open_gaps,
+        "problem": optional(&report.problem),
+    })
+}
+
+fn text(histories: &[HistoryStatus]) -> String {
+    if histories.is_empty() {
+        return "no feature group has history; set `history: true` on one and `stoa apply`".to_owned();
+    }
+    let mut table = Table::new();
+    let header = ["feature group", "state", "rows", "open gaps", "archiver", "last report", "location"];
+    table.load_style(UTF8_FULL_CONDENSED).set_header(header);
+    for history in histories {
+        let report = &history.report;
+        table.add_row([
+            history.group.to_string(),
+            history.state().to_string(),
+            report.rows.to_string(),
+            report.open_gaps.to_string(),
+            report.archiver.clone(),
+            history.report_age_us.map_or("never".to_owned(), ago),
+            report.location.clone(),
+        ]);
+    }
+    let lines: Vec<String> = [table.to_string()].into_iter().chain(histories.iter().flat_map(warnings)).collect();
+    lines.join("\n")
+}

@@ -1,0 +1,192 @@
+//! `stoa delete`: deletes rows of a feature group by key.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Args;
+use stoa_client::{Group, Rows, WriteRow, WriterOptions};
+use stoa_env::{Entropy, OsEntropy, QuicTransport};
+use stoa_protocol::fate::{Deletion, KeyFate};
+use stoa_protocol::text::timestamp;
+use stoa_protocol::{KeyType, KeyValue};
+
+use crate::common::values;
+use crate::{Connect, say};
+use stoa_runtime::cli::keys::{KEYS_HELP, parse_key, parse_keys};
+
+/// The deadline of each key status lookup and of the delete.
+const DELETE_DEADLINE: Duration = Duration::from_secs(10);
+
+const EXAMPLES: &str = "Examples:
+  stoa delete shop/household_activity@1 household_id=1,2
+  stoa delete shop/product_store_promo@1 product_id=1029743 store_id=367 --at 2026-11-30T17:05:00Z";
+
+/// Delete rows from a feature group and report each result. Events older than the delete cannot restore a row during
+/// the tombstone retention period (the late horizon in `stoa describe`); newer events restore it immediately.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct DeleteCommand {
+    /// Feature group, as PROJECT/NAME@VERSION.
+    group: String,
+    #[arg(required = true, value_name = "NAME=VALUE,VALUE…", help = KEYS_HELP)]
+    keys: Vec<String>,
+    /// Event time of the delete. Rows with a newer event time are kept. Default: now.
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// The result of deleting one row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    /// The row was deleted, or it is unknown whether it existed.
+    Deleted,
+    /// There was no row. The tombstone still blocks older events.
+    WasNotThere,
+    /// The stored row is newer than the delete.
+    Newer,
+}
+
+struct Row {
+    key: Vec<KeyValue>,
+    outcome: Outcome,
+    fate: Option<KeyFate>,
+}
+
+impl DeleteCommand {
+    /// Exits with status 1 if a row is newer than the delete.
+    pub async fn run(self) -> anyhow::Result<u8> {
+        let at_us = match &self.at {
+            None => None,
+            Some(text) => match parse_key(KeyType::Timestamp, text).context("--at")? {
+                KeyValue::Timestamp(us) => Some(us),
+                other => unreachable!("a Timestamp was parsed as {other:?}"),
+            },
+        };
+        let client = crate::common::locate::client_for(&self.connect, &self.group).await?;
+        let group = client.group(&self.group).await?;
+        anyhow::ensure!(
+            !group.definition().has_aggregates(),
+            "{} has aggregates, so its events cannot be deleted; use `stoa forget` to erase a key",
+            self.group
+        );
+        let columns = &group.definition().entity.keys;
+        let rows = parse_keys(&format!("group {}", self.group), columns, &self.keys)?;
+        let event_time = match at_us {
+            Some(us) => us,
+            None => group.delete_time_us().await,
+        };
+        if client.is_offline(&self.group).await? {
+            let batches = group.delete_batches(&in_order(&group, &rows), event_time)?;
+            let batches = Vec::from_iter(batches.iter().map(|batch| stoa_protocol::text::binary(batch.bytes())));
+            let job =
+                serde_json::json!({"command": "delete", "group": self.group, "batches": batches, "json": self.json});
+            return crate::offline::commands::execute(&self.connect, job);
+        }
+        let rows = delete(&group, in_order(&group, &rows), event_time).await?;
+        match self.json {
+            true => say(&json(&group, &rows, event_time).to_string())?,
+            false => say(&rows.iter().map(|row| line(&group, row)).collect::<Vec<_>>().join("\n"))?,
+        }
+        Ok(u8::from(rows.iter().any(|row| row.outcome == Outcome::Newer)))
+    }
+}
+
+/// The distinct keys, with their values in the order of the entity's key columns.
+fn in_order(group: &Group<QuicTransport>, rows: &Rows) -> Vec<Vec<KeyValue>> {
+    let place = |name: &String| rows.columns().iter().position(|column| column == name);
+    let places: Vec<usize> = group.definition().entity.keys.iter().filter_map(|key| place(&key.name)).collect();
+    let mut keys: Vec<Vec<KeyValue>> = Vec::with_capacity(rows.len());
+    for row in 0..rows.len() {
+        let key = places.iter().map(|at| rows.value(row, *at).clone()).collect();
+        if !keys.contains(&key) {
+            keys.push(key);
+        }
+    }
+    keys
+}
+
+async fn delete(group: &Group<QuicTransport>, keys: Vec<Vec<KeyValue>>, event_time: i64) -> anyhow::Result<Vec<Row>> {
+    let canonical: Vec<Vec<u8>> = keys.iter().map(|key| group.key(key)).collect::<Result<_, _>>()?;
+    // The key status only improves the message, and older nodes cannot report it, so a failure is ignored.
+    let before = group.fates(&canonical, DELETE_DEADLINE).await.ok();
+    // With a session, a batch whose response is lost is resent and applied once.
+    let session = Some(OsEntropy.next_u128());
+    let writer = group.writer(&[], WriterOptions { deadline: DELETE_DEADLINE, session, ..WriterOptions::default() })?;
+    let row = |key: &Vec<KeyValue>| WriteRow { key: key.clone(), event_time, sequence: 0, values: None };
+    let mut newer = vec![false; keys.len()];
+    for batch in writer.write_rows(&keys.iter().map(row).collect::<Vec<_>>()).await? {
+        let answer = batch.result.context("some rows may not have been deleted; it is safe to retry the command")?;
+        answer.older.iter().for_each(|at| newer[batch.rows[*at as usize] as usize] = true);
+    }
+    let after = group.fates(&canonical, DELETE_DEADLINE).await.ok();
+    let rows = keys.into_iter().enumerate().map(|(at, key)| {
+        let was_there = before.as_ref().is_none_or(|before| matches!(before[at], KeyFate::Row(_)));
+        // A delete can be older than some values of a row and newer than others, so check whether the row remains.
+        let stands = after.as_ref().is_some_and(|after| matches!(after[at], KeyFate::Row(_)));
+        let outcome = match was_there {
+            _ if newer[at] || stands => Outcome::Newer,
+            true => Outcome::Deleted,
+            false => Outcome::WasNotThere,
+        };
+        Row { key, outcome, fate: after.as_ref().map(|after| after[at]) }
+    });
+    Ok(rows.collect())
+}
+
+/// A tombstone does not tell a delete from an erasure, and not every reader may see the erasure list.
+pub(crate) fn describe_block(deletion: Deletion) -> String {
+    format!("older events are ignored until {}, or permanently if they were erased", timestamp(deletion.until_us))
+}
+
+fn line(group: &Group<QuicTransport>, row: &Row) -> String {
+    let columns = group.definition().entity.keys.iter();
+    let key =
+        columns.zip(&row.key).map(|(column, value)| format!("{}={value}", column.name)).collect::<Vec<_>>().join(" ");
+    let until = match row.fate {
+        Some(KeyFate::Deleted(deletion)) => {
+            format!("; {}", describe_block(deletion))
+        }
+        _ => String::new(),
+    };
+    match (row.outcome, row.fate) {
+        (Outcome::Deleted, _) => format!("{key}: deleted{until}"),
+        (Outcome::WasNotThere, _) => format!("{key}: row not found{until}"),
+        (Outcome::Newer, Some(KeyFate::Row(event_time))) => {
+            format!("{key}: not deleted: the row has a newer event time, {}; use a later --at", timestamp(event_time))
+        }
+        (Outcome::Newer, _) => format!("{key}: nothing to do: a newer write or delete exists{until}"),
+    }
+}
+
+fn json(group: &Group<QuicTransport>, rows: &[Row], event_time: i64) -> serde_json::Value {
+    let columns = &group.definition().entity.keys;
+    let row = |row: &Row| {
+        let until = match row.fate {
+            Some(KeyFate::Deleted(deletion)) => Some(deletion.until_us),
+            _ => None,
+        };
+        let outcome = match row.outcome {
+            Outcome::Deleted => "deleted",
+            Outcome::WasNotThere => "not_found",
+            Outcome::Newer => "newer",
+        };
+        let mut json = serde_json::json!({
+            "outcome": outcome,
+            "older_events_until": until,
+            "older_events_until_text": until.map(timestamp),
+        });
+        values::add_key(&mut json, columns.iter().map(|column| column.name.as_str()).zip(&row.key));
+        json
+    };
+    serde_json::json!({
+        "group": group.definition().full_name(),
+        "event_time": event_time,
+        "event_time_text": timestamp(event_time),
+        "rows": rows.iter().map(row).collect::<Vec<_>>(),
+    })
+}

@@ -1,0 +1,412 @@
+//! `stoa load`: loads files into a feature group.
+
+mod bad_rows;
+mod bar;
+pub(crate) mod buckets;
+mod convert;
+mod offline;
+mod output;
+mod preview;
+mod progress_file;
+mod report;
+pub(crate) mod table;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::bail;
+use clap::{Args, ValueEnum};
+use stoa_client::Client;
+use stoa_env::{Clock, QuicTransport, RealClock};
+
+use self::bad_rows::BadRowsFile;
+use self::bar::Bar;
+use self::buckets::Buckets;
+use self::preview::Previewed;
+use self::progress_file::ProgressFile;
+use self::report::Ended;
+pub(crate) use self::report::describe_checks;
+use self::table::{TableArgs, Tables};
+use crate::common::file_format::ReadingArgs;
+use crate::failure::FailedLoad;
+use crate::{Connect, say};
+use stoa_load::{
+    self as load, Conversion, JobOptions, JobOutcome, JobReport, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad,
+    PreviewInput, TableInput, UnknownColumns,
+};
+
+/// The exit status when `--on-bad report` has skipped invalid rows.
+const ROWS_LEFT_OUT: u8 = 3;
+/// The exit status when the files had rows, but none of them is readable afterward.
+const NOTHING_READABLE: u8 = 4;
+
+const MORE: &str = "Examples:
+  stoa load shop/household_activity@1 household_activity.parquet
+  stoa load crm/orders@1 orders.csv --dry-run
+  stoa load crm/orders@1 orders.csv --map \"Customer ID=customer_id\" --dates day-first
+  stoa load crm/orders@1 s3://exports/orders/
+  stoa load crm/customers@1 s3://lake/customers --changes
+  stoa load shop/prices@1 prices.parquet --replace
+
+Exit status: 0 if every row was written or already present, or was skipped by --on-bad skip; 1 if the load failed or \
+did not start because of invalid rows; 3 if invalid rows were skipped by --on-bad report; 4 if none of the rows is \
+readable afterwards.";
+
+/// Load Parquet and CSV files, matching columns by name. Each batch is applied atomically and exactly once. Rerunning
+/// the command resumes an interrupted load and skips a completed one only if it would change nothing.
+#[derive(Debug, Args)]
+#[command(after_help = MORE)]
+pub struct LoadCommand {
+    /// Feature group, as PROJECT/NAME@VERSION.
+    group: String,
+    /// Files (.parquet or .csv), directories of them or Delta tables, as local paths or s3://BUCKET/PATH. They are loaded
+    /// in the order given.
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Name of the load. A load with the same name, file and options applies only once, unless it was rolled back.
+    #[arg(long)]
+    name: Option<String>,
+    /// Replace all rows with those of the files, in one switch. `stoa rollback` undoes it.
+    #[arg(long, conflicts_with = "convert")]
+    replace: bool,
+    /// Refuse a replacement that reduces the number of rows by more than this fraction, from 0 to 1. Default: 0.5.
+    #[arg(long, value_name = "FRACTION", requires = "replace", value_parser = fraction)]
+    max_shrink: Option<f64>,
+    /// Load events even if they overlap a period that aggregates have counted.
+    #[arg(long)]
+    force: bool,
+    /// Write a completed load again even if that changes nothing, as Python does.
+    #[arg(long, hide = true)]
+    rewrite: bool,
+    /// What `stoa loads` shows in place of the paths.
+    #[arg(long, hide = true)]
+    input: Option<String>,
+    /// Show the column mapping, the first rows as they would be stored, and any invalid rows, without writing. The exit
+    /// status is the same as for a real load.
+    #[arg(long)]
+    dry_run: bool,
+    /// Write the first file's rows to standard output, for a backfill.
+    #[arg(long, hide = true, conflicts_with = "dry_run")]
+    convert: bool,
+    /// The converted rows are for a replacement.
+    #[arg(long, hide = true, requires = "convert")]
+    for_replacement: bool,
+    /// How to handle invalid rows.
+    #[arg(long, value_enum, default_value = "abort")]
+    on_bad: OnBadArg,
+    /// Write every invalid row's file, line and reason to FILE as JSON Lines. The report shows only the first 20.
+    #[arg(long, value_name = "FILE")]
+    bad_rows: Option<PathBuf>,
+    /// Write at most this many rows to the --bad-rows file.
+    #[arg(long, value_name = "ROWS", requires = "bad_rows")]
+    bad_rows_max: Option<usize>,
+    /// Write progress to FILE as JSON Lines with the fields `file`, `phase` (checking, loading or waiting for history),
+    /// `rows` and `total` (null if unknown).
+    #[arg(long, value_name = "FILE")]
+    progress_file: Option<PathBuf>,
+    /// Ignore columns that are not in the feature group even if the file lacks some features. By default, such a file
+    /// is rejected, because a column may be misspelled.
+    #[arg(long)]
+    ignore_unknown: bool,
+    /// Number of rows per batch.
+    #[arg(long, default_value_t = 1_000)]
+    rows_per_batch: usize,
+    /// Event time for a feature group with `event_time: none`, in microseconds since 1970. It does not fill in empty
+    /// times. Default: the start time of the load, which is kept when it resumes.
+    #[arg(long)]
+    at: Option<i64>,
+    /// Do not wait for history to be archived. If the archiver falls too far behind, the history gets a gap.
+    #[arg(long)]
+    no_wait_for_history: bool,
+    /// How long to wait for an archiver that makes no progress.
+    #[arg(long, value_name = "SECONDS", default_value_t = load::HISTORY_TIMEOUT.as_secs())]
+    history_timeout: u64,
+    /// Show the batches that each partition acknowledged.
+    #[arg(long, short)]
+    verbose: bool,
+    /// Print the report as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connect: Connect,
+    #[command(flatten)]
+    reading: ReadingArgs,
+    #[command(flatten)]
+    table: TableArgs,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum OnBadArg {
+    /// Write the valid rows and list the invalid ones.
+    Skip,
+    /// Like skip, but exit with status 3 if any row is invalid.
+    Report,
+    /// Write nothing.
+    Abort,
+}
+
+impl LoadCommand {
+    pub async fn run(self) -> anyhow::Result<u8> {
+        let buckets = Buckets::open(&self.files)?;
+        let client = crate::common::locate::client_for(&self.connect, &self.group).await?;
+        if self.run_offline_step(&client).await? {
+            return Ok(0);
+        }
+        // The load reports a failed lookup itself.
+        if !self.convert && client.is_offline(&self.group).await.unwrap_or(false) {
+            return self.load_offline();
+        }
+        let bad_rows = self
+            .bad_rows
+            .as_deref()
+            .map(|path| BadRowsFile::create(path, self.bad_rows_max, &self.files))
+            .transpose()?;
+        let progress = self.progress_file.as_deref().map(|path| ProgressFile::create(path, &self.files)).transpose()?;
+        let bar = Arc::new(Bar::new(bad_rows, progress));
+        let status = match self.dry_run {
+            _ if self.convert => self.convert(&client, &buckets, &bar).await,
+            true => self.preview_all(&client, &buckets, &bar).await,
+            false => self.exclusively(&client, Box::pin(self.load_and_report(&client, &buckets, &bar))).await,
+        };
+        bar.finish()?;
+        status
+    }
+
+    async fn convert(&self, client: &Client<QuicTransport>, buckets: &Buckets, bar: &Bar) -> anyhow::Result<u8> {
+        let (group, file) = (client.group(&self.group).await?, &self.files[0]);
+        bar.begin(file);
+        let (tables, request) = (self.tables(client, buckets).await?, self.request(file));
+        let mut conversion = match &tables.inputs[0] {
+            Some(table) => Conversion::of_table(table, group.definition(), &request)?,
+            None => Conversion::of_file(buckets.of(file), group.definition(), &request)?,
+        };
+        conversion.set_checker(load::load_checker(&group, self.for_replacement));
+        convert::run(&conversion, file, tables.interrupted, bar)?;
+        if let Some(table) = tables.inputs[0].as_ref().filter(|_| self.table.mark_pending) {
+            table.begin(&group).await?;
+        }
+        Ok(0)
+    }
+
+    async fn load_and_report(
+        &self,
+        client: &Client<QuicTransport>,
+        buckets: &Buckets,
+        bar: &Arc<Bar>,
+    ) -> anyhow::Result<u8> {
+        let tables = self.tables(client, buckets).await?;
+        let (mut ended, mut job) = self.load_all(client, buckets, &tables, bar).await;
+        if let Some(version) = tables.interrupted.filter(|_| ended[0].failure.is_none()) {
+            let later = self.tables(client, buckets).await?;
+            if later.inputs.iter().flatten().any(|input| input.table.version != version) {
+                let LoadReport { rows_read, rows_bad, .. } = ended[0].report;
+                (ended, job) = self.load_all(client, buckets, &later, bar).await;
+                let counts = format!("{rows_read} rows, {rows_bad} of them rejected");
+                ended[0]
+                    .report
+                    .notes
+                    .push(format!("first completed the interrupted load of version {version}: {counts}"));
+            }
+        }
+        bar.clear();
+        let checks = bar.checks().all;
+        match self.json {
+            _ if !ended.iter().any(Ended::has_report) => {}
+            true => {
+                say(&report::with_replaced(report::with_checks(report::json(&ended), &checks), job.replaced)
+                    .to_string())?
+            }
+            false => say(&(report::text(&ended, self.verbose)
+                + &describe_checks(&checks)
+                + &report::replaced(job.replaced, "replaced")))?,
+        }
+        let status = self.status(&ended.iter().map(|load| &load.report).collect::<Vec<_>>());
+        match ended.into_iter().find_map(|load| load.failure) {
+            Some(failure) => Err(FailedLoad { failure, code: bar.error_code() }.into()),
+            None => Ok(status),
+        }
+    }
+
+    /// Loads the files in order, and stops at the first failure. All files are validated before any row is written.
+    async fn load_all(
+        &self,
+        client: &Client<QuicTransport>,
+        buckets: &Buckets,
+        tables: &Tables,
+        bar: &Arc<Bar>,
+    ) -> (Vec<Ended>, JobReport) {
+        let (start, mut inputs) = (RealClock.boot(), Vec::with_capacity(self.files.len()));
+        let elapsed_s = || RealClock.boot().since(start).as_secs_f64();
+        for (file, table) in self.files.iter().zip(&tables.inputs) {
+            match self.open(client, buckets, file, table.as_ref()).await {
+                Ok(input) => inputs.push(input),
+                Err(failure) => return (vec![Ended::failed(file, failure, elapsed_s())], JobReport::default()),
+            }
+        }
+        let reads = Vec::from_iter(inputs.iter().map(|input| input.source().table()));
+        let JobOutcome { written, result, .. } = load::run_job(inputs, &self.job_options(), bar.clone()).await;
+        let other_s = elapsed_s() - written.iter().map(|(_, time)| time.as_secs_f64()).sum::<f64>();
+        let has_history = result.as_ref().is_ok_and(|job| job.has_history);
+        let mut ended =
+            Vec::from_iter(self.files.iter().zip(reads).zip(written).map(|((file, table), (report, time))| {
+                let seconds = time.as_secs_f64() + other_s / self.files.len() as f64;
+                Ended { file: file.clone(), report, seconds, has_history, table, failure: None }
+            }));
+        let job = result.unwrap_or_else(|(at, failure)| {
+            // The rows of a failed replacement are not served.
+            ended.retain(|_| !self.replace);
+            ended.push(Ended::failed(&self.files[at.unwrap_or(0)], failure, other_s));
+            JobReport::default()
+        });
+        (ended, job)
+    }
+
+    /// The exit status when nothing has failed.
+    fn status(&self, reports: &[&LoadReport]) -> u8 {
+        if report::is_in_vain(reports) {
+            return NOTHING_READABLE;
+        }
+        match reports.iter().any(|report| report.rows_bad > 0) && self.on_bad == OnBadArg::Report {
+            true => ROWS_LEFT_OUT,
+            false => 0,
+        }
+    }
+
+    async fn open(
+        &self,
+        client: &Client<QuicTransport>,
+        buckets: &Buckets,
+        file: &Path,
+        table: Option<&TableInput>,
+    ) -> Result<OpenLoad<QuicTransport>, LoadFailure> {
+        let request = self.request(file);
+        let mut load = match table {
+            Some(table) => OpenLoad::of_table(client, table, &request).await?,
+            None => OpenLoad::open_from(buckets.of(file), client, &request).await?,
+        };
+        load.set_history_timeout((!self.no_wait_for_history).then(|| Duration::from_secs(self.history_timeout)));
+        Ok(load)
+    }
+
+    /// `None` if the load cannot be opened. The rest of a dry run needs no leaders, and no permission to write.
+    async fn estimate(
+        &self,
+        client: &Client<QuicTransport>,
+        buckets: &Buckets,
+        tables: &Tables,
+    ) -> Option<load::MemoryEstimate> {
+        let mut inputs = Vec::with_capacity(self.files.len());
+        for (file, table) in self.files.iter().zip(&tables.inputs) {
+            inputs.push(self.open(client, buckets, file, table.as_ref()).await.ok()?);
+        }
+        load::MemoryEstimate::of_inputs(inputs, self.replace).await
+    }
+
+    fn job_options(&self) -> JobOptions {
+        let mut options = JobOptions::default();
+        options.replace = self.replace.then(|| self.max_shrink.unwrap_or(load::MAX_SHRINK));
+        (options.rewrite, options.force, options.input) = (self.rewrite, self.force, self.input.clone());
+        options
+    }
+
+    fn request(&self, file: &Path) -> LoadRequest {
+        LoadRequest {
+            group: self.group.clone(),
+            name: self.name.clone(),
+            file: file.to_owned(),
+            on_bad: self.on_bad.into(),
+            unknown_columns: if self.ignore_unknown { UnknownColumns::Ignore } else { UnknownColumns::Refuse },
+            map: self.reading.map.clone(),
+            text: self.reading.text(),
+            rows_per_batch: self.rows_per_batch,
+            at_us: self.at,
+        }
+    }
+
+    /// The dry run. It reads all files, even after one that cannot be loaded, and writes nothing.
+    async fn preview_all(
+        &self,
+        client: &Client<QuicTransport>,
+        buckets: &Buckets,
+        bar: &Arc<Bar>,
+    ) -> anyhow::Result<u8> {
+        let group = client.group(&self.group).await?;
+        let (checker, group) = (load::load_checker(&group, self.replace), group.definition());
+        let mut files = Vec::with_capacity(self.files.len());
+        let tables = self.tables(client, buckets).await?;
+        for (file, table) in self.files.iter().zip(&tables.inputs) {
+            let start = RealClock.boot();
+            let request = self.request(file);
+            bar.begin(file);
+            let input = match table {
+                Some(table) => PreviewInput::Table(table.clone().into()),
+                None => PreviewInput::File(buckets.of(file).cloned()),
+            };
+            let found = load::preview_checked(input, group, checker.clone(), &request, bar.clone()).await;
+            let seconds = RealClock.boot().since(start).as_secs_f64();
+            let read = found.as_ref().ok().and_then(|(_, read)| *read);
+            let mut previewed = Previewed::new(file, found.map(|(preview, _)| preview), request.on_bad, seconds);
+            previewed.ended.table = read;
+            files.push(previewed);
+        }
+        bar.clear();
+        let checks = bar.checks();
+        let first = files.iter().position(|file| file.ended.failure.is_some()).unwrap_or(0);
+        if let Some(refusal) = LoadFailure::of_checks(&checks, self.replace, &files[first].ended.report)
+            .filter(|_| files[first].ended.has_report())
+        {
+            files[first].ended.failure = Some(refusal);
+        }
+        let failed = files.iter().filter(|file| file.ended.failure.is_some()).count();
+        if self.table.changes && failed == 0 {
+            self.open(client, buckets, &self.files[0], tables.inputs[0].as_ref()).await?.check_changes().await?;
+        }
+        let mut replaced = None;
+        if let Some(max_shrink) = self.job_options().replace.filter(|_| failed == 0) {
+            let mut inputs = Vec::with_capacity(self.files.len());
+            for (file, table) in self.files.iter().zip(&tables.inputs) {
+                inputs.push(self.open(client, buckets, file, table.as_ref()).await?);
+            }
+            replaced = Some(load::preview_replacement(inputs, max_shrink).await?);
+        }
+        let memory = if failed == 0 { self.estimate(client, buckets, &tables).await } else { None };
+        let missing = if self.replace { "cleared" } else { "left unchanged" };
+        // A single file whose columns do not match has nothing to show but the error.
+        match self.json {
+            _ if files.len() == 1 && !files[0].ended.has_report() => {}
+            true => {
+                let mut json =
+                    report::with_replaced(report::with_checks(preview::json(group, &files), &checks.all), replaced);
+                json["memory"] = serde_json::json!(memory);
+                say(&json.to_string())?;
+            }
+            false => {
+                let mut text = preview::text(group, &files, missing)
+                    + &describe_checks(&checks.all)
+                    + &report::replaced(replaced, "would replace");
+                text.extend(memory.map(|memory| format!("\n{memory}")));
+                say(&text)?;
+            }
+        }
+        let status = self.status(&files.iter().map(|file| &file.ended.report).collect::<Vec<_>>());
+        match files.into_iter().find_map(|file| file.ended.failure) {
+            Some(failure) if failed == 1 => Err(failure.into()),
+            Some(_) => bail!("{failed} of {} files cannot be loaded; see the errors above", self.files.len()),
+            None => Ok(status),
+        }
+    }
+}
+
+fn fraction(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|value| (0.0..=1.0).contains(value)).ok_or("expected a fraction from 0 to 1, such as 0.8")
+}
+
+impl From<OnBadArg> for OnBad {
+    fn from(arg: OnBadArg) -> Self {
+        match arg {
+            OnBadArg::Skip | OnBadArg::Report => Self::Skip,
+            OnBadArg::Abort => Self::Abort,
+        }
+    }
+}

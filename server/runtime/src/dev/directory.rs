@@ -1,0 +1,198 @@
+//! The directory of a `stoa dev` cluster, through which other commands also find the cluster.
+//!
+//! | Path in `stoa-data/` | Contents |
+//! |---|---|
+//! | `node-N.yaml` | The configuration of node N, usable with `stoa node --config`. Written once. |
+//! | `node-N/` | Its data directory |
+//! | `certs/` | Certificates for the nodes, and for the clients `admin` and `app` |
+//! | `example/` | Example definitions and rows |
+//! | `made-by-stoa-dev` | A marker that allows `--fresh` to clear the directory. Written last. |
+//! | `lock` | Locked by the process that runs the cluster |
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use anyhow::{Context, bail};
+use stoa_env::{Entropy, OsEntropy};
+use stoa_protocol::ClusterId;
+
+use crate::config::Config;
+use crate::local::cluster::ZONES;
+use crate::local::port::Port;
+
+/// The default directory.
+pub const DIR: &str = "stoa-data";
+
+const MARK: &str = "made-by-stoa-dev";
+
+/// Enough partitions that an application's keys span several, and few enough for a laptop.
+const PARTITIONS: usize = 8;
+
+/// The first node's port, which is also the default seed of commands. The other nodes use the next ports.
+const FIRST_PORT: u16 = 7001;
+
+const EXAMPLE: [(&str, &str); 2] =
+    [("shop.yaml", include_str!("example/shop.yaml")), ("products.csv", include_str!("example/products.csv"))];
+
+/// The directory and node configurations of a `stoa dev` cluster.
+#[derive(Debug)]
+pub struct Place {
+    /// The directory.
+    pub dir: PathBuf,
+    /// Its nodes.
+    pub nodes: Vec<Config>,
+}
+
+impl Place {
+    /// The cluster in `dir`, if there is one.
+    pub fn open(dir: &Path) -> anyhow::Result<Option<Self>> {
+        // Without the marker, creation was interrupted or the files are not ours.
+        if !dir.join(MARK).is_file() {
+            return Ok(None);
+        }
+        let nodes = (1..=ZONES.len()).map(|node| Config::load(config_file(dir, node))).collect::<Result<_, _>>();
+        let nodes = nodes.with_context(|| {
+            format!("opening the cluster in {}; `stoa dev --fresh` starts from scratch", dir.display())
+        })?;
+        Ok(Some(Self { dir: dir.to_owned(), nodes }))
+    }
+
+    /// Creates a cluster in `dir`, which must not contain one.
+    pub fn create(dir: &Path) -> anyhow::Result<Self> {
+        let foreign = [config_file(dir, 1), certs(dir)].into_iter().find(|path| path.exists());
+        if let Some(foreign) = foreign {
+            bail!(
+                "{} already exists and was not created by `stoa dev`; specify an empty directory with --dir",
+                foreign.display()
+            );
+        }
+        let addrs = addresses()?;
+        let cluster = ClusterId(OsEntropy.next_u128());
+        let root: String = addrs
+            .iter()
+            .zip(ZONES)
+            .enumerate()
+            .map(|(at, (addr, zone))| format!("  - {{node: {}, zone: {zone}, addr: \"{addr}\"}}\n", at + 1))
+            .collect();
+        // Keep an example that the user may have edited.
+        if !dir.join("example").exists() {
+            write(&dir.join("example"), &EXAMPLE)?;
+        }
+        for (at, zone) in ZONES.iter().enumerate() {
+            let (node, addr) = (at + 1, addrs[at]);
+            let text = format!(
+                "cluster: {{name: dev, id: \"{cluster}\"}}\nnode: {node}\nzone: {zone}\nlisten: \"{addr}\"\n\
+                 data_dir: node-{node}\ntls: {{dir: certs, create: true}}\nroot:\n{root}\
+                 bootstrap: {{partitions: {PARTITIONS}, nodes: {}}}\n",
+                ZONES.len()
+            );
+            write(dir, &[(&format!("node-{node}.yaml"), &text)])?;
+        }
+        write(dir, &[(MARK, "")])?;
+        Self::open(dir)?.context("cannot find the newly written node configurations")
+    }
+
+    /// Removes the cluster that `stoa dev` created in `dir`, and leaves other files alone.
+    pub fn clear(dir: &Path) -> anyhow::Result<()> {
+        if !dir.join(MARK).is_file() {
+            return Ok(());
+        }
+        let nodes = 1..=ZONES.len();
+        // Delete the marker last, so that an interrupted call can be repeated.
+        let files = nodes.clone().map(|node| config_file(dir, node)).chain([dir.join(MARK)]);
+        let dirs = nodes.map(|node| dir.join(format!("node-{node}"))).chain([certs(dir)]);
+        for gone in dirs.map(std::fs::remove_dir_all).chain(files.map(std::fs::remove_file)) {
+            match gone {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                    return Err(error).with_context(|| format!("clearing {}", dir.display()));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Where its nodes listen.
+    pub fn seeds(&self) -> Vec<SocketAddr> {
+        self.nodes.iter().map(|node| node.listen).collect()
+    }
+
+    /// The directory with its certificates.
+    pub fn certs(&self) -> PathBuf {
+        certs(&self.dir)
+    }
+
+    /// The zone that commands run in.
+    pub fn zone(&self) -> &str {
+        &self.nodes[0].zone
+    }
+}
+
+fn config_file(dir: &Path, node: usize) -> PathBuf {
+    dir.join(format!("node-{node}.yaml"))
+}
+
+fn certs(dir: &Path) -> PathBuf {
+    dir.join("certs")
+}
+
+fn write(dir: &Path, files: &[(&str, &str)]) -> anyhow::Result<()> {
+    let doing = || format!("writing to {}", dir.display());
+    std::fs::create_dir_all(dir).with_context(doing)?;
+    files.iter().try_for_each(|(name, text)| std::fs::write(dir.join(name), text)).with_context(doing)
+}
+
+/// The usual ports, or random ones if one of them is taken or `STOA_DEV_RANDOM_PORTS` is set.
+fn addresses() -> anyhow::Result<Vec<SocketAddr>> {
+    // The claims outlast this call, so that a process that starts at the same time chooses other ports.
+    static CLAIMED: Mutex<Vec<Port>> = Mutex::new(Vec::new());
+    let mut ports = CLAIMED.lock().unwrap_or_else(PoisonError::into_inner);
+    ports.clear();
+    let usual = match std::env::var_os("STOA_DEV_RANDOM_PORTS") {
+        Some(_) => None,
+        None => (FIRST_PORT..).take(ZONES.len()).map(|number| Port::claim(number).ok()).collect(),
+    };
+    *ports = usual.map_or_else(|| ZONES.iter().map(|_| Port::free()).collect(), Ok)?;
+    Ok(ports.iter().map(|port| (Ipv4Addr::LOCALHOST, port.number()).into()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_place_is_made_once_found_again_and_cleared_of_its_own_files_alone() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join(DIR);
+        assert!(Place::open(&dir).unwrap().is_none());
+        let made = Place::create(&dir).unwrap();
+        let found = Place::open(&dir).unwrap().unwrap();
+        assert_eq!(found.nodes, made.nodes);
+        assert_eq!(found.seeds().len(), 3);
+        std::fs::write(dir.join("mine.csv"), "a,b\n").unwrap();
+        Place::clear(&dir).unwrap();
+        assert!(Place::open(&dir).unwrap().is_none());
+        let mut left: Vec<_> = std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        left.sort();
+        assert_eq!(left, ["example", "mine.csv"]);
+    }
+
+    #[test]
+    fn what_others_have_made_is_neither_run_nor_cleared() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("certs")).unwrap();
+        std::fs::write(dir.path().join("certs/ca.key"), "a secret").unwrap();
+        Place::clear(dir.path()).unwrap();
+        let refusal = Place::create(dir.path()).unwrap_err().to_string();
+        assert!(refusal.contains("was not created by `stoa dev`"), "{refusal}");
+        assert_eq!(std::fs::read(dir.path().join("certs/ca.key")).unwrap(), b"a secret");
+    }
+
+    #[test]
+    fn the_example_is_a_catalog() {
+        let dir = tempfile::tempdir().unwrap();
+        Place::create(dir.path()).unwrap();
+        assert_eq!(stoa_definitions::load_definitions(&dir.path().join("example/shop.yaml")).unwrap().len(), 4);
+    }
+}

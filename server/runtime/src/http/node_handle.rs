@@ -1,0 +1,281 @@
+//! The HTTP server's access to its node, and the cluster client through which it serves requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use prometheus::proto::MetricFamily;
+use stoa_catalog::Who;
+use stoa_client::Client;
+use stoa_env::trace::SpanSink;
+use stoa_env::{
+    Channel, Clock, Credentials, Handler, OsEntropy, Peer, PeerIdentity, QuicOptions, RealClock, RealDisk,
+    RealTransport, Sharded, Transport, TransportError,
+};
+use stoa_protocol::map::NodeInfo;
+use stoa_protocol::message::Caller;
+use stoa_protocol::zone::ZoneAliases;
+use stoa_protocol::{ErrorBody, ErrorCode, MapVersion};
+use stoa_raft::root::RootState;
+use tokio::runtime::Handle;
+use tokio::sync::{OnceCell, watch};
+
+use super::problem::Problem;
+use stoa_node::Node;
+
+/// How long a response waits for a change to reach this node's copy of the catalog.
+const CATCH_UP_LIMIT: Duration = Duration::from_secs(2);
+/// The timeout for data health metrics, so that a busy node does not make the whole scrape fail.
+const HEALTH_LIMIT: Duration = Duration::from_millis(4_500);
+
+pub(super) trait Host: Send + Sync {
+    fn info(&self) -> &NodeInfo;
+    fn state(&self) -> Arc<RootState>;
+    fn map_version(&self) -> MapVersion;
+    fn count_shed_read(&self);
+    /// Slows background work down while reads wait.
+    fn note_read_delay(&self, waited: Duration);
+    fn subscribe(&self) -> watch::Receiver<Arc<RootState>>;
+    /// Authenticates a caller, and audits a rejection.
+    fn who(&self, caller: &Caller) -> Result<Who, ErrorBody>;
+    fn at_once(&self, request: &Bytes) -> Option<Bytes>;
+    fn answer(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Bytes>;
+    fn data_health(self: Arc<Self>) -> BoxFuture<'static, Vec<MetricFamily>>;
+    fn lack(&self) -> Option<String>;
+    fn wait_for_time(&self, limit: Duration) -> BoxFuture<'_, Result<i64, ErrorBody>>;
+    fn metrics(&self) -> BoxFuture<'_, Vec<MetricFamily>>;
+    fn spans(&self) -> Option<&SpanSink>;
+    fn zone_aliases(&self) -> Option<&ZoneAliases>;
+}
+
+impl<T: Transport> Host for Node<RealDisk, T> {
+    fn info(&self) -> &NodeInfo {
+        Node::info(self)
+    }
+
+    fn state(&self) -> Arc<RootState> {
+        Node::state(self)
+    }
+
+    fn subscribe(&self) -> watch::Receiver<Arc<RootState>> {
+        Node::subscribe(self)
+    }
+
+    fn who(&self, caller: &Caller) -> Result<Who, ErrorBody> {
+        let who = self.gate.who(&PeerIdentity::Node(Node::info(self).id.0), caller, &self.state().catalog);
+        who.inspect_err(|error| {
+            if error.retry_after_ms == 0 {
+                self.audit_refusal("a caller by HTTP", "SignIn", &error.message);
+            }
+        })
+    }
+
+    fn at_once(&self, request: &Bytes) -> Option<Bytes> {
+        self.answer_now(&PeerIdentity::Node(Node::info(self).id.0), request, Duration::ZERO)
+    }
+
+    fn answer(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Bytes> {
+        Box::pin(async move { self.handle_frame(&PeerIdentity::Node(Node::info(&self).id.0), request).await })
+    }
+
+    fn wait_for_time(&self, limit: Duration) -> BoxFuture<'_, Result<i64, ErrorBody>> {
+        Box::pin(Node::wait_for_time(self, limit))
+    }
+
+    fn data_health(self: Arc<Self>) -> BoxFuture<'static, Vec<MetricFamily>> {
+        Box::pin(self.gather_data_health())
+    }
+
+    fn map_version(&self) -> MapVersion {
+        Node::map_version(self)
+    }
+
+    fn note_read_delay(&self, waited: Duration) {
+        Node::background(self).note_read(RealClock.boot(), waited);
+    }
+
+    fn count_shed_read(&self) {
+        self.metrics.refused(ErrorCode::Overloaded);
+    }
+
+    fn zone_aliases(&self) -> Option<&ZoneAliases> {
+        self.zone_aliases.get()
+    }
+
+    fn lack(&self) -> Option<String> {
+        Node::lack(self)
+    }
+
+    fn metrics(&self) -> BoxFuture<'_, Vec<MetricFamily>> {
+        Box::pin(async {
+            let (sources, histories, federation) =
+                futures_util::future::join3(self.gather_sources(), self.gather_histories(), self.gather_federation())
+                    .await;
+            [sources, histories, federation, self.gather()].concat()
+        })
+    }
+
+    fn spans(&self) -> Option<&SpanSink> {
+        self.spans.get()
+    }
+}
+
+/// Calls this node in-process, and other nodes over connections that replication does not share.
+#[derive(Clone)]
+pub(super) struct Way {
+    host: Arc<dyn Host>,
+    of_node: Handle,
+    others: RealTransport,
+    /// Whether it leads to another cluster, whose node IDs have nothing to do with this node's.
+    is_foreign: bool,
+}
+
+impl Way {
+    fn is_this_node(&self, to: Peer) -> bool {
+        !self.is_foreign && to.node.is_none_or(|node| node == self.host.info().id.0)
+    }
+}
+
+impl Transport for Way {
+    async fn call(&self, to: Peer, channel: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+        if !self.is_this_node(to) {
+            return Box::pin(self.others.call(to, channel, request, limit)).await;
+        }
+        if let Some(answer) = self.host.at_once(&request) {
+            return Ok(answer);
+        }
+        // The task continues if the caller disconnects, because it may be partway through a side effect.
+        let answer = tokio::time::timeout(limit, self.of_node.spawn(self.host.clone().answer(request))).await;
+        let answer = answer.map_err(|_| TransportError::TimedOut { addr: to.addr, limit })?;
+        answer.map_err(|error| TransportError::Broken { addr: to.addr, reason: error.to_string() })
+    }
+
+    async fn call_bulk(&self, to: Peer, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+        match self.is_this_node(to) {
+            true => self.call(to, Channel::Client, request, limit).await,
+            false => self.others.call_bulk(to, request, limit).await,
+        }
+    }
+
+    async fn call_unordered(&self, to: Peer, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+        match self.is_this_node(to) {
+            true => self.call(to, Channel::Client, request, limit).await,
+            false => Box::pin(self.others.call_unordered(to, request, limit)).await,
+        }
+    }
+
+    fn is_connected(&self, to: Peer, channel: Channel) -> bool {
+        self.is_this_node(to) || self.others.is_connected(to, channel)
+    }
+
+    /// Other clusters let only the home cluster's nodes act for a principal.
+    fn reaches_other_clusters(&self) -> bool {
+        self.host.state().catalog.federation().is_some_and(|federation| federation.is_home())
+    }
+
+    fn for_cluster(&self, id: u128, authorities: &[Vec<u8>]) -> Result<Self, String> {
+        Ok(Self { others: self.others.for_cluster(id, authorities)?, is_foreign: true, ..self.clone() })
+    }
+}
+
+pub(super) struct Inside {
+    way: Way,
+    /// Has a node's permissions, so it must never leave this file.
+    client: OnceCell<Client<Way>>,
+    /// One fork of the client per thread, for reading views.
+    readers: Sharded<Client<Way>>,
+    /// The transport that serves the native protocol.
+    pub native: RealTransport,
+}
+
+impl Inside {
+    pub fn new(
+        host: Arc<dyn Host>,
+        native: RealTransport,
+        of_node: Handle,
+        mut credentials: watch::Receiver<Credentials>,
+    ) -> anyhow::Result<Self> {
+        let others = RealTransport::client_only(credentials.borrow_and_update().clone(), QuicOptions::default())?;
+        let renewed = others.clone();
+        stoa_env::spawn("renew the port's certificate", async move {
+            while credentials.changed().await.is_ok() {
+                renewed.renew(credentials.borrow_and_update().clone());
+            }
+        });
+        Ok(Self {
+            way: Way { host, of_node, others, is_foreign: false },
+            client: OnceCell::new(),
+            readers: Sharded::default(),
+            native,
+        })
+    }
+
+    pub fn host(&self) -> &dyn Host {
+        &*self.way.host
+    }
+
+    pub fn state(&self) -> Arc<RootState> {
+        self.host().state()
+    }
+
+    /// All metrics of the node. Data health calls other nodes, so it runs on the node's own threads.
+    pub async fn metrics(&self) -> Vec<MetricFamily> {
+        let health = tokio::time::timeout(HEALTH_LIMIT, self.way.of_node.spawn(self.way.host.clone().data_health()));
+        let (mut all, health) = futures_util::future::join(self.host().metrics(), health).await;
+        all.extend(health.into_iter().flatten().flatten());
+        all
+    }
+
+    /// Waits briefly until this node's copy of the metadata satisfies `condition`.
+    pub async fn wait_until(&self, is_so: impl Fn(&RootState) -> bool) {
+        let _behind =
+            tokio::time::timeout(CATCH_UP_LIMIT, self.host().subscribe().wait_for(|state| is_so(state))).await.is_err();
+    }
+
+    /// Waits briefly for a metadata version, so that a caller sees its own change on this node.
+    pub async fn catch_up(&self, version: MapVersion) {
+        self.wait_until(|state| state.map.version >= version).await;
+    }
+
+    /// Whether the node's runtime runs a new task within `limit`.
+    pub async fn stirs(&self, limit: Duration) -> bool {
+        matches!(tokio::time::timeout(limit, self.way.of_node.spawn(async {})).await, Ok(Ok(())))
+    }
+
+    /// A client with the permissions of `caller` and this node's cluster map.
+    pub async fn client(&self, caller: Caller) -> Result<Client<Way>, Problem> {
+        assert!(!caller.principal.is_empty(), "who names nobody has the rights of a node");
+        let (me, state) = (self.host().info(), self.state());
+        if state.map.sets.is_empty() {
+            return Err(Problem::new(ErrorCode::NotFormed, "the cluster has not been formed yet"));
+        }
+        let connect = || {
+            Client::with(
+                self.way.clone(),
+                vec![me.addr],
+                &me.zone,
+                Caller::default(),
+                Arc::new(RealClock),
+                Arc::new(OsEntropy),
+            )
+        };
+        let client =
+            self.client.get_or_try_init(connect).await.map_err(|error| Problem::new(ErrorCode::NotReady, error))?;
+        if client.map().version < state.map.version {
+            client.take_map(state.map.clone());
+        }
+        Ok(client.on_behalf(caller))
+    }
+
+    /// As [`client`](Self::client), which must have succeeded, but with this thread's own routing state.
+    pub fn reader(&self, caller: Caller) -> Client<Way> {
+        assert!(!caller.principal.is_empty(), "who names nobody has the rights of a node");
+        let reader = self.readers.local_or(|| self.client.get().expect("the caller has a client").fork());
+        let state = self.state();
+        if reader.map().version < state.map.version {
+            reader.take_map(state.map.clone());
+        }
+        reader.on_behalf(caller)
+    }
+}

@@ -1,0 +1,261 @@
+//! Finishes erasures while this node leads the metadata group. It deletes the rows that a caller left behind, starts
+//! urgent and late purges, and hands erasures to members. All its state is in the records, so it can stop at any time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use anyhow::Context;
+use futures_util::future::join_all;
+use stoa_catalog::ErasureRecord;
+use stoa_env::{Credentials, OsEntropy, QuicOptions, RealClock, RealDisk, RealTransport};
+use stoa_erasure::by_ids;
+use stoa_protocol::erasure::{ErasureChange, KeyHash};
+use stoa_protocol::erasure_status::{ERASURE_LEASE_US, ErasureStep, ErasureUpdate, STATUS_PAGE_MAX};
+use stoa_protocol::message::Caller;
+use stoa_raft::root::RootState;
+use tokio::sync::watch;
+
+use stoa_node::Node;
+
+type Client = stoa_client::Client<RealTransport>;
+type Records = Vec<Arc<ErasureRecord>>;
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// The longest pause after a failed deletion. Each attempt scans all feature groups of its list.
+const RETRY_MAX: Duration = Duration::from_secs(60);
+/// Members are asked about an erasure that is neither new nor urgent on one check in this many.
+const MEMBER_CHECKS: u64 = 30;
+
+/// Each has its own loop, so that a long scan or an unreachable member does not delay the others.
+#[derive(Debug, Clone, Copy)]
+enum Task {
+    Rows,
+    Purges,
+    Members,
+}
+
+/// The metadata and the cluster time, while erasures are pending.
+type Pending = Option<Arc<(RootState, i64)>>;
+
+pub(super) async fn watch(node: Weak<Node<RealDisk>>, credentials: watch::Receiver<Credentials>) {
+    let pending = watch::Sender::new(None);
+    let tasks =
+        [Task::Rows, Task::Purges, Task::Members].map(|task| task.run(pending.subscribe(), &node, &credentials));
+    let check = async {
+        while let Some(node) = node.upgrade() {
+            let now = node.pending_erasures().await.map(Arc::new);
+            drop(node);
+            pending.send_if_modified(|known| std::mem::replace(known, now).is_some() || known.is_some());
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = check => {}
+        _ = join_all(tasks) => {}
+    }
+}
+
+impl Task {
+    async fn run(
+        self,
+        mut pending: watch::Receiver<Pending>,
+        node: &Weak<Node<RealDisk>>,
+        credentials: &watch::Receiver<Credentials>,
+    ) {
+        let (mut kept, mut checks, mut pause) = (None, 0, CHECK_EVERY);
+        while pending.changed().await.is_ok() {
+            // The client is reused only while work continues without failures. Recreating it picks up renewed
+            // certificates.
+            let (known, current) = (kept.take(), pending.borrow_and_update().clone());
+            let Some((state, now_us)) = current.as_deref() else { continue };
+            checks += 1;
+            let records = self.due(state, *now_us, checks);
+            if records.is_empty() {
+                continue;
+            }
+            let work = Box::pin(async {
+                let client = match known {
+                    Some(client) => client,
+                    None => connect(node, credentials).await?,
+                };
+                match self {
+                    Self::Rows => delete_rows(&client, state, records).await?,
+                    Self::Purges => client.start_purge(records[0].list.salt).await?,
+                    Self::Members => update_members(&client, state, records, *now_us).await?,
+                }
+                anyhow::Ok(client)
+            });
+            kept = work.await.inspect_err(|error| tracing::debug!(target: "stoa_runtime::machine::erasures", task = ?self, "erasures must wait: {error:#}")).ok();
+            if kept.is_none() && matches!(self, Self::Rows) {
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(RETRY_MAX);
+            } else {
+                pause = CHECK_EVERY;
+            }
+            // Metadata published in the meantime does not reflect this work, so skip it.
+            pending.mark_unchanged();
+        }
+    }
+
+    fn due(self, state: &RootState, now_us: i64, checks: u64) -> Records {
+        let purges = state.purges();
+        let is_due = |record: &&Arc<ErasureRecord>| {
+            let ErasureRecord { list, request, progress } = record.as_ref();
+            let is_released = progress.rows_deleted || progress.lease_us < now_us;
+            let needs_purge = |at| at > 0 && !purges.has_started(list.salt, at) && !purges.is_requested;
+            let is_new = now_us < progress.requested_us + 2 * ERASURE_LEASE_US;
+            is_released
+                && match self {
+                    Self::Rows => !progress.rows_deleted && progress.revision != Some(0),
+                    Self::Purges => {
+                        // If its rows were deleted late, the next scheduled purge may be after its deadline.
+                        let is_late = (1..now_us).contains(&progress.requested_us.midpoint(progress.deadline_us));
+                        (request.is_urgent || is_late)
+                            && progress.rows_deleted
+                            && progress.revision.is_some_and(needs_purge)
+                    }
+                    Self::Members if progress.members.is_empty() || progress.revision.is_none() => false,
+                    Self::Members => request.is_urgent || is_new || checks.is_multiple_of(MEMBER_CHECKS),
+                }
+        };
+        state.erasure_log.pending().filter(is_due).cloned().collect()
+    }
+}
+
+async fn connect(node: &Weak<Node<RealDisk>>, credentials: &watch::Receiver<Credentials>) -> anyhow::Result<Client> {
+    let me = node.upgrade().context("the node has stopped")?.current_info();
+    let transport = RealTransport::client_only(credentials.borrow().clone(), QuicOptions::default())?;
+    let (clock, entropy) = (Arc::new(RealClock), Arc::new(OsEntropy));
+    Ok(Client::with(transport, vec![me.addr], &me.zone, Caller::default(), clock, entropy).await?)
+}
+
+/// The erasures of a list share one scan.
+async fn delete_rows(client: &Client, state: &RootState, records: Records) -> anyhow::Result<()> {
+    let (mut batches, mut outcome) = (BTreeMap::<_, Records>::new(), Ok(()));
+    for record in records {
+        match record.progress.revision {
+            None if !record.progress.is_adopted => {
+                client.advance_erasure(record.request.id, ErasureStep::Abandoned).await?
+            }
+            revision => batches.entry((record.list.salt, revision.is_some())).or_default().push(record),
+        }
+    }
+    for ((_, is_listed), records) in batches {
+        let done =
+            if is_listed { scan(client, state, &records).await } else { fetch_keys(client, state, &records).await };
+        let Err(error) = done else { continue };
+        let failure = format!("{error:#}");
+        for record in &records {
+            if record.progress.failure.is_empty() {
+                client.advance_erasure(record.request.id, ErasureStep::Failed(failure.clone())).await?;
+            }
+        }
+        outcome = Err(error);
+    }
+    outcome
+}
+
+async fn scan(client: &Client, state: &RootState, records: &Records) -> anyhow::Result<()> {
+    let list = &records[0].list;
+    // This makes the client, and so the partition leaders, catch up with the list.
+    client.erasure_scopes().await?;
+    let groups = Vec::from_iter(state.catalog.groups_in(&list.scope).map(|group| group.full_name()));
+    // A feature group that fails must not leave the rows of the others readable.
+    let mut outcome = Ok(0);
+    for group in groups {
+        outcome = outcome.and(client.purge_erased(list, &group).await.with_context(|| format!("retrying {group}")));
+    }
+    outcome?;
+    for record in records {
+        client.advance_erasure(record.request.id, ErasureStep::RowsDeleted).await?;
+    }
+    Ok(())
+}
+
+/// In a member, copies the hashes of adopted erasures from the home cluster.
+async fn fetch_keys(client: &Client, state: &RootState, records: &Records) -> anyhow::Result<()> {
+    let (list, catalog) = (&records[0].list, &state.catalog);
+    let mut theirs = None;
+    if let Some(home) = catalog.federation().and_then(|federation| federation.cluster(&federation.home)) {
+        theirs = client.for_cluster(home).await?.export_erasures(|of| of == list).await?.pop();
+    }
+    let own = Vec::from_iter(catalog.groups_in(&list.scope).filter(|group| catalog.is_primary(&group.project)));
+    let has_tables = state.erasure_log.tables.values().any(|table| list.scope.positions(&table.entity).is_some());
+    // A member can keep feature groups that its home has lost, and that the caller has therefore not seen.
+    let unseen = own.iter().find(|group| records.iter().any(|of| !of.request.included.contains(&group.entity.name)));
+    let refusal = match (unseen, theirs) {
+        (Some(group), _) => Some(format!(
+            "entity {0} was not in the plan; repeat the erasure with --include {0} or --exclude {0}",
+            group.entity.name
+        )),
+        (None, None) => (has_tables || !own.is_empty())
+            .then(|| "it may not read the home cluster's list; repeat the erasure with `stoa forget` as admin".into()),
+        (None, Some(ErasureChange { list, mut erased, lifted })) => {
+            let since_us = records.iter().map(|record| record.request.erased_us).min();
+            erased.retain(|(_, erasure)| Some(erasure.erased_us) >= since_us);
+            client.change_erasures(&ErasureChange { list, erased, lifted }).await?;
+            None
+        }
+    };
+    let steps = refusal.map_or(vec![ErasureStep::Listed], |why| vec![ErasureStep::Failed(why), ErasureStep::Abandoned]);
+    for record in records {
+        for step in &steps {
+            client.advance_erasure(record.request.id, step.clone()).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn update_members(client: &Client, state: &RootState, records: Records, now_us: i64) -> anyhow::Result<()> {
+    let mut calls = Vec::new();
+    for name in BTreeSet::from_iter(records.iter().flat_map(|record| &record.progress.members)) {
+        let theirs = records.iter().filter(|record| record.progress.members.contains(name)).cloned().collect();
+        calls.push(update_member(client, state, name, theirs, now_us));
+    }
+    join_all(calls).await.into_iter().collect()
+}
+
+async fn update_member(
+    client: &Client,
+    state: &RootState,
+    name: &str,
+    records: Records,
+    now_us: i64,
+) -> anyhow::Result<()> {
+    let finish = |id, problem| client.advance_erasure(id, ErasureStep::MemberFinished((name.to_owned(), problem)));
+    let Some(cluster) = state.catalog.federation().and_then(|federation| federation.cluster(name)) else {
+        for record in records {
+            finish(record.request.id, Some("it left the federation before it had finished".to_owned())).await?;
+        }
+        return Ok(());
+    };
+    let member = client.for_cluster(cluster).await?;
+    for page in records.chunks(STATUS_PAGE_MAX) {
+        let query = by_ids(page.iter().map(|record| record.request.id).collect());
+        let (statuses, mut urgent) = (member.erasure_statuses(&query).await?, BTreeSet::new());
+        for record in page {
+            let status = statuses.iter().find(|status| status.request.id == record.request.id);
+            match status {
+                Some(status) if status.finished_us.is_some() => {
+                    finish(record.request.id, status.request.problems.first().cloned()).await?;
+                }
+                Some(status) => {
+                    urgent.extend((record.request.is_urgent && !status.request.is_urgent).then_some(status.salt))
+                }
+                // The caller goes first, because with the keys it needs no scan.
+                None if now_us < record.progress.requested_us + ERASURE_LEASE_US => {}
+                None => {
+                    let mut request = record.request.clone();
+                    (request.digest, request.problems) = (KeyHash::default(), Vec::new());
+                    member.update_erasures(ErasureUpdate::Adopt(Arc::new((record.list.clone(), request)))).await?;
+                }
+            }
+        }
+        for salt in urgent {
+            member.update_erasures(ErasureUpdate::Expedite(salt)).await?;
+        }
+    }
+    Ok(())
+}

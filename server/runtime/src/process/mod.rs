@@ -1,0 +1,240 @@
+//! The process runtime: starts a node with real sockets, certificates, disk and clocks, and runs the background tasks
+//! that need the operating system or a cluster client. `stoa node` runs one node per process, and `stoa dev` three.
+//! Nothing here runs in the simulator.
+//!
+//! Start at [`RealNode::start`].
+//!
+//! - [`data_dir`]: locks the data directory.
+//! - [`certificates`], [`issuer`]: reload the node's certificates and the keys that verify tokens.
+//! - [`dns`], [`udp`]: resolve host names, and detect peers that respond only on TCP.
+//! - [`erasures`], [`federation`], [`drift`]: work that the metadata leader does as a client.
+//! - [`memory`], [`load`], [`coverage`]: sample memory usage, traffic and CPU use, and reads of missing rows.
+//! - [`heap`], [`resident_code`], [`mapping`]: the allocator, locked code pages, and the system calls for both.
+//! - [`telemetry`], [`collector`]: the traffic history and trace export.
+
+mod certificates;
+mod collector;
+mod coverage;
+mod data_dir;
+mod dns;
+mod drift;
+mod erasures;
+mod federation;
+mod heap;
+mod issuer;
+mod load;
+mod mapping;
+mod memory;
+mod resident_code;
+mod telemetry;
+mod udp;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use stoa_env::{
+    Bounds, BoxedTransport, Clock, OsEntropy, QuicOptions, QuicTransport, RealDisk, RealTransport, TaskGroup,
+};
+use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_raft::wal::WalOptions;
+
+use crate::config::{AddedConfig, Config};
+use crate::http::Port;
+use certificates::Certificates;
+pub use data_dir::{DataDir, DataDirError};
+pub use heap::{Heap, begin_in_small_pages};
+pub use resident_code::keep_code_in_memory;
+use stoa_node::audit::AuditOptions;
+use stoa_node::{Fit, Node, NodeOptions, RepartitionOptions, World};
+
+/// Wraps a node's network transport for outgoing calls.
+pub type WrapTransport<'a> = Box<dyn FnOnce(&Config, RealTransport) -> anyhow::Result<BoxedTransport> + 'a>;
+
+/// How long a graceful shutdown may take before it is abandoned. That is safe, because all acknowledged data is
+/// durable.
+const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
+
+/// How long a stopping node spends on leadership transfers. They take a few round trips per hundred groups.
+const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
+/// How long it then waits for open requests. It leads no group by then, so none waits for a commit.
+const REQUESTS_LIMIT: Duration = Duration::from_millis(500);
+
+/// How long a node must be stable before it takes back its share of leaders, so that a flapping node leads nothing.
+const LEAD_AFTER: Duration = Duration::from_secs(10);
+/// The size of one group's log at which a snapshot is taken. Replaying it takes about a second.
+const SNAPSHOT_LOG_BYTES: u64 = 32 << 20;
+
+/// The logical size limit of a partition. Near this size, the smallest rows would exhaust the 2^32 row numbers.
+const PARTITION_BYTES_MAX: u64 = 64 << 30;
+
+/// Inbound connections that clients cannot take: four from each node of the largest cluster.
+const PEER_CONNECTIONS: usize = 4_096;
+
+/// A node that runs in this process.
+pub struct RealNode {
+    pub(crate) node: Arc<Node<RealDisk>>,
+    transport: QuicTransport,
+    port: Option<Port>,
+    _upkeep: TaskGroup,
+    // This field is last, so that the lock is released after everything that uses the directory has been dropped.
+    _data_dir: DataDir,
+}
+
+impl RealNode {
+    /// Starts a node. Its outgoing calls go through the transport that `wrap` returns.
+    ///
+    /// # Errors
+    /// Any startup failure, with a message for the operator.
+    pub(crate) async fn start(
+        config: &Config,
+        added: &AddedConfig,
+        clock: Arc<dyn Clock>,
+        over: WrapTransport<'_>,
+    ) -> anyhow::Result<Self> {
+        if let Some(doubt) = config.raft.doubt() {
+            tracing::warn!(target: "stoa::machine", "{doubt}");
+        }
+        // This raises the limit on open files, so it precedes recovery.
+        stoa_env::transport::Descriptors::of_process();
+        // The read threads and the HTTP threads.
+        stoa_node::reserve_readers(2 * tokio::runtime::Handle::current().metrics().num_workers());
+        let certificates = Certificates::of(config)?;
+        let port = config
+            .http
+            .as_ref()
+            .map(|http| Port::open(config, http, added.connections.http_max, certificates.watch()))
+            .transpose()?;
+        let bounds = Bounds::default();
+        let transport_options = QuicOptions {
+            bounds: bounds.clone(),
+            inbound_clients_max: added.connections.native_max,
+            inbound_connections_max: added.connections.native_max + PEER_CONNECTIONS,
+            ..QuicOptions::default()
+        };
+        let transport =
+            QuicTransport::bind(config.listen, certificates.credentials(), transport_options).context("listen")?;
+        let data_dir = DataDir::take(&config.data_dir)?;
+        let disk = RealDisk::counted(&config.data_dir, bounds.clone())
+            .with_context(|| format!("opening the data directory {}", config.data_dir.display()))?;
+        let spans =
+            config.traces.as_ref().map(|traces| telemetry::export(traces, config)).transpose().context("traces")?;
+        let sends = over(config, transport.clone())?;
+        let world = World { disk, transport: sends, clock, entropy: Arc::new(OsEntropy), bounds };
+        let node = Node::start(options(config).await?, world).await?;
+        node.background().start_threads().context("starting background threads")?;
+        let mut scaling = stoa_node::Scaling::default();
+        scaling.default_split_size = config.partitions.is_none();
+        node.set_scaling(scaling);
+        node.start_placement(config.placement_options());
+        data_dir.sign();
+        let upkeep = TaskGroup::new();
+        if let Some(mut oidc) = config.oidc.clone() {
+            oidc.extra_audiences.extend(config.http.as_ref().and_then(|http| http.login.as_ref()?.client_id.clone()));
+            upkeep.spawn("follow the issuer", issuer::watch(&node, oidc, &config.data_dir));
+        }
+        if let Some(spans) = spans {
+            node.spans.get_or_init(|| spans);
+        }
+        node.zone_aliases.get_or_init(|| added.zone_aliases.clone());
+        transport.serve_with(node.clone(), config.client_certificates);
+        port.iter().try_for_each(|port| port.serve(node.clone(), transport.clone()))?;
+        upkeep.spawn("watch missing rows", coverage::watch(Arc::downgrade(&node), config.data_dir.clone()));
+        upkeep.spawn("sample load", load::watch(Arc::downgrade(&node), config.data_dir.clone(), config.threads));
+        upkeep.spawn("keep the last hour", telemetry::turn(Arc::downgrade(&node)));
+        upkeep.spawn("finish erasures", erasures::watch(Arc::downgrade(&node), certificates.watch()));
+        upkeep.spawn("federation", federation::watch(Arc::downgrade(&node), transport.clone(), certificates.watch()));
+        upkeep.spawn("monitor drift", drift::watch(Arc::downgrade(&node), certificates.watch()));
+        upkeep.spawn("detect blocked UDP", udp::watch(Arc::downgrade(&node), config.cluster, certificates.watch()));
+        upkeep.spawn("renew certificates", certificates.renew(transport.clone()));
+        upkeep.spawn("watch memory", memory::watch(Arc::downgrade(&node), config.memory.max_mib));
+        upkeep.spawn("look up names", dns::watch(Arc::downgrade(&node), config.clone()));
+        if config.advertise.socket().is_none() {
+            node.set_resolved_addr(node.info().addr);
+            upkeep.spawn("resolve the advertised name", dns::watch_own(Arc::downgrade(&node), config.clone()));
+        }
+        Ok(Self { node, transport, port, _upkeep: upkeep, _data_dir: data_dir })
+    }
+
+    /// Applies the settings that [`Config`] does not have. Call it right after the start.
+    pub(crate) fn configure(&self, added: &AddedConfig) {
+        self.node.set_scaling(added.scaling);
+        self.node.set_purge_period(Duration::from_secs(added.erasure.purge_within_s));
+        let background = added.background;
+        self.node.background().configure(background.cpu_percent, background.disk_mib_per_s.map(|mib| mib << 20));
+    }
+
+    /// The URL of the HTTP server, if there is one.
+    pub fn url(&self) -> Option<String> {
+        self.port.as_ref().map(Port::url)
+    }
+
+    /// Waits for a fatal error and returns its description.
+    pub async fn wait_fatal(&self) -> String {
+        self.node.wait_fatal().await
+    }
+
+    /// Prepares for shutdown: drains the HTTP server, transfers leadership where another node can take it soon, and
+    /// finishes open requests.
+    pub async fn hand_over(&self) {
+        self.node.note_stopping();
+        if let Some(port) = &self.port {
+            port.drain().await;
+        }
+        self.node.hand_over_all(HAND_OVER_LIMIT).await;
+        self.node.finish_requests(REQUESTS_LIMIT).await;
+    }
+
+    /// Shuts the node down gracefully, waiting at most [`SHUTDOWN_LIMIT`].
+    pub async fn stop(self) {
+        drop(self.port);
+        if tokio::time::timeout(SHUTDOWN_LIMIT, self.node.shutdown()).await.is_err() {
+            tracing::warn!(target: "stoa::machine", "the node did not shut down gracefully within {SHUTDOWN_LIMIT:?}");
+        }
+        self.transport.close().await;
+    }
+}
+
+/// Runs blocking work on a new thread. A disk or remote server can hang, and must not block the node's runtime.
+pub(crate) async fn apart<V: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> V + Send + 'static,
+) -> std::io::Result<V> {
+    let (send, receive) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new().name(name.to_owned()).spawn(move || drop(send.send(work())))?;
+    receive.await.map_err(std::io::Error::other)
+}
+
+async fn options(config: &Config) -> anyhow::Result<NodeOptions> {
+    Ok(NodeOptions {
+        cluster: config.cluster,
+        node: config.node,
+        zone: config.zone.clone(),
+        pool: config.pool.clone(),
+        advertise: dns::own(config).await?,
+        root: dns::members(config).await,
+        partitions: config.bootstrap.partitions as u32,
+        nodes_expected: config.bootstrap.nodes as u32,
+        versions: (SPOKEN_VERSIONS.0, config.version_max),
+        timing: config.raft.timing(),
+        wal: WalOptions {
+            segment_bytes: config.log.segment_mib << 20,
+            max_live_bytes: config.log.live_mib_max << 20,
+            ..WalOptions::default()
+        },
+        snapshot_log_bytes: SNAPSHOT_LOG_BYTES,
+        replay_log_bytes: config.log.replay_mib_max << 20,
+        hold_max: Duration::from_millis(config.log.hold_ms_max),
+        partition_bytes_max: PARTITION_BYTES_MAX,
+        audit: AuditOptions {
+            keep: Duration::from_secs(config.audit.days * 86_400),
+            bytes_max: config.audit.max_mib << 20,
+        },
+        lead_after: Some(LEAD_AFTER),
+        repartition: RepartitionOptions {
+            fit: config.partitions.map(|of| Fit { bytes_max: of.split_mib << 20, partitions_min: of.min as usize }),
+            ..RepartitionOptions::default()
+        },
+        rebuild_after: (config.rebuild_after_s > 0).then(|| Duration::from_secs(config.rebuild_after_s)),
+    })
+}
