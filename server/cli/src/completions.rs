@@ -3,7 +3,8 @@
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;
 
-use crate::{Cli, say};
+use crate::Cli;
+use crate::common::terminal::say;
 
 const EXAMPLES: &str = "Examples:
   stoa completions bash > ~/.local/share/bash-completion/completions/stoa

@@ -6,24 +6,7 @@ use stoa_erasure::ErasureError;
 use stoa_load::LoadFailure;
 use stoa_protocol::{ErrorClass, ErrorCode};
 
-/// A load's failure, with the code that a node returned for the failed batch.
-#[derive(Debug)]
-pub(crate) struct FailedLoad {
-    pub failure: LoadFailure,
-    pub code: Option<ErrorCode>,
-}
-
-impl std::fmt::Display for FailedLoad {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.failure.fmt(f)
-    }
-}
-
-impl std::error::Error for FailedLoad {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        self.failure.source()
-    }
-}
+use crate::rows::load::error::FailedLoad;
 
 /// Writes the message and its classification as JSON to the file that `STOA_ERROR_FILE` names, if any.
 pub(crate) fn report(error: &anyhow::Error) {

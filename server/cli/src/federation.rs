@@ -7,15 +7,11 @@ mod leave;
 mod promote;
 pub mod status;
 
-use std::io::IsTerminal;
-
-use anyhow::ensure;
 use clap::{Args, Subcommand};
 use stoa_protocol::federation::FederationCommand as Change;
 
 use crate::common::confirm::confirm;
 use crate::common::options::Options;
-use crate::say;
 
 #[derive(Debug, Subcommand)]
 pub enum FederationCommand {
@@ -67,15 +63,4 @@ impl Principal {
             serde_json::json!({"cluster": status.name, "denied": status.denied, "unconfirmed_nodes": unconfirmed});
         self.options.print(&json, &format!("cluster {} denies {denied}", status.name)).map(|()| 0)
     }
-}
-
-/// Fails unless the user types a name in a terminal.
-pub(crate) fn ask_for(name: &str) -> anyhow::Result<()> {
-    let mut line = String::new();
-    if std::io::stdin().is_terminal() && std::io::stdout().is_terminal() {
-        say(&format!("Type \"{name}\" to continue:"))?;
-        std::io::stdin().read_line(&mut line)?;
-    }
-    ensure!(line.trim() == name, "nothing was changed; to proceed, run the command again with --yes");
-    Ok(())
 }

@@ -1,4 +1,21 @@
-//! The command line: one subcommand a file.
+//! The `stoa` command line. Commands parse arguments, call the client and the connectors, and print the results.
+//! Running a node, and the operations shared with the REST API, are in `stoa-runtime`.
+//!
+//! Start at `Command` below. Each subcommand has one file, and the doc comments of its arguments are its help text.
+//!
+//! | Module | Commands |
+//! |---|---|
+//! | `local` | `dev`, `demo` |
+//! | `definitions` | `infer`, `plan`, `apply`, `drop`, `import`, `export` |
+//! | `catalog` | `list`, `search`, `describe`, `lineage`, `statistics`, `health` |
+//! | `rows` | `get`, `load`, `loads`, `dump`, `delete` |
+//! | `kafka` | `ingest`, `source` |
+//! | `offline` | `archive`, `history`, `training-set`, `compare` |
+//! | `access` | `key`, `certificate`, `audit`, `forget` |
+//! | `cluster` | `status`, `node`, `capacity`, `quotas`, `placement`, `partition`, `replica`, `clock` |
+//! | `federation` | `federation` |
+//! | `recovery` | `backup`, `restore`, `rollback`, `rebuild`, `recover` |
+//! | `common` | Helpers that the commands share |
 
 mod access;
 mod catalog;
@@ -20,20 +37,19 @@ mod rows;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use futures_util::future::LocalBoxFuture;
 
 pub use stoa_runtime::cli::Heap;
-use stoa_runtime::cli::{Connect, LOG_FILTER, begin_in_small_pages, keep_code_in_memory, logged_above};
+use stoa_runtime::cli::{LOG_FILTER, begin_in_small_pages, keep_code_in_memory, logged_above};
 
 use crate::access::{audit, certificate, forget, key};
 use crate::catalog::{describe, health, lineage, list, search, statistics};
 use crate::cluster::{capacity, clock, node, partition, placement, quotas, replica, status};
-use crate::common::options;
+use crate::common::{finish, options};
 use crate::definitions::{apply, drop, export, import, infer, plan};
 use crate::kafka::{ingest, source};
 pub use crate::local::demo::DemoCommand;
 use crate::local::dev::DevCommand;
-use crate::offline::{commands, history};
+use crate::offline::{archive, compare, history, training_set};
 use crate::recovery::{backup, rebuild, recover, restore, rollback};
 use crate::rows::{delete, dump, get, load, loads};
 
@@ -96,14 +112,14 @@ enum Command {
     #[command(subcommand)]
     Source(source::SourceCommand),
     /// Archive the changes of feature groups with history to Delta Lake tables.
-    Archive(commands::ArchiveCommand),
+    Archive(archive::ArchiveCommand),
     /// Show, backfill and repair the history of feature groups.
     #[command(subcommand)]
     History(history::HistoryCommand),
     /// Join labels with the values that a view's features had at each label's time.
-    TrainingSet(commands::TrainingSetCommand),
+    TrainingSet(training_set::TrainingSetCommand),
     /// Compare the online values of a view with its history, and explain the differences.
-    Compare(commands::CompareCommand),
+    Compare(compare::CompareCommand),
     /// Write the rows of a feature group to a Parquet file.
     Dump(dump::DumpCommand),
     /// Back up the catalog, access rules and rows, or list, verify and prune backups.
@@ -224,54 +240,5 @@ impl Cli {
             Command::Completions(command) => command.run(),
             Command::Demo(command) => finish(Box::pin(command.run())),
         }
-    }
-}
-
-fn finish(command: LocalBoxFuture<'_, anyhow::Result<u8>>) -> anyhow::Result<u8> {
-    /// More threads would outnumber a command's busy connections.
-    const THREADS_MAX: usize = 16;
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).clamp(2, THREADS_MAX);
-    tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?.block_on(command)
-}
-
-/// Prints a line to standard output. A closed pipe, as in `stoa get … | head -1`, is not an error, but any other
-/// failure is.
-pub(crate) fn say(text: &str) -> anyhow::Result<()> {
-    say_to(&mut std::io::stdout().lock(), text)
-}
-
-/// Prints progress or a warning to standard error. A failed write does not fail the command.
-pub(crate) fn note(text: &str) {
-    _ = say_to(&mut std::io::stderr().lock(), text);
-}
-
-fn say_to(out: &mut impl std::io::Write, text: &str) -> anyhow::Result<()> {
-    match writeln!(out, "{text}").and_then(|()| out.flush()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            Err(anyhow::Error::new(error).context("writing to standard output"))
-        }
-        _ => Ok(()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    struct Refuses(std::io::ErrorKind);
-
-    impl std::io::Write for Refuses {
-        fn write(&mut self, _bytes: &[u8]) -> std::io::Result<usize> {
-            Err(self.0.into())
-        }
-        fn flush(&mut self) -> std::io::Result<()> {
-            Ok(())
-        }
-    }
-
-    #[test]
-    fn a_reader_that_has_seen_enough_is_no_fault_and_a_full_disk_is() {
-        assert!(say_to(&mut Refuses(std::io::ErrorKind::BrokenPipe), "text").is_ok());
-        assert!(say_to(&mut Refuses(std::io::ErrorKind::StorageFull), "text").is_err());
     }
 }

@@ -83,7 +83,7 @@ fn describe_subcommands(parent: &mut clap::Command, connection: &[String], page:
 
 #[test]
 fn cli_reference_is_current() {
-    let mut connection = <crate::Connect as clap::Args>::augment_args(clap::Command::new("connection"));
+    let mut connection = <stoa_runtime::cli::Connect as clap::Args>::augment_args(clap::Command::new("connection"));
     connection.build();
     let connection = option_rows(&connection);
     let mut page = format!("\n## Connection options\n{}", table(&connection));

@@ -14,6 +14,7 @@
 //! Start at [`config`], then `process`.
 
 pub mod api_key;
+mod blocking;
 pub mod certs;
 pub mod cli;
 mod compat;

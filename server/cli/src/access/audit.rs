@@ -10,11 +10,12 @@ use futures_util::future::join;
 use serde_json::Value;
 use stoa_client::{Client, Gathered};
 use stoa_env::QuicTransport;
+use stoa_node::audit::{COPIED, COPIES, check_line};
 use stoa_protocol::access::{AuditChain, AuditRequest};
+use stoa_runtime::cli::Connect;
 
 use crate::common::locate::warn_of_missing;
-use crate::{Connect, note, say};
-use stoa_node::audit::{COPIED, COPIES, check_line};
+use crate::common::terminal::{note, say};
 
 const DEADLINE: Duration = Duration::from_secs(10);
 /// The timeout for fetching all pages from one member cluster.

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use stoa_env::{Clock, RealClock};
-
-use crate::say;
 use stoa_runtime::certs::ensure_local;
 use stoa_runtime::dev;
+
+use crate::common::terminal::say;
 
 /// Create a client certificate for a principal, signed by a local cluster's certificate authority (CA). An existing
 /// certificate is kept.

@@ -15,10 +15,11 @@ use stoa_erasure::{Erasure, Lifted, ReceiptFile, Request, count};
 use stoa_files::ColumnMap;
 use stoa_protocol::erasure::ErasurePlan;
 use stoa_protocol::erasure_status::ErasureId;
+use stoa_runtime::cli::Connect;
 use stoa_runtime::cli::keys::KEYS_HELP;
 
+use crate::common::terminal::{note, say};
 use crate::recovery::backup::options::Access;
-use crate::{Connect, note, say};
 
 /// The exit status when the receipt lists problems.
 const INCOMPLETE: u8 = 3;

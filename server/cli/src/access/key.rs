@@ -6,9 +6,10 @@ use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa_protocol::access::{ApiKey, KeyName, KeysRequest, Role};
 use stoa_protocol::text;
+use stoa_runtime::cli::Connect;
 
 use crate::common::confirm::{confirm, confirm_clusters};
-use crate::{Connect, say};
+use crate::common::terminal::say;
 
 const EXAMPLES: &str = "Examples:
   STOA_API_KEY=$(stoa key create ranker --project shop --role reader --days 90)

@@ -1,6 +1,6 @@
 //! `stoa describe`: shows the definition and current statistics of a feature group, view or source.
 
-pub(crate) mod usage;
+mod usage;
 
 use anyhow::{Context, bail};
 use clap::Args;
@@ -18,15 +18,16 @@ use stoa_protocol::expression::Program;
 use stoa_protocol::extension::Extension;
 use stoa_protocol::facts::RowFacts;
 use stoa_protocol::{ErrorCode, Feature, FeatureGroup, FeatureView, OnExpired, Storage, Value};
+use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::REQUEST_LIMIT;
 use stoa_runtime::operator::checks::CheckDefinition;
 use stoa_runtime::operator::source_counts::CountedSource;
 
-use crate::common::locate;
-use crate::common::values;
+use crate::common::format::duration;
+use crate::common::terminal::say;
+use crate::common::{locate, values};
 use crate::kafka::source::{NOT_A_SOURCE, is_source_name};
 use crate::offline::history;
-use crate::{Connect, say};
 
 const HISTORY_DEADLINE: std::time::Duration = std::time::Duration::from_secs(2);
 
@@ -279,14 +280,6 @@ fn on_expired(policy: OnExpired) -> &'static str {
         OnExpired::Expire => "expire",
         OnExpired::ServeLast => "serve_last",
     }
-}
-
-/// Formats a duration as in definition files, or in microseconds if it is not a whole number of seconds.
-pub(crate) fn duration(us: i64) -> String {
-    let seconds = us / 1_000_000;
-    let unit = [("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)];
-    let whole = unit.into_iter().find(|(_, unit)| seconds % unit == 0 && us % 1_000_000 == 0);
-    whole.map_or_else(|| format!("{us} us"), |(name, unit)| format!("{}{name}", seconds / unit))
 }
 
 fn json(group: &FeatureGroup) -> serde_json::Value {

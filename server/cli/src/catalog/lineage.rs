@@ -8,10 +8,11 @@ use stoa_client::{Client, Gathered};
 use stoa_env::QuicTransport;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::search::{LineageAnswer, LineageRequest, Link};
+use stoa_runtime::cli::Connect;
 
 use crate::common::locate::warn_of_missing;
+use crate::common::terminal::say;
 use crate::kafka::source::{NOT_A_SOURCE, is_source_name};
-use crate::{Connect, say};
 
 const EXAMPLES: &str = "Examples:
   stoa lineage shop/baskets@1.basket_size

@@ -6,9 +6,10 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa_protocol::listing::{CatalogItem, ItemKind};
 use stoa_protocol::text::timestamp;
 use stoa_protocol::training::TrainingSet;
+use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::REQUEST_LIMIT;
 
-use crate::{Connect, say};
+use crate::common::terminal::say;
 
 const EXAMPLES: &str = "Examples:
   stoa list

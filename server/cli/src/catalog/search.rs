@@ -9,8 +9,9 @@ use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use serde::Deserialize;
 use stoa_protocol::search::{FOUND_MAX, Found, FoundKind, SearchRequest};
+use stoa_runtime::cli::Connect;
 
-use crate::{Connect, say};
+use crate::common::terminal::say;
 
 const EXAMPLES: &str = "Examples:
   stoa search \"basket size\"

@@ -3,8 +3,9 @@
 use clap::Subcommand;
 use stoa_env::{Clock, RealClock};
 use stoa_protocol::text::timestamp;
+use stoa_runtime::cli::Connect;
 
-use crate::{Connect, note, say};
+use crate::common::terminal::{note, say};
 
 #[derive(Debug, Subcommand)]
 pub enum ClockCommand {

@@ -9,7 +9,9 @@ use stoa_protocol::placement::NodeState;
 use stoa_runtime::cli::NodeCommand;
 use stoa_runtime::operator::{self, NodeList, NodeProgress, Wait, mib};
 
+use crate::common::finish;
 use crate::common::options::{WaitOptions, hint_upgrade};
+use crate::common::terminal::note;
 
 const EXAMPLES: &str = "Examples:
   stoa node --config node.yaml
@@ -54,7 +56,7 @@ impl NodeArgs {
 
     pub fn run(self) -> anyhow::Result<u8> {
         match self.action {
-            Some(action) => crate::finish(Box::pin(action.run())).map_err(hint_upgrade),
+            Some(action) => finish(Box::pin(action.run())).map_err(hint_upgrade),
             None => self.server.context("specify --config or a subcommand")?.run(),
         }
     }
@@ -81,7 +83,7 @@ impl Action {
                 let is_drained = progress.state == NodeState::Drained.name();
                 let status = report(progress, wait)?;
                 if is_drained {
-                    crate::note(
+                    note(
                         "keep the node running until `stoa node remove` has copied its audit log; if any node runs an \
                          earlier release, run `stoa audit export` first",
                     );

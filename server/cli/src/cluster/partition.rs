@@ -10,9 +10,10 @@ use stoa_client::Client;
 use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_protocol::repartition::{Part, Repartition, Stage};
 use stoa_protocol::{PartitionId, PartitionSetId};
-
-use crate::{Connect, say};
+use stoa_runtime::cli::Connect;
 use stoa_runtime::survey;
+
+use crate::common::terminal::say;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 /// The interval for polling a split or merge.

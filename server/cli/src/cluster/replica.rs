@@ -11,11 +11,12 @@ use stoa_env::QuicTransport;
 use stoa_protocol::health::Cause;
 use stoa_protocol::message::{AbortMove, MoveInfo, PlacementAnswer, ReplaceNode, ReplaceReplica};
 use stoa_protocol::{ClusterMap, ErrorCode, MapVersion, NodeId, PartitionId, ROOT_PARTITION};
+use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::{Wait, rejection, stage_name};
 use stoa_runtime::survey::Overview;
 
 use crate::common::options::{connect_waiting, hint_upgrade};
-use crate::{Connect, say};
+use crate::common::terminal::say;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 /// How long a node has to report its status.

@@ -20,13 +20,14 @@ use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::message::RoomAnswer;
 use stoa_protocol::placement::NodeState;
 use stoa_protocol::versions::PLACEMENT_VERSION;
-
-use crate::cluster::{capacity, placement, quotas};
-use crate::offline::history;
-use crate::recovery::rollback;
-use crate::{Connect, note, say};
+use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::{HydrationProgress, NodeFault, Wait, mib};
 use stoa_runtime::survey::{Overview, by_partition, hydrations, lacks};
+
+use crate::cluster::{capacity, placement, quotas};
+use crate::common::terminal::{note, say};
+use crate::offline::history;
+use crate::recovery::rollback;
 
 const STATUS_DEADLINE: Duration = Duration::from_secs(2);
 

@@ -5,9 +5,8 @@ use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 use stoa_files::csv::Delimiter;
 use stoa_files::{DateOrder, DecimalSign};
-use stoa_protocol::Unit;
-
 use stoa_load::{ColumnMap, TextOptions};
+use stoa_protocol::Unit;
 
 /// The file format options. They are only needed where detection is ambiguous or wrong.
 #[derive(Debug, Args)]

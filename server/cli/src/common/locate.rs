@@ -1,9 +1,10 @@
 //! Connects commands to the cluster of a project.
 
 use stoa_env::QuicTransport;
+use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::federation::MissingCluster;
 
-use crate::{Connect, note};
+use crate::common::terminal::note;
 
 type Client = stoa_client::Client<QuicTransport>;
 

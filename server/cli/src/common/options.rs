@@ -8,9 +8,10 @@ use serde::Serialize;
 use stoa_client::{Client, ConnectError};
 use stoa_env::QuicTransport;
 use stoa_protocol::ErrorCode;
+use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::{Wait, rejection};
 
-use crate::{Connect, note, say};
+use crate::common::terminal::{note, say};
 
 #[derive(Debug, Args)]
 pub struct Options {

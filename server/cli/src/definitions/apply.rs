@@ -2,10 +2,11 @@
 
 use clap::Args;
 use stoa_definitions::Applied;
+use stoa_runtime::cli::Connect;
 
 use crate::common::confirm::{confirm, confirm_clusters};
+use crate::common::terminal::{note, say};
 use crate::definitions::files::Files;
-use crate::{Connect, note, say};
 
 const EXAMPLES: &str = "Examples:
   stoa apply shop.yaml

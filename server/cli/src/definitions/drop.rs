@@ -5,9 +5,10 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use stoa_client::drops::Droppable;
 use stoa_definitions::Loss;
+use stoa_runtime::cli::Connect;
 
 use crate::common::confirm::{confirm, confirm_clusters};
-use crate::{Connect, note, say};
+use crate::common::terminal::{note, say};
 
 /// The deadline of the catalog change.
 const DROP_DEADLINE: Duration = Duration::from_secs(10);

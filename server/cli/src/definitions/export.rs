@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use clap::Args;
+use stoa_definitions::write_extended;
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::Extended;
+use stoa_runtime::cli::Connect;
 
-use crate::{Connect, say};
-use stoa_definitions::write_extended;
+use crate::common::terminal::say;
 
 /// Export the catalog as files for `stoa apply`, for example to keep in Git: one directory per project and one file per
 /// feature group, view, source and entity.

@@ -3,10 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use stoa_definitions::{Delete, load_files_extended};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::Extended;
-
-use stoa_definitions::{Delete, load_files_extended};
 
 /// The definition files, and whether to delete what they omit.
 #[derive(Debug, Args)]

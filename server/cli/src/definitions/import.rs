@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use clap::{Args, ValueEnum};
-
-use crate::{say, say_to};
 use stoa_definitions::import::{feast, hopsworks};
+
+use crate::common::terminal::{say, say_to};
 
 const EXAMPLES: &str = "Examples:
   stoa import feast registry.json > definitions.yaml

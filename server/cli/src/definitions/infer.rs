@@ -10,9 +10,9 @@ use stoa_protocol::catalog::{Definition, GroupDefinition, ProjectDefinition};
 use stoa_protocol::{FeatureGroup, FeatureType};
 
 use crate::common::file_format::ReadingArgs;
+use crate::common::terminal::{note, say};
 use crate::rows::load::buckets::Buckets;
 use crate::rows::load::table;
-use crate::{note, say};
 
 /// The exit status when a load would not keep every row.
 const LOSES_ROWS: u8 = 3;

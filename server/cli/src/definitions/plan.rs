@@ -1,10 +1,11 @@
 //! `stoa plan`: shows what definition files would change.
 
 use clap::Args;
-
-use crate::definitions::files::Files;
-use crate::{Connect, note, say};
 use stoa_definitions::Planned;
+use stoa_runtime::cli::Connect;
+
+use crate::common::terminal::{note, say};
+use crate::definitions::files::Files;
 
 /// The exit status of `--check` if something would change.
 const WOULD_CHANGE: u8 = 3;

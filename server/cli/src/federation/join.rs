@@ -8,9 +8,10 @@ use clap::Args;
 use stoa_env::Address;
 use stoa_federation::{Join, JoiningCluster, Loss};
 use stoa_protocol::federation::Step;
+use stoa_runtime::cli::Connect;
 
 use crate::common::options::Options;
-use crate::{Connect, note};
+use crate::common::terminal::{ask_for, note};
 
 /// How long the first synchronization may take.
 const SYNC_LIMIT: Duration = Duration::from_secs(30);
@@ -110,7 +111,7 @@ impl JoinCommand {
             return Ok(0);
         }
         if !self.yes {
-            super::ask_for(&self.name)?;
+            ask_for(&self.name)?;
         }
         merge.apply().await?.iter().for_each(|failure| note(&format!("warning: {failure}")));
         join.apply().await?;

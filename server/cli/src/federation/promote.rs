@@ -15,7 +15,7 @@ use stoa_runtime::operator::Wait;
 use super::force::ForceOptions;
 use crate::common::confirm::confirm;
 use crate::common::options::Options;
-use crate::note;
+use crate::common::terminal::note;
 
 /// Writes are paused only once every mirror is at most this far behind, in microseconds.
 const LAG_US_MAX: i64 = 3_000_000;

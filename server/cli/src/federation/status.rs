@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use stoa_protocol::federation_status::{FederationStatus, MirrorState};
 use stoa_runtime::operator::federation::{CatalogCopy, FederatedCluster, Federation};
 
+use crate::common::format::delay;
 use crate::common::options::Options;
-use crate::kafka::source::status::delay;
 
 /// Projects that the table lists for one cluster. The JSON has all.
 const PROJECTS_SHOWN: usize = 5;

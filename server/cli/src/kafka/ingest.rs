@@ -8,8 +8,7 @@ use std::process::Command;
 use anyhow::{Context, bail};
 use clap::Args;
 use serde_json::json;
-
-use crate::Connect;
+use stoa_runtime::cli::Connect;
 
 const PROGRAM: &str = "stoa-ingest";
 

@@ -6,12 +6,14 @@ use clap::{Args, Subcommand};
 use stoa_definitions::parse_start;
 use stoa_protocol::source::StartPosition;
 use stoa_protocol::source_status::{SourceAction, SourceControl};
+use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::REQUEST_LIMIT;
 
-use crate::catalog::describe::duration;
+use crate::common::finish;
+use crate::common::format::duration;
 use crate::common::options::hint_upgrade;
+use crate::common::terminal::{note, say};
 use crate::kafka::ingest;
-use crate::{Connect, finish, note, say};
 
 /// For commands that also accept the names of feature groups and views.
 pub const NOT_A_SOURCE: &str = "looking up a source; name a feature group or view as PROJECT/NAME@VERSION";

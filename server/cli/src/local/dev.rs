@@ -13,11 +13,11 @@ use clap::Args;
 use futures_util::future::{join_all, select_all, try_join_all};
 use stoa_client::Client;
 use stoa_env::{Clock, RealClock};
-
-use crate::say;
 use stoa_runtime::config::{Config, HttpConfig};
 use stoa_runtime::dev::{DIR, DataDir, DataDirError, DevNode, Place};
 use stoa_runtime::local_cluster::lack_of_room;
+
+use crate::common::terminal::say;
 
 /// How long the cluster may take to start responding.
 const FORM_LIMIT: Duration = Duration::from_secs(60);

@@ -4,10 +4,11 @@ pub mod status;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use stoa_runtime::cli::Connect;
 
 use crate::common::file_format::ReadingArgs;
-use crate::offline::commands::{check_installed, execute, job};
-use crate::{Connect, finish};
+use crate::common::finish;
+use crate::common::python::{check_installed, execute, job};
 
 #[derive(Debug, Subcommand)]
 pub enum HistoryCommand {

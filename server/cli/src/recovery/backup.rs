@@ -14,10 +14,12 @@ use serde_json::{Value, json};
 use stoa_backup::{BackupOptions, Listed, Manifest, Pruned, Retention, back_up};
 use stoa_protocol::federation_status::FederationStatus;
 use stoa_protocol::text::timestamp;
+use stoa_runtime::cli::Connect;
 
 use self::options::{Access, select_project, take_project};
+use crate::common::format::time;
 use crate::common::options::hint_upgrade;
-use crate::{Connect, note, say};
+use crate::common::terminal::{note, say};
 
 /// The exit status when the backup is complete, but old ones could not be deleted.
 const NOT_PRUNED: u8 = 3;
@@ -214,11 +216,6 @@ pub(crate) fn explain(error: stoa_backup::Error) -> anyhow::Error {
         stoa_backup::Error::Catalog(error) => hint_upgrade(error.into()),
         other => other.into(),
     }
-}
-
-/// A time without fractions of a second.
-pub(crate) fn time(us: i64) -> String {
-    timestamp(us - us.rem_euclid(1_000_000))
 }
 
 fn contents(manifest: &Manifest) -> String {

@@ -15,10 +15,9 @@ use stoa_protocol::checks::Checks;
 use stoa_protocol::rebuild::Redefinition;
 use stoa_protocol::{FeatureGroup, Wire};
 
-use crate::common::locate;
+use crate::common::terminal::{note, say};
+use crate::common::{locate, python};
 use crate::kafka::ingest::{KafkaOptions, find_program};
-use crate::offline::commands;
-use crate::say;
 
 type Client = stoa_client::Client<QuicTransport>;
 
@@ -69,12 +68,12 @@ impl RebuildCommand {
              with `stoa source rewind SOURCE --to earliest`. To replace all rows, use `stoa load --replace`"
         );
         let change = self.change(&client, opened.definition()).await?;
-        let mut job = commands::job("rebuild", &self)?;
+        let mut job = python::job("rebuild", &self)?;
         job["change"] = String::from_iter(change.to_bytes().iter().map(|byte| format!("{byte:02x}"))).into();
         job["changes_sources"] = change.sources().next().is_some().into();
         job["reader"] = self.options.job(json!({"kind": "rebuild", "group": name}))?;
         job["program"] = find_program().to_string_lossy().into();
-        commands::execute(&self.options.connect, job)
+        python::execute(&self.options.connect, job)
     }
 
     /// How the files differ from the feature group and its existing sources. All else is left to `stoa apply`.
@@ -102,7 +101,7 @@ impl RebuildCommand {
         if let Some(options) = change.extensions.remove(&own)
             && options.value::<Checks>()?.unwrap_or_default() != *client.group(&self.group).await?.checker().checks()
         {
-            crate::note("a rebuild keeps the current checks; run `stoa apply` afterwards to change them");
+            note("a rebuild keeps the current checks; run `stoa apply` afterwards to change them");
         }
         Ok(change)
     }

@@ -15,7 +15,7 @@ use stoa_protocol::{NodeId, ROOT_PARTITION};
 use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::Wait;
 
-use crate::{note, say};
+use crate::common::terminal::{note, say};
 
 const EXAMPLES: &str = "Examples:
   stoa recover --lost 2,3

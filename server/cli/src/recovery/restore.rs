@@ -9,10 +9,12 @@ use stoa_backup::{Action, Error, GroupOutcome, OnExisting, Replay, RestoreOption
 use stoa_erasure::count;
 use stoa_protocol::about::FullName;
 use stoa_protocol::text::timestamp;
+use stoa_runtime::cli::Connect;
 
+use crate::common::format::{duration, time};
+use crate::common::terminal::say;
+use crate::recovery::backup::explain;
 use crate::recovery::backup::options::{Access, select_project, take_project};
-use crate::recovery::backup::{explain, time};
-use crate::{Connect, say};
 
 const MORE: &str = "Examples:
   stoa restore /mnt/backups/stoa
@@ -210,7 +212,7 @@ fn describe_group(group: &GroupOutcome) -> Option<String> {
     let discarded = group.discarded.map(|rows| format!("deletes the previous generation of {}", count(rows, "row")));
     let removed = group.removed_features.iter().map(|name| format!("removes feature {name}"));
     let ttl = group.ttl_change.map(|ttls| {
-        let [from, to] = ttls.map(|us| us.map_or("none".to_owned(), crate::catalog::describe::duration));
+        let [from, to] = ttls.map(|us| us.map_or("none".to_owned(), duration));
         format!("changes the TTL from {from} to {to}")
     });
     let skipped = [

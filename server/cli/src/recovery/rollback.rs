@@ -17,14 +17,12 @@ use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::generation::{GenerationCommand, Generations};
 use stoa_protocol::search::LineageRequest;
 use stoa_protocol::text::timestamp;
+use stoa_runtime::cli::Connect;
 
 use self::target::Target;
-use crate::catalog::describe::duration;
-use crate::common::locate;
-use crate::federation::ask_for;
-use crate::offline::commands;
-use crate::recovery::backup::time;
-use crate::{Connect, note, say};
+use crate::common::format::{duration, time};
+use crate::common::terminal::{ask_for, note, say};
+use crate::common::{locate, python};
 
 type Client = stoa_client::Client<QuicTransport>;
 
@@ -137,7 +135,7 @@ impl RollbackCommand {
     fn run_job(&self, mut job: Value) -> anyhow::Result<u8> {
         (job["group"], job["previous"]) = (self.group.as_str().into(), (self.to == Some(Target::Previous)).into());
         (job["yes"], job["dry_run"], job["json"]) = (self.yes.into(), self.dry_run.into(), self.json.into());
-        commands::execute(&self.connect, commands::job("rollback", &job)?)
+        python::execute(&self.connect, python::job("rollback", &job)?)
     }
 
     /// Switches to the previous generation, or discards a hidden one.

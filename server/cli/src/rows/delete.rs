@@ -9,10 +9,11 @@ use stoa_env::{Entropy, OsEntropy, QuicTransport};
 use stoa_protocol::fate::{Deletion, KeyFate};
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{KeyType, KeyValue};
-
-use crate::common::values;
-use crate::{Connect, say};
+use stoa_runtime::cli::Connect;
 use stoa_runtime::cli::keys::{KEYS_HELP, parse_key, parse_keys};
+
+use crate::common::terminal::say;
+use crate::common::{python, values};
 
 /// The deadline of each key status lookup and of the delete.
 const DELETE_DEADLINE: Duration = Duration::from_secs(10);
@@ -85,7 +86,7 @@ impl DeleteCommand {
             let batches = Vec::from_iter(batches.iter().map(|batch| stoa_protocol::text::binary(batch.bytes())));
             let job =
                 serde_json::json!({"command": "delete", "group": self.group, "batches": batches, "json": self.json});
-            return crate::offline::commands::execute(&self.connect, job);
+            return python::execute(&self.connect, job);
         }
         let rows = delete(&group, in_order(&group, &rows), event_time).await?;
         match self.json {

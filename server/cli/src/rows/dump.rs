@@ -14,10 +14,11 @@ use stoa_client::arrow::ArrowBatch;
 use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_protocol::scan::HashRange;
 use stoa_protocol::{Wire, text};
+use stoa_runtime::cli::Connect;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::file::{Destination, DumpFile};
-use crate::{Connect, note, say};
+use crate::common::terminal::{note, say};
 
 const EXAMPLES: &str = "Example:
   stoa dump shop/product_activity@1 product_activity.parquet";

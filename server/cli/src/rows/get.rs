@@ -12,10 +12,11 @@ use stoa_env::QuicTransport;
 use stoa_protocol::KeyValue;
 use stoa_protocol::fate::KeyFate;
 use stoa_protocol::text::timestamp;
-
-use crate::common::values;
-use crate::{Connect, say};
+use stoa_runtime::cli::Connect;
 use stoa_runtime::cli::keys::{KEYS_HELP, parse_inputs, parse_key, parse_nullable_keys};
+
+use crate::common::terminal::say;
+use crate::common::values;
 
 /// The timeout for looking up why a key was not found.
 const REASON_LIMIT: Duration = Duration::from_millis(500);

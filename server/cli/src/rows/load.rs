@@ -4,6 +4,7 @@ mod bad_rows;
 mod bar;
 pub(crate) mod buckets;
 mod convert;
+pub(crate) mod error;
 mod offline;
 mod output;
 mod preview;
@@ -19,22 +20,23 @@ use anyhow::bail;
 use clap::{Args, ValueEnum};
 use stoa_client::Client;
 use stoa_env::{Clock, QuicTransport, RealClock};
+use stoa_load::{
+    self as load, Conversion, JobOptions, JobOutcome, JobReport, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad,
+    PreviewInput, TableInput, UnknownColumns,
+};
+use stoa_runtime::cli::Connect;
 
 use self::bad_rows::BadRowsFile;
 use self::bar::Bar;
 use self::buckets::Buckets;
+use self::error::FailedLoad;
 use self::preview::Previewed;
 use self::progress_file::ProgressFile;
 use self::report::Ended;
 pub(crate) use self::report::describe_checks;
 use self::table::{TableArgs, Tables};
 use crate::common::file_format::ReadingArgs;
-use crate::failure::FailedLoad;
-use crate::{Connect, say};
-use stoa_load::{
-    self as load, Conversion, JobOptions, JobOutcome, JobReport, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad,
-    PreviewInput, TableInput, UnknownColumns,
-};
+use crate::common::terminal::say;
 
 /// The exit status when `--on-bad report` has skipped invalid rows.
 const ROWS_LEFT_OUT: u8 = 3;

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use stoa_client::Client;
-use stoa_env::Transport;
-
 use stoa_definitions::load_definitions;
+use stoa_env::Transport;
 use stoa_load::{LoadRequest, OnBad, Silent, TextOptions, UnknownColumns, load};
 
 /// The feature groups and their files, in load order.

@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::Context;
 use stoa_client::{Client, ReadOptions, Rows, RowsError, ValueStatus, ViewAnswer};
 use stoa_env::{Clock, QuicTransport, RealClock, Transport};
+use stoa_load::{LoadOptions, SourceFile};
 use stoa_protocol::key::{decode_key, encode_key};
 use stoa_protocol::{FeatureGroup, KeyType, KeyValue, Value};
 
 use super::shop::{GROUPS, VIEW, VIEW_KEYS};
-use stoa_load::{LoadOptions, SourceFile};
 
 /// The index in [`GROUPS`] of the product activity group, which the demo writes to while it runs.
 const WRITTEN: usize = 3;

@@ -15,6 +15,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
 use stoa_env::Sharded;
 use stoa_env::transport::Descriptors;
+use stoa_node::metrics::register;
 use stoa_protocol::traffic::DURATIONS_S;
 use stoa_protocol::{ClusterId, ErrorCode, NodeId};
 
@@ -22,7 +23,6 @@ use super::auth::{Asker, names_this_machine};
 use super::metrics_filter::{hide_closed_projects, sees_all};
 use super::problem::Problem;
 use super::{Door, lock};
-use stoa_node::metrics::register;
 
 /// The node counts as hung if its runtime does not run a new task within this time.
 const STIR_LIMIT: Duration = Duration::from_secs(5);

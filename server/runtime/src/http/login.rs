@@ -23,6 +23,7 @@ use super::oidc_client::{OidcClient, Rejected};
 use super::problem::Problem;
 use super::sessions::{SECRET_LETTERS, cookie};
 use super::{Door, digest};
+use crate::blocking::apart;
 use crate::config::LoginConfig;
 
 /// The number of concurrent requests to the issuer. Each uses a thread.
@@ -105,11 +106,9 @@ pub(super) async fn at_issuer<V: Send + 'static>(
     };
     let (oidc, login) = door.config.oidc.clone().zip(door.http.login.clone()).ok_or_else(none)?;
     let turn = door.logins.clone().acquire_owned().await;
-    let answer = crate::process::apart("login", move || {
-        (OidcClient::discover(oidc, login).and_then(|client| ask(&client)), turn).0
-    })
-    .await
-    .unwrap_or_else(|error| Err(error.into()));
+    let answer = apart("login", move || (OidcClient::discover(oidc, login).and_then(|client| ask(&client)), turn).0)
+        .await
+        .unwrap_or_else(|error| Err(error.into()));
     answer.map_err(|error| match error.is::<Rejected>() {
         true => Problem::unknown_caller(error),
         false => Problem::new(ErrorCode::NotReady, format!("request to the issuer failed: {error:#}")),

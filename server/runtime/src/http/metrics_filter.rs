@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use prometheus::proto::{LabelPair, Metric, MetricFamily, MetricType};
 use stoa_catalog::{Catalog, Who};
+use stoa_node::metrics::OTHER;
 
 use super::auth::GUEST;
 use crate::config::HttpConfig;
-use stoa_node::metrics::OTHER;
 
 /// Whether the caller may see the metrics of all projects.
 pub(super) fn sees_all(config: &HttpConfig, who: &Who) -> bool {

@@ -44,6 +44,7 @@ use std::time::Duration;
 use anyhow::Context;
 use stoa_env::transport::Descriptors;
 use stoa_env::{Credentials, RealDisk, RealTransport, Transport};
+use stoa_node::Node;
 use stoa_protocol::ErrorCode;
 use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, watch};
@@ -51,7 +52,6 @@ use tokio::sync::{Semaphore, watch};
 use crate::config::{Config, HttpConfig};
 use node_handle::Inside;
 use problem::Problem;
-use stoa_node::Node;
 
 /// How long shutdown waits for requests in progress.
 const FINISH_LIMIT: Duration = Duration::from_secs(2);

@@ -13,6 +13,7 @@ use stoa_env::{
     Channel, Clock, Credentials, Handler, OsEntropy, Peer, PeerIdentity, QuicOptions, RealClock, RealDisk,
     RealTransport, Sharded, Transport, TransportError,
 };
+use stoa_node::Node;
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::Caller;
 use stoa_protocol::zone::ZoneAliases;
@@ -22,7 +23,6 @@ use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, watch};
 
 use super::problem::Problem;
-use stoa_node::Node;
 
 /// How long a response waits for a change to reach this node's copy of the catalog.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(2);

@@ -12,6 +12,7 @@ use stoa_env::{BootTime, Clock, Credentials, PeerIdentity, QuicTransport, RealCl
 use stoa_protocol::NodeId;
 use tokio::sync::watch;
 
+use crate::blocking::apart;
 use crate::certs::ensure_local;
 use crate::config::{Config, TlsConfig};
 
@@ -66,7 +67,7 @@ impl Files {
     }
 
     async fn contents_apart(self) -> std::io::Result<Vec<Vec<u8>>> {
-        super::apart("certificates", move || self.contents()).await?
+        apart("certificates", move || self.contents()).await?
     }
 
     /// Loads the credentials, and checks that they belong to `node`.

@@ -6,10 +6,10 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use stoa_env::RealDisk;
+use stoa_node::Node;
 use stoa_protocol::traffic::INTERVAL_US;
 
-use super::apart;
-use stoa_node::Node;
+use crate::blocking::apart;
 
 const FILE: &str = "read-baselines";
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::join_all;
 use stoa_env::{Address, Clock, RealClock, RealDisk};
+use stoa_node::{Node, RootMember};
 use stoa_protocol::NodeId;
 
 use crate::config::Config;
-use stoa_node::{Node, RootMember};
 
 /// How long startup waits for this node's own name to resolve. A pod's DNS record appears several seconds after it
 /// starts.

@@ -7,14 +7,15 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use stoa_client::Client;
 use stoa_env::{Clock, Credentials, OsEntropy, QuicOptions, RealClock, RealDisk, RealTransport};
+use stoa_node::Node;
 use stoa_protocol::about::Subject;
 use stoa_protocol::data_health::{Problem, kind};
 use stoa_protocol::message::{Caller, ViewAnswer};
 use stoa_protocol::training::TrainingSet;
 use tokio::sync::watch;
 
+use crate::blocking::apart;
 use crate::statistics::{DriftLevel, FeatureReport, Report, Target, report};
-use stoa_node::Node;
 
 /// A comparison is followed by a pause this many times as long, which limits monitoring to a tenth of a core.
 const PAUSE_FACTOR: u32 = 9;
@@ -36,7 +37,7 @@ pub(super) async fn watch(node: Weak<Node<RealDisk>>, credentials: watch::Receiv
         if !due.is_empty() {
             let (node, credentials) = (node.clone(), credentials.borrow().clone());
             // On its own thread, the arithmetic never delays a read.
-            let round = super::apart("drift", move || {
+            let round = apart("drift", move || {
                 stoa_env::priority::Priority::Background.apply();
                 let runtime = tokio::runtime::Builder::new_current_thread()
                     .enable_all()

@@ -10,13 +10,12 @@ use futures_util::future::join_all;
 use stoa_catalog::ErasureRecord;
 use stoa_env::{Credentials, OsEntropy, QuicOptions, RealClock, RealDisk, RealTransport};
 use stoa_erasure::by_ids;
+use stoa_node::Node;
 use stoa_protocol::erasure::{ErasureChange, KeyHash};
 use stoa_protocol::erasure_status::{ERASURE_LEASE_US, ErasureStep, ErasureUpdate, STATUS_PAGE_MAX};
 use stoa_protocol::message::Caller;
 use stoa_raft::root::RootState;
 use tokio::sync::watch;
-
-use stoa_node::Node;
 
 type Client = stoa_client::Client<RealTransport>;
 type Records = Vec<Arc<ErasureRecord>>;

@@ -8,12 +8,11 @@ use stoa_env::priority::Priority;
 use stoa_env::transport::PeerCluster;
 use stoa_env::{Background, Credentials, OsEntropy, QuicOptions, RealClock, RealDisk, RealTransport};
 use stoa_federation::{Agent, AgentReport};
+use stoa_node::Node;
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::Caller;
 use stoa_raft::root::RootState;
 use tokio::sync::{oneshot, watch};
-
-use stoa_node::Node;
 
 /// How soon a new metadata leader starts the agent.
 const CHECK_EVERY: Duration = Duration::from_millis(100);

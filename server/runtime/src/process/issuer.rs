@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use anyhow::Context;
 use stoa_env::{Clock, RealClock, RealDisk};
-use ureq::http::Uri;
-
-use super::apart;
-use crate::config::{KeySource, OidcConfig};
 use stoa_node::Node;
 use stoa_node::gate::Issuer;
+use ureq::http::Uri;
+
+use crate::blocking::apart;
+use crate::config::{KeySource, OidcConfig};
 
 /// How often a key file is reread, and a server is retried after a failure or a token with an unknown key.
 const LOOK_EVERY: Duration = Duration::from_secs(3);

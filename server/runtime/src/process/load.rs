@@ -10,13 +10,15 @@ use stoa_node::Node;
 use stoa_protocol::health::Load;
 use stoa_protocol::traffic::{DURATIONS_S, quantile};
 
+use crate::blocking::apart;
+
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
 
 pub(super) async fn watch(node: Weak<Node<RealDisk>>, data_dir: PathBuf, threads: Option<u16>) {
     let mut previous = None;
     loop {
         let dir = data_dir.clone();
-        let space = super::apart("disk space", move || rustix::fs::statvfs(dir).ok()).await.ok().flatten();
+        let space = apart("disk space", move || rustix::fs::statvfs(dir).ok()).await.ok().flatten();
         // Some file systems report no size. Only root may use the reserved blocks.
         let disk_free_bytes = space.filter(|space| space.f_blocks > 0).map(|space| {
             let blocks = if rustix::process::geteuid().is_root() { space.f_bfree } else { space.f_bavail };

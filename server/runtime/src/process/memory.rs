@@ -10,7 +10,6 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use stoa_env::{Clock, RealClock, RealDisk};
-
 use stoa_node::{Node, ProcessMemory};
 
 /// The budget as a percentage of available memory. The rest covers growth between two samples, and mapped files.

@@ -36,6 +36,8 @@ use anyhow::Context;
 use stoa_env::{
     Bounds, BoxedTransport, Clock, OsEntropy, QuicOptions, QuicTransport, RealDisk, RealTransport, TaskGroup,
 };
+use stoa_node::audit::AuditOptions;
+use stoa_node::{Fit, Node, NodeOptions, RepartitionOptions, World};
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_raft::wal::WalOptions;
 
@@ -45,8 +47,6 @@ use certificates::Certificates;
 pub use data_dir::{DataDir, DataDirError};
 pub use heap::{Heap, begin_in_small_pages};
 pub use resident_code::keep_code_in_memory;
-use stoa_node::audit::AuditOptions;
-use stoa_node::{Fit, Node, NodeOptions, RepartitionOptions, World};
 
 /// Wraps a node's network transport for outgoing calls.
 pub type WrapTransport<'a> = Box<dyn FnOnce(&Config, RealTransport) -> anyhow::Result<BoxedTransport> + 'a>;
@@ -193,16 +193,6 @@ impl RealNode {
         }
         self.transport.close().await;
     }
-}
-
-/// Runs blocking work on a new thread. A disk or remote server can hang, and must not block the node's runtime.
-pub(crate) async fn apart<V: Send + 'static>(
-    name: &str,
-    work: impl FnOnce() -> V + Send + 'static,
-) -> std::io::Result<V> {
-    let (send, receive) = tokio::sync::oneshot::channel();
-    std::thread::Builder::new().name(name.to_owned()).spawn(move || drop(send.send(work())))?;
-    receive.await.map_err(std::io::Error::other)
 }
 
 async fn options(config: &Config) -> anyhow::Result<NodeOptions> {

@@ -8,11 +8,11 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use stoa_env::trace::{Span, SpanSink};
 use stoa_env::{Clock, RealClock, RealDisk};
+use stoa_node::Node;
 use stoa_protocol::traffic::INTERVAL_US;
 
 use super::collector::Collector;
 use crate::config::{Config, TracesConfig};
-use stoa_node::Node;
 
 /// The length of the span queue. Further spans are dropped, so that no request waits for the collector.
 const WAITING_MAX: usize = 2_048;

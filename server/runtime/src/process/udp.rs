@@ -8,12 +8,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use stoa_env::transport::Over;
 use stoa_env::{Channel, Credentials, QuicOptions, RealDisk, RealTransport, TransportError};
+use stoa_node::Node;
 use stoa_protocol::message::Kind;
 use stoa_protocol::{ClusterId, NodeId};
 use stoa_raft::{CallError, Peers};
 use tokio::sync::watch;
-
-use stoa_node::Node;
 
 const ROUND_PAUSE: Duration = Duration::from_secs(2);
 const PING_LIMIT: Duration = Duration::from_secs(2);

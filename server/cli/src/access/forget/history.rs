@@ -6,8 +6,9 @@ use std::process::Stdio;
 use anyhow::{Context, ensure};
 use serde_json::json;
 use stoa_erasure::{HistoryJob, HistoryResult};
+use stoa_runtime::cli::Connect;
 
-use crate::Connect;
+use crate::common::python;
 
 pub(super) fn erase(connect: &Connect, job: &HistoryJob) -> Vec<HistoryResult> {
     let mut results = Vec::new();
@@ -20,7 +21,7 @@ pub(super) fn erase(connect: &Connect, job: &HistoryJob) -> Vec<HistoryResult> {
 fn run(connect: &Connect, job: &HistoryJob, results: &mut Vec<HistoryResult>) -> anyhow::Result<()> {
     // The job goes to standard input, because keys are private and need not fit the environment.
     let input = serde_json::to_vec(job)?;
-    let mut python = crate::offline::commands::command(connect, json!({"command": "forget"}))?;
+    let mut python = python::command(connect, json!({"command": "forget"}))?;
     let mut python = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("starting Python")?;
     // If Python fails early, its exit status says more than the broken pipe.
     let sent = python.stdin.take().expect("it was piped").write_all(&input);

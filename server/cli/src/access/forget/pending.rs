@@ -9,7 +9,8 @@ use stoa_protocol::ErrorCode;
 use stoa_protocol::erasure_status::{ErasureId, ErasureQuery, ErasureUpdate, TableUpdate};
 
 use super::{ForgetCommand, INCOMPLETE};
-use crate::{note, say};
+use crate::common::python;
+use crate::common::terminal::{note, say};
 
 type Client = stoa_client::Client<stoa_env::RealTransport>;
 
@@ -61,9 +62,7 @@ impl ForgetCommand {
                 "command": "sweep", "include": self.include, "exclude_history": self.exclude_history, "history": self.history,
             });
             // Python prints its own errors, and an archiver may still do the work.
-            if let Err(error) =
-                crate::offline::commands::command(&self.connect, job).and_then(|mut python| Ok(python.status()?))
-            {
+            if let Err(error) = python::command(&self.connect, job).and_then(|mut python| Ok(python.status()?)) {
                 note(&format!("warning: leaving the history tables to the archivers: {error:#}"));
             }
         }

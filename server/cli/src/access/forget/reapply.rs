@@ -4,7 +4,7 @@ use serde_json::json;
 use stoa_erasure::Search;
 
 use super::{ForgetCommand, INCOMPLETE};
-use crate::{note, say};
+use crate::common::terminal::{ask_for, note, say};
 
 impl ForgetCommand {
     pub(super) async fn reapply(&self) -> anyhow::Result<u8> {
@@ -19,7 +19,7 @@ impl ForgetCommand {
         }
         if applies {
             if !self.yes {
-                crate::federation::ask_for("reapply")?;
+                ask_for("reapply")?;
             }
             lost.reapply(&client).await?;
             note("they have been applied again");

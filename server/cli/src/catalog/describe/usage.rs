@@ -7,7 +7,7 @@ use stoa_protocol::data_health::Freshness;
 use stoa_protocol::text::{date, timestamp};
 use stoa_runtime::operator::data_health::FreshnessStatus;
 
-use crate::catalog::describe::duration;
+use crate::common::format::{ago, duration};
 
 /// The annotations of a feature group or view, such as its owner and tags. Each line starts with a line break.
 pub(super) fn about(facts: &Facts, group: Option<&FeatureGroup>) -> String {
@@ -116,11 +116,4 @@ fn reads_per_s(facts: &Facts) -> f64 {
 
 pub(super) fn line(name: &str, text: &str) -> String {
     format!("\n{name:<12} {text}")
-}
-
-pub(crate) fn ago(us: i64) -> String {
-    let seconds = us.max(0) / 1_000_000;
-    let units = [("days", 86_400), ("hours", 3_600), ("minutes", 60)];
-    let (name, unit) = units.into_iter().find(|(_, unit)| seconds >= 2 * unit).unwrap_or(("s", 1));
-    format!("{} {name} ago", seconds / unit)
 }

@@ -10,7 +10,7 @@ use stoa_protocol::{ErrorCode, NodeId, ROOT_PARTITION};
 use stoa_runtime::operator::{self, NodeProgress, REQUEST_LIMIT, Wait, find_node, mib, rejection};
 
 use super::describe;
-use crate::{note, say};
+use crate::common::terminal::{note, say};
 
 /// Returns whether the node became empty before the wait ended.
 pub(super) async fn run(

@@ -9,6 +9,7 @@ use stoa_runtime::operator::REQUEST_LIMIT;
 use stoa_runtime::operator::source_counts::{CountedSource, CountedSources};
 use stoa_runtime::operator::sources::SourceSummary;
 
+use crate::common::format::delay;
 use crate::common::locate::{route, warn_of_missing};
 use crate::common::options::WaitOptions;
 
@@ -154,12 +155,4 @@ fn counts(source: &CountedSource) -> String {
         text.extend((count > 0).then(|| format!("\n{name}: {count}")));
     }
     text
-}
-
-pub fn delay(seconds: f64) -> String {
-    match seconds {
-        ..120.0 => format!("{seconds:.1} s"),
-        120.0..7_200.0 => format!("{:.0} min", seconds / 60.0),
-        _ => format!("{:.0} h", seconds / 3_600.0),
-    }
 }

@@ -17,14 +17,14 @@ use clap::Args;
 use stoa_client::Client;
 use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_protocol::PartitionId;
-
-use crate::say;
-use report::Report;
 use stoa_runtime::demo::shop::{self, ShopData};
 use stoa_runtime::demo::truth::Truth;
 use stoa_runtime::local_cluster::{Files, LocalCluster, LocalClusterOptions, ZONES};
-use workload::{Phases, Workload};
-use writers::Writers;
+
+use self::report::Report;
+use self::workload::{Phases, Workload};
+use self::writers::Writers;
+use crate::common::terminal::say;
 
 /// The zone that is killed.
 const LOST_ZONE: &str = "a";

@@ -8,12 +8,12 @@ use anyhow::Context;
 use hdrhistogram::Histogram;
 use stoa_client::{Client, ReadOptions, ValueStatus, View};
 use stoa_env::{BootTime, Clock, Entropy, OsEntropy, QuicTransport, RealClock, spawn};
+use stoa_runtime::demo::shop::VIEW;
+use stoa_runtime::demo::truth::Truth;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::report::{PhaseReport, Report};
-use stoa_runtime::demo::shop::VIEW;
-use stoa_runtime::demo::truth::Truth;
 
 /// The number of candidate products per request.
 const CANDIDATES: usize = 100;

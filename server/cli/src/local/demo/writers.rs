@@ -10,10 +10,10 @@ use stoa_client::{Client, OnLostAnswer, WriteOptions};
 use stoa_env::{BootTime, Clock, QuicTransport, RealClock, spawn};
 use stoa_protocol::key::{key_prefix, partition_hash};
 use stoa_protocol::{FeatureGroup, PartitionId, RowBatchBuilder, Value};
+use stoa_runtime::demo::truth::{Acknowledged, Truth};
 use tokio::task::JoinHandle;
 
 use super::report::Report;
-use stoa_runtime::demo::truth::{Acknowledged, Truth};
 
 /// The number of rows that each writer rewrites.
 const ROWS: usize = 10;

@@ -9,8 +9,7 @@ use stoa_client::Gathered;
 use stoa_protocol::history::{HistoryState, HistoryStatus};
 use stoa_runtime::operator::REQUEST_LIMIT;
 
-use crate::catalog::describe::duration;
-use crate::catalog::describe::usage::ago;
+use crate::common::format::{ago, duration};
 use crate::common::locate::{route, warn_of_missing};
 use crate::common::options::Options;
 

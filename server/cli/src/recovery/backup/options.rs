@@ -10,9 +10,10 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Arg, Args};
 use indicatif::{ProgressBar, ProgressStyle};
 use stoa_backup::{Key, Phase, Progress, Repository};
+use stoa_runtime::cli::Connect;
 use stoa_storage::Storage;
 
-use crate::{Connect, note};
+use crate::common::terminal::note;
 
 /// The value of `--project` that selects every project.
 const ALL: &str = "*";

@@ -5,9 +5,10 @@ use std::time::Duration;
 use anyhow::Context;
 use stoa_protocol::about::FullName;
 use stoa_protocol::backup::{BackupCommand, FinishRestore};
+use stoa_runtime::cli::Connect;
 
 use crate::common::locate;
-use crate::{Connect, say};
+use crate::common::terminal::say;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 

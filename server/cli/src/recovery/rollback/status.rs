@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use stoa_protocol::generation::{Cause, Generations, PREVIOUS_KEPT_US};
 use stoa_protocol::text::timestamp;
 
-use crate::recovery::backup::time;
+use crate::common::format::time;
 
 pub(crate) fn lines(of: &Generations) -> Vec<String> {
     let name = &of.name;

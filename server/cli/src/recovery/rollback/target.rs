@@ -7,7 +7,7 @@ use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
 use stoa_protocol::source::StartPosition;
 use stoa_protocol::text::timestamp;
 
-use crate::recovery::backup::time;
+use crate::common::format::time;
 
 const EXPECTED: &str =
     "expected `previous`, a time such as 2027-03-01T02:00:00Z or \"2027-03-01 02:00\", or \"2h ago\"";

@@ -4,10 +4,11 @@ use clap::ValueEnum;
 use serde_json::{Value, json};
 
 use super::LoadCommand;
+use crate::common::python;
 
 impl LoadCommand {
     pub(super) fn load_offline(&self) -> anyhow::Result<u8> {
-        let mut job = crate::offline::commands::job("load", &self.reading)?;
+        let mut job = python::job("load", &self.reading)?;
         let on_bad = self.on_bad.to_possible_value().map(|value| value.get_name().to_owned());
         let options: [(&str, Value); 13] = [
             ("group", json!(self.group)),
@@ -25,6 +26,6 @@ impl LoadCommand {
             ("json", json!(self.json)),
         ];
         options.into_iter().for_each(|(name, value)| job[name] = value);
-        crate::offline::commands::execute(&self.connect, job)
+        python::execute(&self.connect, job)
     }
 }

@@ -7,13 +7,13 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{ContentArrangement, Table};
 use serde_json::{Map, Value as Json, json};
 use stoa_files::{Role, SourceColumn};
+use stoa_load::{LoadError, LoadFailure, LoadRow, OnBad, Preview};
 use stoa_protocol::key::decode_key;
 use stoa_protocol::text::{self, timestamp};
 use stoa_protocol::{FeatureGroup, KeyValue, Value};
 
 use super::report::{self, Ended};
 use crate::common::values;
-use stoa_load::{LoadError, LoadFailure, LoadRow, OnBad, Preview};
 
 /// The number of characters of a value that the table shows.
 const LETTERS_MAX: usize = 60;

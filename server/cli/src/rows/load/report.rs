@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use stoa_files::TableRead;
+use stoa_load::{LoadFailure, LoadReport, Replaced};
 use stoa_protocol::Value as Stamp;
 use stoa_protocol::checks::{CheckOutcome, CheckResult};
-
-use stoa_load::{LoadFailure, LoadReport, Replaced};
 
 /// The outcome of loading one file.
 pub(super) struct Ended {

@@ -17,6 +17,8 @@ use stoa_protocol::loads::{Loads, TablePosition, public_location};
 
 use super::LoadCommand;
 use super::buckets::Buckets;
+use crate::common::python;
+use crate::common::terminal::{note, say};
 
 /// Long enough for a large load, but scheduled runs must not pile up behind one that hangs.
 const LEASE_WAIT_MAX: Duration = Duration::from_secs(3_600);
@@ -85,7 +87,7 @@ impl LoadCommand {
                 _ => return result?,
             }
             if !std::mem::replace(&mut is_waiting, true) {
-                crate::note(&format!("waiting for another load, restore or rollback of {name}"));
+                note(&format!("waiting for another load, restore or rollback of {name}"));
             }
         }
     }
@@ -215,7 +217,7 @@ impl LoadCommand {
     ) -> anyhow::Result<Table> {
         let (id, since) = (known.map(|of| &of.table_id), since.map(|since| since.version));
         let job = json!({"command": "delta_log", "location": location, "version": version, "id": id, "since": since});
-        run_listing(crate::offline::commands::command(&self.connect, job), location)
+        run_listing(python::command(&self.connect, job), location)
     }
 }
 
@@ -223,7 +225,7 @@ impl LoadCommand {
 pub(crate) fn newest(path: &Path) -> anyhow::Result<Table> {
     let location = location_of(path)?;
     let job = json!({"command": "delta_log", "location": location, "version": null, "id": null, "since": null});
-    run_listing(crate::offline::commands::without_cluster(&job), &location)
+    run_listing(python::without_cluster(&job), &location)
 }
 
 fn run_listing(command: anyhow::Result<Command>, location: &str) -> anyhow::Result<Table> {
@@ -240,7 +242,7 @@ fn run_listing(command: anyhow::Result<Command>, location: &str) -> anyhow::Resu
 }
 
 async fn wait_for_caller() -> anyhow::Result<()> {
-    crate::say("held")?;
+    say("held")?;
     let (end, ended) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || end.send(std::io::stdin().read_line(&mut String::new())));
     ended.await??;

@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use stoa_client::{AdminError, Droppable};
+use stoa_definitions::{Change, Changes, Delete, in_order, parse_extended, write_extended};
 use stoa_protocol::ErrorCode;
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
@@ -23,7 +24,6 @@ use super::sources::SourcePath;
 use crate::http::auth::Asker;
 use crate::http::extract::{At, Sent, With, has_tag, tag};
 use crate::http::problem::{Problem, Told};
-use stoa_definitions::{Change, Changes, Delete, in_order, parse_extended, write_extended};
 
 /// Shorter than the default timeout of the whole request.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(20);

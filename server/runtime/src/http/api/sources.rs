@@ -3,6 +3,7 @@
 
 use axum::Json;
 use serde::Deserialize;
+use stoa_definitions::parse_start;
 use stoa_protocol::ErrorCode;
 use stoa_protocol::source_status::{SourceAction, SourceControl};
 use utoipa::{IntoParams, ToSchema};
@@ -14,7 +15,6 @@ use crate::http::problem::Problem;
 use crate::operator::REQUEST_LIMIT;
 use crate::operator::federation::MissingCluster;
 use crate::operator::source_counts::{CountedSource, CountedSources};
-use stoa_definitions::parse_start;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Path)]

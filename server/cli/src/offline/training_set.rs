@@ -1,0 +1,78 @@
+//! `stoa training-set`: joins labels with the history of a view.
+
+use clap::Args;
+use serde::Serialize;
+use stoa_runtime::cli::Connect;
+
+use crate::common::file_format::ReadingArgs;
+use crate::common::python::{check_installed, execute, job};
+
+const EXAMPLES: &str = "Examples:
+  stoa training-set shop/rank_products@1 labels.parquet --time ordered_at --to train.parquet --name march
+  stoa training-set --name shop/march --to again.parquet";
+
+#[derive(Debug, Args, Serialize)]
+#[command(after_help = EXAMPLES)]
+pub struct TrainingSetCommand {
+    /// Feature view, as PROJECT/NAME@VERSION. Omit it to reproduce the training set that --name refers to.
+    #[arg(required_unless_present = "name", requires_all = ["labels", "time"])]
+    view: Option<String>,
+    /// Parquet file, CSV file or Delta table with the view's keys, a time column and any other columns.
+    labels: Option<String>,
+    /// The time column of the labels.
+    #[arg(long, value_name = "COLUMN", requires = "view")]
+    time: Option<String>,
+    /// The Parquet file to write.
+    #[arg(long, value_name = "FILE")]
+    to: String,
+    /// Save the training set under this name, so that it can be reproduced.
+    #[arg(long)]
+    name: Option<String>,
+    /// Use only the values that had arrived by each label's time, as an online read would have.
+    #[arg(long, requires = "view")]
+    as_served: bool,
+    /// Leave out events at exactly a label's time, such as the label's own event.
+    #[arg(long, requires = "view")]
+    strictly_before: bool,
+    /// Use events only after this pipeline latency, such as 5m, for all feature groups or for one; may be repeated.
+    #[arg(long, value_name = "[GROUP=]DURATION", requires = "view")]
+    delay: Vec<String>,
+    /// Give all labels the current values of the feature groups without an event time, or of the listed ones.
+    #[arg(long, value_name = "GROUP,...", num_args = 0..=1, require_equals = true, value_delimiter = ',')]
+    #[arg(requires = "view")]
+    current_values: Option<Vec<String>>,
+    /// Continue even if a history has open gaps.
+    #[arg(long)]
+    accept_gaps: bool,
+    /// Use the history as it is, without waiting for an archiver to add the latest writes.
+    #[arg(long)]
+    no_wait: bool,
+    /// Replace the output file if it exists.
+    #[arg(long)]
+    overwrite: bool,
+    /// Memory for the join, such as 4GB. Beyond it, the join uses temporary files.
+    #[arg(long, value_name = "SIZE")]
+    memory_limit: Option<String>,
+    /// Print the report as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    #[serde(skip)]
+    connect: Connect,
+    #[command(flatten)]
+    reading: ReadingArgs,
+}
+
+impl TrainingSetCommand {
+    pub fn run(self) -> anyhow::Result<u8> {
+        if self.strictly_before || !self.delay.is_empty() || self.current_values.is_some() {
+            // An older package would ignore these options.
+            check_installed("offline/_visibility.py")?;
+        }
+        if let Some(flag) = self.reading.flags().first() {
+            anyhow::ensure!(self.labels.is_some(), "{flag} needs a file of labels");
+            check_installed("_file_options.py")?;
+        }
+        execute(&self.connect, job("training_set", &self)?)
+    }
+}
