@@ -1,7 +1,7 @@
-//! Work that is done ahead: pieces are made on several threads, and come out in their order.
+//! Parallel read-ahead: several threads produce numbered items, and the consumer receives them in order.
 //!
-//! Pieces have numbers. What must be done in their order, such as reading on in a file, is done at a station ([`Turn::at`]), which one
-//! piece after the other passes; all else goes on side by side.
+//! Work that must be sequential, such as reading the next block of a file, runs in a stage ([`Task::in_order`]) that
+//! tasks pass one at a time, by number. All other work runs concurrently.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -9,26 +9,26 @@ use std::thread;
 
 use crate::error::LoadError;
 
-/// Threads of one reading. With more of them, whoever takes the pieces would be what all wait for.
+/// The maximum number of producer threads. With more, the consumer would be the bottleneck.
 const THREADS_MAX: usize = 8;
-/// Pieces that wait to be taken, or are under way, beside one for each thread: they are what a reading holds of its file.
+/// The number of items that can be queued or in progress, in addition to one per thread. This bounds memory use.
 const WAITING_MAX: usize = 2;
-/// Of fewer bytes than these, a thread is started in vain.
+/// Smaller inputs are read on the consumer's thread, because starting threads would cost more than it saves.
 const BYTES_APART: u64 = 4 << 20;
 
 type Make<T> = dyn Fn(&Turn<'_, T>) -> Option<Result<T, LoadError>> + Send + Sync;
 
-/// Pieces that are made ahead of whoever takes them. Dropped, it ends what is under way.
+/// An iterator whose items are produced ahead of the consumer. Dropping it stops the producer threads.
 pub(crate) struct Ahead<T> {
     line: Arc<Line<T>>,
-    /// `None` if threads make them.
+    /// `None` if background threads produce the items.
     make: Option<Box<Make<T>>>,
 }
 
-/// A piece that is being made.
+/// The production of one item.
 pub(crate) struct Turn<'a, T> {
     line: &'a Line<T>,
-    /// From 0.
+    /// The position of the item, starting at 0.
     pub number: u64,
 }
 
@@ -39,28 +39,28 @@ struct Line<T> {
 }
 
 struct State<T> {
-    /// How many pieces were begun, and how many taken.
+    /// The number of items that producers have started, and that the consumer has taken.
     begun: u64,
     taken: u64,
-    /// Those that wait to be taken.
+    /// Finished items that the consumer has not taken yet.
     made: BTreeMap<u64, Result<T, LoadError>>,
-    /// The first number that no piece has, once it is known.
+    /// The total number of items, or `u64::MAX` until it is known.
     end: u64,
-    /// The number that each station waits for.
+    /// For each stage, the number of the task that may enter next.
     turns: Vec<u64>,
-    /// Nobody wants more, or a thread has panicked.
+    /// Set when the consumer is dropped or a producer panics.
     is_stopped: bool,
 }
 
 impl<T: Send + 'static> Ahead<T> {
-    /// Pieces of so many bytes in all. `make` makes one after the other until it returns `None`; it passes its stations, of which there are
-    /// `stations`, in their order.
+    /// Starts reading an input of `bytes` bytes. `make` is called for each item until it returns `None`. Each call must
+    /// pass all `stages` in ascending order.
     pub fn new(
         bytes: u64,
         stations: usize,
         make: impl Fn(&Turn<'_, T>) -> Option<Result<T, LoadError>> + Send + Sync + 'static,
     ) -> Result<Self, LoadError> {
-        // Only if needed: counting the cores reads several cgroup files.
+        // This is lazy because counting the cores reads several cgroup files.
         let cores = || thread::available_parallelism().map_or(1, usize::from);
         Self::with_threads(if bytes < BYTES_APART { 0 } else { cores().min(THREADS_MAX) }, stations, make)
     }
@@ -82,7 +82,7 @@ impl<T: Send + 'static> Ahead<T> {
         if threads == 0 {
             return Ok(Self { line, make: Some(Box::new(make)) });
         }
-        // Dropped where a thread cannot be started, it ends the others.
+        // If a thread fails to start, dropping this stops the threads that are already running.
         let ahead = Self { line, make: None };
         let make = Arc::new(make);
         for _ in 0..threads {
@@ -95,7 +95,7 @@ impl<T: Send + 'static> Ahead<T> {
 }
 
 impl<T> Turn<'_, T> {
-    /// Does something once all pieces before this one have done it. `None` if nobody wants it any more.
+    /// Runs `work` after all earlier tasks have passed this stage. Returns `None` if reading has stopped.
     pub fn at<R>(&self, station: usize, work: impl FnOnce() -> R) -> Option<R> {
         let mut state = self.line.lock();
         while state.turns[station] != self.number && !state.is_stopped {
@@ -126,9 +126,9 @@ impl<T> Line<T> {
         self.moved.notify_all();
     }
 
-    /// What each thread does.
+    /// The main loop of a producer thread.
     fn work(&self, make: &Make<T>) {
-        /// A thread that panics leaves a piece that never comes: nobody is to wait for it.
+        /// Stops reading if this thread panics, so that nobody waits forever for its item.
         struct Guard<'a, T>(&'a Line<T>);
         impl<T> Drop for Guard<'_, T> {
             fn drop(&mut self) {
@@ -150,7 +150,7 @@ impl<T> Line<T> {
         }
     }
 
-    /// The number of the next piece, when there is room for it; `None` if there is none.
+    /// Waits for space in the queue and returns the number of the next item, or `None` if no more are needed.
     fn begin(&self) -> Option<u64> {
         let mut state = self.lock();
         while state.begun - state.taken >= (self.threads + WAITING_MAX) as u64 && !state.is_stopped {

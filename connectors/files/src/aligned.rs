@@ -1,13 +1,13 @@
-//! Room for what the system copies out of a file.
+//! Page-aligned buffers for file reads.
 //!
-//! Large pieces of memory begin a few bytes behind the beginning of a page. Some processors take twice as long for a copy to there, from
-//! the beginning of another page, as for one from beginning to beginning.
+//! Large allocations start a few bytes after a page boundary. On some processors, the kernel's copy from the page cache
+//! takes twice as long if the destination is not page-aligned.
 
 use std::ops::Range;
 
 const PAGE_BYTES: usize = 4_096;
 
-/// Where so many bytes have room in `memory`, from the beginning of a page on. It grows if it must, and is not cleared.
+/// Returns a page-aligned range of `bytes` bytes in `memory`, which grows if necessary. The range is not zeroed.
 pub(crate) fn room(memory: &mut Vec<u8>, bytes: usize) -> Range<usize> {
     if memory.len() < bytes + PAGE_BYTES {
         memory.resize(bytes + PAGE_BYTES, 0);

@@ -20,17 +20,17 @@ use super::error::LoadError;
 use super::row::{ColumnChunk, RowCheck};
 use super::units::{Role, Units};
 
-/// Rows of one chunk, and bytes of it, by what the file says: what the caches of a core hold.
+/// The maximum rows and estimated bytes of a chunk, chosen so that it fits in the caches of one core.
 const CHUNK_ROWS: u64 = 16_384;
 const CHUNK_BYTES: u64 = 4 << 20;
 
 /// How the columns of one input are converted.
 pub(super) struct ArrowRows {
-    /// The columns that are read, ascending.
+    /// The positions of the columns to read, in ascending order.
     pub read: Vec<usize>,
-    /// Which of them are UUIDs.
+    /// For each column in `read`, whether it holds UUIDs.
     pub uuids: Vec<bool>,
-    /// Columns of the file; those after them stand in the names of its folders.
+    /// The number of columns stored in the file. Higher positions refer to partition columns in directory names.
     pub in_file: usize,
     pub folders: Vec<Option<String>>,
     pub columns: Arc<Columns>,
@@ -43,8 +43,9 @@ pub(super) fn chunk_rows(row_bytes: u64) -> u64 {
     (CHUNK_BYTES / row_bytes.max(1)).clamp(64, CHUNK_ROWS)
 }
 
-/// Refuses columns of which no value can be what it is read as.
-/// `types` belong to the columns `read`, each with whether it holds UUIDs.
+/// Rejects columns whose Arrow type can never be converted to the target type.
+///
+/// For each column in `read`, `types` has its field and whether it holds UUIDs.
 pub(super) fn check_types(
     path: &Path,
     read: &[usize],
@@ -52,7 +53,7 @@ pub(super) fn check_types(
     columns: &Columns,
 ) -> Result<(), LoadError> {
     let check = |name: &str, column: usize, ty: FeatureType, key: Option<KeyType>, wanted: String| {
-        // What stands in a folder's name is text, from which every type is read.
+        // Partition columns are strings, which can be parsed as any type.
         let Ok(at) = read.binary_search(&column) else { return Ok(()) };
         let found = match &types[at] {
             Ok((field, uuid)) if key.is_some_and(|key| fits_key(field.data_type(), *uuid, key)) => return Ok(()),
@@ -80,7 +81,7 @@ pub(super) fn check_types(
     Ok(())
 }
 
-/// The file types of which values can be ones of a type, in words.
+/// Describes the input types that can be converted to `ty`, for an error message.
 fn allowed(ty: FeatureType) -> String {
     match ty {
         FeatureType::Bool => "booleans, the numbers 0 and 1, or strings".into(),
@@ -108,7 +109,7 @@ fn allowed(ty: FeatureType) -> String {
 }
 
 impl ArrowRows {
-    /// The columns of some rows as the group has them.
+    /// Converts a batch of Arrow arrays to the types of the feature group.
     pub fn rows(&self, arrays: &[ArrayRef], first_row: u64, rows: usize) -> ColumnChunk {
         let (columns, mut faults) = (&self.columns, Faults::new(rows));
         let mut read = |place: String, role: Role, column: usize, ty: FeatureType| -> (ArrayRef, ValueColumn) {
@@ -159,7 +160,7 @@ impl ArrowRows {
         self.check.finish(lines, RowColumns { keys, event_times, columns: features }, faults, Vec::new())
     }
 
-    /// The canonical keys; that of a bad row is empty.
+    /// Encodes the canonical key of each row. An invalid row gets an empty key.
     fn keys(&self, columns: &[ValueColumn], rows: usize, faults: &mut Faults) -> Slices {
         if let ([key], [values]) = (&*self.columns.keys, columns)
             && let Some(keys) = numbers(key.ty, values)
@@ -189,7 +190,8 @@ impl ArrowRows {
     }
 }
 
-/// The keys of nearly all groups, one whole number each; `None` if these are others, or one is missing or out of its range.
+/// The fast path for the common case of a single integer key column. Returns `None` for other types, or if a key is
+/// null or out of range.
 fn numbers(ty: KeyType, values: &ValueColumn) -> Option<Slices> {
     if !matches!(ty, KeyType::Int8 | KeyType::Int16 | KeyType::Int32 | KeyType::Int64) {
         return None;
@@ -204,7 +206,7 @@ fn numbers(ty: KeyType, values: &ValueColumn) -> Option<Slices> {
     fit.then(|| Slices::new((0..=keys.len()).step_by(9).collect(), keys))
 }
 
-/// A value of a key column, laid out as [`of_key`] says.
+/// Decodes a key value that is stored as the type [`of_key`] returns.
 fn key_value(ty: KeyType, bytes: &[u8]) -> KeyValue {
     if let (KeyType::Int8 | KeyType::Int16 | KeyType::Int32 | KeyType::Int64, Some(bytes)) = (ty, bytes.first_chunk()) {
         return KeyValue::Int(i64::from_le_bytes(*bytes));

@@ -1,4 +1,4 @@
-//! What each column of a file is to a group.
+//! Maps the columns of a file to the keys, event time and features of a feature group.
 
 mod names;
 mod units;
@@ -19,27 +19,27 @@ use super::options::{LoadOptions, UnknownColumns};
 use super::spelling::Stated;
 pub use crate::plain_name::{normalized, plain};
 
-/// Unknown columns for which a message says what was probably meant.
+/// The maximum number of unknown columns for which an error message suggests a similar name.
 const MEANT_MAX: usize = 10;
 
 /// The columns of a file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct FileColumns {
-    /// Their names, in the order of the file.
+    /// The column names, in file order.
     pub names: Vec<String>,
-    /// Those that a program added beside the data, such as the index of pandas. If the group has none of that name, they are passed
-    /// over without a question.
+    /// Columns that a tool added to the data, such as a pandas index. They are ignored silently unless the feature
+    /// group has a column of that name.
     pub added: BTreeSet<usize>,
-    /// Names of an index of pandas that only counts: the file says so, and does not hold it.
+    /// The names of pandas range indexes, which the file's metadata mentions but the file does not store.
     pub left_out: Vec<String>,
-    /// How many of the last ones stand in the names of the file's folders, not in the file.
+    /// The number of trailing columns that come from directory names rather than from the file.
     pub folders: usize,
-    /// Whether they were read from a line of text, which may be no header.
+    /// Whether the names come from a line of text, which might be data rather than a header.
     pub is_text: bool,
 }
 
 impl FileColumns {
-    /// Adds the columns that stand in the names of a file's folders, but for those that the file has itself.
+    /// Adds the partition columns from a file's directory names, except those that the file stores itself.
     pub fn add_folders(&mut self, folders: &[(String, Option<String>)]) {
         for (name, _) in folders {
             if !self.names.contains(name) {
@@ -50,12 +50,12 @@ impl FileColumns {
         }
     }
 
-    /// How many columns are in the file itself.
+    /// The number of columns stored in the file.
     pub fn in_file(&self) -> usize {
         self.names.len() - self.folders
     }
 
-    /// The values of the columns that are not, in their order.
+    /// The values of the partition columns, in column order.
     pub fn values_of(&self, folders: &[(String, Option<String>)]) -> Vec<Option<String>> {
         let value = |column: &String| folders.iter().find(|(name, _)| name == column)?.1.clone();
         self.names[self.in_file()..].iter().map(value).collect()
@@ -68,7 +68,7 @@ pub(super) struct KeyColumnOfFile {
     /// Its name in the file.
     pub name: String,
     pub ty: KeyType,
-    /// What its numbers count, if it has times and anybody has said so.
+    /// The declared unit of numeric dates and timestamps, if any.
     pub unit: Option<Stated>,
     pub column: usize,
 }
@@ -78,30 +78,30 @@ pub(super) struct KeyColumnOfFile {
 pub(super) struct FeatureColumn {
     /// Its name in the file.
     pub name: String,
-    /// The feature's place in the group.
+    /// The feature's position in the feature group.
     pub feature: u16,
     pub ty: FeatureType,
-    /// As of a key column.
+    /// The declared unit of numeric dates and timestamps, if any.
     pub unit: Option<Stated>,
-    /// How the feature's values are kept, if not in its type.
+    /// The feature's reduced-precision storage format, if any.
     pub storage: Option<Storage>,
     pub column: usize,
 }
 
-/// What the columns of a file are to a group. One file column may serve twice, as event time and as a feature.
+/// The mapping from file columns to a feature group. One column can be both the event time and a feature.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Columns {
     /// In the order of the entity's key.
     pub keys: Vec<KeyColumnOfFile>,
     /// The file column of the event time, if the group has one.
     pub event_time: Option<(String, usize)>,
-    /// As of a key column.
+    /// The declared unit of numeric event times, if any.
     pub event_time_unit: Option<Stated>,
-    /// Features ascending; at least one.
+    /// Sorted by position in the feature group. Empty only if the group has no features.
     pub features: Vec<FeatureColumn>,
     /// File columns that are not read.
     pub ignored: Vec<String>,
-    /// Those of them that the caller may not know to be ignored.
+    /// The ignored columns that are worth a note, because the caller did not ask to ignore them.
     pub extra: Vec<String>,
 }
 
@@ -130,7 +130,7 @@ impl Columns {
                         format!("; pandas omitted {name} because it is a range index: write the file with index=True")
                     }
                     Some(near) => format!(". If you meant {near}, use --map \"{near}={name}\""),
-                    // Whoever calls a value of the first row a name would lose that row.
+                    // Do not suggest only `--map`: treating a data row as the header would lose that row.
                     None if !has_header => format!(
                         ". None of them is a column of {}: if they are values, the file has no header and needs one \
                          (in Spark, set header=true); if one of them is {name}, use --map \"COLUMN={name}\"",
@@ -140,7 +140,7 @@ impl Columns {
                 },
             })
         };
-        // What the caller says goes before what the group's definition says.
+        // A unit from the load options takes precedence over one from the definition.
         let unit = |column: usize, name: &str, defined: Option<Unit>| {
             let said = options.text.unit(&columns.names[column]).or_else(|| options.text.unit(name));
             said.map(Stated::ByCaller).or(defined.map(Stated::ByDefinition))
@@ -170,7 +170,7 @@ impl Columns {
         let places = keys.iter().map(|key| key.column).chain(event_time.iter().map(|(_, column)| *column));
         places.chain(features.iter().map(|feature| feature.column)).for_each(|at| used[at] = true);
         let unused = || (0..used.len()).filter(|at| !used[*at]);
-        // One without a name is no feature that was misspelt: it is the index that pandas and R put before the rows.
+        // An unnamed column is not a misspelled feature. It is the row index that pandas and R write.
         let unknown = || unused().filter(|at| !columns.added.contains(at) && !columns.names[*at].trim().is_empty());
         let is_strict = options.unknown_columns == UnknownColumns::Refuse;
         // If no feature is missing, an unknown column cannot be a misspelled one.
@@ -207,14 +207,14 @@ impl Columns {
         Ok(resolved)
     }
 
-    /// The note that names the extra columns of the parts of a load, if they have any.
+    /// Returns a note that lists the extra columns of all parts, if there are any.
     pub fn note_on_extra<'a>(parts: impl IntoIterator<Item = &'a Self>, group: &FeatureGroup) -> Option<String> {
         let extra: BTreeSet<&str> = parts.into_iter().flat_map(|part| &part.extra).map(String::as_str).collect();
         let names = join(extra.into_iter());
         (!names.is_empty()).then(|| format!("extra columns are not loaded into {}: {names}", group.full_name()))
     }
 
-    /// The places of the file columns that are read, ascending.
+    /// The positions of the file columns to read, in ascending order.
     pub fn read(&self) -> Vec<usize> {
         let keys = self.keys.iter().map(|key| key.column);
         let event_time = self.event_time.iter().map(|(_, column)| *column);

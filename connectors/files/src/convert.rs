@@ -1,11 +1,11 @@
-//! Columns of Arrow into columns of a group: whole columns at a time, and decided by their values, not by their types.
+//! Converts Arrow arrays to feature types, a whole column at a time.
 //!
-//! Files hold values in whatever type the program before had at hand: whole numbers as floats because one was missing, counts as
-//! decimals, days as timestamps. So any source type is taken from which values *can* come, and each value must fit: what it is in
-//! the group is what it was in the file, or its row is a bad one that says why. Values are rounded into floats alone, to the nearest
-//! one. NaN is null wherever the group has no NaN, since pandas writes missing numbers so.
+//! Files often use a different type than the feature: integers become floats when one is missing, counts are exported
+//! as decimals, and dates as timestamps. So any source type that *can* hold a valid value is accepted, and each value
+//! is checked. A value that cannot be converted exactly makes its row invalid. Only conversions to floats round, to the
+//! nearest value. NaN becomes null if the target type has no NaN, because pandas uses it for missing numbers.
 //!
-//! Each feature type has one Arrow type in which its values leave here ([`target`]), in the width of the type.
+//! The result has one fixed Arrow type for each feature type ([`target`]).
 
 mod faults;
 mod json;
@@ -38,30 +38,30 @@ pub(crate) const UUID_EXTENSION: &str = "arrow.uuid";
 /// A column of a file, or the items of its lists.
 #[derive(Debug, Clone)]
 pub(crate) struct Source {
-    /// Its values; never a dictionary or a view.
+    /// The values. This is never a dictionary or view array.
     pub array: ArrayRef,
-    /// Whether its 16 bytes are UUIDs.
+    /// Whether 16-byte values are UUIDs.
     pub uuid: bool,
-    /// What its numbers count if they are times.
+    /// The unit of numeric dates and timestamps.
     pub unit: Option<Unit>,
 }
 
 impl Source {
-    /// Values that are all that there is to know.
+    /// A source without UUID or unit metadata.
     pub fn plain(array: ArrayRef) -> Self {
         Self { array, uuid: false, unit: None }
     }
 }
 
-/// No value of the source's type can be one of the wanted type.
+/// No value of the source type can be converted to the target type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Unfit;
 
-/// Turns a column into values of a feature's type. What does not fit is noted in `faults`, and null in the result.
+/// Converts a column to a feature type. Invalid values are recorded in `errors` and become null.
 pub(crate) fn convert(source: &Source, ty: FeatureType, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
     let array = &source.array;
     match (ty, array.data_type()) {
-        // A column without a single value has no type of its own.
+        // A column with only nulls has no type of its own.
         (_, DataType::Null) => Ok(new_null_array(&target(ty), array.len())),
         (FeatureType::String, ty) if ty.is_numeric() => texts::fractions(array),
         (FeatureType::String, DataType::Timestamp(_, Some(zone))) => texts::zoned(source, zone, faults),
@@ -83,7 +83,7 @@ pub(crate) fn convert(source: &Source, ty: FeatureType, faults: &mut Faults) -> 
     }
 }
 
-/// Like [`convert`], for a key column. The result has the type [`of_key`]. Integers are String keys by their digits.
+/// Like [`convert`], for a key column. The result has the type [`of_key`]. Integers can be converted to String keys.
 pub(crate) fn convert_key(source: &Source, ty: KeyType, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
     match ty {
         KeyType::String if source.array.data_type().is_numeric() => texts::digits(&source.array),
@@ -98,7 +98,7 @@ pub(crate) fn fits_key(found: &DataType, uuid: bool, ty: KeyType) -> bool {
     convert_key(&source, ty, &mut Faults::new(0)).is_ok()
 }
 
-/// Whether values of a column of type `found` can be ones of type `ty`.
+/// Whether the Arrow type `found` can be converted to `ty`, for at least some values.
 pub(crate) fn fits(found: &DataType, uuid: bool, ty: FeatureType) -> bool {
     let source = Source { array: new_empty_array(found), uuid, unit: Some(Unit::Micros) };
     convert(&source, ty, &mut Faults::new(0)).is_ok()
@@ -124,7 +124,7 @@ pub fn arrow_type(ty: FeatureType) -> DataType {
     }
 }
 
-/// The Arrow type in which the values of a feature leave here.
+/// The Arrow type that [`convert`] returns for a feature type.
 pub(crate) fn target(ty: FeatureType) -> DataType {
     match ty {
         FeatureType::Timestamp => DataType::Timestamp(TimeUnit::Microsecond, None),
@@ -140,7 +140,8 @@ fn list_of(item: DataType) -> DataType {
     DataType::LargeList(Arc::new(Field::new_list_field(item, true)))
 }
 
-/// The type whose values are read as keys of a type. Integers are of one width, since keys are independent of it.
+/// The feature type that a key column is converted to. All integers become Int64, because the key encoding does not
+/// depend on their width.
 pub(crate) fn of_key(ty: KeyType) -> FeatureType {
     match ty {
         KeyType::Bool => FeatureType::Bool,

@@ -19,13 +19,13 @@ pub(crate) struct CsvPart {
     pub file: PartFile,
     pub csv: CsvFile,
     pub found: FileColumns,
-    /// Where it has each of [`CsvParts::names`].
+    /// The position of each of [`CsvParts::names`] in this part.
     pub positions: Vec<usize>,
 }
 
 impl CsvParts {
-    /// Refuses parts whose columns differ other than in order and spelling. Directory names above `path` count only if
-    /// they are `wanted`.
+    /// Rejects parts whose columns differ other than in order, case and separators. Directory names above `path` count
+    /// only if they are `wanted`.
     pub fn new(path: &Path, files: Vec<(PartFile, CsvFile)>, wanted: &[String]) -> Result<Self, LoadError> {
         let (mut names, mut parts) = (Vec::new(), Vec::<CsvPart>::new());
         for (file, csv) in files {
@@ -55,7 +55,8 @@ impl CsvParts {
         Hints { delimiter: self.parts[0].csv.dialect().delimiter, decimal: text.decimal, dates: text.dates }
     }
 
-    /// Fills the `empty` surveys from all parts. Positions, also those in `columns`, refer to [`Self::names`].
+    /// Runs type inference over all parts, starting from the `empty` states. Positions, including those in `columns`,
+    /// refer to [`Self::names`].
     pub fn survey(&self, columns: &Columns, empty: &[(usize, TypeSurvey)]) -> Result<Vec<TypeSurvey>, LoadError> {
         let mut all = Vec::from_iter(empty.iter().map(|(_, survey)| survey.clone()));
         for part in self.parts.iter().filter(|_| !empty.is_empty()) {

@@ -1,5 +1,5 @@
-//! Why a file cannot be loaded. All of these are for the user to mend; none is worth a retry. Each message is whole, with the
-//! operating system's reason in it, so no error names a source beside it: it would be told twice.
+//! Errors in reading an input. The user has to fix them, so none is retried. Each message includes the operating
+//! system's reason, so the errors have no `source`, which would print it twice.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use crate::spelling::{Problem, UnitProblem};
 /// Why a file cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// The operating system refuses the file.
+    /// The file cannot be opened or read.
     #[error("{path}: the file cannot be read: {reason}")]
     Read {
         /// The file.
@@ -18,39 +18,39 @@ pub enum LoadError {
         /// The operating system's reason.
         reason: std::io::Error,
     },
-    /// The file is of no kind that can be loaded.
+    /// The file has an unsupported format.
     #[error("{path}: expected CSV or Parquet, but this is {what}; {instead}")]
     Kind {
         /// The file.
         path: PathBuf,
-        /// What it is.
+        /// The detected format.
         what: String,
-        /// The way out.
+        /// What the user can do.
         instead: String,
     },
-    /// The directory has no part files that could be loaded as one.
+    /// The directory cannot be loaded as a set of part files.
     #[error("{path}: the directory {what}; {instead}")]
     Directory {
         /// The directory.
         path: PathBuf,
         /// What is wrong with it.
         what: String,
-        /// The way out.
+        /// What the user can do.
         instead: String,
     },
-    /// Part files of one directory have features of their own.
+    /// The part files of a directory have different features.
     #[error(
         "{path}: the file has {columns}, unlike {other}; write both with the same columns, or load them one by one"
     )]
     Parts {
         /// The file.
         path: PathBuf,
-        /// The file before it.
+        /// The earlier file that it differs from.
         other: PathBuf,
         /// What is different.
         columns: String,
     },
-    /// The file is empty, cut off, damaged, or not what its extension says.
+    /// The file is empty, truncated, corrupt, or not in the format that its extension indicates.
     #[error("{path}: truncated or invalid {kind} file: {why}")]
     Damaged {
         /// The file.
@@ -60,7 +60,8 @@ pub enum LoadError {
         /// What is wrong.
         why: String,
     },
-    /// The text of a CSV file makes no table, or leaves open which. Also any input that is unsafe to load again.
+    /// A CSV file is malformed or ambiguous. This variant is also used for any other input that a load refuses, such as
+    /// one that is unsafe to load again.
     #[error("{path}: {why}")]
     Csv {
         /// The file.
@@ -68,27 +69,27 @@ pub enum LoadError {
         /// What is wrong, and what to do.
         why: String,
     },
-    /// The values of a column can be read in more than one way.
+    /// The format of a column is ambiguous.
     #[error("{path}: column {column}: {why}")]
     Column {
         /// The file.
         path: PathBuf,
         /// The column.
         column: String,
-        /// Which value can, and the option that says how.
+        /// An ambiguous value, and the option that resolves it.
         why: String,
     },
-    /// The numbers of a column are times, and leave open in which unit.
+    /// The unit of a numeric time column is ambiguous or implausible.
     #[error("{path}: column {column}: {problem}{}", .problem.way_out(.column))]
     Unit {
         /// The file.
         path: PathBuf,
         /// The column.
         column: String,
-        /// Which numbers do.
+        /// The values that cause the problem.
         problem: UnitProblem,
     },
-    /// The file is not the one that was opened.
+    /// The file was modified or replaced after it was opened.
     #[error("{path}: the file changed during the load; load it again")]
     Changed {
         /// The file.
@@ -105,41 +106,41 @@ pub enum LoadError {
         column: String,
         /// The columns of the file.
         found: String,
-        /// Which of them may be meant, and how to say so.
+        /// A suggestion for how to map one of them.
         hint: String,
     },
-    /// A column may be several things of the group, or a thing of the group several columns.
+    /// A file column matches several columns of the feature group, or the reverse.
     #[error("{path}: {what}; choose one with --map \"{column}={name}\"")]
     UnclearColumn {
         /// The file.
         path: PathBuf,
-        /// What leaves it open.
+        /// A description of the ambiguity.
         what: String,
         /// One of the columns.
         column: String,
         /// One of the names that it may have in the group.
         name: String,
     },
-    /// What the caller says of a column cannot be.
+    /// A column mapping is invalid.
     #[error("{path}: --map \"{column}={name}\": {why}")]
     Map {
         /// The file.
         path: PathBuf,
-        /// The column that is to have another name in the group.
+        /// The file column to map.
         column: String,
-        /// That name.
+        /// Its name in the feature group.
         name: String,
         /// What is wrong.
         why: String,
     },
-    /// What the caller says of the numbers of a column cannot be.
+    /// A unit option is invalid.
     #[error("{path}: --unit \"{column}={unit}\": {why}")]
     UnitOption {
         /// The file.
         path: PathBuf,
         /// The column, as the caller names it.
         column: String,
-        /// What its numbers are said to count.
+        /// The requested unit.
         unit: Unit,
         /// What is wrong.
         why: String,
@@ -169,7 +170,7 @@ pub enum LoadError {
         /// The features of the group.
         known: String,
     },
-    /// A column that the load needs stands in the file twice.
+    /// A column that the load needs appears twice in the file.
     #[error("{path}: column {column} appears twice in the file; remove the duplicate")]
     DuplicateColumn {
         /// The file.
@@ -177,7 +178,7 @@ pub enum LoadError {
         /// The column.
         column: String,
     },
-    /// A column's type does not hold the values of its feature.
+    /// A column's type cannot be converted to the type of its feature or key.
     #[error("{path}: column {column} is {found}, expected {wanted}; accepted input: {allowed}")]
     ColumnType {
         /// The file.
@@ -188,16 +189,16 @@ pub enum LoadError {
         found: String,
         /// The feature's or key column's type.
         wanted: String,
-        /// The file types that would do.
+        /// The file types that are accepted.
         allowed: String,
     },
     /// A thread of the load panicked: the rest of the file was not read.
     #[error("internal error: a thread panicked while trying to {what}; the input may be corrupt")]
     Stopped {
-        /// What it did.
+        /// What the thread was doing.
         what: &'static str,
     },
-    /// The operating system gives no thread.
+    /// The operating system could not start a thread.
     #[error("cannot start a thread to read the file: {reason}")]
     Thread {
         /// The operating system's reason.

@@ -1,10 +1,10 @@
-//! Rows that are added one by one, into columns.
+//! Builders that collect individual rows into columns.
 
 use stoa_protocol::types::{FeatureType, Width};
 use stoa_protocol::value::{Value, ValueError};
 use stoa_protocol::{RowColumns, Slices, ValueColumn};
 
-/// The values of a feature, row by row.
+/// Collects the values of one feature.
 #[derive(Debug)]
 pub(crate) struct ColumnFilling {
     ty: FeatureType,
@@ -12,7 +12,7 @@ pub(crate) struct ColumnFilling {
     width: Option<usize>,
     valid: Vec<bool>,
     has_nulls: bool,
-    /// Of values of variable width: where each begins.
+    /// The offsets of variable-width values, starting with 0.
     ends: Vec<usize>,
     bytes: Vec<u8>,
 }
@@ -26,12 +26,12 @@ impl ColumnFilling {
         Self { ty, width, valid: Vec::new(), has_nulls: false, ends: vec![0], bytes: Vec::new() }
     }
 
-    /// What the values are.
+    /// The type of the values.
     pub fn ty(&self) -> FeatureType {
         self.ty
     }
 
-    /// Adds the bytes of a value.
+    /// Appends an encoded value.
     #[inline]
     pub fn push(&mut self, bytes: &[u8]) {
         debug_assert!(self.width.is_none_or(|width| width == bytes.len()), "{} bytes of {}", bytes.len(), self.ty);
@@ -39,14 +39,14 @@ impl ColumnFilling {
         self.end(true);
     }
 
-    /// Adds a row without a value.
+    /// Appends a null.
     pub fn push_null(&mut self) {
         self.bytes.resize(self.bytes.len() + self.width.unwrap_or(0), 0);
         self.has_nulls = true;
         self.end(false);
     }
 
-    /// Adds a value by itself. If it is none of the type, nothing is added.
+    /// Encodes and appends a value. On a type error, nothing is appended.
     pub fn push_value(&mut self, value: &Value) -> Result<(), ValueError> {
         if *value == Value::Null {
             self.push_null();
@@ -64,7 +64,7 @@ impl ColumnFilling {
         }
     }
 
-    /// Drops all rows but the first.
+    /// Keeps only the first `rows` rows.
     fn truncate(&mut self, rows: usize) {
         self.valid.truncate(rows);
         match self.width {
@@ -85,7 +85,7 @@ impl ColumnFilling {
     }
 }
 
-/// Rows, as far as they were added. What belongs to a row is added first, and counts when its line is.
+/// Collects rows. Callers append the key, event time and values of a row, and then commit it with [`Self::end_row`].
 #[derive(Debug)]
 pub(crate) struct Filling {
     pub lines: Vec<u64>,
@@ -96,20 +96,20 @@ pub(crate) struct Filling {
 }
 
 impl Filling {
-    /// For rows with values of these types.
+    /// Creates a builder for features of these types.
     pub fn new(types: impl Iterator<Item = FeatureType>) -> Self {
         let columns = types.map(ColumnFilling::new).collect();
         Self { lines: Vec::new(), keys: Vec::new(), key_ends: vec![0], event_times: Vec::new(), columns }
     }
 
-    /// Ends a row, of which everything was added.
+    /// Commits the current row, which must be complete.
     pub fn end_row(&mut self, line: u64) {
         self.lines.push(line);
         self.key_ends.push(self.keys.len());
         debug_assert_eq!(self.event_times.len(), self.lines.len());
     }
 
-    /// Drops what was added of a row that does not come.
+    /// Discards the incomplete current row.
     pub fn forget_row(&mut self) {
         let rows = self.lines.len();
         self.keys.truncate(self.key_ends[rows]);
@@ -117,7 +117,7 @@ impl Filling {
         self.columns.iter_mut().for_each(|column| column.truncate(rows));
     }
 
-    /// The rows and their lines.
+    /// Returns the line numbers and the rows.
     pub fn finish(self) -> (Vec<u64>, RowColumns) {
         let keys = Slices::new(self.key_ends, self.keys);
         let columns = self.columns.into_iter().map(ColumnFilling::finish).collect();

@@ -56,7 +56,7 @@ impl Frame {
         check_types(name, &read, &types, columns)
     }
 
-    /// Collects what determines the format of string columns and the unit of numeric time columns.
+    /// Runs format inference on string columns and numeric time columns.
     pub(crate) fn survey(&self, columns: &Columns, surveys: &mut UnitSurveys) {
         for column in read_columns(columns) {
             let values = self.0.column(column.column);

@@ -1,7 +1,7 @@
 //! Infers a feature group from a file or a frame.
 //!
-//! The columns are surveyed for their types ([`input`]), named ([`names`]) and given roles. The loader then reads the
-//! input against the result ([`trial`]), so that whatever would not load is reported.
+//! It infers the type of each column ([`input`]), names the columns ([`names`]) and assigns their roles. The loader
+//! then reads the input against the result ([`trial`]), so that anything that would not load is reported.
 
 mod arrays;
 mod input;
@@ -114,7 +114,7 @@ struct Inference<'a> {
     given: &'a InferOptions,
     load: &'a LoadOptions,
     surveyed: Surveyed,
-    /// Both in the order of the surveyed columns.
+    /// Both are in the order of `inferred.columns`.
     headers: Vec<String>,
     names: Vec<Name>,
 }

@@ -1,4 +1,5 @@
-//! What a file is, by its first bytes. Its name decides only where they leave it open: part files have odd extensions, or none.
+//! Detects the format of a file from its first bytes. The name is only a fallback, because part files often have
+//! unusual extensions or none.
 
 use std::io::{self, BufReader, Read};
 use std::path::Path;
@@ -6,14 +7,14 @@ use std::path::Path;
 use crate::error::LoadError;
 use crate::origin::Origin;
 
-/// A kind of file that can be loaded.
+/// A supported file format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Parquet,
     Csv(Compression),
 }
 
-/// How the bytes of a text file are packed.
+/// The compression of a text file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Compression {
     None,
@@ -21,7 +22,7 @@ pub(crate) enum Compression {
     Zstd,
 }
 
-/// First bytes of files that cannot be loaded, what such a file is, and the way out.
+/// Unsupported formats: their magic bytes, a description, and advice for the user.
 const OTHERS: [(&[u8], &str, &str); 21] = [
     (b"PARE", "an encrypted Parquet file", "write it without encryption"),
     (b"BZh", "a bzip2 file", "decompress it with bunzip2, or compress with gzip or zstd instead"),
@@ -46,11 +47,11 @@ const OTHERS: [(&[u8], &str, &str); 21] = [
     (b"version https://git-lfs", "a Git LFS pointer", "fetch the file itself with git lfs pull"),
 ];
 
-/// As many first bytes as it takes to tell.
+/// The number of bytes that format detection reads.
 const HEAD_BYTES: u64 = 4_096;
 
 impl Kind {
-    /// What the file is, or what it is instead of one that can be loaded.
+    /// Detects the format of a file. For an unsupported format, the error names it.
     pub fn of(origin: &Origin, path: &Path) -> Result<Self, LoadError> {
         let read = |reason| LoadError::Read { path: path.to_owned(), reason };
         let name = path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
@@ -62,7 +63,7 @@ impl Kind {
             return Ok(Self::Parquet);
         }
         let compression = Compression::of(&head);
-        // What is in a packed file decides, but for damage: that is told when it is read.
+        // A compressed file is classified by its contents. Decompression errors are reported later, when it is read.
         let inner = match compression {
             Compression::None => head,
             packed => packed.unpack(origin.stream(path).map_err(read)?).and_then(self::head).unwrap_or_default(),
@@ -91,7 +92,7 @@ impl Kind {
         if inner.get(8..12) == Some(b"DUCK") && !has_lines {
             return other("a DuckDB database", "write the table with COPY … TO 'FILE.parquet'");
         }
-        // Magics of nothing but letters may as well begin the name of a column: ORCID, SEQ, PARENT_ID.
+        // An alphanumeric magic can also be the start of a column name: ORCID, SEQ, PARENT_ID.
         let is_name = |magic: &[u8]| has_lines && magic.iter().all(u8::is_ascii_alphanumeric);
         let mut others = OTHERS.iter().filter(|(magic, ..)| inner.starts_with(magic) && !is_name(magic));
         if let Some((_, what, instead)) = others.next() {
@@ -103,7 +104,7 @@ impl Kind {
         Ok(Self::Csv(compression))
     }
 
-    /// As people call it.
+    /// The name of the format, for messages.
     pub fn name(self) -> &'static str {
         match self {
             Self::Parquet => "Parquet",
@@ -121,7 +122,7 @@ impl Compression {
         }
     }
 
-    /// The bytes in a file, from its beginning.
+    /// Wraps a reader, positioned at the start of the file, in a decompressor.
     pub fn unpack(self, file: Box<dyn Read + Send>) -> io::Result<Unpacked> {
         Ok(match self {
             Self::None => file,
@@ -131,7 +132,7 @@ impl Compression {
     }
 }
 
-/// The bytes of a text file.
+/// The decompressed contents of a text file.
 pub(crate) type Unpacked = Box<dyn Read + Send>;
 
 fn head(file: impl Read) -> io::Result<Vec<u8>> {
@@ -140,13 +141,13 @@ fn head(file: impl Read) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// Whether a file begins with lines of text: binary formats have control characters among their first bytes.
+/// Whether a file starts with lines of text. Binary formats have control characters among their first bytes.
 fn has_lines(head: &[u8]) -> bool {
     let is_control = |byte: &u8| byte.is_ascii_control() && !matches!(byte, b'\t' | b'\n' | b'\r');
     head.iter().any(|byte| matches!(byte, b'\n' | b'\r')) && !head.iter().any(is_control)
 }
 
-/// Whether a text begins with an object, or with a list of them.
+/// Whether the text starts with a JSON object or an array of objects.
 fn is_json(head: &[u8]) -> bool {
     let mut marks = head.iter().filter(|byte| !byte.is_ascii_whitespace());
     matches!((marks.next(), marks.next()), (Some(b'{'), Some(b'"' | b'}')) | (Some(b'['), Some(b'{')))

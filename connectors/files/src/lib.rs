@@ -1,10 +1,11 @@
-//! Feature files as people bring them, on their way into a group: what each column of a file is, and its rows as typed values.
+//! Reads users' CSV files, Parquet files, Delta tables and data frames as typed rows of a feature group.
 //!
-//! A file is opened against a group ([`SourceFile`]), which settles what each of its columns is and refuses what cannot fit; it
-//! is read in chunks of rows ([`ColumnChunk`]), in which bad rows stand apart with their reasons.
+//! Opening a [`SourceFile`] maps its columns to a feature group, infers their formats, and rejects an input that cannot
+//! match. It is then read in chunks ([`ColumnChunk`]), which list invalid rows separately, with their errors.
 //!
-//! It must never know: clusters, partitions, sockets, clocks. The time of a load is an option. Files belong to the user, not to a
-//! node: they are read with `std::fs` or the caller's [`ObjectReader`], not through the node's `Disk`.
+//! This crate must not know about clusters, partitions, sockets or clocks: the load time is an option. The files belong
+//! to the user rather than to a node, so they are read with `std::fs` or the caller's [`ObjectReader`], not through the
+//! node's `Disk`.
 //!
 //! Start reading at [`SourceFile::open`].
 
@@ -89,10 +90,10 @@ pub use table::{RELOAD_TABLE, Since, Table, TableRead};
 #[cfg(feature = "readers")]
 pub use units::Role;
 
-/// Bytes of the key and the variable-width values of one row: half a batch, so that any row fits one.
+/// The maximum total size of a row's key and variable-width values. It is half a batch, so that any row fits in one.
 pub const ROW_BYTES_MAX: usize = stoa_protocol::limits::BATCH_BYTES_MAX / 2;
 
-/// What value parsing needs of CSV.
+/// The CSV types that value parsing needs.
 #[cfg(not(feature = "readers"))]
 pub mod csv {
     mod dialect;

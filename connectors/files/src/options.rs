@@ -1,4 +1,4 @@
-//! What the caller of a load decides.
+//! Options for reading an input.
 
 use std::str::FromStr;
 
@@ -11,47 +11,47 @@ use crate::spelling::{DateOrder, DecimalSign};
 /// What to do with file columns that the group does not know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum UnknownColumns {
-    /// Refuse the file if it lacks a feature: a misspelled column would leave its feature as it was, unnoticed. A file that has
-    /// every feature is read without them, with a note.
+    /// Reject the file if it also lacks a feature, because a misspelled column would silently leave that feature
+    /// unchanged. If the file has every feature, ignore the unknown columns with a note.
     #[default]
     Refuse,
-    /// Read the file without them.
+    /// Ignore the unknown columns.
     Ignore,
 }
 
-/// What the caller knows of the values of a file, where the file leaves it open. Nothing is needed where it does not.
+/// Overrides for format detection. They are needed only if a file is ambiguous.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TextOptions {
-    /// The encoding of a CSV file, by any name that the web has for it: `windows-1252`, `shift_jis`.
+    /// The encoding of a CSV file, as a WHATWG label such as `windows-1252` or `shift_jis`.
     pub encoding: Option<String>,
-    /// What divides the fields of a CSV file.
+    /// The field delimiter of a CSV file.
     pub delimiter: Option<Delimiter>,
-    /// What stands before the fractions of its numbers.
+    /// The decimal separator.
     pub decimal: Option<DecimalSign>,
-    /// In which order its dates have day and month.
+    /// The order of day, month and year in dates.
     pub dates: Option<DateOrder>,
-    /// What the numbers of columns of times count, by the names of the columns in the file or in the group.
+    /// The units of numeric time columns, by their names in the file or in the feature group.
     pub units: Vec<(String, Unit)>,
 }
 
 impl TextOptions {
-    /// What the caller says of the numbers of a column.
+    /// The unit that was specified for a column, if any.
     pub fn unit(&self, column: &str) -> Option<Unit> {
         self.units.iter().find(|(name, _)| plain(name) == plain(column)).map(|(_, unit)| *unit)
     }
 
-    /// Reads the name of an encoding; the result is one of its names, the same for all of them.
+    /// Parses an encoding label, and returns the encoding's canonical name in lowercase.
     ///
     /// # Errors
-    /// If no encoding is called so.
+    /// If the label is unknown.
     pub fn parse_encoding(text: &str) -> Result<String, String> {
         encoding_named(text).map(|encoding| encoding.name().to_ascii_lowercase())
     }
 
-    /// Reads a column and what its numbers count, written `Event Time=ms`.
+    /// Parses a column and its unit, such as `Event Time=ms`.
     ///
     /// # Errors
-    /// What would be right.
+    /// If the text is malformed or the unit is unknown. The message shows the expected form.
     pub fn parse_unit(text: &str) -> Result<(String, Unit), String> {
         let (column, unit) =
             text.rsplit_once('=').filter(|(column, _)| !column.trim().is_empty()).ok_or_else(|| {
@@ -66,12 +66,12 @@ impl TextOptions {
     }
 }
 
-/// A column of the file that has another name in the group, written `Customer ID=customer_id`.
+/// Maps a file column to a name in the feature group. Its text form is `Customer ID=customer_id`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ColumnMap {
     /// The column of the file.
     pub column: String,
-    /// What the group calls it: a key column, the event time column, or any name of a feature.
+    /// The name of a key column, the event time column or a feature. Aliases are accepted.
     pub name: String,
 }
 
@@ -79,7 +79,7 @@ impl FromStr for ColumnMap {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        // The last sign divides: names of a group have none.
+        // Split at the last `=`, because names in a feature group cannot contain one.
         match text.rsplit_once('=') {
             Some((column, name)) if !column.trim().is_empty() && !name.trim().is_empty() => {
                 Ok(Self { column: column.to_owned(), name: name.trim().to_owned() })
@@ -92,22 +92,22 @@ impl FromStr for ColumnMap {
     }
 }
 
-/// What the caller of a load decides.
+/// Options for reading an input.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoadOptions {
-    /// The time of the load, microseconds since 1970-01-01T00:00:00Z: the event time of rows of a group that has none,
-    /// and what event times are held against. A load that is resumed must have the time of its first run.
+    /// The load time, in microseconds since the Unix epoch. It is the event time if the feature group has no event time
+    /// column, and the reference for rejecting future events. A resumed load must use the time of its first run.
     pub load_time_us: i64,
     /// What to do with file columns that the group does not know.
     pub unknown_columns: UnknownColumns,
-    /// Columns whose names in the group do not follow from those in the file.
+    /// Explicit mappings for columns that do not match by name.
     pub map: Vec<ColumnMap>,
-    /// How the texts and numbers of a file are to be read.
+    /// Overrides for format detection.
     pub text: TextOptions,
 }
 
 impl LoadOptions {
-    /// Refuses unknown columns; columns are found by their own names.
+    /// The default options, which match columns by name and use [`UnknownColumns::Refuse`].
     pub fn new(load_time_us: i64) -> Self {
         Self { load_time_us, unknown_columns: UnknownColumns::Refuse, map: Vec::new(), text: TextOptions::default() }
     }

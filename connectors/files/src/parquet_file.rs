@@ -1,7 +1,7 @@
-//! Rows of a Parquet file.
+//! Reads the rows of a Parquet file.
 //!
-//! Its columns lie apart, and each must be read in its order; so threads follow one another from column to column
-//! ([`crate::ahead`]), and each makes rows of what it has from all of them.
+//! Each column must be decoded sequentially, so the columns are divided among pipeline stages ([`crate::read_ahead`]).
+//! A thread passes through all stages to decode one chunk, and then converts it to rows.
 
 mod guard;
 mod header;
@@ -30,13 +30,13 @@ use super::row::{ColumnChunk, RowCheck};
 use super::table::Shape;
 use super::units::Units;
 
-/// Parts that the columns are read in. Each has a schema to itself, which costs the more the wider a file is.
+/// The maximum number of pipeline stages. Each needs its own projected schema, which is expensive for wide files.
 const GROUPS_MAX: usize = 16;
 
 /// A Parquet file that is being read.
 struct ParquetRows {
     path: PathBuf,
-    /// Readers of some columns each, of the same rows.
+    /// One reader per stage, each for a subset of the columns.
     groups: Vec<Mutex<ParquetRecordBatchReader>>,
     rows_per_chunk: u64,
     rows_total: u64,
@@ -46,7 +46,7 @@ struct ParquetRows {
     arrow: ArrowRows,
 }
 
-/// The rows of a file. `folders` are the values of the columns that follow those of the file.
+/// Starts reading the rows of a file. `folders` has the values of the partition columns.
 pub(super) fn rows(
     path: &Path,
     file: File,
@@ -79,12 +79,13 @@ pub(super) fn rows(
 
 fn rows_per_chunk(header: &ParquetHeader, columns: usize) -> u64 {
     let bytes: u64 = header.metadata.row_groups().iter().fold(0, |sum, group| sum.saturating_add(bytes_of(group)));
-    // Numbers that repeat take next to nothing in the file, and more in memory.
+    // Repeated numbers take almost no space in the file, so add their size in memory.
     let bytes_of_row = bytes / header.rows.max(1) + 8 * columns as u64;
     chunk_rows(bytes_of_row)
 }
 
-/// Bytes of some rows in the file, or in memory, if it says how long its texts are: one that repeats stands in the file once.
+/// Estimates the size of a row group in memory. It uses the unencoded size of strings if the footer has it, because the
+/// file stores a repeated string only once.
 fn bytes_of(group: &RowGroupMetaData) -> u64 {
     let texts = group.columns().iter().filter_map(|column| column.unencoded_byte_array_data_bytes());
     let texts = texts.fold(0_i64, i64::saturating_add);

@@ -1,5 +1,5 @@
-//! The files of a directory, as Spark, DuckDB, polars and others write them: part files, perhaps in folders whose names are
-//! columns (`day=2026-12-01`), beside markers and checksums that hold no rows.
+//! Lists the part files of a directory, as Spark, DuckDB, Polars and others write them. Subdirectory names can be
+//! Hive-style partition columns (`day=2026-12-01`). Marker and checksum files are skipped.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -9,28 +9,29 @@ use crate::kind::Kind;
 use crate::origin::{Entry, Origin};
 use crate::plain_name::position;
 
-/// Part files of one directory: ten times what a job with a large cluster writes. All are open to view before the first row is.
+/// The maximum number of part files, ten times what a large cluster job writes. All of them are inspected before the
+/// first row is read.
 const PARTS_MAX: usize = 100_000;
-/// Folders in folders; links that lead back to themselves end here.
+/// The maximum directory depth, which also stops symbolic link loops.
 const DEPTH_MAX: usize = 32;
-/// How the folder of rows without a value is named.
+/// The partition value that represents null.
 const NULL_FOLDER: &str = "__HIVE_DEFAULT_PARTITION__";
 /// The folders that hold the logs of table formats.
 const TABLE_LOGS: [(&str, &str); 2] = [(DELTA_LOG, "Delta"), (".hoodie", "Hudi")];
 pub(super) const DELTA_LOG: &str = "_delta_log";
 const ICEBERG_LOG: &str = "metadata";
 
-/// A file with rows.
+/// A data file.
 #[derive(Debug, Clone)]
 pub(super) struct PartFile {
     pub origin: Origin,
     pub path: PathBuf,
-    /// Its columns that stand in the names of its folders; `None` is null.
+    /// The partition columns in its directory names, with `None` for null.
     pub folders: Vec<(String, Option<String>)>,
 }
 
 impl PartFile {
-    /// A file by itself. Folders on the way to it are columns as well.
+    /// Describes one file. Any directory in its path can be a partition column.
     pub fn single(origin: &Origin, path: &Path) -> Self {
         Self { origin: origin.clone(), path: path.to_owned(), folders: folders_of(path) }
     }
@@ -51,7 +52,7 @@ pub(super) fn files_at(origin: &Origin, path: &Path) -> Result<Vec<PartFile>, Lo
     if is_directory { parts_of(origin, path) } else { Ok(vec![PartFile::single(origin, path)]) }
 }
 
-/// The files of a directory in the order of their names, those of nested folders where the folder stands.
+/// Lists the data files of a directory, depth first and sorted by name.
 pub(super) fn parts_of(origin: &Origin, directory: &Path) -> Result<Vec<PartFile>, LoadError> {
     let mut parts = Vec::new();
     collect(origin, directory, 0, &mut parts)?;
@@ -61,13 +62,13 @@ pub(super) fn parts_of(origin: &Origin, directory: &Path) -> Result<Vec<PartFile
     Ok(parts)
 }
 
-/// Refuses a path within a table whose own log says which of its files count.
+/// Rejects a path inside a Delta, Hudi or Iceberg table, where only the table's log determines which files are current.
 pub(super) fn check_outside_tables(origin: &Origin, path: &Path) -> Result<(), LoadError> {
     let ancestors = origin.ancestors(path);
     let folders = ancestors.iter().zip(ancestors.iter().skip(1));
     for (inside, directory) in folders {
         match table_format(origin, directory) {
-            // A folder called metadata is nothing by itself; the files of such a table lie in one beside it.
+            // An Iceberg table keeps its files in `data`, so other siblings of `metadata` are not part of it.
             Some("Iceberg") if inside.file_name() != Some("data".as_ref()) => {}
             Some(table) => return Err(of_table(directory, table)),
             None => {}
@@ -102,7 +103,7 @@ fn collect(origin: &Origin, directory: &Path, depth: usize, parts: &mut Vec<Part
     for entry in entries {
         let name = entry.name();
         let (path, text) = (directory.join(&name), name.to_string_lossy());
-        // A folder may be a column whose name begins with an underscore.
+        // The name of a partition column may start with an underscore.
         if text.starts_with('.') || (text.starts_with('_') && !text.contains('=')) || text.ends_with(".crc") {
             continue;
         }
@@ -126,7 +127,7 @@ fn collect(origin: &Origin, directory: &Path, depth: usize, parts: &mut Vec<Part
     Ok(())
 }
 
-/// The format of a table whose own log says which of its files count.
+/// The name of the table format, if the directory is the root of a table.
 fn table_format(origin: &Origin, directory: &Path) -> Option<&'static str> {
     let mut logs = origin.list(&directory.join(ICEBERG_LOG)).into_iter().flatten();
     if logs.any(|entry| entry.name().to_string_lossy().ends_with(".metadata.json")) {
@@ -139,7 +140,7 @@ fn refused(path: &Path, what: &str, instead: &str) -> LoadError {
     LoadError::Directory { path: path.to_owned(), what: what.to_owned(), instead: instead.to_owned() }
 }
 
-/// Columns in the names of a file's folders.
+/// Parses the partition columns in a file's directory names.
 fn folders_of(path: &Path) -> Vec<(String, Option<String>)> {
     let folders = path.parent().into_iter().flat_map(Path::components);
     let pairs = folders.filter_map(|folder| {
@@ -150,7 +151,8 @@ fn folders_of(path: &Path) -> Vec<(String, Option<String>)> {
     pairs.collect()
 }
 
-/// Text in which %3A stands for a colon. What is no such escape, or would make bytes that are no text, stays as it is.
+/// Decodes percent escapes, such as %3A for a colon. Malformed escapes are kept, and so is the whole text if the result
+/// would not be UTF-8.
 fn decoded(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());

@@ -1,6 +1,6 @@
 //! The rule by which column names are matched.
 
-/// A name without what people and programs spell differently.
+/// Converts a name to lowercase, replaces dashes and whitespace with underscores, and trims those from the ends.
 pub fn plain(name: &str) -> String {
     let mut plain = String::with_capacity(name.len());
     for char in name.chars() {
@@ -19,7 +19,7 @@ pub fn normalized(name: &str) -> String {
     Vec::from_iter(plain(name).split('_').filter(|word| !word.is_empty())).join("_")
 }
 
-/// The position of a name, or else of the first that is spelled like it.
+/// The position of a name, or else of the first name with the same [`normalized`] form.
 pub(crate) fn position(names: &[String], name: &str) -> Option<usize> {
     let alike = || names.iter().position(|other| normalized(other) == normalized(name));
     names.iter().position(|other| other == name).or_else(alike)

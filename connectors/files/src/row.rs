@@ -1,4 +1,4 @@
-//! Rows as a load carries them, and the checks that every row passes whatever file it comes from.
+//! The rows that a load reads, and the checks that apply to every input format.
 
 use stoa_protocol::aggregate::{EventId, LAST_STRING_BYTES_MAX};
 use stoa_protocol::catalog::FeatureGroup;
@@ -18,15 +18,15 @@ pub use crate::ROW_BYTES_MAX;
 
 const _: () = {
     assert!(ROW_BYTES_MAX >= KEY_BYTES_MAX + VALUE_BYTES_MAX, "a row with one value at its limit must pass");
-    // 64 bytes a column are more than a batch needs for its header, validity, ends and padding.
+    // 64 bytes per column is more than a batch needs for its header, validity bits, offsets and padding.
     let rest = ROW_FIXED_BYTES_MAX + GROUP_FEATURES_MAX * 64 + 1_024;
     assert!(ROW_BYTES_MAX + rest <= BATCH_BYTES_MAX, "every row must fit a batch of its own");
 };
 
-/// A row that can be written, by itself.
+/// A single valid row.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LoadRow {
-    /// Its row number from 1 (Parquet), or the line it begins at (CSV; the header is line 1).
+    /// The row number, starting at 1 (Parquet), or the line on which the row starts (CSV, where the header is line 1).
     pub line: u64,
     /// Its canonical key.
     pub key: Vec<u8>,
@@ -36,28 +36,28 @@ pub struct LoadRow {
     pub values: Vec<Value>,
 }
 
-/// A row that cannot be written.
+/// An invalid row, which cannot be written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BadRow {
     /// As [`LoadRow::line`].
     pub line: u64,
-    /// What is wrong with it, naming the column.
+    /// The error, which names the column.
     pub reason: String,
 }
 
-/// Some consecutive rows of a file, in columns: as they are read, and as batches take them.
+/// Consecutive rows of a file, in the columnar layout that row batches use.
 #[derive(Debug, Clone)]
 pub struct ColumnChunk {
-    /// As [`LoadRow::line`], of the rows that can be written.
+    /// The [`LoadRow::line`] of each valid row.
     pub lines: Vec<u64>,
-    /// These rows, in the order of the file.
+    /// The valid rows, in file order.
     pub rows: RowColumns,
-    /// The rows that cannot, in the order of the file.
+    /// The invalid rows, in file order.
     pub bad: Vec<BadRow>,
 }
 
 impl ColumnChunk {
-    /// Puts single rows into columns of these types.
+    /// Builds a chunk from individual rows whose values have these types.
     ///
     /// # Errors
     /// If a value is of another type.
@@ -73,7 +73,7 @@ impl ColumnChunk {
         Ok(Self { lines, rows, bad: Vec::new() })
     }
 
-    /// Number of rows, good and bad.
+    /// The number of rows, valid and invalid.
     pub fn len(&self) -> usize {
         self.lines.len() + self.bad.len()
     }
@@ -83,7 +83,7 @@ impl ColumnChunk {
         self.len() == 0
     }
 
-    /// One of the rows that can be written, by itself.
+    /// Copies out the valid row at an index.
     pub fn row(&self, at: usize) -> LoadRow {
         LoadRow {
             line: self.lines[at],
@@ -94,7 +94,7 @@ impl ColumnChunk {
     }
 }
 
-/// Gives rows their last checks.
+/// The final validation of converted rows.
 #[derive(Debug, Clone)]
 pub(super) struct RowCheck {
     key_names: String,
@@ -127,13 +127,14 @@ impl RowCheck {
         }
     }
 
-    /// Appends the canonical bytes of a key, or nothing.
+    /// Appends the canonical encoding of a key. On an error, nothing is appended.
     pub fn key(&self, values: &[KeyValue], out: &mut Vec<u8>) -> Result<(), String> {
         encode_key(&self.key_types, values, out)
             .map_err(|error| format!("{error} (the key columns are {})", self.key_names))
     }
 
-    /// Parts rows that can be written from those that cannot; `faults` says what was found until now, and `bad` are others.
+    /// Runs the remaining checks, and separates valid from invalid rows. `errors` has the earlier errors for `rows`,
+    /// and `bad` has the rows that could not be parsed at all.
     pub fn finish(&self, lines: Vec<u64>, rows: RowColumns, mut faults: Faults, mut bad: Vec<BadRow>) -> ColumnChunk {
         self.check_times(&rows.event_times, &mut faults);
         for (column, values) in self.features.iter().zip(&rows.columns) {
@@ -174,7 +175,7 @@ impl RowCheck {
         ColumnChunk { lines, rows: rows.take(&good), bad }
     }
 
-    /// Event times may lie a little after the time of the load.
+    /// Rejects event times more than [`EVENT_FUTURE_US_MAX`] after the load time.
     fn check_times(&self, times: &[i64], faults: &mut Faults) {
         let max = self.load_time_us.saturating_add(EVENT_FUTURE_US_MAX);
         faults.begin(String::new());
@@ -190,7 +191,8 @@ impl RowCheck {
     }
 }
 
-/// Checks what the layout of values leaves open: lengths, JSON, and whether they can be kept in their storage.
+/// Checks what the column type does not guarantee: value lengths, JSON syntax, and the range of reduced-precision
+/// storage.
 fn check_values(column: &FeatureColumn, values: &ValueColumn, faults: &mut Faults) {
     let check = |bytes: &[u8]| -> Result<(), String> {
         if column.ty == FeatureType::Json {
@@ -212,7 +214,7 @@ fn check_values(column: &FeatureColumn, values: &ValueColumn, faults: &mut Fault
     }
 }
 
-/// Checks the bytes of whole rows.
+/// Checks the total size of each row.
 fn check_bytes(rows: &RowColumns, faults: &mut Faults) {
     let bytes = variable_bytes(rows);
     faults.begin(String::new());
@@ -221,7 +223,7 @@ fn check_bytes(rows: &RowColumns, faults: &mut Faults) {
     }
 }
 
-/// Bytes of the key and the variable-width values of each row.
+/// Returns the total size in bytes of each row's key and variable-width values.
 pub fn variable_bytes(rows: &RowColumns) -> Vec<usize> {
     let mut bytes: Vec<usize> = rows.keys.lengths().collect();
     for column in &rows.columns {
@@ -237,7 +239,7 @@ pub fn variable_bytes(rows: &RowColumns) -> Vec<usize> {
     bytes
 }
 
-/// Checks that a value which a text says can be laid out: ranges, and the items of fixed arrays.
+/// Checks that a parsed value can be encoded as `ty`: integer ranges, and the length of fixed arrays.
 pub(super) fn check_layout(value: &Value, ty: FeatureType) -> Result<(), String> {
     let fits = match (ty, value) {
         (FeatureType::Int8, Value::Int(v)) => i8::try_from(*v).is_ok(),

@@ -1,4 +1,4 @@
-//! Feature files, opened against a group: one file, or the part files of a directory.
+//! An input that was opened for a feature group: a file, a directory of part files, a table or a frame.
 
 mod chunks;
 mod columns;
@@ -28,17 +28,17 @@ use super::row::RowCheck;
 use super::table::{Since, Table, TableRead, TableReader};
 use super::units::Units;
 
-/// Rows of one chunk of single rows at most.
+/// The maximum number of rows in a [`Chunk`].
 pub const CHUNK_ROWS_MAX: usize = 65_536;
 
-/// A feature file, or a directory of them, whose columns fit a group.
+/// An input whose columns match a feature group.
 #[derive(Debug)]
 pub struct SourceFile {
     origin: Origin,
     path: PathBuf,
     /// At least one; all have the same features.
     parts: Vec<Part>,
-    /// How the columns of Parquet files are spelled.
+    /// The formats of the columns in Parquet files and frames.
     units: Units,
     check: RowCheck,
     checker: Arc<Checker>,
@@ -50,9 +50,9 @@ pub struct SourceFile {
 }
 
 impl SourceFile {
-    /// Opens a Parquet or CSV file, or a directory of part files, and settles what the columns are to `group`: every key
-    /// column must be there, the event time column if the group has one, and at least one feature. Features that are missing
-    /// stay as they are in the store.
+    /// Opens a Parquet or CSV file, or a directory of part files, and maps its columns to `group`. The input must have
+    /// every key column, the event time column if the group has one, and at least one feature. A load leaves the
+    /// features that the input lacks unchanged.
     pub fn open(path: impl AsRef<Path>, group: &FeatureGroup, options: LoadOptions) -> Result<Self, LoadError> {
         Self::open_from(None, path, group, options)
     }
@@ -131,7 +131,7 @@ impl SourceFile {
         })
     }
 
-    /// Gives the load another time than the options had: one that goes on keeps that of its beginning.
+    /// Overrides the load time from the options. A resumed load needs the time of its first run.
     pub fn set_load_time(&mut self, load_time_us: i64) {
         self.check.load_time_us = load_time_us;
     }
@@ -148,7 +148,8 @@ impl SourceFile {
         self.check_results.get().cloned().unwrap_or_else(|| self.checker.no_results())
     }
 
-    /// The places of the features that the file has, ascending: the order of the values of its rows.
+    /// The positions of the input's features in the feature group, in ascending order. Rows have their values in this
+    /// order.
     pub fn features(&self) -> Vec<u16> {
         self.parts[0].columns.features.iter().map(|column| column.feature).collect()
     }
@@ -158,17 +159,17 @@ impl SourceFile {
         &self.parts[0].columns.ignored
     }
 
-    /// What was guessed of the file, or passed over in it, in words.
+    /// Notes for the user on what was guessed or skipped.
     pub fn notes(&self) -> &[String] {
         &self.notes
     }
 
-    /// The number of its rows, if the files say it (Parquet).
+    /// The number of rows, if it is known without reading them. It is not for CSV.
     pub fn rows_total(&self) -> Option<u64> {
         self.rows_total
     }
 
-    /// Bytes of the file, or of all parts.
+    /// The size in bytes of the file, or of all parts.
     pub fn bytes_total(&self) -> u64 {
         self.parts.iter().map(Part::bytes).sum()
     }
@@ -178,8 +179,9 @@ impl SourceFile {
         &self.path
     }
 
-    /// XXH3-128 over all that rows come from; reads everything. Of a single file it is that of its bytes, of a directory that of the
-    /// names of its parts and their bytes, and of what rows have from the folders on the way to it.
+    /// Reads the whole input, and returns an XXH3-128 hash of everything that determines its rows. For a single file,
+    /// that is its contents. For a directory, it is the names and contents of its parts. Partition columns from
+    /// enclosing directories are included if they are loaded.
     pub fn digest(&self) -> Result<u128, LoadError> {
         if let [part] = self.parts.as_slice()
             && part.file.path == self.path
@@ -197,7 +199,7 @@ impl SourceFile {
         }
         for part in &self.parts {
             let name = part.file.path.strip_prefix(&self.path).unwrap_or(&part.file.path);
-            // What a single file has from its folders is in its values alone: the way to it may be another tomorrow.
+            // For a single file, hash only the partition values, because the rest of its path can differ between runs.
             let name = if name.as_os_str().is_empty() {
                 format!("{:?}", part.file.folders)
             } else {
@@ -210,8 +212,8 @@ impl SourceFile {
         Ok(hash.digest128())
     }
 
-    /// The columns of rows that stand in the names of the folders above a directory, and in its own. Those below it are in the names of
-    /// its parts.
+    /// The loaded partition columns in the path of the directory itself. Those in its subdirectories are covered by the
+    /// names of the parts.
     fn folders_above(&self) -> Vec<(String, Option<String>)> {
         if self.parts[0].file.path == self.path {
             return Vec::new();
@@ -221,13 +223,14 @@ impl SourceFile {
         folders
     }
 
-    /// Reads the file from its beginning, a directory part by part, on several threads if it is large. What is held of it at a time has a
-    /// limit, whatever its size.
+    /// Reads the input from the start, one part after another. Large files are read on several threads. Memory use is
+    /// bounded regardless of the size of the input.
     pub fn column_chunks(&self) -> Result<ColumnChunks<'_>, LoadError> {
         self.origin.checked(ColumnChunks::new(self))
     }
 
-    /// The same rows one by one, in chunks of up to `rows_per_chunk` (1 to [`CHUNK_ROWS_MAX`]): for those who look at values.
+    /// Like [`Self::column_chunks`], but returns individual rows, for callers that inspect values. `rows_per_chunk` is
+    /// clamped to between 1 and [`CHUNK_ROWS_MAX`].
     pub fn chunks(&self, rows_per_chunk: usize) -> Result<Chunks<'_>, LoadError> {
         Ok(Chunks::new(self.column_chunks()?, rows_per_chunk))
     }

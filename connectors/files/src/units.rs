@@ -1,5 +1,5 @@
-//! How columns of Parquet files are read whose values leave it open, over all files of a load: numbers that stand for times, and texts
-//! that stand for numbers, dates or times.
+//! Infers column formats across all Parquet files of a load, for numbers that represent times, and for strings that
+//! represent numbers, dates or times.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,18 +10,18 @@ use crate::error::LoadError;
 use crate::options::TextOptions;
 use crate::spelling::{FileSurvey, Hints, Spelling, Stated, Survey, Wanted};
 
-/// What a column is to its group.
+/// The role of a column in its feature group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// A key column, by its place in the key.
+    /// A key column, with its position in the key.
     Key(usize),
     /// The event time.
     EventTime,
-    /// A feature, by its place in the group.
+    /// A feature, with its position in the feature group.
     Feature(u16),
 }
 
-/// How each column that is read is spelled, in the order of [`read_columns`].
+/// The format of each column that is read, in the order of [`read_columns`].
 pub(super) type Units = BTreeMap<Role, Spelling>;
 
 /// A column that is read.
@@ -29,14 +29,14 @@ pub(super) struct ReadColumn<'a> {
     pub role: Role,
     /// Its name in the file.
     pub name: &'a str,
-    /// Its place in the file.
+    /// Its position in the file.
     pub column: usize,
     pub wanted: Wanted,
-    /// What its numbers count if they are times and anybody has said so.
+    /// The declared unit of numeric dates and timestamps, if any.
     pub stated: Option<Stated>,
 }
 
-/// All columns that are read; one that serves twice comes twice.
+/// Lists the columns that are read. A column with two roles appears twice.
 pub(super) fn read_columns(columns: &Columns) -> impl Iterator<Item = ReadColumn<'_>> {
     let keys = columns.keys.iter().enumerate().map(|(at, key)| ReadColumn {
         role: Role::Key(at),
@@ -62,18 +62,18 @@ pub(super) fn read_columns(columns: &Columns) -> impl Iterator<Item = ReadColumn
     keys.chain(event_time).chain(features)
 }
 
-/// Looks at the values of such columns, file after file, before the first row is read.
+/// The format inference for each column. It sees all files before the first row is converted.
 #[derive(Debug, Default)]
 pub(super) struct UnitSurveys(BTreeMap<Role, (String, Survey)>);
 
 impl UnitSurveys {
-    /// The survey of a column.
+    /// Returns the inference state of a column, and creates it if necessary.
     pub fn of(&mut self, column: &ReadColumn<'_>) -> &mut Survey {
         let new = || (column.name.to_owned(), Survey::new(column.wanted, column.stated));
         &mut self.0.entry(column.role).or_insert_with(new).1
     }
 
-    /// Notes the values that stand in the names of a file's folders; their columns follow the `in_file` ones of the file itself.
+    /// Observes the values of a file's partition columns, whose positions follow its `in_file` stored columns.
     pub fn note_folders(&mut self, columns: &Columns, in_file: usize, folders: &[Option<String>], line: u64) {
         for column in read_columns(columns).filter(|_| !folders.is_empty()) {
             let folder = column.column.checked_sub(in_file).and_then(|folder| folders[folder].as_deref());
@@ -81,12 +81,13 @@ impl UnitSurveys {
         }
     }
 
-    /// How all columns are read, those of which there was nothing to note as well.
+    /// Returns the format of every column, including those that needed no inference.
     pub fn finish(mut self, path: &Path, columns: &Columns, text: &TextOptions) -> Result<Units, LoadError> {
         for column in read_columns(columns) {
             self.of(&column);
         }
-        // No comma divides fields here, so that one in a number is asked about as in a file that is divided by tabs.
+        // Parquet has no delimiter to hint at the locale, so a comma in a number is as ambiguous as in a tab-delimited
+        // file.
         let hints = Hints { delimiter: Delimiter::Tab, decimal: text.decimal, dates: text.dates };
         let file = FileSurvey::of(self.0.values().map(|(_, survey)| survey));
         let finish = |(role, (column, survey)): (Role, (String, Survey))| match survey.finish(file, &hints) {

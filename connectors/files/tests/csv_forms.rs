@@ -1,5 +1,5 @@
-//! One clean table with every feature type, saved in the ways in which people, spreadsheets, databases and data frames save it. Each
-//! gives the rows of the clean one, or a message that names the cause and the way out.
+//! Saves one table with every feature type in the ways that people, spreadsheets, databases and data frame libraries
+//! do. Each variant must load the same rows, or fail with a message that names the cause and the fix.
 #![allow(clippy::unwrap_used)] // a test's helper may fail loudly, as the test itself
 
 use stoa_files::csv::Delimiter;
@@ -102,7 +102,7 @@ fn group() -> FeatureGroup {
     group
 }
 
-/// The table, to be changed and written.
+/// An editable copy of the table.
 #[derive(Clone)]
 struct Sheet {
     names: Vec<String>,
@@ -117,7 +117,7 @@ impl Sheet {
         Self { names: names.map(str::to_owned).collect(), rows, delimiter: ',' }
     }
 
-    /// With other values in a column; missing ones stay.
+    /// Transforms the non-empty values of a column.
     fn with(mut self, column: &str, change: impl Fn(&str) -> String) -> Self {
         let at = self.names.iter().position(|name| name == column).expect(column);
         self.rows
@@ -133,7 +133,7 @@ impl Sheet {
         self
     }
 
-    /// Quoted where it must be.
+    /// Formats the table, and quotes fields only where necessary.
     fn text(&self) -> String {
         let special = [self.delimiter, '"', '\n', '\r'];
         self.written(|field| match field.contains(special) {
@@ -168,7 +168,7 @@ fn load(bytes: &[u8], text: TextOptions) -> Result<(Vec<LoadRow>, Vec<String>), 
     Ok((rows, source.notes().to_vec()))
 }
 
-/// Rows without the lines that they stand in.
+/// Loads the rows, with their line numbers cleared.
 fn rows(bytes: &[u8]) -> Result<Vec<LoadRow>, String> {
     let (mut rows, _) = load(bytes, TextOptions::default())?;
     rows.iter_mut().for_each(|row| row.line = 0);
@@ -193,7 +193,7 @@ fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
 fn a_table_is_the_same_in_every_encoding_and_with_every_line_end() {
     let text = Sheet::clean().text();
     let latin = |text: &str| text.chars().map(|letter| u8::try_from(u32::from(letter)).unwrap()).collect::<Vec<u8>>();
-    // Old Macs had no other line end, not even in texts.
+    // Classic Mac OS used only carriage returns, even inside strings.
     let returns = Sheet::clean().with("town", |town| town.replace('\n', "\r")).text().replace('\n', "\r");
     all_equal([
         ("with a byte order mark", [b"\xef\xbb\xbf", text.as_bytes()].concat()),
@@ -272,7 +272,7 @@ fn what_people_write_around_a_table_is_no_part_of_it() {
     );
 }
 
-/// 1234567.5 as 1,234,567.5 with other signs.
+/// Formats a number with the given thousands and decimal separators.
 fn grouped(number: &str, between: &str, decimal: &str) -> String {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let (sign, digits) = if let Some(digits) = whole.strip_prefix('-') { ("-", digits) } else { ("", whole) };
@@ -331,7 +331,7 @@ fn missing_values_and_truth_are_known_by_their_words() {
     let clean = Sheet::clean();
     let missing = |word: &'static str| {
         let mut sheet = clean.clone();
-        // All columns of row 2 but that of texts, where such a word is one.
+        // All features of row 2 except the string column, where such a word is a value.
         for at in (1..13).filter(|at| *at != 6) {
             sheet.rows[1][at] = word.into();
         }

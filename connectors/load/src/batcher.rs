@@ -1,7 +1,7 @@
-//! Rows of a file into row batches, one partition each.
+//! Groups the rows of an input into batches, each for one partition.
 //!
-//! Where a batch ends depends on the rows alone: on their number, their bytes, and the bytes of all open batches. So the
-//! same rows in the same order give the same batches with the same numbers.
+//! Batch boundaries depend only on the rows: their count, their size, and the total size of all open batches. So the
+//! same rows in the same order always produce the same batches with the same sequence numbers.
 
 use std::ops::RangeInclusive;
 
@@ -14,25 +14,26 @@ use stoa_protocol::limits::{BATCH_BYTES_MAX, BATCH_ROWS_MAX};
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::{FeatureGroup, FeatureType, ItemType, Pool, RowColumns};
 
-/// Bytes of all batches that are not full yet. Beyond it the fullest one is handed out as it is: thousands of partitions
-/// with wide rows would else hold gigabytes.
+/// The maximum total size of open batches. Above it, the fullest batch is closed early. Otherwise, thousands of
+/// partitions with wide rows would use gigabytes.
 const OPEN_BYTES_MAX: usize = 256 << 20;
-/// Memory of batches that were handed out and is there for the next ones, over all partitions.
+/// The maximum memory of closed batches that is kept for reuse, over all partitions.
 const SPARE_BYTES_MAX: usize = 16 << 20;
 
-/// Rows that are laid out together. Batches take every so many-th row of them, one batch after the other, and find them in the caches of
-/// the core only if they are few; with some for each batch it is worth the way.
+/// The number of rows that are copied into batches at a time: at least the first, and the second per partition. Each
+/// batch makes a strided pass over these rows, so they must fit in the CPU cache, yet give each batch enough rows to
+/// justify its pass.
 const PART_ROWS_MIN: usize = 2_048;
 const PART_ROWS_EACH: usize = 32;
 
 /// A batch that can be sent.
 #[derive(Debug, Clone)]
 pub struct ReadyBatch {
-    /// Where it belongs.
+    /// The destination partition.
     pub partition: PartitionId,
-    /// Its number in its partition: 1, 2, 3 …
+    /// The batch's sequence number within its partition, starting at 1.
     pub sequence: u64,
-    /// The lines of its first and its last row; other partitions' rows lie between them.
+    /// The lines of its first and last rows. The range also contains rows of other partitions.
     pub lines: RangeInclusive<u64>,
     /// The rows.
     pub batch: RowBatch,
@@ -48,17 +49,17 @@ pub struct Batcher {
     rows_per_batch: usize,
     open_bytes_max: usize,
     open_bytes: usize,
-    /// Counts them, if somebody wants to know.
+    /// The gauge for `open_bytes`, if it is monitored.
     counted: Option<Gauge>,
     /// In the order of the set's partitions.
     open: Vec<OpenBatch>,
-    /// Empty ones that have the memory of a batch.
+    /// Empty builders whose buffers can be reused.
     spare: Vec<RowBatchBuilder>,
-    /// That of batches which nobody has any more.
+    /// The buffers of dropped batches.
     pool: Pool,
     /// The size of a batch without rows.
     empty: BatchSize,
-    /// The operation and the sequences of the present chunk, if it came through `push_events`.
+    /// The operation and the row sequences of the current chunk, if it came through `push_events`.
     events: Option<(RowOp, Vec<u64>)>,
 }
 
@@ -66,20 +67,20 @@ pub struct Batcher {
 struct OpenBatch {
     /// The rows of earlier chunks, if there are any.
     builder: Option<RowBatchBuilder>,
-    /// Rows of the present chunk that are to follow them.
+    /// The indexes of the rows in the current chunk that have yet to be copied to the builder.
     places: Vec<u32>,
-    /// Of all these.
+    /// The size of the batch, including the pending rows.
     size: BatchSize,
     first_line: u64,
     last_line: u64,
-    /// Batches handed out.
+    /// The number of batches that this partition has closed.
     done: u64,
 }
 
 impl Batcher {
-    /// For rows whose columns stand in the order of `features` ([`super::SourceFile::features`]). `rows_per_batch` is
-    /// brought into 1 to [`BATCH_ROWS_MAX`]; a batch at its limit of bytes ends earlier. Fails if `set` is not the
-    /// group's, or has no partitions.
+    /// Creates a batcher for rows whose columns are in the order of `features` ([`super::SourceFile::features`]).
+    /// `rows_per_batch` is clamped to between 1 and [`BATCH_ROWS_MAX`], and a batch ends earlier if it reaches its size
+    /// limit. Fails if `set` is not the feature group's partition set, or has no partitions.
     pub fn new(
         group: &FeatureGroup,
         features: &[u16],
@@ -113,16 +114,16 @@ impl Batcher {
         })
     }
 
-    /// The same, with the bytes of all batches that are not full yet counted in `bounds`.
+    /// Reports the total size of open batches to a gauge in `bounds`.
     pub fn counted(self, bounds: &Bounds) -> Self {
-        // What a row adds before the fullest one goes.
+        // One more row is added before the fullest batch is closed.
         let bound = OPEN_BYTES_MAX + BATCH_BYTES_MAX;
         Self { counted: Some(bounds.node_gauge("load: bytes of batches that are not full yet", bound as u64)), ..self }
     }
 
-    /// Adds rows; the batches that they filled, or that had no room for them.
+    /// Adds rows, and returns the batches that were closed as a result.
     ///
-    /// Where each batch ends is found row by row, from numbers alone. The rows of each are then laid out column by column.
+    /// Batch boundaries are computed row by row from sizes alone. The data is then copied column by column.
     pub fn push(&mut self, chunk: &ColumnChunk) -> Vec<ReadyBatch> {
         let (mut ready, mut most_open) = (Vec::new(), self.open_bytes);
         let bytes = variable_bytes(&chunk.rows);
@@ -138,7 +139,7 @@ impl Batcher {
                 partitions.extend(part.map(|row| self.partition_of(chunk.rows.keys.get(row))));
             }
             let at = partitions[row % part_rows];
-            // Two bytes a column cover what a row may add to validity bits beyond the average.
+            // Two bytes per column cover the validity bits that a row can add beyond the average.
             let bound = bounds.as_ref().map_or(*bytes, |bounds| bounds[row]) + self.features.len() * 2;
             let size = &self.open[at].size;
             let was_full = size.rows() > 0 && size.is_full(bound);
@@ -153,7 +154,7 @@ impl Batcher {
             if self.open[at].size.rows() >= self.rows_per_batch {
                 ready.extend(self.close(at, &chunk.rows));
             } else if self.open_bytes > self.open_bytes_max {
-                // Of equally full ones the first, so that the choice is the same in every run.
+                // Ties go to the first partition, so that every run makes the same choice.
                 let fullest = (0..self.open.len()).rev().max_by_key(|&at| self.open[at].bytes());
                 ready.extend(fullest.and_then(|fullest| self.close(fullest, &chunk.rows)));
             }
@@ -179,7 +180,7 @@ impl Batcher {
         ready
     }
 
-    /// The batches that are not full, in the order of the partitions.
+    /// Closes and returns the remaining batches, in partition order.
     pub fn finish(mut self) -> Vec<ReadyBatch> {
         let open = self.open.len() - usize::from(planted!(DropLastBatch));
         (0..open).filter_map(|at| self.hand_out(at)).collect()
@@ -193,7 +194,7 @@ impl Batcher {
         };
         let (hash, partitions) = (partition_hash(prefix), &self.set.partitions);
         let begins_before = |at: usize| partitions.get(at).is_some_and(|partition| partition.first_hash <= hash);
-        // Where ranges are even, as nearly always, it is here.
+        // The fast path: hash ranges almost always have equal sizes.
         let even = ((u128::from(hash) * partitions.len() as u128) >> 64) as usize;
         if begins_before(even) && !begins_before(even + 1) {
             return even;
@@ -202,7 +203,7 @@ impl Batcher {
         after.checked_sub(1).expect("`new` has seen that the first range begins at 0")
     }
 
-    /// Lays out the rows of the present chunk that belong to an open batch.
+    /// Copies the pending rows of the current chunk into an open batch.
     fn lay_out(&mut self, at: usize, rows: &RowColumns) {
         let open = &mut self.open[at];
         if !open.places.is_empty() {
@@ -234,7 +235,7 @@ impl Batcher {
         let mut builder = open.builder.take()?;
         let batch = builder.take_in(&self.pool)?;
         self.open_bytes -= open.bytes();
-        // An open batch of few rows may have it in the end, so there is as much for each partition.
+        // A small open batch may end up holding this buffer, so each partition gets an equal share of the limit.
         if open.bytes() <= SPARE_BYTES_MAX / self.set.partitions.len() {
             self.spare.push(builder);
         }
@@ -250,12 +251,12 @@ impl OpenBatch {
         Self { builder: None, places: Vec::new(), size: empty, first_line: 0, last_line: 0, done: 0 }
     }
 
-    /// Its part of the bytes of all open batches.
+    /// Its contribution to the total size of open batches.
     fn bytes(&self) -> usize {
         if self.size.rows() == 0 { 0 } else { self.size.bytes() }
     }
 
-    /// Adds a row; by how many bytes it has grown.
+    /// Adds a row, and returns the increase in size.
     fn add(&mut self, place: u32, line: u64, bytes: usize) -> usize {
         let before = self.bytes();
         if self.size.rows() == 0 {
@@ -268,8 +269,9 @@ impl OpenBatch {
     }
 }
 
-/// How many bytes each row is taken to have where a batch may end before it: eight for each item of an array of integers. `None` if that
-/// is what `bytes` says. Another rule would cut the batches of loads in another way than the program that began them.
+/// The size of each row for the purpose of batch boundaries, which counts eight bytes for each item of an integer
+/// array. Returns `None` if that equals `bytes`. This rule must not change, or a load that an earlier release started
+/// would resume with different batches.
 fn bounds(rows: &RowColumns, bytes: &[usize]) -> Option<Vec<usize>> {
     let more = |ty| match ty {
         FeatureType::Array(ItemType::Int8) => 7,
@@ -337,7 +339,8 @@ mod tests {
         run_in(batcher, rows, 300)
     }
 
-    /// What the batches of a load are, row by row: whoever goes on with a load that an earlier program began must cut them so.
+    /// The reference implementation of batch boundaries. Resuming a load from an earlier release depends on these
+    /// rules.
     fn by_the_rule(
         group: &FeatureGroup,
         set: &PartitionSet,

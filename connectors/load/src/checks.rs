@@ -1,4 +1,4 @@
-//! Judges a whole load by its [checks](stoa_protocol::checks). The reader has already made failing rows invalid.
+//! Evaluates the [checks](stoa_protocol::checks) of a whole load. The reader has already made failing rows invalid.
 
 use std::sync::Arc;
 

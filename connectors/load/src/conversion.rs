@@ -52,7 +52,8 @@ impl<'a> Conversion<'a> {
         Ok(Self { source: table.open(request, group, options_of(request))?, group, request })
     }
 
-    /// Applies [checks](super::load_checker) to each row. The caller judges their results, which go to its progress.
+    /// Applies [checks](super::load_checker) to each row. The results go to the caller's [`Progress`], and the caller
+    /// evaluates them.
     pub fn set_checker(&mut self, checker: Arc<Checker>) {
         self.source.set_checker(checker);
     }

@@ -31,7 +31,7 @@ const SHARED_WINDOW: usize = 1_024;
 /// Hashing every chunk would slow down loads, so a column is tested for repeats once in this many rows.
 const ROWS_PER_WINDOW: usize = 64 * SHARED_WINDOW;
 
-/// The memory that a load needs, on the node where it has the least room.
+/// The memory that a load needs, on the node with the least headroom.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct MemoryEstimate {

@@ -32,7 +32,7 @@ const SKEW_US_MAX: i64 = 1_000_000;
 /// Checks the first batch that a session sends to each partition. The default accepts all.
 #[derive(Debug, Clone, Default)]
 pub(super) struct EvictionCheck {
-    /// Those that may have evicted a session of the load.
+    /// The partitions that may have evicted a session of the load.
     partitions: Vec<PartitionId>,
     /// The upper halves of sessions that ended before the load's began.
     older: Vec<u64>,

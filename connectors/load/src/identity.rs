@@ -1,8 +1,8 @@
-//! Which load a batch belongs to, so that a second run of the same load continues the first.
+//! Identifies a load, so that running it again resumes the first run.
 //!
-//! The writer session of a load is a number of two halves: the hash of what the load is, and the microsecond at which it
-//! began. So whoever runs the load again, on whatever machine, finds the session by its upper half ([`find_session`]) and learns
-//! from it when the load began.
+//! The ID of a load's writer session has two halves: a hash of the load's identity, and its start time in microseconds.
+//! A later run on any machine finds the session by its upper half ([`find_session`]), and recovers the start time from
+//! it.
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ use stoa_protocol::repartition::Repartition;
 use stoa_protocol::{FeatureGroup, FeatureGroupId};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Partitions that are asked at once: each question is a round of messages between the leader and its followers.
+/// The maximum number of concurrent queries. Each costs a round trip between a partition's leader and its followers.
 pub(super) const ASKED_AT_ONCE: usize = 64;
-/// How long one partition may take to answer: a leader may have to be elected first.
+/// The timeout for one partition's response, which allows for a leader election.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 /// The most upper halves that a node looks up in one request.
 const HASHES_AT_ONCE: usize = 4_096;
@@ -26,11 +26,11 @@ const HASHES_AT_ONCE: usize = 4_096;
 /// A generation and a schema version.
 pub(super) type Schema = (FeatureGroupId, u32);
 
-/// Everything that decides what the batches of a load are, but for the time at which it began. Two runs that agree in it are
-/// of one load.
+/// Everything that determines the batches of a load, except its start time. Two runs with the same identity are the
+/// same load.
 #[derive(Debug, Clone, Copy)]
 pub struct LoadIdentity<'a> {
-    /// The load's name, which its user may choose; a new one makes a load that has run run again.
+    /// The name of the load, which the user can choose. A new name makes a completed load run again.
     pub name: &'a str,
     /// The digest of the file, [`super::SourceFile::digest`].
     pub file_digest: u128,
@@ -40,26 +40,26 @@ pub struct LoadIdentity<'a> {
     pub set: &'a PartitionSet,
     /// As given to [`super::Batcher::new`].
     pub rows_per_batch: usize,
-    /// The time of the load if its user has given one: all its runs have it then, and another time makes another load.
+    /// The explicit load time, if the user gave one. A different time makes a different load.
     pub at_us: Option<i64>,
-    /// As in [`super::LoadOptions`]: the same file read in another way has other rows.
+    /// As in [`super::LoadOptions`]. The same file has different rows under different options.
     pub map: &'a [ColumnMap],
-    /// Likewise.
+    /// As in [`super::LoadOptions`].
     pub text: &'a TextOptions,
 }
 
 impl LoadIdentity<'_> {
-    /// XXH3-64 over all of it: the upper half of the load's session.
+    /// The XXH3-64 hash of the identity, which is the upper half of the session ID.
     ///
-    /// The partitions' ranges are part of it. Were they to change between two runs, the second one would number other
-    /// batches with the same numbers, and partitions would pass over rows that they do not have.
+    /// It includes the partitions' hash ranges. If those changed between runs, the second run would give the same
+    /// sequence numbers to different batches, and partitions would skip rows that they do not have.
     fn hash(&self) -> u64 {
         self.hash_under((self.group.id, self.group.schema_version))
     }
 
     pub(super) fn hash_under(&self, schema: Schema) -> u64 {
         let mut bytes = Vec::new();
-        // The version of what batches are made of and how; raised when files are read or batches are cut differently.
+        // The batching version. Increase it whenever parsing or batch boundaries change.
         2u32.put(&mut bytes);
         self.name.to_owned().put(&mut bytes);
         self.file_digest.put(&mut bytes);
@@ -73,7 +73,7 @@ impl LoadIdentity<'_> {
             partition.id.put(&mut bytes);
             partition.first_hash.put(&mut bytes);
         }
-        // A load without such options is the one that programs without them have begun.
+        // No options add no bytes, so loads from releases without these options keep their identity.
         format_options(self.map, self.text).into_iter().for_each(|said| said.put(&mut bytes));
         xxh3_64(&bytes)
     }
@@ -95,22 +95,22 @@ pub(super) fn format_options(map: &[ColumnMap], text: &TextOptions) -> Vec<Strin
 /// The writer session of a load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LoadSession {
-    /// Its number.
+    /// The session ID.
     pub id: u128,
-    /// Whether a partition knows it: an earlier run has written under it.
+    /// Whether a partition knows the session, because an earlier run has written in it.
     pub is_known: bool,
-    /// What time it is, microseconds since 1970-01-01T00:00:00Z.
+    /// The current time, in microseconds since the Unix epoch.
     pub now_us: i64,
 }
 
 impl LoadSession {
-    /// That of a load that begins at a time, or began then.
+    /// The session of a load with this identity and start time.
     pub fn of(identity: &LoadIdentity<'_>, began_us: i64) -> Self {
         Self { id: session_id(identity.hash(), began_us), is_known: false, now_us: began_us }
     }
 
-    /// The time that counts for the load, microseconds since 1970-01-01T00:00:00Z: when its first run began, or what its user
-    /// has given. It is the event time of rows without one, and "in the future" is measured against it.
+    /// The load time in microseconds since the Unix epoch: the start of its first run, or the time that the user gave.
+    /// It is the event time of rows without one, and the reference for rejecting future events.
     pub fn at_us(&self) -> i64 {
         self.id as u64 as i64
     }
@@ -125,19 +125,21 @@ fn session_id(hash: u64, began_us: i64) -> u128 {
     u128::from(hash) << 64 | u128::from(began_us as u64)
 }
 
-/// The session under which a load is to be run, now that it is `own_now_us` by the clock of this machine.
+/// Finds the session that a load should use, and the partition set to batch its rows by. `own_now_us` is the local
+/// time.
 ///
-/// All partitions are asked for the newest session of the load. Its batches go to the partitions side by side, so a run that
-/// died early may have reached any of them and none of the others; and each forgets sessions by itself. The newest answer
-/// counts: an older one is of a run that was forgotten where a later one asked, whose rows the later one has written again.
-/// If no partition knows the load, it begins now: by the latest of the leaders' clocks rather than by that of this machine, so
-/// that of two loads from two machines the later one stands.
+/// Every partition is asked for its newest session of the load, because an interrupted run may have reached any subset
+/// of them, and each evicts sessions independently. The newest session wins. An older one belongs to a run that a later
+/// run did not find, and whose rows it has written again.
 ///
-/// With the session come the partitions to cut batches by. A load keeps those that it began with, whatever has split or merged since.
+/// If no partition knows the load, it starts now. The latest of the leaders' clocks is used instead of the local one,
+/// so that the later of two loads from different machines wins.
+///
+/// A load keeps the partitions that it started with, even if they have been split or merged since.
 ///
 /// # Errors
-/// [`WriteError`], if a partition cannot be asked. Without its answer an interrupted load might begin anew, and its rows
-/// would stand in the place of what was written since.
+/// [`WriteError`], if a partition does not respond. Without its answer, an interrupted load could start over and
+/// overwrite newer writes.
 pub async fn find_session<T: Transport>(
     client: &Client<T>,
     identity: &LoadIdentity<'_>,
@@ -191,7 +193,7 @@ pub(super) async fn find_under<T: Transport>(
         }
     });
     let answers: Vec<_> = stream::iter(questions).buffer_unordered(ASKED_AT_ONCE).try_collect().await?;
-    // A partition whose leader is of an earlier program says nothing.
+    // A leader that runs an earlier release returns no answer.
     let answers = || answers.iter().flatten();
     let now_us = answers().map(|answer| answer.time_us).max().unwrap_or(own_now_us);
     let known = answers().filter_map(|answer| answer.session).max_by_key(|session| *session as u64 as i64);
@@ -206,7 +208,7 @@ pub(super) async fn find_under<T: Transport>(
     })
 }
 
-/// A set, and then what it was before each of its splits and merges, the last one first.
+/// Yields a partition set, and then its layout before each split or merge, newest first.
 fn layouts<'a>(set: &PartitionSet, history: &'a [Repartition]) -> impl Iterator<Item = PartitionSet> + use<'a> {
     let mut earlier = history.iter().rev();
     std::iter::successors(Some(set.clone()), move |set| earlier.find_map(|repartition| repartition.undo(set)))

@@ -1,4 +1,4 @@
-//! What became of the rows of a batch.
+//! Classifies acknowledged rows as written, unchanged, deleted or expired.
 
 use std::time::Duration;
 
@@ -10,30 +10,30 @@ use stoa_protocol::fate::KeyFate;
 
 use super::Fates;
 
-/// Keys that a partition is asked about, for rows that changed nothing: enough to tell that a delete keeps rows out, and no load that is
-/// repeated takes much longer for it. Rows beyond count as unchanged.
+/// The maximum number of unchanged keys per partition whose status is queried. That is enough to notice rows blocked by
+/// tombstones, without slowing down a repeated load much. Further rows count as unchanged.
 const ASKED_MAX: usize = 10_000;
-/// How long such a question may take. It is for a message alone.
+/// The timeout for that query. It is short because the result only affects the report.
 const ASK_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Says what became of rows of one partition.
+/// Classifies the rows of one partition.
 pub(super) struct Judge<T: Transport> {
     group: Group<T>,
     /// Rows with an earlier event time have expired.
     expired_before_us: i64,
-    /// Keys of rows that changed nothing, to be asked about.
+    /// The keys of unchanged rows, whose status is queried at the end.
     stood: Vec<Vec<u8>>,
 }
 
 impl<T: Transport> Judge<T> {
-    /// One that judges by what the time is now.
+    /// Creates a classifier that evaluates expiry at `now_us`.
     pub fn new(group: Group<T>, now_us: i64) -> Self {
         let expired_before_us = group.definition().expired_before(now_us);
         Self { group, expired_before_us, stood: Vec::new() }
     }
 
-    /// The fates of a batch's rows. Those in the places `stood`, ascending, were not written by this run: an earlier run of the
-    /// load had written them, or something newer stands.
+    /// Classifies the rows of a batch. `unchanged` has the ascending indexes of the rows that this run did not write,
+    /// because an earlier run had written them or the stored row is newer.
     pub fn fates(&mut self, batch: &RowBatch, stood: &[u32]) -> Fates {
         let is_upsert = |row: usize| batch.op(row) == RowOp::Upsert;
         let is_expired = |row: &usize| batch.event_time(*row) < self.expired_before_us && is_upsert(*row);
@@ -45,13 +45,13 @@ impl<T: Transport> Judge<T> {
         Fates { written: written as u64, unchanged: stood.len() as u64, expired: expired as u64, ..Fates::default() }
     }
 
-    /// Of the rows that were called unchanged: those that a delete keeps out.
+    /// Counts the rows classified as unchanged that were actually blocked by a tombstone.
     pub async fn kept_out(self) -> Fates {
         let mut fates = Fates::default();
         if self.stood.is_empty() {
             return fates;
         }
-        // Nodes of an earlier version cannot say.
+        // Nodes of an earlier release do not support this request.
         for fate in self.group.fates(&self.stood, ASK_DEADLINE).await.unwrap_or_default() {
             if let KeyFate::Deleted(deletion) = fate {
                 fates.deleted += 1;

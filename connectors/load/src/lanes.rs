@@ -1,4 +1,4 @@
-//! The batches of a load on their way: one task drives the client's [`Pipeline`], and adds up what is acknowledged.
+//! Sends the batches of a load. One task drives the client's [`Pipeline`] and counts the acknowledgements.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
@@ -18,7 +18,7 @@ use super::judge::Judge;
 use super::steps::{Step, Steps};
 use super::{Acknowledged, Fates, LoadReport, LoadSession, Progress, ReadyBatch};
 
-/// Partitions that are asked at once what a delete keeps out.
+/// The maximum number of partitions that are queried concurrently for tombstones.
 const ASKED_AT_ONCE: usize = 64;
 
 const FAULT: &str = "internal error: the partition writer panicked; see the log for details";
@@ -28,31 +28,31 @@ const FAULT: &str = "internal error: the partition writer panicked; see the log 
 pub struct LaneFailure {
     /// The partition.
     pub partition: PartitionId,
-    /// The batch's number there.
+    /// The batch's sequence number within the partition.
     pub sequence: u64,
-    /// Why.
+    /// The error message.
     pub error: String,
 }
 
-/// The writers of all partitions: what a load does once its file is cut into batches.
+/// Sends the batches of a load to their partitions.
 ///
-/// It knows no file. Batches of a session are sent in the order of their numbers, and whoever sends them all again, under
-/// the same session, goes on where the session had come to.
+/// It does not know about files. The batches of a session are sent in sequence order. If the caller sends them all
+/// again in the same session, each partition continues after the last batch that it applied.
 pub struct Lanes<T: Transport> {
     told: Arc<Told>,
-    /// `None` once all batches have come.
+    /// `None` after the last batch.
     batches: Option<mpsc::Sender<Step>>,
     /// The partitions whose batches are deduplicated by event ID.
     by_id: BTreeSet<PartitionId>,
     task: tokio::task::JoinHandle<Option<()>>,
-    /// The partition of the last batch that came.
+    /// The partition of the most recently submitted batch.
     last: Option<PartitionId>,
-    /// Of all batches that came.
+    /// The total size of all submitted batches.
     bytes: u64,
     transport: PhantomData<fn() -> T>,
 }
 
-/// What was acknowledged, kept outside the task: if that panics, it is still told.
+/// The state of the writes. It is kept outside the task, so that it can still be reported if the task panics.
 struct Told {
     sums: Mutex<Sums>,
     progress: Arc<dyn Progress>,
@@ -64,7 +64,7 @@ struct Told {
 struct Sums {
     acknowledged: BTreeMap<PartitionId, Acknowledged>,
     rows: u64,
-    /// Of the batches that are no longer on their way.
+    /// The total size of the batches that are no longer in flight.
     bytes: u64,
     rows_older: u64,
     unchecked: usize,
@@ -83,7 +83,8 @@ pub(crate) fn is_denial(error: &WriteError) -> bool {
 }
 
 impl<T: Transport> Lanes<T> {
-    /// Writers of a load into a group; no partition is asked before its first batch comes. `total` rows are told to `progress`.
+    /// Starts the sending task. It contacts a partition only when its first batch arrives. `total` is the row count
+    /// that is passed to `progress`.
     pub fn new(group: Group<T>, session: LoadSession, progress: Arc<dyn Progress>, total: Option<u64>) -> Self {
         let has_event_id = group.definition().has_event_id();
         let told = Arc::new(Told { sums: Mutex::default(), progress, total, has_event_id });
@@ -105,7 +106,7 @@ impl<T: Transport> Lanes<T> {
         self.by_id.insert(partition);
     }
 
-    /// Hands a batch over, once there is room for it; false if the load has failed.
+    /// Submits a batch, and waits if the pipeline is full. Returns false if the load has failed.
     pub async fn send(&mut self, batch: ReadyBatch) -> bool {
         self.last = Some(batch.partition);
         self.bytes += batch.batch.bytes().len() as u64;
@@ -113,12 +114,12 @@ impl<T: Transport> Lanes<T> {
         batches.send(Step { by_id: self.by_id.contains(&batch.partition), ready: batch, before: false }).await.is_ok()
     }
 
-    /// The bytes of the batches that are still on their way; 0 once the load has failed.
+    /// The total size of the batches in flight, or 0 once the load has failed.
     pub fn pending_bytes(&self) -> u64 {
         if self.told.has_failed() || self.task.is_finished() { 0 } else { self.bytes - self.told.sums().bytes }
     }
 
-    /// Waits for all batches, and adds up what became of them. The failure that was known first.
+    /// Waits for all batches, and adds their results to `report`. Returns the first failure, if any.
     pub async fn finish(mut self, report: &mut LoadReport) -> Option<LaneFailure> {
         self.join(report).await
     }
@@ -158,7 +159,7 @@ impl<T: Transport> Lanes<T> {
     }
 }
 
-/// Nobody waits for them any more: what was sent arrives or does not, and the rest is not sent.
+/// Aborts the task. Batches in flight may or may not be applied, and the rest are not sent.
 impl<T: Transport> Drop for Lanes<T> {
     fn drop(&mut self) {
         self.task.abort();
@@ -185,7 +186,8 @@ async fn write_all<T: Transport>(
                 if catch_unwind(AssertUnwindSafe(|| told.take(judge, step, outcome))).is_err() {
                     told.fail(partition, FAULT.to_owned());
                 }
-                // What is under way is still told. The rest would only take its turn at the deadline, if the cluster is down.
+                // Batches in flight are still counted. The rest are dropped, because if the cluster is down, each would
+                // only wait for its deadline.
                 if told.has_failed() {
                     pipeline.stop();
                     coming.close();
@@ -207,7 +209,7 @@ async fn write_all<T: Transport>(
     }
 }
 
-/// What became of a batch.
+/// The result of an acknowledged batch.
 struct Wrote {
     rows: u64,
     /// Whether an earlier run had written it.
@@ -232,7 +234,7 @@ impl Told {
                 }
                 return;
             }
-            // Behind a batch that has failed none counts, whatever became of one that was sent ahead.
+            // Batches after a failed one are not counted, even if they were pipelined and succeeded.
             Ok(_) if self.has_failed() && sequence != self.next_of(partition) => return,
             Ok(answer) => {
                 self.sums().unchecked += answer.unchecked(batch.rows());
@@ -254,7 +256,7 @@ impl Told {
         );
     }
 
-    /// The next batch of a partition is not acknowledged.
+    /// Records that the next batch of a partition has failed.
     fn fail(&self, partition: PartitionId, error: String) {
         let sequence = self.next_of(partition);
         self.sums().first_failure.get_or_insert(LaneFailure { partition, sequence, error });

@@ -1,13 +1,17 @@
-//! Feature files on their way into a group: `stoa load GROUP FILE`.
+//! Bulk loads into a feature group, as in `stoa load GROUP FILE`.
 //!
-//! A file is read by [`stoa_files`], in chunks of rows; a [`Batcher`] turns rows into one row batch after the other for each
-//! partition; [`load`] sends them through the pipeline of the client.
+//! [`stoa_files`] reads the input in chunks, a [`Batcher`] groups the rows into batches for each partition, and
+//! [`load`] sends those through the client's pipeline. This crate uses only the client's API, and must not know about
+//! file formats or the node's internals.
 //!
-//! The same file, group, options and partition ranges give the same batches, byte for byte. That makes a load resumable:
-//! its batches are written under one writer session ([`find_session`]) and numbered 1, 2, 3 … for each partition,
-//! so a second run repeats them and the partitions pass over those they have. `repeat.rs` decides when it starts over instead.
+//! The same file, feature group, options and partition ranges produce the same batches, byte for byte, which makes a
+//! load resumable. Its batches are written in one writer session ([`find_session`]), with sequence numbers for each
+//! partition, so a second run skips those that were already applied. `repeat.rs` decides when it starts over instead.
 //!
-//! A [`Job`] records a load, and stages and switches the generation of one that replaces all rows.
+//! A [`Job`] records a load in the cluster. If the load replaces all rows, the job also stages a new generation and
+//! switches to it.
+//!
+//! Start reading at [`load`], and then [`run_job`].
 
 mod batcher;
 mod checks;

@@ -22,7 +22,7 @@ use super::{
 
 type Opener = dyn Fn(&FeatureGroup, LoadOptions) -> Result<SourceFile, LoadError> + Send + Sync;
 
-/// A load whose file fits its group. Nothing has been written yet.
+/// An input that was opened and matches its feature group. Nothing has been written yet.
 pub struct OpenLoad<T: Transport> {
     pub(super) group: Group<T>,
     pub(super) request: LoadRequest,
@@ -41,7 +41,7 @@ pub struct OpenLoad<T: Transport> {
 }
 
 impl<T: Transport> OpenLoad<T> {
-    /// Opens the file, and asks the cluster how far the load has come.
+    /// Opens the file, and looks up the session of any earlier run.
     ///
     /// # Errors
     /// [`LoadFailure`]; nothing was written.
@@ -120,7 +120,7 @@ impl<T: Transport> OpenLoad<T> {
         self.history_timeout = timeout;
     }
 
-    /// The group that is loaded into.
+    /// The target feature group.
     pub fn group(&self) -> &FeatureGroup {
         self.group.definition()
     }
@@ -135,7 +135,7 @@ impl<T: Transport> OpenLoad<T> {
         self.session
     }
 
-    /// Reads the whole file; the number of its rows.
+    /// Validates the whole file, and returns its number of rows.
     ///
     /// # Errors
     /// [`LoadFailure::BadRows`], if any of them cannot be written; [`LoadFailure::File`].
@@ -156,7 +156,7 @@ impl<T: Transport> OpenLoad<T> {
         Ok(())
     }
 
-    /// Writes the rows of the file that can be written.
+    /// Writes the valid rows of the file.
     ///
     /// # Errors
     /// [`LoadFailure`], with a report of what was written until then.

@@ -1,7 +1,7 @@
 //! Keeps a bulk load from writing faster than history is archived.
 //!
 //! Nodes retain a limited amount of log for archivers, and the feature groups of a partition set share their logs. The
-//! loader asks the nodes how much room is left, sends part of that, and asks again.
+//! loader asks the nodes how much of that is free, sends part of it, and asks again.
 
 use std::time::Duration;
 
@@ -117,7 +117,7 @@ impl<T: Transport> Pacer<T> {
 struct Verdict {
     /// `None` if there is no archiver to wait for.
     credit: Option<u64>,
-    /// Whether an archiver has no room, even without the pending bytes.
+    /// Whether an archiver's backlog is full, even without the pending bytes.
     is_full: bool,
     /// Whether the feature group's own archiver has timed out.
     is_stalled: bool,

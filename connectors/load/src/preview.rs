@@ -1,4 +1,5 @@
-//! What a load would do: the whole file is read and checked, and nothing is written. Of the cluster it needs the group's definition alone.
+//! Dry runs, which read and validate the whole input but write nothing. They need only the feature group's definition
+//! from the cluster.
 
 use std::sync::Arc;
 
@@ -10,26 +11,26 @@ use stoa_protocol::{FeatureGroup, FeatureType, Storage, Value};
 use super::reading::apart;
 use super::{Frame, LoadError, LoadReport, LoadRequest, LoadRow, Progress, SourceFile, TableInput};
 
-/// Rows of a chunk.
+/// The number of rows per chunk.
 const CHUNK_ROWS: usize = 4_096;
-/// Rows that are shown: enough to see whether columns were taken for what they are.
+/// The number of sample rows, which is enough to see whether the columns were interpreted correctly.
 const ROWS_SHOWN: usize = 3;
 
 /// What a load would do.
 #[derive(Debug, Clone)]
 pub struct Preview {
-    /// The columns that are read, the key's first; features in the order of the values of rows.
+    /// The columns that are read: the keys, the event time, and then the features in value order.
     pub columns: Vec<SourceColumn>,
-    /// The first rows that can be written, with their values as reads would show them.
+    /// The first valid rows, with their values as reads would return them.
     pub rows: Vec<LoadRow>,
-    /// As that of a load into an empty group: "written" is what it would write.
+    /// The report that a load into an empty feature group would produce.
     pub report: LoadReport,
 }
 
-/// Reads a file as a load of this request would, and begins none.
+/// Reads a file as this request would, without starting a load.
 ///
 /// # Errors
-/// If the file cannot be loaded whatever its rows are.
+/// If the file as a whole cannot be loaded. Invalid rows are only counted in the report.
 pub async fn preview(
     group: &FeatureGroup,
     request: &LoadRequest,
@@ -121,7 +122,7 @@ fn read_all(
     Ok(Preview { columns: source.columns(), rows, report })
 }
 
-/// A value that has been narrowed and widened.
+/// Rounds a value to the precision of its storage format.
 fn as_read(value: &Value, ty: FeatureType, storage: Storage) -> Value {
     let mut bytes = Vec::new();
     match value {

@@ -1,37 +1,38 @@
-//! Reading beside the runtime: decoding a file blocks, and the runtime's threads carry the network.
+//! Reads inputs on dedicated threads, because decoding blocks and the runtime's threads serve the network.
 //!
-//! A thread that ends without saying so has panicked. That is a failure, never the end of the file.
+//! A reader that exits without sending a final item has panicked. That is reported as a failure, never as the end of
+//! the file.
 
 use tokio::sync::{mpsc, oneshot};
 
 use super::{BadRow, LoadError, ReadyBatch};
 
-/// Batches that were laid out and wait to be taken. A chunk of rows fills a dozen at once, and a thread that sleeps between any two of
-/// them reads no more; each has 2 MiB at the most, and a twentieth of that as a rule.
+/// The maximum number of queued batches. One chunk can fill a dozen at once, and a shorter queue would block the reader
+/// between them. A batch has at most 2 MiB, and typically a twentieth of that.
 const WAITING_MAX: usize = 16;
 
-/// What comes out of a file.
+/// A message from the thread that reads an input.
 pub enum Item {
-    /// Rows that go to one partition.
+    /// A batch for one partition.
     Batch(ReadyBatch),
-    /// Rows were read.
+    /// A chunk of rows was read.
     Rows {
-        /// How many, good and bad.
+        /// The number of rows, valid and invalid.
         read: u64,
-        /// How many of them cannot be written.
+        /// The number of invalid rows.
         bad: u64,
-        /// The first of these.
+        /// The first invalid rows.
         first_bad: Vec<BadRow>,
     },
     /// The file was read to its end.
     End,
-    /// Nothing more comes.
+    /// Reading has failed. No more items follow.
     Failed(LoadError),
 }
 
-/// Why the reader ends before the file does.
+/// Why the reader stopped before the end of the file.
 pub(super) enum ReadEnd {
-    /// Nobody wants more.
+    /// The receiver was dropped.
     Unwanted,
     /// The file cannot be read.
     Failed(LoadError),
@@ -43,7 +44,7 @@ impl From<LoadError> for ReadEnd {
     }
 }
 
-/// The reader's end.
+/// The sending end of the channel, which the reader holds.
 pub(super) struct Output(mpsc::Sender<Item>);
 
 impl Output {
@@ -64,11 +65,11 @@ impl Output {
     }
 }
 
-/// What a file that is being read gives; made by [`super::read_file`]. Dropped, it ends the reader.
+/// The receiving end of a file reader, created by [`super::read_file`]. Dropping it stops the reader.
 pub struct Input(mpsc::Receiver<Item>);
 
 impl Input {
-    /// The next item; [`Item::Failed`] if the reader is gone and has not said why.
+    /// Returns the next item, or [`Item::Failed`] if the reader has exited without a final one.
     pub async fn next(&mut self) -> Item {
         self.0.recv().await.unwrap_or(Item::Failed(LoadError::Stopped { what: "read the file" }))
     }
@@ -95,7 +96,7 @@ pub(super) fn channel() -> (Output, Input) {
     (Output(send), Input(receive))
 }
 
-/// Runs something that blocks on a thread of its own, and waits for it.
+/// Runs blocking work on a dedicated thread, and waits for the result.
 pub(super) async fn apart<R: Send + 'static>(
     what: &'static str,
     work: impl FnOnce() -> R + Send + 'static,

@@ -37,7 +37,7 @@ pub struct Replay<T: Transport> {
     lanes: Lanes<T>,
     /// `None` once the archiver has timed out. Restoring the online store matters more than a gap in history.
     pacer: Option<Pacer<T>>,
-    /// The number of each partition's last batch.
+    /// The sequence number of each partition's last batch.
     numbers: BTreeMap<PartitionId, u64>,
 }
 
@@ -115,7 +115,7 @@ impl<T: Transport> Replay<T> {
     /// or if event IDs could not be checked.
     ///
     /// # Errors
-    /// Why the first one was not.
+    /// The error of the first batch that failed.
     pub async fn finish(self) -> Result<Option<String>, String> {
         let stalled = "the archiver is not running, so the history may have a gap. See `stoa history status`";
         let note = self.pacer.map_or(Some(stalled.into()), |pacer| pacer.note());

@@ -1,4 +1,4 @@
-//! What a load says of itself: how far it came, and what became of every row.
+//! The report of a load: its progress, and the outcome of every row.
 
 use std::collections::BTreeMap;
 
@@ -6,49 +6,49 @@ use stoa_protocol::PartitionId;
 
 use super::{BadRow, SourceFile};
 
-/// Bad rows that are kept for the report.
+/// The maximum number of invalid rows that a report lists.
 pub const BAD_ROWS_SHOWN: usize = 20;
 
 /// What one partition has acknowledged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Acknowledged {
-    /// Batches 1 to this one.
+    /// The sequence number of the last acknowledged batch, which is also their count.
     pub batches: u64,
-    /// Of these, the ones that an earlier run had written.
+    /// The number of those batches that an earlier run had written.
     pub batches_before: u64,
-    /// Rows in them.
+    /// The number of rows in the acknowledged batches.
     pub rows: u64,
-    /// Of these, the ones that an earlier run had written.
+    /// The number of those rows that an earlier run had written.
     pub rows_before: u64,
-    /// The first line of the file among them; 0 if there is none.
+    /// The line of the first acknowledged row, or 0 if there is none.
     pub first_line: u64,
-    /// The last line of the file among them; other partitions' lines lie between.
+    /// The line of the last acknowledged row. The range also contains rows of other partitions.
     pub last_line: u64,
 }
 
-/// What became of the rows that partitions have acknowledged, each in one of these. With the bad ones they are all rows of a
-/// load that has ended well.
+/// The number of acknowledged rows with each outcome. After a successful load, these and the invalid rows add up to all
+/// rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Fates {
-    /// This run wrote them, and reads show them.
+    /// Rows that this run wrote, and that reads return.
     pub written: u64,
-    /// Nothing changed: an earlier run of this load had written them, or what stands is newer.
+    /// Rows that changed nothing, because an earlier run had written them or the stored row is newer.
     pub unchanged: u64,
-    /// Nothing changed: a delete keeps them out.
+    /// Rows that changed nothing, because their key has a newer tombstone.
     pub deleted: u64,
-    /// When the last of these deletes is forgotten, microseconds since 1970-01-01T00:00:00Z.
+    /// When the last of those tombstones expires, in microseconds since the Unix epoch.
     pub deleted_until_us: Option<i64>,
-    /// They are older than rows of the group live: no read shows them.
+    /// Rows that are older than the feature group's TTL, so that reads do not return them.
     pub expired: u64,
 }
 
 impl Fates {
-    /// Rows of which a read shows something.
+    /// The number of rows whose keys can be read.
     pub fn readable(&self) -> u64 {
         self.written + self.unchanged
     }
 
-    /// Some rows that were called unchanged are kept out by a delete.
+    /// Moves rows that were blocked by tombstones from `unchanged` to `deleted`.
     pub(super) fn correct(&mut self, kept_out: &Self) {
         self.add(kept_out);
         self.unchanged -= kept_out.deleted;
@@ -63,27 +63,27 @@ impl Fates {
     }
 }
 
-/// How a load went.
+/// The result of a load.
 #[derive(Debug, Clone, Default)]
 pub struct LoadReport {
-    /// When the first run of the load began, microseconds since 1970-01-01T00:00:00Z. `None` if its user has given the time
-    /// that counts.
+    /// The start of the load's first run, in microseconds since the Unix epoch. `None` if the user gave an explicit
+    /// load time.
     pub began_us: Option<i64>,
-    /// Rows of the file.
+    /// The number of rows that were read, valid and invalid.
     pub rows_read: u64,
-    /// Rows that partitions have taken in, those of an earlier run included.
+    /// Rows that partitions have acknowledged, including those of an earlier run.
     pub rows_acknowledged: u64,
     /// Rows that an earlier run had written.
     pub rows_before: u64,
-    /// Rows that were older than what was there, and changed nothing.
+    /// Rows that changed nothing because the stored row was newer.
     pub rows_older: u64,
-    /// Rows that could not be written.
+    /// The number of invalid rows.
     pub rows_bad: u64,
-    /// The first of them.
+    /// The first invalid rows.
     pub bad: Vec<BadRow>,
-    /// What became of the others.
+    /// The outcomes of the valid rows.
     pub fates: Fates,
-    /// What was guessed of the file, or passed over in it, in words.
+    /// Notes for the user, such as what was guessed or skipped.
     pub notes: Vec<String>,
     /// File columns that were not read.
     pub ignored_columns: Vec<String>,
@@ -92,7 +92,7 @@ pub struct LoadReport {
 }
 
 impl LoadReport {
-    /// Whether an earlier run had written all that can be written, so that this one wrote nothing.
+    /// Whether an earlier run had written all valid rows, so that this one wrote nothing.
     pub fn was_loaded_before(&self) -> bool {
         self.rows_before > 0 && self.rows_before == self.rows_acknowledged
     }
@@ -102,7 +102,7 @@ impl LoadReport {
         self.rows_acknowledged.saturating_sub(self.rows_before + self.fates.written)
     }
 
-    /// Why the file has brought nothing that can be read, if that is so.
+    /// A warning for the user if the load produced no readable rows.
     pub fn warning(&self) -> Option<&'static str> {
         let Self { rows_read, rows_bad, fates, .. } = self;
         if *rows_read == 0 {

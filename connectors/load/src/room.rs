@@ -15,7 +15,8 @@ use super::{LoadFailure, Survey};
 const DEADLINE: Duration = Duration::from_secs(3);
 const METADATA_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Returns a note if previous generations have to make room. That of a retry must stay, because it has the last good rows.
+/// Returns a note if previous generations must be evicted to free memory. A retry must keep its own previous
+/// generation, which has the last good rows.
 pub(super) async fn check<T: Transport>(
     group: &Group<T>,
     input: &Survey,

@@ -1,8 +1,8 @@
-//! One load from file to acknowledgement: what `stoa load` does, and the demo with it.
+//! Runs a load from file to acknowledgement, for `stoa load` and the demo.
 //!
-//! The rows of the file become batches, one partition each, numbered from 1 in their partition; each batch is one step of
-//! the load's writer session, applied whole or not at all, and once however often it is sent. A second run of the same
-//! load asks each partition how far it has come and goes on from there.
+//! The rows become batches, each for one partition and with a sequence number in it. A batch is written in the load's
+//! writer session, so it is applied atomically, and only once however often it is sent. A second run asks each
+//! partition for its last sequence number, and continues from there.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -50,16 +50,16 @@ pub struct LoadRequest {
     pub name: Option<String>,
     /// What to do with bad rows.
     pub on_bad: OnBad,
-    /// What to do with columns that the group has not.
+    /// What to do with columns that are not in the feature group.
     pub unknown_columns: UnknownColumns,
-    /// Columns whose names in the group do not follow from those in the file.
+    /// Explicit mappings for columns that do not match by name.
     pub map: Vec<ColumnMap>,
-    /// How the texts and numbers of the file are to be read.
+    /// Overrides for format detection.
     pub text: TextOptions,
-    /// Rows of a batch.
+    /// The maximum number of rows in a batch.
     pub rows_per_batch: usize,
-    /// The time of the load, microseconds since 1970-01-01T00:00:00Z: the event time of rows of a group that has none,
-    /// and what "in the future" is measured against. `None` for the time at which it begins, which later runs keep.
+    /// The load time, in microseconds since the Unix epoch. It is the event time if the feature group has no event time
+    /// column, and the reference for rejecting future events. The default is the start of the load's first run.
     pub at_us: Option<i64>,
 }
 
@@ -75,7 +75,7 @@ impl LoadRequest {
         LoadIdentity { name, file_digest, group, set, rows_per_batch, at_us, map, text }
     }
 
-    /// How the file is read by a load of this time.
+    /// The options for reading the file with this load time.
     pub(super) fn options(&self, load_time_us: i64) -> LoadOptions {
         let Self { unknown_columns, map, text, .. } = self;
         LoadOptions { load_time_us, unknown_columns: *unknown_columns, map: map.clone(), text: text.clone() }
@@ -83,7 +83,7 @@ impl LoadRequest {
 }
 
 impl LoadFailure {
-    /// What was read and acknowledged until then, if the load came that far.
+    /// The report up to the failure, if the load had started reading rows.
     pub fn report(&self) -> Option<&LoadReport> {
         match self {
             Self::File(_) | Self::Group(_) | Self::Session(_) => None,
@@ -92,30 +92,31 @@ impl LoadFailure {
     }
 }
 
-/// Why a load ended early. What was acknowledged stays; the same load may be run again.
+/// Why a load failed. Acknowledged rows remain written, and the same load can be run again.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadFailure {
     /// The file cannot be loaded. Nothing was written.
     #[error(transparent)]
     File(#[from] LoadError),
-    /// Rows cannot be written, and the load was to abort then, or checks have refused it. Nothing was written.
+    /// There are invalid rows under [`OnBad::Abort`], or checks have rejected the load. Nothing was written.
     #[error("{}", describe_bad_rows(.0))]
     BadRows(Box<LoadReport>),
     /// The group cannot be opened, or the caller may not write to it. Nothing was written.
     #[error("{0}")]
     Group(WriteError),
-    /// Whether an earlier run of the load has begun cannot be said. Nothing was written.
+    /// A partition could not be asked for the session of an earlier run. Nothing was written.
     #[error("a partition could not be asked whether this load had already started, so nothing was written: {0}")]
     Session(WriteError),
     /// The file could not be read to its end.
     #[error("{error}. {} rows were acknowledged; run the same load again to resume", .report.rows_acknowledged)]
     Interrupted {
-        /// Why.
+        /// The read error.
         error: LoadError,
         /// What was acknowledged until then.
         report: Box<LoadReport>,
     },
-    /// A batch was not acknowledged; the error says whether it may have been written. The same load settles it.
+    /// A batch was not acknowledged. The error says whether it may have been written, and running the load again
+    /// resolves that.
     #[error(
         "batch {sequence} of partition {partition} was not acknowledged: {error}. {}",
         if *.sequence == NO_SESSION { "Some events may have been counted. A write with a name can be repeated safely" }
@@ -125,9 +126,9 @@ pub enum LoadFailure {
     Write {
         /// The partition.
         partition: PartitionId,
-        /// The batch's number there.
+        /// The batch's sequence number within the partition.
         sequence: u64,
-        /// Why.
+        /// The error message.
         error: String,
         /// What was acknowledged until then.
         report: Box<LoadReport>,
@@ -140,13 +141,13 @@ fn describe_bad_rows(report @ LoadReport { rows_bad, rows_read, .. }: &LoadRepor
     })
 }
 
-/// What a load tells while it runs. Called often.
+/// Receives the progress of a load. Its methods are called often, so they should be cheap.
 pub trait Progress: Send + Sync + 'static {
     /// The following calls are about this input.
     fn begin_input(&self, _file: &Path) {}
-    /// Rows checked, of how many if that is known.
+    /// Receives the number of rows validated so far, and the total if it is known.
     fn checked(&self, rows: u64, total: Option<u64>);
-    /// Rows acknowledged, of how many if that is known.
+    /// Receives the number of rows acknowledged so far, and the total if it is known.
     fn acknowledged(&self, rows: u64, total: Option<u64>);
     /// Receives every invalid row once, in input order. A report keeps only the first few.
     fn bad_rows(&self, _rows: &[BadRow]) {}
@@ -162,7 +163,7 @@ pub trait Progress: Send + Sync + 'static {
     }
 }
 
-/// Tells nothing.
+/// A [`Progress`] that ignores all updates.
 pub struct Silent;
 
 impl Progress for Silent {
@@ -202,7 +203,7 @@ pub(super) fn with_digest(source: SourceFile) -> Result<(SourceFile, u128), Load
     source.digest().map(|digest| (source, digest))
 }
 
-/// Reads a file beside the runtime, and cuts it into batches: all that a load does before it sends them.
+/// Reads a file on a dedicated thread and groups its rows into batches, without sending them.
 ///
 /// # Errors
 /// If no thread can be started.
@@ -234,7 +235,7 @@ pub(super) fn check_chunks(
     Ok(report)
 }
 
-/// Reads the file and cuts it into batches.
+/// Reads the file, and sends its row counts and batches to `send`.
 pub(super) fn read_batches(
     source: &SourceFile,
     mut batcher: Batcher,
@@ -247,14 +248,14 @@ pub(super) fn read_batches(
         progress.bad_rows(&chunk.bad);
         let read = chunk.len() as u64;
         let bad = chunk.bad.len() as u64;
-        // First, so that a load that fails has counted every row that it sent.
+        // Counts go first, so that a failed load has counted every row that it sent.
         send.rows(read, bad, chunk.bad.into_iter().take(BAD_ROWS_SHOWN).collect())?;
         batches.into_iter().try_for_each(|batch| send.batch(batch))?;
     }
     batcher.finish().into_iter().try_for_each(|batch| send.batch(batch))
 }
 
-/// Carries what the reader finds to the partitions. Whatever happens, the report says what was acknowledged.
+/// Forwards the reader's batches to the partitions. Even after a failure, the report says what was acknowledged.
 pub(super) async fn transfer<T: Transport>(
     mut items: Input,
     mut lanes: Lanes<T>,
@@ -296,7 +297,7 @@ pub(super) async fn transfer<T: Transport>(
             }
         }
     }
-    // Ends the reader if it is still at it.
+    // This stops the reader if it is still running.
     drop(items);
     let failed = lanes.join(&mut report).await.or(stalled);
     if let Some(error) = lanes.denial() {

@@ -1,8 +1,8 @@
-//! One batch of a load as a step of its session. A number means the same rows in every run of the load, so a partition that has come beyond it
-//! has these rows, whoever sent them.
+//! Writes the batches of a load in its writer session. A sequence number denotes the same rows in every run of the
+//! load, so a partition that has reached it has those rows, whichever run sent them.
 //!
-//! A load keeps the partitions that it began with. The batches of one that is split or merged meanwhile are **forwarded**: cut anew, one
-//! after the other, and written in a second session.
+//! A load keeps the partitions that it started with. If one is split or merged meanwhile, its batches are
+//! **forwarded**: they are repartitioned one at a time, and written in a second session.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,10 +18,10 @@ use tokio::sync::OnceCell;
 
 use super::ReadyBatch;
 
-/// How long one batch may take over all attempts: a zone may be lost and a leader elected meanwhile.
+/// The deadline for one batch over all attempts, which allows for the loss of a zone and a leader election.
 pub(super) const BATCH_DEADLINE: Duration = Duration::from_secs(30);
 
-/// A batch on its way.
+/// A batch in the pipeline.
 pub(super) struct Step {
     pub ready: ReadyBatch,
     /// Whether an earlier run had written it.
@@ -30,7 +30,7 @@ pub(super) struct Step {
     pub by_id: bool,
 }
 
-/// Writes the steps of one session.
+/// Writes the batches of one session.
 pub(super) struct Steps<'a, T: Transport> {
     client: &'a Client<T>,
     session: u128,
@@ -39,18 +39,18 @@ pub(super) struct Steps<'a, T: Transport> {
     lanes: Mutex<BTreeMap<PartitionId, Arc<Lane>>>,
 }
 
-/// What is known of the batches of one partition.
+/// The progress of one partition.
 #[derive(Default)]
 struct Lane {
-    /// How far it had come before this run.
+    /// The last sequence number that the partition had applied before this run.
     found: OnceCell<u64>,
-    /// How far it came, once it has left the map; `None` if it was erased before it could be asked.
+    /// Its final sequence number, once it has been retired. `None` if it was deleted before it could be asked.
     reached: OnceCell<Option<u64>>,
-    /// The last batch that is written.
+    /// The highest sequence number that is known to be written.
     written: AtomicU64,
-    /// The last one whose outcome was left open, and why.
+    /// The highest sequence number whose outcome is unknown, and its error.
     open: Mutex<Option<(u64, WriteError)>>,
-    /// Why one was not forwarded whole. No part of it is sent twice.
+    /// The error of a batch that was only partly forwarded. It is not retried, so that no part is sent twice.
     failure: OnceLock<WriteError>,
 }
 
@@ -81,7 +81,7 @@ impl<'a, T: Transport> Steps<'a, T> {
         (Step { ready, before, by_id }, outcome)
     }
 
-    /// The last batch that a partition has; `None` if it is erased.
+    /// The last sequence number that a partition has applied, or `None` if the partition was deleted.
     async fn reached(&self, partition: PartitionId) -> Result<Option<u64>, WriteError> {
         match self.client.session(partition, self.session, BATCH_DEADLINE).await {
             Ok(SessionAnswer { last, .. }) => Ok(Some(last)),
@@ -107,7 +107,7 @@ impl<'a, T: Transport> Steps<'a, T> {
         match (lane.reached.get_or_try_init(|| self.reached(partition)).await.copied(), open) {
             (Ok(Some(reached)), _) if sequence <= reached => Ok(applied(Vec::new())),
             (Ok(None) | Err(_), Some((_, error))) | (Err(error), None) => Err(error),
-            // It was sent ahead, and comes again in its turn.
+            // This batch was pipelined ahead of its predecessors. The pipeline retries it in order.
             _ if lane.written.load(Ordering::Relaxed) + 1 < sequence => Err(WriteError::Skipped { partition }),
             _ => match lane.failure.get() {
                 Some(error) => Err(error.clone()),
@@ -128,13 +128,14 @@ impl<'a, T: Transport> Steps<'a, T> {
         let options = WriteOptions { deadline: BATCH_DEADLINE, step, ..WriteOptions::default() };
         let error = loop {
             match self.client.write(partition, batch, &options).await {
-                // As fast as the project's quota allows.
+                // Keep retrying, so that the load runs as fast as the project's quota allows.
                 Err(error @ WriteError::NotTaken { .. }) if error.code() == Some(ErrorCode::QuotaExceeded) => {}
                 Err(error) => break error,
                 answer => return answer,
             }
         };
-        // Its answer was lost, and a batch behind it has been applied since: a partition knows no rows but those of its last step.
+        // The response was lost, and a later batch has been applied since. A partition remembers only its last batch's
+        // response.
         if error.code() == Some(ErrorCode::SessionConflict)
             && self.reached(partition).await.is_ok_and(|reached| reached > Some(sequence))
         {
@@ -156,7 +157,7 @@ pub(super) async fn write_whole<T: Transport>(
     batch: &RowBatch,
 ) -> Result<WriteAnswer, WriteError> {
     let (mut older, mut unchecked) = (Vec::new(), 0);
-    // Those without rows are of other batches, whose failure has been told.
+    // Results without rows belong to other batches, whose failure was already reported.
     for BatchResult { rows, result, .. } in
         writer.write_batch(batch).await?.into_iter().filter(|of| !of.rows.is_empty())
     {
@@ -169,7 +170,7 @@ pub(super) async fn write_whole<T: Transport>(
     Ok(WriteAnswer { applied: count, repeated: false, ..applied(older) })
 }
 
-/// Stands for the answer to a step that was applied; a load asks nothing of it but which rows were older.
+/// A substitute response for an applied batch. A load uses only its list of older rows.
 fn applied(older: Vec<u32>) -> WriteAnswer {
     WriteAnswer { index: LogIndex(0), incarnation: 0, applied: 0, older, repeated: true }
 }

@@ -1,9 +1,14 @@
-//! Which column of a file a name of the group means.
+//! Finds the file column for each name in a feature group.
 //!
-//! What the caller says ([`ColumnMap`]) goes first, then the name itself, then the name as people and programs spell it elsewhere:
-//! without regard to case, with blanks and dashes for underscores, and nothing of these at the edges ("Customer ID" is
-//! `customer_id`). Last, a run of separators counts as one ("customer - id").
-//! Where two columns would do, none is taken: the caller says which.
+//! The first of these rules that matches applies:
+//!
+//! 1. An explicit [`ColumnMap`].
+//! 2. The exact name.
+//! 3. The name ignoring case, with spaces and dashes as underscores, and without leading or trailing separators
+//!    ("Customer ID" matches `customer_id`).
+//! 4. The same, with each run of separators counted as one ("customer - id").
+//!
+//! If a rule matches two columns, that is an error, and the caller must choose.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -14,28 +19,28 @@ use crate::error::LoadError;
 use crate::options::ColumnMap;
 use crate::plain_name::{normalized, plain};
 
-/// How near a name must lie to another to be what was meant, by Jaro and Winkler: a slip of the hand or two.
+/// The minimum Jaro-Winkler similarity for a suggestion. It allows for one or two typos.
 const NEAR: f64 = 0.87;
 
-/// The columns of a file, to be found by the names of a group.
+/// An index of a file's columns, for lookups by the names in a feature group.
 pub(super) struct Names<'a> {
     path: &'a Path,
     columns: &'a [String],
-    /// The names of the group.
+    /// All names in the feature group.
     known: BTreeSet<&'a str>,
-    /// The columns that the caller has named, by the name of the group.
+    /// Explicitly mapped columns, by their name in the feature group.
     mapped: BTreeMap<&'a str, usize>,
-    /// The others, by their names: the first of that name, and whether there is a second.
+    /// The other columns by name: the position of the first with that name, and whether there is a duplicate.
     exact: BTreeMap<&'a str, (usize, bool)>,
-    /// Those of them that have no name of the group, by their [`plain`] and then by their [`normalized`] names.
+    /// The columns without an exact match, indexed first by their [`plain`] and then by their [`normalized`] names.
     loose: [Loose<'a>; 2],
 }
 
-/// The columns by one form of their names.
+/// Columns indexed by one normal form of their names.
 struct Loose<'a> {
     form: fn(&str) -> String,
     columns: BTreeMap<String, Vec<usize>>,
-    /// Forms that two columns of the group share, with the names of both.
+    /// Normal forms that are ambiguous within the feature group, with the two names that collide.
     shared: BTreeMap<String, (&'a str, &'a str)>,
 }
 
@@ -71,7 +76,7 @@ impl<'a> Names<'a> {
         Ok(names)
     }
 
-    /// The columns that the caller has named.
+    /// Resolves the explicit mappings, and returns the positions of the mapped columns.
     fn take_mapped(&mut self, group: &FeatureGroup, map: &'a [ColumnMap]) -> Result<BTreeSet<usize>, LoadError> {
         let mut taken = BTreeSet::new();
         for ColumnMap { column, name } in map {
@@ -116,12 +121,12 @@ impl<'a> Names<'a> {
         Ok(taken)
     }
 
-    /// Columns that have no name of the group.
+    /// The file columns whose exact names are not in the feature group.
     pub fn strange(&self) -> impl Iterator<Item = &'a str> {
         self.columns.iter().map(String::as_str).filter(|name| !self.known.contains(name))
     }
 
-    /// The column that any of the names of one thing of the group means, if there is one.
+    /// Finds the column for a key, event time or feature, given its name and aliases.
     pub fn find(&self, names: &[&str]) -> Result<Option<usize>, LoadError> {
         let twice = |column: String| LoadError::DuplicateColumn { path: self.path.to_owned(), column };
         let mut mapped = names.iter().filter_map(|name| Some((*name, *self.mapped.get(name)?)));
@@ -169,7 +174,7 @@ impl<'a> Names<'a> {
     }
 }
 
-/// All names that a column may have in the group.
+/// All column names that the feature group accepts, including aliases.
 pub(crate) fn names_of(group: &FeatureGroup) -> impl Iterator<Item = &str> {
     let keys = group.entity.keys.iter().map(|key| key.name.as_str());
     keys.chain(group.event_time.as_deref()).chain(group.writable_features().flat_map(|(_, feature)| feature.names()))
@@ -196,19 +201,19 @@ fn shared_names(group: &FeatureGroup, form: fn(&str) -> String) -> BTreeMap<Stri
     shared
 }
 
-/// The name that was probably meant, as the end of a sentence; empty if none is near.
+/// Returns a "did you mean" suffix for an error message, or an empty string if no name is similar.
 pub(super) fn meant<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
     near(name, known).map(|near| format!(" (did you mean {near}?)")).unwrap_or_default()
 }
 
-/// The name that lies nearest to another, if one is near.
+/// Returns the most similar known name, if any is similar enough.
 pub(super) fn near<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let name = plain(name);
     let scored = known.map(|other| (strsim::jaro_winkler(&name, &plain(other)), other));
     scored.filter(|(score, _)| *score >= NEAR).max_by(|one, other| one.0.total_cmp(&other.0)).map(|(_, other)| other)
 }
 
-/// Names for a message, not more than anybody reads.
+/// Joins names for an error message, limiting their number and length.
 pub(super) fn join<'a>(names: impl Iterator<Item = &'a str>) -> String {
     const NAMES_MAX: usize = 40;
     const LETTERS_MAX: usize = 256;

@@ -24,7 +24,7 @@ fn resolve(names: &str, unknown: UnknownColumns) -> Result<Columns, String> {
     resolve_in(&group(), &names.split(' ').collect::<Vec<_>>(), &options(unknown, &[]))
 }
 
-/// Keys, event time and features, each as the place of its column.
+/// The file positions of the keys, the event time and the features.
 fn places(columns: &Columns) -> (Vec<usize>, Option<usize>, Vec<(u16, usize)>) {
     (
         columns.keys.iter().map(|key| key.column).collect(),

@@ -1,4 +1,4 @@
-//! Whether what the caller says of the numbers of columns can be.
+//! Validates the `--unit` options of a load.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,7 +12,8 @@ use super::plain;
 use crate::error::LoadError;
 use crate::units::{ReadColumn, Role, read_columns};
 
-/// Refuses a unit that is of no column of times, since it would change nothing, unnoticed; and a second one of a column.
+/// Rejects a unit for a column that is not a date or timestamp, because it would silently have no effect. Also rejects
+/// conflicting units for one column.
 pub(super) fn check(
     path: &Path,
     columns: &Columns,

@@ -1,30 +1,30 @@
-//! What does not fit in some rows.
+//! Collects the conversion errors of individual rows.
 
 use arrow_array::types::ArrowPrimitiveType;
 use arrow_array::{Array, ArrowNativeTypeOp, PrimitiveArray};
 
-/// Why rows, or items of lists, are bad: the first reason of each.
+/// The first error of each row, or of each list item.
 #[derive(Debug, Clone)]
 pub(crate) struct Faults {
-    /// Empty as long as there is none.
+    /// Stays empty until the first error, to avoid an allocation.
     reasons: Vec<Option<String>>,
     len: usize,
-    /// Stands before each reason.
+    /// The prefix of each new error, which names the current column.
     place: String,
 }
 
 impl Faults {
-    /// For so many rows.
+    /// Creates an empty collection for `len` rows.
     pub fn new(len: usize) -> Self {
         Self { reasons: Vec::new(), len, place: String::new() }
     }
 
-    /// What is noted from here on is in this column.
+    /// Sets the prefix for the following errors.
     pub fn begin(&mut self, place: String) {
         self.place = place;
     }
 
-    /// Notes why a row is bad, unless it was before.
+    /// Records an error, unless the row already has one.
     #[cold]
     pub fn note(&mut self, row: usize, why: &str) {
         self.reasons.resize(self.len, None);
@@ -33,30 +33,30 @@ impl Faults {
         }
     }
 
-    /// Why a row is bad.
+    /// The error of a row, if any.
     pub fn of(&self, row: usize) -> Option<&str> {
         self.reasons.get(row)?.as_deref()
     }
 
-    /// Whether no row is bad.
+    /// Whether all rows are valid.
     pub fn is_empty(&self) -> bool {
         self.reasons.is_empty()
     }
 
-    /// For how many rows these are.
+    /// The number of rows, valid or not.
     pub fn len(&self) -> usize {
         self.len
     }
 }
 
-/// Takes each value of an array through `fit`: a value, null, or why there is none.
+/// Converts each value with `fit`, which returns a value, null or an error.
 pub(super) fn map<S: ArrowPrimitiveType, T: ArrowPrimitiveType>(
     source: &PrimitiveArray<S>,
     faults: &mut Faults,
     fit: impl Fn(S::Native) -> Result<Option<T::Native>, String>,
 ) -> PrimitiveArray<T> {
-    // What lies under a null is looked at as well, and then passed over: nearly always it is 0, which fits, and the loop has no branch
-    // for it.
+    // The slots of nulls are converted too, and the result is discarded. They almost always hold 0, which converts
+    // without error, and this keeps a branch out of the loop.
     let mut lost: Vec<(usize, Option<String>)> = Vec::new();
     let values = source.values().iter().enumerate().map(|(row, value)| match fit(*value) {
         Ok(Some(value)) => value,

@@ -1,7 +1,7 @@
 //! Structs, maps, lists and their values as JSON text.
 //!
-//! The text is the same as the Python package writes for the corresponding objects (`_json.py`), and the values are spelled as in
-//! records from Kafka. docs/reference/file-formats.md lists them.
+//! The output matches what the Python package writes for the corresponding objects (`_json.py`), and values are
+//! formatted as in Kafka records. docs/reference/file-formats.md lists the formats.
 
 use std::fmt::Debug;
 use std::ops::Range;
@@ -30,7 +30,7 @@ use super::{Faults, Source, UUID_EXTENSION, Unfit, texts, widen};
 /// Levels of structs, maps and lists in a column's type. It bounds the recursion here, and many JSON parsers stop at 64.
 pub(crate) const JSON_DEPTH_MAX: usize = 64;
 
-/// Appends the JSON of a row, or says why it has none.
+/// Appends the JSON of a row, or returns why the row cannot be encoded.
 type Encoder = Box<dyn Fn(usize, &mut String) -> Result<(), String>>;
 
 /// The JSON of each row. A column of strings or bytes already holds JSON text.
@@ -191,7 +191,7 @@ fn each(json: impl Fn(usize) -> String + 'static) -> Encoder {
     })
 }
 
-/// Values that count `unit`, as the string that `show` makes of their microseconds.
+/// Encodes values in `unit` by converting them to microseconds and formatting those with `show`.
 fn temporal<T: ArrowPrimitiveType<Native: Into<i64>>>(
     array: ArrayRef,
     unit: TimeUnit,

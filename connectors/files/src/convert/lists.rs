@@ -1,4 +1,4 @@
-//! Lists, item by item.
+//! Converts list columns.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use stoa_protocol::types::FeatureType;
 
 use super::{Faults, Source, Unfit, convert, widen};
 
-/// Lists of items of a type. An item that is null or does not fit makes its row a bad one.
+/// Converts the items of each list. A null or invalid item makes its row invalid.
 pub(super) fn lists(source: &Source, item: FeatureType, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
     let lists = widen::lists(&source.array)?;
     let mut item_faults = Faults::new(lists.values().len());

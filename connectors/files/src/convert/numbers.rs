@@ -1,4 +1,4 @@
-//! Numbers into numbers.
+//! Conversions between numeric types.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -18,18 +18,18 @@ use stoa_protocol::types::FeatureType;
 use super::faults::map;
 use super::{Faults, Unfit, widen};
 
-/// From these on a float may stand for the next whole number as well: 2^24 and 2^53.
+/// From these values on (2^24 and 2^53), floats cannot distinguish adjacent integers.
 const SINGLE_WHOLE_END: f32 = 16_777_216.0;
 const DOUBLE_WHOLE_END: f64 = 9_007_199_254_740_992.0;
 
-/// Numbers of any source type, without loss.
+/// A numeric column, widened without loss.
 pub(super) enum Numbers {
     Whole(Int64Array),
     Unsigned(UInt64Array),
     Single(Float32Array),
     Double(Float64Array),
     Decimal(Decimal128Array, i8),
-    /// Of more than 38 digits.
+    /// Decimals with more than 38 digits.
     Long(Decimal256Array, i8),
 }
 
@@ -51,7 +51,7 @@ impl Numbers {
         })
     }
 
-    /// Whole numbers within 64 bits.
+    /// Converts to 64-bit integers. Fractions and values out of range are errors.
     pub fn whole(self, faults: &mut Faults) -> Int64Array {
         match self {
             Self::Whole(array) => array,
@@ -74,7 +74,7 @@ impl Numbers {
         }
     }
 
-    /// The nearest doubles.
+    /// Converts each value to the nearest double.
     pub fn doubles(self, faults: &mut Faults) -> Float64Array {
         match self {
             Self::Whole(array) => map(&array, faults, |v| Ok(Some(v as f64))),
@@ -82,7 +82,8 @@ impl Numbers {
             Self::Single(array) => map(&array, faults, |v| Ok(Some(v.into()))),
             Self::Double(array) => array,
             Self::Decimal(array, scale) => {
-                // Where number and power of ten are both doubles, their quotient is the nearest one.
+                // If the unscaled value and the power of ten are both exact doubles, their quotient is correctly
+                // rounded.
                 let power =
                     u32::try_from(scale).ok().filter(|scale| *scale <= 22).map(|scale| 10_f64.powi(scale as i32));
                 map(&array, faults, |v| match power {
@@ -114,7 +115,7 @@ fn whole_float(value: f64, end: f64) -> Result<Option<i64>, String> {
     })
 }
 
-/// A decimal with another number of digits after the point; `None` if it needs more, or is too large.
+/// Changes the scale of a decimal. Returns `None` if that would lose digits or overflow.
 fn rescale(value: i128, from: i8, to: i8) -> Option<i128> {
     let power = |digits: i8| 10_i128.checked_pow(digits.unsigned_abs().into());
     match to.checked_sub(from)? {
@@ -128,7 +129,7 @@ fn rescale(value: i128, from: i8, to: i8) -> Option<i128> {
     }
 }
 
-/// Booleans: numbers that are 0 or 1.
+/// Converts to booleans. Numbers must be 0 or 1.
 pub(super) fn bools(array: &ArrayRef, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
     if *array.data_type() == DataType::Boolean {
         return Ok(array.clone());
@@ -143,7 +144,7 @@ pub(super) fn bools(array: &ArrayRef, faults: &mut Faults) -> Result<ArrayRef, U
 
 type Int8Array = PrimitiveArray<Int8Type>;
 
-/// Integers of the type's width.
+/// Converts to integers of the width of `ty`.
 pub(super) fn integers(array: &ArrayRef, ty: FeatureType, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
     if *array.data_type() == super::target(ty) {
         return Ok(array.clone());
@@ -167,12 +168,12 @@ where
     Arc::new(narrow)
 }
 
-/// The nearest double of each number.
+/// Converts each value to the nearest Float64.
 pub(super) fn floats64(array: &ArrayRef, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
     Ok(Arc::new(Numbers::of(array)?.doubles(faults)))
 }
 
-/// The nearest single of each number, from the number itself: not by way of a double, which would round twice.
+/// Converts each value directly to the nearest Float32. Going through a double would round twice.
 pub(super) fn floats32(array: &ArrayRef, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
     let floats: Float32Array = match Numbers::of(array)? {
         Numbers::Whole(array) => map(&array, faults, |v| Ok(Some(v as f32))),
@@ -199,7 +200,7 @@ fn nearest<F: std::str::FromStr>(decimal: &str) -> Result<Option<F>, String> {
     decimal.parse().map(Some).map_err(|_| format!("{decimal} is not a number"))
 }
 
-/// Decimals with `scale` digits after the point.
+/// Converts to decimals with `scale` decimal places, without rounding.
 pub(super) fn decimals(array: &ArrayRef, scale: u8, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
     let to = scale as i8;
     let digits = |shown: String| format!("{shown} does not fit Decimal128({scale}), which has {scale} decimal places");
@@ -215,7 +216,7 @@ pub(super) fn decimals(array: &ArrayRef, scale: u8, faults: &mut Faults) -> Resu
         Numbers::Unsigned(array) => {
             map(&array, faults, |v| rescale(v.into(), 0, to).map(Some).ok_or_else(|| digits(v.to_string())))
         }
-        // A float is taken for the shortest number that means it: 19.99, not 19.989999999999998…
+        // A float is read as its shortest decimal representation: 19.99, not 19.989999999999998…
         Numbers::Single(array) => map::<Float32Type, _>(&array, faults, |v| from_float(v.is_nan(), v.to_string())),
         Numbers::Double(array) => map::<Float64Type, _>(&array, faults, |v| from_float(v.is_nan(), v.to_string())),
         Numbers::Decimal(array, from) if from == to => array,
@@ -229,7 +230,7 @@ pub(super) fn decimals(array: &ArrayRef, scale: u8, faults: &mut Faults) -> Resu
     Ok(Arc::new(typed))
 }
 
-/// Decimals of more than 38 digits, many of which must be zeros after the point.
+/// Narrows 256-bit decimals. This succeeds only if the excess digits are zeros.
 fn long_decimals(array: &Decimal256Array, from: i8, to: i8, faults: &mut Faults) -> Decimal128Array {
     map(array, faults, |v| {
         let shown = Decimal256Type::format_decimal(v, 76, from);
@@ -240,7 +241,8 @@ fn long_decimals(array: &Decimal256Array, from: i8, to: i8, faults: &mut Faults)
     })
 }
 
-/// The unscaled integer of a number in plain digits; `None` if it has more than `scale` of them after the point, or is too large.
+/// Parses a decimal without an exponent to its unscaled integer. Returns `None` if it has more than `scale` decimal
+/// places, or overflows.
 fn unscaled(shown: &str, scale: u8) -> Option<i128> {
     let scale = usize::from(scale);
     let (whole, fraction) = shown.split_once('.').unwrap_or((shown, ""));

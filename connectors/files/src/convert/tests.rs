@@ -23,7 +23,7 @@ fn read_source(source: Source, ty: &str) -> Result<Vec<Result<Value, String>>, U
     Ok((0..converted.len()).map(value).collect())
 }
 
-/// What comes of each value, and a part of the reason where it does not fit.
+/// Asserts the result for each value: the converted value, or a substring of its error.
 #[track_caller]
 pub(super) fn becomes(array: impl Array + 'static, ty: &str, wanted: &[Result<Value, &str>]) {
     let found = read(array, ty).expect("values of the type can be ones of the feature's");
@@ -74,7 +74,8 @@ fn floats_are_the_nearest_ones_rounded_once() {
     let float = |value: f32| Ok(Value::Float32(value));
     let wanted = [float(1.111), float(f32::INFINITY), Err("1e39 is out of range for Float32"), float(0.0)];
     becomes(Float64Array::from(vec![1.111, f64::INFINITY, 1e39, 1e-60]), "Float32", &wanted);
-    // Halfway between two singles but for its last digit, which a double has not: by way of one it would be rounded down.
+    // Only the last digit puts this above the midpoint of two Float32 values. A double would lose that digit and round
+    // down.
     let decimal =
         Decimal128Array::from(vec![1_000_000_059_604_644_775_390_626]).with_precision_and_scale(38, 24).unwrap();
     becomes(decimal, "Float32", &[float(1.000_000_1)]);
@@ -239,7 +240,7 @@ fn types_without_a_common_value_are_told_apart_from_values_that_do_not_fit() {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
-    /// What is stored is what the file says: a number comes back as itself from any type that was on its way.
+    /// A number keeps its value through every intermediate type that can represent it.
     #[test]
     fn integers_come_back_from_every_type_that_holds_them(numbers in prop::collection::vec(prop::option::of(-(1_i64 << 53) + 1..1 << 53), 1..20)) {
         let wanted: Vec<_> = numbers.iter().map(|n| Ok(n.map_or(Value::Null, Value::Int))).collect();

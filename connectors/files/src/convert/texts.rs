@@ -1,4 +1,4 @@
-//! Text and bytes, and what text says.
+//! Conversions to and from strings and bytes.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ use super::{Faults, Source, Unfit, convert, json, widen};
 use crate::csv::Field;
 use crate::spelling::{Spelling, Survey, parse_value};
 
-/// Text: as it is, or bytes that are UTF-8 (older writers do not say that theirs are), or UUIDs as people write them.
+/// Converts to strings. It accepts strings, UTF-8 bytes (older writers do not annotate their strings) and UUIDs, which
+/// get their usual hyphenated form.
 pub(super) fn texts(source: &Source, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
     let array = &source.array;
     let show: fn(&[u8]) -> Result<String, String> = match array.data_type() {
@@ -57,7 +58,8 @@ pub(super) fn uuid(bytes: &[u8]) -> String {
     text
 }
 
-/// The digits of integers, which warehouses export as decimals of scale 0. A float has no single text: 1.0 may be "1" or "1.0".
+/// Formats integers as strings, including decimals of scale 0, which is how warehouses export them. Floats are rejected
+/// because their text is ambiguous: 1.0 could be "1" or "1.0".
 pub(super) fn digits(array: &ArrayRef) -> Result<ArrayRef, Unfit> {
     fn shown<T: ArrowPrimitiveType<Native: ToString>>(numbers: &PrimitiveArray<T>) -> LargeStringArray {
         numbers.iter().map(|number| number.map(|number| number.to_string())).collect()
@@ -71,7 +73,8 @@ pub(super) fn digits(array: &ArrayRef) -> Result<ArrayRef, Unfit> {
     }))
 }
 
-/// Decimals that have decimal places, with all their digits. Integers may be identifiers that have lost leading zeros.
+/// Formats decimals that have decimal places as strings, with all their digits. Integers are rejected because they may
+/// be identifiers that have lost leading zeros.
 pub(super) fn fractions(array: &ArrayRef) -> Result<ArrayRef, Unfit> {
     let texts: LargeStringArray = match Numbers::of(array)? {
         Numbers::Decimal(numbers, scale @ 1..) => {
@@ -93,16 +96,16 @@ pub(super) fn zoned(source: &Source, zone: &str, faults: &mut Faults) -> Result<
     Ok(Arc::new(texts))
 }
 
-/// Bytes.
+/// Converts any binary type to `LargeBinary`.
 pub(super) fn bytes(source: &Source) -> Result<ArrayRef, Unfit> {
     Ok(Arc::new(widen::bytes(&source.array)?))
 }
 
-/// The value of a text in a list, in the one plain spelling: what stands within a value is written by programs.
+/// Parses a list item in the canonical format. Lists are written by programs, so they need no format inference.
 fn value_of(text: Option<&str>, ty: FeatureType) -> Result<Value, String> {
     match text {
         None | Some("") => Ok(Value::Null),
-        // A date means its first moment.
+        // A date is read as midnight UTC.
         Some(text) if ty == FeatureType::Timestamp => match parse_value(FeatureType::Date, text) {
             Ok(Value::Date(day)) => Ok(Value::Timestamp(i64::from(day) * DAY_US)),
             _ => parse_value(ty, text),
@@ -111,7 +114,7 @@ fn value_of(text: Option<&str>, ty: FeatureType) -> Result<Value, String> {
     }
 }
 
-/// A column that has the same value in every row, which a text says.
+/// Parses one string and repeats its value for every row.
 pub(crate) fn constant(text: Option<&str>, spelling: &Spelling, ty: FeatureType, faults: &mut Faults) -> ArrayRef {
     let value = spelled_value(text.filter(|text| !text.is_empty()), spelling).unwrap_or_else(|why| {
         (0..faults.len()).for_each(|row| faults.note(row, &why));
@@ -125,14 +128,15 @@ fn spelled_value(text: Option<&str>, spelling: &Spelling) -> Result<Value, Strin
     text.map_or(Ok(Value::Null), |text| spelling.any(&Field::quoted(text)))
 }
 
-/// Notes the texts of a column that stands for something else; its first row is `line`.
+/// Feeds a string column to format inference. `line` is the number of its first row.
 pub(crate) fn note_texts(texts: &ArrayRef, line: u64, survey: &mut Survey) {
     for (line, text) in (line..).zip(texts.as_string::<i64>()) {
         text.iter().for_each(|text| survey.note(&Field::quoted(text), line));
     }
 }
 
-/// The values that the texts of a column say, as in a CSV file; `None` if it has no texts, or is wanted as such.
+/// Parses a string column in an inferred format, as for CSV. Returns `None` if the column does not hold strings, or the
+/// target type is String or Json.
 pub(crate) fn spelled(texts: &ArrayRef, spelling: &Spelling, ty: FeatureType, faults: &mut Faults) -> Option<ArrayRef> {
     if *texts.data_type() != DataType::LargeUtf8 || matches!(ty, FeatureType::String | FeatureType::Json) {
         return None;
@@ -143,12 +147,12 @@ pub(crate) fn spelled(texts: &ArrayRef, spelling: &Spelling, ty: FeatureType, fa
             Value::Null
         })
     });
-    // Their ranges are open still.
+    // Parsing does not check integer ranges; `convert` does.
     let source = Source::plain(column(ty, values.collect()));
     Some(convert(&source, ty, faults).expect("the column is of the type"))
 }
 
-/// The values that the texts of lists say.
+/// Parses strings in the canonical format. This is used for list items.
 pub(super) fn parsed(source: &Source, ty: FeatureType, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
     let values = source.array.as_string::<i64>().iter().enumerate().map(|(row, text)| {
         value_of(text, ty).unwrap_or_else(|why| {
@@ -156,7 +160,7 @@ pub(super) fn parsed(source: &Source, ty: FeatureType, faults: &mut Faults) -> R
             Value::Null
         })
     });
-    // Their ranges are open still.
+    // Parsing does not check integer ranges; `convert` does.
     let values = column(ty, values.collect());
     convert(&Source::plain(values), ty, faults)
 }

@@ -1,4 +1,4 @@
-//! Dates and instants.
+//! Conversions to dates and timestamps.
 
 use std::sync::Arc;
 
@@ -19,13 +19,13 @@ use super::numbers::Numbers;
 use super::{Faults, Source, Unfit};
 use crate::spelling::{UnitSurvey, us_of};
 
-/// Microseconds since 1970-01-01T00:00:00Z. A time without a zone is UTC, a day is its first moment there, and nanoseconds are cut
-/// towards the past. Numbers are times if it is known what they count.
+/// Converts to microseconds since the Unix epoch. Times without a zone are UTC, dates become midnight UTC, and
+/// nanoseconds are rounded down. Numbers are accepted only if their unit is known.
 pub(super) fn instants(source: &Source, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
     Ok(Arc::new(microseconds(source, faults)?))
 }
 
-/// Days: those of the calendar, and instants that are midnight in UTC.
+/// Converts to dates. Timestamps must be at midnight UTC.
 pub(super) fn dates(source: &Source, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
     if *source.array.data_type() == DataType::Date32 {
         return Ok(source.array.clone());
@@ -45,7 +45,7 @@ fn microseconds(source: &Source, faults: &mut Faults) -> Result<TimestampMicrose
     let far = |us: Option<i64>| us.map(Some).ok_or_else(|| "the time is out of range".to_owned());
     Ok(match array.data_type() {
         DataType::Timestamp(TimeUnit::Microsecond, _) => {
-            // The zone is how instants are shown, no more.
+            // Arrow stores UTC, and the zone affects only display.
             array.as_primitive::<TimestampMicrosecondType>().clone().with_timezone_opt(None::<Arc<str>>)
         }
         DataType::Timestamp(TimeUnit::Second, _) => {
@@ -64,7 +64,7 @@ fn microseconds(source: &Source, faults: &mut Faults) -> Result<TimestampMicrose
     })
 }
 
-/// Times that are numbers of a unit.
+/// Converts numbers in `unit` to microseconds.
 fn numbers(array: &ArrayRef, unit: Unit, faults: &mut Faults) -> Result<TimestampMicrosecondArray, Unfit> {
     let whole = |v: i64| us_of(unit, v).map(Some).ok_or_else(|| format!("{v} is not a valid timestamp in unit {unit}"));
     Ok(match Numbers::of(array)? {
@@ -81,19 +81,19 @@ fn numbers(array: &ArrayRef, unit: Unit, faults: &mut Faults) -> Result<Timestam
     })
 }
 
-/// The nearest microsecond: a double has no more of a time in seconds.
+/// Rounds to the nearest microsecond, which is about the precision of a Unix time in seconds as a double.
 fn far_float(value: f64, per_unit: f64) -> Result<Option<i64>, String> {
     whole_number((value * per_unit).round()).map(Some).ok_or_else(|| "the time is out of range".to_owned())
 }
 
-/// The integer that a float is.
+/// Converts a float to an integer, if that is exact.
 fn whole_number(value: f64) -> Option<i64> {
     // Both limits are powers of two, and exact.
     let fits = value.fract() == 0.0 && (-(2_f64.powi(63))..2_f64.powi(63)).contains(&value);
     fits.then_some(value as i64)
 }
 
-/// Notes the numbers of a column of times; its first row is `line`.
+/// Feeds a numeric time column to unit inference. `line` is the number of its first row.
 pub(crate) fn note_numbers(array: &ArrayRef, line: u64, survey: &mut UnitSurvey) {
     let mut faults = Faults::new(array.len());
     match Numbers::of(array) {

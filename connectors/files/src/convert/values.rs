@@ -1,4 +1,4 @@
-//! Converted columns as batches have them, and columns of single values.
+//! Converts Arrow arrays to the column layout of row batches, and individual values to Arrow arrays.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,9 +18,10 @@ use stoa_protocol::{Slices, ValueColumn};
 
 use super::{Faults, target};
 
-/// A converted column as batches have it. Lists with items that are null, whose rows are bad ones, have the others.
+/// Converts the result of `convert` to the layout of a row batch. Null list items are omitted; their rows are already
+/// invalid.
 pub(crate) fn laid_out(array: &ArrayRef, ty: FeatureType, faults: &mut Faults) -> ValueColumn {
-    // Numbers lie in memory as they travel, which no other machines than those of this byte order would do.
+    // Arrow buffers are reused as wire data, which is correct only on little-endian machines.
     const { assert!(cfg!(target_endian = "little")) };
     let valid = array.nulls().filter(|nulls| nulls.null_count() > 0).map(|nulls| nulls.iter().collect());
     macro_rules! numbers {
@@ -96,7 +97,7 @@ fn places(offsets: &OffsetBuffer<i64>) -> Vec<usize> {
     offsets.iter().map(|offset| *offset as usize).collect()
 }
 
-/// The same bytes, and no copy.
+/// Shares an Arrow buffer without copying it.
 fn shared(buffer: &Buffer) -> Bytes {
     Bytes::from_owner(buffer.clone())
 }
@@ -107,7 +108,7 @@ pub(crate) fn value(array: &ArrayRef, ty: FeatureType, row: usize) -> Value {
     laid_out(array, ty, &mut Faults::new(array.len())).value(row)
 }
 
-/// A column of values of a type, all integers as Int64.
+/// Builds an Arrow array from values of type `ty`. All integers become Int64.
 pub(super) fn column(ty: FeatureType, values: Vec<Value>) -> ArrayRef {
     macro_rules! primitive {
         ($arrow:ty, $variant:ident) => {

@@ -1,4 +1,4 @@
-//! Arrays in the widest type of their kind: what reads them has one case for each kind. No value changes on the way.
+//! Widens arrays without loss, so that conversions need only one case for each family of types.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ where
     array.as_primitive::<A>().unary(Into::into)
 }
 
-/// Whole numbers of up to 64 bits, and booleans as 0 and 1.
+/// Widens integers to Int64. Booleans become 0 and 1.
 pub(super) fn whole(array: &ArrayRef) -> Result<Int64Array, Unfit> {
     Ok(match array.data_type() {
         DataType::Boolean => {
@@ -39,7 +39,7 @@ pub(super) fn whole(array: &ArrayRef) -> Result<Int64Array, Unfit> {
     })
 }
 
-/// Floats of up to 32 bits.
+/// Widens floats of up to 32 bits to Float32.
 pub(super) fn single(array: &ArrayRef) -> Result<Float32Array, Unfit> {
     Ok(match array.data_type() {
         DataType::Float16 => widened::<Float16Type, Float32Type>(array),
@@ -48,7 +48,7 @@ pub(super) fn single(array: &ArrayRef) -> Result<Float32Array, Unfit> {
     })
 }
 
-/// Decimals of up to 38 digits, `scale` of them after the point.
+/// Widens decimals of up to 38 digits to Decimal128.
 pub(super) fn decimals(array: &ArrayRef, scale: i8) -> Result<Decimal128Array, Unfit> {
     let wide = match array.data_type() {
         DataType::Decimal32(..) => widened::<Decimal32Type, Decimal128Type>(array),
@@ -59,7 +59,7 @@ pub(super) fn decimals(array: &ArrayRef, scale: i8) -> Result<Decimal128Array, U
     wide.with_precision_and_scale(38, scale).map_err(|_| Unfit)
 }
 
-/// Bytes of any length.
+/// Widens binary arrays to `LargeBinary`.
 pub(super) fn bytes(array: &ArrayRef) -> Result<LargeBinaryArray, Unfit> {
     match array.data_type() {
         DataType::LargeBinary => Ok(array.as_binary().clone()),
@@ -72,7 +72,7 @@ pub(super) fn bytes(array: &ArrayRef) -> Result<LargeBinaryArray, Unfit> {
     }
 }
 
-/// Lists of any length.
+/// Widens list arrays to `LargeList`.
 pub(crate) fn lists(array: &ArrayRef) -> Result<LargeListArray, Unfit> {
     let wide = |item: &Field, ends, items: &ArrayRef| {
         let field = Arc::new(Field::new_list_field(item.data_type().clone(), true));
@@ -93,7 +93,7 @@ pub(crate) fn lists(array: &ArrayRef) -> Result<LargeListArray, Unfit> {
     })
 }
 
-/// Where values of one width end.
+/// Builds the offsets for `len` values of a fixed width.
 fn offsets(len: usize, width: i32) -> Result<OffsetBuffer<i64>, Unfit> {
     let width = usize::try_from(width).map_err(|_| Unfit)?;
     Ok(OffsetBuffer::from_repeated_length(width, len))

@@ -1,4 +1,4 @@
-//! A file in blocks of whole records, each of which can be read by itself.
+//! Splits a CSV file into blocks of complete records, which can be parsed independently.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,20 +10,20 @@ use super::records::{Records, is_behind_backslash};
 use super::text::TextReader;
 use crate::error::LoadError;
 
-/// Bytes of a block, as long as no record is longer.
+/// The target size of a block. A block is larger if a single record is.
 pub(super) const BLOCK_BYTES: usize = 1 << 20;
 
-/// Bytes of one record: several times what a row may hold. A quote that is never closed would else draw the whole file into one
-/// field.
+/// The maximum size of a record, several times the row limit. Without it, an unclosed quote would read the rest of the
+/// file into one field.
 pub(super) const RECORD_BYTES_MAX: usize = 16 << 20;
 
-/// Whole records that follow each other in a file.
+/// Consecutive, complete records of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Block {
     pub(super) text: String,
-    /// Places in the text where the file has bytes that are none, ascending.
+    /// The offsets in `text` at which the file has invalid bytes, in ascending order.
     pub(super) broken: Vec<usize>,
-    /// The line that it begins at.
+    /// The line number of the first record.
     pub(super) first_line: u64,
     pub(super) dialect: Dialect,
 }
@@ -37,33 +37,33 @@ impl Block {
         Self { text, broken, first_line, dialect }
     }
 
-    /// Its records, from the first one on.
+    /// Returns a reader for the block's records.
     pub fn records(&self) -> Records<'_> {
         Records::from(self, 0, self.first_line)
     }
 
-    /// The line that it begins at.
+    /// The line number of the first record.
     pub fn first_line(&self) -> u64 {
         self.first_line
     }
 }
 
-/// Cuts a file into blocks. It looks for quotes and line ends and at nothing else, so that one thread keeps many busy that read
-/// the records.
+/// An iterator over the blocks of a file. It scans only for quotes and line endings, so one thread can supply many
+/// parser threads.
 pub struct Blocks {
     path: PathBuf,
     reader: TextReader,
     dialect: Dialect,
-    /// Text that was read and not given out; it begins with a record.
+    /// Text that was read but not returned yet. It starts at a record boundary.
     buffer: Vec<u8>,
-    /// Bytes of a block: [`BLOCK_BYTES`], but in tests.
+    /// Always [`BLOCK_BYTES`], except in tests.
     block_bytes: usize,
     line: u64,
     ended: bool,
 }
 
 impl Blocks {
-    /// Begins at a place in the text, whose line is `line`.
+    /// Starts at byte `offset` of the decoded text, which is on line `line`.
     pub(super) fn new(path: &Path, reader: TextReader, dialect: Dialect, place: u64, line: u64) -> io::Result<Self> {
         let mut blocks = Self {
             path: path.to_owned(),
@@ -127,7 +127,7 @@ impl Blocks {
     }
 }
 
-/// After an error nothing more comes.
+/// The iterator ends after an error.
 impl Iterator for Blocks {
     type Item = Result<Block, LoadError>;
 
@@ -143,18 +143,18 @@ impl Iterator for Blocks {
 
 impl std::iter::FusedIterator for Blocks {}
 
-/// How far a buffer was looked through for the ends of records.
+/// The state of an incremental search for record boundaries.
 #[derive(Default)]
 struct Scan {
     at: usize,
-    /// The quote that is open at that place.
+    /// The offset of the opening quote, if `at` is inside a quoted field.
     opened: Option<usize>,
-    /// Behind the last record that ends before that place.
+    /// The offset after the last complete record before `at`.
     end: usize,
 }
 
 impl Scan {
-    /// Looks through what has come to the buffer. A quote opens a field only at its beginning, as in [`Records`].
+    /// Scans the new bytes in the buffer. As in [`Records`], a quote is special only at the start of a field.
     fn go_on(&mut self, buffer: &[u8], dialect: Dialect, is_last: bool) {
         let line_end = dialect.line_end.byte();
         while let Some(length) = memchr(b'"', &buffer[self.at..]) {
@@ -167,7 +167,7 @@ impl Scan {
                 }
                 Some(_) if dialect.quotes == Quotes::Doubled => match buffer.get(quote + 1) {
                     Some(b'"') => self.at = quote + 2,
-                    // Whether it closes the field is for the next byte to say.
+                    // Only the next byte can tell whether this quote closes the field.
                     None if !is_last => {
                         self.at = quote;
                         return;
@@ -195,7 +195,7 @@ impl Scan {
     }
 }
 
-/// Whether a quote stands at the beginning of a field, blanks apart.
+/// Whether a quote is at the start of a field, ignoring spaces.
 fn opens(buffer: &[u8], quote: usize, dialect: Dialect) -> bool {
     match buffer[..quote].iter().rev().find(|byte| **byte != b' ') {
         Some(before) => *before == dialect.delimiter.byte() || *before == dialect.line_end.byte(),
@@ -203,7 +203,8 @@ fn opens(buffer: &[u8], quote: usize, dialect: Dialect) -> bool {
     }
 }
 
-/// The text with another letter for each byte that is none, and the places of those. All others stay where they are.
+/// Replaces each invalid byte with a one-byte placeholder, which preserves offsets. Also returns the offsets of the
+/// placeholders.
 fn with_places_of_no_text(bytes: &[u8]) -> (String, Vec<usize>) {
     let (mut text, mut broken) = (String::with_capacity(bytes.len()), Vec::new());
     for chunk in bytes.utf8_chunks() {
@@ -250,7 +251,7 @@ mod tests {
         all
     }
 
-    /// Those of the `csv` crate, by the same rules for lines.
+    /// Parses the text with the `csv` crate, using the same line terminator.
     fn by_crate(text: &str) -> Vec<Vec<String>> {
         let mut builder = ::csv::ReaderBuilder::new();
         builder.has_headers(false).flexible(true).terminator(::csv::Terminator::Any(b'\n'));

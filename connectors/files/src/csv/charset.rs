@@ -1,8 +1,9 @@
-//! In which encoding a file is.
+//! Detects the character encoding of a file.
 //!
-//! A byte order mark decides. Without one, text in UTF-16 has a zero beside every Latin letter, digit and separator. What is left is
-//! UTF-8, which hardly any other text is by chance; where it is not, the file comes from a Windows of the West, or the caller says
-//! what it is. The whole file is looked at before a row is read: one letter in its last line may be the first that tells.
+//! A byte order mark is decisive. Without one, UTF-16 is recognized by the zero byte in every ASCII character.
+//! Otherwise valid UTF-8 is assumed to be UTF-8, because other encodings rarely form it by chance. Anything else must
+//! look like Windows-1252, or the caller must name the encoding. The whole file is scanned before any row is read,
+//! because the first non-ASCII character may be on the last line.
 
 use std::io::{self, Read};
 
@@ -12,20 +13,21 @@ use memchr::memchr_iter;
 use super::shown;
 use super::western::Western;
 
-/// Bytes that are looked at in one go.
+/// The size of the scan buffer.
 const PART_BYTES: usize = 1 << 20;
-/// Letters that are counted; more would not change the verdict.
+/// Counting stops at this many characters, because more would not change the result.
 const COUNTED_MAX: u64 = 100_000;
 
 /// The encoding of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Charset {
     pub encoding: &'static Encoding,
-    /// Bytes of the byte order mark.
+    /// The length of the byte order mark, or 0.
     pub mark: u64,
 }
 
-/// Finds the encoding of a file, or takes the one that the caller names. The note says what was guessed.
+/// Detects the encoding of a file, or validates the one that the caller has `given`. Also returns a note if the
+/// encoding is a guess.
 pub(super) fn find(file: &mut impl Read, given: Option<&str>) -> io::Result<Result<(Charset, Option<String>), String>> {
     let mut part = vec![0; PART_BYTES];
     let mut filled = fill(file, &mut part, 0)?;
@@ -58,7 +60,7 @@ pub(super) fn find(file: &mut impl Read, given: Option<&str>) -> io::Result<Resu
     }
     let mut survey = Survey::default();
     loop {
-        // The end of a part may cut a letter in two: what is left of it goes before the next part.
+        // The buffer may end within a character. Its first bytes are carried over to the next iteration.
         let is_last = filled < part.len();
         let whole = if is_last { filled } else { whole_letters(&part[..filled]) };
         survey.note(&part[..whole]);
@@ -71,13 +73,13 @@ pub(super) fn find(file: &mut impl Read, given: Option<&str>) -> io::Result<Resu
     Ok(survey.finish())
 }
 
-/// The encoding that has a name in the web.
+/// Looks up an encoding by its WHATWG label.
 pub(crate) fn named(label: &str) -> Result<&'static Encoding, String> {
     let found = Encoding::for_label(label.as_bytes());
     found.ok_or_else(|| format!("unknown encoding {label:?}; try utf-8, utf-16le, windows-1252 or shift_jis"))
 }
 
-/// Reads until the buffer is full or the file ends; the bytes that it then has.
+/// Reads until the buffer is full or the file ends, and returns the number of bytes in the buffer.
 fn fill(file: &mut impl Read, buffer: &mut [u8], mut filled: usize) -> io::Result<usize> {
     while filled < buffer.len() {
         match file.read(&mut buffer[filled..]) {
@@ -90,7 +92,7 @@ fn fill(file: &mut impl Read, buffer: &mut [u8], mut filled: usize) -> io::Resul
     Ok(filled)
 }
 
-/// Where the last letter begins, if its bytes go on after the part.
+/// The length of `part` without a trailing incomplete UTF-8 sequence.
 fn whole_letters(part: &[u8]) -> usize {
     let begin = part.iter().rposition(|byte| byte & 0xc0 != 0x80).unwrap_or(0);
     match std::str::from_utf8(&part[begin..]) {
@@ -105,7 +107,7 @@ enum Zeros {
     Utf16(&'static Encoding),
 }
 
-/// Zeros at one side of each pair of bytes are the upper halves of Latin letters.
+/// Detects UTF-16 by zeros at only even or only odd offsets, which are the high bytes of ASCII characters.
 fn zeros(first: &[u8]) -> Zeros {
     let pairs = first[..first.len().min(64 << 10)].as_chunks::<2>().0;
     let upper = pairs.iter().filter(|pair| pair[0] == 0).count() * 100;
@@ -119,15 +121,15 @@ fn zeros(first: &[u8]) -> Zeros {
     }
 }
 
-/// What the bytes of a file say of UTF-8, and of Windows-1252 if they are not.
+/// Collects the evidence for UTF-8 and for Windows-1252.
 #[derive(Default)]
 struct Survey {
     lines: u64,
-    /// Letters that UTF-8 has, beyond ASCII.
+    /// The number of valid non-ASCII UTF-8 characters.
     utf8: u64,
-    /// Bytes that it has not.
+    /// The number of bytes that are invalid in UTF-8.
     strange: u64,
-    /// The first of them, with the word that it stands in and its line.
+    /// The field that contains the first invalid byte, and its line.
     sample: Option<(Vec<u8>, u64)>,
     western: Western,
 }
@@ -135,7 +137,7 @@ struct Survey {
 impl Survey {
     fn note(&mut self, part: &[u8]) {
         if std::str::from_utf8(part).is_ok() {
-            // The letters are counted only while they may matter.
+            // Characters are counted only while the count can affect the result.
             if self.utf8 < COUNTED_MAX && !part.is_ascii() {
                 self.utf8 += part.iter().filter(|byte| **byte >= 0xc0).count() as u64;
             }
@@ -161,7 +163,8 @@ impl Survey {
     fn finish(self) -> Result<(Charset, Option<String>), String> {
         let utf8 = Charset { encoding: UTF_8, mark: 0 };
         let Some((sample, line)) = self.sample else { return Ok((utf8, None)) };
-        // A few stray bytes in a file of UTF-8 make bad rows there. Read as another encoding, its good letters would be garbled.
+        // A few stray bytes in a UTF-8 file invalidate only their rows. Another encoding would garble all valid
+        // characters.
         if self.utf8 * 20 > self.strange {
             return Ok((utf8, None));
         }
@@ -182,7 +185,7 @@ impl Survey {
     }
 }
 
-/// The bytes around a place, up to the next separators.
+/// The bytes around an offset, up to the nearest delimiters.
 fn word(part: &[u8], at: usize) -> &[u8] {
     const AROUND_MAX: usize = 20;
     let ends = |byte: &u8| matches!(byte, b',' | b';' | b'\t' | b'|' | b'\n' | b'\r' | b'"');
@@ -255,7 +258,7 @@ mod tests {
     fn a_stray_byte_does_not_garble_a_file_of_utf8() {
         let text = "id,a\n1,K\u{f6}ln\n2,Z\u{fc}rich\n".as_bytes();
         assert_eq!(found(&[text, b"3,Gen\xe8ve\n"].concat(), None).unwrap().0, "UTF-8");
-        // Letters that lie across the border of two parts are whole.
+        // A character that spans two buffers is still valid.
         let long = [&vec![b'a'; PART_BYTES - 1], "\u{f6}\u{f6}".as_bytes()].concat();
         assert_eq!(found(&long, None), Ok(("UTF-8", 0, String::new())));
     }

@@ -1,21 +1,21 @@
-//! What divides the fields and lines of a file.
+//! CSV dialects: delimiters, line endings, quoting and padding.
 
 use std::fmt;
 
-/// What divides the fields and lines of a file, and how a quote is written within a quoted text.
+/// The syntax of a CSV file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Dialect {
-    /// The separator.
+    /// The field delimiter.
     pub delimiter: Delimiter,
-    /// What ends a line.
+    /// The line ending.
     pub line_end: LineEnd,
-    /// How a quote is written in quotes.
+    /// How quotes are escaped inside quoted fields.
     pub quotes: Quotes,
-    /// Which blanks around fields are none of theirs.
+    /// The whitespace to trim from unquoted fields.
     pub padding: Padding,
 }
 
-/// Blanks around fields without quotes that are no part of them. Where there is no padding, a text keeps its blanks.
+/// The sides on which unquoted fields are padded with spaces. Without padding, spaces are part of the value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Padding {
     /// `1, Ann, Graz`
@@ -24,12 +24,12 @@ pub struct Padding {
     pub behind: bool,
 }
 
-/// What stands between two fields.
+/// A field delimiter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Delimiter {
     /// `,`
     Comma,
-    /// `;`, where the comma is in numbers.
+    /// `;`, which is common in locales with a decimal comma.
     Semicolon,
     /// A tab.
     Tab,
@@ -37,7 +37,7 @@ pub enum Delimiter {
     Pipe,
 }
 
-/// What ends a line.
+/// A line ending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LineEnd {
     /// `\n`, with or without a `\r` before it.
@@ -46,27 +46,27 @@ pub enum LineEnd {
     Return,
 }
 
-/// How a quote is written in quotes.
+/// How a quote is escaped inside a quoted field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quotes {
-    /// Twice, as RFC 4180 says: `"5"" wide"`.
+    /// By doubling it, as in RFC 4180: `"5"" wide"`.
     Doubled,
-    /// Behind a backslash, as Spark writes it: `"5\" wide"`. A backslash is written twice.
+    /// With a backslash, as Spark does: `"5\" wide"`. A literal backslash is doubled.
     Backslash,
 }
 
 impl Delimiter {
-    /// All of them, the most common one first.
+    /// All delimiters, the most common first.
     pub const ALL: [Self; 4] = [Self::Comma, Self::Semicolon, Self::Tab, Self::Pipe];
 
-    /// Reads a separator as people give it: itself, or `comma`, `semicolon`, `tab`, `pipe`, `\t`.
+    /// Parses a delimiter option: the character itself, or `comma`, `semicolon`, `tab`, `pipe` or `\t`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let is_meant = |one: &Self| text.as_bytes() == [one.byte()] || one.to_string().strip_suffix('s') == Some(text);
         let found = Self::ALL.into_iter().find(is_meant).or((text == "\\t").then_some(Self::Tab));
         found.ok_or_else(|| format!("unsupported delimiter {text:?}; expected comma, semicolon, tab or pipe"))
     }
 
-    /// Its byte.
+    /// The delimiter's ASCII code.
     pub fn byte(self) -> u8 {
         match self {
             Self::Comma => b',',
@@ -77,7 +77,7 @@ impl Delimiter {
     }
 }
 
-/// As in "divided by semicolons".
+/// The plural name, as in "delimited by semicolons".
 impl fmt::Display for Delimiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -90,7 +90,7 @@ impl fmt::Display for Delimiter {
 }
 
 impl LineEnd {
-    /// Its last byte.
+    /// The last byte of the line ending.
     pub fn byte(self) -> u8 {
         match self {
             Self::Feed => b'\n',

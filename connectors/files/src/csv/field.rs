@@ -7,7 +7,7 @@ use super::dialect::Quotes;
 /// One field of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Field<'b> {
-    /// As it stands in the file, without outer quotes.
+    /// The text as stored in the file, without the enclosing quotes.
     pub(super) raw: &'b str,
     pub(super) form: Form,
 }
@@ -16,22 +16,22 @@ pub struct Field<'b> {
 pub(super) enum Form {
     Plain,
     Quoted,
-    /// Quoted, with quotes or backslashes inside that are written as two characters.
+    /// Quoted, with escape sequences inside.
     Escaped(Quotes),
 }
 
 impl<'b> Field<'b> {
-    /// A field that stands in the file without quotes.
+    /// Creates an unquoted field.
     pub fn plain(text: &'b str) -> Self {
         Self { raw: text, form: Form::Plain }
     }
 
-    /// A field that stands in quotes.
+    /// Creates a quoted field without escape sequences.
     pub fn quoted(text: &'b str) -> Self {
         Self { raw: text, form: Form::Quoted }
     }
 
-    /// Its text.
+    /// The text, with escape sequences resolved.
     pub fn text(&self) -> Cow<'b, str> {
         match self.form {
             Form::Plain | Form::Quoted => Cow::Borrowed(self.raw),
@@ -40,25 +40,25 @@ impl<'b> Field<'b> {
         }
     }
 
-    /// Its text, if the file has it as it is.
+    /// The text, if it has no escape sequences.
     pub(crate) fn unescaped(&self) -> Option<&'b str> {
         (!matches!(self.form, Form::Escaped(_))).then_some(self.raw)
     }
 
-    /// Its text, if that consists of digits.
+    /// The text, if it consists only of ASCII digits.
     #[inline]
     pub(crate) fn digits(&self) -> Option<&'b [u8]> {
         Some(self.raw.as_bytes()).filter(|bytes| !bytes.is_empty() && bytes.iter().all(u8::is_ascii_digit))
     }
 
-    /// Whether it stands in quotes.
+    /// Whether the field is quoted.
     pub fn is_quoted(&self) -> bool {
         self.form != Form::Plain
     }
 
-    /// Whether it has nothing but blanks.
+    /// Whether the field is empty or has only whitespace.
     pub fn is_blank(&self) -> bool {
-        // Most texts have a letter at their beginning, which tells.
+        // The first byte rules out most fields.
         !self.raw.as_bytes().first().is_some_and(u8::is_ascii_graphic) && self.raw.trim().is_empty()
     }
 }
@@ -78,7 +78,7 @@ fn without_backslashes(raw: &str) -> String {
     text
 }
 
-/// A text for a message, not more of it than anybody reads.
+/// Quotes a string for an error message, and truncates it if it is long.
 pub(crate) fn shown(text: &str) -> String {
     const CHARS_MAX: usize = 60;
     match text.char_indices().nth(CHARS_MAX) {

@@ -1,8 +1,8 @@
-//! Where the table of a file begins, and what divides it.
+//! Finds the header and the dialect of a CSV file.
 //!
-//! People put titles, dates and empty lines above a table, and spreadsheets in half of the world divide fields by semicolons. The names
-//! that the reader wants tell the header: it is the line that has most of them, by whatever separator. Rows end the search: where files
-//! were put together, there may be a wider header below them.
+//! Files often have titles, dates or empty lines above the header, and spreadsheets in many locales use semicolons. The
+//! header is the line that contains the most expected column names, under any delimiter. The search stops at the first
+//! data row, because concatenated files can have a wider header further down.
 
 use std::collections::BTreeSet;
 
@@ -14,25 +14,25 @@ use super::field::Field;
 use super::{CsvOptions, shown};
 use crate::columns::normalized;
 
-/// Bytes of text in which the header must end: 3,000 names of 300 letters.
+/// The header must end within this many bytes, which is enough for 3,000 names of 300 characters.
 pub(super) const HEAD_BYTES: usize = 1 << 20;
-/// Records in which the header is looked for.
+/// The maximum number of records that are searched for the header.
 const HEAD_RECORDS_MAX: usize = 100;
 
 /// How the note on a delimiter other than the comma starts.
 pub(crate) const DELIMITED_BY: &str = "fields are delimited by";
-/// The note on a file of Spark.
+/// The note for files with Spark's escaping.
 pub(super) const BACKSLASHES: &str = "quotes inside strings are escaped with a backslash";
 
-/// What the beginning of a file says.
+/// The header and dialect of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Head {
     pub dialect: Dialect,
-    /// The names of the columns, up to the last that has one.
+    /// The column names, without trailing unnamed columns.
     pub names: Vec<String>,
-    /// How many fields it has, with a name or without.
+    /// The number of fields in the header, including unnamed ones.
     pub width: usize,
-    /// The place behind the header, in bytes of text, and the line there.
+    /// The byte offset in the decoded text and the line number that follow the header.
     pub place: usize,
     pub line: u64,
     pub notes: Vec<String>,
@@ -40,20 +40,20 @@ pub(super) struct Head {
 
 /// A line that may be the header.
 struct Candidate {
-    /// Wanted names that it has.
+    /// The number of expected names that the line contains.
     found: usize,
-    /// Whether rows may follow it: it has all names that they cannot do without, and one more.
+    /// Whether the line has all required names and at least one other, so that data rows can follow it.
     is_whole: bool,
     dialect: Dialect,
     names: Vec<String>,
     place: usize,
     line: u64,
-    /// The lines above it that have text: the first and the last.
+    /// The first and last non-blank lines above it.
     above: Option<(u64, u64)>,
 }
 
 impl Head {
-    /// Finds the header in the first text of a file.
+    /// Finds the header in the beginning of a file.
     pub fn find(text: Vec<u8>, options: &CsvOptions) -> Result<Self, String> {
         let line_end = match memchr(b'\n', &text).is_none() && memchr(b'\r', &text).is_some() {
             true => LineEnd::Return,
@@ -99,7 +99,7 @@ impl Head {
 }
 
 impl Candidate {
-    /// The first of the lines that have most of the wanted names, down to the first row.
+    /// The first line with the most expected names, searching up to the first data row.
     fn best(
         block: &Block,
         wanted: &BTreeSet<String>,
@@ -138,7 +138,7 @@ impl Candidate {
         best
     }
 
-    /// Where no wanted name is found, the header is taken to be the first line with as many fields as most lines have.
+    /// The fallback if no expected name is found: the first line with the most common number of fields.
     fn by_shape(block: &Block) -> Option<Self> {
         let mut shaped: Option<(usize, Dialect, usize)> = None;
         let mut block = block.clone();
@@ -225,7 +225,7 @@ fn likely_names(block: &mut Block, delimiter: Option<Delimiter>) -> BTreeSet<Str
     header.into_iter().flat_map(|(_, names)| names).collect()
 }
 
-/// Whoever writes blanks around all names of a header writes them around the values below as well.
+/// Detects padding from the header. A writer that pads all column names also pads the values.
 fn padding_of(header: &[Field<'_>]) -> Padding {
     let all = |fields: &[Field<'_>], has_blank: fn(&str) -> bool| {
         let mut plain = fields.iter().filter(|field| !field.is_quoted() && !field.is_blank()).peekable();
@@ -237,14 +237,14 @@ fn padding_of(header: &[Field<'_>]) -> Padding {
     }
 }
 
-/// The separator that the first line tells to spreadsheets: `sep=;`.
+/// Parses Excel's delimiter directive, such as `sep=;`, in the first line.
 fn said_first(text: &str) -> Option<Delimiter> {
     let line = text.lines().next()?.trim_matches(['"', ' ']);
     let (key, delimiter) = line.split_at_checked(4)?;
     key.eq_ignore_ascii_case("sep=").then(|| Delimiter::parse(delimiter).ok())?
 }
 
-/// Whether records that are at fault by the rule of doubled quotes are whole with backslashes.
+/// Whether the block is malformed with doubled quotes but well-formed with backslash escapes.
 fn uses_backslashes(block: &Block, dialect: Dialect) -> bool {
     if !block.text.contains("\\\"") {
         return false;

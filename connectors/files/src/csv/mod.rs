@@ -1,8 +1,8 @@
-//! CSV as people, Windows, spreadsheets, databases and data frames write it.
+//! Reads CSV as written by people, spreadsheets, databases and data frame libraries.
 //!
-//! [`CsvFile::open`] finds out what a file is: its encoding ([`charset`]), its separator and its header ([`head`]). It is then read in
-//! [`Blocks`] of whole records, which are cut without a look at the fields, so that each can be split ([`Records`]) and read by a
-//! thread of its own. What the values are is none of this module's affair; [`crate::spelling`] knows.
+//! [`CsvFile::open`] detects the encoding ([`charset`]), the delimiter and the header ([`header`]). The file is then
+//! split into [`Blocks`] of complete records without parsing any fields, so that separate threads can parse the blocks
+//! into [`Records`]. The formats of values are the concern of [`crate::value_format`].
 
 mod blocks;
 mod charset;
@@ -37,21 +37,21 @@ use crate::error::LoadError;
 use crate::kind::Compression;
 use crate::origin::{File, Origin};
 
-/// What the caller knows of a CSV file.
+/// What the caller knows about a CSV file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CsvOptions {
-    /// The names that the header may have: those of keys, event time and features. They tell it from other lines.
+    /// The expected names of keys, event time and features, which identify the header line.
     pub wanted: Vec<String>,
-    /// Those that no row can do without, each with the names that it may have. A header that has them all is the one, whatever lines come
-    /// below its rows.
+    /// The required columns, each with its possible names. A line that has all of them is the header, even if a better
+    /// match follows its data rows.
     pub required: Vec<Vec<String>>,
-    /// What divides the fields; found out if `None`.
+    /// The field delimiter. It is detected if `None`.
     pub delimiter: Option<Delimiter>,
-    /// The encoding, by any name that the web has for it; found out if `None`.
+    /// The WHATWG label of the encoding. It is detected if `None`.
     pub encoding: Option<String>,
 }
 
-/// A CSV file of which it is known how it is to be read.
+/// A CSV file whose encoding, dialect and header are known.
 #[derive(Debug, Clone)]
 pub struct CsvFile {
     origin: Origin,
@@ -62,15 +62,15 @@ pub struct CsvFile {
 }
 
 impl CsvFile {
-    /// Finds out encoding, separator and header. The whole file is looked at for its encoding, and its first MiB of text for the rest.
+    /// Detects the encoding from the whole file, and the dialect and header from its first MiB of text.
     ///
     /// # Errors
-    /// If it cannot be read, or is no text, or leaves open how it is to be read.
+    /// If the file cannot be read, is not text, or has an ambiguous format.
     pub fn open(path: &Path, options: &CsvOptions) -> Result<Self, LoadError> {
         Self::packed(&Origin::Local, path, Compression::None, options)
     }
 
-    /// As [`Self::open`], of a file that may be packed.
+    /// Like [`Self::open`], for a file that may be compressed or remote.
     pub(crate) fn packed(
         origin: &Origin,
         path: &Path,
@@ -95,7 +95,7 @@ impl CsvFile {
         &self.head.names
     }
 
-    /// How many fields the header has: some of the last ones may have no name.
+    /// The number of fields in the header, including trailing unnamed ones.
     pub(crate) fn width(&self) -> usize {
         self.head.width
     }
@@ -105,17 +105,17 @@ impl CsvFile {
         self.head.names.resize(self.head.width, String::new());
     }
 
-    /// What was guessed, in words.
+    /// Notes for the user on what was guessed.
     pub fn notes(&self) -> &[String] {
         &self.head.notes
     }
 
-    /// What divides fields and lines.
+    /// The detected dialect.
     pub fn dialect(&self) -> Dialect {
         self.head.dialect
     }
 
-    /// The same file with quotes that are written behind backslashes, unless they are so already.
+    /// The same file with backslash escapes, or `None` if it already uses them.
     pub(crate) fn with_backslashes(&self) -> Option<Self> {
         let mut other = self.clone();
         other.head.dialect.quotes = Quotes::Backslash;
@@ -123,13 +123,13 @@ impl CsvFile {
         (self.head.dialect.quotes == Quotes::Doubled).then_some(other)
     }
 
-    /// The records below the header, from the first one on.
+    /// Reads the records below the header.
     pub fn blocks(&self) -> Result<Blocks, LoadError> {
         let read = |reason| LoadError::Read { path: self.path.clone(), reason };
         self.blocks_of(self.origin.open(&self.path).map_err(read)?)
     }
 
-    /// As [`Self::blocks`], of the same file, opened by the caller.
+    /// Like [`Self::blocks`], with a handle that the caller has opened.
     pub(crate) fn blocks_of(&self, file: File) -> Result<Blocks, LoadError> {
         let blocks = || -> io::Result<Blocks> {
             let reader = TextReader::new(self.compression.unpack(file.into_stream())?, self.charset)?;

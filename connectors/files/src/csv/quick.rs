@@ -1,7 +1,8 @@
-//! The plainest texts of values, read without a detour.
+//! The fast path for parsing the most common value formats.
 //!
-//! Most values of a file are written as programs write them: digits, a point, 2026-12-31. These few forms mean the same in
-//! nearly every spelling of a column; whatever else stands in a field is for its [`Spelling`] to say. Tests hold one against the other.
+//! Most values are machine-formatted: digits, a decimal point, or a date such as 2026-12-31. These forms mean the same
+//! in almost every column. Anything else falls back to the column's [`ValueFormat`]. Property tests check that the two
+//! agree.
 
 use stoa_protocol::calendar::{DAY_US, day_of};
 use stoa_protocol::limits::VALUE_BYTES_MAX;
@@ -12,24 +13,24 @@ use super::field::Field;
 use crate::filling::ColumnFilling;
 use crate::spelling::{NULL_MARK, Spelling, is_null};
 
-/// Digits that surely fit 64 bits.
+/// Any number with this many digits fits in 64 bits.
 const DIGITS_MAX: usize = 18;
-/// Powers of ten that are doubles.
+/// Powers of ten that are exact as doubles.
 const POWERS: [f64; DIGITS_MAX + 1] =
     [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18];
 
-/// Reads the plainest texts of a feature.
+/// The fast parser for one feature column.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Quick {
     ty: FeatureType,
-    /// Whether a point stands before the fractions of the column.
+    /// Whether the column uses a decimal point.
     has_points: bool,
-    /// Whether words such as `NULL` are missing texts.
+    /// Whether words such as `NULL` are null in this string column.
     has_null_words: bool,
 }
 
 impl Quick {
-    /// For a feature whose column is spelled so.
+    /// Creates the parser for a column with the given type and format.
     pub fn new(ty: FeatureType, spelling: &Spelling) -> Self {
         let is_fractional = matches!(ty, FeatureType::Float32 | FeatureType::Float64 | FeatureType::Decimal128 { .. });
         Self {
@@ -39,7 +40,7 @@ impl Quick {
         }
     }
 
-    /// Adds the value of a field; `false` if its text is not among the plainest.
+    /// Appends the value of a field. Returns false, and appends nothing, if the field needs the slow path.
     #[inline]
     pub fn read(self, field: &Field<'_>, out: &mut ColumnFilling) -> bool {
         let Some(text) = field.unescaped() else { return false };
@@ -77,7 +78,8 @@ impl Quick {
         Some(())
     }
 
-    /// A double whose digits and power of ten are doubles: their quotient is the nearest one.
+    /// Parses a double if its digits and the power of ten are both exact doubles, so that their quotient is correctly
+    /// rounded.
     fn double(self, text: &[u8]) -> Option<f64> {
         let Digits { negative, digits, behind } = Digits::of(text)?;
         if digits > 1 << 53 || (behind.is_some() && !self.has_points) {
@@ -98,7 +100,7 @@ impl Quick {
     }
 }
 
-/// A whole number.
+/// Parses an integer of up to [`DIGITS_MAX`] digits.
 #[inline]
 pub(super) fn whole(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
@@ -123,7 +125,7 @@ pub(super) fn whole(text: &[u8]) -> Option<i64> {
 struct Digits {
     negative: bool,
     digits: u64,
-    /// How many of them stand behind the point, if there is one.
+    /// The number of decimal places, if there is a decimal point.
     behind: Option<usize>,
 }
 
@@ -150,7 +152,8 @@ impl Digits {
     }
 }
 
-/// The nearest single of a number whose nearest double is `double`. `None` if that lies halfway between two: the number may not.
+/// Rounds a parsed double to a Float32. Returns `None` if it is exactly halfway between two, because the original
+/// number may not be, and rounding twice could then be wrong.
 fn single(double: f64) -> Option<f32> {
     const HALF: u64 = 1 << 28;
     (double.to_bits() & (2 * HALF - 1) != HALF).then_some(double as f32)
@@ -162,7 +165,7 @@ fn two(text: &[u8], at: usize) -> Option<u32> {
     (tens <= 9 && ones <= 9).then(|| u32::from(tens) * 10 + u32::from(ones))
 }
 
-/// The day of 2026-12-31.
+/// Parses a date such as 2026-12-31 to days since the Unix epoch.
 fn date(text: &[u8]) -> Option<i32> {
     if text.len() != 10 || text[4] != b'-' || text[7] != b'-' {
         return None;
@@ -170,8 +173,8 @@ fn date(text: &[u8]) -> Option<i32> {
     day_of((two(text, 0)? * 100 + two(text, 2)?) as i32, two(text, 5)?, two(text, 8)?)
 }
 
-/// The microseconds of 2026-12-31T23:59:59, with a blank for the T, with three or six decimal places or none, and
-/// with Z, +00:00 or no zone.
+/// Parses a timestamp such as 2026-12-31T23:59:59 to microseconds. It may have a space for the T, three or six decimal
+/// places, and a suffix of Z or +00:00.
 #[inline]
 pub(super) fn instant(text: &[u8]) -> Option<i64> {
     let text = match text {
@@ -218,11 +221,11 @@ mod tests {
         "String",
     ];
 
-    /// What both ways make of a text.
+    /// Parses a string with both the fast and the slow path.
     fn both(ty: FeatureType, text: &str, decimal: DecimalSign) -> (Option<Value>, Result<Value, String>) {
         let wanted = Wanted::Feature(ty);
         let hints = Hints { delimiter: Delimiter::Semicolon, decimal: Some(decimal), dates: None };
-        // Half of the files have words for missing texts.
+        // Half of the test cases have null markers in string columns.
         let file = FileSurvey { null_words: decimal == DecimalSign::Comma, ..FileSurvey::default() };
         let spelling = Survey::new(wanted, None).finish(file, &hints).unwrap();
         let field = Field::plain(text);

@@ -1,9 +1,12 @@
-//! The records of a block, field by field.
+//! Parses a block into records and fields.
 //!
-//! The rules are those of RFC 4180 and of the `csv` crate, which tests hold this against, with three differences. A field tells whether
-//! it was quoted, since `""` is an empty text and nothing is none. Blanks before an opening quote and behind a closing one
-//! are no part of the text, nor is the [`Padding`](super::Padding) of others. What else stands behind a closing quote makes a
-//! record that is [at fault](Record::fault): somebody forgot to write a quote twice, and every guess would change the text.
+//! The rules are those of RFC 4180 and of the `csv` crate, which tests compare this parser with. There are three
+//! differences:
+//!
+//! - A field records whether it was quoted, because `""` is an empty string while an empty field is null.
+//! - Spaces outside the quotes of a field are ignored, as is the [`Padding`](super::Padding) of unquoted fields.
+//! - Any other text after a closing quote is an [error](Record::error). It means that a quote was not escaped, and any
+//!   guess could change the value.
 
 use memchr::{memchr, memchr_iter, memchr2};
 
@@ -14,22 +17,22 @@ use super::field::{Field, Form};
 /// One record of a file.
 #[derive(Debug)]
 pub struct Record<'r, 'b> {
-    /// The line that it begins at.
+    /// The line on which the record starts.
     pub line: u64,
     /// Its fields.
     pub fields: &'r [Field<'b>],
-    /// Why it cannot be read, if so.
+    /// Why the record is malformed, if it is.
     pub fault: Option<&'static str>,
-    /// Whether the text ends in it, without the end of a line: it may be the beginning of a longer one.
+    /// Whether the text ends without a line ending, so that the record may be truncated.
     pub is_open: bool,
 }
 
-/// Goes through the records of a block. Lines of nothing but blanks are none.
+/// A reader for the records of a block. It skips blank lines.
 #[derive(Debug)]
 pub struct Records<'b> {
     text: &'b str,
     dialect: Dialect,
-    /// Places of bytes that are no text.
+    /// The offsets of invalid bytes.
     broken: &'b [usize],
     at: usize,
     line: u64,
@@ -38,14 +41,14 @@ pub struct Records<'b> {
 }
 
 impl<'b> Records<'b> {
-    /// Begins at the place of a record, whose line is `line`.
+    /// Starts at the record at byte `offset`, which is on line `line`.
     pub(super) fn from(block: &'b Block, place: usize, line: u64) -> Self {
         let (text, broken) = (block.text.as_str(), block.broken.as_slice());
         let ends = Ends::new(&block.dialect);
         Self { text, dialect: block.dialect, broken, at: place, line, fields: Vec::new(), ends }
     }
 
-    /// The place behind the last record, in bytes of the block.
+    /// The byte offset after the last record that was read.
     pub(super) fn place(&self) -> usize {
         self.at
     }
@@ -55,7 +58,7 @@ impl<'b> Records<'b> {
         self.line
     }
 
-    /// The next record. It lends its fields until the one after it is asked for.
+    /// Reads the next record. Its fields are borrowed until the next call.
     pub fn read(&mut self) -> Option<Record<'_, 'b>> {
         loop {
             if self.at >= self.text.len() {
@@ -80,7 +83,7 @@ impl<'b> Records<'b> {
         }
     }
 
-    /// Splits the record at the present place, and goes behind it.
+    /// Splits the current record into fields and advances past it. Returns the error if it is malformed.
     fn split(&mut self) -> Option<&'static str> {
         let bytes = self.text.as_bytes();
         let (delimiter, line_end) = (self.dialect.delimiter.byte(), self.dialect.line_end.byte());
@@ -112,7 +115,7 @@ impl<'b> Records<'b> {
         }
     }
 
-    /// Takes a field without quotes; the place of what ends it.
+    /// Reads an unquoted field, and returns the offset of its terminator.
     fn plain(&mut self, begin: usize) -> usize {
         let end = self.ends.next(self.text.as_bytes(), begin);
         let mut text = &self.text[begin..end];
@@ -130,7 +133,7 @@ impl<'b> Records<'b> {
         end
     }
 
-    /// Takes a field whose opening quote stands at `quote`; the place of what ends it.
+    /// Reads the field whose opening quote is at `quote`, and returns the offset of its terminator.
     fn quoted(&mut self, quote: usize, fault: &mut Option<&'static str>) -> usize {
         let bytes = self.text.as_bytes();
         let begin = quote + 1;
@@ -149,16 +152,16 @@ impl<'b> Records<'b> {
     }
 }
 
-/// Finds where fields without quotes end. All ends in a window of the text are found in one go, without a branch that depends on the lengths
-/// of fields: these are what a processor cannot foresee.
+/// Finds the terminators of unquoted fields. It builds a bitmap for 64 bytes at a time, which avoids branches that
+/// depend on field lengths and that the processor would mispredict.
 #[derive(Debug)]
 struct Ends {
     delimiter: u8,
     line_end: u8,
-    /// Where the window begins, and where it ends.
+    /// The start and end offsets of the current window.
     window: usize,
     end: usize,
-    /// The ends in it, a bit a byte.
+    /// One bit for each byte of the window, set for terminators.
     found: u64,
 }
 
@@ -170,7 +173,7 @@ impl Ends {
         Self { delimiter, line_end, window: 0, end: 0, found: 0 }
     }
 
-    /// The first place from `at` on that ends a field, or the end of the text.
+    /// The offset of the first terminator at or after `at`, or the length of the text.
     #[inline]
     fn next(&mut self, bytes: &[u8], mut at: usize) -> usize {
         loop {
@@ -204,7 +207,7 @@ impl Ends {
     fn ends_in(&self, window: &[u8; WINDOW]) -> u64 {
         const ONES: u64 = u64::MAX / 255;
         const LOW: u64 = ONES * 0x7f;
-        // The highest bit of each byte that is not zero.
+        // Sets the high bit of each nonzero byte.
         let others = |word: u64| ((word & LOW) + LOW) | word;
         let words = window.as_chunks::<8>().0.iter().enumerate();
         words.fold(0, |found, (at, word)| {
@@ -212,13 +215,14 @@ impl Ends {
             let delimiters = others(word ^ (ONES * u64::from(self.delimiter)));
             let line_ends = others(word ^ (ONES * u64::from(self.line_end)));
             let ends = (!(delimiters & line_ends) >> 7) & ONES;
-            // Brings the eight bits together in the highest byte.
+            // The multiplication gathers the eight flags in the top byte.
             found | (ends.wrapping_mul(0x0102_0408_1020_4080) >> 56) << (at * 8)
         })
     }
 }
 
-/// The closing quote of a field that begins at `begin`, or the end of the text; and whether the field has escapes.
+/// Returns the offset of the closing quote for a field that starts at `begin`, or the length of the text if there is
+/// none. Also returns whether the field has escape sequences.
 fn closing(bytes: &[u8], begin: usize, quotes: Quotes) -> (usize, bool) {
     let (mut at, mut is_escaped) = (begin, false);
     while let Some(length) = memchr(b'"', &bytes[at..]) {
@@ -239,7 +243,7 @@ fn closing(bytes: &[u8], begin: usize, quotes: Quotes) -> (usize, bool) {
     (bytes.len(), is_escaped)
 }
 
-/// Whether the text ends in a backslash that belongs to what follows: an odd number of them.
+/// Whether the text ends in an odd number of backslashes, so that the next character is escaped.
 pub(super) fn is_behind_backslash(text: &[u8]) -> bool {
     text.iter().rev().take_while(|byte| **byte == b'\\').count() % 2 == 1
 }

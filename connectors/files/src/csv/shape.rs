@@ -1,8 +1,8 @@
-//! What a record is: a row, or something that people write around a table.
+//! Distinguishes data rows from annotations, such as units below the header, or totals and notes below the last row.
 //!
-//! A row has a key, and an event time if its group has one. People write units below the header, and sums and notes below the last row:
-//! these have neither. In a group without event times the key alone tells; a record that lacks it is a row all the same if it says
-//! something that no sum, unit or note does.
+//! A data row has a key, and an event time if its feature group has one. Annotations have neither. Without event times,
+//! only the key can distinguish them. A record without a key then still counts as a data row if it has values that a
+//! total, unit or note would not have.
 
 use stoa_protocol::key::KeyType;
 use stoa_protocol::types::FeatureType;
@@ -12,32 +12,32 @@ use super::records::Record;
 use crate::columns::Columns;
 use crate::spelling::{Spelling, Wanted, is_sum, may_be_value};
 
-/// Digits behind a comma that divides fields where it should divide a number: amounts have two, and measures three.
+/// The most decimal places that suggest a number split at its decimal comma. Prices have two, and measurements three.
 const FRACTION_DIGITS_MAX: usize = 3;
 
-/// Which fields of a record matter, and how many there are.
+/// The number of fields in a record, and the positions of the keys, event time and features.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Shape {
     pub names: Vec<String>,
-    /// How many fields the header has, with names or without.
+    /// The number of fields in the header, including unnamed ones.
     pub width: usize,
-    /// Values that all its records have, from the names of the file's folders; their columns follow those of the file.
+    /// The values of the partition columns, which come from directory names. Their positions follow those of the file.
     pub folders: Vec<Option<String>>,
-    /// Of the file itself, as the next.
+    /// This and the following fields exclude partition columns.
     pub keys: Vec<(usize, KeyType)>,
     pub event_time: Option<usize>,
     pub features: Vec<(usize, FeatureType)>,
 }
 
-/// What a record is.
+/// The classification of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Row,
-    /// Units, sums, notes: none if it stands above or below all rows.
+    /// Units, totals or a note. It is skipped if it is above or below all data rows.
     Beside,
-    /// As [`Self::Beside`], or a row that has lost its key: no event time tells them apart.
+    /// Either an annotation or a data row with a missing key. There is no event time to distinguish them.
     Keyless,
-    /// Blank, or the header once more, as where files were put together.
+    /// A blank record, or a repeated header in concatenated files.
     Nothing,
 }
 
@@ -54,7 +54,7 @@ impl Shape {
         }
     }
 
-    /// A value of a record; spreadsheets leave out the last fields if they are empty.
+    /// Returns a field of a record. Missing fields are empty, because spreadsheets omit trailing empty fields.
     pub fn field<'b>(&'b self, record: &Record<'_, 'b>, column: usize) -> Field<'b> {
         match column < self.names.len() {
             true => record.fields.get(column).copied().unwrap_or(Field::plain("")),
@@ -62,7 +62,8 @@ impl Shape {
         }
     }
 
-    /// A value that stands in the name of a folder. It is no word for a missing one: that has a name of its own.
+    /// Returns the value of a partition column. It counts as quoted, so it is never a null marker: directory names have
+    /// their own marker for null.
     pub fn in_folder(&self, column: usize) -> Field<'_> {
         match self.folders[column - self.names.len()].as_deref() {
             None | Some("") => Field::plain(""),
@@ -74,7 +75,7 @@ impl Shape {
         if self.is_header(record) {
             return Kind::Nothing;
         }
-        // A row with an event time, as nearly all are, is looked at no further.
+        // The fast path: almost all records have an event time.
         if self.event_time.is_some_and(|column| !is_blank(record, column)) {
             return Kind::Row;
         }
@@ -96,7 +97,7 @@ impl Shape {
         }
     }
 
-    /// Whether a record beside the table could be a label that lacks its time. Labels may have null keys.
+    /// Whether an annotation could instead be a label without a time. Labels may have null keys.
     pub fn may_be_label(&self, record: &Record<'_, '_>) -> bool {
         let first = first_text(record);
         let is_sentence = is_alone(record) && first.trim().contains(' ');
@@ -105,15 +106,15 @@ impl Shape {
             && self.features.iter().all(|(at, ty)| is_blank(record, *at) || may_be_value(*ty, &record.fields[*at]))
     }
 
-    /// Whether a record with something for a key is no row of a group without event times. A word for a number may be a key that went
-    /// wrong, unless it is one for a sum.
+    /// Whether a record with a non-blank key is an annotation, in a feature group without event times. A word in a
+    /// numeric key column counts as an invalid key, unless it is a word such as "Total".
     fn is_beside_without_times(&self, record: &Record<'_, '_>) -> bool {
         let is_line = self.has_text_keys() && record.fields.len() == 1 && self.names.len() > 1;
         let lacks_key = || self.keys.iter().any(|key| !has_key(record, *key));
         is_line || (lacks_key() && (self.is_note(record) || is_sum(&first_text(record))))
     }
 
-    /// Whether a word stands where a number or a date should be the key: whatever it is, it is the key of no row.
+    /// Whether a numeric or date key column contains a word, which cannot be the key of any row.
     fn has_word_for_key(&self, record: &Record<'_, '_>) -> bool {
         let is_word = |column: usize| {
             record
@@ -124,14 +125,15 @@ impl Shape {
         self.keys.iter().any(|key| !is_blank(record, key.0) && is_word(key.0) && !has_key(record, *key))
     }
 
-    /// Whether a record has one text alone, which is no number of a key. A text is a key as good as any, but without any value it is no row.
+    /// Whether a record has only one non-blank field, and that is not a valid non-string key. Any text is a valid
+    /// string key, but a key without values is not a data row.
     fn is_note(&self, record: &Record<'_, '_>) -> bool {
         let is_number = |key: &(usize, KeyType)| key.1 != KeyType::String && has_key(record, *key);
         is_alone(record) && !self.keys.is_empty() && !self.keys.iter().any(is_number)
     }
 
-    /// Whether a record without a key has what a row has: values of its features, and not numbers alone, as sums are. A note stands by itself
-    /// in the first column.
+    /// Whether a record without a key looks like a data row: its feature values are valid, and they are not all
+    /// numbers, as totals are. A single value in the first column is a note.
     fn has_values_of_row(&self, record: &Record<'_, '_>) -> bool {
         let filled = || {
             let fields = self.features.iter().map(|(column, ty)| (record.fields.get(*column), *ty));
@@ -158,12 +160,12 @@ impl Shape {
         !self.keys.is_empty() && self.keys.iter().all(|(_, ty)| *ty == KeyType::String)
     }
 
-    /// Whether a row has as many fields as it needs, and none that belongs to nothing.
+    /// Checks that a row has all required fields, and no values beyond the header.
     pub fn check(&self, record: &Record<'_, '_>) -> Result<(), String> {
         let (fields, names) = (record.fields.len(), self.names.len());
         if fields < names {
             let last = self.keys.iter().map(|(column, _)| *column).chain(self.event_time).max();
-            // A line by itself is a text that goes on, or a heading, and would be a key as good as any.
+            // A single field is a heading or the continuation of an unquoted string, but it would pass as a string key.
             let is_line = fields == 1 && self.has_text_keys();
             return match is_line || last.is_some_and(|last| last >= fields) {
                 true => Err(format!("{fields} fields where the header has {names}")),
@@ -180,8 +182,8 @@ impl Shape {
         Err(format!("{fields} fields where the header has {names}; a value that contains the delimiter must be quoted"))
     }
 
-    /// The number that a record with an empty field more than the header probably has in two fields, since its comma divides them:
-    /// `12,50`. All behind it have moved on by a column then, and a number has come to one of texts.
+    /// Returns the number that was probably split into two fields at its decimal comma, such as `12,50`. The symptoms
+    /// are an extra empty field, and digits that have shifted into a later string column.
     pub fn torn_number(&self, record: &Record<'_, '_>) -> Option<String> {
         if record.fields.len() <= self.width {
             return None;
@@ -210,7 +212,7 @@ fn is_blank(record: &Record<'_, '_>, column: usize) -> bool {
     record.fields.get(column).is_none_or(Field::is_blank)
 }
 
-/// Whether a record has one field with text, and no more.
+/// Whether a record has exactly one non-blank field.
 fn is_alone(record: &Record<'_, '_>) -> bool {
     record.fields.iter().filter(|field| !field.is_blank()).take(2).count() == 1
 }
@@ -219,7 +221,7 @@ pub(super) fn first_text(record: &Record<'_, '_>) -> String {
     record.fields.iter().find(|field| !field.is_blank()).map(|field| field.text().into_owned()).unwrap_or_default()
 }
 
-/// Whether a key column has a value of its type. Any text is one.
+/// Whether a key column has a valid value. Any non-blank text is a valid string key.
 fn has_key(record: &Record<'_, '_>, (column, ty): (usize, KeyType)) -> bool {
     let is_key = |field: &Field<'_>| ty == KeyType::String || Spelling::plain(Wanted::Key(ty)).key(field).is_ok();
     record.fields.get(column).is_some_and(|field| !field.is_blank() && is_key(field))

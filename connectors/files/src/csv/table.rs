@@ -1,8 +1,9 @@
-//! What the records of a file are to a group: which of them are rows, and how their columns are spelled.
+//! Converts CSV records to rows of a feature group, in two passes.
 //!
-//! Before any row is given out, all records are looked at once ([`TableSurvey`]). People put units below the header, and totals and notes
-//! below the last row; [`Shape`] knows them. Above the first row and below the last one they are passed over, with a note; between rows
-//! they are bad ones. So are several records that lack nothing but their key: no table has as many lines of units.
+//! The first pass ([`TableInference`]) finds the data rows and infers the format of each column. The second ([`Table`])
+//! parses the rows. Annotations such as units and totals (see [`RecordLayout`]) are skipped with a note if they are
+//! above the first or below the last data row, and are invalid rows anywhere else. Several records that lack only their
+//! key are also invalid rows, because no table has that many lines of units.
 
 use std::path::Path;
 
@@ -26,49 +27,49 @@ use crate::units::read_columns;
 
 pub(crate) const UNNAMED_VALUE: &str = "has a value in an unnamed column, which is ignored";
 
-/// How the rows of a file are read.
+/// The parser for the rows of one file.
 #[derive(Debug, Clone)]
 pub(crate) struct Table {
     shape: Shape,
     keys: Vec<Spelling>,
     event_time: Option<Spelling>,
     features: Vec<(Spelling, Quick)>,
-    /// Whether rows with an empty field more than the header are looked through for a number that lies in two fields.
+    /// Whether to check rows with an extra empty field for a number that was split at its decimal comma.
     has_torn_numbers: bool,
-    /// The lines of the first and the last row.
+    /// The line numbers of the first and last data rows.
     first: u64,
     last: u64,
 }
 
-/// Notes the records of a file. Blocks may be surveyed apart and [merged](Self::merge), in the order of the file.
+/// The first pass over a file. Blocks can be processed separately and [merged](Self::merge) in file order.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct TableSurvey {
     shape: Shape,
     pub columns: ColumnSurveys,
-    /// Where the columns stand in the file, in the order of the surveys.
+    /// The file position of each column, in the order of [`ColumnInferences::iter`].
     places: Vec<usize>,
-    /// Lines of the files before this one: messages on columns of many files count on.
+    /// The number of lines in earlier files. Messages about a column number the lines across all files.
     lines_before: u64,
     first: Option<u64>,
     last: u64,
-    /// The records beside the table above all rows, and below the last one.
+    /// The annotations above the first and below the last data row.
     above: Passed,
     below: Passed,
-    /// The first line beside the table that may be a label.
+    /// The first annotation that could be a label.
     doubtful: Option<u64>,
-    /// The first text in a column without a name behind the others.
+    /// The first value in a trailing unnamed column, with its line.
     unnamed: Option<(u64, String)>,
     widths: Widths,
-    /// Records whose quotes make no sense.
+    /// The number of malformed records.
     pub faults: u64,
 }
 
-/// Records beside the table, at one end of it.
+/// The annotations at one end of the file.
 #[derive(Debug, Clone, PartialEq, Default)]
 struct Passed {
-    /// The line and the text of the first.
+    /// The line and text of the first annotation.
     first: Option<(u64, String)>,
-    /// The first and the last line of those that may be rows without a key.
+    /// The first and last lines that could be data rows without a key.
     keyless: Option<(u64, u64)>,
 }
 
@@ -84,7 +85,7 @@ impl Passed {
         }
     }
 
-    /// Adds those of a later part of the file.
+    /// Adds the annotations from a later part of the file.
     fn add(&mut self, later: &Self) {
         self.first = self.first.take().or_else(|| later.first.clone());
         self.keyless = match (self.keyless, later.keyless) {
@@ -94,13 +95,13 @@ impl Passed {
     }
 }
 
-/// What the values of each column say, be they of one file or of many with the same features.
+/// The format inference for each column of one file, or of several files with the same features.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ColumnSurveys {
     keys: Vec<Survey>,
     event_time: Option<Survey>,
     features: Vec<Survey>,
-    /// Whether any field stands without quotes. Where none does, `""` is all that the writer had for a missing value.
+    /// Whether any field is unquoted. If all are quoted, `""` was the writer's only way to express null.
     has_unquoted: bool,
 }
 
@@ -120,14 +121,14 @@ impl ColumnSurveys {
         self.keys.iter_mut().chain(&mut self.event_time).chain(&mut self.features)
     }
 
-    /// What they say together.
+    /// Combines the evidence from all columns.
     fn file(&self) -> FileSurvey {
         let mut file = FileSurvey::of(self.iter());
         file.missing_in_quotes |= !self.has_unquoted;
         file
     }
 
-    /// What is to be said of columns that are read as they stand; they are those of the surveys.
+    /// Notes on suspicious values that are loaded unchanged. `columns` must be those that this was created with.
     pub fn notes(&self, columns: &Columns) -> Vec<String> {
         let file = self.file();
         let notes = self.iter().zip(read_columns(columns)).flat_map(|(survey, column)| {
@@ -136,7 +137,7 @@ impl ColumnSurveys {
         notes.collect()
     }
 
-    /// Adds what later values say.
+    /// Adds the evidence from later rows.
     pub fn merge(&mut self, later: &Self) {
         self.iter_mut().zip(later.iter()).for_each(|(mine, other)| mine.merge(other));
         self.has_unquoted |= later.has_unquoted;
@@ -144,8 +145,8 @@ impl ColumnSurveys {
 }
 
 impl TableSurvey {
-    /// Of a file whose columns are known, with `width` fields in its header; `folders` are the values of those that follow the ones with
-    /// `names`.
+    /// Starts the pass over a file whose header has `width` fields. `folders` has the values of the partition columns,
+    /// which follow the columns in `names`.
     pub fn new(
         (names, width): (&[String], usize),
         folders: Vec<Option<String>>,
@@ -176,7 +177,7 @@ impl TableSurvey {
         }
     }
 
-    /// Notes the records of the next block.
+    /// Processes the records of the next block.
     pub fn note(&mut self, block: &Block) {
         let mut records = block.records();
         while let Some(record) = records.read() {
@@ -218,7 +219,7 @@ impl TableSurvey {
         self.below = Passed::default();
     }
 
-    /// Adds the survey of later blocks.
+    /// Adds the results for later blocks.
     pub fn merge(&mut self, later: &Self) {
         self.columns.merge(&later.columns);
         if self.first.is_none() {
@@ -228,7 +229,7 @@ impl TableSurvey {
             self.below.clone_from(&later.below);
             self.last = later.last;
         } else if self.first.is_some() {
-            // No row comes later: what stands there is below the last one.
+            // The later blocks have no data rows, so their annotations are below the last one.
             self.below.add(&later.above);
         }
         self.unnamed = self.unnamed.take().or_else(|| later.unnamed.clone());
@@ -246,13 +247,12 @@ impl TableSurvey {
         }
     }
 
-    /// The line of its last row.
+    /// The line number of the last data row.
     pub fn last_line(&self) -> u64 {
         self.last
     }
 
-    /// How the table is read, and notes on what is not. `all` is what its columns say, together with those of other files if there are
-    /// any.
+    /// Returns the parser for the file, and notes on what it skips. `all` has the evidence from all files of the load.
     pub fn finish(
         self,
         path: &Path,
@@ -292,7 +292,7 @@ impl TableSurvey {
         Ok((table, beside.chain(unnamed).chain(widths).collect()))
     }
 
-    /// The lines of the first and the last row, be they good or bad.
+    /// The line numbers of the first and last data rows, valid or not.
     fn lines(&self) -> (u64, u64) {
         let rows = (self.first.unwrap_or(u64::MAX), self.last);
         let keyless = [&self.above, &self.below].into_iter().filter_map(|passed| passed.keyless);
@@ -302,12 +302,12 @@ impl TableSurvey {
 }
 
 impl Table {
-    /// How its columns are spelled: keys, event time, features.
+    /// The formats of the keys, the event time and the features, in that order.
     pub fn spellings(&self) -> impl Iterator<Item = &Spelling> {
         self.keys.iter().chain(&self.event_time).chain(self.features.iter().map(|(spelling, _)| spelling))
     }
 
-    /// The rows of a block.
+    /// Parses the rows of a block.
     pub fn rows(&self, block: &Block, columns: &Columns, check: &RowCheck) -> ColumnChunk {
         let mut reading = Reading {
             filling: Filling::new(columns.features.iter().map(|column| column.ty)),
@@ -381,7 +381,7 @@ impl Table {
         }
     }
 
-    /// Adds what a record says; what its texts leave no doubt of is wrong with them is told.
+    /// Appends the values of a record. Returns an error if a field cannot be parsed.
     fn read(
         &self,
         record: &Record<'_, '_>,
@@ -402,7 +402,7 @@ impl Table {
             });
         }
         if let Err(why) = check.key(key, &mut filling.keys) {
-            // A text that is no value of another column would be told before it.
+            // This error is deferred, so that a parse error in another column takes precedence.
             faults.push((filling.lines.len(), why));
         }
         filling.event_times.push(match (&columns.event_time, &self.event_time) {
@@ -426,7 +426,7 @@ impl Table {
     }
 }
 
-/// Adds a value in any spelling.
+/// The slow path: parses a value in the column's format, and appends it.
 fn value(spelling: &Spelling, field: &Field<'_>, out: &mut ColumnFilling) -> Result<(), String> {
     let value = spelling.value(field)?;
     check_layout(&value, out.ty())?;
@@ -444,12 +444,12 @@ fn label(spelling: &Spelling, field: &Field<'_>, out: &mut ColumnFilling) -> Res
     out.push_value(&value).map_err(|error| error.to_string())
 }
 
-/// The rows of a block, as far as they were read.
+/// The rows of a block that have been parsed so far.
 struct Reading {
     filling: Filling,
-    /// The key of the present row.
+    /// The key of the current row.
     key: Vec<KeyValue>,
-    /// Rows whose values cannot make a key.
+    /// The rows whose keys cannot be encoded, with their errors.
     faults: Vec<(usize, String)>,
 }
 

@@ -1,4 +1,4 @@
-//! The text of a file, as UTF-8, in parts.
+//! Transcodes a file to UTF-8 incrementally.
 
 use std::io::{self, Read};
 
@@ -7,12 +7,12 @@ use encoding_rs::{Decoder, DecoderResult, UTF_8};
 use super::charset::Charset;
 use crate::kind::Unpacked;
 
-/// A byte that UTF-8 never has. It stands where the file has bytes that are no text in its encoding.
+/// A byte that never occurs in UTF-8. It replaces sequences that are invalid in the file's encoding.
 const NO_TEXT: u8 = 0xff;
-/// Bytes that are decoded in one go.
+/// The number of input bytes that are decoded at a time.
 const PART_BYTES: usize = 64 << 10;
 
-/// Reads a file as UTF-8. What is no text in the file is none here either, and is told apart by whoever looks at the letters.
+/// Reads a file as UTF-8. Invalid input stays invalid in the output, so that the parser can reject the affected rows.
 pub(super) struct TextReader {
     file: Unpacked,
     /// `None` for a file in UTF-8.
@@ -23,14 +23,14 @@ pub(super) struct TextReader {
 }
 
 impl TextReader {
-    /// `file` is at its beginning.
+    /// `file` must be positioned at its start.
     pub fn new(mut file: Unpacked, charset: Charset) -> io::Result<Self> {
         io::copy(&mut (&mut file).take(charset.mark), &mut io::sink())?;
         let decoder = (charset.encoding != UTF_8).then(|| charset.encoding.new_decoder_without_bom_handling());
         Ok(Self { file, decoder, input: Vec::new(), ended: false })
     }
 
-    /// Appends up to `bytes` bytes of text, or somewhat more; `false` at the end of the file.
+    /// Appends about `bytes` bytes of text. Returns false at the end of the file.
     pub fn read(&mut self, bytes: usize, out: &mut Vec<u8>) -> io::Result<bool> {
         if self.ended {
             return Ok(false);
@@ -52,7 +52,7 @@ impl TextReader {
 
 fn decode(decoder: &mut Decoder, mut input: &[u8], is_last: bool, out: &mut Vec<u8>) {
     loop {
-        // Enough for any input, so that the decoder never stops for want of room.
+        // Reserve enough for the worst case, so that the decoder never runs out of space.
         let from = out.len();
         let most = decoder.max_utf8_buffer_length_without_replacement(input.len()).unwrap_or(input.len() * 3 + 16);
         out.resize(from + most, 0);

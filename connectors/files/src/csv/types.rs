@@ -1,4 +1,4 @@
-//! Surveys the column types of a CSV file.
+//! Infers the column types of a CSV file.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -11,8 +11,8 @@ use crate::error::LoadError;
 use crate::spelling::{TypeSurvey, is_sum};
 
 impl CsvFile {
-    /// Fills the `empty` surveys, each of which comes with the position of its column. The keys and the event time of
-    /// `columns` tell rows from totals and notes.
+    /// Runs type inference, starting from the `empty` states, each with the position of its column. The keys and the
+    /// event time in `columns` distinguish data rows from totals and notes.
     pub(crate) fn survey_types(
         &self,
         columns: &Columns,

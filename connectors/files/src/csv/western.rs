@@ -1,18 +1,18 @@
-//! Whether bytes read well as Windows-1252, the encoding of the West.
+//! A heuristic for whether bytes are Western European text in Windows-1252.
 //!
-//! Any bytes are letters in it, so other encodings pass for it: `Erdõs` for Erdős, `Kovaèiæ` for Kovačić, `MŸller` for Müller. But they
-//! give words that no language of the West has. What tells is where a letter stands in its word, and for some letters which others the
-//! file has.
+//! Almost any bytes decode as Windows-1252, so other encodings do too: Erdős becomes `Erdõs`, Kovačić `Kovaèiæ`, and
+//! Müller `MŸller`. But such words occur in no Western European language. The heuristic checks where a letter appears
+//! in its word and, for some letters, which other letters the file contains.
 
-/// Bytes beyond ASCII that are weighed; more would not change the verdict.
+/// Scoring stops after this many non-ASCII bytes, because more would not change the result.
 const WEIGHED_MAX: u64 = 100_000;
 
-/// Weighs the bytes of a file beyond ASCII.
+/// Scores the non-ASCII bytes of a file.
 pub(super) struct Western {
     weighed: u64,
-    /// Those of them that no western text has at their place.
+    /// The number of bytes that are implausible in their context.
     unlikely: u64,
-    /// How often there is each letter, from 0x80 on.
+    /// The frequency of each byte from 0x80 on.
     letters: [u64; 128],
 }
 
@@ -32,7 +32,7 @@ impl Western {
             let (before, after) = (at(here.wrapping_sub(1)), at(here + 1));
             self.weighed += 1;
             self.unlikely += u64::from(is_unlikely(before, *byte, after));
-            // The õ of Portugal stands in Camões, and the û of France in août.
+            // These uses are normal: Portuguese õ as in Camões, and French û as in août.
             let is_at_home = match char::from(*byte) {
                 'õ' | 'Õ' => after.eq_ignore_ascii_case(&b'e'),
                 'û' | 'Û' => before.eq_ignore_ascii_case(&b'o'),
@@ -45,12 +45,12 @@ impl Western {
     pub fn is_likely(&self) -> bool {
         let count = |letters: &str| -> u64 { letters.chars().map(|letter| self.letters[letter as usize - 0x80]).sum() };
         let mut unlikely = self.unlikely;
-        // Letters of Iceland, where Turkish, Lithuanian and Romanian have others: Ayþe Yýlmaz.
+        // Turkish, Lithuanian and Romanian letters decode as Icelandic ones: Ayþe Yýlmaz.
         let icelandic = count("ðþýÐÞÝ");
         if 4 * count("áéíóúæåÁÉÍÓÚÆÅ") <= icelandic + 4 * count("àèëû") {
             unlikely += icelandic;
         }
-        // Letters of Portugal, Estonia and France, where Hungarian has ő and ű.
+        // Hungarian ő and ű decode as the õ of Portuguese and Estonian, and the û of French.
         let (tilde, circumflex) = (count("õÕ"), count("ûÛ"));
         if count("ãäçÃÄÇ") < tilde {
             unlikely += tilde;
@@ -62,8 +62,9 @@ impl Western {
     }
 }
 
-/// Whether no western text has a byte between two others. In the code pages of other scripts, most letters are beyond ASCII; in those
-/// of Central Europe, of DOS and of old Macs, some are where the West has signs and capitals.
+/// Whether a byte is implausible between its two neighbors. In the code pages of non-Latin scripts, most letters are
+/// non-ASCII. In Central European, DOS and classic Mac code pages, some letters have the codes of Windows-1252's
+/// symbols and capitals.
 fn is_unlikely(before: u8, byte: u8, after: u8) -> bool {
     let is_vowel = |byte: u8| b"aeiouy".contains(&byte.to_ascii_lowercase());
     let is_consonant = |byte: u8| byte.is_ascii_alphabetic() && !is_vowel(byte);
@@ -72,27 +73,27 @@ fn is_unlikely(before: u8, byte: u8, after: u8) -> bool {
         return true;
     }
     match byte {
-        // Nothing at all.
+        // Unassigned codes.
         0x81 | 0x8d | 0x8f | 0x90 | 0x9d => true,
-        // Marks before a quotation.
+        // Low opening quotation marks.
         0x82 | 0x84 => in_word,
-        // Signs, but for apostrophes, dashes and the ellipsis, which may stand between two words.
+        // Symbols, except apostrophes, dashes and the ellipsis, which can appear between two words.
         0x80 | 0x83 | 0x86..=0x89 | 0x8b | 0x93..=0x95 | 0x98 | 0x99 | 0x9b => in_word && after.is_ascii_lowercase(),
         // Š, Œ, Ž, Ÿ
         0x8a | 0x8c | 0x8e | 0x9f => before.is_ascii_lowercase() || (in_word && after.is_ascii_lowercase()),
-        // š, which is the ö of a Mac: Kšln, but Krško.
+        // š is ö in Mac Roman. Kšln is implausible, but Krško is not.
         0x9a => is_consonant(before) && is_consonant(after) && after != b'k',
         0xa1..=0xac | 0xae..=0xb3 | 0xb6 | 0xb8..=0xbf | 0xd7 | 0xf7 => {
             before.is_ascii_lowercase() && after.is_ascii_lowercase()
         }
-        // Names of German columns: letzteÄnderung.
+        // Capital umlauts occur in German camel-case column names: letzteÄnderung.
         0xc4 | 0xd6 | 0xdc => false,
         0xc0..=0xde => before.is_ascii_lowercase(),
         _ => match char::from(byte) {
-            // č and ć: Novaèek, Kovaèiæ.
+            // Misread č and ć: Novaèek, Kovaèiæ.
             'è' => is_vowel(after) || after == b'k' || (before == b'a' && ends_word),
             'æ' => is_vowel(before) && ends_word,
-            // ě: Nìmec. Italians have ì at the end of words.
+            // Misread ě: Nìmec. Italian uses ì only at the end of a word.
             'ì' => after.is_ascii_alphabetic(),
             _ => false,
         },
@@ -155,7 +156,7 @@ mod tests {
         ] {
             assert!(!is_likely(encoding, text), "{text}");
         }
-        // Those of DOS, which Excel still writes.
+        // DOS code pages, which Excel can still write.
         for bytes in [&b"K\x94ln"[..], b"M\x81ller", b"Andr\x82", b"B\x84cker", b"Gen\x8ave"] {
             let mut western = Western::default();
             western.weigh(bytes);

@@ -1,28 +1,28 @@
-//! Rows that have fewer fields than the header, or an empty one more.
+//! Tracks rows that have fewer fields than the header, or an extra empty one.
 //!
-//! Both are ordinary: spreadsheets leave out the last fields if they are empty, and some programs end each row with a separator. So nothing is
-//! said of rows that all have the same empty field more. If some have it and others have not, a value in those may have a separator in it.
+//! Both are common: spreadsheets omit trailing empty fields, and some programs end each row with a delimiter. So there
+//! is no note if all rows have the extra field. If only some do, they may have an unquoted delimiter in a value.
 
 use super::dialect::Delimiter;
 use super::records::Record;
 use super::shape::Shape;
 use crate::spelling::FileSurvey;
 
-/// Notes how many fields rows have.
+/// Statistics on the number of fields per row.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Widths {
-    /// Whether a row has no more fields than the header.
+    /// Whether any row has at most as many fields as the header.
     has_even: bool,
-    /// The first row with fewer than the header has names, and how many it has.
+    /// The line and field count of the first row with fewer fields than there are named columns.
     short: Option<(u64, usize)>,
-    /// The first row with an empty field more.
+    /// The line of the first row with an extra empty field.
     wide: Option<u64>,
-    /// The first of these that seems to have a number in two fields, and that number.
+    /// The first such row that seems to have a number split into two fields, and that number.
     torn: Option<(u64, String)>,
 }
 
 impl Widths {
-    /// Notes a row.
+    /// Records the width of a row.
     pub fn note(&mut self, record: &Record<'_, '_>, shape: &Shape) {
         let (fields, line) = (record.fields.len(), record.line);
         if fields > shape.width {
@@ -32,14 +32,14 @@ impl Widths {
             }
             return;
         }
-        // The last row of a file may lack the separator that stands between all others.
+        // An unterminated last row may lack the trailing delimiter that all other rows have.
         self.has_even |= !record.is_open;
         if fields < shape.names.len() && self.short.is_none() && shape.check(record).is_ok() {
             self.short = Some((line, fields));
         }
     }
 
-    /// Adds those of a later part of the file.
+    /// Adds the statistics of a later part of the file.
     pub fn merge(&mut self, later: &Self) {
         self.has_even |= later.has_even;
         self.short = self.short.or(later.short);
@@ -47,7 +47,8 @@ impl Widths {
         self.torn = self.torn.take().or_else(|| later.torn.clone());
     }
 
-    /// Whether numbers are torn by their decimal commas: other rows have no field more, and no number of the file has a point.
+    /// Whether numbers were split at their decimal commas: other rows have no extra field, and no number in the file
+    /// has a decimal point.
     pub fn has_torn_numbers(&self, delimiter: Delimiter, file: FileSurvey) -> bool {
         self.has_even && self.may_be_torn(delimiter, file)
     }
@@ -56,7 +57,7 @@ impl Widths {
         self.torn.is_some() && delimiter == Delimiter::Comma && !file.has_points()
     }
 
-    /// What is to be said of rows that are read all the same.
+    /// Notes on irregular rows that are loaded anyway.
     pub fn notes(&self, shape: &Shape, delimiter: Delimiter, file: FileSurvey) -> Vec<String> {
         let names = shape.names.len();
         let short = self.short.map(|(line, fields)| {

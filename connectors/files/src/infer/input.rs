@@ -75,7 +75,7 @@ impl InferInput<'_> {
 }
 
 impl Surveyed {
-    /// Surveys CSV again, since which lines are rows depends on the keys and the event time.
+    /// Infers the types of CSV columns again, since which lines are data rows depends on the keys and the event time.
     pub fn refine(
         &self,
         path: &Path,
@@ -101,7 +101,7 @@ impl Column {
     }
 }
 
-/// Surveys by column name, with the order in which they appeared.
+/// The inference state of each column by name, with the order in which the columns appeared.
 #[derive(Default)]
 struct Arrays(BTreeMap<String, (usize, ArraySurvey)>);
 

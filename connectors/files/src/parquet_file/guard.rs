@@ -1,9 +1,9 @@
-//! The parquet reader, held off from the process.
+//! Converts panics in the Parquet reader to errors.
 //!
-//! The reader of the parquet crate returns errors for most damage, but panics on some of it: on a column chunk with a
-//! negative start, on a page that needs a dictionary which is not there (4 of 20,000 files with random bits flipped). A
-//! file of the user must not end the process, so every call into the reader is guarded: a panic becomes the error that
-//! the file is damaged. Nothing of ours is left half-changed by it, since a reader that failed is not used again.
+//! The `parquet` crate returns errors for most corruption, but it panics on some, such as a column chunk with a
+//! negative offset or a page whose dictionary is missing (4 of 20,000 files with random bit flips). A user's file must
+//! not crash the process, so every call into the reader catches panics and reports the file as corrupt. This cannot
+//! expose inconsistent state, because a failed reader is never used again.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,13 +15,13 @@ thread_local! {
     static GUARDED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether a panic of this thread is one of the parquet reader, which becomes an error that names the file. The panic hook of a
-/// program should say nothing of it: its user would take it for a crash.
+/// Whether a panic on this thread would be caught and reported as a corrupt Parquet file. A panic hook should print
+/// nothing in that case, because it would look like a crash.
 pub fn panic_is_told() -> bool {
     GUARDED.get()
 }
 
-/// Calls the parquet reader; its errors and its panics mean that the file is damaged.
+/// Calls the Parquet reader, and reports its errors and panics as [`LoadError::Damaged`].
 pub(super) fn guarded<T>(path: &Path, call: impl FnOnce() -> Result<T, String>) -> Result<T, LoadError> {
     let before = GUARDED.replace(true);
     let result = catch_unwind(AssertUnwindSafe(call));

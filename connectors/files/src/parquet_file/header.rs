@@ -1,8 +1,9 @@
-//! What the footer of a Parquet file says.
+//! The metadata in the footer of a Parquet file.
 //!
-//! Columns are the fields of the Parquet schema's root, found by name. The parquet crate's own Arrow schema is no measure for their
-//! places: it leaves out groups without fields, as parquet-go writes for an empty struct, and it is refused whole if one column has a
-//! type that Arrow lacks. So a file is read as if it had no columns but those that are wanted ([`ParquetHeader::only`]).
+//! Columns are the fields at the root of the Parquet schema, found by name. The `parquet` crate's Arrow schema cannot
+//! supply their positions: it omits groups without fields, which parquet-go writes for empty structs, and it fails
+//! entirely if one column has a type that Arrow lacks. So the metadata is projected to the needed columns before the
+//! file is read ([`ParquetHeader::only`]).
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -27,24 +28,24 @@ use crate::error::LoadError;
 use crate::origin::File;
 use crate::table::Shape;
 
-/// The key under which pandas says what it has written beside the data.
+/// The key of pandas' metadata in the footer.
 const PANDAS: &str = "pandas";
 
-/// What the footer of a Parquet file says.
+/// The parsed footer of a Parquet file.
 pub(crate) struct ParquetHeader {
     pub(super) metadata: ParquetMetaData,
     pub columns: FileColumns,
     pub rows: u64,
-    /// The rows to read, unless they are all.
+    /// The rows to read, or `None` for all.
     pub(super) selection: Option<BooleanBuffer>,
     /// The types that a table gives to nested columns, by position.
     pub nested: Vec<(usize, Shape)>,
 }
 
-/// Some columns of a file, ready to be read.
+/// The reader metadata for a subset of the columns.
 pub(super) struct Projected {
     pub reader: ArrowReaderMetadata,
-    /// Which of them are UUIDs.
+    /// For each column, whether it holds UUIDs.
     pub uuids: Vec<bool>,
 }
 
@@ -75,18 +76,18 @@ impl ParquetHeader {
         roots.map(|root| root.get_basic_info()).map(|info| (info.name(), info.has_id().then(|| info.id()))).collect()
     }
 
-    /// The columns that are read from the file itself, ascending.
+    /// The positions of the columns to read, without partition columns, in ascending order.
     pub fn read_of(&self, columns: &Columns) -> Vec<usize> {
         let mut read = columns.read();
         read.truncate(read.partition_point(|column| *column < self.columns.names.len()));
         read
     }
 
-    /// The Arrow type of each of some columns, and whether its bytes are UUIDs; or why Arrow has none.
+    /// For each column, returns its Arrow field and whether it holds UUIDs, or why Arrow cannot represent it.
     pub fn types(&self, columns: &[usize]) -> Vec<Result<(FieldRef, bool), String>> {
         let file = self.metadata.file_metadata();
         let roots = file.schema_descr().root_schema().get_fields();
-        // Writers of Arrow leave a schema of their own, which has types that Parquet lacks.
+        // Arrow writers embed their own schema, which has types that Parquet lacks.
         let of_writer = parquet_to_arrow_schema(file.schema_descr(), file.key_value_metadata()).ok();
         let field = |at: &usize| {
             let root = &roots[*at];
@@ -97,7 +98,7 @@ impl ParquetHeader {
         columns.iter().map(field).collect()
     }
 
-    /// The file as if it had no other columns than these, which ascend.
+    /// Projects the metadata to these columns, which must be in ascending order.
     pub(super) fn only(&self, columns: &[usize]) -> Result<Projected, String> {
         let types: Vec<(FieldRef, bool)> = self.types(columns).into_iter().collect::<Result<_, _>>()?;
         let uuids = types.iter().map(|(_, uuid)| *uuid).collect();
@@ -134,7 +135,7 @@ fn schema_of(fields: Vec<TypePtr>) -> Result<SchemaDescriptor, ParquetError> {
     Ok(SchemaDescriptor::new(Arc::new(Type::group_type_builder("schema").with_fields(fields).build()?)))
 }
 
-/// A column of the file as Arrow reads it. `written` is what the writer's own schema says.
+/// The Arrow field for a column. `written` is its field in the writer's embedded schema.
 fn arrow_field(root: &TypePtr, written: Option<&Field>) -> Result<Field, String> {
     let schema = schema_of(vec![root.clone()]).map_err(|error| error.to_string())?;
     let arrow = parquet_to_arrow_schema(&schema, None).map_err(|error| error.to_string())?;
@@ -142,7 +143,7 @@ fn arrow_field(root: &TypePtr, written: Option<&Field>) -> Result<Field, String>
     Ok(read_as(field, written, &mut schema.columns().iter()))
 }
 
-/// The field that a column, or a part of one, is read as. It takes its Parquet columns from `leaves`.
+/// Chooses the Arrow type for a column or a nested field. It consumes the field's Parquet columns from `leaves`.
 fn read_as(found: &Field, written: Option<&Field>, leaves: &mut Iter<'_, ColumnDescPtr>) -> Field {
     use DataType as D;
     let written = written.map(Field::data_type);
@@ -167,13 +168,13 @@ fn read_leaf_as(found: &Field, written: Option<&DataType>, leaf: Option<&ColumnD
     use DataType as D;
     let int96 = leaf.is_some_and(|leaf| leaf.physical_type() == PhysicalType::INT96);
     let mut field = found.clone().with_data_type(match (found.data_type(), written) {
-        // INT96 has room for all years, and nanoseconds in 64 bits only for 1677 to 2262.
+        // INT96 covers all years, but 64-bit nanoseconds cover only 1677 to 2262.
         (D::Timestamp(TimeUnit::Nanosecond, zone), _) if int96 => D::Timestamp(TimeUnit::Microsecond, zone.clone()),
         (D::Int64, Some(written @ (D::Timestamp(..) | D::Duration(_) | D::Date64 | D::Time64(_)))) => written.clone(),
-        // Parquet says only that times are in UTC.
+        // Parquet records only that times are in UTC, not their zone.
         (D::Timestamp(unit, Some(_)), Some(D::Timestamp(_, zone @ Some(_)))) => D::Timestamp(*unit, zone.clone()),
         (D::Int32, Some(written @ D::Time32(_))) => written.clone(),
-        // Some thousand rows may have more text than 32 bits count.
+        // The strings of a few thousand rows can overflow 32-bit offsets.
         (D::Utf8, _) => D::LargeUtf8,
         (D::Binary, _) => D::LargeBinary,
         (found, _) => found.clone(),
@@ -184,11 +185,12 @@ fn read_leaf_as(found: &Field, written: Option<&DataType>, leaf: Option<&ColumnD
     field
 }
 
-/// The columns that are the index of a data frame, and the names of an index that is in no column.
+/// Returns the names of the stored index columns of a pandas frame, and the names of range indexes, which are not
+/// stored.
 fn pandas_index(metadata: &ParquetMetaData) -> (BTreeSet<String>, Vec<String>) {
     #[derive(serde::Deserialize)]
     struct Pandas {
-        /// Names; an index that only counts is an object.
+        /// A name for each stored index, and an object for each range index.
         index_columns: Vec<serde_json::Value>,
     }
     let pairs = metadata.file_metadata().key_value_metadata().into_iter().flatten();

@@ -16,7 +16,7 @@ use crate::origin::File;
 type Builder = ParquetRecordBatchReaderBuilder<SharedFile>;
 
 impl ParquetHeader {
-    /// Restricts reads and surveys to the rows whose bits are set.
+    /// Restricts reads and format inference to the rows whose bits are set.
     pub fn select(&mut self, rows: &BooleanBuffer) {
         self.selection = (rows.count_set_bits() < rows.len()).then(|| rows.clone());
     }

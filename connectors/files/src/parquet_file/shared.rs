@@ -1,4 +1,4 @@
-//! A file that several threads read, each at its own place.
+//! A file that several threads read at independent offsets.
 
 use std::io::{self, BufReader, Read};
 
@@ -10,7 +10,7 @@ use stoa_protocol::Pool;
 use crate::aligned::room;
 use crate::origin::File;
 
-/// Memory of pages that were read, and is there for the next ones.
+/// The maximum size of the page buffers that are kept for reuse.
 const SPARE_BYTES_MAX: usize = 8 << 20;
 
 /// Adapts a file to the Parquet reader.
@@ -27,7 +27,7 @@ impl SharedFile {
     }
 }
 
-/// Reads on from a place.
+/// Reads sequentially from an offset.
 pub(super) struct From {
     file: File,
     place: u64,
@@ -55,7 +55,7 @@ impl ChunkReader for SharedFile {
     }
 
     fn get_bytes(&self, start: u64, length: usize) -> Result<Bytes> {
-        // Before room is made for what a damaged file says of itself.
+        // Check before allocating, because a corrupt file can claim any length.
         if start.checked_add(length as u64).is_none_or(|end| end > self.bytes) {
             return Err(ParquetError::EOF(format!(
                 "cannot read {length} bytes at offset {start}: the file has {} bytes",

@@ -1,4 +1,4 @@
-//! The values of a Parquet file that leave open how they are read: numbers that stand for times, texts that stand for something else.
+//! Format inference for Parquet columns: numbers that represent times, and strings that represent other types.
 
 use std::path::Path;
 
@@ -19,20 +19,20 @@ use crate::origin::File;
 use crate::spelling::{Stated, Survey, UnitSurvey};
 use crate::units::{ReadColumn, UnitSurveys, read_columns};
 
-/// Rows that are looked at in one go.
+/// The number of rows that are decoded at a time.
 const ROWS: usize = 65_536;
 
-/// How closely numbers are looked at.
+/// How much of a numeric column unit inference reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Look {
-    /// The footer is enough where it tells the unit. Nothing is known then of the rows in which the numbers stand.
+    /// Use the footer's statistics if they determine the unit. Errors then have no row numbers.
     AtLimits,
-    /// Each number is noted with its row.
+    /// Read every value, with its row number.
     AtAll,
 }
 
 impl ParquetHeader {
-    /// Notes the values of each column that leave something open. `rows_before` is the number of rows in the files before this one.
+    /// Feeds each column that needs it to format inference. `rows_before` is the number of rows in earlier files.
     pub fn survey(
         &self,
         path: &Path,
@@ -72,14 +72,14 @@ impl ParquetHeader {
         })
     }
 
-    /// Whether a column has numbers that may count several units, or texts that may be spelled in several ways.
+    /// Whether a column has numbers of an unknown unit, or strings of an unknown format.
     fn is_open(&self, column: &ReadColumn<'_>) -> bool {
         let roots = self.metadata.file_metadata().schema_descr().root_schema().get_fields();
         let Some(root) = roots.get(column.column) else { return false };
         let is_text = root.is_primitive() && root.get_physical_type() == PhysicalType::BYTE_ARRAY;
         let is_said = matches!(column.stated, Some(Stated::ByCaller(_)));
         let (is_text, is_number) = (is_text && column.wanted.is_open(), column.wanted.is_time() && !is_said);
-        // Most columns are neither, and their types are not asked for.
+        // Most columns are neither, which avoids computing their Arrow types.
         (is_text || is_number)
             && self.types(&[column.column])[0].as_ref().is_ok_and(|(field, _)| match field.data_type() {
                 DataType::LargeUtf8 => is_text,
@@ -87,8 +87,8 @@ impl ParquetHeader {
             })
     }
 
-    /// Notes the least and the greatest number of each row group, if the footer has them and they tell the unit: what lies between
-    /// two times of one unit is a time of it as well.
+    /// Tries to infer the unit from the minimum and maximum of each row group, and returns whether that succeeded. Any
+    /// value between two plausible times in one unit is also plausible in it.
     fn note_limits(&self, column: &ReadColumn<'_>, survey: &mut UnitSurvey) -> bool {
         let schema = self.metadata.file_metadata().schema_descr();
         let Some(leaf) = (0..schema.num_columns()).find(|leaf| schema.get_column_root_idx(*leaf) == column.column)
@@ -107,7 +107,7 @@ impl ParquetHeader {
             limits.note(*min, 0);
             limits.note(*max, 0);
         }
-        // Dates have gaps, and numbers around 1970 may be of any unit.
+        // That does not hold for dates such as 20240302, which have gaps, or for times near 1970, which fit any unit.
         let tells =
             |unit: Unit| unit != Unit::Date && unit.to_us(least).is_some_and(|us| us > 2 * 365 * 86_400_000_000);
         let is_told = limits.finish().is_ok_and(tells);

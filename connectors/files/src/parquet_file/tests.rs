@@ -1,4 +1,4 @@
-//! Files as writers other than that of the parquet crate's Arrow part leave them.
+//! Tests with files from writers other than the `parquet` crate's Arrow writer.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use stoa_protocol::value::Value;
 use crate::source::tests::{NOW, group, parquet, read, write};
 use crate::{LoadOptions, SourceFile};
 
-/// A file of a schema, with one row group.
+/// Writes a file with this schema and one row group.
 fn file_of(schema: Type, mut columns: impl FnMut(&mut SerializedRowGroupWriter<'_, &mut Vec<u8>>)) -> Vec<u8> {
     let mut bytes = Vec::new();
     let properties = Arc::new(WriterProperties::builder().build());
@@ -67,7 +67,7 @@ fn a_group_without_fields_shifts_no_column() {
     assert!(message.contains("column meta is a Parquet group without fields, expected Int32"), "{message}");
 }
 
-/// Julian days, as Spark writes its timestamps by default.
+/// Encodes a timestamp with a Julian day, as Spark does by default.
 fn int96(days_since_1970: i64, nanoseconds: u64) -> Int96 {
     let mut value = Int96::new();
     value.set_data(nanoseconds as u32, (nanoseconds >> 32) as u32, (days_since_1970 + 2_440_588) as u32);

@@ -1,4 +1,4 @@
-//! The rows of a source, part by part: in columns, or one by one.
+//! Iterators over the rows of an input, in columnar or row form.
 
 use std::sync::Arc;
 
@@ -11,17 +11,17 @@ use crate::error::LoadError;
 use crate::row::{BadRow, ColumnChunk, LoadRow, RowCheck};
 use crate::units::Units;
 
-/// The chunks of a file in columns; made by [`SourceFile::column_chunks`]. After an error nothing more comes.
+/// An iterator over columnar chunks, created by [`SourceFile::column_chunks`]. It ends after an error.
 pub struct ColumnChunks<'a> {
     source: &'a SourceFile,
     units: Arc<Units>,
     check: Arc<RowCheck>,
-    /// The part that is being read; `rows` is `None` when there is nothing more.
+    /// The index of the current part. `rows` is `None` after the last one.
     part: usize,
     rows: Option<Ahead<ColumnChunk>>,
-    /// Lines of the parts before it.
+    /// The number of lines in earlier parts.
     lines_before: u64,
-    /// The last line that was read of it.
+    /// The last line that was read from the current part.
     line: u64,
     check_results: CheckResults,
 }
@@ -47,7 +47,7 @@ impl<'a> ColumnChunks<'a> {
         self.source.parts.get(self.part).and_then(|part| part.removal()).unwrap_or(RowOp::Upsert)
     }
 
-    /// The next rows, those of the next part if this one is at its end.
+    /// Reads the next chunk, and moves on to the next part when necessary.
     fn next_chunk(&mut self) -> Result<Option<ColumnChunk>, LoadError> {
         while let Some(rows) = &mut self.rows {
             match rows.next().transpose()? {
@@ -68,7 +68,8 @@ impl<'a> ColumnChunks<'a> {
         Ok(None)
     }
 
-    /// Lines and rows are counted on over the parts of a directory; what is wrong with one is told by its place in its own file.
+    /// Applies removals and checks, and numbers the lines across all parts. An error message keeps the line number
+    /// within its own file.
     fn numbered(&mut self, mut chunk: ColumnChunk) -> ColumnChunk {
         let last = [chunk.lines.last().copied(), chunk.bad.last().map(|bad| bad.line)];
         self.line = last.into_iter().flatten().fold(self.line, u64::max);
@@ -125,19 +126,19 @@ impl Iterator for ColumnChunks<'_> {
 
 impl std::iter::FusedIterator for ColumnChunks<'_> {}
 
-/// Some consecutive rows of a file, one by one.
+/// Consecutive rows of a file, in row form.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Chunk {
-    /// How many rows of the file come before it.
+    /// The number of rows that precede this chunk.
     pub first_row: u64,
-    /// The rows that can be written, in the order of the file.
+    /// The valid rows, in file order.
     pub rows: Vec<LoadRow>,
-    /// The rows that cannot, in the order of the file.
+    /// The invalid rows, in file order.
     pub bad: Vec<BadRow>,
 }
 
 impl Chunk {
-    /// Number of rows, good and bad.
+    /// The number of rows, valid and invalid.
     pub fn len(&self) -> usize {
         self.rows.len() + self.bad.len()
     }
@@ -148,11 +149,11 @@ impl Chunk {
     }
 }
 
-/// The chunks of a file, row by row; made by [`SourceFile::chunks`]. After an error nothing more comes.
+/// An iterator over chunks in row form, created by [`SourceFile::chunks`]. It ends after an error.
 pub struct Chunks<'a> {
     columns: ColumnChunks<'a>,
     rows_per_chunk: usize,
-    /// What was read and not given out: its rows from a place on, and its bad ones.
+    /// A partly consumed columnar chunk, and the index of its next valid row.
     rest: Option<(ColumnChunk, usize)>,
     rows_before: u64,
 }
@@ -162,7 +163,7 @@ impl<'a> Chunks<'a> {
         Self { columns, rows_per_chunk: rows_per_chunk.clamp(1, CHUNK_ROWS_MAX), rest: None, rows_before: 0 }
     }
 
-    /// Moves rows to a chunk, as many as there are and it has room for.
+    /// Moves rows into `chunk` until it is full or `from` is exhausted. Returns the index of the next valid row.
     fn fill(&self, chunk: &mut Chunk, from: &mut ColumnChunk, mut next: usize) -> usize {
         let mut bad = std::mem::take(&mut from.bad).into_iter().peekable();
         while chunk.len() < self.rows_per_chunk {

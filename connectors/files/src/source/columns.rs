@@ -1,22 +1,23 @@
-//! What the columns of a file were taken for.
+//! Describes how the columns of an input were interpreted.
 
 use super::SourceFile;
 use crate::units::{Role, read_columns};
 
-/// A column of a file, and what it was taken for.
+/// A file column and its interpretation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceColumn {
     /// Its name in the file.
     pub name: String,
-    /// What it is to the group.
+    /// Its role in the feature group.
     pub role: Role,
-    /// How its values are spelled, where that was found out or said: `day first`, `decimal comma`. Empty if they leave nothing open.
+    /// A description of the inferred or specified value format, such as `day first` or `decimal comma`. It is empty if
+    /// the values are unambiguous.
     pub spelling: String,
 }
 
 impl SourceFile {
-    /// The columns that are read, those of the key first, features in the order of the values of rows. One that serves as event time
-    /// and as a feature comes twice.
+    /// The columns that are read: the keys, the event time, and then the features in value order. A column that is both
+    /// the event time and a feature appears twice.
     pub fn columns(&self) -> Vec<SourceColumn> {
         let first = &self.parts[0];
         let spelled = read_columns(&first.columns).zip(first.spellings(&self.units));

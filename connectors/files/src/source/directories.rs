@@ -1,4 +1,4 @@
-//! Directories of part files, and files whose names say little.
+//! Tests for directories of part files, and for format detection regardless of file names.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -137,7 +137,7 @@ fn numbers_of_times_count_the_same_in_all_parts() {
     };
     let dir = tempfile::tempdir().unwrap();
     let second = 1_599_000_000;
-    // The birthday alone may be in any unit, and takes the one of the other part.
+    // This birthday alone would fit any unit, so the other part determines it.
     write(&dir, "0", part(vec![second], vec![Some(86_400_000.0)]));
     write(&dir, "1", part(vec![second + 1, second + 2], vec![None, Some(1_599_000_000_123.0)]));
     let (rows, bad) = read(dir.path(), &timed, 10).unwrap();

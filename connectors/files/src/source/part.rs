@@ -1,4 +1,4 @@
-//! One file of a load: what it has, and the way to its rows.
+//! One file of an input: inspects its columns, infers their formats, and reads its rows.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -26,15 +26,16 @@ use crate::spelling::{Hints, LabelRole, Spelling};
 use crate::table::DataFile;
 use crate::units::{UnitSurveys, Units};
 
-/// Notes that are told of a load; files of one job have the same ones.
+/// The maximum number of notes about files, and about columns. The files of one job tend to have the same notes.
 const NOTES_MAX: usize = 12;
 
-/// One file of a load. `T` is what is known of the texts of a CSV file: first what they say, then how they are read.
+/// One file of an input. `T` is the state of a CSV file: a [`TableInference`] during the first pass, and then its
+/// parser.
 #[derive(Debug)]
 pub(super) struct Part<T = Arc<Table>> {
     pub file: PartFile,
     stamp: Stamp,
-    /// What it has, and what that is to the group. Parts of one job share both.
+    /// The file's columns, and their mapping to the feature group. Parts with the same columns share both.
     found: Arc<FileColumns>,
     pub columns: Arc<Columns>,
     contents: Contents<T>,
@@ -48,7 +49,7 @@ enum Contents<T> {
     Csv(Box<(CsvFile, T)>),
 }
 
-/// Looks at the columns of all files, and at every value of those that are text.
+/// Resolves the columns of all files, and runs the first pass over those that are CSV.
 pub(super) fn look_at_all(
     files: Vec<PartFile>,
     group: &FeatureGroup,
@@ -92,8 +93,8 @@ pub(super) fn survey_all(
     Ok(parts)
 }
 
-/// One job writes all its files in one way. A part without a quote in its texts does not show whether that is behind backslashes, but then
-/// its backslashes are doubled too.
+/// Applies backslash escaping to all parts if any uses it, because one job writes all its files alike. A part without
+/// quotes in its strings does not reveal the escaping, but its backslashes are still doubled.
 fn agree_on_quotes(parts: &mut [Part<TableSurvey>]) -> Result<(), LoadError> {
     let is_behind_backslash = |part: &Part<TableSurvey>| match &part.contents {
         Contents::Csv(csv) => csv.0.dialect().quotes == Quotes::Backslash,
@@ -118,7 +119,7 @@ fn agree_on_quotes(parts: &mut [Part<TableSurvey>]) -> Result<(), LoadError> {
     Ok(())
 }
 
-/// How the columns of all Parquet files are spelled: each in the same way in all of them.
+/// Infers the column formats of Parquet files and frames. A column has the same format in all parts.
 pub(super) fn units_of(path: &Path, parts: &[Part<TableSurvey>], options: &LoadOptions) -> Result<Units, LoadError> {
     let survey = |look: Look| {
         let (mut surveys, mut rows_before) = (UnitSurveys::default(), 0);
@@ -137,13 +138,14 @@ pub(super) fn units_of(path: &Path, parts: &[Part<TableSurvey>], options: &LoadO
         surveys.finish(path, &parts[0].columns, &options.text)
     };
     match survey(Look::AtLimits) {
-        // Once more, number by number, for a message that names the rows.
+        // Repeat with a full scan, so that the error has row numbers.
         Err(LoadError::Unit { .. }) => survey(Look::AtAll),
         found => found,
     }
 }
 
-/// Settles how the texts of CSV files are read: a column in the same way in all of them. Also notes on what was guessed or passed over.
+/// Finishes format inference for CSV files. A column has the same format in all parts. Also returns notes on what was
+/// guessed or skipped.
 pub(super) fn spelled(
     path: &Path,
     parts: Vec<Part<TableSurvey>>,
@@ -183,7 +185,7 @@ pub(super) fn spelled(
         Ok(Part { file, stamp, found, columns, contents })
     };
     let parts: Vec<Part> = parts.into_iter().map(finish).collect::<Result<_, LoadError>>()?;
-    // Of all files together, as their columns are.
+    // These notes cover all files, as the column formats do.
     let of_columns = all.iter().flat_map(|all| all.notes(&parts[0].columns));
     notes.extend(of_columns.take(NOTES_MAX));
     Ok((parts, notes))
@@ -199,7 +201,8 @@ impl Part<TableSurvey> {
         Ok(Self { file, stamp: Stamp::of_bytes(frame.bytes()), found, columns, contents: Contents::Frame(frame) })
     }
 
-    /// `before` is another part, which has the same columns as a rule; `lines_before` are in all parts before this one.
+    /// `before` is the previous part, which usually has the same columns. `lines_before` counts the lines of all
+    /// earlier parts.
     fn look(
         file: PartFile,
         group: &FeatureGroup,
@@ -244,7 +247,8 @@ impl Part<TableSurvey> {
         Ok(Self { file, stamp, found, columns, contents })
     }
 
-    /// Refuses a part with other features than the first: the rows of a load have the same ones.
+    /// Rejects a part whose features differ from the first part's, because all rows of a load must have the same
+    /// features.
     fn check_like(&self, first: &Self) -> Result<(), LoadError> {
         let missing = |one: &Self, other: &Self| {
             let has = |at: u16| other.columns.features.binary_search_by_key(&at, |feature| feature.feature).is_ok();
@@ -266,7 +270,7 @@ impl Part {
         Self { file: data.file.clone(), stamp: data.stamp, found, columns, contents: Contents::Table(Box::new(data)) }
     }
 
-    /// How its keys are removed, if a table has lost them.
+    /// The operation that removes its keys, if its rows were removed from a table.
     pub fn removal(&self) -> Option<RowOp> {
         if let Contents::Table(data) = &self.contents { data.removal } else { None }
     }
@@ -276,7 +280,7 @@ impl Part {
         if let Contents::Table(data) = &self.contents { data.removed_us } else { None }
     }
 
-    /// The number of its rows, if the file says it.
+    /// The number of rows, if it is known without reading them.
     pub fn rows_total(&self) -> Option<u64> {
         match &self.contents {
             Contents::Parquet { rows } => Some(*rows),
@@ -290,7 +294,8 @@ impl Part {
         self.stamp.bytes
     }
 
-    /// How its columns are spelled, in the order of [`crate::units::read_columns`]; `units` are those of Parquet files.
+    /// The column formats, in the order of [`crate::column_formats::read_columns`]. `formats` applies unless the part
+    /// is CSV.
     pub fn spellings<'a>(&'a self, units: &'a Units) -> Vec<&'a Spelling> {
         match &self.contents {
             Contents::Parquet { .. } | Contents::Frame(_) | Contents::Table(_) => units.values().collect(),
@@ -298,17 +303,17 @@ impl Part {
         }
     }
 
-    /// Whether values of its rows stand in the names of its folders.
+    /// Whether any partition column is loaded.
     pub fn reads_folders(&self) -> bool {
         self.columns.read().last().is_some_and(|last| *last >= self.found.in_file())
     }
 
-    /// Whether those of a column with this name do.
+    /// Whether the partition column with this name is loaded.
     pub fn reads_folder(&self, name: &str) -> bool {
         self.columns.read().iter().any(|at| *at >= self.found.in_file() && self.found.names[*at] == name)
     }
 
-    /// Refuses a file that is not the one that was opened any more: what was read of it may be of both.
+    /// Fails if the file has changed since it was opened, because the rows that were read could mix both versions.
     pub fn check_unchanged(&self) -> Result<(), LoadError> {
         if let Contents::Frame(_) = self.contents {
             return Ok(());
@@ -318,7 +323,7 @@ impl Part {
         self.reopen().map(drop)
     }
 
-    /// Its rows, read ahead of whoever takes them.
+    /// Starts reading the rows, with read-ahead.
     pub fn rows(&self, units: &Arc<Units>, check: &Arc<RowCheck>) -> Result<Ahead<ColumnChunk>, LoadError> {
         let (path, columns, check) = (&self.file.path, self.columns.clone(), check.clone());
         match &self.contents {
@@ -384,7 +389,8 @@ pub(super) fn open_csv(
 ) -> Result<CsvFile, LoadError> {
     let mapped = options.map.iter().map(|map| map.column.as_str());
     let wanted = names_of(group).chain(mapped).map(str::to_owned).collect();
-    // The columns that every row needs, by what the caller calls them, but for those that stand in the names of folders.
+    // The header must have the keys and the event time, under their own or mapped names, unless they are partition
+    // columns.
     let keys = group.entity.keys.iter().map(|key| key.name.as_str()).chain(group.event_time.as_deref());
     let in_file = keys.filter(|name| !file.folders.iter().any(|(folder, _)| plain(folder) == plain(name)));
     let required = in_file.map(|name| {
@@ -396,7 +402,7 @@ pub(super) fn open_csv(
     CsvFile::packed(&file.origin, &file.path, compression, &CsvOptions { wanted, required, delimiter, encoding })
 }
 
-/// A survey of a CSV file that has seen no record yet.
+/// The initial state for the first pass over a CSV file.
 fn empty_survey(
     csv: &CsvFile,
     file: &PartFile,
@@ -407,7 +413,8 @@ fn empty_survey(
     TableSurvey::new((csv.names(), csv.width()), found.values_of(&file.folders), columns, lines_before)
 }
 
-/// Looks at all records of a CSV file, so that each of its columns is read in one way from the first row on. `empty` has seen none yet.
+/// Runs the first pass over all records, so that each column has one format from the first row on. `empty` is the
+/// initial state.
 fn survey_of(csv: &CsvFile, empty: &TableSurvey, bytes: u64) -> Result<TableSurvey, LoadError> {
     let (blocks, new) = (Mutex::new(csv.blocks()?), empty.clone());
     let surveys = Ahead::new(bytes, 1, move |turn| {
@@ -425,10 +432,10 @@ fn survey_of(csv: &CsvFile, empty: &TableSurvey, bytes: u64) -> Result<TableSurv
     Ok(all)
 }
 
-/// As [`survey_of`], and finds out how quotes are written.
+/// Like [`infer_table`], and also detects how quotes are escaped.
 fn survey_csv(csv: CsvFile, empty: &TableSurvey, bytes: u64) -> Result<(CsvFile, TableSurvey), LoadError> {
     let found = survey_of(&csv, empty, bytes)?;
-    // Quotes that make no sense if they are doubled may do so behind backslashes.
+    // Records that are malformed with doubled quotes may be valid with backslash escapes.
     if found.faults > 0
         && let Some(other) = csv.with_backslashes()
         && let Ok(again) = survey_of(&other, empty, bytes)
@@ -443,9 +450,9 @@ fn open(file: &PartFile) -> Result<File, LoadError> {
     file.origin.open(&file.path).map_err(|reason| LoadError::Read { path: file.path.clone(), reason })
 }
 
-/// XXH3-128 over the bytes of a file. What costs time is to have them from the system, which several threads do side by side.
+/// Hashes the contents of a file with XXH3-128. Reading dominates the cost, so it runs on several threads.
 fn digest_of(file: File, path: &Path) -> Result<u128, LoadError> {
-    /// What a thread reads in one go.
+    /// The size of each read.
     const BLOCK_BYTES: usize = 256 << 10;
     let failed = |path: &Path, reason| LoadError::Read { path: path.to_owned(), reason };
     let bytes = file.stamp.bytes;
@@ -460,7 +467,7 @@ fn digest_of(file: File, path: &Path) -> Result<u128, LoadError> {
         };
         turn.at(0, || locked(&summed).update(&block[room.start..room.start + read]))?;
         locked(&spare).push(block);
-        // A file that grows is noticed by its stamp.
+        // The caller detects a growing file by its stamp.
         (read > 0).then_some(Ok(()))
     })?;
     blocks.collect::<Result<(), _>>()?;

@@ -323,8 +323,8 @@ fn values_of_a_parquet_file_that_do_not_fit_make_bad_rows() {
     }
 }
 
-/// Most damage to a Parquet file reads as other values. A file that has checksums (Spark writes them) must be held to
-/// them; the writer of the `parquet` crate writes none, so this one comes from elsewhere.
+/// Most corruption in a Parquet file just decodes as different values, so page checksums, which Spark writes, must be
+/// verified. The `parquet` crate writes none, so the test uses a fixture.
 #[test]
 fn a_flipped_bit_under_a_checksum_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -441,7 +441,7 @@ fn a_file_that_changes_under_way_is_noticed() {
     write(&dir, "f.csv", "id,a\n1,2\n3,4\n");
     assert!(matches!(source.chunks(10), Err(LoadError::Changed { .. })));
     assert!(matches!(source.digest(), Err(LoadError::Changed { .. })));
-    // Also while its rows are read.
+    // A change is also detected while rows are being read.
     let source = SourceFile::open(&path, &one_int("a"), LoadOptions::new(NOW)).unwrap();
     let mut chunks = source.chunks(1).unwrap();
     assert_eq!(chunks.next().unwrap().unwrap().rows.len(), 1);

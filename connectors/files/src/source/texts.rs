@@ -1,10 +1,10 @@
-//! Texts that read like something else than what they are.
+//! Tests for CSV text that is easy to misinterpret.
 
 use super::tests::{NOW, group, write};
 use super::*;
 use stoa_protocol::key::{KeyType, decode_key};
 
-/// What a CSV file comes to: its rows, the reasons of bad ones, and the notes; or why it is refused.
+/// Describes the result of reading a CSV file: its rows, row errors and notes, or why it is rejected.
 fn told(key: (&str, KeyType), features: &[(&str, &str)], event_time: Option<&str>, text: &str) -> String {
     let dir = tempfile::tempdir().unwrap();
     let (path, group) = (write(&dir, "f.csv", text), group(&[key], features, event_time));
@@ -55,7 +55,7 @@ fn texts_keep_their_blanks_unless_the_header_has_them_too() {
             "String(\"Ann \") [Int(1), String(\"x \")]\nnote: whitespace around fields is trimmed, because the column \
              names are padded too",
         ),
-        // Where every field stands in quotes, they say nothing.
+        // If every field is quoted, the quotes do not distinguish empty strings from nulls.
         ("\"name\",\"a\",\"b\"\n\"Ann\",\"1\",\"\"\n", "String(\"Ann\") [Int(1), Null]"),
         ("\"name\",\"a\",\"b\"\n\"Ann\",1,\"\"\n", "String(\"Ann\") [Int(1), String(\"\")]"),
     ] {
@@ -77,7 +77,7 @@ fn no_row_is_taken_for_a_line_beside_the_table() {
              rows: \"5\""
                 .into(),
         ),
-        // A header in the middle of files that were put together.
+        // A second header in concatenated files.
         (
             "id,a\n1,5\n2,6\nid,a,b\n3,7,Graz\n",
             "Int(1) [Int(5)]\nInt(2) [Int(6)]\nline 5: 3 fields where the header has 2".into(),
@@ -123,7 +123,7 @@ fn a_row_that_lost_its_key_is_told_from_a_sum_and_a_note() {
 
 #[test]
 fn a_line_within_the_table_is_no_key() {
-    // The end of a line in a text without quotes.
+    // An unquoted string contains a line break.
     let text = "sku,comment\na,first line\nsecond line\nb,x\n";
     let told = told(("sku", KeyType::String), &[("comment", "String")], None, text);
     assert!(told.contains("line 3: 1 fields where the header has 2"), "{told}");
@@ -143,7 +143,7 @@ fn sums_are_none_whatever_they_are_called() {
             below("Total g\u{e9}n\u{e9}ral, 5"),
         ),
         (id, None, "id,a\n1,5\nCelkem,5\n", below("Celkem, 5")),
-        // What may be a row is one.
+        // Anything that could be a data row is treated as one.
         (name, Some("at"), "id,a,at\nx,5,2020-01-01\ny,5,\n", "line 3: column at: the event time is null".into()),
         (id, Some("at"), "id,a,at\n1,5,2020-01-01\n2,5,\n", "line 3: column at: the event time is null".into()),
         (id, None, "id,a\n1,5\nx,5\n", "line 3: key column id: \"x\" is not a key of type Int64".into()),
@@ -182,7 +182,7 @@ fn a_number_whose_comma_divides_fields_is_told_from_a_separator_at_the_end() {
             "Int(2) [Float64(5.0), Null]\nline 2: 4 fields where the header has 3: 12,50 looks like a single number \
              and must be quoted",
         ),
-        // All rows end so: it is what some programs write.
+        // Some programs end every row with a delimiter.
         (
             "id,amount,note\n1,12,x,\n2,5,y,\n",
             "Int(1) [Float64(12.0), String(\"x\")]\nInt(2) [Float64(5.0), String(\"y\")]",

@@ -1,4 +1,4 @@
-//! Numbers that stand for times, in CSV and Parquet.
+//! Tests for numeric times in CSV and Parquet.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::TextOptions;
 /// 2020-01-01T12:00:00Z.
 const NOON_S: i64 = 1_577_880_000;
 
-/// The event times of a column of numbers, by whom it is said what they count; or why they are refused. The file is CSV, then Parquet.
+/// Reads numbers as event times, with a unit from the definition or the options. Returns the results for CSV and for
+/// Parquet.
 fn event_times(numbers: &[i64], defined: Option<Unit>, said: Option<Unit>) -> [Result<Vec<i64>, String>; 2] {
     let dir = tempfile::tempdir().unwrap();
     let mut group = group(&[("id", KeyType::Int64)], &[("a", "Int64")], Some("at"));
@@ -39,7 +40,7 @@ fn the_unit_of_a_definition_is_that_of_the_numbers() {
         let read = event_times(&[NOON_S * per_second], Some(unit), None);
         assert_eq!(read, [Ok(vec![NOON_S * 1_000_000]), Ok(vec![NOON_S * 1_000_000])], "{unit}");
     }
-    // A day of 1970 in any unit, of which the file leaves open which.
+    // This is in 1970 in any unit, so the file alone is ambiguous.
     let read = event_times(&[864_000], Some(Unit::Seconds), None);
     assert_eq!(read, [Ok(vec![864_000_000_000]), Ok(vec![864_000_000_000])]);
 }

@@ -1,35 +1,36 @@
-//! In which order a column has the numbers of its dates.
+//! Infers the order of day, month and year in a date column.
 //!
-//! 31/12/2026 has the day first, since there is no 31st month, and so have all dates of its column. If every date can be read either way,
-//! nothing is guessed. Years of two digits may come first as well: 24/03/02. Then the numbers at that end change less from date to date than
-//! the days at the other, or these are the days at which months begin and end.
+//! 31/12/2026 must have the day first, so all dates in its column do. If every date is valid in both orders, the column
+//! is ambiguous, and nothing is guessed. A two-digit year can also come first, as in 24/03/02. That is considered
+//! possible if the first number has no more distinct values than the last, or if the last is always the first or last
+//! day of a month.
 
 use super::Example;
 use super::moments::{DateOrder, Triple};
 use crate::csv::shown;
 
-/// Notes the dates of a column whose order their texts do not say.
+/// Collects evidence from the dates whose text does not determine their order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct DateSurvey {
-    /// The first date that is none with the day first, with the month first, and with the year first.
+    /// For each of [`ORDERS`], the first date that is invalid in it.
     against: [Option<Example>; 3],
-    /// The first date that is another one with the month first than with the day first.
+    /// The first date whose value differs between day-first and month-first.
     open: Option<Example>,
     first: Option<Example>,
-    /// Whether some date has no points between its numbers, so that the month may come first.
+    /// Whether any date has a separator other than dots, which allows month-first.
     undotted: bool,
-    /// A bit for each number up to 99 that stands at the beginning, and at the end.
+    /// Bitmaps of the values that occur as the first number, and as the last number modulo 100.
     begins: u128,
     ends: u128,
 }
 
-/// The first day of a month, and the last ones.
+/// A bitmap of the days on which a month can start or end.
 const EDGES: u128 = 1 << 1 | 1 << 28 | 1 << 29 | 1 << 30 | 1 << 31;
 
 const ORDERS: [DateOrder; 3] = [DateOrder::DayFirst, DateOrder::MonthFirst, DateOrder::YearFirst];
 
 impl DateSurvey {
-    /// Notes a date. What is none in any order is a bad value, and says nothing of the others.
+    /// Observes a date. One that is invalid in every order is ignored here, and later makes its row invalid.
     pub fn note(&mut self, date: Triple, text: &str, line: u64) {
         if !ORDERS.into_iter().any(|order| date.is_possible(order)) {
             return;
@@ -55,12 +56,12 @@ impl DateSurvey {
         self.ends |= 1 << (date.third.value % 100);
     }
 
-    /// Whether there was any.
+    /// Whether any date was observed.
     pub fn has_dates(&self) -> bool {
         self.first.is_some()
     }
 
-    /// Adds the survey of a later part of the column.
+    /// Adds the evidence from a later part of the column.
     pub fn merge(&mut self, later: &Self) {
         let first = |mine: &mut Option<Example>, other: &Option<Example>| {
             if mine.is_none() {
@@ -75,7 +76,7 @@ impl DateSurvey {
         self.ends |= later.ends;
     }
 
-    /// The order of the column.
+    /// Returns the column's date order, or a message if it is ambiguous or inconsistent.
     pub fn finish(&self) -> Result<DateOrder, String> {
         let Some(first) = &self.first else { return Ok(DateOrder::DayFirst) };
         let [day, month, year] = &self.against;
@@ -85,7 +86,7 @@ impl DateSurvey {
             Err(format!("line {}: {} could be {what}; specify --dates {options}", example.line, shown(&example.text)))
         };
         match (day, month) {
-            // With points, only many different endings speak against the usual order.
+            // Dotted dates are day-first, unless the last number varies more than the first.
             (None, _) if !self.undotted => {
                 match may_have_year_first && self.begins.count_ones() < self.ends.count_ones() {
                     true => ask(first, "a date in either of two years", "day-first or year-first"),
@@ -118,7 +119,7 @@ impl DateSurvey {
 }
 
 impl Example {
-    /// A date of three numbers, both ways.
+    /// Describes the day-first and month-first interpretations of a date.
     fn readings(&self) -> String {
         const MONTHS: [&str; 12] = [
             "January",

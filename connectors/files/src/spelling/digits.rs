@@ -1,13 +1,12 @@
-//! Times that are the digits of the calendar, year first, and no count of anything: 20240302, and with a time of day 2024030210,
-//! 202403021015, 20240302101530.
+//! Numbers that are compact calendar dates rather than counts: 20240302, or with a time of day 2024030210, 202403021015
+//! and 20240302101530.
 
 use stoa_protocol::Unit;
 
-/// The date that stands for "never".
+/// The sentinel date that means "never".
 const NEVER: i64 = 99_991_231;
 
-/// Microseconds since 1970-01-01T00:00:00Z of a number that counts `unit`, or is a date by its digits. `None` if it is beyond 64 bits or no
-/// date.
+/// Converts a number in `unit` to microseconds since the Unix epoch. Returns `None` on overflow or for an invalid date.
 pub(crate) fn us_of(unit: Unit, number: i64) -> Option<i64> {
     match unit {
         Unit::Date => digits_us(number),
@@ -15,8 +14,9 @@ pub(crate) fn us_of(unit: Unit, number: i64) -> Option<i64> {
     }
 }
 
-/// Microseconds since 1970-01-01T00:00:00Z of a date by its digits: `20240302`, or `2024030210`, `202403021015` and `20240302101530` with a
-/// time of day, in UTC. Those with a time are of this century or the last, or mean "never": others are counts of something.
+/// Converts a compact date in UTC to microseconds since the Unix epoch: `20240302`, or with a time of day `2024030210`,
+/// `202403021015` or `20240302101530`. With a time, the date must be in the years 1900 to 2099, or be 9999-12-31. Other
+/// such numbers are more likely counts.
 pub fn digits_us(number: i64) -> Option<i64> {
     let (date, clock) = match number {
         1_000_000_000..10_000_000_000 => (number / 100, number % 100 * 10_000),
@@ -45,7 +45,7 @@ mod tests {
             (202_403_021_015, Some(hour + 900_000_000)),
             (20_240_302_101_530, Some(hour + 930_000_000)),
             (99_991_231_235_959, Some(253_402_300_799_000_000)),
-            // Seconds, milliseconds and microseconds of our time, and times that no clock shows.
+            // Current Unix times in seconds, milliseconds and microseconds, and invalid times of day.
             (1_709_373_600, None),
             (1_709_373_600_000, None),
             (1_709_373_600_000_000, None),

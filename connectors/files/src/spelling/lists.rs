@@ -1,4 +1,4 @@
-//! Arrays, as programs write them in one text.
+//! Parses arrays in the text formats of various programs.
 //!
 //! ```text
 //! JSON, Python   [1, 2]   ["a", "b"]   ['a', "it's"]   (1, 2)   [np.float32(0.5), np.float32(1.0)]
@@ -7,7 +7,7 @@
 //! PostgreSQL     {a,b}   {"a, b",c}
 //! ```
 //!
-//! What is no JSON is read as items with commas between them, or with blanks alone; these may stand within a text or a time without quotes.
+//! Text that is not JSON is split at commas or at whitespace. Whitespace does not split unquoted strings or times.
 
 use std::borrow::Cow;
 use std::str::Chars;
@@ -21,12 +21,12 @@ use super::words::is_missing;
 use super::{Spelling, Unfit, Wanted, plain};
 use crate::csv::Field;
 
-/// What numpy writes for the middle of an array of more than a thousand items.
+/// NumPy's placeholder for the middle of an array with more than a thousand items.
 const LEFT_OUT: &str = "...";
 
 const BRACKETS: [(char, char); 3] = [('[', ']'), ('{', '}'), ('(', ')')];
 
-/// The array of a type that a text says.
+/// Parses an array of type `ty`.
 pub(super) fn parse(ty: FeatureType, text: &str) -> Result<Value, Unfit> {
     if let Some(array) = plain::parse_array(ty, text) {
         return Ok(array);
@@ -54,11 +54,11 @@ pub(super) fn parse(ty: FeatureType, text: &str) -> Result<Value, Unfit> {
     Ok(Value::FixedArray(values.into_iter().map(float).collect()))
 }
 
-/// What stands between the brackets, item by item; `None` if it is no list.
+/// Splits the text between the brackets into items. Returns `None` if it is not a list.
 fn items(text: &str, ty: ItemType) -> Option<Vec<Item<'_>>> {
     let inside = BRACKETS.iter().find_map(|(open, close)| text.strip_prefix(*open)?.strip_suffix(*close))?;
     let (mut items, mut rest) = (Vec::new(), inside.trim());
-    // It is the same between all items.
+    // All items must have the same separator.
     let mut has_commas = None;
     while !rest.is_empty() {
         let (item, behind) = Item::first(rest, ty)?;
@@ -68,7 +68,7 @@ fn items(text: &str, ty: ItemType) -> Option<Vec<Item<'_>>> {
             Some(next) => (true, next.trim_start()),
             None => (false, blanks),
         };
-        // Python has a comma behind an item that is alone: (1,)
+        // A Python tuple with one item has a trailing comma: (1,)
         if next.is_empty() && (!is_comma || items.len() == 1) {
             break;
         }
@@ -78,7 +78,7 @@ fn items(text: &str, ty: ItemType) -> Option<Vec<Item<'_>>> {
         }
         rest = next;
     }
-    // A list of lists is none of its pieces.
+    // Reject nested lists instead of splitting them into fragments.
     if items.iter().any(|item| !item.is_quoted && item.text.starts_with(['[', '{'])) {
         return None;
     }
@@ -87,7 +87,7 @@ fn items(text: &str, ty: ItemType) -> Option<Vec<Item<'_>>> {
     is_list.then_some(items)
 }
 
-/// Whether blanks are part of an item, and divide none.
+/// Whether unquoted items of this type can contain whitespace.
 fn may_have_blanks(ty: ItemType) -> bool {
     matches!(ty, ItemType::String | ItemType::Date | ItemType::Timestamp)
 }
@@ -99,9 +99,9 @@ struct Item<'a> {
 }
 
 impl<'a> Item<'a> {
-    /// The first item of a text that is not empty, and what stands behind it.
+    /// Parses the first item of a non-empty text, and returns it with the rest.
     fn first(text: &'a str, ty: ItemType) -> Option<(Self, &'a str)> {
-        // Lists of Python have the items of numpy by their types.
+        // Python prints the NumPy scalars in a list with their types.
         if let Some(inside) = text.strip_prefix("np.str_(") {
             let (item, behind) = Self::quoted(inside)?;
             return Some((item, behind.strip_prefix(')')?));
@@ -118,7 +118,7 @@ impl<'a> Item<'a> {
         (!item.is_empty()).then_some((Self { text: Cow::Borrowed(item), is_quoted: false }, behind))
     }
 
-    /// The text in quotes at the beginning of another, and what stands behind it.
+    /// Parses a leading quoted string, and returns it with the rest.
     fn quoted(text: &'a str) -> Option<(Self, &'a str)> {
         let mut letters = text.chars();
         let quote = letters.next().filter(|first| matches!(first, '\'' | '"'))?;
@@ -134,14 +134,14 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Its value; `spelling` reads numbers and truth.
+    /// Parses the item. `value_format` is used for numbers and booleans.
     fn value(&self, ty: ItemType, spelling: &Spelling) -> Result<Value, String> {
         let (text, null) = (self.text.trim(), || Err("array items cannot be null".to_owned()));
         match ty {
             ItemType::String if !self.is_quoted && matches!(text, "NULL" | "null" | "None") => null(),
             ItemType::String => Ok(Value::String(self.text.clone().into_owned())),
             ItemType::Date | ItemType::Timestamp if is_missing(text) => null(),
-            // In another form than this one, no column tells what comes first.
+            // Only ISO 8601 is accepted, because the date order is not inferred for list items.
             ItemType::Date | ItemType::Timestamp => {
                 let moment = Moment::iso(text)
                     .ok_or_else(|| format!("{text:?} is not a valid date or time, such as 2026-12-24"))?;
@@ -160,7 +160,7 @@ impl<'a> Item<'a> {
     }
 }
 
-/// What stands for a letter behind a backslash.
+/// Decodes the escape sequence that follows a backslash.
 fn escaped(letters: &mut Chars<'_>) -> Option<char> {
     let digits = match letters.next()? {
         'n' => return Some('\n'),

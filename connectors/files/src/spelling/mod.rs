@@ -1,12 +1,14 @@
-//! How values are spelled, found out for a whole column.
+//! Infers the format of a column's values, and parses them.
 //!
-//! `03/04/2026`, `1.234` and `1709337600` do not say what they are; their columns do. So a [`Survey`] goes over every value of a column
-//! first, in parts that are merged if many threads do it. It ends in a [`Spelling`], by which each value is then read, or in a
-//! problem that only the caller can solve. What a text alone leaves open is never decided for one cell.
+//! `03/04/2026`, `1.234` and `1709337600` are ambiguous alone, but usually not within their columns. So a
+//! [`FormatInference`] first observes every value of a column, possibly in parallel parts that are then merged. The
+//! result is a [`ValueFormat`], which parses each value, or a [`Problem`] that the caller must resolve with an option.
+//! An ambiguity is never resolved for a single cell.
 //!
-//! Where to look: [`numbers`], [`moments`], [`digits`] and [`lists`] read one text, [`number_survey`], [`date_survey`], [`unit_survey`] and
-//! [`text_survey`] a column, [`words`] knows missing values and truth, [`plain`] the one spelling of definitions, in which nothing is
-//! open.
+//! - [`numbers`], [`date_time`], [`digits`] and [`lists`] parse single values.
+//! - [`number_inference`], [`date_inference`], [`unit_inference`] and [`text_inference`] examine whole columns.
+//! - [`words`] has the words for nulls and booleans.
+//! - [`plain`] has the unambiguous format that definitions use.
 
 mod date_survey;
 mod digits;
@@ -48,7 +50,7 @@ pub(crate) use self::type_survey::{Guess, Purpose, TypeSurvey, untyped};
 pub use self::unit_survey::{Noted, Number, TimesOf, UnitProblem, UnitSurvey};
 pub(crate) use self::words::{NULL_MARK, is_null, is_sum};
 
-/// What a column of texts is wanted as.
+/// The role and type that a column is parsed for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wanted {
     /// A key column.
@@ -59,14 +61,14 @@ pub enum Wanted {
     Feature(FeatureType),
 }
 
-/// What is known of a file beside its values.
+/// Hints for format inference that do not come from the values.
 #[derive(Debug, Clone, Copy)]
 pub struct Hints {
-    /// What divides its fields: semicolons do so where commas stand in numbers.
+    /// The field delimiter. Semicolons suggest a locale with a decimal comma.
     pub delimiter: Delimiter,
-    /// What the caller says of the sign before fractions.
+    /// The decimal separator that the caller has specified.
     pub decimal: Option<DecimalSign>,
-    /// What the caller says of the order of dates.
+    /// The date order that the caller has specified.
     pub dates: Option<DateOrder>,
 }
 
@@ -76,27 +78,28 @@ impl Default for Hints {
     }
 }
 
-/// What the numbers of a column of times count, by the word of somebody.
+/// The declared unit of a numeric time column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stated {
-    /// Of the caller, who knows the file. It stands, whatever the numbers are.
+    /// From the load options. It always applies, whatever the values are.
     ByCaller(Unit),
-    /// Of the group's definition, which may have been made for other files.
+    /// From the feature group's definition, which may have been written for other files, so the values are checked
+    /// against it.
     ByDefinition(Unit),
 }
 
-/// What all columns of a file say together where one alone leaves something open.
+/// The evidence from all columns of a file, which resolves ambiguities in a single column.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct FileSurvey {
     pub signs: Signs,
-    /// Whether `""` is a missing value, and no empty text.
+    /// Whether `""` is null rather than an empty string.
     pub missing_in_quotes: bool,
-    /// Whether words such as `NULL` are missing numbers, and so missing texts too.
+    /// Whether non-string columns use words such as `NULL` for null, which then applies to string columns too.
     pub null_words: bool,
 }
 
 impl FileSurvey {
-    /// Of these columns.
+    /// Combines the evidence from these columns.
     pub fn of<'a>(columns: impl Iterator<Item = &'a Survey>) -> Self {
         let mut file = Self::default();
         for column in columns {
@@ -107,27 +110,27 @@ impl FileSurvey {
         file
     }
 
-    /// Whether fractions stand behind points in it.
+    /// Whether any column has an unambiguous decimal point.
     pub fn has_points(&self) -> bool {
         self.signs.has_points()
     }
 }
 
-/// Why a column cannot be read before the caller says more.
+/// Why the format of a column cannot be inferred.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Problem {
-    /// Its numbers may count several units of time.
+    /// The time unit is ambiguous or implausible.
     Unit(UnitProblem),
-    /// Anything else, in words, with the option that solves it.
+    /// Any other problem, as a message that names the option that resolves it.
     Other(String),
 }
 
-/// Why a text is no value.
+/// Why a string cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Unfit {
-    /// It reads like nothing of the kind.
+    /// It does not resemble a value of the type.
     No,
-    /// It nearly is one.
+    /// It resembles one, but is invalid for this reason.
     Because(String),
 }
 
@@ -146,7 +149,7 @@ impl fmt::Display for Unfit {
     }
 }
 
-/// A value of the file that speaks for something.
+/// A value and its line, kept as evidence for messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Example {
     text: String,
@@ -159,16 +162,16 @@ impl Example {
     }
 }
 
-/// Which values leave open how they are to be read.
+/// The kind of inference that a column needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Number(NumberKind),
     Time,
-    /// Truth, bytes, arrays: their texts say it all.
+    /// Booleans, bytes and arrays, which are unambiguous.
     Plain,
-    /// Texts, for which `NA` is a word.
+    /// Strings, in which `NA` is an ordinary value.
     Text,
-    /// JSON, which has words and numbers of its own.
+    /// JSON, which has its own syntax for nulls and numbers.
     Json,
 }
 
@@ -182,7 +185,7 @@ impl Wanted {
         }
     }
 
-    /// Whether its values are times, and its numbers may count several units.
+    /// Whether the values are dates or timestamps, so that numbers need a unit.
     pub(crate) fn is_time(self) -> bool {
         self.kind() == Kind::Time
     }
@@ -192,7 +195,7 @@ impl Wanted {
         matches!(self.kind(), Kind::Number(_))
     }
 
-    /// Whether its texts leave open how they are to be read, and a column of them is to be surveyed.
+    /// Whether strings can be ambiguous for this type, so that the column needs format inference.
     pub(crate) fn is_open(self) -> bool {
         matches!(self.kind(), Kind::Number(_) | Kind::Time)
     }
@@ -222,28 +225,28 @@ pub(crate) enum LabelRole {
     Other,
 }
 
-/// Notes the values of a column.
+/// Infers the format of one column from its values.
 ///
-/// Parts of a file may be surveyed apart and [merged](Self::merge), in the order of the file; the outcome is that of one survey.
+/// Parts of a file can be processed separately and [merged](Self::merge) in file order, with the same result as a
+/// single pass.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Survey {
     wanted: Wanted,
     kind: Kind,
-    /// What its numbers count if they are times and anybody has said so.
+    /// The declared unit of numeric dates and timestamps, if any.
     stated: Option<Stated>,
     numbers: NumberSurvey,
     dates: DateSurvey,
     units: UnitSurvey,
     texts: TextSurvey,
-    /// Whether a missing value stands in quotes, so that `""` is none in a column of texts either; and whether one is a word such as
-    /// `NULL`.
+    /// Whether a null is written as `""`, or as a word such as `NULL`. Either then applies to string columns too.
     missing_in_quotes: bool,
     null_words: bool,
     pub(crate) role: Option<LabelRole>,
 }
 
 impl Survey {
-    /// Of a column of which nothing is known yet but the unit of its times, if anybody has said it.
+    /// Starts the inference for a column, with its declared time unit if it has one.
     pub fn new(wanted: Wanted, stated: Option<Stated>) -> Self {
         let times = if wanted == Wanted::EventTime { TimesOf::Events } else { TimesOf::Values };
         Self {
@@ -260,7 +263,7 @@ impl Survey {
         }
     }
 
-    /// Notes a value of the column.
+    /// Observes a value of the column.
     pub fn note(&mut self, field: &Field<'_>, line: u64) {
         match self.kind {
             Kind::Text => return self.texts.note(field, line),
@@ -305,7 +308,7 @@ impl Survey {
         }
     }
 
-    /// Adds the survey of a later part of the column.
+    /// Adds the evidence from a later part of the column.
     pub fn merge(&mut self, later: &Self) {
         self.numbers.merge(&later.numbers);
         self.dates.merge(&later.dates);
@@ -315,20 +318,20 @@ impl Survey {
         self.null_words |= later.null_words;
     }
 
-    /// What its numbers say that are no texts.
+    /// The unit inference, for values that are numbers rather than strings.
     pub(crate) fn units_mut(&mut self) -> &mut UnitSurvey {
         &mut self.units
     }
 
-    /// What is worth a word of its texts, which are read as they stand.
+    /// Notes on suspicious strings, which are loaded unchanged.
     pub(crate) fn notes(&self, file: FileSurvey) -> Vec<String> {
         self.texts.notes(self.wanted, file)
     }
 
-    /// How the column is spelled; `file` is what all columns say.
+    /// Returns the format of the column. `file` has the evidence from all columns.
     ///
     /// # Errors
-    /// What only the caller can say.
+    /// If the format is ambiguous or inconsistent, so that the caller must specify it.
     pub(crate) fn finish(&self, file: FileSurvey, hints: &Hints) -> Result<Spelling, Problem> {
         let mut spelling = Spelling::plain(self.wanted);
         spelling.missing_in_quotes = self.role.map_or(file.missing_in_quotes, |role| role == LabelRole::Other);
@@ -363,7 +366,7 @@ impl Survey {
     }
 }
 
-/// A year that comes first leaves nothing open.
+/// Whether the text starts with a four-digit year and a dash, which makes a date unambiguous.
 fn starts_with_year(text: &str) -> bool {
     matches!(text.as_bytes().get(..5), Some([year @ .., b'-']) if year.iter().all(u8::is_ascii_digit))
 }

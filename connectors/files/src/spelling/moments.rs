@@ -1,7 +1,7 @@
-//! Dates and instants as people, databases and data frames write them.
+//! Parses dates and times as written by people, databases and data frame libraries.
 //!
-//! A text says a day, mostly a time of that day, and sometimes how far the clock was from UTC; without that, UTC is meant. In
-//! `03/04/2026` the text does not say which is the month: that stays open ([`Day::Open`]) until the whole column has been seen.
+//! A value has a date, an optional time of day, and an optional UTC offset that defaults to zero. A date such as
+//! `03/04/2026` stays [`Day::Ambiguous`] until the date order of the whole column is known.
 
 use stoa_protocol::calendar::{DAY_US, day_of};
 
@@ -9,22 +9,22 @@ use super::Unfit;
 use super::numbers::in_ascii;
 use super::words::{is_weekday, month};
 
-/// What a text says.
+/// A parsed date with an optional time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Moment {
     pub day: Day,
-    /// Microseconds since midnight, by the clock that the text goes by.
+    /// Microseconds since local midnight.
     pub clock_us: Option<i64>,
-    /// How far that clock is ahead of UTC.
+    /// The offset from UTC in microseconds, positive to the east.
     pub ahead_us: i64,
 }
 
-/// The day of a text.
+/// A parsed date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Day {
     /// Days since 1970-01-01.
     Known(i32),
-    /// Three numbers whose order is the column's.
+    /// Three numbers whose meaning depends on the column's date order.
     Open(Triple),
 }
 
@@ -34,11 +34,11 @@ pub(super) struct Triple {
     pub first: Part,
     pub second: Part,
     pub third: Part,
-    /// Whether points stand between them: then the day comes before the month.
+    /// Whether they are separated by dots, in which case the month is never first.
     pub dotted: bool,
 }
 
-/// A number of a date, with its digits: 24 may be a year, and so may 2024.
+/// One number of a date, with its digit count, which distinguishes the years 24 and 2024.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Part {
     pub value: u32,
@@ -52,12 +52,12 @@ pub enum DateOrder {
     DayFirst,
     /// 12/31/2026
     MonthFirst,
-    /// 26/12/31. A year of four digits that comes first needs no order.
+    /// 26/12/31. A leading four-digit year is recognized under any order.
     YearFirst,
 }
 
 impl DateOrder {
-    /// Reads an order as people give it: `day-first`, `month-first` or `year-first`.
+    /// Parses a date order option: `day-first`, `month-first` or `year-first`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let found = [Self::DayFirst, Self::MonthFirst, Self::YearFirst].into_iter().find(|order| order.name() == text);
         found.ok_or_else(|| format!("invalid date order {text:?}; expected day-first, month-first or year-first"))
@@ -79,7 +79,7 @@ impl Part {
             (4, year) => Ok(year as i32),
             (2, year @ 0..=29) => Ok(2_000 + year as i32),
             (2, year @ 69..) => Ok(1_900 + year as i32),
-            // Programs disagree on where the century begins; here all of them would be right by chance.
+            // Programs disagree about the century of these years, so any choice would be a guess.
             (2, year) => {
                 Err(Unfit::Because(format!("the year could be 19{year} or 20{year}; write it with four digits")))
             }
@@ -89,28 +89,29 @@ impl Part {
 }
 
 impl Triple {
-    /// The day, if the numbers come in this order. Points have the day first, or the year.
+    /// Returns the days since the Unix epoch under this order. For dotted dates, month-first is treated as day-first.
     pub fn day(&self, order: DateOrder) -> Result<i32, Unfit> {
         let (year, month, day) = match order {
             DateOrder::YearFirst => (self.first, self.second, self.third),
             DateOrder::MonthFirst if !self.dotted => (self.third, self.first, self.second),
             _ => (self.third, self.second, self.first),
         };
-        // Of a year without a century, what is none in a leap year is none at all.
+        // If the century is unknown, validate against a leap year: a date that is invalid there is invalid in every
+        // year.
         let known = year.year();
         let any = known.as_ref().copied().unwrap_or(2_000);
         let day = day_of(any, month.value, day.value).ok_or(Unfit::No)?;
         known.map(|_| day)
     }
 
-    /// Whether there is such a day, in whatever century.
+    /// Whether the date is valid in at least one century.
     pub fn is_possible(&self, order: DateOrder) -> bool {
         !matches!(self.day(order), Err(Unfit::No))
     }
 }
 
 impl Moment {
-    /// Reads a text in any form but plain numbers.
+    /// Parses any supported format except plain numbers.
     pub fn parse(text: &str) -> Result<Self, Unfit> {
         if let Some(moment) = Self::iso(text) {
             return Ok(moment);
@@ -126,7 +127,7 @@ impl Moment {
             .strip_suffix(['T', 't'])
             .filter(|date| date.ends_with(|last: char| last.is_ascii_digit()))
             .unwrap_or(date);
-        // Unix has the year behind the clock: Sat Mar  2 10:15:30 UTC 2024.
+        // The Unix `date` format has the year after the time: Sat Mar  2 10:15:30 UTC 2024.
         let (zone, year) = match rest.rsplit_once(' ').unwrap_or(("", rest)) {
             (zone, year) if year.len() == 4 && year.bytes().all(|byte| byte.is_ascii_digit()) => (zone, Some(year)),
             _ => (rest, None),
@@ -138,7 +139,8 @@ impl Moment {
         Ok(Self { day, clock_us: Some(clock_us), ahead_us: offset(zone)? })
     }
 
-    /// The form that nearly all programs write: 2024-03-02, 2024-03-02T10:15:30.5Z, 2024-03-02 10:15:30+00. `None` for any other.
+    /// Parses the ISO 8601 forms that most programs write: 2024-03-02, 2024-03-02T10:15:30.5Z, 2024-03-02 10:15:30+00.
+    /// Returns `None` for any other form.
     pub fn iso(text: &str) -> Option<Self> {
         let bytes = text.as_bytes();
         let (date, rest) = bytes.split_first_chunk::<10>()?;
@@ -158,7 +160,7 @@ impl Moment {
         Some(Self { day, clock_us: Some(clock_us), ahead_us })
     }
 
-    /// Texts without a colon: dates, and digits alone, as in 20240302T101530Z.
+    /// Parses text without a colon: dates, and compact timestamps such as 20240302T101530Z.
     fn without_colon(text: &str) -> Result<Self, Unfit> {
         let digits = text.bytes().take_while(u8::is_ascii_digit).count();
         let (date, rest) = text.split_at(digits);
@@ -183,7 +185,7 @@ impl Moment {
         Ok(i64::from(self.day(order)?) * DAY_US + self.clock_us.unwrap_or(0) - self.ahead_us)
     }
 
-    /// Days since 1970-01-01, by the calendar that the text goes by.
+    /// Days since 1970-01-01 in local time, ignoring the offset.
     pub fn day(&self, order: DateOrder) -> Result<i32, Unfit> {
         match self.day {
             Day::Known(day) => Ok(day),
@@ -204,7 +206,8 @@ fn hour_of(text: &str) -> Option<(i64, &str)> {
     Some((i64::from(hour) * 3_600_000_000, &text[2..]))
 }
 
-/// A time of day at the beginning of a text: 9:15, 09:15:30.123456789, 9:15:30 PM. What comes behind it has no outer blanks.
+/// Parses a leading time of day, such as 9:15, 09:15:30.123456789 or 9:15:30 PM. Returns its microseconds and the
+/// trimmed rest.
 fn clock_of(text: &str) -> Option<(i64, &str)> {
     let bytes = text.as_bytes();
     let (hour, mut at) = match (bytes.first()?, bytes.get(1)?) {
@@ -225,7 +228,7 @@ fn clock_of(text: &str) -> Option<(i64, &str)> {
         if digits == 0 {
             return None;
         }
-        // What lies beyond microseconds is cut.
+        // Digits beyond microseconds are truncated.
         for place in 0..6 {
             let digit = if place < digits { bytes[at + 1 + place] - b'0' } else { 0 };
             fraction_us = fraction_us * 10 + i64::from(digit);
@@ -234,7 +237,7 @@ fn clock_of(text: &str) -> Option<(i64, &str)> {
     }
     let mut second = second.unwrap_or(0);
     if second == 60 && minute == 59 {
-        // A leap second is the end of the one before it, as Unix has it.
+        // Unix time has no leap seconds, so one maps to the end of the previous second.
         (second, fraction_us) = (59, 999_999);
     }
     let rest = text[at..].trim();
@@ -247,7 +250,7 @@ fn clock_of(text: &str) -> Option<(i64, &str)> {
     is_time.then(|| (i64::from(hour * 3_600 + minute * 60 + second) * 1_000_000 + fraction_us, rest))
 }
 
-/// Whether a text begins with PM rather than AM, and the rest; `None` for neither.
+/// Parses a leading AM or PM. Returns true for PM, and the rest of the text.
 fn half(text: &str) -> Option<(bool, &str)> {
     if !matches!(text.as_bytes().first(), Some(b'a' | b'A' | b'p' | b'P')) {
         return None;
@@ -258,7 +261,7 @@ fn half(text: &str) -> Option<(bool, &str)> {
     ends.then(|| (is_afternoon, rest.trim_start()))
 }
 
-/// How far a clock is ahead of UTC, in microseconds: Z, UTC, +01, +0100, +01:00, GMT+0100 (CET), +01:00[Europe/Berlin].
+/// Parses a UTC offset to microseconds: Z, UTC, +01, +0100, +01:00, GMT+0100 (CET), +01:00[Europe/Berlin].
 fn offset(zone: &str) -> Result<i64, Unfit> {
     let zone = zone.trim();
     let utc = ["UTC", "GMT", "Z", "z"].iter().find_map(|name| zone.strip_prefix(name)).unwrap_or(zone);
@@ -276,7 +279,7 @@ fn offset(zone: &str) -> Result<i64, Unfit> {
     };
     let end = utc[1..].find(|letter: char| !letter.is_ascii_digit() && letter != ':').map_or(utc.len(), |end| end + 1);
     let (number, name) = utc[1..].split_at(end - 1);
-    // A name behind the number says nothing more.
+    // A zone name after the offset is ignored.
     if !(name.is_empty() || name.starts_with([' ', '[', '('])) {
         return Err(Unfit::No);
     }
@@ -295,14 +298,14 @@ fn offset(zone: &str) -> Result<i64, Unfit> {
     Ok(sign * (hours * 3_600 + minutes * 60 + seconds) * 1_000_000)
 }
 
-/// A piece of a date.
+/// A token of a date.
 #[derive(Clone, Copy)]
 enum Piece {
     Number(Part),
     Month(u32),
 }
 
-/// The day of a text without a time: 2024-03-02, 20240302, 02.03.2024, 3/2/24, 2-Mar-2024, Sat, March 2nd, 2024.
+/// Parses a date without a time: 2024-03-02, 20240302, 02.03.2024, 3/2/24, 2-Mar-2024, or "Sat, March 2nd, 2024".
 fn date_of_text(text: &str) -> Result<Day, Unfit> {
     let (mut pieces, mut marks, mut has_weekday) = (Vec::new(), Vec::new(), false);
     let mut rest = text;

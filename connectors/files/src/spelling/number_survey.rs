@@ -1,32 +1,33 @@
-//! Which sign a column of numbers has before the fraction.
+//! Infers the decimal separator of a numeric column.
 //!
-//! `12.5` and `0.125` tell, `1.234` does not: it is a bit more than one, or more than a thousand. So the whole column is asked, and where it
-//! does not tell, the other columns of the file, which one program wrote in one country. What then may still be either is asked
-//! about, but for what programs write everywhere: a point before the fraction in a file that is not divided by semicolons. Where tabs
-//! or pipes divide it, people have written it as well, and numbers such as 1.234 beside 987 are asked about.
+//! `12.5` and `0.125` are unambiguous, but the dot in `1.234` could also separate thousands. The whole column decides,
+//! and then the file's other columns, since one program wrote them in one locale. If that is not enough, the caller
+//! must specify the separator, with one exception: a decimal point is assumed unless the file is delimited by
+//! semicolons, because programs write it in every locale. With tabs or pipes, which people also write, 1.234 beside 987
+//! remains ambiguous.
 
 use super::numbers::{Bare, DecimalSign};
 use super::{Example, Hints};
 use crate::csv::{Delimiter, shown};
 
-/// Notes the numbers of a column.
+/// Collects evidence for the decimal separator of a column.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct NumberSurvey {
-    /// Numbers in which the point, or the comma, stands before the fraction.
+    /// The first numbers with an unambiguous decimal point or decimal comma.
     point: Option<Example>,
     comma: Option<Example>,
-    /// Numbers in which it may as well divide thousands.
+    /// The first numbers in which the point or comma could also separate thousands.
     either_point: Option<Example>,
     either_comma: Option<Example>,
-    /// Whether there are numbers of up to three digits, and of more, that have no sign at all. Where thousands are divided, the
-    /// latter are not.
+    /// Whether there are numbers without any separator that have up to three digits, or more. The latter do not occur
+    /// in a column with thousands separators.
     short: bool,
     long: bool,
-    /// The currency of the column's first amount that has one.
+    /// The first currency that appears in the column.
     pub currency: Option<&'static str>,
 }
 
-/// What the numbers of a whole file say.
+/// The decimal separators that appear unambiguously anywhere in a file.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Signs {
     point: bool,
@@ -34,7 +35,7 @@ pub(crate) struct Signs {
 }
 
 impl Signs {
-    /// Whether any column has a point before fractions.
+    /// Whether any column has a decimal point.
     pub fn has_points(self) -> bool {
         self.point
     }
@@ -46,11 +47,11 @@ impl Signs {
 }
 
 impl NumberSurvey {
-    /// Notes a value that is not missing.
+    /// Observes a non-null value.
     pub fn note(&mut self, text: &str, line: u64) {
         let bytes = text.as_bytes();
         let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
-        // Most numbers are plain, and known by one look at their digits.
+        // The fast path: most numbers have at most one non-digit.
         let marks = digits.iter().enumerate().filter(|(_, byte)| !byte.is_ascii_digit());
         let mut marks = marks.map(|(at, byte)| (at, *byte));
         match (marks.next(), marks.next()) {
@@ -65,7 +66,7 @@ impl NumberSurvey {
         self.long |= digits > 3;
     }
 
-    /// A number with one sign, at a place among its digits.
+    /// Observes a number with a single separator, at offset `at` in `digits`.
     fn note_one(&mut self, digits: &[u8], at: usize, mark: u8, text: &str, line: u64) {
         let may_divide = (1..=3).contains(&at) && digits.len() - at == 4 && digits[0] != b'0';
         let place = match (mark, may_divide) {
@@ -79,7 +80,7 @@ impl NumberSurvey {
         }
     }
 
-    /// A number with more than one sign, an exponent, a currency; or a text that is none.
+    /// Observes a number with several separators, an exponent or a currency, or text that is not a number.
     fn note_other(&mut self, text: &str, line: u64) {
         let Ok(bare) = Bare::of(text) else { return };
         self.currency = self.currency.or(bare.currency);
@@ -91,7 +92,7 @@ impl NumberSurvey {
             (1, 0) | (0, 1) => {
                 let at = mantissa.find(['.', ',']).expect("one of them was counted");
                 let mark = mantissa.as_bytes()[at];
-                // Beside an exponent, or where thousands are divided by something else, it stands before the fraction.
+                // With an exponent or another thousands separator, this must be the decimal separator.
                 if exponent.is_none() && mantissa.bytes().all(|byte| byte.is_ascii_digit() || byte == mark) {
                     return self.note_one(mantissa.as_bytes(), at, mark, text, line);
                 }
@@ -102,7 +103,7 @@ impl NumberSurvey {
             _ if mantissa.rfind('.') > mantissa.rfind(',') => DecimalSign::Point,
             _ => DecimalSign::Comma,
         };
-        // A date or a version has signs as well, and says nothing.
+        // Dates and version numbers also have separators, but are not evidence.
         if bare.plain(sign).is_some() {
             let place = if sign == DecimalSign::Point { &mut self.point } else { &mut self.comma };
             if place.is_none() {
@@ -121,7 +122,7 @@ impl NumberSurvey {
         self.either_comma.is_some() && self.point.is_none() && self.either_point.is_none()
     }
 
-    /// Adds the survey of a later part of the column.
+    /// Adds the evidence from a later part of the column.
     pub fn merge(&mut self, later: &Self) {
         let first = |mine: &mut Option<Example>, other: &Option<Example>| {
             if mine.is_none() {
@@ -137,7 +138,7 @@ impl NumberSurvey {
         self.currency = self.currency.or(later.currency);
     }
 
-    /// The sign before the fraction; `file` is what all columns say.
+    /// Returns the column's decimal separator. `file` has the evidence from all columns.
     pub fn finish(&self, file: Signs, hints: &Hints, kind: NumberKind) -> Result<DecimalSign, String> {
         use DecimalSign::{Comma, Point};
         if let Some(given) = hints.decimal {
@@ -158,10 +159,10 @@ impl NumberSurvey {
             (None, Some(_)) => return Ok(Comma),
             (None, None) => {}
         }
-        // Numbers that look as if thousands were divided: none of four digits is without a sign.
+        // Thousands separators are plausible only if no number of four or more digits lacks one.
         let looks_divided = !self.long && (self.short || kind == NumberKind::Whole);
-        // Whether 1.234 is a bit more than one, as programs write it everywhere. Spreadsheets put semicolons between fields where commas
-        // stand in numbers, and tabs in every country.
+        // Whether to assume machine formatting, in which 1.234 has a decimal point. Spreadsheets use semicolons in
+        // locales with a decimal comma, and tabs in every locale.
         let is_of_programs = match hints.delimiter {
             Delimiter::Comma => true,
             Delimiter::Tab | Delimiter::Pipe => !looks_divided,
@@ -179,7 +180,7 @@ impl NumberSurvey {
             (None, Some(open)) => match (file.point, file.comma) {
                 (false, true) => return Ok(Comma),
                 (true, false) if looks_divided || hints.delimiter == Delimiter::Comma => return Ok(Point),
-                // Where no number is short, three digits behind the comma may as well be all that fractions have.
+                // Without any short numbers, the column could just as well have three decimal places throughout.
                 (false, false)
                     if hints.delimiter == Delimiter::Comma && (looks_divided || kind == NumberKind::Whole) =>
                 {
@@ -198,7 +199,7 @@ impl NumberSurvey {
     }
 }
 
-/// What the numbers of a column are wanted as.
+/// Whether the target type allows fractions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NumberKind {
     Whole,
@@ -215,7 +216,7 @@ mod tests {
         survey
     }
 
-    /// Of a column beside another one, in a file with this separator.
+    /// Infers the separator of a column in a file with one other column and this delimiter.
     fn found(numbers: &str, beside: &str, delimiter: Delimiter, kind: NumberKind) -> Result<DecimalSign, String> {
         let (survey, beside) = (survey(numbers), survey(beside));
         let mut signs = Signs::default();
@@ -237,7 +238,7 @@ mod tests {
             ("1,234.50 1,234", "", Commas, Fractional, &point),
             ("1'234.567", "", Semicolon, Fractional, &point),
             ("1.234e5 2,345", "", Tab, Fractional, &point),
-            // Plain output of programs with three digits behind the point.
+            // Machine output with three decimal places.
             ("1.234 2.345", "", Commas, Fractional, &point),
             ("1.234 2.345", "", Tab, Fractional, &point),
             ("1.234 56789 12", "", Tab, Fractional, &point),
@@ -269,7 +270,7 @@ mod tests {
             // Copied from a spreadsheet in Germany.
             ("1.234 987", "", Tab, Fractional),
             ("1.234 987", "", Pipe, Fractional),
-            // Coordinates that were typed with points, among amounts with commas.
+            // Coordinates typed with decimal points, beside amounts with decimal commas.
             ("48.137 11.575", "0,5", Semicolon, Fractional),
             ("1.234", "", Commas, Whole),
             ("1,234", "", Tab, Fractional),

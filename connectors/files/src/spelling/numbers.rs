@@ -1,23 +1,23 @@
-//! Numbers as people and programs write them: 1234.5, 1.234,50, (12.50), 12.50-, 1'234.50, 5.0 for a whole number.
+//! Parses formatted numbers: 1234.5, 1.234,50, (12.50), 12.50-, 1'234.50, or 5.0 for an integer.
 //!
-//! A number is first brought into one form, digits with a point and an exponent, and its value is read from that: exactly for integers
-//! and decimals, never by way of a float.
+//! A number is first normalized to digits, a decimal point and an exponent. Integers and decimals are then parsed from
+//! that exactly, never through a float.
 
 use std::borrow::Cow;
 
 use super::Unfit;
 
-/// What stands before the fraction of a number.
+/// A decimal separator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DecimalSign {
-    /// 1234.5, and with thousands 1,234.5
+    /// 1234.5, or 1,234.5 with a thousands separator.
     Point,
-    /// 1234,5, and with thousands 1.234,5
+    /// 1234,5, or 1.234,5 with a thousands separator.
     Comma,
 }
 
 impl DecimalSign {
-    /// Reads a sign as people give it: itself, or its name.
+    /// Parses a decimal separator option: the character itself, `point` or `comma`.
     pub fn parse(text: &str) -> Result<Self, String> {
         match text {
             "." | "point" => Ok(Self::Point),
@@ -42,27 +42,28 @@ impl DecimalSign {
     }
 }
 
-/// Signs and codes of currencies that stand beside amounts.
+/// The currency symbols and codes that can precede or follow an amount.
 const CURRENCIES: [&str; 40] = [
     "US$", "CA$", "A$", "R$", "$", "€", "£", "¥", "₹", "₩", "₽", "₺", "₫", "₴", "₦", "฿", "EUR", "USD", "GBP", "CHF",
     "JPY", "SEK", "NOK", "DKK", "PLN", "CZK", "HUF", "CAD", "AUD", "CNY", "INR", "BRL", "MXN", "TRY", "ZAR", "KRW",
     "kr", "zł", "Kč", "Ft",
 ];
 
-/// Whole numbers up to here are exact as floats.
+/// Integers up to this value are exact as doubles.
 const EXACT_MAX: i128 = 1 << 53;
 
-/// Digits that spreadsheets show of a long number. They save what they show: of many customers' numbers one is left.
+/// The significant digits that spreadsheets display for a long number. They save the displayed text, so distinct IDs
+/// can become equal.
 const SHOWN_MAX: usize = 6;
 pub(super) const CUT: &str = "it appears to have been rounded by a spreadsheet; format the column to show all \
      digits and save the file again, or write the value in full";
 
-/// A number without its sign, brackets and currency.
+/// A number with its sign, parentheses and currency split off.
 #[derive(Debug, PartialEq)]
 pub(super) struct Bare<'a> {
     pub negative: bool,
     pub currency: Option<&'static str>,
-    /// Digits with signs between them, and an exponent.
+    /// The digits, separators and exponent.
     pub body: Cow<'a, str>,
 }
 
@@ -75,7 +76,7 @@ impl<'a> Bare<'a> {
             rest = rest[1..rest.len() - 1].trim();
         }
         let (mut sign, mut currency) = (None, None);
-        // The sign and the currency may stand at either end, and in either order.
+        // The sign and the currency can be at either end, in either order.
         loop {
             if sign.is_none() && rest.starts_with(['-', '+']) {
                 sign = rest.chars().next();
@@ -116,7 +117,8 @@ impl<'a> Bare<'a> {
         }
     }
 
-    /// Digits, a point before the fraction, an exponent: `-1234.5e3`.
+    /// Normalizes the number to a form such as `-1234.5e3`. Returns `None` if it is invalid with this decimal
+    /// separator.
     pub fn plain(&self, decimal: DecimalSign) -> Option<String> {
         let (mantissa, exponent) = self.parts();
         let sign = char::from(decimal.byte());
@@ -148,9 +150,9 @@ impl<'a> Bare<'a> {
     }
 }
 
-/// Adds the digits of a whole number whose thousands are apart: 1,234,567, or 12,34,567 as in India.
+/// Appends the digits of an integer with thousands separators: 1,234,567, or 12,34,567 with Indian grouping.
 fn ungroup(whole: &str, out: &mut String) -> Option<()> {
-    // A hyphen may stand in a range or in a code, and divides no thousands.
+    // A hyphen indicates a range or a code, so it is not a thousands separator.
     let between = whole.bytes().find(|byte| !byte.is_ascii_digit()).filter(|byte| b",.' ".contains(byte))?;
     let mut groups = whole.split(char::from(between)).peekable();
     let first = groups.next()?;
@@ -169,8 +171,8 @@ fn ungroup(whole: &str, out: &mut String) -> Option<()> {
     (are_thousands || are_lakhs).then_some(())
 }
 
-/// A number times 10 to the `scale`, without what is left of it, and whether nothing is left. `plain` is as [`Bare::plain`] gives it, or as
-/// programs write numbers. `None` if it is none, or beyond 128 bits.
+/// Multiplies a number by 10 to the power of `scale` and rounds down. Also returns whether the result is exact. `plain`
+/// must be machine-formatted, as [`NumberParts::plain`] returns it. Returns `None` if it is invalid or overflows.
 pub(super) fn scaled(plain: &str, scale: i32) -> Option<(i128, bool)> {
     let (mantissa, exponent) = plain.split_once(['e', 'E']).unwrap_or((plain, "0"));
     let (negative, digits) = match mantissa.as_bytes().first()? {
@@ -182,14 +184,14 @@ pub(super) fn scaled(plain: &str, scale: i32) -> Option<(i128, bool)> {
     if whole.is_empty() && fraction.is_empty() {
         return None;
     }
-    // Digits that the result has of the fraction; or, if negative, that it lacks of the whole.
+    // The number of fractional digits to keep or, if negative, of integer digits to drop.
     let shift = i64::from(scale) + exponent.parse::<i32>().map(i64::from).ok()?;
     let wanted = whole.len() as i64 + shift;
     let (mut value, mut is_exact): (i128, bool) = (0, true);
     for (at, byte) in whole.bytes().chain(fraction.bytes()).enumerate() {
         let digit = byte.is_ascii_digit().then(|| i128::from(byte - b'0'))?;
         if (at as i64) < wanted {
-            // Built up on its own side of zero, so that the smallest value does not overflow.
+            // Accumulate with the final sign, so that the minimum value does not overflow.
             value = value.checked_mul(10)?.checked_add(if negative { -digit } else { digit })?;
         } else {
             is_exact &= digit == 0;
@@ -199,11 +201,11 @@ pub(super) fn scaled(plain: &str, scale: i32) -> Option<(i128, bool)> {
     if value != 0 && zeros > 0 {
         value = value.checked_mul(10_i128.checked_pow(u32::try_from(zeros).ok()?)?)?;
     }
-    // What is left of a negative number lies below it.
+    // Truncation moved a negative number up, so subtract one to round down.
     Some((if negative && !is_exact { value.checked_sub(1)? } else { value }, is_exact))
 }
 
-/// The integer that a number is. With an exponent it was a float once, and its last digits may be gone.
+/// Parses an integer. A number with an exponent was once a float, so it is rejected if it may have lost digits.
 pub(super) fn whole(plain: &str) -> Result<i64, Unfit> {
     let (value, is_exact) = scaled(plain, 0).ok_or(Unfit::No)?;
     if !is_exact {
@@ -221,8 +223,8 @@ pub(super) fn whole(plain: &str) -> Result<i64, Unfit> {
     i64::try_from(value).map_err(|_| Unfit::because("it does not fit in 64 bits"))
 }
 
-/// Refuses a time or an amount that a spreadsheet has cut: 1.70934E+12 is no millisecond, but three hours of them. Programs write round
-/// numbers in a like way, and in full: 1.728e+12, 1.728E12.
+/// Rejects a time or amount that a spreadsheet has rounded: 1.70934E+12 milliseconds is accurate only to about three
+/// hours. Programs write exact round numbers in a similar but distinguishable form: 1.728e+12, 1.728E12.
 pub(super) fn check_uncut(text: &str) -> Result<(), Unfit> {
     let Some((mantissa, exponent)) = text.split_once("E+") else { return Ok(()) };
     let digits = mantissa.bytes().filter(u8::is_ascii_digit).count();
@@ -231,8 +233,8 @@ pub(super) fn check_uncut(text: &str) -> Result<(), Unfit> {
     if is_cut { Err(Unfit::because(CUT)) } else { Ok(()) }
 }
 
-/// Whether a text is what a spreadsheet has left of a number of twelve digits or more: 4.00638E+12 of 4006381333931. Shorter ones it shows
-/// in full.
+/// Whether a string looks like a number of twelve or more digits that a spreadsheet has rounded, such as 4.00638E+12
+/// for 4006381333931. Spreadsheets show shorter numbers in full.
 pub(super) fn is_cut(text: &str) -> bool {
     let Some((mantissa, exponent)) = text.len().checked_sub(4).and_then(|at| text.split_at_checked(at)) else {
         return false;
@@ -249,7 +251,7 @@ pub(super) fn is_cut(text: &str) -> bool {
         }
 }
 
-/// A currency at one end of an amount, and the rest.
+/// Splits a currency from either end of an amount.
 fn without_currency(text: &str) -> Option<(&'static str, &str)> {
     if text.as_bytes().first()?.is_ascii_digit() && text.as_bytes().last()?.is_ascii_digit() {
         return None;
@@ -261,7 +263,7 @@ fn without_currency(text: &str) -> Option<(&'static str, &str)> {
     })
 }
 
-/// With the blanks, dashes, apostrophes and digits of ASCII for those that typesetters and East Asian keyboards have.
+/// Replaces typographic and full-width spaces, signs, apostrophes and digits with their ASCII equivalents.
 pub(super) fn in_ascii(text: &str) -> Cow<'_, str> {
     if text.is_ascii() {
         return Cow::Borrowed(text);
@@ -279,7 +281,7 @@ pub(super) fn in_ascii(text: &str) -> Cow<'_, str> {
     Cow::Owned(letters.collect())
 }
 
-/// Where a part of a text lies in it.
+/// The byte range of `part`, which must be a slice of `text`.
 fn place_in(text: &str, part: &str) -> std::ops::Range<usize> {
     let from = part.as_ptr() as usize - text.as_ptr() as usize;
     from..from + part.len()
@@ -403,7 +405,7 @@ mod tests {
         }
     }
 
-    /// The digits of a whole number with a sign between its thousands.
+    /// Formats an integer with a thousands separator.
     fn grouped(number: u64, between: char) -> String {
         let digits = number.to_string();
         let mut text = String::new();

@@ -1,4 +1,4 @@
-//! Values in the one spelling of definitions, in which nothing is open. CSV has many others ([`super`]).
+//! Parses the canonical, unambiguous value format that definitions use. CSV allows many others ([`super`]).
 //!
 //! ```text
 //! Bool         true, false, 1, 0 (true and false in any case)
@@ -22,10 +22,10 @@ use stoa_protocol::value::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// The value of a field.
+/// Parses a value in the canonical format. An empty string is null.
 ///
 /// # Errors
-/// Why it is none, in words.
+/// A message for the user, if the text is not a value of the type.
 pub fn parse_value(ty: FeatureType, text: &str) -> Result<Value, String> {
     if text.is_empty() {
         return Ok(Value::Null);
@@ -47,7 +47,7 @@ pub fn parse_value(ty: FeatureType, text: &str) -> Result<Value, String> {
     })
 }
 
-/// An array in JSON; `None` if the text is no JSON, or an item none of the type.
+/// Parses a JSON array. Returns `None` if the text is not JSON, or an item has the wrong type.
 pub(super) fn parse_array(ty: FeatureType, text: &str) -> Option<Value> {
     match ty {
         FeatureType::Array(item) => {
@@ -59,10 +59,10 @@ pub(super) fn parse_array(ty: FeatureType, text: &str) -> Option<Value> {
     }
 }
 
-/// The value of a key column's field.
+/// Parses the value of a key column in the canonical format.
 ///
 /// # Errors
-/// Why it is none, in words.
+/// A message for the user, if the text is empty or not a value of the type.
 pub fn parse_key(ty: KeyType, text: &str) -> Result<KeyValue, String> {
     if text.is_empty() {
         return Err("the key is null".into());
@@ -95,7 +95,7 @@ fn parse_timestamp(text: &str) -> Option<i64> {
     if let Ok(us) = text.parse() {
         return Some(us);
     }
-    // Two liberties over RFC 3339: a blank for the T, and no offset, which is taken for UTC.
+    // This extends RFC 3339 in two ways: a space can replace the T, and a missing offset means UTC.
     let mut text = text.to_owned();
     if text.as_bytes().get(10) == Some(&b' ') {
         text.replace_range(10..11, "T");
@@ -131,7 +131,7 @@ fn parse_decimal(text: &str, scale: u8) -> Option<i128> {
     let mut value: i128 = 0;
     for byte in whole.bytes().chain(fraction.bytes()).chain(std::iter::repeat_n(b'0', zeros)) {
         let digit = byte.is_ascii_digit().then(|| i128::from(byte - b'0'))?;
-        // Built up on its own side of zero, so that the smallest value does not overflow.
+        // Accumulate with the final sign, so that the minimum value does not overflow.
         let digit = if negative { -digit } else { digit };
         value = value.checked_mul(10)?.checked_add(digit)?;
     }
@@ -160,7 +160,7 @@ fn item_of(item: ItemType, json: &Json) -> Option<Value> {
     })
 }
 
-/// A field for a message, not more of it than anybody reads.
+/// Quotes a string for an error message, and truncates it if it is long.
 fn shorten(text: &str) -> String {
     const CHARS_MAX: usize = 60;
     match text.char_indices().nth(CHARS_MAX) {

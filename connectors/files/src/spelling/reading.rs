@@ -1,4 +1,4 @@
-//! Values out of texts, once it is known how their column is spelled.
+//! Parses values once the format of their column is known.
 
 use stoa_protocol::Unit;
 use stoa_protocol::calendar::DAY_US;
@@ -13,25 +13,25 @@ use super::words::{NULL_MARK, is_missing, is_null, is_spreadsheet_error, parse_b
 use super::{Unfit, Wanted, lists, plain};
 use crate::csv::{Field, shown};
 
-/// How a column is spelled. It reads each of its values.
+/// The format of a column, which parses its values.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Spelling {
     pub(super) wanted: Wanted,
     pub(super) decimal: DecimalSign,
-    /// What amounts of the column are in, if one of them says it.
+    /// The currency of the column, if any amount has one.
     pub(super) currency: Option<&'static str>,
     pub(super) order: DateOrder,
     pub(super) unit: Unit,
-    /// Whether `""` is a missing value in the file, and no empty text.
+    /// Whether `""` is null rather than an empty string.
     pub(super) missing_in_quotes: bool,
-    /// Whether words such as `NULL` are missing texts in the file.
+    /// Whether words such as `NULL` are null in string columns.
     pub(super) null_words: bool,
-    /// What of it was found out or said, in words.
+    /// See [`Self::description`].
     pub(super) found: String,
 }
 
 impl Spelling {
-    /// Points before fractions, dates with the year first, numbers of microseconds.
+    /// The default format: a decimal point, day-first for ambiguous dates, and numeric times in microseconds.
     pub fn plain(wanted: Wanted) -> Self {
         Self {
             wanted,
@@ -45,17 +45,18 @@ impl Spelling {
         }
     }
 
-    /// What was found out or said of the column, as people say it: `day first, milliseconds`. Empty if its values leave nothing open.
+    /// Describes what was inferred or specified, such as `day first, milliseconds`. It is empty if the values are
+    /// unambiguous.
     pub fn found(&self) -> &str {
         &self.found
     }
 
-    /// What the numbers of a column of times count.
+    /// The unit of numeric dates and timestamps.
     pub(crate) fn unit(&self) -> Unit {
         self.unit
     }
 
-    /// The value of a column of whatever kind, as features have it.
+    /// Parses a field of any column, including keys and event times, to a feature value.
     ///
     /// # Errors
     /// As [`Self::value`], [`Self::key`] and [`Self::event_time`].
@@ -74,10 +75,10 @@ impl Spelling {
         }
     }
 
-    /// The value of a feature.
+    /// Parses the value of a feature.
     ///
     /// # Errors
-    /// Why the field is none, in words.
+    /// A message for the user, if the field is invalid.
     pub fn value(&self, field: &Field<'_>) -> Result<Value, String> {
         let Wanted::Feature(ty) = self.wanted else { unreachable!("the column is not a feature") };
         let text = field.text();
@@ -87,7 +88,7 @@ impl Spelling {
             }
             FeatureType::String if text.is_empty() || self.is_null(field) => return Ok(Value::Null),
             FeatureType::String => return Ok(Value::String(text.into_owned())),
-            // The word is a value of JSON.
+            // `null` is a JSON value.
             FeatureType::Json if text.trim() == "null" => return Ok(Value::String(text.into_owned())),
             FeatureType::Binary if is_no_bytes(text.trim()) => return Ok(Value::Binary(Vec::new())),
             _ => {}
@@ -114,10 +115,10 @@ impl Spelling {
         read.map_err(|unfit| told(unfit, trimmed, || format!("not a value of type {ty}")))
     }
 
-    /// The value of a key column.
+    /// Parses the value of a key column.
     ///
     /// # Errors
-    /// As [`Self::value`]; a key is never missing.
+    /// As [`Self::value`], or if the key is null.
     pub fn key(&self, field: &Field<'_>) -> Result<KeyValue, String> {
         let Wanted::Key(ty) = self.wanted else { unreachable!("the column is not a key") };
         let text = field.text();
@@ -130,7 +131,7 @@ impl Spelling {
             KeyType::Int8 | KeyType::Int16 | KeyType::Int32 | KeyType::Int64 => self.whole(trimmed).map(KeyValue::Int),
             KeyType::Date => self.day(trimmed).map(KeyValue::Date),
             KeyType::Timestamp => self.us(trimmed).map(KeyValue::Timestamp),
-            // Many keys have become one.
+            // Rounding would merge many distinct keys into one.
             KeyType::String if !field.is_quoted() && is_cut(trimmed) => {
                 Err(Unfit::Because(format!("{CUT}; if the key is correct, quote it")))
             }
@@ -141,10 +142,10 @@ impl Spelling {
         read.map_err(|unfit| told(unfit, trimmed, || format!("not a key of type {ty}")))
     }
 
-    /// The event time, in microseconds since 1970-01-01T00:00:00Z. A date means its first moment.
+    /// Parses an event time to microseconds since the Unix epoch. A date is read as midnight UTC.
     ///
     /// # Errors
-    /// As [`Self::value`]; an event time is never missing.
+    /// As [`Self::value`], or if the event time is null.
     pub fn event_time(&self, field: &Field<'_>) -> Result<i64, String> {
         let text = field.text();
         let text = text.trim();
@@ -164,7 +165,7 @@ impl Spelling {
         }
     }
 
-    /// Whether a field of a column of texts says that there is none.
+    /// Whether a field of a string column is a null marker.
     fn is_null(&self, field: &Field<'_>) -> bool {
         let is_word = |text: &str| text == NULL_MARK || (self.null_words && is_null(text));
         !field.is_quoted() && field.unescaped().is_some_and(is_word)
@@ -201,7 +202,7 @@ impl Spelling {
         let is_infinite = |number: F| number == infinity || number == -infinity;
         let is_plain = self.decimal == DecimalSign::Point || !text.contains('.');
         let number = match text.parse::<F>() {
-            // In a column with commas a point stands between thousands.
+            // With a decimal comma, a dot separates thousands.
             Ok(number) if is_plain => number,
             _ if text.ends_with('∞') => match text.trim_end_matches('∞') {
                 "" | "+" => return Ok(infinity),
@@ -216,7 +217,7 @@ impl Spelling {
         }
     }
 
-    /// A number in the one form that is read as it stands.
+    /// Checks the currency of a number, and normalizes it to machine format.
     fn bare(&self, text: &str) -> Result<String, Unfit> {
         let bare = Bare::of(text)?;
         if let (Some(currency), Some(first)) = (bare.currency, self.currency)
@@ -239,7 +240,7 @@ impl Spelling {
         }
     }
 
-    /// The instant of a number, which may have a fraction: 1709337600.123 in seconds.
+    /// Converts a numeric time to microseconds. It can have a fraction, such as 1709337600.123 seconds.
     fn number_us(&self, text: &str) -> Result<i64, Unfit> {
         check_uncut(text)?;
         let scale = match self.unit {
@@ -267,7 +268,7 @@ impl Spelling {
     }
 }
 
-/// Whether a text is a number as programs write it.
+/// Whether the text is a machine-formatted number.
 pub(super) fn is_number(text: &str) -> bool {
     let bytes = text.as_bytes();
     bytes.last().is_some_and(u8::is_ascii_digit)
@@ -275,7 +276,7 @@ pub(super) fn is_number(text: &str) -> bool {
         && text.parse::<f64>().is_ok()
 }
 
-/// Whether a field may be a value of a feature, however its column is spelled.
+/// Whether a field could be a value of the type, before the format of its column is known.
 pub(crate) fn may_be_value(ty: FeatureType, field: &Field<'_>) -> bool {
     let wanted = Wanted::Feature(ty);
     let reads = |decimal| Spelling { decimal, ..Spelling::plain(wanted) }.value(field).is_ok();
@@ -286,12 +287,12 @@ fn is_not_a_number(text: &str) -> bool {
     text.trim_start_matches('-').eq_ignore_ascii_case("nan")
 }
 
-/// Whether a text has the mark that databases put before bytes, and none behind it: there are bytes, and they are empty.
+/// Whether the text is only a hexadecimal prefix, which is how databases write empty binary values.
 fn is_no_bytes(text: &str) -> bool {
     matches!(text, "\\x" | "0x")
 }
 
-/// Bytes without the mark that databases put before them.
+/// Removes the prefix that databases put before hexadecimal bytes.
 fn without_mark(text: &str) -> &str {
     text.strip_prefix("\\x").or_else(|| text.strip_prefix("0x")).unwrap_or(text)
 }

@@ -1,29 +1,30 @@
-//! What a column of texts was before: numbers that a spreadsheet has cut or a data frame has turned into floats, and words for nothing.
+//! Detects suspicious values in string columns: numbers that a spreadsheet has rounded, integers that a data frame has
+//! converted to floats, and null markers.
 //!
-//! A text says what it says, so none of this changes a value. It is worth a note, since nobody finds `4006381333931` under `4.00638E+12`.
+//! The strings are loaded unchanged. They get a note, because a lookup of `4006381333931` will not find `4.00638E+12`.
 
 use super::numbers::is_cut;
 use super::words::{NULL_MARK, is_null};
 use super::{Example, FileSurvey, Wanted};
 use crate::csv::{Field, shown};
 
-/// Notes the texts of a column.
+/// Collects examples of suspicious strings in a column.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct TextSurvey {
-    /// The first that is what a spreadsheet has left of a long number.
+    /// The first number that a spreadsheet has rounded.
     cut: Option<Example>,
-    /// The first that is a word for a missing value.
+    /// The first null marker.
     null: Option<Example>,
-    /// The first whole number with a .0 behind it, and whether there is any text but these.
+    /// The first integer with a `.0` suffix, and whether the column has any other strings.
     float: Option<Example>,
     has_others: bool,
 }
 
 impl TextSurvey {
-    /// Notes a field.
+    /// Observes a field.
     #[inline]
     pub fn note(&mut self, field: &Field<'_>, line: u64) {
-        // Nearly all texts are known by their last letter to be none of these.
+        // The last byte rules out almost all strings.
         let may_tell = |last: &u8| last.is_ascii_digit() || matches!(last, b'L' | b'l' | b')' | b'>');
         if !self.has_others || field.unescaped().is_some_and(|text| text.as_bytes().last().is_some_and(may_tell)) {
             self.note_closely(field, line);
@@ -31,7 +32,7 @@ impl TextSurvey {
     }
 
     fn note_closely(&mut self, field: &Field<'_>, line: u64) {
-        // A text with quotes in it is none of these.
+        // A string with escape sequences is none of these.
         let Some(text) = field.unescaped() else {
             self.has_others = true;
             return;
@@ -58,7 +59,7 @@ impl TextSurvey {
         }
     }
 
-    /// Adds the survey of a later part of the column.
+    /// Adds the evidence from a later part of the column.
     pub fn merge(&mut self, later: &Self) {
         let first = |mine: &mut Option<Example>, other: &Option<Example>| {
             if mine.is_none() {
@@ -71,11 +72,11 @@ impl TextSurvey {
         self.has_others |= later.has_others;
     }
 
-    /// What is to be said of the column, in words.
+    /// Returns the notes for the user.
     pub fn notes(&self, wanted: Wanted, file: FileSurvey) -> Vec<String> {
         let place = |example: &Example| format!("{} in line {}", shown(&example.text), example.line);
         let is_key = matches!(wanted, Wanted::Key(_));
-        // A key that was cut makes a bad row.
+        // A rounded key makes its row invalid instead.
         let cut = self.cut.as_ref().filter(|_| !is_key).map(|cut| {
             format!(
                 "{} appears to have been rounded by a spreadsheet; format the column to show all digits and save the \
@@ -102,7 +103,7 @@ impl TextSurvey {
     }
 }
 
-/// A whole number as a float, 17.0.
+/// Whether the text is an integer formatted as a float, such as 17.0.
 fn is_whole_float(text: &str) -> bool {
     let digits = text.strip_suffix(".0").map(|whole| whole.strip_prefix('-').unwrap_or(whole));
     digits.is_some_and(|digits| !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()))

@@ -39,7 +39,7 @@ pub(crate) enum Purpose {
     Labels,
 }
 
-/// The types that all values so far fit. Parts of a column can be surveyed separately and merged.
+/// The types that all values so far fit. Parts of a column can be processed separately and merged.
 #[derive(Debug, Clone)]
 pub(crate) struct TypeSurvey {
     pub has_values: bool,

@@ -1,16 +1,17 @@
-//! Which unit a column of numbers counts time in.
+//! Infers the unit of a numeric time column.
 //!
-//! A number alone does not tell: 1709337600 is a day of 2024 in seconds, and one of January 1970 in milliseconds. A column does. No
-//! two units have room in one lifetime: what is a plausible year in one is 1970 or beyond all calendars in the next. So a unit
-//! is that of a column if **every** value is plausible in it, and at least one of them is far enough from 1970 to speak for it.
+//! A single number is ambiguous: 1709337600 is in 2024 as seconds, and in January 1970 as milliseconds. But the units
+//! differ by a factor of 1,000, so a plausible date in one is near 1970 or far in the future in the next. A unit is
+//! chosen if **every** value is plausible in it, and at least one is far enough from 1970 to support it.
 //!
-//! What is plausible depends on what the times are of ([`TimesOf`]). Events were recorded by computers: 1980 to 2099. Values
-//! may be birthdays or the ends of contracts, 1800 to 2299, and days that stand for "never" ([`NEVER`]). A value within a year of
-//! 1970 fits a unit only on the quarter of an hour, as birthdays are: else a column of mixed units would pass for one of the finer.
-//! 0 is the same instant in every unit but dates, and speaks for none.
+//! The plausible range depends on the column ([`TimesOf`]). Events were recorded by computers, from 1980 to 2099. Other
+//! values can be birthdays or contract ends, from 1800 to 2299, or sentinel dates ([`NEVER`]). A value within a year of
+//! 1970 fits a unit only if it is on a quarter hour, as a birthday at local midnight is. Otherwise, a column of mixed
+//! units would pass as the finer one. Zero is the same instant in every unit except compact dates, and supports none.
 //!
-//! Digits of a date with its hour, 2024030210, are also seconds of a year to come. A column in which every number is such a date has
-//! dates: of a hundred counts, one would pass for one. Of values, which may lie in such a year, the caller is asked.
+//! A compact date with an hour, such as 2024030210, is also a future time in seconds. If every number is a valid
+//! compact date, an event time column is read as dates, because only about one in a hundred Unix times looks like one.
+//! Other columns can contain such future times, so the caller must specify their unit.
 
 use std::fmt;
 
@@ -19,65 +20,67 @@ use stoa_protocol::calendar::{date_of, day_of};
 
 use super::digits::us_of;
 
-/// What the times of a column are of, which decides what is plausible.
+/// The kind of times in a column, which determines their plausible range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimesOf {
     /// Events: from 1980 to 2099.
     Events,
-    /// Anything that a feature or a key says: from 1800 to 2299, and days that stand for "never".
+    /// Features and keys: from 1800 to 2299, and sentinel dates such as 9999-12-31.
     Values,
 }
 
-/// Notes the numbers of a column, and says what they count.
+/// Infers the unit of a numeric time column from its values.
 ///
-/// Parts of a column may be surveyed apart and [merged](Self::merge), in the order of the file; the outcome is that of one survey.
+/// Parts of a column can be processed separately and [merged](Self::merge) in file order, with the same result as a
+/// single pass.
 #[derive(Debug, Clone, PartialEq)]
 pub struct UnitSurvey {
     times: TimesOf,
-    /// By the place of the unit in [`Unit::ALL`]: the first number that is not plausible in it.
+    /// For each unit in [`Unit::ALL`], the first number that is implausible in it.
     against: [Option<Noted>; 5],
-    /// Likewise, the first that speaks for it.
+    /// For each unit, the first number that supports it.
     speaks: [Option<Noted>; 5],
     /// The first number that is plausible in no unit.
     odd: Option<Noted>,
     /// The first number that is not 0.
     first: Option<Noted>,
-    /// The first 0, which is no date.
+    /// The first 0, which is not a valid compact date.
     zero: Option<Noted>,
 }
 
-/// Why no unit was found. The message names neither column nor file: whoever reads them knows, and adds the
-/// [way out](Self::way_out).
+/// Why no unit could be inferred. The message names neither the column nor the file. The caller adds those, and the
+/// [remedy](Self::remedy).
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum UnitProblem {
-    /// A number is a likely day of a spreadsheet, which counts from the end of 1899.
+    /// A number looks like a spreadsheet's serial date, which counts days from the end of 1899.
     #[error("line {}: the number {} looks like a spreadsheet serial date for {}", .0.line, .0.number, serial(&.0.number).unwrap_or_default())]
     Serial(Noted),
     /// A number is a plausible time in no unit.
     #[error("line {}: the number {} is not a plausible time in any unit: {}", .0.line, .0.number, readings(&.0.number))]
     Odd(Noted),
-    /// All numbers are so near to 0 that they are days of 1970 in every unit.
+    /// All numbers are so close to 0 that they support no unit.
     #[error("line {}: the number {} has an ambiguous unit: {}", .0.line, .0.number, readings(&.0.number))]
     Near(Noted),
-    /// All numbers are dates with an hour by their digits, and seconds of the years from 2030 on as well.
+    /// All numbers are valid both as compact dates with an hour and as seconds, from 2030 on.
     #[error(
         "line {}: the number {} could be {}, or {}",
         .0.line, .0.number, reading(&.0.number, Unit::Seconds), reading(&.0.number, Unit::Date)
     )]
     Either(Noted),
-    /// Numbers of one column speak for different units.
+    /// Different numbers support different units.
     #[error(
         "the values have mixed units: {} in line {} is {}, and {} in line {} is {}",
         .0.number, .0.line, reading(&.0.number, *.1), .2.number, .2.line, reading(&.2.number, *.3)
     )]
     Mixed(Noted, Unit, Noted, Unit),
-    /// One number speaks for a unit in which another is no likely time.
+    /// One number supports a unit in which another is implausible.
     #[error(
         "{} in line {} is {}, but {} in line {} would be {}",
         .0.number, .0.line, reading(&.0.number, *.1), .2.number, .2.line, reading(&.2.number, *.1)
     )]
     Unlike(Noted, Unit, Noted),
-    /// The definition of the group says one unit, and all numbers are of another: that of the file.
+    /// The definition specifies one unit, but all numbers are in another. The fields are an example, the defined unit
+    /// and the inferred unit.
     #[error(
         "the feature group definition specifies unit {}, but {} in line {} is {}, and {}",
         .1, .0.number, .0.line, reading(&.0.number, *.2), reading(&.0.number, *.1)
@@ -86,7 +89,7 @@ pub enum UnitProblem {
 }
 
 impl UnitProblem {
-    /// What the user can do about it.
+    /// Advice for the user, to append to the message.
     pub fn way_out(&self, column: &str) -> String {
         match self {
             Self::Serial(_) => "; format the column as dates in the spreadsheet and save the file again".to_owned(),
@@ -98,7 +101,7 @@ impl UnitProblem {
     }
 }
 
-/// A number of a column.
+/// A number and where it appears, kept as evidence for messages.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Noted {
     /// The number.
@@ -107,41 +110,42 @@ pub struct Noted {
     pub line: u64,
 }
 
-/// A number as a column has it.
+/// A value of a numeric column.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Number {
-    /// Without a fraction.
+    /// An integer.
     Whole(i64),
-    /// With one, or beyond 64 bits.
+    /// A number that has a fraction or does not fit in 64 bits.
     Float(f64),
 }
 
-/// Days that stand for "never" or "since ever", far from all that happens: year, month, day.
+/// Sentinel dates that mean "never" or "since forever", as year, month and day.
 const NEVER: [(i32, u32, u32); 6] =
     [(1, 1, 1), (1601, 1, 1), (1753, 1, 1), (2999, 12, 31), (3000, 1, 1), (9999, 12, 31)];
 
-/// The number that spreadsheets have for 1970-01-01.
+/// The spreadsheet serial date of 1970-01-01.
 const SERIAL_OF_1970: i32 = 25_569;
 
 const DAY_S: i64 = 24 * 3_600;
 const YEAR_S: i64 = 365 * DAY_S;
 const QUARTER_HOUR_S: i64 = 900;
-/// How far local midnight lies from that of UTC, at most.
+/// The largest offset from UTC, in seconds.
 const OFFSET_S_MAX: i64 = 14 * 3_600;
 
-/// How many of each unit a second has, in the order of [`Unit::ALL`], dates apart.
+/// Units per second, in the order of [`Unit::ALL`], without `Date`.
 const PER_SECOND: [i64; 4] = [1, 1_000, 1_000_000, 1_000_000_000];
 const DATE: usize = 4;
-/// From here on, digits that make a date have hours and minutes, and hardly make anything else, whatever the year.
+/// A compact date of at least this value includes minutes. That is unlikely to be a coincidence, so its year is not
+/// checked.
 const SURE_DATE: i64 = 100_000_000_000;
 
 impl UnitSurvey {
-    /// Of a column of which nothing is known yet.
+    /// Starts the inference for a column.
     pub fn new(times: TimesOf) -> Self {
         Self { times, against: [None; 5], speaks: [None; 5], odd: None, first: None, zero: None }
     }
 
-    /// Notes a value of the column; nulls are not noted. `line` is what messages call it: its line, or its row.
+    /// Observes a non-null value. `line` is its line or row number, for messages.
     pub fn note(&mut self, number: i64, line: u64) {
         let noted = Noted { number: Number::Whole(number), line };
         match number {
@@ -150,7 +154,7 @@ impl UnitSurvey {
         }
     }
 
-    /// As [`Self::note`], of a column of floats. NaN is none.
+    /// Like [`Self::observe`], for a float. NaN counts as null.
     pub fn note_float(&mut self, number: f64, line: u64) {
         if number.is_nan() {
             return;
@@ -178,12 +182,12 @@ impl UnitSurvey {
         }
     }
 
-    /// Whether there was any number but 0.
+    /// Whether any nonzero number was observed.
     pub(super) fn has_numbers(&self) -> bool {
         self.first.is_some()
     }
 
-    /// Adds the survey of a later part of the column.
+    /// Adds the evidence from a later part of the column.
     pub fn merge(&mut self, later: &Self) {
         for at in 0..Unit::ALL.len() {
             self.against[at] = self.against[at].or(later.against[at]);
@@ -194,11 +198,11 @@ impl UnitSurvey {
         self.zero = self.zero.or(later.zero);
     }
 
-    /// The unit of the column, of which the definition of the group says that it is `defined`. It may be so as long as any number speaks for
-    /// it, or none against it.
+    /// Returns the `defined` unit from the feature group's definition, unless the values contradict it. It is accepted
+    /// if any number supports it, or none is implausible in it.
     ///
     /// # Errors
-    /// The number that tells that it is another one.
+    /// If the values clearly have another unit.
     pub fn finish_defined(&self, defined: Unit) -> Result<Unit, UnitProblem> {
         let at = place(defined);
         match (self.finish(), self.against[at]) {
@@ -209,15 +213,16 @@ impl UnitSurvey {
         }
     }
 
-    /// The unit of the column. One without numbers, or of zeros alone, is in microseconds as well as in any other.
+    /// Returns the inferred unit. If there are no numbers, or only zeros, the unit does not matter, and this returns
+    /// microseconds.
     ///
     /// # Errors
-    /// The values that leave it open.
+    /// If the unit is ambiguous, or the values are implausible or inconsistent.
     pub fn finish(&self) -> Result<Unit, UnitProblem> {
         let Some(first) = self.first else { return Ok(Unit::Micros) };
         let fits = |at: &usize| self.against[*at].is_none() && self.speaks[*at].is_some();
         match (self.speaks[DATE].filter(|_| fits(&DATE)), self.zero) {
-            // Contracts end in those years, and events do not.
+            // A value such as the end of a contract can be that far in the future, but an event cannot.
             (Some(date), None) if self.times == TimesOf::Values && fits(&0) => return Err(UnitProblem::Either(date)),
             (Some(_), None) => return Ok(Unit::Date),
             (Some(date), Some(zero)) => return Err(UnitProblem::Unlike(date, Unit::Date, zero)),
@@ -239,19 +244,19 @@ impl UnitSurvey {
     }
 }
 
-/// What a number says of a unit.
+/// How plausible a number is in one unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
-    /// It is no likely time in it.
+    /// It is implausible.
     Not,
-    /// It may be one.
+    /// It is possible, but too close to 1970 to be evidence.
     Fits,
-    /// It is one, and in no other.
+    /// It is plausible, and is evidence for the unit.
     Speaks,
 }
 
 impl TimesOf {
-    /// The first and the last second that is plausible, the last one not included.
+    /// The half-open range of plausible times, in seconds since the Unix epoch.
     const fn seconds(self) -> (i64, i64) {
         match self {
             Self::Events => (315_532_800, 4_102_444_800),
@@ -300,7 +305,7 @@ impl TimesOf {
     }
 }
 
-/// The place of the unit in which a number is a day that stands for "never".
+/// The index of the unit in which a number is a sentinel date, if any.
 fn never(number: i64) -> Option<usize> {
     NEVER.into_iter().find_map(|(year, month, day)| {
         if number == i64::from(year) * 10_000 + i64::from(month) * 100 + i64::from(day) {
@@ -308,7 +313,7 @@ fn never(number: i64) -> Option<usize> {
         }
         let midnight = i64::from(day_of(year, month, day).expect("each of them is a date")) * DAY_S;
         PER_SECOND.into_iter().position(|per_second| {
-            // A day whose numbers go beyond 64 bits has an empty range.
+            // A date that overflows in this unit never matches.
             let first = (midnight - OFFSET_S_MAX).checked_mul(per_second);
             let end = (midnight + DAY_S + OFFSET_S_MAX).checked_mul(per_second);
             matches!((first, end), (Some(first), Some(end)) if (first..end).contains(&number))
@@ -316,12 +321,12 @@ fn never(number: i64) -> Option<usize> {
     })
 }
 
-/// Of a unit in [`Unit::ALL`].
+/// The index of a unit in [`Unit::ALL`].
 fn place(unit: Unit) -> usize {
     Unit::ALL.iter().position(|other| *other == unit).expect("every unit is listed")
 }
 
-/// The integer that a float is.
+/// Converts a float to an integer, if that is exact.
 fn whole(number: f64) -> Option<i64> {
     // Both limits are powers of two, and exact.
     let fits = number.fract() == 0.0 && (-(2_f64.powi(63))..2_f64.powi(63)).contains(&number);
@@ -329,7 +334,7 @@ fn whole(number: f64) -> Option<i64> {
 }
 
 impl Number {
-    /// Microseconds since 1970 if it counts `unit`.
+    /// Converts the number from `unit` to microseconds since the Unix epoch.
     fn to_us(self, unit: Unit) -> Option<i64> {
         match self {
             Self::Whole(number) => us_of(unit, number),
@@ -347,7 +352,7 @@ impl fmt::Display for Number {
     }
 }
 
-/// The day that a spreadsheet has a number for, if it is of 1927 to 2119.
+/// Formats a number as a spreadsheet serial date, if that is between 1927 and 2119.
 fn serial(number: &Number) -> Option<String> {
     let days = match number {
         Number::Whole(number) => *number,
@@ -357,7 +362,7 @@ fn serial(number: &Number) -> Option<String> {
     (10_000..80_000).contains(&days).then(|| format!("{year:04}-{month:02}-{day:02}"))
 }
 
-/// What a number would be in the two units in which that is told apart: the coarsest one that has room for it, and the next.
+/// Describes a number as a time in the two coarsest units in which it is within range.
 fn readings(number: &Number) -> String {
     let readings = Unit::ALL[..DATE].iter().filter(|unit| instant(*number, **unit).is_some());
     let readings: Vec<String> = readings.take(2).map(|unit| reading(number, *unit)).collect();
@@ -383,7 +388,7 @@ fn reading(number: &Number, unit: Unit) -> String {
     }
 }
 
-/// To the second; `None` beyond the years 1 to 9999.
+/// Formats a time to the second. Returns `None` outside the years 1 to 9999.
 fn instant(number: Number, unit: Unit) -> Option<String> {
     let seconds = number.to_us(unit)?.div_euclid(1_000_000);
     let (year, month, day) = date_of(i32::try_from(seconds.div_euclid(DAY_S)).ok()?);
@@ -436,7 +441,7 @@ mod tests {
                 TimesOf::Events => assert_eq!(alone, Ok(Unit::Date)),
                 TimesOf::Values => assert!(alone.unwrap_err().contains("could be 2034-"), "a contract may end then"),
             }
-            // Seconds of 2034, of which one would be a date.
+            // Seconds in 2034, of which one happens to be a valid compact date.
             assert_eq!(unit(times, &[2_024_030_210, 2_024_030_299]), Ok(Unit::Seconds));
             let message = unit(times, &[2_024_030_210, 0]).unwrap_err();
             assert!(
@@ -459,7 +464,7 @@ mod tests {
              seconds, and 1970-01-20T18:48:57Z in milliseconds; specify the correct unit with --unit \"ts=s\" or \
              \"ts=ms\""
         );
-        // One midnight of many is a quarter of an hour in milliseconds as well.
+        // Some midnights in seconds are also on a quarter hour in milliseconds.
         assert!(finish(&[1_717_200_000, 1_717_286_400], Unit::Millis).is_err());
         for (numbers, unit) in [
             (&[1_709_337_600_000][..], Unit::Millis),

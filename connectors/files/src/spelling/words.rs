@@ -1,15 +1,15 @@
-//! Words that stand for values, missing ones, true and false; those of dates; and those that people write before a sum.
+//! Word lists: null markers, booleans, month and weekday names, and labels of totals.
 
-/// How databases mark a missing value of any type. No text is so.
+/// The null marker of database exports. It applies to every type, including strings.
 pub(crate) const NULL_MARK: &str = "\\N";
 
-/// What programs write for a value that is missing, blanks apart. In a text they are words like others.
+/// The words that programs write for null. In string columns, most of them are ordinary values.
 const MISSING: [&str; 25] = [
     "null", "NULL", "Null", "(null)", "\\N", "None", "none", "NaN", "nan", "NAN", "-NaN", "-nan", "NaT", "NA", "N/A",
     "n/a", "<NA>", "#N/A", "#NA", "#N/A N/A", "#NV", "1.#IND", "-1.#IND", "1.#QNAN", "-1.#QNAN",
 ];
 
-/// Errors of spreadsheets, which are no values.
+/// Spreadsheet error values.
 const ERRORS: [&str; 7] = ["#DIV/0!", "#REF!", "#VALUE!", "#NAME?", "#NUM!", "#NULL!", "#####"];
 
 /// True and false, as programs and spreadsheets in many languages write them.
@@ -33,7 +33,7 @@ const BOOLS: [(&str, &str); 17] = [
     ("истина", "ложь"),
 ];
 
-/// The beginnings of the names of months, in English, German, French and Spanish. None is that of two months.
+/// Unambiguous prefixes of month names in English, German, French and Spanish.
 const MONTHS: [&[&str]; 12] = [
     &["jan", "jän", "ene"],
     &["feb", "fév", "fev"],
@@ -51,7 +51,7 @@ const MONTHS: [&[&str]; 12] = [
 
 const WEEKDAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 
-/// What people and pivot tables write before a sum, in the languages of spreadsheets.
+/// The labels that people and pivot tables give to totals, in many languages.
 const SUMS: [&str; 83] = [
     "total",
     "totals",
@@ -138,33 +138,33 @@ const SUMS: [&str; 83] = [
     "총합계",
 ];
 
-/// Whether a text is what people write before a sum, in any case and with a colon or without.
+/// Whether the text is the label of a total, ignoring case and a trailing colon.
 pub(crate) fn is_sum(text: &str) -> bool {
     SUMS.contains(&text.trim().trim_end_matches(':').trim_end().to_lowercase().as_str())
 }
 
-/// The number of a month, by its name or the beginning of it.
+/// Parses a full or abbreviated month name to its number, starting at 1.
 pub(super) fn month(word: &str) -> Option<u32> {
     let word = word.to_lowercase();
     let at = MONTHS.iter().position(|names| names.iter().any(|name| word.starts_with(name)))?;
     Some(at as u32 + 1)
 }
 
-/// Whether a word is the name of a day of the week, or the beginning of it.
+/// Whether a word is a full or abbreviated English weekday name.
 pub(super) fn is_weekday(word: &str) -> bool {
     let word = word.to_lowercase();
     WEEKDAYS.iter().any(|name| word.starts_with(name))
 }
 
-/// Whether a text that should be a number, a time or a truth says that there is none.
+/// Whether the text means null in a numeric, time or boolean column.
 pub(super) fn is_missing(text: &str) -> bool {
-    // Nearly all values begin with a digit, and are known by it.
+    // A leading digit rules out almost all values.
     !text.as_bytes().first().is_some_and(u8::is_ascii_digit) && (text.is_empty() || MISSING.contains(&text))
         || text.starts_with("1.#") && MISSING.contains(&text)
 }
 
-/// Whether a text is a word that stands for a missing one too where numbers of the same file are missing so. Others may be texts all the
-/// same: NA is a country, and None a choice.
+/// Whether a word means null in a string column, provided that the file's other columns use such words. The remaining
+/// markers can be real strings: NA is a country code, and None can be an answer.
 pub(crate) fn is_null(text: &str) -> bool {
     matches!(text, "NULL" | "null" | "(null)" | "<NA>")
 }
@@ -174,7 +174,7 @@ pub(super) fn is_spreadsheet_error(text: &str) -> bool {
     text.starts_with('#') && ERRORS.iter().any(|error| text.starts_with(error))
 }
 
-/// True or false, in any case.
+/// Parses a boolean, ignoring case.
 pub(super) fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "true" | "True" | "TRUE" | "1" => return Some(true),

@@ -1,4 +1,4 @@
-//! Texts in Parquet files say what they say in CSV files.
+//! Tests that strings in Parquet files are parsed as they are in CSV files.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::source::tests::{NOW, group, parquet, read, write};
 use crate::spelling::{DateOrder, DecimalSign};
 use crate::{LoadOptions, SourceFile, TextOptions};
 
-/// A Parquet file whose columns are texts all; an empty one is null.
+/// Writes a Parquet file with only string columns. Empty strings become null.
 fn texts(columns: &[(&'static str, &[&str])]) -> Vec<u8> {
     let column = |texts: &[&str]| -> ArrayRef {
         Arc::new(texts.iter().map(|text| Some(*text).filter(|text| !text.is_empty())).collect::<StringArray>())

@@ -40,7 +40,7 @@ fn request(file: &tempfile::NamedTempFile, on_bad: OnBad) -> LoadRequest {
     }
 }
 
-/// A reader of the whole file that does something else after some batches.
+/// A reader that sends the first `after` batches of a file, and then calls `then`.
 fn reader(after: usize, then: fn() -> Result<(), ReadEnd>) -> impl FnOnce(&mut Output) -> Result<(), ReadEnd> + Send {
     let file = whole_file();
     let source = SourceFile::open(file.path(), &product(), LoadOptions::new(5)).unwrap();
@@ -139,7 +139,7 @@ async fn a_load_that_reached_one_partition_before_it_died_keeps_the_time_of_its_
     let report = load(&cluster.client().await, &whole, Arc::new(Silent)).await.unwrap();
     assert_eq!((report.rows_before, report.began_us), (2, Some(1_000)));
     assert_eq!(cluster.state().event_times, [1_000].into(), "rows without event times have that of the beginning");
-    // The same rows as a load of another name are newer.
+    // A load with another name writes the same rows with a newer time.
     let other = LoadRequest { name: Some("restore".into()), ..whole.clone() };
     let report = load(&cluster.client().await, &other, Arc::new(Silent)).await.unwrap();
     assert_eq!((report.rows_before, report.began_us), (0, Some(2_000)));
@@ -182,7 +182,8 @@ async fn bad_rows_are_told_by_line_and_end_the_load_or_are_left_out() {
     assert!(report.bad[0].reason.contains("p_units"), "{}", report.bad[0].reason);
 }
 
-/// Loads 20 batches of one partition, whose writes meet these moods in turn. Says how many writes were sent, and how long it took.
+/// Loads 20 batches into one partition, whose node applies these behaviors to successive writes. Returns the number of
+/// writes sent and the elapsed time.
 async fn load_one_partition(moods: Vec<Mood>) -> (usize, std::time::Duration) {
     let (cluster, file) = (Cluster::new(), file((0..400).map(|id| format!("{id},7"))));
     let source = SourceFile::open(file.path(), &product(), LoadOptions::new(5)).unwrap();
