@@ -1,4 +1,5 @@
-//! What a document says beside the definition itself: owner, tags, sources, models, freshness, end.
+//! Parses the descriptive and administrative fields of a document: owner, tags, sources, models, freshness,
+//! deprecation, access, quota and location.
 
 use stoa_files::parse_value;
 use stoa_protocol::about::{About, AboutFeature, DefinitionId, Deprecated, MODELS_MAX, Subject, TAGS_MAX};
@@ -15,14 +16,15 @@ use super::fields::{Fields, Notes};
 use super::kinds::parse_duration_us;
 use super::node::{Content, Node};
 
-/// The fields of projects; of every kind but grants; those of groups; those of views; those of features.
+/// The field names for projects, for every kind except grants, for feature groups, for views, and for features.
 pub(super) const OF_PROJECTS: [&str; 4] = ["access", "pool", "cluster", "mirrors"];
 pub(super) const OF_ALL: [&str; 3] = ["owner", "tags", "deprecated"];
 pub(super) const OF_GROUPS: [&str; 2] = ["sources", "freshness"];
 pub(super) const OF_VIEWS: [&str; 1] = ["models"];
 pub(super) const OF_FEATURES: [&str; 3] = ["owner", "tags", "personal"];
 
-/// What a document says of what it defines; `None` if there are errors, which are in `notes` then, or nothing can be said.
+/// Parses a document's metadata. Returns `None` if it has errors, which go to `diagnostics`, or if its kind has no
+/// metadata.
 pub(super) fn about(notes: &mut Notes<'_>, node: &Node, definition: &Definition) -> Option<About> {
     let DefinitionId::Of(subject) = definition.id() else { return None };
     let features = match (&subject, definition) {
@@ -176,7 +178,7 @@ fn pool(fields: &mut Fields<'_, '_, '_>) -> Option<Option<String>> {
     Some(Some(pool.to_owned()))
 }
 
-/// A list that may be empty: then nobody is meant.
+/// Parses a list of principals. Unlike other lists, it may be empty, which means nobody.
 fn principals(fields: &mut Fields<'_, '_, '_>, name: &str) -> Option<Vec<String>> {
     match fields.value(name) {
         Some(Node { content: Content::List(items), .. }) if items.is_empty() => Some(Vec::new()),

@@ -16,7 +16,7 @@ use super::node::Content;
 const KNOWN: [&str; 10] =
     ["name", "function", "of", "limit", "among", "align", "window", "hop", "filter", "description"];
 const A_FEATURE: &str = "the name of one of the `features`";
-/// Two lists of strings of this length and the default number of event IDs fit a key's state.
+/// With this default, two lists of strings and the default number of event IDs fit in a key's state.
 const AMONG_DEFAULT: u16 = 50;
 
 /// Appends the aggregates to a group's features, and sets its default TTL. `None` if there are errors.

@@ -13,7 +13,7 @@ use stoa_protocol::versions::CATALOG_VERSION;
 
 use crate::{Changes, Delete, Loss};
 
-/// It covers an election on a busy machine.
+/// Long enough for a leader election on a busy machine.
 const APPLY_DEADLINE: Duration = Duration::from_secs(30);
 
 /// The result of [`plan`].

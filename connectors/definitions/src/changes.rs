@@ -1,4 +1,4 @@
-//! What files of definitions would change in a catalog, and what that is for people.
+//! Compares definitions with the catalog, and turns the differences into a change request or a plan for the user.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,14 +17,15 @@ use stoa_protocol::source::SourceDefinition;
 
 use crate::Loss;
 
-/// What goes of what no file has.
+/// Whether to delete the definitions that the files omit from the projects they define.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Delete {
-    /// Nothing.
+    /// Keep them.
     Nothing,
-    /// It, unless a project loses all of several groups: then a file is missing, more likely than not.
+    /// Delete them, but fail if a project with several feature groups would lose all of them, which suggests a missing
+    /// file.
     Some,
-    /// It.
+    /// Delete them unconditionally.
     All,
 }
 
@@ -60,16 +61,16 @@ pub struct Change {
     loss: Option<Loss>,
 }
 
-/// What is to be done to a catalog.
+/// The differences between a set of definitions and the catalog.
 #[derive(Debug)]
 pub struct Changes {
     pairs: BTreeMap<DefinitionId, Pair>,
-    /// In the order in which they refer to each other.
+    /// In dependency order.
     wanted: Vec<Definition>,
 }
 
 impl Changes {
-    /// Compares definitions with what the catalog has. Their extensions stay as they are.
+    /// Compares definitions with the catalog. Their extensions are left unchanged.
     pub async fn find(
         client: &Client<impl Transport>,
         wanted: Vec<Definition>,
@@ -163,7 +164,7 @@ impl Changes {
         Ok(found)
     }
 
-    /// Refuses to take all of several groups from a project.
+    /// Fails if a project with several feature groups would lose all of them.
     fn need_groups(&self) -> anyhow::Result<()> {
         let mut groups: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
         for (id, pair) in &self.pairs {
@@ -181,18 +182,19 @@ impl Changes {
         }
     }
 
-    /// Definitions that are new, differ, go, and stay as they are.
+    /// The numbers of created, changed, deleted and unchanged definitions, in that order.
     pub fn counts(&self) -> [usize; 4] {
         let count = |is: fn(&Pair) -> bool| self.pairs.values().filter(|pair| is(pair)).count();
         [count(Pair::is_new), count(Pair::differs), count(Pair::goes), count(Pair::stays)]
     }
 
-    /// Whether the catalog would stay as it is.
+    /// Whether the catalog would stay unchanged.
     pub fn is_empty(&self) -> bool {
         self.pairs.values().all(Pair::stays)
     }
 
-    /// What to ask of the cluster: what changes, if it is still as it was seen.
+    /// Builds the change request. Its preconditions make it fail if the affected definitions have changed since the
+    /// comparison.
     pub fn request(&self) -> ChangeRequest {
         let changing = || self.pairs.iter().filter(|(_, pair)| !pair.stays());
         let is_said = |subject: &Subject| {
@@ -230,7 +232,7 @@ impl Changes {
                 _ => !pair.stays(),
             }
         };
-        // As they were given: what is said there may take back what was said before.
+        // Send the definitions as given, not merged with the catalog's, because they may reset earlier settings.
         let definitions = self.wanted.iter().filter(changes).cloned().chain(silent).collect();
         let gone = changing().filter(|(_, pair)| pair.goes()).map(|(id, _)| id.clone()).collect();
         ChangeRequest { definitions, gone, seen }
@@ -251,7 +253,7 @@ impl Changes {
         Extended::new(request, extensions)
     }
 
-    /// The differences, line by line of the files that there are or would be.
+    /// Formats the plan for the user, with a line diff of the YAML for each changed definition.
     pub fn text(&self) -> String {
         let mut out = String::new();
         for (id, pair) in self.pairs.iter().filter(|(_, pair)| !pair.stays()) {
@@ -273,7 +275,7 @@ impl Changes {
         out
     }
 
-    /// The same for programs.
+    /// Lists the changes in machine-readable form.
     pub fn list(&self) -> Vec<Change> {
         let action = |pair: &Pair| match (pair.is_new(), pair.goes()) {
             (true, _) => "create",
@@ -317,15 +319,16 @@ impl Changes {
         self.pairs.iter().filter_map(|(id, pair)| pair.loss.clone().map(|loss| (id.to_string(), loss))).collect()
     }
 
-    /// The documents that the catalog has of all that was compared.
+    /// The catalog's current YAML document for each definition that was compared.
     pub fn before(&self) -> impl Iterator<Item = String> {
         self.pairs.values().filter(|pair| !pair.is_new()).map(|pair| document(&pair.before))
     }
 }
 
 impl Pair {
-    /// Says what a document comes to: one that says nothing leaves what was said, unless what no file has goes; and who may do what, and
-    /// what is personal, stays until another one is said. So do history and the location.
+    /// Computes the resulting document by carrying over what the new one omits. A document without metadata keeps the
+    /// old metadata, unless `deletes` is set. Access rules, personal data flags, history and location always stay until
+    /// they are replaced explicitly.
     fn settle(&mut self, id: &DefinitionId, deletes: bool) {
         let (DefinitionId::Of(subject), Some(_)) = (id, &self.after.definition) else { return };
         let history = self.after.history.take().or_else(|| self.before.history.clone());
@@ -354,7 +357,7 @@ impl Pair {
     }
 }
 
-/// The project that a document defines: files that do have all of it.
+/// The name of the project that a definition declares. Files that declare a project are taken to contain all of it.
 fn project_defined(definition: &Definition) -> Option<&str> {
     match definition {
         Definition::Project(project) => Some(&project.name),
@@ -362,7 +365,7 @@ fn project_defined(definition: &Definition) -> Option<&str> {
     }
 }
 
-/// The project whose a group, a grant, a view or a source is, or what is said of it.
+/// The project that owns a feature group, grant, view or source, or the metadata of one.
 fn of_project(definition: &Definition) -> Option<&str> {
     match definition {
         Definition::Group(group) => Some(&group.project),

@@ -41,7 +41,7 @@ pub async fn confirm_clusters(client: &Client<RealTransport>) -> Result<Vec<Unco
     Ok(clusters.into_iter().map(|(cluster, reason)| UnconfirmedCluster { cluster, reason }).collect())
 }
 
-/// Uses only the certificate, if there is one: the caller may have just revoked its own key.
+/// Uses only the certificate, if there is one, because the caller may have just revoked its own API key.
 fn without_key(client: &Client<RealTransport>) -> Client<RealTransport> {
     if client.has_certificate() { client.on_behalf(Caller::default()) } else { client.clone() }
 }

@@ -1,26 +1,26 @@
-//! What can be wrong with a file of definitions.
+//! Errors in definition files.
 
 use std::fmt;
 
-/// Errors told of one file. More do not help anybody: the first ones are mended first.
+/// The maximum number of errors per file. More would not help, since users fix the first ones first.
 pub(super) const ERRORS_MAX: usize = 100;
 
-/// One thing that is wrong with a definition.
+/// An error in a definition, with its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DefinitionError {
     /// The file, as the caller named it.
     pub file: String,
-    /// The document in the file, from 1; 0 if the file as a whole is meant.
+    /// The number of the document, starting at 1, or 0 if the error concerns the whole file.
     pub document: usize,
-    /// The line in the file, from 1; 0 if the file as a whole is meant.
+    /// The line in the file, starting at 1, or 0 if the error concerns the whole file.
     pub line: usize,
-    /// The column in that line, from 1.
+    /// The column in that line, starting at 1.
     pub column: usize,
-    /// The field, such as `features[2].type`; empty if the document as a whole is meant.
+    /// The path of the field, such as `features[2].type`. It is empty if the error concerns the whole document.
     pub field: String,
     /// What is wrong.
     pub problem: String,
-    /// What would be right.
+    /// What was expected, or how to fix the error. It may be empty.
     pub right: String,
 }
 
@@ -46,7 +46,7 @@ impl fmt::Display for DefinitionError {
 
 impl std::error::Error for DefinitionError {}
 
-/// Everything that is wrong with a file, in the order of the file; at least one error, at most 100.
+/// The errors of a file, in file order. There are between 1 and 100.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DefinitionErrors {
     /// The errors.

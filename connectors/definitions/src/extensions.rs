@@ -11,7 +11,7 @@ use super::fields::{Fields, Notes};
 use super::node::Node;
 use super::sources;
 
-/// The extensions of a document, if it has any. Errors go to `notes`.
+/// The extensions of a document, if it has any. Errors go to `diagnostics`.
 pub(super) fn extensions(notes: &mut Notes<'_>, node: &Node, definition: &Definition) -> Option<Extensions> {
     let fields = Fields::known(notes, node, String::new())?;
     let mut parser = Parser { fields, definition, found: Extensions::default() };

@@ -1,5 +1,5 @@
-//! Takes a mapping apart field by field and notes everything that is wrong on the way: a reader of fields never stops at
-//! the first error, it hands out `None` and goes on.
+//! Reads the fields of a YAML mapping, and collects errors. An accessor that finds an error records it and returns
+//! `None`, so that parsing can continue and report all errors at once.
 
 use std::collections::BTreeSet;
 
@@ -11,18 +11,18 @@ use super::node::{Content, Node, Spot};
 
 const NAME_RIGHT: &str = "a string of 1 to 64 characters from a-z, 0-9 and _, starting with a letter";
 
-/// Where errors of one document go.
+/// Collects the errors of one document.
 #[derive(Debug)]
 pub(super) struct Notes<'a> {
     pub file: &'a str,
     pub document: usize,
-    /// Lines of the file before the document's text.
+    /// The number of lines in the file before the document.
     pub lines_before: usize,
     pub errors: &'a mut Vec<DefinitionError>,
 }
 
 impl Notes<'_> {
-    /// Notes an error at a line of the document's text.
+    /// Records an error at a position relative to the document.
     pub fn add(&mut self, spot: Spot, field: impl Into<String>, problem: impl Into<String>, right: impl Into<String>) {
         if self.errors.len() < ERRORS_MAX {
             self.errors.push(DefinitionError {
@@ -37,7 +37,7 @@ impl Notes<'_> {
         }
     }
 
-    /// Notes what a check of the protocol found.
+    /// Records a validation error from the protocol crate.
     pub fn add_decode(&mut self, spot: Spot, field: impl Into<String>, error: &DecodeError) {
         match error {
             DecodeError::Invalid { field: what, value, allowed } => {
@@ -51,15 +51,16 @@ impl Notes<'_> {
 /// The fields of one mapping.
 pub(super) struct Fields<'n, 'a, 'e> {
     pub notes: &'n mut Notes<'e>,
-    /// Where the mapping begins.
+    /// Where the mapping starts.
     pub spot: Spot,
-    /// Its place in the document, such as `features[2]`; empty at the top.
+    /// Its path in the document, such as `features[2]`. It is empty at the top level.
     path: String,
     fields: &'a [(String, Spot, Node)],
 }
 
 impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
-    /// The fields of `node`, each of which must be one of `known`; `None`, and a note, if it is not a mapping.
+    /// Opens a mapping, and records an error for each field that is not `known`. Records an error and returns `None` if
+    /// `node` is not a mapping.
     pub fn of(notes: &'n mut Notes<'e>, node: &'a Node, path: String, known: &[&str]) -> Option<Self> {
         let Content::Mapping(fields) = &node.content else {
             notes.add(node.spot, path, format!("found {}", node.describe()), list_of("expected a mapping with", known));
@@ -75,25 +76,25 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         Some(this)
     }
 
-    /// The same of a mapping whose fields were looked at already.
+    /// Opens a mapping whose field names were already checked.
     pub fn known(notes: &'n mut Notes<'e>, node: &'a Node, path: String) -> Option<Self> {
         let Content::Mapping(fields) = &node.content else { return None };
         Some(Self { notes, spot: node.spot, path, fields })
     }
 
-    /// The field's place in the document.
+    /// The path of a field in the document.
     pub fn path_of(&self, name: &str) -> String {
         if self.path.is_empty() { name.to_owned() } else { format!("{}.{name}", self.path) }
     }
 
-    /// Notes an error of a field, at its line if it is there.
+    /// Records an error at a field, or at the mapping if the field is absent.
     pub fn wrong(&mut self, name: &str, problem: impl Into<String>, right: impl Into<String>) {
         let spot = self.find(name).map_or(self.spot, |node| node.spot);
         let field = self.path_of(name);
         self.notes.add(spot, field, problem, right);
     }
 
-    /// The text of a field that must be there.
+    /// Reads a required string.
     pub fn text(&mut self, name: &str, right: &str) -> Option<&'a str> {
         let node = self.required(name, right)?;
         match &node.content {
@@ -105,7 +106,7 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         }
     }
 
-    /// The text of a field that may be absent: `Some(None)` then, and `None` if it is wrong.
+    /// Reads an optional string. Returns `Some(None)` if it is absent, and `None` on an error.
     pub fn optional_text(&mut self, name: &str, right: &str) -> Option<Option<&'a str>> {
         match self.find(name).map(|node| &node.content) {
             None | Some(Content::Null) => Some(None),
@@ -113,14 +114,14 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         }
     }
 
-    /// A name of the protocol's form.
+    /// Reads a required string that must be a valid name.
     pub fn name(&mut self, name: &str, what: &'static str) -> Option<String> {
         let text = self.text(name, NAME_RIGHT)?;
         self.checked(name, check_name(what, text))?;
         Some(text.to_owned())
     }
 
-    /// The description, empty if absent.
+    /// Reads the description, which is empty if absent.
     pub fn description(&mut self) -> Option<String> {
         let right = format!("a string of up to {DESCRIPTION_BYTES_MAX} bytes");
         let text = self.optional_text("description", &right)?.unwrap_or_default();
@@ -131,7 +132,7 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         Some(text.to_owned())
     }
 
-    /// A version, 1 and up.
+    /// Reads the required version, which must be positive.
     pub fn version(&mut self) -> Option<u32> {
         let right = "a positive integer";
         let node = self.required("version", right)?;
@@ -144,7 +145,7 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         }
     }
 
-    /// The items of a list that must be there, 1 to `limit`.
+    /// Reads a required list of 1 to `limit` items.
     pub fn list(&mut self, name: &str, limit: usize) -> Option<&'a [Node]> {
         let right = format!("a list of 1 to {limit} items");
         let node = self.required(name, &right)?;
@@ -157,7 +158,8 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         }
     }
 
-    /// The name of a feature or of a key column. A column of a file may have any other; who gives that one is told how to say it.
+    /// Reads the name of a feature or key column. File columns can have names that are invalid here, so the error
+    /// suggests a valid name that matches the same column.
     pub fn column_name(&mut self, what: &'static str) -> Option<String> {
         let text = self.text("name", NAME_RIGHT)?;
         let Err(error) = check_name(what, text) else { return Some(text.to_owned()) };
@@ -175,12 +177,12 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         None
     }
 
-    /// The names in a list that must be there, 1 to `limit`, each once.
+    /// Reads a required list of 1 to `limit` distinct names.
     pub fn names(&mut self, name: &str, what: &'static str, limit: usize) -> Option<Vec<String>> {
         self.texts(name, limit, |text| check_name(what, text))
     }
 
-    /// The texts in a list that must be there, 1 to `limit`, each once.
+    /// Reads a required list of 1 to `limit` distinct strings.
     pub fn texts(
         &mut self,
         name: &str,
@@ -205,14 +207,14 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         (names.len() == items.len()).then_some(names)
     }
 
-    /// The value of a check; notes its error at the field.
+    /// Returns the value of a validation result, or records its error at the field.
     pub fn checked<T>(&mut self, name: &str, result: Result<T, DecodeError>) -> Option<T> {
         let spot = self.find(name).map_or(self.spot, |node| node.spot);
         let field = self.path_of(name);
         result.inspect_err(|error| self.notes.add_decode(spot, field, error)).ok()
     }
 
-    /// A truth value, false if absent.
+    /// Reads a boolean, which is false if absent.
     pub fn flag(&mut self, name: &str) -> Option<bool> {
         match self.value(name) {
             None => Some(false),
@@ -224,12 +226,12 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         }
     }
 
-    /// What was given for a field, if anything was.
+    /// The value of a field, unless it is absent or null.
     pub fn value(&self, name: &str) -> Option<&'a Node> {
         self.find(name).filter(|node| node.content != Content::Null)
     }
 
-    /// Whether the field was given with a value.
+    /// Whether the field is present and not null.
     pub fn has(&self, name: &str) -> bool {
         self.find(name).is_some_and(|node| node.content != Content::Null)
     }
@@ -243,14 +245,14 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         node
     }
 
-    /// What was given for a field, even if that is null.
+    /// The value of a field, even if it is null.
     pub fn find(&self, name: &str) -> Option<&'a Node> {
         self.fields.iter().find(|(field, _, _)| field == name).map(|(_, _, node)| node)
     }
 }
 
-/// The name by which a column of a file is found that is called like that: without regard to case, and with `_` for what stands
-/// between words.
+/// The name that the loader would match with this file column, if it is valid: lowercase, with underscores between
+/// words.
 fn name_for(column: &str) -> Option<String> {
     let lower = column.to_lowercase();
     let name = lower.split(|c: char| c == '_' || c == '-' || c.is_whitespace()).filter(|word| !word.is_empty());

@@ -1,4 +1,4 @@
-//! Definitions of several files, as a team keeps them in a repository.
+//! Loads definitions from several files and directories, such as a team's repository.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -35,11 +35,11 @@ impl Input {
     }
 }
 
-/// The definitions of files, and of all .yaml and .yml files in directories and below them; each behind what it refers to. Names that
-/// begin with a dot are passed over.
+/// Loads the given files, and all .yaml and .yml files under the given directories, skipping names that start with a
+/// dot. Returns the definitions in dependency order.
 ///
 /// # Errors
-/// All that is wrong with them.
+/// If any file is unreadable or invalid. The message lists the errors of all YAML files.
 pub fn load_files(paths: &[PathBuf]) -> anyhow::Result<Vec<Definition>> {
     let names = Vec::from_iter(paths.iter().map(|path| path.display().to_string())).join(", ");
     Ok(without_extensions(&names, load_files_extended(paths)?)?)
@@ -98,7 +98,8 @@ pub fn load_inputs(inputs: Vec<Input>, python: &dyn Fn() -> Command) -> anyhow::
     Ok(Extended::new(in_order(definitions), extensions))
 }
 
-/// The YAML of definitions in Python. Such a file is a program, so it is run when it is named, and never for lying in a directory.
+/// Runs a Python definition file, and returns the YAML that it prints. Because it executes code, a file is run only if
+/// it is named explicitly, never because it is in a directory.
 fn run_python(mut python: Command, file: &Path) -> anyhow::Result<String> {
     let ran = python
         .args(["-m", "stoa.definitions"])
@@ -119,13 +120,13 @@ fn run_python(mut python: Command, file: &Path) -> anyhow::Result<String> {
     String::from_utf8(ran.stdout).with_context(doing)
 }
 
-/// Each behind those that it may refer to.
+/// Sorts definitions so that each comes after those that it may refer to.
 pub fn in_order(mut definitions: Vec<Definition>) -> Vec<Definition> {
     definitions.sort_by_key(rank);
     definitions
 }
 
-/// Whether what comes earlier may refer to what comes later.
+/// The sort key for dependency order. A definition refers only to those of a lower rank.
 fn rank(definition: &Definition) -> u8 {
     match definition.id() {
         DefinitionId::Of(Subject::Project(_)) => 0,
@@ -140,7 +141,7 @@ fn rank(definition: &Definition) -> u8 {
 fn find(path: &Path, is_named: bool, files: &mut Vec<Input>) -> anyhow::Result<()> {
     if !path.is_dir() {
         let is_yaml = path.extension().is_some_and(|end| end == "yaml" || end == "yml");
-        // One that is named is what it is said to be.
+        // An explicitly named file is loaded whatever its extension is.
         if is_named || is_yaml {
             files.push(Input::Path(path.to_owned()));
         }

@@ -30,7 +30,7 @@ use super::views::view;
 
 const KINDS: &str = "project, entity, feature_group, grant, feature_view or source";
 
-/// The definition of one document; `None` if it has errors, which are in `notes` then.
+/// Parses the definition in a document. Returns `None` if it has errors, which go to `diagnostics`.
 pub(super) fn definition(notes: &mut Notes<'_>, node: &Node) -> Option<Definition> {
     let Content::Mapping(fields) = &node.content else {
         notes.add(node.spot, "", format!("the document is {}", node.describe()), "expected a mapping with `kind`");
@@ -176,7 +176,8 @@ fn group(notes: &mut Notes<'_>, node: &Node) -> Option<GroupDefinition> {
     Some(group)
 }
 
-/// The `history` field of a feature group; `None` if it is omitted, or has an error, which is in `notes` then.
+/// Parses the `history` field of a feature group. Returns `None` if it is omitted or has an error, which goes to
+/// `diagnostics`.
 pub(super) fn history(notes: &mut Notes<'_>, node: &Node, definition: &Definition) -> Option<HistoryDefinition> {
     let DefinitionId::Of(Subject::Group(group)) = definition.id() else { return None };
     let mut fields = Fields::known(notes, node, String::new())?;
@@ -194,7 +195,7 @@ pub(super) fn history(notes: &mut Notes<'_>, node: &Node, definition: &Definitio
     Some(HistoryDefinition { group, setting: setting? })
 }
 
-/// The column of the event time, by its name alone or with what its numbers count.
+/// Parses `event_time`, which is a column name, or a mapping with a column and its unit.
 fn event_time(fields: &mut Fields<'_, '_, '_>) -> Option<(Option<String>, Option<Unit>)> {
     let right = format!(
         "the name of the file column that holds the event time (up to {COLUMN_NAME_BYTES_MAX} bytes), \
@@ -219,7 +220,7 @@ fn event_time(fields: &mut Fields<'_, '_, '_>) -> Option<(Option<String>, Option
     }
 }
 
-/// What whole numbers count that stand for times in files; `None` inside: whatever fits them.
+/// Parses the unit of numeric times in files. `Some(None)` means that the loader infers it.
 fn unit(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Unit>> {
     let right = "s, ms, us or ns since 1970, or date for 20241231";
     let Some(text) = fields.optional_text("unit", right)? else { return Some(None) };
@@ -332,7 +333,7 @@ fn feature(notes: &mut Notes<'_>, at: usize, node: &Node) -> Option<Feature> {
     })
 }
 
-/// How values of a feature are kept, whose type is this, if it is known.
+/// Parses a feature's reduced-precision storage, and checks it against the type if that is known.
 fn storage(fields: &mut Fields<'_, '_, '_>, ty: Option<FeatureType>) -> Option<Option<Storage>> {
     let Some(text) = fields.optional_text("storage", "float16 or int8_scaled")? else { return Some(None) };
     let storage = fields.checked("storage", Storage::parse(text))?;
@@ -340,10 +341,10 @@ fn storage(fields: &mut Fields<'_, '_, '_>, ty: Option<FeatureType>) -> Option<O
     Some(Some(storage))
 }
 
-/// The bytes of a default, which is written as a field of a CSV file is, or as YAML has booleans, numbers and lists.
+/// Encodes a default value, which is written in the canonical text format, or as a YAML boolean, number or list.
 fn default_bytes(ty: FeatureType, storage: Option<Storage>, node: &Node) -> Result<Vec<u8>, String> {
     let value = match (ty, &node.content) {
-        // An empty field of a CSV file would be a null.
+        // `parse_value` would read an empty string as null.
         (FeatureType::String, Content::Text(text)) => Value::String(text.clone()),
         (FeatureType::Binary, Content::Text(text)) if text.is_empty() => Value::Binary(Vec::new()),
         (FeatureType::Json, Content::Text(text)) if serde_json::from_str::<serde::de::IgnoredAny>(text).is_err() => {
@@ -363,7 +364,7 @@ fn default_bytes(ty: FeatureType, storage: Option<Storage>, node: &Node) -> Resu
     Ok(bytes)
 }
 
-/// A value of YAML as a CSV file has it.
+/// Converts a YAML value to the canonical text format.
 fn as_text(node: &Node) -> Option<String> {
     Some(match &node.content {
         Content::Bool(v) => v.to_string(),
@@ -383,8 +384,8 @@ fn as_text(node: &Node) -> Option<String> {
     })
 }
 
-/// What the protocol checks of a whole group, the width of a row above all. Its entity is defined elsewhere, so a
-/// stand-in takes its place, with a key column that no feature is named for.
+/// Runs the protocol's checks on a whole feature group, especially of its row size. The entity is defined elsewhere, so
+/// this uses a placeholder whose key column collides with no feature.
 fn check_group(group: &GroupDefinition) -> Result<(), stoa_protocol::DecodeError> {
     let key = (0..).map(|n| format!("key_{n}")).find(|key| group.features.iter().all(|f| !f.is_called(key)));
     let key = key.expect("the features are finitely many");
@@ -403,7 +404,7 @@ fn grant(notes: &mut Notes<'_>, node: &Node) -> Option<GrantDefinition> {
     let right = "name@version, such as household_profile@1";
     let text = fields.text("group", right);
     let group = text.and_then(|text| {
-        // The grammar of a full name is the protocol's; the project of a grant stands in a field of its own.
+        // The protocol parses only full names, but a grant has its project in a separate field, so use a placeholder.
         let parts = parse_full_name("a feature group", &format!("x/{text}")).ok();
         if parts.is_none() {
             fields.wrong("group", format!("found the string {text:?}"), format!("expected {right}"));

@@ -1,11 +1,16 @@
-//! Definitions as people write them: files of YAML documents, each one a project, an entity, a feature group, a grant,
-//! a feature view or a source. Parsing knows no cluster: that a name exists, or that a definition does not contradict an older one,
-//! is the root group's to say.
+//! Parses, plans and applies definitions: YAML documents that each define a project, entity, feature group, grant,
+//! feature view or source.
 //!
-//! All errors of a file are found at once, each with its document, line and field, what was wrong and what would be
-//! right. Start reading at [`parse_definitions`]; `node` is a YAML document with line numbers, `fields` takes a
-//! mapping apart and notes what is wrong, `kinds` knows the fields of each kind, `views` those of views, `about` those that people
-//! are told. `files` reads whole repositories, `changes` holds them against a catalog.
+//! Parsing must not depend on a cluster. The metadata group checks that referenced names exist, and that a definition
+//! is compatible with its earlier version. All errors in a file are reported at once, each with its document, line and
+//! field, and with what was expected.
+//!
+//! Start reading at [`parse_definitions`].
+//!
+//! - `node` is a YAML tree with positions, and `fields` reads its mappings and collects errors.
+//! - `kinds`, `views` and `sources` parse each kind of definition, and `about` parses their metadata.
+//! - `files` loads whole directories, `changes` compares definitions with the catalog, and `apply` applies them.
+//! - [`import`] converts definitions from Feast and Hopsworks.
 
 mod about;
 mod aggregates;

@@ -1,4 +1,4 @@
-//! What the catalog accepts and refuses of views with chained lookups and hidden features.
+//! Tests the catalog's validation of views with chained lookups and hidden features.
 
 use stoa_catalog::{Around, Catalog, version_of};
 use stoa_protocol::PartitionSetId;

@@ -7,7 +7,7 @@ use stoa_client::{Client, Droppable};
 use stoa_env::Transport;
 use stoa_protocol::catalog::{Definition, GroupDefinition};
 
-/// It covers an election.
+/// Long enough for a leader election.
 const SOURCE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The data that a change to one definition deletes.

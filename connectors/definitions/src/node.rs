@@ -1,11 +1,11 @@
-//! A YAML document as a tree whose every part knows where it stands, so that a wrong value can be pointed at after parsing.
+//! A YAML tree in which every node has its position, so that errors found after parsing can point to it.
 
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::{Location, Spanned};
 
-/// Line and column in the text that was parsed, from 1.
+/// A line and column in the parsed text, starting at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Spot {
     pub line: usize,
@@ -18,16 +18,16 @@ impl From<Location> for Spot {
     }
 }
 
-/// A part of a document.
+/// A YAML value with its position.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Node {
-    /// Where it begins.
+    /// Where it starts.
     pub spot: Spot,
-    /// What it is.
+    /// Its value.
     pub content: Content,
 }
 
-/// What a part of a document is.
+/// The value of a node.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Content {
     Null,
@@ -36,20 +36,20 @@ pub(super) enum Content {
     Float(f64),
     Text(String),
     List(Vec<Node>),
-    /// Keys with where they stand; the order is that of the document.
+    /// The keys, their positions and their values, in document order.
     Mapping(Vec<(String, Spot, Node)>),
 }
 
 impl Node {
-    /// The tree of a text that holds one document.
+    /// Parses a single YAML document.
     pub fn parse(text: &str) -> Result<Self, serde_saphyr::Error> {
-        // Only `true` and `false` are booleans: a feature may be called `no`. A snippet of the file in each message
-        // would hide the others.
+        // Only `true` and `false` are booleans, because a feature may be called `no`. Source snippets are omitted,
+        // because one in every message would make a list of errors hard to read.
         let options = serde_saphyr::options! { strict_booleans: true, with_snippet: false };
         serde_saphyr::from_str_with_options(text, options)
     }
 
-    /// The content in words, for messages.
+    /// Describes the value for an error message.
     pub fn describe(&self) -> String {
         match &self.content {
             Content::Null => "nothing".into(),

@@ -7,7 +7,7 @@ use stoa_protocol::on_demand::{INPUTS_MAX, ON_DEMAND_FEATURES_MAX, OnDemand, OnD
 use super::fields::{Fields, Notes};
 use super::node::Node;
 
-/// `None` if the view has neither field. Invalid items are reported in the notes and left out.
+/// `None` if the view has neither field. Invalid items are reported in the diagnostics and left out.
 pub(super) fn on_demand(fields: &mut Fields<'_, '_, '_>) -> Option<OnDemand> {
     if !fields.has("inputs") && !fields.has("on_demand") {
         return None;

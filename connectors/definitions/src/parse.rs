@@ -1,4 +1,4 @@
-//! A file of definitions, from bytes to definitions.
+//! Parses one definition file.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::File;
@@ -15,13 +15,13 @@ use super::fields::Notes;
 use super::kinds::{definition, history};
 use super::node::{Node, Spot};
 
-/// Bytes of a file of definitions: some ten thousand features with their descriptions.
+/// The maximum size of a definition file, enough for tens of thousands of features with descriptions.
 pub const DEFINITIONS_BYTES_MAX: usize = 4 << 20;
 
-/// Documents of a file of definitions.
+/// The maximum number of documents in a definition file.
 pub const DOCUMENTS_MAX: usize = 4_096;
 
-/// Reads a file of definitions; `-` has no meaning here.
+/// Reads and parses a definition file. The path `-` does not mean standard input.
 pub fn load_definitions(path: &Path) -> Result<Vec<Definition>, DefinitionErrors> {
     without_extensions(&path.display().to_string(), load_extended(path)?)
 }
@@ -39,7 +39,7 @@ pub(super) fn load_extended(path: &Path) -> Result<Extended<Vec<Definition>>, De
     }
     match std::str::from_utf8(&bytes) {
         Ok(text) => parse_extended(&name, text),
-        // A file cut at the limit may end inside a character: the limit is what the user should hear of.
+        // Truncation at the limit can split a character, but the size is the error that the user needs to see.
         Err(_) if bytes.len() > DEFINITIONS_BYTES_MAX => Err(too_large(&name)),
         Err(error) => {
             Err(whole_file(&name, format!("the file is not UTF-8 at byte {}", error.valid_up_to()), "save it as UTF-8"))
@@ -47,8 +47,8 @@ pub(super) fn load_extended(path: &Path) -> Result<Extended<Vec<Definition>>, De
     }
 }
 
-/// The definitions of a text, in its order; `file` names it in messages. Fails with all errors of the text.
-/// Options that are stored as extensions are errors too: use [`parse_extended`] for those.
+/// Parses definitions, and returns them in file order. `file` names the text in messages. On failure, the error lists
+/// all problems. Options that are stored as extensions are errors too: use [`parse_extended`] for those.
 ///
 /// ```
 /// let found = stoa_definitions::parse_definitions("shop.yaml", "kind: project\nname: shop\n").unwrap();
@@ -65,7 +65,7 @@ pub fn parse_extended(file: &str, text: &str) -> Result<Extended<Vec<Definition>
     if text.len() > DEFINITIONS_BYTES_MAX {
         return Err(too_large(file));
     }
-    // All three are line ends to YAML.
+    // YAML accepts all three line endings.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let documents = split_documents(&text);
     if documents.len() > DOCUMENTS_MAX {
@@ -82,7 +82,7 @@ pub fn parse_extended(file: &str, text: &str) -> Result<Extended<Vec<Definition>
     let mut errors = Vec::new();
     let mut definitions: Vec<Definition> = Vec::new();
     let mut extended = ExtensionMap::new();
-    // By what may be defined once: the document that did.
+    // The document that first defined each name, to report duplicates.
     let mut first: BTreeMap<String, usize> = BTreeMap::new();
     for (at, (lines_before, text)) in documents.into_iter().enumerate() {
         let mut notes = Notes { file, document: at + 1, lines_before, errors: &mut errors };
@@ -90,7 +90,7 @@ pub fn parse_extended(file: &str, text: &str) -> Result<Extended<Vec<Definition>
             Ok(node) => node,
             Err(error) => {
                 let spot = error.location().map_or(Spot { line: 1, column: 1 }, Spot::from);
-                // The parser counts lines from the beginning of the document.
+                // Drop the parser's line number, which is relative to the document.
                 let error = error.to_string();
                 let why = error.rsplit_once(" at line ").map_or(error.as_str(), |(why, _)| why);
                 notes.add(spot, "", format!("invalid YAML: {why}"), "");
@@ -129,7 +129,7 @@ pub(super) fn without_extensions(
     Err(whole_file(file, format!("{subject} has options ({names}) that this program cannot apply"), "use `stoa apply`"))
 }
 
-/// What may be defined once.
+/// The name that must be unique within a file, as it appears in messages.
 fn identity(definition: &Definition) -> String {
     match definition {
         Definition::Project(x) => format!("project {}", x.name),
@@ -148,10 +148,10 @@ fn identity(definition: &Definition) -> String {
     }
 }
 
-/// The documents of a text that hold more than comments, each with the number of lines before it.
+/// Splits a text into documents, each with the number of lines before it. Documents with only comments are dropped.
 ///
-/// Each is parsed by itself, so that an error in one does not hide those of the next. Cutting by lines is right: YAML
-/// lets no content, not even a quoted text, have a line that begins with `---` and a blank (YAML 1.2.2, 9.1.2).
+/// Each is parsed separately, so that an error in one does not hide those in the next. Splitting by lines is correct
+/// because YAML forbids content, even in quotes, with a line that starts with `---` and whitespace (YAML 1.2.2, 9.1.2).
 fn split_documents(text: &str) -> Vec<(usize, &str)> {
     let mut documents = Vec::new();
     let (mut start, mut start_line, mut at) = (0, 0, 0);

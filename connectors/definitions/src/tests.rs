@@ -99,7 +99,7 @@ dead_letter_topic: rejects
  deletes: ignore, hopsworks_group_id: 13, schema: {type: record, name: r, fields: [{name: a, type: ["null", int]}]}}
 "#;
 
-/// The documents of definitions.
+/// Formats definitions as YAML documents.
 fn documents(definitions: &[Definition]) -> Vec<String> {
     write_documents(definitions).into_iter().map(|(_, text)| text).collect()
 }
@@ -114,7 +114,7 @@ fn what_is_written_is_read_as_what_it_was() {
     }
 }
 
-/// What the parser says that a document or one of its features may have.
+/// The valid field names that the parser lists when it rejects an unknown field.
 fn fields_of(document: &str) -> Vec<String> {
     let errors = parse_definitions("x", document).unwrap_err().to_string();
     let line = errors.lines().find(|line| line.contains("nothing_like_that: unknown field"));

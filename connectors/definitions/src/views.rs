@@ -15,10 +15,10 @@ use super::fields::{Fields, Notes};
 use super::node::{Content, Node};
 use super::on_demand::on_demand;
 
-/// Entities of one view: each has at least one key column of its own, and a caller gives them all for each row.
+/// The maximum number of entities in a view. Each has at least one key column that callers pass for every row.
 const VIEW_ENTITIES_MAX: usize = 64;
 
-/// The view of one document; `None` if it has errors, which are in `notes` then.
+/// Parses a feature view. Returns `None` if it has errors, which go to `diagnostics`.
 pub(super) fn view(notes: &mut Notes<'_>, node: &Node) -> Option<Definition> {
     let known = ["kind", "project", "name", "version", "description", "entities", "features", "inputs", "on_demand"];
     let known = [&known[..], &OF_ALL, &OF_VIEWS, &field_names(ItemKind::View)].concat();
@@ -70,7 +70,7 @@ pub(super) fn view(notes: &mut Notes<'_>, node: &Node) -> Option<Definition> {
     Some(Definition::of_view(view, on_demand))
 }
 
-/// An entity by its name alone, or with a role.
+/// Parses an entity of a view, which is a name or a mapping with a role.
 fn view_entity(notes: &mut Notes<'_>, at: usize, node: &Node) -> Option<ViewEntity> {
     let path = format!("entities[{at}]");
     if let Content::Text(name) = &node.content {
@@ -90,7 +90,8 @@ fn view_entity(notes: &mut Notes<'_>, at: usize, node: &Node) -> Option<ViewEnti
     Some(ViewEntity { entity: entity?, role: role?, keys: keys? })
 }
 
-/// Key columns that callers give under other names, `{user_id: seller_id}`, or that come from features.
+/// Parses the key columns that callers pass under other names, as in `{user_id: seller_id}`, or that come from
+/// features.
 fn keys_given(fields: &mut Fields<'_, '_, '_>) -> Option<Vec<KeyGiven>> {
     let right = "a mapping from the entity's key columns to the names that callers use, such as {user_id: seller_id}, \
         or to features, such as {brand_id: {feature: brand_id}}";

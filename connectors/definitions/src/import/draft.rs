@@ -1,4 +1,4 @@
-//! Definitions in the making. Each passes the parser of definitions, so what is printed can be read again.
+//! Collects imported definitions. Each goes through the definition parser, so the output is known to be valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use stoa_protocol::limits::DESCRIPTION_BYTES_MAX;
 use super::{fit, is_set, list, text};
 use crate::{parse_extended, write_extended};
 
-/// Names and types.
+/// The names and types of key columns.
 pub(super) type Keys = Vec<(String, String)>;
 
 #[derive(Default)]
@@ -37,7 +37,7 @@ pub(super) struct Pick {
     pub group: FullName,
     pub feature: String,
     pub name: String,
-    /// For key columns of the group, the names under which callers give them.
+    /// For key columns of the feature group, the names under which callers pass them.
     pub keys: BTreeMap<String, String>,
     /// For key columns that come from features, the positions of those in the view.
     pub links: BTreeMap<String, usize>,
@@ -49,7 +49,7 @@ impl Draft {
         &self.notes
     }
 
-    /// `None` if nothing was taken over.
+    /// The definitions as YAML, or `None` if no feature group was imported.
     pub fn yaml(&self) -> Option<String> {
         let grants = self.grants.iter().map(|((of, to), features)| {
             let group = format!("{}@{}", of.name, of.version);
@@ -63,18 +63,18 @@ impl Draft {
     }
 
     pub(super) fn note(&mut self, of: &str, what: impl std::fmt::Display) {
-        // It goes to a terminal.
+        // Notes are printed to a terminal, so control characters are removed.
         self.notes.push(format!("{of}: {what}").replace(char::is_control, " "));
     }
 
-    /// Notes those of some members that say anything.
+    /// Adds a note for each of these JSON members that is set, since they are not imported.
     pub(super) fn pass_over(&mut self, of: &str, json: &Json, members: &[&str]) {
         for member in members.iter().filter(|member| is_set(&json[**member])) {
             self.note(of, format!("{member} is not imported"));
         }
     }
 
-    /// Takes something over, or notes why not.
+    /// Runs one import step, and adds a note if it fails.
     pub(super) fn attempt(&mut self, of: &str, take: impl FnOnce(&mut Self, &str) -> Result<(), String>) {
         if let Err(why) = take(self, of) {
             self.note(of, format!("skipped: {why}"));
@@ -100,7 +100,8 @@ impl Draft {
         &whole[..whole.floor_char_boundary(DESCRIPTION_BYTES_MAX)]
     }
 
-    /// `fields` are those of a definition, but for names and entity. That gets the name `entity` unless other keys have it.
+    /// Adds a feature group. `fields` has its definition, without names and entity. The entity is named `entity`, with
+    /// a suffix if an entity with other keys has that name.
     pub(super) fn group(&mut self, name: FullName, entity: &str, keys: Keys, mut fields: Json) -> Result<(), String> {
         if self.groups.contains_key(&name) {
             self.contested.insert(name.clone());
@@ -117,7 +118,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Whole or not at all: a model cannot do with some of its features.
+    /// Adds a view with all its features or not at all, because a model cannot use a subset of them.
     pub(super) fn view(&mut self, of: &str, name: FullName, picks: &[Pick], mut fields: Json) -> Result<(), String> {
         if self.views.contains_key(&name) {
             return Err(format!("the name {name} is already in use"));

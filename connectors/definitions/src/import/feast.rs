@@ -58,7 +58,7 @@ fn view(draft: &mut Draft, of: &str, project: &str, spec: &Json, imported: &Impo
         .iter()
         .flat_map(|part| list(&part["featureColumns"]).iter().map(move |of| (part, text(&of["name"]))));
     let all: Vec<_> = all.collect();
-    // Feast serves such a one with `full_feature_names` alone.
+    // Feast can serve a service with duplicate feature names only with `full_feature_names`.
     let has_twins = all.iter().map(|(_, name)| name).collect::<BTreeSet<_>>().len() < all.len();
     let pick = |(part, feature): &(&Json, &str)| {
         let group = text(&part["featureViewName"]);

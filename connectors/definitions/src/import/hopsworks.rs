@@ -1,4 +1,5 @@
-//! Feature groups and feature views of Hopsworks. Tags keep what its clients expect of a vector (docs/guides/hopsworks.md).
+//! Imports the feature groups and feature views of Hopsworks. Tags preserve what its clients expect of a feature vector
+//! (docs/guides/hopsworks.md).
 
 mod joins;
 
@@ -35,7 +36,7 @@ struct Export<'a> {
 }
 
 impl<'a> Export<'a> {
-    /// Groups are found wherever they stand, since views bring theirs along.
+    /// Collects feature groups at any depth, because exported views embed theirs.
     fn gather(&mut self, json: &'a Json) {
         for (id, name) in [("featurestoreId", "featurestoreName"), ("featureStoreId", "featureStoreName")] {
             self.stores.extend(json[id].as_u64().zip(json[name].as_str()));
@@ -133,7 +134,7 @@ impl<'a> Export<'a> {
         let picks = self.picks(&joins, selected)?;
         let spellings: BTreeSet<_> = joins.iter().flat_map(|join| &join.spellings).collect();
         for original in spellings {
-            // Clients go on sending the original name.
+            // Clients keep sending the original name.
             let given = draft.name(of, original);
             let is_derived = joins.iter().all(|join| join.keys.values().all(|key| *key != given));
             tags.extend((given != *original || is_derived).then(|| format!("rondb:{original}={given}")));

@@ -1,5 +1,6 @@
-//! The definitions of other feature stores as Stoa's. `hopsworks` and `feast` read exports; `draft` fits what they find to Stoa's rules,
-//! and notes all that is left out or changed. Exports differ from release to release, so members are looked up, and others passed over.
+//! Converts the definitions of other feature stores. `hopsworks` and `feast` read their exports. `draft` adapts the
+//! results to Stoa's rules, and notes everything that is omitted or changed. Export formats vary between releases, so
+//! JSON members are looked up individually, and unknown ones are ignored.
 
 mod draft;
 mod expectations;
@@ -8,17 +9,17 @@ pub mod hopsworks;
 
 use serde_json::Value as Json;
 
-/// Empty where there is none.
+/// The string, or an empty one for any other JSON value.
 fn text(json: &Json) -> &str {
     json.as_str().unwrap_or_default()
 }
 
-/// Empty where there is none.
+/// The items of an array, or none for any other JSON value.
 fn list(json: &Json) -> &[Json] {
     json.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Whether a member says anything.
+/// Whether a value is something other than null, false or empty.
 fn is_set(json: &Json) -> bool {
     match json {
         Json::Null | Json::Bool(false) => false,
@@ -29,7 +30,7 @@ fn is_set(json: &Json) -> bool {
     }
 }
 
-/// A name of the letters that Stoa allows.
+/// Converts a name to the characters that Stoa allows.
 fn fit(name: &str) -> String {
     let name = name.to_ascii_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
     if name.starts_with(|first: char| !first.is_ascii_lowercase()) { format!("x{name}") } else { name }

@@ -80,7 +80,7 @@ pub(super) fn join_of(joins: &[Join<'_>], feature: &Json) -> Result<Column, Stri
 }
 
 fn add_serving_key(joins: &mut [Join<'_>], key: &Json) -> Result<(), String> {
-    // The server spells them in one way, and the Python client in another.
+    // The server uses camel case, and the Python client snake case.
     let either = |camel: &str, snake: &str| key.pointer(camel).unwrap_or(&key[snake]);
     let (own, prefix) = (text(either("/featureName", "feature_name")), text(&key["prefix"]));
     let (index, group) = (either("/joinIndex", "join_index"), either("/featureGroup/id", "feature_group_id"));
