@@ -12,13 +12,13 @@ use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::Value;
 use stoa_protocol::{RowColumns, Slices, ValueColumn};
 
+use super::column_formats::{Role, Units};
 use super::columns::Columns;
 use super::convert::{
     Faults, JSON_DEPTH_MAX, Source, constant, convert, convert_key, fits, fits_key, laid_out, of_key, spelled,
 };
 use super::error::LoadError;
 use super::row::{ColumnChunk, RowCheck};
-use super::units::{Role, Units};
 
 /// The maximum rows and estimated bytes of a chunk, chosen so that it fits in the caches of one core.
 const CHUNK_ROWS: u64 = 16_384;

@@ -16,7 +16,7 @@ pub(crate) use self::names::names_of;
 use self::names::{Names, join, meant, near};
 use super::error::LoadError;
 use super::options::{LoadOptions, UnknownColumns};
-use super::spelling::Stated;
+use super::value_format::Stated;
 pub use crate::plain_name::{normalized, plain};
 
 /// The maximum number of unknown columns for which an error message suggests a similar name.

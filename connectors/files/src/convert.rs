@@ -7,10 +7,10 @@
 //!
 //! The result has one fixed Arrow type for each feature type ([`target`]).
 
-mod faults;
 mod json;
 mod lists;
 mod numbers;
+mod row_errors;
 mod texts;
 mod times;
 mod values;
@@ -24,8 +24,8 @@ use stoa_protocol::Unit;
 use stoa_protocol::key::KeyType;
 use stoa_protocol::types::FeatureType;
 
-pub(crate) use self::faults::Faults;
 pub(crate) use self::json::JSON_DEPTH_MAX;
+pub(crate) use self::row_errors::Faults;
 pub(crate) use self::texts::{constant, note_texts, spelled};
 pub(crate) use self::times::note_numbers;
 pub(crate) use self::values::laid_out;

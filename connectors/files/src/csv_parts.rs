@@ -7,7 +7,7 @@ use crate::csv::{CsvFile, Field};
 use crate::error::LoadError;
 use crate::options::TextOptions;
 use crate::parts::PartFile;
-use crate::spelling::{Hints, TypeSurvey};
+use crate::value_format::{Hints, TypeSurvey};
 
 pub(crate) struct CsvParts {
     /// The columns of the first part, followed by those in directory names below the path.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use stoa_protocol::Unit;
 
-use crate::spelling::{Problem, UnitProblem};
+use crate::value_format::{Problem, UnitProblem};
 
 /// Why a file cannot be loaded.
 #[derive(Debug, thiserror::Error)]

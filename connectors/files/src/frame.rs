@@ -8,14 +8,14 @@ use std::sync::Arc;
 use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_schema::DataType;
 
-use crate::ahead::Ahead;
 use crate::arrow_rows::{ArrowRows, check_types, chunk_rows};
+use crate::column_formats::{UnitSurveys, Units, read_columns};
 use crate::columns::{Columns, FileColumns};
 use crate::convert::{UUID_EXTENSION, note_numbers, note_texts};
 use crate::error::LoadError;
+use crate::read_ahead::Ahead;
 use crate::row::{ColumnChunk, RowCheck};
-use crate::spelling::Stated;
-use crate::units::{UnitSurveys, Units, read_columns};
+use crate::value_format::Stated;
 
 /// Rows in memory. Clones share the data.
 #[derive(Debug, Clone)]

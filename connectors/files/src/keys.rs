@@ -9,7 +9,7 @@ use stoa_protocol::key::{KeyType, KeyValue};
 
 use crate::convert::{Faults, Source, convert_key};
 use crate::csv::{Delimiter, Field};
-use crate::spelling::{FileSurvey, Hints, Problem, Spelling, Survey, Wanted};
+use crate::value_format::{FileSurvey, Hints, Problem, Spelling, Survey, Wanted};
 
 /// A key that does not have its column's type.
 #[derive(Debug, Clone, PartialEq)]

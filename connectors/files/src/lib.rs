@@ -13,11 +13,13 @@
 #![cfg_attr(not(feature = "readers"), allow(dead_code, unused_imports))]
 
 #[cfg(feature = "readers")]
-mod ahead;
-#[cfg(feature = "readers")]
 mod aligned;
 #[cfg(feature = "readers")]
 mod arrow_rows;
+#[cfg(feature = "readers")]
+mod builder;
+#[cfg(feature = "readers")]
+mod column_formats;
 #[cfg(feature = "readers")]
 mod columns;
 #[cfg(feature = "readers")]
@@ -28,8 +30,6 @@ pub mod csv;
 mod csv_parts;
 #[cfg(feature = "readers")]
 mod error;
-#[cfg(feature = "readers")]
-mod filling;
 #[cfg(feature = "readers")]
 mod frame;
 #[cfg(feature = "readers")]
@@ -48,17 +48,19 @@ mod parquet_file;
 mod parts;
 mod plain_name;
 #[cfg(feature = "readers")]
+mod read_ahead;
+#[cfg(feature = "readers")]
 mod remote;
 #[cfg(feature = "readers")]
 mod row;
 #[cfg(feature = "readers")]
 mod source;
-pub mod spelling;
 #[cfg(feature = "readers")]
 mod table;
-#[cfg(feature = "readers")]
-mod units;
+pub mod value_format;
 
+#[cfg(feature = "readers")]
+pub use column_formats::Role;
 #[cfg(feature = "readers")]
 pub use convert::arrow_type;
 #[cfg(feature = "readers")]
@@ -82,13 +84,11 @@ pub use row::{BadRow, ColumnChunk, LoadRow, variable_bytes};
 pub use source::{
     CHUNK_ROWS_MAX, Chunk, Chunks, ColumnChunks, CsvLabels, LabelColumn, SourceColumn, SourceFile, parse_label_columns,
 };
-pub use spelling::{
-    DateOrder, DecimalSign, Noted, Number, TimesOf, UnitProblem, UnitSurvey, digits_us, parse_key, parse_value,
-};
 #[cfg(feature = "readers")]
 pub use table::{RELOAD_TABLE, Since, Table, TableRead};
-#[cfg(feature = "readers")]
-pub use units::Role;
+pub use value_format::{
+    DateOrder, DecimalSign, Noted, Number, TimesOf, UnitProblem, UnitSurvey, digits_us, parse_key, parse_value,
+};
 
 /// The maximum total size of a row's key and variable-width values. It is half a batch, so that any row fits in one.
 pub const ROW_BYTES_MAX: usize = stoa_protocol::limits::BATCH_BYTES_MAX / 2;

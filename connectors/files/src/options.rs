@@ -6,7 +6,7 @@ use stoa_protocol::Unit;
 
 use crate::columns::plain;
 use crate::csv::{Delimiter, encoding_named};
-use crate::spelling::{DateOrder, DecimalSign};
+use crate::value_format::{DateOrder, DecimalSign};
 
 /// What to do with file columns that the group does not know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

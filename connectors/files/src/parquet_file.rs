@@ -5,9 +5,9 @@
 
 mod guard;
 mod header;
+mod inference;
 mod selection;
 mod shared;
-mod survey;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,16 +19,16 @@ use parquet::file::metadata::RowGroupMetaData;
 use self::guard::guarded;
 pub use self::guard::panic_is_told;
 pub(super) use self::header::ParquetHeader;
+pub(super) use self::inference::Look;
 use self::shared::SharedFile;
-pub(super) use self::survey::Look;
-use super::ahead::{Ahead, Turn};
 use super::arrow_rows::{ArrowRows, chunk_rows};
+use super::column_formats::Units;
 use super::columns::Columns;
 use super::error::LoadError;
 use super::origin::File;
+use super::read_ahead::{Ahead, Turn};
 use super::row::{ColumnChunk, RowCheck};
 use super::table::Shape;
-use super::units::Units;
 
 /// The maximum number of pipeline stages. Each needs its own projected schema, which is expensive for wide files.
 const GROUPS_MAX: usize = 16;

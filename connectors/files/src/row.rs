@@ -11,9 +11,9 @@ use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::{Value, ValueError};
 use stoa_protocol::{RowColumns, ValueColumn};
 
+use super::builder::Filling;
 use super::columns::FeatureColumn;
 use super::convert::Faults;
-use super::filling::Filling;
 pub use crate::ROW_BYTES_MAX;
 
 const _: () = {

@@ -16,6 +16,7 @@ pub use self::chunks::{Chunk, Chunks, ColumnChunks};
 pub use self::columns::SourceColumn;
 pub use self::labels::{CsvLabels, LabelColumn, parse_label_columns};
 use self::part::{Part, spelled, units_of};
+use super::column_formats::Units;
 use super::columns::Columns;
 use super::csv::TableSurvey;
 use super::error::LoadError;
@@ -26,7 +27,6 @@ use super::parts::{PartFile, files_at};
 use super::remote::{Remote, RemoteLoad};
 use super::row::RowCheck;
 use super::table::{Since, Table, TableRead, TableReader};
-use super::units::Units;
 
 /// The maximum number of rows in a [`Chunk`].
 pub const CHUNK_ROWS_MAX: usize = 65_536;

@@ -22,11 +22,11 @@ pub(crate) use self::data_file::DataFile;
 use self::data_file::Side;
 use self::schema::Column;
 pub(crate) use self::schema::Shape;
+use crate::column_formats::{Role, read_columns};
 use crate::columns::Columns;
 use crate::origin::Origin;
 use crate::parts::DELTA_LOG;
 use crate::remote::RemoteLoad;
-use crate::units::{Role, read_columns};
 use crate::{Frame, LoadError, LoadOptions, Remote};
 
 /// What to do when the changes of a table cannot be applied.

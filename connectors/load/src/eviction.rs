@@ -19,7 +19,7 @@ use super::details::{self, LOG_ENDS, LogEnds, SESSION_PREFIX};
 use super::identity::{ASKED_AT_ONCE, Found};
 use super::job::{RECORD_LIMIT, refused};
 use super::repeat::generations_of;
-use super::steps::BATCH_DEADLINE;
+use super::session_writer::BATCH_DEADLINE;
 use super::{Job, LoadFailure, ReadyBatch};
 
 /// The log indexes that fit into a record.

@@ -13,12 +13,12 @@ use stoa_client::{Group, GroupWriter, OnLostAnswer, WriteError, WriterOptions};
 use stoa_env::Transport;
 use stoa_protocol::{FeatureGroup, PartitionId};
 
-use super::judge::Judge;
-use super::lanes::is_denial;
+use super::classifier::Judge;
 use super::pacer::HISTORY_TIMEOUT;
 use super::preview::{PreviewInput, preview_checked};
 use super::run::{NO_SESSION, partitions_of};
-use super::steps::{BATCH_DEADLINE, write_whole};
+use super::sender::is_denial;
+use super::session_writer::{BATCH_DEADLINE, write_whole};
 use super::{
     Batcher, Frame, JobOptions, JobReport, LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad, Preview,
     Progress, ReadyBatch, SourceFile, run_job,

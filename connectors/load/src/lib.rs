@@ -15,16 +15,17 @@
 
 mod batcher;
 mod checks;
+mod classifier;
 mod conversion;
 pub mod details;
 mod estimate;
 mod eviction;
 mod frames;
 mod identity;
+mod input_stats;
 mod inputs;
 mod job;
-mod judge;
-mod lanes;
+mod memory_check;
 mod open;
 mod overlap;
 mod pacer;
@@ -37,12 +38,11 @@ mod repeat;
 mod replacement;
 mod replay;
 mod report;
-mod room;
 mod run;
+mod sender;
+mod session_writer;
 mod sources;
 mod start;
-mod steps;
-mod survey;
 mod table;
 
 pub use batcher::{Batcher, ReadyBatch};
@@ -51,9 +51,9 @@ pub use conversion::Conversion;
 pub use estimate::MemoryEstimate;
 pub use frames::{FRAME_ROWS_DIRECT_MAX, preview_frame, run_frame_job, write_frame, write_frame_with_history_timeout};
 pub use identity::{LoadIdentity, LoadSession, find_session};
+pub use input_stats::Survey;
 pub use inputs::{JobOutcome, preview_replacement, run_job};
 pub use job::{Job, JobOptions, JobReport};
-pub use lanes::{LaneFailure, Lanes};
 pub use open::OpenLoad;
 pub use pacer::{ArchiverStalled, HISTORY_TIMEOUT, Pacer};
 pub use parts::{Part, Ticket};
@@ -64,9 +64,9 @@ pub use replacement::{MAX_SHRINK, Replaced};
 pub use replay::{Events, Replay};
 pub use report::{Acknowledged, Fates, LoadReport};
 pub use run::{LoadFailure, LoadRequest, OnBad, Progress, Silent, check_file, load, open_file, read_file};
+pub use sender::{LaneFailure, Lanes};
 pub use stoa_files::{
     BadRow, CHUNK_ROWS_MAX, Chunk, Chunks, ColumnChunk, ColumnMap, Frame, LoadError, LoadOptions, LoadRow,
     ROW_BYTES_MAX, SourceFile, TextOptions, UnknownColumns,
 };
-pub use survey::Survey;
 pub use table::TableInput;

@@ -19,7 +19,7 @@ use stoa_protocol::text::timestamp;
 use super::job::{RECORD_LIMIT, refused};
 use super::reading::{Item, apart, read_on_a_thread};
 use super::run::{check_chunks, partitions_of, read_batches};
-use super::steps::BATCH_DEADLINE;
+use super::session_writer::BATCH_DEADLINE;
 use super::{Batcher, LoadError, LoadFailure, OpenLoad, Progress, ReadyBatch, SourceFile};
 
 /// Enough keys to include some that have been idle since the input's period.

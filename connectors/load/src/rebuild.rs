@@ -8,7 +8,7 @@ use stoa_protocol::rebuild::{Handover, RebuildCommand, Redefinition};
 
 use super::job::failed;
 use super::replacement::Lease;
-use super::{LoadFailure, room};
+use super::{LoadFailure, memory_check};
 
 /// A staged rebuild, with the lease on its feature group.
 pub struct Rebuild<T: Transport> {
@@ -23,7 +23,12 @@ impl<T: Transport> Rebuild<T> {
     /// # Errors
     /// If they do not.
     pub async fn check_room(current: &Group<T>, keys: u64) -> Result<Option<String>, LoadFailure> {
-        room::check_rows(current, room::NewRows { keys, bytes_each: u64::MAX, remedy: "Add memory" }, false).await
+        memory_check::check_rows(
+            current,
+            memory_check::NewRows { keys, bytes_each: u64::MAX, remedy: "Add memory" },
+            false,
+        )
+        .await
     }
 
     /// Stages an empty generation, in place of any that an interrupted command has left.

@@ -14,11 +14,11 @@ use stoa_protocol::map::PartitionSet;
 use stoa_protocol::{FeatureGroup, PartitionId};
 
 use super::eviction::EvictionCheck;
-use super::lanes::{LaneFailure, Lanes};
 use super::pacer::Pacer;
 use super::reading::{Input, Item, Output, ReadEnd, read_on_a_thread};
 use super::repeat::can_repeat_by_id;
 use super::report::{BAD_ROWS_SHOWN, LoadReport};
+use super::sender::{LaneFailure, Lanes};
 use super::{
     BadRow, Batcher, ColumnChunk, ColumnMap, JobOptions, LoadError, LoadIdentity, LoadOptions, OpenLoad, SourceFile,
     TextOptions, UnknownColumns, run_job,

@@ -301,7 +301,7 @@ pub const BUGS: &[InjectedBug] = &[
         short(plan, &[]);
         plan.work.loads = true;
     }),
-    bug!(SkipBatchOnResume, "connectors/load/src/steps.rs", LOST_ROW,
+    bug!(SkipBatchOnResume, "connectors/load/src/session_writer.rs", LOST_ROW,
         "A resumed load skips a batch.",
     needs "loads", |plan| {
         short(plan, &[]);

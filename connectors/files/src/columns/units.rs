@@ -9,8 +9,8 @@ use stoa_protocol::catalog::FeatureGroup;
 use super::Columns;
 use super::names::{join, meant};
 use super::plain;
+use crate::column_formats::{ReadColumn, Role, read_columns};
 use crate::error::LoadError;
-use crate::units::{ReadColumn, Role, read_columns};
 
 /// Rejects a unit for a column that is not a date or timestamp, because it would silently have no effect. Also rejects
 /// conflicting units for one column.

@@ -15,7 +15,7 @@ use arrow_array::{Float32Array, Float64Array};
 use arrow_schema::DataType;
 use stoa_protocol::types::FeatureType;
 
-use super::faults::map;
+use super::row_errors::map;
 use super::{Faults, Unfit, widen};
 
 /// From these values on (2^24 and 2^53), floats cannot distinguish adjacent integers.

@@ -17,7 +17,7 @@ use super::numbers::Numbers;
 use super::values::column;
 use super::{Faults, Source, Unfit, convert, json, widen};
 use crate::csv::Field;
-use crate::spelling::{Spelling, Survey, parse_value};
+use crate::value_format::{Spelling, Survey, parse_value};
 
 /// Converts to strings. It accepts strings, UTF-8 bytes (older writers do not annotate their strings) and UUIDs, which
 /// get their usual hyphenated form.

@@ -14,10 +14,10 @@ use arrow_schema::{DataType, TimeUnit};
 use stoa_protocol::Unit;
 use stoa_protocol::calendar::DAY_US;
 
-use super::faults::map;
 use super::numbers::Numbers;
+use super::row_errors::map;
 use super::{Faults, Source, Unfit};
-use crate::spelling::{UnitSurvey, us_of};
+use crate::value_format::{UnitSurvey, us_of};
 
 /// Converts to microseconds since the Unix epoch. Times without a zone are UTC, dates become midnight UTC, and
 /// nanoseconds are rounded down. Numbers are accepted only if their unit is known.

@@ -11,7 +11,7 @@ use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use memchr::memchr_iter;
 
 use super::shown;
-use super::western::Western;
+use super::windows1252::Western;
 
 /// The size of the scan buffer.
 const PART_BYTES: usize = 1 << 20;

@@ -7,16 +7,16 @@
 mod blocks;
 mod charset;
 mod dialect;
+mod fast_path;
 mod field;
-mod head;
-mod quick;
+mod header;
+mod layout;
 mod records;
-mod shape;
 mod table;
 mod text;
 mod types;
-mod western;
 mod widths;
+mod windows1252;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,12 +26,12 @@ pub(crate) use self::charset::named as encoding_named;
 pub use self::dialect::{Delimiter, Dialect, LineEnd, Padding, Quotes};
 pub use self::field::Field;
 pub(crate) use self::field::shown;
-pub(crate) use self::head::DELIMITED_BY;
+pub(crate) use self::header::DELIMITED_BY;
 pub use self::records::{Record, Records};
 pub(super) use self::table::{Table, TableSurvey, UNNAMED_VALUE};
 
 use self::charset::Charset;
-use self::head::{HEAD_BYTES, Head};
+use self::header::{HEAD_BYTES, Head};
 use self::text::TextReader;
 use crate::error::LoadError;
 use crate::kind::Compression;
@@ -119,7 +119,7 @@ impl CsvFile {
     pub(crate) fn with_backslashes(&self) -> Option<Self> {
         let mut other = self.clone();
         other.head.dialect.quotes = Quotes::Backslash;
-        other.head.notes.push(head::BACKSLASHES.to_owned());
+        other.head.notes.push(header::BACKSLASHES.to_owned());
         (self.head.dialect.quotes == Quotes::Doubled).then_some(other)
     }
 

@@ -11,19 +11,19 @@ use stoa_protocol::key::{KeyType, KeyValue};
 use stoa_protocol::{FeatureType, Value, ValueColumn};
 
 use super::blocks::Block;
+use super::fast_path::{self, Quick};
 use super::field::Field;
-use super::quick::{self, Quick};
+use super::layout::{Kind, Shape};
 use super::records::Record;
-use super::shape::{Kind, Shape};
 use super::shown;
 use super::widths::Widths;
+use crate::builder::{ColumnFilling, Filling};
+use crate::column_formats::read_columns;
 use crate::columns::Columns;
 use crate::convert::Faults;
 use crate::error::LoadError;
-use crate::filling::{ColumnFilling, Filling};
 use crate::row::{BadRow, ColumnChunk, RowCheck, check_layout};
-use crate::spelling::{FileSurvey, Hints, LabelRole, Spelling, Survey, Wanted};
-use crate::units::read_columns;
+use crate::value_format::{FileSurvey, Hints, LabelRole, Spelling, Survey, Wanted};
 
 pub(crate) const UNNAMED_VALUE: &str = "has a value in an unnamed column, which is ignored";
 
@@ -395,7 +395,7 @@ impl Table {
         for (column, spelling) in columns.keys.iter().zip(&self.keys) {
             let field = self.shape.field(record, column.column);
             let is_whole = matches!(column.ty, KeyType::Int8 | KeyType::Int16 | KeyType::Int32 | KeyType::Int64);
-            let quick = field.unescaped().filter(|_| is_whole).and_then(|text| quick::whole(text.as_bytes()));
+            let quick = field.unescaped().filter(|_| is_whole).and_then(|text| fast_path::whole(text.as_bytes()));
             key.push(match quick {
                 Some(value) => KeyValue::Int(value),
                 None => spelling.key(&field).map_err(|why| format!("key column {}: {why}", column.name))?,
@@ -408,7 +408,7 @@ impl Table {
         filling.event_times.push(match (&columns.event_time, &self.event_time) {
             (Some((name, column)), Some(spelling)) => {
                 let field = self.shape.field(record, *column);
-                match field.unescaped().and_then(|text| quick::instant(text.as_bytes())) {
+                match field.unescaped().and_then(|text| fast_path::instant(text.as_bytes())) {
                     Some(time) => time,
                     None => spelling.event_time(&field).map_err(|why| format!("column {name}: {why}"))?,
                 }

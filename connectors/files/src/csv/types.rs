@@ -3,12 +3,12 @@
 use std::sync::{Mutex, PoisonError};
 
 use super::CsvFile;
+use super::layout::{Kind, Shape, first_text};
 use super::records::Record;
-use super::shape::{Kind, Shape, first_text};
-use crate::ahead::Ahead;
 use crate::columns::Columns;
 use crate::error::LoadError;
-use crate::spelling::{TypeSurvey, is_sum};
+use crate::read_ahead::Ahead;
+use crate::value_format::{TypeSurvey, is_sum};
 
 impl CsvFile {
     /// Runs type inference, starting from the `empty` states, each with the position of its column. The keys and the

@@ -4,9 +4,9 @@
 //! is no note if all rows have the extra field. If only some do, they may have an unquoted delimiter in a value.
 
 use super::dialect::Delimiter;
+use super::layout::Shape;
 use super::records::Record;
-use super::shape::Shape;
-use crate::spelling::FileSurvey;
+use crate::value_format::FileSurvey;
 
 /// Statistics on the number of fields per row.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -9,7 +9,7 @@ use stoa_protocol::types::FeatureType;
 
 use super::input::Column;
 use crate::convert::{Faults, Source, UUID_EXTENSION, convert, widen};
-use crate::spelling::{Guess, Lengths, untyped};
+use crate::value_format::{Guess, Lengths, untyped};
 
 #[derive(Default)]
 pub(super) struct ArraySurvey {

@@ -14,7 +14,7 @@ use crate::origin::Origin;
 use crate::parquet_file::ParquetHeader;
 use crate::parts::{PartFile, files_at};
 use crate::remote::RemoteLoad;
-use crate::spelling::{Hints, Purpose, TypeSurvey};
+use crate::value_format::{Hints, Purpose, TypeSurvey};
 use crate::{Frame, LoadError, LoadOptions, Remote, SourceFile, Table, TextOptions};
 
 /// What a definition is inferred from.

@@ -6,10 +6,10 @@ use stoa_protocol::batch::RowOp;
 use stoa_protocol::checks::CheckResults;
 
 use super::{CHUNK_ROWS_MAX, SourceFile};
-use crate::ahead::Ahead;
+use crate::column_formats::Units;
 use crate::error::LoadError;
+use crate::read_ahead::Ahead;
 use crate::row::{BadRow, ColumnChunk, LoadRow, RowCheck};
-use crate::units::Units;
 
 /// An iterator over columnar chunks, created by [`SourceFile::column_chunks`]. It ends after an error.
 pub struct ColumnChunks<'a> {

@@ -1,7 +1,7 @@
 //! Describes how the columns of an input were interpreted.
 
 use super::SourceFile;
-use crate::units::{Role, read_columns};
+use crate::column_formats::{Role, read_columns};
 
 /// A file column and its interpretation.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,6 +8,7 @@ use std::path::Path;
 use stoa_protocol::{FeatureGroup, FeatureType, ValueColumn};
 
 use super::part::{self, Part};
+use crate::column_formats::{UnitSurveys, read_columns};
 use crate::columns::{Columns, FeatureColumn, FileColumns, names_of};
 use crate::convert::{self, Faults, Source};
 use crate::csv::{CsvFile, DELIMITED_BY, UNNAMED_VALUE};
@@ -18,8 +19,7 @@ use crate::kind::Kind;
 use crate::options::LoadOptions;
 use crate::origin::Origin;
 use crate::parts::{PartFile, files_at};
-use crate::spelling::{LabelRole, Purpose, TypeSurvey};
-use crate::units::{UnitSurveys, read_columns};
+use crate::value_format::{LabelRole, Purpose, TypeSurvey};
 
 /// Labels in a local CSV file, or in a directory of them.
 #[derive(Debug)]

@@ -8,9 +8,9 @@ use stoa_protocol::batch::RowOp;
 use stoa_protocol::{FeatureGroup, ValueColumn};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use crate::ahead::Ahead;
 use crate::aligned::room;
 use crate::arrow_rows::check_types;
+use crate::column_formats::{UnitSurveys, Units};
 use crate::columns::{Columns, FileColumns, names_of, plain};
 use crate::csv::{CsvFile, CsvOptions, Quotes, Table, TableSurvey};
 use crate::csv_parts::{CsvPart, CsvParts};
@@ -21,10 +21,10 @@ use crate::options::LoadOptions;
 use crate::origin::{File, Origin, Stamp};
 use crate::parquet_file::{self, Look, ParquetHeader};
 use crate::parts::PartFile;
+use crate::read_ahead::Ahead;
 use crate::row::{ColumnChunk, RowCheck};
-use crate::spelling::{Hints, LabelRole, Spelling};
 use crate::table::DataFile;
-use crate::units::{UnitSurveys, Units};
+use crate::value_format::{Hints, LabelRole, Spelling};
 
 /// The maximum number of notes about files, and about columns. The files of one job tend to have the same notes.
 const NOTES_MAX: usize = 12;

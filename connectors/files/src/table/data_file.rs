@@ -10,15 +10,15 @@ use stoa_protocol::batch::RowOp;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{Column, ListedFile, Shape, TableReader};
-use crate::ahead::Ahead;
 use crate::arrow_rows::check_types;
+use crate::column_formats::{UnitSurveys, Units, read_columns};
 use crate::columns::Columns;
 use crate::origin::{File, Stamp};
 use crate::parquet_file::{self, Look, ParquetHeader};
 use crate::parts::PartFile;
+use crate::read_ahead::Ahead;
 use crate::row::RowCheck;
-use crate::spelling::Spelling;
-use crate::units::{UnitSurveys, Units, read_columns};
+use crate::value_format::Spelling;
 use crate::{ColumnChunk, LoadError};
 
 /// Which rows of a change data file are meant.

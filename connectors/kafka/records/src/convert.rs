@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use stoa_files::spelling::{SingleError, exact_number, single_time, single_value};
+use stoa_files::value_format::{SingleError, exact_number, single_time, single_value};
 use stoa_files::{TimesOf, UnitProblem};
 use stoa_protocol::calendar::DAY_US;
 use stoa_protocol::limits::VALUE_BYTES_MAX;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use stoa_files::TimesOf;
-use stoa_files::spelling::single_value;
+use stoa_files::value_format::single_value;
 use stoa_protocol::calendar::DAY_US;
 use stoa_protocol::expression::{RecordExpression, RecordInput, Scalar};
 use stoa_protocol::field_path::{PathRoot, PathStep};

@@ -4,7 +4,7 @@ use stoa_protocol::Unit;
 use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::Value;
 
-use super::moments::Moment;
+use super::date_time::Moment;
 use super::{FileSurvey, Hints, Problem, Spelling, Stated, Survey, TimesOf, UnitProblem, UnitSurvey, Wanted};
 use crate::csv::{Field, shown};
 

@@ -16,7 +16,7 @@ use stoa_protocol::calendar::DAY_US;
 use stoa_protocol::types::{FeatureType, ItemType};
 use stoa_protocol::value::Value;
 
-use super::moments::{DateOrder, Moment};
+use super::date_time::{DateOrder, Moment};
 use super::words::is_missing;
 use super::{Spelling, Unfit, Wanted, plain};
 use crate::csv::Field;

@@ -5,10 +5,10 @@ use std::net::Ipv4Addr;
 
 use stoa_protocol::types::FeatureType;
 
-use super::date_survey::DateSurvey;
-use super::list_survey::ListSurvey;
-use super::moments::{Day, Moment};
-use super::number_survey::{NumberKind, NumberSurvey, Signs};
+use super::date_inference::DateSurvey;
+use super::date_time::{Day, Moment};
+use super::list_inference::ListSurvey;
+use super::number_inference::{NumberKind, NumberSurvey, Signs};
 use super::numbers::Bare;
 use super::words::is_missing;
 use super::{DateOrder, DecimalSign, Hints};

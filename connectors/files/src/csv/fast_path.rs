@@ -10,8 +10,8 @@ use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::Value;
 
 use super::field::Field;
-use crate::filling::ColumnFilling;
-use crate::spelling::{NULL_MARK, Spelling, is_null};
+use crate::builder::ColumnFilling;
+use crate::value_format::{NULL_MARK, Spelling, is_null};
 
 /// Any number with this many digits fits in 64 bits.
 const DIGITS_MAX: usize = 18;
@@ -202,9 +202,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::builder::Filling;
     use crate::csv::Delimiter;
-    use crate::filling::Filling;
-    use crate::spelling::{DecimalSign, FileSurvey, Hints, Survey, Wanted};
+    use crate::value_format::{DecimalSign, FileSurvey, Hints, Survey, Wanted};
 
     const TYPES: [&str; 12] = [
         "Bool",

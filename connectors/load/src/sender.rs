@@ -14,8 +14,8 @@ use stoa_protocol::message::WriteAnswer;
 use stoa_protocol::{ErrorCode, PartitionId};
 use tokio::sync::mpsc;
 
-use super::judge::Judge;
-use super::steps::{Step, Steps};
+use super::classifier::Judge;
+use super::session_writer::{Step, Steps};
 use super::{Acknowledged, Fates, LoadReport, LoadSession, Progress, ReadyBatch};
 
 /// The maximum number of partitions that are queried concurrently for tombstones.

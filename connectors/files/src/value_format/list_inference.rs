@@ -6,7 +6,7 @@ use stoa_protocol::types::{FeatureType, ItemType};
 use stoa_protocol::value::Value;
 
 use super::lists;
-use super::type_survey::{EXACT_DIGITS, Guess};
+use super::type_inference::{EXACT_DIGITS, Guess};
 
 /// Shorter lists of floats may be of one length by chance.
 const EMBEDDING_ITEMS_MIN: usize = 8;

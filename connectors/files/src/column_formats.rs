@@ -8,7 +8,7 @@ use crate::columns::Columns;
 use crate::csv::{Delimiter, Field};
 use crate::error::LoadError;
 use crate::options::TextOptions;
-use crate::spelling::{FileSurvey, Hints, Spelling, Stated, Survey, Wanted};
+use crate::value_format::{FileSurvey, Hints, Spelling, Stated, Survey, Wanted};
 
 /// The role of a column in its feature group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

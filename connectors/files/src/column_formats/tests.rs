@@ -9,7 +9,7 @@ use stoa_protocol::value::Value;
 use tempfile::TempDir;
 
 use crate::source::tests::{NOW, group, parquet, read, write};
-use crate::spelling::{DateOrder, DecimalSign};
+use crate::value_format::{DateOrder, DecimalSign};
 use crate::{LoadOptions, SourceFile, TextOptions};
 
 /// Writes a Parquet file with only string columns. Empty strings become null.

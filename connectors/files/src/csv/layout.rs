@@ -10,7 +10,7 @@ use stoa_protocol::types::FeatureType;
 use super::field::Field;
 use super::records::Record;
 use crate::columns::Columns;
-use crate::spelling::{Spelling, Wanted, is_sum, may_be_value};
+use crate::value_format::{Spelling, Wanted, is_sum, may_be_value};
 
 /// The most decimal places that suggest a number split at its decimal comma. Prices have two, and measurements three.
 const FRACTION_DIGITS_MAX: usize = 3;

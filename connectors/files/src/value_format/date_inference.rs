@@ -6,7 +6,7 @@
 //! day of a month.
 
 use super::Example;
-use super::moments::{DateOrder, Triple};
+use super::date_time::{DateOrder, Triple};
 use crate::csv::shown;
 
 /// Collects evidence from the dates whose text does not determine their order.
@@ -147,7 +147,7 @@ impl Example {
 
 #[cfg(test)]
 mod tests {
-    use super::super::moments::{Day, Moment};
+    use super::super::date_time::{Day, Moment};
     use super::*;
 
     fn order(dates: &str) -> Result<DateOrder, String> {

@@ -10,19 +10,19 @@
 //! - [`words`] has the words for nulls and booleans.
 //! - [`plain`] has the unambiguous format that definitions use.
 
-mod date_survey;
+mod date_inference;
+mod date_time;
 mod digits;
-mod list_survey;
+mod list_inference;
 mod lists;
-mod moments;
-mod number_survey;
+mod number_inference;
 mod numbers;
+mod parser;
 mod plain;
-mod reading;
 mod single;
-mod text_survey;
-mod type_survey;
-mod unit_survey;
+mod text_inference;
+mod type_inference;
+mod unit_inference;
 mod words;
 
 use std::fmt;
@@ -31,23 +31,23 @@ use stoa_protocol::Unit;
 use stoa_protocol::key::KeyType;
 use stoa_protocol::types::FeatureType;
 
-use self::date_survey::DateSurvey;
-use self::moments::{Day, Moment};
-use self::number_survey::{NumberKind, NumberSurvey, Signs};
-use self::text_survey::TextSurvey;
+use self::date_inference::DateSurvey;
+use self::date_time::{Day, Moment};
+use self::number_inference::{NumberKind, NumberSurvey, Signs};
+use self::text_inference::TextSurvey;
 use crate::csv::{Delimiter, Field};
 
+pub use self::date_time::DateOrder;
 pub use self::digits::digits_us;
 pub(crate) use self::digits::us_of;
-pub(crate) use self::list_survey::Lengths;
-pub use self::moments::DateOrder;
+pub(crate) use self::list_inference::Lengths;
 pub use self::numbers::DecimalSign;
+pub use self::parser::Spelling;
+pub(crate) use self::parser::may_be_value;
 pub use self::plain::{parse_key, parse_value};
-pub use self::reading::Spelling;
-pub(crate) use self::reading::may_be_value;
 pub use self::single::{SingleError, exact_number, single_time, single_value};
-pub(crate) use self::type_survey::{Guess, Purpose, TypeSurvey, untyped};
-pub use self::unit_survey::{Noted, Number, TimesOf, UnitProblem, UnitSurvey};
+pub(crate) use self::type_inference::{Guess, Purpose, TypeSurvey, untyped};
+pub use self::unit_inference::{Noted, Number, TimesOf, UnitProblem, UnitSurvey};
 pub(crate) use self::words::{NULL_MARK, is_null, is_sum};
 
 /// The role and type that a column is parsed for.
@@ -294,7 +294,7 @@ impl Survey {
         if starts_with_year(text) {
             return;
         }
-        if reading::is_number(text) {
+        if parser::is_number(text) {
             if matches!(self.stated, Some(Stated::ByCaller(_))) {
                 return;
             }

@@ -6,8 +6,8 @@ use stoa_protocol::key::{KeyType, KeyValue};
 use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::Value;
 
+use super::date_time::{DateOrder, Moment};
 use super::digits::us_of;
-use super::moments::{DateOrder, Moment};
 use super::numbers::{Bare, CUT, DecimalSign, check_uncut, is_cut, scaled, whole};
 use super::words::{NULL_MARK, is_missing, is_null, is_spreadsheet_error, parse_bool};
 use super::{Unfit, Wanted, lists, plain};

@@ -12,12 +12,12 @@ use stoa_protocol::Unit;
 use super::ParquetHeader;
 use super::guard::guarded;
 use super::shared::SharedFile;
+use crate::column_formats::{ReadColumn, UnitSurveys, read_columns};
 use crate::columns::Columns;
 use crate::convert::{note_numbers, note_texts};
 use crate::error::LoadError;
 use crate::origin::File;
-use crate::spelling::{Stated, Survey, UnitSurvey};
-use crate::units::{ReadColumn, UnitSurveys, read_columns};
+use crate::value_format::{Stated, Survey, UnitSurvey};
 
 /// The number of rows that are decoded at a time.
 const ROWS: usize = 65_536;
