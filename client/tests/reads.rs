@@ -22,7 +22,7 @@ use stoa_client::{READS_MAX, ReadError, ReadOptions, Rows, RowsError, ValueStatu
 use stoa_protocol::message::Kind;
 use stoa_protocol::position::PartitionPosition;
 use stoa_protocol::{ErrorClass, ErrorCode, FeatureType, LogIndex, PartitionId, PartitionSetId, Position, Value};
-use support::{Cluster, Mood};
+use support::{Cluster, NodeBehavior};
 
 fn rows(products: impl Iterator<Item = i64>) -> Rows {
     let mut rows = Rows::new(&["product_id", "household_id"]);
@@ -112,7 +112,7 @@ async fn a_declined_hedge_is_retried_by_partition_while_the_first_request_contin
         let view = cluster.client().await.view("test/rank@1").await.unwrap();
         cluster.state().declining.extend([2, 3]);
         for (node, ms) in [(1, first_ms), (2, others_ms), (3, others_ms)] {
-            cluster.set(node, Mood::Slow(Duration::from_millis(ms)));
+            cluster.set(node, NodeBehavior::Slow(Duration::from_millis(ms)));
         }
         let answer = view.get(&rows(0..40), &ReadOptions::default()).await.unwrap();
         assert!(answer.is_complete() && answer.failure().is_none());
@@ -126,7 +126,7 @@ async fn a_declined_hedge_is_retried_by_partition_while_the_first_request_contin
 async fn a_view_opens_when_all_nodes_are_slow() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
-    (1..=3).for_each(|node| cluster.set(node, Mood::Slow(Duration::from_millis(800))));
+    (1..=3).for_each(|node| cluster.set(node, NodeBehavior::Slow(Duration::from_millis(800))));
     assert_eq!(client.view("test/rank@1").await.unwrap().plan().name, "test/rank@1");
 }
 
@@ -233,7 +233,7 @@ async fn reads_go_on_within_10_ms_when_a_zone_falls_silent() {
     let mut late = 0;
     for n in 0..400 {
         if n == 50 {
-            cluster.set(1, Mood::Silent);
+            cluster.set(1, NodeBehavior::Silent);
         }
         let answer = view.get(&rows(0..50), &ReadOptions::default()).await.unwrap();
         assert!(answer.is_complete());
@@ -245,7 +245,7 @@ async fn reads_go_on_within_10_ms_when_a_zone_falls_silent() {
     view.get(&rows(0..50), &ReadOptions::default()).await.unwrap();
     assert_eq!(cluster.asked(Kind::Read).len(), 1, "the silent node is not asked first any more");
 
-    cluster.set(1, Mood::Well);
+    cluster.set(1, NodeBehavior::Healthy);
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     cluster.asked(Kind::Read);
     view.get(&rows(0..50), &ReadOptions::default()).await.unwrap();
@@ -264,11 +264,11 @@ async fn a_zone_that_stays_silent_after_a_stall_of_all_nodes_costs_few_reads() {
         futures_util::future::join_all((0..reads).map(read)).await.iter().filter(|is_whole| !**is_whole).count()
     };
     // From here on a node may be silent for longer than a read lasts.
-    (1..=3).for_each(|node| cluster.set(node, Mood::Slow(Duration::from_millis(18))));
+    (1..=3).for_each(|node| cluster.set(node, NodeBehavior::Slow(Duration::from_millis(18))));
     assert_eq!(failed_of(100).await, 0);
-    (1..=3).for_each(|node| cluster.set(node, Mood::Silent));
+    (1..=3).for_each(|node| cluster.set(node, NodeBehavior::Silent));
     assert_eq!(failed_of(100).await, 100);
-    (2..=3).for_each(|node| cluster.set(node, Mood::Well));
+    (2..=3).for_each(|node| cluster.set(node, NodeBehavior::Healthy));
     let failed = failed_of(500).await;
     assert!(failed <= 3, "{failed} reads failed, with two zones well");
 }
@@ -277,7 +277,7 @@ async fn a_zone_that_stays_silent_after_a_stall_of_all_nodes_costs_few_reads() {
 async fn pings_keep_their_interval_while_some_are_not_answered() {
     let cluster = Cluster::new();
     let view = cluster.client().await.view("test/rank@1").await.unwrap();
-    cluster.set(1, Mood::Silent);
+    cluster.set(1, NodeBehavior::Silent);
     let options = ReadOptions { hedging: stoa_client::Hedging::Off, ..ReadOptions::default() };
     assert_eq!(view.get(&rows(0..50), &options).await.unwrap().stats().ejected, 1);
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -300,23 +300,27 @@ async fn a_client_that_reads_connects_to_the_other_zones_before_it_needs_them_an
     assert_eq!(pinged_in_a_second().await, [2, 3]);
     assert_eq!(pinged_in_a_second().await, []);
 
-    cluster.set(2, Mood::Down);
+    cluster.set(2, NodeBehavior::Down);
     cluster.state().unconnected.insert(2);
     assert!((2..=3).contains(&pinged_in_a_second().await.len()));
-    cluster.set(2, Mood::Well);
+    cluster.set(2, NodeBehavior::Healthy);
     assert_eq!(pinged_in_a_second().await, [2], "it was not ejected");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_read_survives_nodes_that_are_down_not_ready_or_talk_nonsense() {
-    for mood in [Mood::Down, Mood::Refusing(ErrorCode::NotReady), Mood::Garbled, Mood::Slow(Duration::from_millis(30))]
-    {
+    for behavior in [
+        NodeBehavior::Down,
+        NodeBehavior::Refusing(ErrorCode::NotReady),
+        NodeBehavior::Garbled,
+        NodeBehavior::Slow(Duration::from_millis(30)),
+    ] {
         let cluster = Cluster::new();
         let view = cluster.client().await.view("test/rank@1").await.unwrap();
-        cluster.set(1, mood.clone());
-        cluster.set(2, mood.clone());
+        cluster.set(1, behavior.clone());
+        cluster.set(2, behavior.clone());
         let answer = view.get(&rows(0..20), &ReadOptions::default()).await.unwrap();
-        assert!(answer.is_complete(), "{mood:?}");
+        assert!(answer.is_complete(), "{behavior:?}");
     }
 }
 
@@ -324,7 +328,7 @@ async fn a_read_survives_nodes_that_are_down_not_ready_or_talk_nonsense() {
 async fn a_read_returns_unavailable_values_at_its_deadline() {
     let cluster = Cluster::new();
     let view = cluster.client().await.view("test/rank@1").await.unwrap();
-    (1..=3).for_each(|node| cluster.set(node, Mood::Silent));
+    (1..=3).for_each(|node| cluster.set(node, NodeBehavior::Silent));
     let answer = view.get(&rows(0..2), &ReadOptions::default()).await.unwrap();
     assert!(!answer.is_complete());
     assert_eq!(answer.column("p_units").unwrap().status(1), ValueStatus::Unavailable);
@@ -354,10 +358,10 @@ async fn rejections_are_typed() {
     assert!(matches!(&error, ReadError::Rejected { error, .. } if error.code == ErrorCode::NotFound), "{error}");
     assert!(matches!(client.view("nothing").await.err().unwrap(), ReadError::Name(_)));
     let view = client.view("test/rank@1").await.unwrap();
-    cluster.set(1, Mood::Refusing(ErrorCode::Forbidden));
+    cluster.set(1, NodeBehavior::Refusing(ErrorCode::Forbidden));
     let error = view.get(&rows(0..1), &ReadOptions::default()).await.err().unwrap();
     assert!(matches!(&error, ReadError::Rejected { error, .. } if error.code == ErrorCode::Forbidden), "{error}");
-    cluster.set(1, Mood::Foreign);
+    cluster.set(1, NodeBehavior::Foreign);
     let error = view.get(&rows(0..1), &ReadOptions::default()).await.err().unwrap();
     assert!(matches!(&error, ReadError::Rejected { error, .. } if error.code == ErrorCode::WrongCluster), "{error}");
 }
@@ -380,9 +384,9 @@ async fn a_dropped_client_ends_its_background_work() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let view = client.view("test/rank@1").await.unwrap();
-    cluster.set(1, Mood::Down);
+    cluster.set(1, NodeBehavior::Down);
     view.get(&rows(0..1), &ReadOptions::default()).await.unwrap();
-    cluster.set(1, Mood::Well);
+    cluster.set(1, NodeBehavior::Healthy);
     drop((client, view));
     cluster.asked(Kind::Ping);
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -397,9 +401,9 @@ async fn a_caller_over_its_quota_waits_for_its_slot_across_reads() {
         let answer = view.get(&rows(0..1), &ReadOptions::default()).await.unwrap();
         (answer.stats().requests, answer.is_complete())
     };
-    cluster.set(1, Mood::Refusing(ErrorCode::QuotaExceeded));
+    cluster.set(1, NodeBehavior::Refusing(ErrorCode::QuotaExceeded));
     assert_eq!(read().await, (1, false));
-    cluster.set(1, Mood::Well);
+    cluster.set(1, NodeBehavior::Healthy);
     // Its quota slot is 220 ms later, and each read has 50 ms.
     for wanted in [(0, false), (0, false), (0, false), (1, true), (1, true)] {
         assert_eq!(read().await, wanted);

@@ -16,7 +16,7 @@ use std::time::Duration;
 use stoa_client::{Group, GroupWriter, OnLostAnswer, WRITES_MAX, WriteError, WriteOptions, WriteRow, WriterOptions};
 use stoa_protocol::message::Kind;
 use stoa_protocol::{ErrorClass, ErrorCode, FeatureGroupId, KeyValue, PartitionId, RowBatch, RowBatchBuilder, Value};
-use support::{Cluster, Mood, key, product};
+use support::{Cluster, NodeBehavior, key, product};
 
 fn batch(cluster: &Cluster, id: i64) -> (PartitionId, RowBatch) {
     let mut builder = RowBatchBuilder::new(&product(), &[0]);
@@ -62,7 +62,7 @@ async fn a_dead_leader_is_left_for_the_next_one() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let (partition, rows) = batch(&cluster, 5);
-    cluster.set(1, Mood::Down);
+    cluster.set(1, NodeBehavior::Down);
     cluster.state().leader = 0; // an election
     let electing = async {
         tokio::time::sleep(Duration::from_millis(800)).await;
@@ -78,7 +78,7 @@ async fn a_dead_leader_is_left_for_the_next_one() {
 async fn a_silent_leader_is_not_sent_the_write_again_though_the_others_still_name_it() {
     let cluster = Cluster::new();
     let (client, (partition, rows)) = (cluster.client().await, batch(&cluster, 5));
-    cluster.set(1, Mood::Silent);
+    cluster.set(1, NodeBehavior::Silent);
     let electing = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
         cluster.state().leader = 2;
@@ -93,7 +93,7 @@ async fn a_lost_response_is_an_unknown_outcome_unless_the_batch_may_be_resent() 
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let (partition, rows) = batch(&cluster, 5);
-    cluster.set(1, Mood::Deaf);
+    cluster.set(1, NodeBehavior::LosingResponses);
     let error = client.write(partition, &rows, &WriteOptions::default()).await.unwrap_err();
     assert!(matches!(error, WriteError::OutcomeUnknown { .. }), "{error}");
     assert!(error.may_have_happened());
@@ -101,7 +101,7 @@ async fn a_lost_response_is_an_unknown_outcome_unless_the_batch_may_be_resent() 
 
     let heal = async {
         tokio::time::sleep(Duration::from_millis(400)).await;
-        cluster.set(1, Mood::Well);
+        cluster.set(1, NodeBehavior::Healthy);
     };
     let options = WriteOptions { on_lost_answer: OnLostAnswer::Resend, ..WriteOptions::default() };
     let (result, ()) = tokio::join!(client.write(partition, &rows, &options), heal);
@@ -113,10 +113,10 @@ async fn a_batch_in_a_session_is_resent_and_applied_once() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let (partition, rows) = batch(&cluster, 5);
-    cluster.set(1, Mood::Deaf);
+    cluster.set(1, NodeBehavior::LosingResponses);
     let heal = async {
         tokio::time::sleep(Duration::from_millis(400)).await;
-        cluster.set(1, Mood::Well);
+        cluster.set(1, NodeBehavior::Healthy);
     };
     let step = stoa_protocol::message::SessionStep { session: 9, sequence: 1 };
     let options = WriteOptions { step: Some(step), ..WriteOptions::default() };
@@ -132,7 +132,7 @@ async fn a_leader_that_is_slow_to_commit_is_waited_for() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let (partition, rows) = batch(&cluster, 5);
-    cluster.set(1, Mood::Slow(Duration::from_millis(800)));
+    cluster.set(1, NodeBehavior::Slow(Duration::from_millis(800)));
     cluster.asked(Kind::Write);
     client.write(partition, &rows, &WriteOptions::default()).await.unwrap();
     assert_eq!(cluster.asked(Kind::Write), [1], "it may be sent once, so it is waited for");
@@ -148,7 +148,7 @@ async fn a_write_behind_a_burst_of_others_is_waited_for_and_sent_once() {
     let cluster = Cluster::new();
     let (client, (partition, rows)) = (cluster.client().await, batch(&cluster, 5));
     let _others = client.bounds_registry().node_gauge("client: writes under way", WRITES_MAX).hold(500);
-    cluster.set(1, Mood::Slow(Duration::from_millis(800)));
+    cluster.set(1, NodeBehavior::Slow(Duration::from_millis(800)));
     cluster.asked(Kind::Write);
     let options = WriteOptions { on_lost_answer: OnLostAnswer::Resend, ..WriteOptions::default() };
     client.write(partition, &rows, &options).await.unwrap();
@@ -159,14 +159,14 @@ async fn a_write_behind_a_burst_of_others_is_waited_for_and_sent_once() {
 async fn a_write_does_not_wait_for_handshakes_with_a_dead_node_however_long_the_election_takes() {
     let cluster = Cluster::new();
     let (client, (partition, rows)) = (cluster.client().await, batch(&cluster, 5));
-    cluster.set(1, Mood::Silent);
+    cluster.set(1, NodeBehavior::Silent);
     cluster.state().unconnected.insert(1);
-    [2, 3].into_iter().for_each(|node| cluster.set(node, Mood::Refusing(ErrorCode::NoQuorum)));
+    [2, 3].into_iter().for_each(|node| cluster.set(node, NodeBehavior::Refusing(ErrorCode::NoQuorum)));
     let options = WriteOptions { deadline: Duration::from_secs(20), on_lost_answer: OnLostAnswer::Resend, step: None };
     let election = async {
         tokio::time::sleep(Duration::from_secs(8)).await;
         cluster.state().leader = 2;
-        cluster.set(2, Mood::Well);
+        cluster.set(2, NodeBehavior::Healthy);
     };
     tokio::join!(client.write(partition, &rows, &options), election).0.unwrap();
     assert_eq!(cluster.asked(Kind::Write).into_iter().filter(|node| *node == 1).count(), 1);
@@ -176,7 +176,7 @@ async fn a_write_does_not_wait_for_handshakes_with_a_dead_node_however_long_the_
 async fn used_to_slow_writes(cluster: &Cluster) -> (stoa_client::Client<Cluster>, WriteOptions) {
     let (client, (partition, rows)) = (cluster.client().await, batch(cluster, 5));
     let options = WriteOptions { deadline: Duration::from_secs(20), on_lost_answer: OnLostAnswer::Resend, step: None };
-    cluster.set(1, Mood::Slow(Duration::from_secs(2)));
+    cluster.set(1, NodeBehavior::Slow(Duration::from_secs(2)));
     client.write(partition, &rows, &options).await.unwrap();
     cluster.asked(Kind::Write);
     (client, options)
@@ -196,8 +196,8 @@ async fn a_leader_that_is_known_to_be_busy_gets_each_write_once() {
 async fn a_leader_that_answers_other_writes_is_waited_for_and_not_pinged() {
     let cluster = Cluster::new();
     let ((client, options), (partition, rows)) = (used_to_slow_writes(&cluster).await, batch(&cluster, 5));
-    cluster.set(1, Mood::Well);
-    cluster.state().write_moods.push_back(Mood::Slow(Duration::from_secs(2)));
+    cluster.set(1, NodeBehavior::Healthy);
+    cluster.state().write_behaviors.push_back(NodeBehavior::Slow(Duration::from_secs(2)));
     let others = async {
         for _ in 0..10 {
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -212,7 +212,7 @@ async fn a_leader_that_answers_other_writes_is_waited_for_and_not_pinged() {
 async fn a_leader_that_answers_pings_and_commits_nothing_leaves_time_for_its_successor() {
     let cluster = Cluster::new();
     let ((client, options), (partition, rows)) = (used_to_slow_writes(&cluster).await, batch(&cluster, 5));
-    cluster.set(1, Mood::Slow(Duration::from_secs(60)));
+    cluster.set(1, NodeBehavior::Slow(Duration::from_secs(60)));
     cluster.state().leader = 2;
     client.write(partition, &rows, &WriteOptions { deadline: Duration::from_secs(3), ..options }).await.unwrap();
 }
@@ -222,10 +222,10 @@ async fn a_busy_leader_that_goes_silent_is_left_within_a_second() {
     for silent_after in [0, 1_000].map(Duration::from_millis) {
         let cluster = Cluster::new();
         let ((client, options), (partition, rows)) = (used_to_slow_writes(&cluster).await, batch(&cluster, 5));
-        cluster.state().write_moods.push_back(Mood::Silent);
+        cluster.state().write_behaviors.push_back(NodeBehavior::Silent);
         let death = async {
             tokio::time::sleep(silent_after).await;
-            cluster.set(1, Mood::Silent);
+            cluster.set(1, NodeBehavior::Silent);
             cluster.state().leader = 2;
             tokio::time::sleep(Duration::from_secs(1)).await;
         };
@@ -242,12 +242,12 @@ async fn a_write_ends_at_its_deadline_with_its_last_error() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let (partition, rows) = batch(&cluster, 5);
-    (1..=3).for_each(|node| cluster.set(node, Mood::Refusing(ErrorCode::NoQuorum)));
+    (1..=3).for_each(|node| cluster.set(node, NodeBehavior::Refusing(ErrorCode::NoQuorum)));
     let options = WriteOptions { deadline: Duration::from_secs(2), ..WriteOptions::default() };
     let error = client.write(partition, &rows, &options).await.unwrap_err();
     let WriteError::NotTaken { waited, attempts, .. } = &error else { panic!("{error}") };
     assert!(waited.as_millis() <= 2_001 && *attempts > 3, "{error}");
-    (1..=3).for_each(|node| cluster.set(node, Mood::Refusing(ErrorCode::Forbidden)));
+    (1..=3).for_each(|node| cluster.set(node, NodeBehavior::Refusing(ErrorCode::Forbidden)));
     let error = client.write(partition, &rows, &options).await.unwrap_err();
     assert!(matches!(error, WriteError::Rejected(_)), "{error}");
     let error = client.write(PartitionId(99), &rows, &options).await.unwrap_err();
@@ -286,10 +286,10 @@ async fn a_session_writer_resolves_an_unknown_outcome_before_the_next_batch() {
     let options = WriterOptions { session: Some(4), deadline: Duration::from_secs(1), ..WriterOptions::default() };
     let writer = group.writer(&["p_name", "p_units"], options).unwrap();
     writer.write_rows(&[row(1, 1)]).await.unwrap();
-    (1..=3).for_each(|node| cluster.set(node, Mood::Deaf));
+    (1..=3).for_each(|node| cluster.set(node, NodeBehavior::LosingResponses));
     let results = writer.write_rows(&[row(1, 2)]).await.unwrap();
     assert!(results[0].result.as_ref().unwrap_err().may_have_happened());
-    (1..=3).for_each(|node| cluster.set(node, Mood::Well));
+    (1..=3).for_each(|node| cluster.set(node, NodeBehavior::Healthy));
     let results = writer.write_rows(&[row(1, 3)]).await.unwrap();
     assert_eq!(results.len(), 2, "the open one, again, and the new one");
     assert!(results[0].rows.is_empty() && results[0].result.as_ref().unwrap().repeated);
@@ -302,8 +302,8 @@ fn session_writer(group: &Group<Cluster>) -> GroupWriter<Cluster> {
     group.writer(&["p_name", "p_units"], options).unwrap()
 }
 
-fn set_all(cluster: &Cluster, mood: &Mood) {
-    (1..=3).for_each(|node| cluster.set(node, mood.clone()));
+fn set_all(cluster: &Cluster, behavior: &NodeBehavior) {
+    (1..=3).for_each(|node| cluster.set(node, behavior.clone()));
 }
 
 fn units(cluster: &Cluster, id: i64) -> i32 {
@@ -315,9 +315,9 @@ async fn an_unresolved_batch_that_finds_no_leader_on_retry_may_still_have_happen
     let cluster = Cluster::new();
     let writer = session_writer(&cluster.client().await.group("test/product@1").await.unwrap());
     writer.write_rows(&[row(1, 1)]).await.unwrap();
-    set_all(&cluster, &Mood::Deaf);
+    set_all(&cluster, &NodeBehavior::LosingResponses);
     writer.write_rows(&[row(1, 2)]).await.unwrap();
-    set_all(&cluster, &Mood::Refusing(ErrorCode::NoQuorum));
+    set_all(&cluster, &NodeBehavior::Refusing(ErrorCode::NoQuorum));
     let results = writer.write_rows(&[row(1, 3)]).await.unwrap();
     assert_eq!(units(&cluster, 1), 2);
     let open: Vec<_> = results.iter().map(|of| of.result.as_ref().unwrap_err().may_have_happened()).collect();
@@ -330,13 +330,13 @@ async fn a_delayed_batch_does_not_lose_the_rows_of_the_next_one_with_its_number(
     let group = cluster.client().await.group("test/product@1").await.unwrap();
     let writer = session_writer(&group);
     writer.write_rows(&[row(1, 1)]).await.unwrap();
-    set_all(&cluster, &Mood::Late);
+    set_all(&cluster, &NodeBehavior::Late);
     let results = writer.write_rows(&[row(1, 2)]).await.unwrap();
     assert!(results[0].result.as_ref().unwrap_err().may_have_happened());
-    set_all(&cluster, &Mood::Refusing(ErrorCode::Forbidden));
+    set_all(&cluster, &NodeBehavior::Refusing(ErrorCode::Forbidden));
     let results = writer.write_rows(&[row(1, 3)]).await.unwrap();
     assert!(results.iter().all(|result| result.result.is_err()), "{results:?}");
-    set_all(&cluster, &Mood::Well);
+    set_all(&cluster, &NodeBehavior::Healthy);
     cluster.deliver_late();
     let results = writer.write_rows(&[row(1, 4)]).await.unwrap();
     assert!(results.iter().all(|result| result.result.is_ok()), "{results:?}");
@@ -348,19 +348,19 @@ async fn a_batch_that_had_happened_and_is_refused_later_keeps_its_number() {
     let cluster = Cluster::new();
     let group = cluster.client().await.group("test/product@1").await.unwrap();
     let writer = session_writer(&group);
-    set_all(&cluster, &Mood::Deaf);
+    set_all(&cluster, &NodeBehavior::LosingResponses);
     // The first call fetches the session's last sequence number before it writes.
     let ask = writer.write_rows(&[row(1, 0)]).await.unwrap();
     assert!(ask[0].result.is_err());
-    set_all(&cluster, &Mood::Well);
+    set_all(&cluster, &NodeBehavior::Healthy);
     writer.write_rows(&[row(1, 1)]).await.unwrap();
-    set_all(&cluster, &Mood::Deaf);
+    set_all(&cluster, &NodeBehavior::LosingResponses);
     writer.write_rows(&[row(1, 2)]).await.unwrap();
-    set_all(&cluster, &Mood::Refusing(ErrorCode::Forbidden));
+    set_all(&cluster, &NodeBehavior::Refusing(ErrorCode::Forbidden));
     let results = writer.write_rows(&[row(1, 3)]).await.unwrap();
     assert!(results[0].rows.is_empty() && results[0].result.as_ref().unwrap().repeated, "{results:?}");
     assert!(results[1].result.is_err());
-    set_all(&cluster, &Mood::Well);
+    set_all(&cluster, &NodeBehavior::Healthy);
     writer.write_rows(&[row(1, 4)]).await.unwrap();
     assert_eq!(units(&cluster, 1), 4);
     assert_eq!(cluster.state().batches, 3, "1, 2 and 4");
@@ -372,12 +372,12 @@ async fn a_call_that_is_dropped_leaves_its_number_taken() {
     let group = cluster.client().await.group("test/product@1").await.unwrap();
     let writer = session_writer(&group);
     writer.write_rows(&[row(1, 1)]).await.unwrap();
-    set_all(&cluster, &Mood::Late);
+    set_all(&cluster, &NodeBehavior::Late);
     let rows = [row(1, 2)];
     assert!(tokio::time::timeout(Duration::from_millis(100), writer.write_rows(&rows)).await.is_err());
-    set_all(&cluster, &Mood::Refusing(ErrorCode::Forbidden));
+    set_all(&cluster, &NodeBehavior::Refusing(ErrorCode::Forbidden));
     writer.write_rows(&[row(1, 3)]).await.unwrap();
-    set_all(&cluster, &Mood::Well);
+    set_all(&cluster, &NodeBehavior::Healthy);
     cluster.deliver_late();
     let results = writer.write_rows(&[row(1, 4)]).await.unwrap();
     assert!(results.iter().all(|result| result.result.is_ok()), "{results:?}");
@@ -391,13 +391,13 @@ async fn a_writer_that_resumes_a_session_loses_nothing_to_a_delayed_batch_of_its
     let group = client.group("test/product@1").await.unwrap();
     let first = session_writer(&group);
     first.write_rows(&[row(1, 1)]).await.unwrap();
-    set_all(&cluster, &Mood::Late);
+    set_all(&cluster, &NodeBehavior::Late);
     first.write_rows(&[row(1, 2)]).await.unwrap();
     drop(first);
-    set_all(&cluster, &Mood::Refusing(ErrorCode::Forbidden));
+    set_all(&cluster, &NodeBehavior::Refusing(ErrorCode::Forbidden));
     let second = session_writer(&group);
     second.write_rows(&[row(1, 3)]).await.unwrap(); // it has asked for its place, and been refused
-    set_all(&cluster, &Mood::Well);
+    set_all(&cluster, &NodeBehavior::Healthy);
     cluster.deliver_late();
     let results = second.write_rows(&[row(1, 4)]).await.unwrap();
     assert!(results[0].result.is_ok());

@@ -13,7 +13,7 @@ use stoa_protocol::on_demand::{ON_DEMAND, OnDemand, OnDemandFeature};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorCode, FeatureGroup, FeatureGroupId, FeatureType, FeatureView, KeyType, PartitionId, ViewId};
 
-use crate::support::{self, Cluster, Mood, household, key, product};
+use crate::support::{self, Cluster, NodeBehavior, household, key, product};
 use crate::{null_keys, rows};
 
 const PRODUCT: FeatureGroupId = FeatureGroupId(11);
@@ -175,7 +175,7 @@ async fn a_malformed_key_is_an_error_even_if_its_link_is_missing() {
 #[tokio::test(start_paused = true)]
 async fn all_rounds_share_one_deadline() {
     let (cluster, view) = open(&[1]).await;
-    (1..=3).for_each(|node| cluster.set(node, Mood::Slow(20 * MS)));
+    (1..=3).for_each(|node| cluster.set(node, NodeBehavior::Slow(20 * MS)));
     for (deadline, answered) in [(10, 0), (30, 1), (50, 2), (70, 3)] {
         let options = ReadOptions { deadline: deadline * MS, ..ReadOptions::default() };
         let answer = view.get(&null_keys::rows(&[[Some(7), Some(8)], [None, Some(8)]]), &options).await.unwrap();
@@ -218,7 +218,7 @@ async fn late_links_are_followed_without_reading_a_key_twice() {
 async fn a_returned_link_has_the_value_that_was_followed() {
     let (cluster, view) = open(&[]).await;
     // The nearest node responds late, with old values. The others have new ones, but not for every partition.
-    cluster.set(1, Mood::Slow(200 * MS));
+    cluster.set(1, NodeBehavior::Slow(200 * MS));
     let (options, failing) = (ReadOptions { deadline: 400 * MS, ..ReadOptions::default() }, path(&cluster, 50)[0]);
     let change = || {
         cluster.state().failing = Some(failing);
@@ -307,10 +307,10 @@ async fn a_redefinition_between_rounds_does_not_mix_links() {
 
 #[tokio::test(start_paused = true)]
 async fn the_nearest_zone_can_fail_in_any_round() {
-    for mood in [Mood::Down, Mood::Silent, Mood::Slow(200 * MS)] {
+    for behavior in [NodeBehavior::Down, NodeBehavior::Silent, NodeBehavior::Slow(200 * MS)] {
         for round in 0..3 {
             let (cluster, view) = open(&[1]).await;
-            let fail = || cluster.set(1, mood.clone());
+            let fail = || cluster.set(1, behavior.clone());
             if round == 0 {
                 fail();
             }
@@ -325,10 +325,10 @@ async fn the_nearest_zone_can_fail_in_any_round() {
 async fn a_later_round_waits_for_quota_or_reports_it() {
     for deadline in [50, 400] {
         let (cluster, view) = open(&[1]).await;
-        let refuse = || cluster.set(1, Mood::Refusing(ErrorCode::QuotaExceeded));
+        let refuse = || cluster.set(1, NodeBehavior::Refusing(ErrorCode::QuotaExceeded));
         let recover = async {
             tokio::time::sleep(10 * MS).await;
-            cluster.set(1, Mood::Well);
+            cluster.set(1, NodeBehavior::Healthy);
         };
         let options = ReadOptions { deadline: deadline * MS, ..ReadOptions::default() };
         let answer = tokio::join!(biased; read_during(&view, options, Duration::ZERO, refuse), recover).0;

@@ -27,10 +27,10 @@ async fn each_node_gets_one_sub_request_per_feature_group() {
 
 #[tokio::test(start_paused = true)]
 async fn hedges_and_retries_go_to_the_replicas_of_each_partition_and_are_merged_too() {
-    let (hedged, sub_requests) = read(|cluster| cluster.set(4, Mood::Silent)).await;
+    let (hedged, sub_requests) = read(|cluster| cluster.set(4, NodeBehavior::Silent)).await;
     assert!(hedged.stats().hedges > 1);
     assert_eq!(sub_requests, vec![2; 9 + hedged.stats().hedges as usize]);
-    let (retried, sub_requests) = read(|cluster| (1..=10).for_each(|node| cluster.set(node, Mood::Down))).await;
+    let (retried, sub_requests) = read(|cluster| (1..=10).for_each(|node| cluster.set(node, NodeBehavior::Down))).await;
     assert_eq!(sub_requests, vec![2; retried.stats().retries as usize]);
 }
 

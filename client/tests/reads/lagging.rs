@@ -8,7 +8,7 @@ use stoa_protocol::ErrorCode;
 use stoa_protocol::message::Kind;
 
 use crate::rows;
-use crate::support::{Cluster, Mood};
+use crate::support::{Cluster, NodeBehavior};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -57,23 +57,26 @@ async fn reads_move_to_a_fresher_replica_and_return_after_recovery() {
 #[tokio::test(start_paused = true)]
 async fn failures_of_other_replicas_never_fail_a_read() {
     use ErrorCode::{Forbidden, NotHere, NotReady, Overloaded, QuotaExceeded};
-    let refusals = [Overloaded, QuotaExceeded, Forbidden, NotReady, NotHere].map(Mood::Refusing);
-    for mood in [Mood::Silent, Mood::Down, Mood::Garbled, Mood::Slow(MS * 900)].into_iter().chain(refusals) {
+    let refusals = [Overloaded, QuotaExceeded, Forbidden, NotReady, NotHere].map(NodeBehavior::Refusing);
+    for behavior in [NodeBehavior::Silent, NodeBehavior::Down, NodeBehavior::Garbled, NodeBehavior::Slow(MS * 900)]
+        .into_iter()
+        .chain(refusals)
+    {
         for declining in DECLINING {
             for (deadline, hedging) in [(3, Hedging::On), (10, Hedging::Off), (50, Hedging::On), (9_000, Hedging::Off)]
             {
                 let (cluster, view) = open(declining).await;
                 assert_eq!(read(&view).await, 0);
-                (2..=3).for_each(|node| cluster.set(node, mood.clone()));
+                (2..=3).for_each(|node| cluster.set(node, behavior.clone()));
                 let options = ReadOptions { deadline: MS * deadline, hedging, ..ReadOptions::default() };
                 for _ in 0..5 {
-                    assert_eq!(read_with(&view, &options).await.0, 60, "{mood:?}");
+                    assert_eq!(read_with(&view, &options).await.0, 60, "{behavior:?}");
                 }
             }
             for broken in 2..=3 {
                 let (cluster, view) = open(declining).await;
-                cluster.set(broken, mood.clone());
-                assert_eq!(read(&view).await, 0, "node {broken} is {mood:?}, {declining:?} decline");
+                cluster.set(broken, behavior.clone());
+                assert_eq!(read(&view).await, 0, "node {broken} is {behavior:?}, {declining:?} decline");
             }
         }
     }
@@ -84,9 +87,9 @@ async fn the_fallback_survives_when_a_multi_partition_sub_request_is_divided() {
     let (cluster, view) = open(&[2, 3]).await;
     let all_fail = async {
         tokio::time::sleep(MS * 5).await;
-        (1..=3).for_each(|node| cluster.set(node, Mood::Silent));
+        (1..=3).for_each(|node| cluster.set(node, NodeBehavior::Silent));
     };
-    (2..=3).for_each(|node| cluster.set(node, Mood::Slow(MS * 10)));
+    (2..=3).for_each(|node| cluster.set(node, NodeBehavior::Slow(MS * 10)));
     assert_eq!(tokio::join!(read(&view), all_fail).0, 60);
 }
 
@@ -94,14 +97,14 @@ async fn the_fallback_survives_when_a_multi_partition_sub_request_is_divided() {
 async fn an_isolated_zone_stops_asking_other_zones_until_they_are_back() {
     for (deadline, pause) in [(5, 10), (50, 10), (50, 3_000), (5_000, 10)] {
         let (cluster, view) = open(&[]).await;
-        (2..=3).for_each(|node| cluster.set(node, Mood::Silent));
+        (2..=3).for_each(|node| cluster.set(node, NodeBehavior::Silent));
         let options = ReadOptions { deadline: MS * deadline, ..ReadOptions::default() };
         for number in 0..200 {
             let (lag, stats) = read_with(&view, &options).await;
             assert!(lag == 60 && (number < 6 || stats.requests == 1), "read {number}: {stats:?}");
             tokio::time::sleep(MS * pause).await;
         }
-        cluster.set(3, Mood::Well);
+        cluster.set(3, NodeBehavior::Healthy);
         tokio::time::sleep(MS * 400).await;
         assert_eq!(read(&view).await, 0);
     }

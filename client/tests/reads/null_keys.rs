@@ -7,7 +7,7 @@ use stoa_client::{Columnar, ReadOptions, Rows};
 use stoa_protocol::KeyValue;
 use stoa_protocol::message::Kind;
 
-use crate::support::{Cluster, Mood};
+use crate::support::{Cluster, NodeBehavior};
 
 /// Each row has a household and a product.
 pub fn rows(keys: &[[Option<i64>; 2]]) -> Rows {
@@ -42,7 +42,7 @@ async fn only_the_groups_that_need_a_null_key_are_not_found() {
 async fn null_keys_need_no_node() {
     let cluster = Cluster::new();
     let view = cluster.client().await.view("test/rank@1").await.unwrap();
-    (1..=3).for_each(|node| cluster.set(node, Mood::Silent));
+    (1..=3).for_each(|node| cluster.set(node, NodeBehavior::Silent));
     let answer = view.get(&rows(&[[None, None]]), &ReadOptions::default()).await.unwrap();
     assert!(answer.is_complete() && answer.columns().all(|column| column.status(0) == NotFound));
     assert_eq!([answer.age(0, 0), answer.age_max()], [Some(Duration::ZERO); 2]);

@@ -4,7 +4,7 @@ use stoa_client::{ReadOptions, ValueStatus, View};
 use stoa_protocol::on_demand::{OnDemand, OnDemandFeature};
 
 use crate::rows;
-use crate::support::{Cluster, Mood};
+use crate::support::{Cluster, NodeBehavior};
 
 async fn open(cluster: &Cluster, expressions: &[&str]) -> View<Cluster> {
     let feature = |(at, text): (usize, &&str)| OnDemandFeature {
@@ -36,7 +36,7 @@ async fn an_outage_does_not_become_a_default_value() {
     let expressions =
         ["coalesce(p_units, 1)", "e0 / 2", "CAST(e0 AS Float32)", "p_units IS NULL", "coalesce(p_name, 'none')"];
     let view = open(&cluster, &expressions).await;
-    (1..=3).for_each(|node| cluster.set(node, Mood::Silent));
+    (1..=3).for_each(|node| cluster.set(node, NodeBehavior::Silent));
     let answer = view.get(&rows(0..2), &ReadOptions::default()).await.unwrap();
     for (at, expression) in expressions.iter().enumerate() {
         let column = answer.column(&format!("e{at}")).unwrap();

@@ -24,13 +24,13 @@ pub const PARTITIONS: u64 = 8;
 
 /// How a node behaves.
 #[derive(Debug, Clone, Default)]
-pub enum Mood {
+pub enum NodeBehavior {
     #[default]
-    Well,
+    Healthy,
     /// Requests vanish.
     Silent,
     /// Executes requests, but the responses are lost.
-    Deaf,
+    LosingResponses,
     /// Requests are delayed in transit until [`Cluster::deliver_late`].
     Late,
     /// Connections are refused.
@@ -47,7 +47,7 @@ pub enum Mood {
 
 #[derive(Default)]
 pub struct State {
-    pub moods: BTreeMap<u64, Mood>,
+    pub behaviors: BTreeMap<u64, NodeBehavior>,
     pub rows: BTreeMap<(FeatureGroupId, Vec<u8>), i32>,
     pub leader: u64,
     pub index: u64,
@@ -90,7 +90,7 @@ pub struct State {
     /// Nodes that the client has no connection to, until they answer a call.
     pub unconnected: BTreeSet<u64>,
     /// The behaviors for the next writes, whichever node they go to.
-    pub write_moods: std::collections::VecDeque<Mood>,
+    pub write_behaviors: std::collections::VecDeque<NodeBehavior>,
     /// Replaces the default view. Reads through any other view are then rejected.
     pub view: Option<tagged::Tagged<ViewAnswer>>,
     /// A partition that no node can read.
@@ -193,8 +193,8 @@ impl Cluster {
         self.state.lock().unwrap()
     }
 
-    pub fn set(&self, node: u64, mood: Mood) {
-        self.state().moods.insert(node, mood);
+    pub fn set(&self, node: u64, behavior: NodeBehavior) {
+        self.state().behaviors.insert(node, behavior);
     }
 
     /// The nodes that got requests of a kind since the last call.
@@ -209,7 +209,7 @@ impl Cluster {
     pub fn deliver_late(&self) {
         let late = std::mem::take(&mut self.state().late);
         assert!(!late.is_empty(), "nothing is on its way");
-        late.iter().for_each(|(node, request)| drop(self.answer(*node, request, &Mood::Well)));
+        late.iter().for_each(|(node, request)| drop(self.answer(*node, request, &NodeBehavior::Healthy)));
     }
 
     pub fn map(&self) -> ClusterMap {
@@ -272,9 +272,10 @@ impl Transport for Cluster {
         limit: Duration,
     ) -> Result<Bytes, TransportError> {
         let node = node_of(to);
-        let mood = self.state().moods.get(&node).cloned().unwrap_or_default();
+        let behavior = self.state().behaviors.get(&node).cloned().unwrap_or_default();
         let (header, _) = decode_frame(&request).unwrap();
-        let mood = self.state().write_moods.pop_front_if(|_| header.kind == Kind::Write as u16).unwrap_or(mood);
+        let behavior =
+            self.state().write_behaviors.pop_front_if(|_| header.kind == Kind::Write as u16).unwrap_or(behavior);
         let Some(kind) = Kind::from_number(header.kind) else {
             let error = ErrorBody::new(ErrorCode::BadRequest, format!("there is no request of kind {}", header.kind));
             return Ok(encode_frame(&FrameHeader { kind: KIND_ERROR, remaining_us: 0, ..header }, &error.to_bytes()));
@@ -282,24 +283,24 @@ impl Transport for Cluster {
         self.state().log.push((kind, node));
         let is_read = header.kind == Kind::Read as u16;
         let is_behind = is_read && self.state().behind == Some(node) && asks_for_a_position(&request);
-        let wait = match &mood {
+        let wait = match &behavior {
             _ if is_behind => Duration::from_micros(header.remaining_us),
-            Mood::Down => return Err(TransportError::NotSent { addr: to.addr, reason: "refused".into() }),
-            Mood::Slow(wait) if header.kind != Kind::Ping as u16 => *wait,
+            NodeBehavior::Down => return Err(TransportError::NotSent { addr: to.addr, reason: "refused".into() }),
+            NodeBehavior::Slow(wait) if header.kind != Kind::Ping as u16 => *wait,
             _ => Duration::from_micros(500),
         };
-        let answer = match mood {
-            Mood::Silent => None,
-            Mood::Deaf => {
-                self.answer(node, &request, &mood);
+        let answer = match behavior {
+            NodeBehavior::Silent => None,
+            NodeBehavior::LosingResponses => {
+                self.answer(node, &request, &behavior);
                 None
             }
-            Mood::Late => {
+            NodeBehavior::Late => {
                 self.state().late.push((node, request.clone()));
                 None
             }
-            Mood::Garbled => Some(Bytes::from_static(b"HTTP/1.1 200 OK")),
-            _ => Some(self.answer(node, &request, &mood)),
+            NodeBehavior::Garbled => Some(Bytes::from_static(b"HTTP/1.1 200 OK")),
+            _ => Some(self.answer(node, &request, &behavior)),
         };
         match answer {
             Some(answer) if wait < limit => {
@@ -316,14 +317,14 @@ impl Transport for Cluster {
 }
 
 impl Cluster {
-    fn answer(&self, node: u64, request: &Bytes, mood: &Mood) -> Bytes {
+    fn answer(&self, node: u64, request: &Bytes, behavior: &NodeBehavior) -> Bytes {
         let (header, body) = decode_frame(request).unwrap();
         let kind = Kind::from_number(header.kind).unwrap();
         assert!(header.cluster == CLUSTER || (kind == Kind::Map && header.cluster == ClusterId(0)));
         assert!(header.remaining_us > 0, "every request says how long it is waited for");
         let mut state = self.state();
-        let result = match mood {
-            Mood::Refusing(code) if matches!(kind, Kind::Read | Kind::Write) => {
+        let result = match behavior {
+            NodeBehavior::Refusing(code) if matches!(kind, Kind::Read | Kind::Write) => {
                 let retry_after_ms = if *code == ErrorCode::QuotaExceeded { 220 } else { 0 };
                 Err(ErrorBody { retry_after_ms, ..ErrorBody::new(*code, "as the test says") })
             }
@@ -333,7 +334,7 @@ impl Cluster {
             Ok(body) => (header.kind | ANSWER, body),
             Err(error) => (KIND_ERROR, error.to_bytes()),
         };
-        let cluster = if matches!(mood, Mood::Foreign) { ClusterId(99) } else { CLUSTER };
+        let cluster = if matches!(behavior, NodeBehavior::Foreign) { ClusterId(99) } else { CLUSTER };
         let map_version = MapVersion(state.map_version);
         encode_frame(&FrameHeader { kind, request_id: header.request_id, cluster, map_version, remaining_us: 0 }, &body)
     }

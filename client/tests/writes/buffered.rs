@@ -24,8 +24,8 @@ async fn write(writer: &RowWriter<Cluster>, ids: impl IntoIterator<Item = i64>) 
     }
 }
 
-fn set_all(cluster: &Cluster, mood: &Mood) {
-    (1..=3).for_each(|node| cluster.set(node, mood.clone()));
+fn set_all(cluster: &Cluster, behavior: &NodeBehavior) {
+    (1..=3).for_each(|node| cluster.set(node, behavior.clone()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -47,11 +47,11 @@ async fn rows_are_sent_by_age_by_size_and_on_drop() {
 #[tokio::test(start_paused = true)]
 async fn a_quota_fills_the_buffer_and_fails_nothing() {
     let (cluster, writer) = open(|options| (options.bytes_max, options.deadline) = (20_000, SECOND)).await;
-    set_all(&cluster, &Mood::Refusing(ErrorCode::QuotaExceeded));
+    set_all(&cluster, &NodeBehavior::Refusing(ErrorCode::QuotaExceeded));
     let mut writing = Box::pin(write(&writer, 0..5_000));
     assert!(timeout(10 * SECOND, &mut writing).await.is_err());
     assert!((20_000..25_000).contains(&writer.buffered_bytes()));
-    set_all(&cluster, &Mood::Well);
+    set_all(&cluster, &NodeBehavior::Healthy);
     writing.await;
     writer.close().await.unwrap();
     assert_eq!(cluster.state().rows.len(), 5_000);
@@ -87,12 +87,12 @@ async fn a_flush_fails_even_if_another_task_takes_the_failed_rows() {
 #[tokio::test(start_paused = true)]
 async fn an_outage_returns_all_rows_after_one_deadline() {
     let (cluster, writer) = open(|options| options.deadline = 10 * SECOND).await;
-    set_all(&cluster, &Mood::Down);
+    set_all(&cluster, &NodeBehavior::Down);
     write(&writer, 0..100).await;
     sleep(SECOND).await;
     write(&writer, 100..200).await;
     assert!(matches!(timeout(10 * SECOND, writer.flush()).await, Ok(Err(BufferError::Failed { rows: 200, .. }))));
-    set_all(&cluster, &Mood::Well);
+    set_all(&cluster, &NodeBehavior::Healthy);
     writer.write_batches(&Vec::from_iter(writer.take_failed().into_iter().map(|of| of.rows))).await.unwrap();
     writer.flush().await.unwrap();
     assert_eq!(cluster.state().rows.len(), 200);
@@ -105,7 +105,7 @@ async fn a_slow_partition_delays_neither_others_nor_an_earlier_flush() {
     let mut flush = Box::pin(writer.flush());
     assert!(futures_util::FutureExt::now_or_never(&mut flush).is_none());
     writer.wait_until_empty().await;
-    cluster.state().write_moods.push_back(Mood::Silent);
+    cluster.state().write_behaviors.push_back(NodeBehavior::Silent);
     write(&writer, 0..100).await;
     sleep(SECOND / 10).await;
     assert_eq!(cluster.state().batches, 1 + 7);
@@ -123,7 +123,7 @@ async fn the_last_row_of_a_key_wins_through_lost_responses_elections_and_a_split
         assert!(writer.try_write(features, &WriteRow { values, ..row(id, 0) }).unwrap());
         match (random >> 16) % 200 {
             _ if step == 1_500 => cluster.repartition(),
-            0 => cluster.state().write_moods.push_back(Mood::Deaf),
+            0 => cluster.state().write_behaviors.push_back(NodeBehavior::LosingResponses),
             1 => cluster.state().leader = 1 + random % 3,
             2..6 => sleep(Duration::from_millis(6)).await,
             _ => {}
@@ -151,7 +151,7 @@ async fn events_are_applied_once_after_a_lost_response_and_an_evicted_session() 
     group.features.push(state_feature(&[]));
     assert!(group.has_aggregates());
     let writer = cluster.client().await.group_of(group).row_writer(&["p_units"], BufferOptions::default()).unwrap();
-    cluster.state().write_moods.push_back(Mood::Deaf);
+    cluster.state().write_behaviors.push_back(NodeBehavior::LosingResponses);
     for batches in 1..=2 {
         writer.write(&WriteRow { values: Some(vec![Value::Int(1)]), ..row(1, 0) }).await.unwrap();
         writer.flush().await.unwrap();

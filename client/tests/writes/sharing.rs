@@ -11,7 +11,7 @@ async fn setup() -> (Cluster, GroupWriter<Cluster>, Vec<i64>) {
     let cluster = Cluster::new();
     let group = cluster.client().await.group("test/product@1").await.unwrap();
     let ids = (1_000..).filter(|id| batch(&cluster, *id).0 == batch(&cluster, 0).0).take(200).collect();
-    set_all(&cluster, &Mood::Slow(LATENCY));
+    set_all(&cluster, &NodeBehavior::Slow(LATENCY));
     (cluster, group.writer(&["p_name", "p_units"], WriterOptions::default()).unwrap(), ids)
 }
 
@@ -36,7 +36,7 @@ async fn concurrent_writes_share_requests() {
 async fn writes_of_different_features_are_not_combined() {
     let cluster = Cluster::new();
     let group = cluster.client().await.group("test/product@1").await.unwrap();
-    set_all(&cluster, &Mood::Slow(LATENCY));
+    set_all(&cluster, &NodeBehavior::Slow(LATENCY));
     let writers = ["p_units", "p_name"].map(|name| group.writer(&[name], WriterOptions::default()).unwrap());
     let rows = [WriteRow { values: Some(vec![Value::Null]), ..row(1, 1) }];
     join_all(writers.iter().cycle().take(10).map(|writer| writer.write_rows(&rows))).await;
@@ -46,8 +46,8 @@ async fn writes_of_different_features_are_not_combined() {
 #[tokio::test(start_paused = true)]
 async fn after_a_rejection_each_batch_is_sent_alone() {
     let (cluster, writer, ids) = setup().await;
-    let rejected = Mood::Refusing(ErrorCode::BadRequest);
-    cluster.state().write_moods.extend([Mood::Slow(LATENCY), rejected.clone(), rejected]);
+    let rejected = NodeBehavior::Refusing(ErrorCode::BadRequest);
+    cluster.state().write_behaviors.extend([NodeBehavior::Slow(LATENCY), rejected.clone(), rejected]);
     let results = join_all(ids[..4].iter().map(|id| write(&writer, *id))).await;
     assert_eq!(results.iter().filter(|result| result.is_err()).count(), 1);
     assert!(ids.iter().zip(&results).all(|(id, result)| is_written(&cluster, *id) == result.is_ok()));
@@ -56,7 +56,7 @@ async fn after_a_rejection_each_batch_is_sent_alone() {
 #[tokio::test(start_paused = true)]
 async fn a_lost_response_leaves_every_outcome_unknown_and_resends_nothing() {
     let (cluster, writer, ids) = setup().await;
-    cluster.state().write_moods.extend([Mood::Slow(LATENCY), Mood::Deaf]);
+    cluster.state().write_behaviors.extend([NodeBehavior::Slow(LATENCY), NodeBehavior::LosingResponses]);
     let results = join_all(ids[..4].iter().map(|id| write(&writer, *id))).await;
     assert!(results[1..].iter().all(|result| result.as_ref().is_err_and(WriteError::may_have_happened)));
     assert_eq!(cluster.state().batches, 2);
@@ -77,7 +77,7 @@ async fn cancelling_a_call_does_not_affect_the_others() {
 #[tokio::test(start_paused = true)]
 async fn a_stuck_request_does_not_hold_up_later_writes() {
     let (cluster, writer, ids) = setup().await;
-    cluster.state().write_moods.push_back(Mood::Silent);
+    cluster.state().write_behaviors.push_back(NodeBehavior::Silent);
     tokio::select! {
         biased;
         _ = write(&writer, ids[0]) => panic!("the second write waited for the first"),
@@ -107,10 +107,10 @@ async fn cluster_time_follows_the_nodes_and_is_rarely_requested() {
     stoa_env::sleep(Duration::from_millis(1)).await;
     assert_eq!(client.cluster_time_us().await, before + 1);
 
-    set_all(&cluster, &Mood::Down);
+    set_all(&cluster, &NodeBehavior::Down);
     stoa_env::sleep(Duration::from_secs(10)).await;
     assert!((7_019_000_000..7_021_000_000).contains(&client.cluster_time_us().await));
-    set_all(&cluster, &Mood::Well);
+    set_all(&cluster, &NodeBehavior::Healthy);
     cluster.state().time_us = 9_000_000_000;
     stoa_env::sleep(Duration::from_secs(1)).await;
     assert_eq!(client.cluster_time_us().await, 9_000_000_000, "a failed sync is retried soon");

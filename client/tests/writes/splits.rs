@@ -7,7 +7,7 @@ use super::*;
 async fn write_across_a_split(cluster: &Cluster, options: WriterOptions) -> Result<WriteAnswer, WriteError> {
     let group = cluster.client().await.group("test/product@1").await.unwrap();
     let writer = group.writer(&["p_name", "p_units"], options).unwrap();
-    cluster.state().write_moods.push_back(Mood::Deaf);
+    cluster.state().write_behaviors.push_back(NodeBehavior::LosingResponses);
     let split = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert_eq!(cluster.state().batches, 1);
