@@ -12,7 +12,7 @@ use stoa_protocol::quota::Quota;
 use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::Value;
 
-use super::fields::{Fields, Notes};
+use super::fields::{Diagnostics, Fields};
 use super::kinds::parse_duration_us;
 use super::node::{Content, Node};
 
@@ -25,17 +25,17 @@ pub(super) const OF_FEATURES: [&str; 3] = ["owner", "tags", "personal"];
 
 /// Parses a document's metadata. Returns `None` if it has errors, which go to `diagnostics`, or if its kind has no
 /// metadata.
-pub(super) fn about(notes: &mut Notes<'_>, node: &Node, definition: &Definition) -> Option<About> {
+pub(super) fn about(diagnostics: &mut Diagnostics<'_>, node: &Node, definition: &Definition) -> Option<About> {
     let DefinitionId::Of(subject) = definition.id() else { return None };
     let features = match (&subject, definition) {
         (Subject::Group(_), Definition::Group(group)) => {
             let names = group.features.iter().map(|feature| feature.name.as_str());
-            about_features(notes, node, &names.collect::<Vec<_>>())
+            about_features(diagnostics, node, &names.collect::<Vec<_>>())
         }
         (Subject::Source(_), _) => return None,
         _ => Some(Vec::new()),
     };
-    let mut fields = Fields::known(notes, node, String::new())?;
+    let mut fields = Fields::known(diagnostics, node, String::new())?;
     let owner = owner(&mut fields);
     let tags = texts(&mut fields, "tags", TAGS_MAX);
     let sources = texts(&mut fields, "sources", TAGS_MAX);
@@ -63,9 +63,13 @@ pub(super) fn about(notes: &mut Notes<'_>, node: &Node, definition: &Definition)
 }
 
 /// The `cluster` and `mirrors` of a project.
-pub(super) fn location(notes: &mut Notes<'_>, node: &Node, definition: &Definition) -> Option<LocationDefinition> {
+pub(super) fn location(
+    diagnostics: &mut Diagnostics<'_>,
+    node: &Node,
+    definition: &Definition,
+) -> Option<LocationDefinition> {
     let Definition::Project(project) = definition else { return None };
-    let mut fields = Fields::known(notes, node, String::new())?;
+    let mut fields = Fields::known(diagnostics, node, String::new())?;
     if !fields.has("cluster") && !fields.has("mirrors") {
         return None;
     }
@@ -80,23 +84,23 @@ pub(super) fn location(notes: &mut Notes<'_>, node: &Node, definition: &Definiti
     Some(location)
 }
 
-fn about_features(notes: &mut Notes<'_>, node: &Node, names: &[&str]) -> Option<Vec<AboutFeature>> {
+fn about_features(diagnostics: &mut Diagnostics<'_>, node: &Node, names: &[&str]) -> Option<Vec<AboutFeature>> {
     let mut items = Vec::new();
     for list in ["features", "aggregates"] {
         if let Some(Content::List(nodes)) =
-            Fields::known(notes, node, String::new())?.value(list).map(|node| &node.content)
+            Fields::known(diagnostics, node, String::new())?.value(list).map(|node| &node.content)
         {
             items.extend(nodes.iter().enumerate().map(|(at, item)| (format!("{list}[{at}]"), item)));
         }
     }
     let mut all = Vec::new();
     for ((path, item), name) in items.into_iter().zip(names) {
-        let mut fields = Fields::known(notes, item, path)?;
+        let mut fields = Fields::known(diagnostics, item, path)?;
         let (owner, tags) = (owner(&mut fields), texts(&mut fields, "tags", TAGS_MAX));
         let personal = if fields.has("personal") { fields.flag("personal").map(Some) } else { Some(None) };
-        let said = AboutFeature { name: (*name).to_owned(), owner: owner?, tags: tags?, personal: personal? };
-        if said.personal.is_some() || !said.owner.is_empty() || !said.tags.is_empty() {
-            all.push(said);
+        let metadata = AboutFeature { name: (*name).to_owned(), owner: owner?, tags: tags?, personal: personal? };
+        if metadata.personal.is_some() || !metadata.owner.is_empty() || !metadata.tags.is_empty() {
+            all.push(metadata);
         }
     }
     Some(all)
@@ -115,11 +119,11 @@ fn texts(fields: &mut Fields<'_, '_, '_>, name: &str, limit: usize) -> Option<Ve
 }
 
 pub(super) fn freshness(fields: &mut Fields<'_, '_, '_>) -> Option<Option<i64>> {
-    let right = "an integer followed by s, m, h or d, such as 15m";
-    let Some(text) = fields.optional_text("freshness", right)? else { return Some(None) };
+    let expected = "an integer followed by s, m, h or d, such as 15m";
+    let Some(text) = fields.optional_text("freshness", expected)? else { return Some(None) };
     let parsed = parse_duration_us(text).filter(|us| *us > 0);
     if parsed.is_none() {
-        fields.wrong("freshness", format!("found the string {text:?}"), format!("expected {right}"));
+        fields.error("freshness", format!("found the string {text:?}"), format!("expected {expected}"));
     }
     parsed.map(Some)
 }
@@ -128,7 +132,7 @@ fn access(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Access>> {
     let Some(node) = fields.value("access") else { return Some(None) };
     let path = fields.path_of("access");
     let mut fields =
-        Fields::of(fields.notes, node, path, &["owners", "writers", "readers", "personal", "audit_reads"])?;
+        Fields::of(fields.diagnostics, node, path, &["owners", "writers", "readers", "personal", "audit_reads"])?;
     let [owners, writers, readers, personal] =
         ["owners", "writers", "readers", "personal"].map(|name| principals(&mut fields, name));
     let audit_reads = match fields.value("audit_reads").map(|node| &node.content) {
@@ -136,7 +140,7 @@ fn access(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Access>> {
         Some(Content::Integer(1)) => 1_000_000,
         Some(Content::Float(share)) if (0.0..=1.0).contains(share) => (share * 1e6).round() as u32,
         Some(_) => {
-            fields.wrong("audit_reads", "invalid fraction", "expected a number from 0 (none) to 1 (all), such as 0.01");
+            fields.error("audit_reads", "invalid fraction", "expected a number from 0 (none) to 1 (all), such as 0.01");
             return None;
         }
     };
@@ -147,13 +151,13 @@ fn quota(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Quota>> {
     let Some(node) = fields.value("quota") else { return Some(None) };
     let (path, names) =
         (fields.path_of("quota"), ["requests_per_s", "rows_per_s", "mib_per_s", "at_once", "memory_mib"]);
-    let mut fields = Fields::of(fields.notes, node, path, &names)?;
+    let mut fields = Fields::of(fields.diagnostics, node, path, &names)?;
     let [requests_per_s, rows_per_s, mib_per_s, at_once, _] =
         names.map(|name| match fields.value(name).map(|node| &node.content) {
             None => Some(0),
             Some(Content::Integer(count @ 1..=4_000_000_000)) => u32::try_from(*count).ok(),
             Some(_) => {
-                fields.wrong(name, "invalid count", "expected a positive integer; omit the field for no limit");
+                fields.error(name, "invalid count", "expected a positive integer; omit the field for no limit");
                 None
             }
         });
@@ -164,7 +168,7 @@ fn quota(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Quota>> {
 /// The part of `quota` that is an extension. [`quota`] reports its errors.
 pub(super) fn memory_quota(fields: &mut Fields<'_, '_, '_>, name: &str) -> Option<MemoryQuota> {
     let node = fields.value(name).filter(|node| matches!(node.content, Content::Mapping(_)))?;
-    match Fields::known(fields.notes, node, String::new())?.value("memory_mib")?.content {
+    match Fields::known(fields.diagnostics, node, String::new())?.value("memory_mib")?.content {
         Content::Integer(mib @ 1..) => mib.try_into().ok().map(MemoryQuota::new),
         _ => None,
     }
@@ -189,12 +193,12 @@ fn principals(fields: &mut Fields<'_, '_, '_>, name: &str) -> Option<Vec<String>
 fn deprecated(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Deprecated>> {
     let Some(node) = fields.value("deprecated") else { return Some(None) };
     let path = fields.path_of("deprecated");
-    let mut fields = Fields::of(fields.notes, node, path, &["on", "use"])?;
-    let right = "the removal date, such as 2027-03-01";
-    let text = fields.text("on", right)?;
+    let mut fields = Fields::of(fields.diagnostics, node, path, &["on", "use"])?;
+    let expected = "the removal date, such as 2027-03-01";
+    let text = fields.text("on", expected)?;
     let instead = fields.optional_text("use", "the replacement, such as shop/rank@2")?;
     let Ok(Value::Date(on)) = parse_value(FeatureType::Date, text) else {
-        fields.wrong("on", format!("found the string {text:?}"), format!("expected {right}"));
+        fields.error("on", format!("found the string {text:?}"), format!("expected {expected}"));
         return None;
     };
     Some(Some(Deprecated { on, instead: instead.unwrap_or_default().to_owned() }))

@@ -23,7 +23,7 @@ const AMONG_DEFAULT: u16 = 50;
 pub(super) fn add_aggregates(fields: &mut Fields<'_, '_, '_>, group: &mut GroupDefinition) -> Option<()> {
     if !fields.has("aggregates") {
         if fields.has("event_id") {
-            fields.wrong("event_id", "it needs `aggregates`; other rows can already be repeated safely", "remove it");
+            fields.error("event_id", "it needs `aggregates`; other rows can already be repeated safely", "remove it");
             return None;
         }
         return Some(());
@@ -31,7 +31,7 @@ pub(super) fn add_aggregates(fields: &mut Fields<'_, '_, '_>, group: &mut GroupD
     let known = [&KNOWN[..], &OF_FEATURES].concat();
     let items = fields.list("aggregates", AGGREGATES_MAX)?.iter().enumerate();
     let parsed = Vec::from_iter(items.map(|(at, item)| {
-        aggregate(&mut Fields::of(fields.notes, item, format!("aggregates[{at}]"), &known)?, &group.features)
+        aggregate(&mut Fields::of(fields.diagnostics, item, format!("aggregates[{at}]"), &known)?, &group.features)
     }));
     let (features, aggregates, variants): (Vec<_>, Vec<_>, Vec<_>) = parsed.into_iter().collect::<Option<_>>()?;
     let mut options = Options::default();
@@ -43,7 +43,7 @@ pub(super) fn add_aggregates(fields: &mut Fields<'_, '_, '_>, group: &mut GroupD
     if let Some(after_us) = options.ttl_us_min(&aggregates) {
         group.ttl.get_or_insert(Ttl { after_us, on_expired: OnExpired::Expire });
     } else if fields.value("history").is_some_and(|node| matches!(node.content, Content::Text(_))) {
-        fields.wrong("history", "training needs all events of lifetime aggregates", "use `history: true`");
+        fields.error("history", "training needs all events of lifetime aggregates", "use `history: true`");
         return None;
     }
     fields.checked("aggregates", Layout::new(&group.features)).map(drop)
@@ -73,7 +73,7 @@ fn aggregate(fields: &mut Fields<'_, '_, '_>, features: &[Feature]) -> Option<(F
     let mut aggregate = Aggregate { filter, ..Aggregate::new(function, of?, window_us?) };
     if fields.has("hop") {
         if aggregate.is_lifetime() {
-            fields.wrong("hop", "a lifetime aggregate has no hop", "remove this field");
+            fields.error("hop", "a lifetime aggregate has no hop", "remove this field");
             return None;
         }
         aggregate.hop_us = duration(fields, "hop")?;
@@ -84,8 +84,8 @@ fn aggregate(fields: &mut Fields<'_, '_, '_>, features: &[Feature]) -> Option<(F
 }
 
 fn function(fields: &mut Fields<'_, '_, '_>) -> Option<(Function, Option<Variant>)> {
-    let right = "count, sum, mean, stddev, min, max, last, most_frequent or distinct";
-    let name = fields.text("function", right)?;
+    let expected = "count, sum, mean, stddev, min, max, last, most_frequent or distinct";
+    let name = fields.text("function", expected)?;
     let owners: [(_, &[_]); 3] =
         [("limit", &["last", "most_frequent", "distinct"]), ("among", &["most_frequent"]), ("align", &["last"])];
     let limit = |fields: &mut Fields<'_, '_, '_>| count(fields, "limit", None, VALUES_MAX);
@@ -107,12 +107,12 @@ fn function(fields: &mut Fields<'_, '_, '_>) -> Option<(Function, Option<Variant
         }
         "distinct" => (Function::Distinct(limit(fields)?), None),
         _ => {
-            fields.wrong("function", format!("found the string {name:?}"), format!("expected {right}"));
+            fields.error("function", format!("found the string {name:?}"), format!("expected {expected}"));
             return None;
         }
     };
     if let Some((field, functions)) = owners.iter().find(|(field, of)| fields.has(field) && !of.contains(&name)) {
-        fields.wrong(field, format!("it applies only to {}", functions.join(", ")), "remove this field");
+        fields.error(field, format!("it applies only to {}", functions.join(", ")), "remove this field");
         return None;
     }
     Some(parsed)
@@ -121,7 +121,7 @@ fn function(fields: &mut Fields<'_, '_, '_>) -> Option<(Function, Option<Variant
 fn event_id(fields: &mut Fields<'_, '_, '_>, aggregates: &[Aggregate], features: &[Feature]) -> Option<EventId> {
     let node = fields.value("event_id")?;
     let id = if let Content::Mapping(_) = node.content {
-        let fields = &mut Fields::of(fields.notes, node, "event_id".into(), &["columns", "horizon", "limit"])?;
+        let fields = &mut Fields::of(fields.diagnostics, node, "event_id".into(), &["columns", "horizon", "limit"])?;
         let mut id = EventId::new(columns(fields, "columns", features)?, aggregates);
         id.limit = count(fields, "limit", Some(id.limit), EVENT_IDS_MAX)?;
         if fields.has("horizon") {
@@ -150,7 +150,7 @@ fn input(fields: &mut Fields<'_, '_, '_>, features: &[Feature]) -> Option<Option
 fn position(fields: &mut Fields<'_, '_, '_>, field: &str, name: &str, features: &[Feature]) -> Option<u16> {
     let found = features.iter().position(|feature| feature.name == name);
     if found.is_none() {
-        fields.wrong(field, format!("found the string {name:?}"), format!("expected {A_FEATURE}"));
+        fields.error(field, format!("found the string {name:?}"), format!("expected {A_FEATURE}"));
     }
     found.map(|at| at as u16)
 }
@@ -162,7 +162,7 @@ fn count(fields: &mut Fields<'_, '_, '_>, name: &str, default: Option<u16>, max:
         Some(_) => None,
     };
     if count.is_none() {
-        fields.wrong(name, "the number of values to keep is missing or invalid", format!("expected 1 to {max}"));
+        fields.error(name, "the number of values to keep is missing or invalid", format!("expected 1 to {max}"));
     }
     count
 }
@@ -176,11 +176,11 @@ fn period(fields: &mut Fields<'_, '_, '_>, name: &str) -> Option<i64> {
 }
 
 fn duration(fields: &mut Fields<'_, '_, '_>, name: &str) -> Option<i64> {
-    let right = "an integer followed by s, m, h or d, such as 1h";
-    let text = fields.text(name, right)?;
+    let expected = "an integer followed by s, m, h or d, such as 1h";
+    let text = fields.text(name, expected)?;
     let parsed = parse_duration_us(text);
     if parsed.is_none() {
-        fields.wrong(name, format!("found the string {text:?}"), format!("expected {right}"));
+        fields.error(name, format!("found the string {text:?}"), format!("expected {expected}"));
     }
     parsed
 }

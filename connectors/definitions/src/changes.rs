@@ -91,11 +91,11 @@ impl Changes {
         let Extended { base: wanted, extensions: mut wanted_extensions, .. } = wanted;
         let deletes = delete != Delete::Nothing;
         let all_of = |definitions: &[Definition]| {
-            let said = |definition: &Definition| match definition.id() {
+            let metadata = |definition: &Definition| match definition.id() {
                 DefinitionId::Of(subject) => Some(DefinitionId::About(subject)),
                 _ => None,
             };
-            let ids = definitions.iter().flat_map(|definition| [Some(definition.id()), said(definition)]).flatten();
+            let ids = definitions.iter().flat_map(|definition| [Some(definition.id()), metadata(definition)]).flatten();
             // Older nodes cannot decode the ID of a history setting or location, so those are fetched separately.
             ids.filter(|id| !id.is_history() && !id.is_location()).collect::<BTreeSet<_>>()
         };
@@ -130,7 +130,7 @@ impl Changes {
         }
         for (id, pair) in &mut pairs {
             let states_quota = pair.after.about.as_ref().is_some_and(|about| about.quota.is_some());
-            pair.settle(id, deletes);
+            pair.merge_omitted(id, deletes);
             if let DefinitionId::Of(subject) = id {
                 pair.before.extensions = known_extensions.remove(subject).unwrap_or_default();
                 pair.after.extensions = wanted_extensions.remove(subject).unwrap_or_default();
@@ -143,7 +143,7 @@ impl Changes {
         }
         let mut found = Self { pairs, wanted };
         if delete == Delete::Some {
-            found.need_groups()?;
+            found.check_keeps_a_group()?;
         }
         for (id, Pair { before, after, loss }) in &mut found.pairs {
             if let (DefinitionId::Of(Subject::Group(name)), Some(_)) = (id, &before.definition)
@@ -165,12 +165,12 @@ impl Changes {
     }
 
     /// Fails if a project with several feature groups would lose all of them.
-    fn need_groups(&self) -> anyhow::Result<()> {
+    fn check_keeps_a_group(&self) -> anyhow::Result<()> {
         let mut groups: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
         for (id, pair) in &self.pairs {
             if let (DefinitionId::Of(Subject::Group(name)), Some(_)) = (id, &pair.before.definition) {
                 let (all, gone) = groups.entry(&name.project).or_default();
-                (*all, *gone) = (*all + 1, *gone + usize::from(pair.goes()));
+                (*all, *gone) = (*all + 1, *gone + usize::from(pair.is_deleted()));
             }
         }
         match groups.iter().find(|(_, (all, gone))| *all > 1 && all == gone) {
@@ -185,22 +185,22 @@ impl Changes {
     /// The numbers of created, changed, deleted and unchanged definitions, in that order.
     pub fn counts(&self) -> [usize; 4] {
         let count = |is: fn(&Pair) -> bool| self.pairs.values().filter(|pair| is(pair)).count();
-        [count(Pair::is_new), count(Pair::differs), count(Pair::goes), count(Pair::stays)]
+        [count(Pair::is_new), count(Pair::is_changed), count(Pair::is_deleted), count(Pair::is_unchanged)]
     }
 
     /// Whether the catalog would stay unchanged.
     pub fn is_empty(&self) -> bool {
-        self.pairs.values().all(Pair::stays)
+        self.pairs.values().all(Pair::is_unchanged)
     }
 
     /// Builds the change request. Its preconditions make it fail if the affected definitions have changed since the
     /// comparison.
     pub fn request(&self) -> ChangeRequest {
-        let changing = || self.pairs.iter().filter(|(_, pair)| !pair.stays());
-        let is_said = |subject: &Subject| {
+        let changing = || self.pairs.iter().filter(|(_, pair)| !pair.is_unchanged());
+        let has_metadata = |subject: &Subject| {
             self.wanted.iter().any(|wanted| matches!(wanted, Definition::About(about) if about.subject == *subject))
         };
-        let (mut seen, mut silent) = (Vec::new(), Vec::new());
+        let (mut seen, mut resets) = (Vec::new(), Vec::new());
         for (id, Pair { before, after, .. }) in changing() {
             let mut note = |id, known: Option<Definition>| {
                 seen.push(Seen { id, fingerprint: known.as_ref().map_or(0, Definition::fingerprint) });
@@ -220,7 +220,7 @@ impl Changes {
                 && after.definition.is_some()
             {
                 note(DefinitionId::About(subject.clone()), before.about.clone().map(Definition::About));
-                silent.extend((!is_said(subject)).then(|| Definition::About(About::nothing(subject.clone()))));
+                resets.extend((!has_metadata(subject)).then(|| Definition::About(About::nothing(subject.clone()))));
             }
         }
         let changes = |definition: &&Definition| {
@@ -229,12 +229,12 @@ impl Changes {
                 // `history: false` must not need cluster version 12.
                 Definition::History(_) => pair.before.history != pair.after.history,
                 Definition::Location(_) => pair.before.location != pair.after.location,
-                _ => !pair.stays(),
+                _ => !pair.is_unchanged(),
             }
         };
         // Send the definitions as given, not merged with the catalog's, because they may reset earlier settings.
-        let definitions = self.wanted.iter().filter(changes).cloned().chain(silent).collect();
-        let gone = changing().filter(|(_, pair)| pair.goes()).map(|(id, _)| id.clone()).collect();
+        let definitions = self.wanted.iter().filter(changes).cloned().chain(resets).collect();
+        let gone = changing().filter(|(_, pair)| pair.is_deleted()).map(|(id, _)| id.clone()).collect();
         ChangeRequest { definitions, gone, seen }
     }
 
@@ -256,8 +256,8 @@ impl Changes {
     /// Formats the plan for the user, with a line diff of the YAML for each changed definition.
     pub fn text(&self) -> String {
         let mut out = String::new();
-        for (id, pair) in self.pairs.iter().filter(|(_, pair)| !pair.stays()) {
-            let (sign, lines) = match (pair.is_new(), pair.goes()) {
+        for (id, pair) in self.pairs.iter().filter(|(_, pair)| !pair.is_unchanged()) {
+            let (sign, lines) = match (pair.is_new(), pair.is_deleted()) {
                 (true, _) => ('+', String::new()),
                 (_, true) => ('-', String::new()),
                 _ => ('~', differences(&document(&pair.before), &document(&pair.after))),
@@ -277,13 +277,13 @@ impl Changes {
 
     /// Lists the changes in machine-readable form.
     pub fn list(&self) -> Vec<Change> {
-        let action = |pair: &Pair| match (pair.is_new(), pair.goes()) {
+        let action = |pair: &Pair| match (pair.is_new(), pair.is_deleted()) {
             (true, _) => "create",
             (_, true) => "delete",
             _ => "change",
         };
         let text = |side: &Document| side.definition.as_ref().map(|_| document(side));
-        let all = self.pairs.iter().filter(|(_, pair)| !pair.stays());
+        let all = self.pairs.iter().filter(|(_, pair)| !pair.is_unchanged());
         all.map(|(id, pair)| Change {
             action: action(pair),
             name: id.to_string(),
@@ -296,7 +296,7 @@ impl Changes {
 
     /// The sources that read their records differently, and keep their checkpoints.
     pub(crate) fn corrected_sources(&self) -> Vec<&SourceDefinition> {
-        let kept = self.pairs.values().filter(|pair| pair.differs() && pair.loss.is_none());
+        let kept = self.pairs.values().filter(|pair| pair.is_changed() && pair.loss.is_none());
         let mapping = |source: &SourceDefinition, options: &Extensions| {
             let mut source = source.clone();
             (source.description, source.dead_letter_topic) = Default::default();
@@ -329,31 +329,31 @@ impl Pair {
     /// Computes the resulting document by carrying over what the new one omits. A document without metadata keeps the
     /// old metadata, unless `deletes` is set. Access rules, personal data flags, history and location always stay until
     /// they are replaced explicitly.
-    fn settle(&mut self, id: &DefinitionId, deletes: bool) {
+    fn merge_omitted(&mut self, id: &DefinitionId, deletes: bool) {
         let (DefinitionId::Of(subject), Some(_)) = (id, &self.after.definition) else { return };
         let history = self.after.history.take().or_else(|| self.before.history.clone());
         self.after.history = history.filter(|history| history.setting != HistorySetting::Off);
         self.after.location = self.after.location.take().or_else(|| self.before.location.clone());
         let known = self.before.about.as_ref();
-        let said = match &self.after.about {
-            Some(said) => said.over(known),
+        let metadata = match &self.after.about {
+            Some(metadata) => metadata.over(known),
             None if deletes => About::nothing(subject.clone()).over(known),
             None => return self.after.about.clone_from(&self.before.about),
         };
-        self.after.about = (!said.is_empty()).then_some(said);
+        self.after.about = (!metadata.is_empty()).then_some(metadata);
     }
 
     fn is_new(&self) -> bool {
         self.before.definition.is_none()
     }
-    fn goes(&self) -> bool {
+    fn is_deleted(&self) -> bool {
         self.after.definition.is_none()
     }
-    fn stays(&self) -> bool {
+    fn is_unchanged(&self) -> bool {
         self.before == self.after
     }
-    fn differs(&self) -> bool {
-        !self.stays() && !self.is_new() && !self.goes()
+    fn is_changed(&self) -> bool {
+        !self.is_unchanged() && !self.is_new() && !self.is_deleted()
     }
 }
 

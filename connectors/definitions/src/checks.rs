@@ -13,7 +13,8 @@ pub(super) fn checks(fields: &mut Fields<'_, '_, '_>, name: &str) -> Option<Chec
         return None;
     }
     let items = fields.list(name, CHECKS_MAX)?.iter().enumerate();
-    let parsed = items.map(|(at, item)| check(&mut Fields::of(fields.notes, item, format!("{name}[{at}]"), &KNOWN)?));
+    let parsed =
+        items.map(|(at, item)| check(&mut Fields::of(fields.diagnostics, item, format!("{name}[{at}]"), &KNOWN)?));
     Vec::from_iter(parsed).into_iter().collect()
 }
 
@@ -25,7 +26,7 @@ fn check(fields: &mut Fields<'_, '_, '_>) -> Option<Check> {
         match node.content {
             Content::Integer(1) | Content::Float(1.0) => {}
             Content::Float(share) if share > 0.0 && share < 1.0 => check.mostly = Some(share),
-            _ => fields.wrong(
+            _ => fields.error(
                 "mostly",
                 format!("found {}", node.describe()),
                 "expected a share above 0 and up to 1, such as 0.99",
@@ -35,7 +36,7 @@ fn check(fields: &mut Fields<'_, '_, '_>) -> Option<Check> {
     match fields.optional_text("on_failure", "reject or warn")? {
         None | Some("reject") => {}
         Some("warn") => check.warns = true,
-        Some(other) => fields.wrong("on_failure", format!("found {other:?}"), "expected reject or warn"),
+        Some(other) => fields.error("on_failure", format!("found {other:?}"), "expected reject or warn"),
     }
     Some(check)
 }

@@ -7,13 +7,17 @@ use stoa_protocol::extension::{Extension, Extensions};
 use stoa_protocol::limits::VIEW_FEATURES_MAX;
 use stoa_protocol::source_shape::{AbsentIsNull, Explode, SourceFilter};
 
-use super::fields::{Fields, Notes};
+use super::fields::{Diagnostics, Fields};
 use super::node::Node;
 use super::sources;
 
 /// The extensions of a document, if it has any. Errors go to `diagnostics`.
-pub(super) fn extensions(notes: &mut Notes<'_>, node: &Node, definition: &Definition) -> Option<Extensions> {
-    let fields = Fields::known(notes, node, String::new())?;
+pub(super) fn extensions(
+    diagnostics: &mut Diagnostics<'_>,
+    node: &Node,
+    definition: &Definition,
+) -> Option<Extensions> {
+    let fields = Fields::known(diagnostics, node, String::new())?;
     let mut parser = Parser { fields, definition, found: Extensions::default() };
     parser.option(|fields, name| fields.text(name, "a URL").map(Documentation::new));
     parser.option(super::freshness::share);
@@ -56,12 +60,12 @@ impl Parser<'_, '_, '_> {
 }
 
 fn drift_interval(fields: &mut Fields<'_, '_, '_>, name: &str) -> Option<DriftInterval> {
-    let right = "never, or a positive integer followed by s, m, h or d, such as 1h";
-    let text = fields.text(name, right)?;
+    let expected = "never, or a positive integer followed by s, m, h or d, such as 1h";
+    let text = fields.text(name, expected)?;
     let seconds = super::kinds::parse_duration_us(text).and_then(|us| u32::try_from(us / 1_000_000).ok());
     let seconds = seconds.filter(|seconds| *seconds > 0).or((text == "never").then_some(0));
     if seconds.is_none() {
-        fields.wrong(name, format!("found the string {text:?}"), format!("expected {right}"));
+        fields.error(name, format!("found the string {text:?}"), format!("expected {expected}"));
     }
     seconds.map(DriftInterval::new).filter(|interval| *interval != DriftInterval::DEFAULT)
 }

@@ -7,13 +7,13 @@ use stoa_protocol::codec::{DecodeError, check_name};
 use stoa_protocol::limits::DESCRIPTION_BYTES_MAX;
 
 use super::error::{DefinitionError, ERRORS_MAX};
-use super::node::{Content, Node, Spot};
+use super::node::{Content, Node, Position};
 
-const NAME_RIGHT: &str = "a string of 1 to 64 characters from a-z, 0-9 and _, starting with a letter";
+const EXPECTED_NAME: &str = "a string of 1 to 64 characters from a-z, 0-9 and _, starting with a letter";
 
 /// Collects the errors of one document.
 #[derive(Debug)]
-pub(super) struct Notes<'a> {
+pub(super) struct Diagnostics<'a> {
     pub file: &'a str,
     pub document: usize,
     /// The number of lines in the file before the document.
@@ -21,65 +21,76 @@ pub(super) struct Notes<'a> {
     pub errors: &'a mut Vec<DefinitionError>,
 }
 
-impl Notes<'_> {
+impl Diagnostics<'_> {
     /// Records an error at a position relative to the document.
-    pub fn add(&mut self, spot: Spot, field: impl Into<String>, problem: impl Into<String>, right: impl Into<String>) {
+    pub fn add(
+        &mut self,
+        position: Position,
+        field: impl Into<String>,
+        problem: impl Into<String>,
+        expected: impl Into<String>,
+    ) {
         if self.errors.len() < ERRORS_MAX {
             self.errors.push(DefinitionError {
                 file: self.file.to_owned(),
                 document: self.document,
-                line: self.lines_before + spot.line,
-                column: spot.column,
+                line: self.lines_before + position.line,
+                column: position.column,
                 field: field.into(),
                 problem: problem.into(),
-                right: right.into(),
+                right: expected.into(),
             });
         }
     }
 
     /// Records a validation error from the protocol crate.
-    pub fn add_decode(&mut self, spot: Spot, field: impl Into<String>, error: &DecodeError) {
+    pub fn add_decode(&mut self, position: Position, field: impl Into<String>, error: &DecodeError) {
         match error {
             DecodeError::Invalid { field: what, value, allowed } => {
-                self.add(spot, field, format!("{what} is {value}"), format!("expected {allowed}"));
+                self.add(position, field, format!("{what} is {value}"), format!("expected {allowed}"));
             }
-            other => self.add(spot, field, other.to_string(), ""),
+            other => self.add(position, field, other.to_string(), ""),
         }
     }
 }
 
 /// The fields of one mapping.
 pub(super) struct Fields<'n, 'a, 'e> {
-    pub notes: &'n mut Notes<'e>,
+    pub diagnostics: &'n mut Diagnostics<'e>,
     /// Where the mapping starts.
-    pub spot: Spot,
+    pub position: Position,
     /// Its path in the document, such as `features[2]`. It is empty at the top level.
     path: String,
-    fields: &'a [(String, Spot, Node)],
+    fields: &'a [(String, Position, Node)],
 }
 
 impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
     /// Opens a mapping, and records an error for each field that is not `known`. Records an error and returns `None` if
     /// `node` is not a mapping.
-    pub fn of(notes: &'n mut Notes<'e>, node: &'a Node, path: String, known: &[&str]) -> Option<Self> {
+    pub fn of(diagnostics: &'n mut Diagnostics<'e>, node: &'a Node, path: String, known: &[&str]) -> Option<Self> {
         let Content::Mapping(fields) = &node.content else {
-            notes.add(node.spot, path, format!("found {}", node.describe()), list_of("expected a mapping with", known));
+            diagnostics.add(
+                node.position,
+                path,
+                format!("found {}", node.describe()),
+                list_of("expected a mapping with", known),
+            );
             return None;
         };
-        let this = Self { notes, spot: node.spot, path, fields };
-        for (name, spot, _) in fields {
+        let this = Self { diagnostics, position: node.position, path, fields };
+        for (name, position, _) in fields {
             if !known.contains(&name.as_str()) {
                 let field = this.path_of(name);
-                this.notes.add(*spot, field, "unknown field", list_of("valid fields are", known));
+                this.diagnostics.add(*position, field, "unknown field", list_of("valid fields are", known));
             }
         }
         Some(this)
     }
 
     /// Opens a mapping whose field names were already checked.
-    pub fn known(notes: &'n mut Notes<'e>, node: &'a Node, path: String) -> Option<Self> {
+    pub fn known(diagnostics: &'n mut Diagnostics<'e>, node: &'a Node, path: String) -> Option<Self> {
         let Content::Mapping(fields) = &node.content else { return None };
-        Some(Self { notes, spot: node.spot, path, fields })
+        Some(Self { diagnostics, position: node.position, path, fields })
     }
 
     /// The path of a field in the document.
@@ -88,45 +99,45 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
     }
 
     /// Records an error at a field, or at the mapping if the field is absent.
-    pub fn wrong(&mut self, name: &str, problem: impl Into<String>, right: impl Into<String>) {
-        let spot = self.find(name).map_or(self.spot, |node| node.spot);
+    pub fn error(&mut self, name: &str, problem: impl Into<String>, expected: impl Into<String>) {
+        let position = self.find(name).map_or(self.position, |node| node.position);
         let field = self.path_of(name);
-        self.notes.add(spot, field, problem, right);
+        self.diagnostics.add(position, field, problem, expected);
     }
 
     /// Reads a required string.
-    pub fn text(&mut self, name: &str, right: &str) -> Option<&'a str> {
-        let node = self.required(name, right)?;
+    pub fn text(&mut self, name: &str, expected: &str) -> Option<&'a str> {
+        let node = self.required(name, expected)?;
         match &node.content {
             Content::Text(text) => Some(text),
             _ => {
-                self.wrong(name, format!("found {}", node.describe()), format!("expected {right}"));
+                self.error(name, format!("found {}", node.describe()), format!("expected {expected}"));
                 None
             }
         }
     }
 
     /// Reads an optional string. Returns `Some(None)` if it is absent, and `None` on an error.
-    pub fn optional_text(&mut self, name: &str, right: &str) -> Option<Option<&'a str>> {
+    pub fn optional_text(&mut self, name: &str, expected: &str) -> Option<Option<&'a str>> {
         match self.find(name).map(|node| &node.content) {
             None | Some(Content::Null) => Some(None),
-            Some(_) => self.text(name, right).map(Some),
+            Some(_) => self.text(name, expected).map(Some),
         }
     }
 
     /// Reads a required string that must be a valid name.
     pub fn name(&mut self, name: &str, what: &'static str) -> Option<String> {
-        let text = self.text(name, NAME_RIGHT)?;
+        let text = self.text(name, EXPECTED_NAME)?;
         self.checked(name, check_name(what, text))?;
         Some(text.to_owned())
     }
 
     /// Reads the description, which is empty if absent.
     pub fn description(&mut self) -> Option<String> {
-        let right = format!("a string of up to {DESCRIPTION_BYTES_MAX} bytes");
-        let text = self.optional_text("description", &right)?.unwrap_or_default();
+        let expected = format!("a string of up to {DESCRIPTION_BYTES_MAX} bytes");
+        let text = self.optional_text("description", &expected)?.unwrap_or_default();
         if text.len() > DESCRIPTION_BYTES_MAX {
-            self.wrong("description", format!("it is {} bytes long", text.len()), format!("expected {right}"));
+            self.error("description", format!("it is {} bytes long", text.len()), format!("expected {expected}"));
             return None;
         }
         Some(text.to_owned())
@@ -134,12 +145,12 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
 
     /// Reads the required version, which must be positive.
     pub fn version(&mut self) -> Option<u32> {
-        let right = "a positive integer";
-        let node = self.required("version", right)?;
+        let expected = "a positive integer";
+        let node = self.required("version", expected)?;
         match node.content {
             Content::Integer(v) if v >= 1 && v <= i128::from(u32::MAX) => Some(v as u32),
             _ => {
-                self.wrong("version", format!("found {}", node.describe()), format!("expected {right}"));
+                self.error("version", format!("found {}", node.describe()), format!("expected {expected}"));
                 None
             }
         }
@@ -147,12 +158,12 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
 
     /// Reads a required list of 1 to `limit` items.
     pub fn list(&mut self, name: &str, limit: usize) -> Option<&'a [Node]> {
-        let right = format!("a list of 1 to {limit} items");
-        let node = self.required(name, &right)?;
+        let expected = format!("a list of 1 to {limit} items");
+        let node = self.required(name, &expected)?;
         match &node.content {
             Content::List(items) if !items.is_empty() && items.len() <= limit => Some(items),
             _ => {
-                self.wrong(name, format!("found {}", node.describe()), format!("expected {right}"));
+                self.error(name, format!("found {}", node.describe()), format!("expected {expected}"));
                 None
             }
         }
@@ -161,10 +172,10 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
     /// Reads the name of a feature or key column. File columns can have names that are invalid here, so the error
     /// suggests a valid name that matches the same column.
     pub fn column_name(&mut self, what: &'static str) -> Option<String> {
-        let text = self.text("name", NAME_RIGHT)?;
+        let text = self.text("name", EXPECTED_NAME)?;
         let Err(error) = check_name(what, text) else { return Some(text.to_owned()) };
         match name_for(text) {
-            Some(name) => self.wrong(
+            Some(name) => self.error(
                 "name",
                 format!("{what} is {text:?}, but names may contain only a-z, 0-9 and _"),
                 format!(
@@ -196,12 +207,19 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
             match &item.content {
                 Content::Text(text) => match check(text) {
                     Ok(()) if !given.insert(text) => {
-                        self.notes.add(item.spot, field, format!("{text} is listed twice"), "remove the duplicate");
+                        self.diagnostics.add(
+                            item.position,
+                            field,
+                            format!("{text} is listed twice"),
+                            "remove the duplicate",
+                        );
                     }
                     Ok(()) => names.push(text.clone()),
-                    Err(error) => self.notes.add_decode(item.spot, field, &error),
+                    Err(error) => self.diagnostics.add_decode(item.position, field, &error),
                 },
-                _ => self.notes.add(item.spot, field, format!("found {}", item.describe()), "expected a name"),
+                _ => {
+                    self.diagnostics.add(item.position, field, format!("found {}", item.describe()), "expected a name")
+                }
             }
         }
         (names.len() == items.len()).then_some(names)
@@ -209,9 +227,9 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
 
     /// Returns the value of a validation result, or records its error at the field.
     pub fn checked<T>(&mut self, name: &str, result: Result<T, DecodeError>) -> Option<T> {
-        let spot = self.find(name).map_or(self.spot, |node| node.spot);
+        let position = self.find(name).map_or(self.position, |node| node.position);
         let field = self.path_of(name);
-        result.inspect_err(|error| self.notes.add_decode(spot, field, error)).ok()
+        result.inspect_err(|error| self.diagnostics.add_decode(position, field, error)).ok()
     }
 
     /// Reads a boolean, which is false if absent.
@@ -220,7 +238,7 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
             None => Some(false),
             Some(Node { content: Content::Bool(flag), .. }) => Some(*flag),
             Some(node) => {
-                self.wrong(name, format!("found {}", node.describe()), "expected true or false");
+                self.error(name, format!("found {}", node.describe()), "expected true or false");
                 None
             }
         }
@@ -236,11 +254,11 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         self.find(name).is_some_and(|node| node.content != Content::Null)
     }
 
-    fn required(&mut self, name: &str, right: &str) -> Option<&'a Node> {
+    fn required(&mut self, name: &str, expected: &str) -> Option<&'a Node> {
         let node = self.find(name);
         if node.is_none() {
             let field = self.path_of(name);
-            self.notes.add(self.spot, field, "the field is missing", format!("expected {right}"));
+            self.diagnostics.add(self.position, field, "the field is missing", format!("expected {expected}"));
         }
         node
     }

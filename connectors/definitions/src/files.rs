@@ -65,7 +65,7 @@ pub fn load_inputs(inputs: Vec<Input>, python: &dyn Fn() -> Command) -> anyhow::
             bail!("{} has no .yaml file", path.display());
         }
     }
-    let (mut definitions, mut extensions, mut wrong) = (Vec::new(), ExtensionMap::new(), Vec::new());
+    let (mut definitions, mut extensions, mut problems) = (Vec::new(), ExtensionMap::new(), Vec::new());
     let mut given: BTreeMap<DefinitionId, usize> = BTreeMap::new();
     for (at, file) in files.iter().enumerate() {
         let found = match file {
@@ -78,13 +78,13 @@ pub fn load_inputs(inputs: Vec<Input>, python: &dyn Fn() -> Command) -> anyhow::
         // A file may be reached twice, by its name and through its directory.
         let is_same = |other: usize| other == at || (matches!(file, Input::Path(_)) && files[other] == *file);
         match found {
-            Err(errors) => wrong.push(errors.to_string()),
+            Err(errors) => problems.push(errors.to_string()),
             Ok(found) => {
                 extensions.extend(found.extensions);
                 for definition in found.base {
                     if let Some(first) = given.insert(definition.id(), at).filter(|first| !is_same(*first)) {
                         let (file, first) = (file.name(), files[first].name());
-                        wrong
+                        problems
                             .push(format!("{file}: {} is already defined in {first}; define it once", definition.id()));
                     }
                     definitions.push(definition);
@@ -92,8 +92,8 @@ pub fn load_inputs(inputs: Vec<Input>, python: &dyn Fn() -> Command) -> anyhow::
             }
         }
     }
-    if !wrong.is_empty() {
-        bail!("{}", wrong.join("\n"));
+    if !problems.is_empty() {
+        bail!("{}", problems.join("\n"));
     }
     Ok(Extended::new(in_order(definitions), extensions))
 }
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repository_is_read_whole_and_what_is_wrong_in_each_file_is_said() {
+    fn a_directory_is_read_recursively_and_each_files_errors_are_reported() {
         let dir = tempfile::tempdir().unwrap();
         let put = |name: &str, text: &str| {
             let path = dir.path().join(name);
@@ -177,10 +177,10 @@ mod tests {
         assert_eq!(ids, ["project shop", "project crm", grant, "metadata of project shop"]);
         put("c.yaml", "kind: project\nname: shop\n");
         put("d.yaml", "kind: projekt\n");
-        let wrong = load_files(&[dir.path().to_owned()]).unwrap_err().to_string();
+        let problems = load_files(&[dir.path().to_owned()]).unwrap_err().to_string();
         assert!(
-            wrong.contains("c.yaml: project shop is already defined in") && wrong.contains("d.yaml:1:7: "),
-            "{wrong}"
+            problems.contains("c.yaml: project shop is already defined in") && problems.contains("d.yaml:1:7: "),
+            "{problems}"
         );
         assert!(load_files(&[dir.path().join("e")]).is_err());
     }

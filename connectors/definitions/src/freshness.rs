@@ -18,9 +18,9 @@ pub(super) fn share(fields: &mut Fields<'_, '_, '_>, name: &str) -> Option<Fresh
         _ => None,
     };
     if share.is_none() {
-        fields.wrong(name, "invalid fraction", "expected a number from 0 (one row) to 1 (all rows), such as 0.5");
+        fields.error(name, "invalid fraction", "expected a number from 0 (one row) to 1 (all rows), such as 0.5");
     } else if !fields.has("freshness") {
-        fields.wrong(name, "there is no freshness target", "add `freshness` next to it");
+        fields.error(name, "there is no freshness target", "add `freshness` next to it");
     }
     share
 }
@@ -30,7 +30,7 @@ pub(super) fn of_features(fields: &mut Fields<'_, '_, '_>, definition: &Definiti
     let Content::List(nodes) = &fields.value("features")?.content else { return None };
     let mut found = FeatureFreshness::default();
     for (at, (node, feature)) in nodes.iter().zip(&group.features).enumerate() {
-        let mut fields = Fields::known(fields.notes, node, format!("features[{at}]"))?;
+        let mut fields = Fields::known(fields.diagnostics, node, format!("features[{at}]"))?;
         let share = share(&mut fields, FreshnessShare::NAME);
         found.targets.extend(freshness(&mut fields).flatten().map(|us| (feature.name.clone(), (us, share))));
     }

@@ -23,7 +23,7 @@ use stoa_protocol::value::Value;
 
 use super::about::{OF_ALL, OF_FEATURES, OF_GROUPS, OF_PROJECTS};
 use super::aggregates::add_aggregates;
-use super::fields::{Fields, Notes};
+use super::fields::{Diagnostics, Fields};
 use super::node::{Content, Node};
 use super::sources::source;
 use super::views::view;
@@ -31,26 +31,31 @@ use super::views::view;
 const KINDS: &str = "project, entity, feature_group, grant, feature_view or source";
 
 /// Parses the definition in a document. Returns `None` if it has errors, which go to `diagnostics`.
-pub(super) fn definition(notes: &mut Notes<'_>, node: &Node) -> Option<Definition> {
+pub(super) fn definition(diagnostics: &mut Diagnostics<'_>, node: &Node) -> Option<Definition> {
     let Content::Mapping(fields) = &node.content else {
-        notes.add(node.spot, "", format!("the document is {}", node.describe()), "expected a mapping with `kind`");
+        diagnostics.add(
+            node.position,
+            "",
+            format!("the document is {}", node.describe()),
+            "expected a mapping with `kind`",
+        );
         return None;
     };
     let Some((_, _, kind)) = fields.iter().find(|(name, _, _)| name == "kind") else {
-        notes.add(node.spot, "kind", "the field is missing", format!("expected {KINDS}"));
+        diagnostics.add(node.position, "kind", "the field is missing", format!("expected {KINDS}"));
         return None;
     };
-    let before = notes.errors.len();
+    let before = diagnostics.errors.len();
     let found = match &kind.content {
-        Content::Text(kind) if kind == "project" => project(notes, node).map(Definition::Project),
-        Content::Text(kind) if kind == "entity" => entity(notes, node).map(Definition::Entity),
-        Content::Text(kind) if kind == "feature_group" => group(notes, node).map(Definition::Group),
-        Content::Text(kind) if kind == "grant" => grant(notes, node).map(Definition::Grant),
-        Content::Text(kind) if kind == "feature_view" => view(notes, node),
-        Content::Text(kind) if kind == "source" => source(notes, node).map(Definition::Source),
+        Content::Text(kind) if kind == "project" => project(diagnostics, node).map(Definition::Project),
+        Content::Text(kind) if kind == "entity" => entity(diagnostics, node).map(Definition::Entity),
+        Content::Text(kind) if kind == "feature_group" => group(diagnostics, node).map(Definition::Group),
+        Content::Text(kind) if kind == "grant" => grant(diagnostics, node).map(Definition::Grant),
+        Content::Text(kind) if kind == "feature_view" => view(diagnostics, node),
+        Content::Text(kind) if kind == "source" => source(diagnostics, node).map(Definition::Source),
         _ => {
-            notes.add(
-                kind.spot,
+            diagnostics.add(
+                kind.position,
                 "kind",
                 format!("{} is not a valid kind", kind.describe()),
                 format!("expected {KINDS}"),
@@ -58,12 +63,12 @@ pub(super) fn definition(notes: &mut Notes<'_>, node: &Node) -> Option<Definitio
             None
         }
     };
-    found.filter(|_| notes.errors.len() == before)
+    found.filter(|_| diagnostics.errors.len() == before)
 }
 
-fn project(notes: &mut Notes<'_>, node: &Node) -> Option<ProjectDefinition> {
+fn project(diagnostics: &mut Diagnostics<'_>, node: &Node) -> Option<ProjectDefinition> {
     let mut fields = Fields::of(
-        notes,
+        diagnostics,
         node,
         String::new(),
         &[&["kind", "name", "description"], &OF_ALL[..], &OF_PROJECTS, &field_names(ItemKind::Project)].concat(),
@@ -73,15 +78,15 @@ fn project(notes: &mut Notes<'_>, node: &Node) -> Option<ProjectDefinition> {
     Some(ProjectDefinition { name: name?, description: description? })
 }
 
-fn entity(notes: &mut Notes<'_>, node: &Node) -> Option<Entity> {
+fn entity(diagnostics: &mut Diagnostics<'_>, node: &Node) -> Option<Entity> {
     let known = [&["kind", "name", "keys", "partition_by", "description"], &OF_ALL[..]].concat();
-    let mut fields = Fields::of(notes, node, String::new(), &known)?;
+    let mut fields = Fields::of(diagnostics, node, String::new(), &known)?;
     let name = fields.name("name", "the name of an entity");
     let description = fields.description();
     let items = fields.list("keys", KEY_COLUMNS_MAX);
     let keys = items.and_then(|items| {
         let keys: Vec<_> =
-            items.iter().enumerate().filter_map(|(at, item)| key_column(fields.notes, at, item)).collect();
+            items.iter().enumerate().filter_map(|(at, item)| key_column(fields.diagnostics, at, item)).collect();
         (keys.len() == items.len()).then_some(keys)
     });
     let prefix = match fields.has("partition_by") {
@@ -95,7 +100,7 @@ fn entity(notes: &mut Notes<'_>, node: &Node) -> Option<Entity> {
         Some(prefix) if names.starts_with(&prefix.iter().map(String::as_str).collect::<Vec<_>>()) => prefix.len(),
         Some(prefix) => {
             let problem = format!("[{}] is not a prefix of the key columns", prefix.join(", "));
-            fields.wrong(
+            fields.error(
                 "partition_by",
                 problem,
                 format!("expected the leading columns of [{}], in this order", names.join(", ")),
@@ -108,15 +113,15 @@ fn entity(notes: &mut Notes<'_>, node: &Node) -> Option<Entity> {
     Some(entity)
 }
 
-fn key_column(notes: &mut Notes<'_>, at: usize, node: &Node) -> Option<KeyColumn> {
-    let mut fields = Fields::of(notes, node, format!("keys[{at}]"), &["name", "type"])?;
+fn key_column(diagnostics: &mut Diagnostics<'_>, at: usize, node: &Node) -> Option<KeyColumn> {
+    let mut fields = Fields::of(diagnostics, node, format!("keys[{at}]"), &["name", "type"])?;
     let name = fields.column_name("the name of a key column");
     let text = fields.text("type", "Bool, Int8, Int16, Int32, Int64, String, Date, Timestamp or Binary");
     let ty = text.and_then(|text| fields.checked("type", KeyType::parse(text)));
     Some(KeyColumn { name: name?, ty: ty? })
 }
 
-fn group(notes: &mut Notes<'_>, node: &Node) -> Option<GroupDefinition> {
+fn group(diagnostics: &mut Diagnostics<'_>, node: &Node) -> Option<GroupDefinition> {
     let known = [
         "kind",
         "project",
@@ -134,7 +139,7 @@ fn group(notes: &mut Notes<'_>, node: &Node) -> Option<GroupDefinition> {
         "event_id",
     ];
     let known = [&known[..], &OF_ALL, &OF_GROUPS, &field_names(ItemKind::Group)].concat();
-    let mut fields = Fields::of(notes, node, String::new(), &known)?;
+    let mut fields = Fields::of(diagnostics, node, String::new(), &known)?;
     let project = fields.name("project", "the name of a project");
     let name = fields.name("name", "the name of a feature group");
     let version = fields.version();
@@ -148,10 +153,15 @@ fn group(notes: &mut Notes<'_>, node: &Node) -> Option<GroupDefinition> {
         let mut features: Vec<Feature> = Vec::with_capacity(items.len());
         let mut names = BTreeSet::new();
         for (at, item) in items.iter().enumerate() {
-            if let Some(feature) = feature(fields.notes, at, item) {
+            if let Some(feature) = feature(fields.diagnostics, at, item) {
                 if !names.insert(feature.name.clone()) {
                     let problem = format!("{} is listed twice", feature.name);
-                    fields.notes.add(item.spot, format!("features[{at}].name"), problem, "list each feature once");
+                    fields.diagnostics.add(
+                        item.position,
+                        format!("features[{at}].name"),
+                        problem,
+                        "list each feature once",
+                    );
                 }
                 features.push(feature);
             }
@@ -178,9 +188,13 @@ fn group(notes: &mut Notes<'_>, node: &Node) -> Option<GroupDefinition> {
 
 /// Parses the `history` field of a feature group. Returns `None` if it is omitted or has an error, which goes to
 /// `diagnostics`.
-pub(super) fn history(notes: &mut Notes<'_>, node: &Node, definition: &Definition) -> Option<HistoryDefinition> {
+pub(super) fn history(
+    diagnostics: &mut Diagnostics<'_>,
+    node: &Node,
+    definition: &Definition,
+) -> Option<HistoryDefinition> {
     let DefinitionId::Of(Subject::Group(group)) = definition.id() else { return None };
-    let mut fields = Fields::known(notes, node, String::new())?;
+    let mut fields = Fields::known(diagnostics, node, String::new())?;
     let value = fields.value("history")?;
     let setting = match &value.content {
         Content::Bool(true) => Some(HistorySetting::On),
@@ -189,31 +203,31 @@ pub(super) fn history(notes: &mut Notes<'_>, node: &Node, definition: &Definitio
         _ => None,
     };
     if setting.is_none() {
-        let right = "expected true, false, or a retention period from 1s to 36500d, such as 400d";
-        fields.wrong("history", format!("found {}", value.describe()), right);
+        let expected = "expected true, false, or a retention period from 1s to 36500d, such as 400d";
+        fields.error("history", format!("found {}", value.describe()), expected);
     }
     Some(HistoryDefinition { group, setting: setting? })
 }
 
 /// Parses `event_time`, which is a column name, or a mapping with a column and its unit.
 fn event_time(fields: &mut Fields<'_, '_, '_>) -> Option<(Option<String>, Option<Unit>)> {
-    let right = format!(
+    let expected = format!(
         "the name of the file column that holds the event time (up to {COLUMN_NAME_BYTES_MAX} bytes), \
          none, or {{column: ts, unit: ms}}"
     );
     if let Some(node @ Node { content: Content::Mapping(_), .. }) = fields.value("event_time") {
         let path = fields.path_of("event_time");
-        let mut fields = Fields::of(fields.notes, node, path, &["column", "unit"])?;
+        let mut fields = Fields::of(fields.diagnostics, node, path, &["column", "unit"])?;
         let column = fields.text("column", "the name of a file column").and_then(|text| {
             fields.checked("column", check_column_name("the event time column", text)).map(|()| text.to_owned())
         });
         let unit = unit(&mut fields);
         return Some((Some(column?), unit?));
     }
-    match fields.optional_text("event_time", &right)? {
+    match fields.optional_text("event_time", &expected)? {
         None | Some("none") => Some((None, None)),
         Some(text) if check_column_name("", text).is_err() => {
-            fields.wrong("event_time", format!("found the string {text:?}"), format!("expected {right}"));
+            fields.error("event_time", format!("found the string {text:?}"), format!("expected {expected}"));
             None
         }
         Some(text) => Some((Some(text.to_owned()), None)),
@@ -222,19 +236,19 @@ fn event_time(fields: &mut Fields<'_, '_, '_>) -> Option<(Option<String>, Option
 
 /// Parses the unit of numeric times in files. `Some(None)` means that the loader infers it.
 fn unit(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Unit>> {
-    let right = "s, ms, us or ns since 1970, or date for 20241231";
-    let Some(text) = fields.optional_text("unit", right)? else { return Some(None) };
+    let expected = "s, ms, us or ns since 1970, or date for 20241231";
+    let Some(text) = fields.optional_text("unit", expected)? else { return Some(None) };
     fields.checked("unit", Unit::parse(text)).map(Some)
 }
 
 fn ttl(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Ttl>> {
-    let right = "an integer followed by s, m, h or d, from 1s to 3650d, such as 30d";
-    let text = fields.optional_text("ttl", right);
+    let expected = "an integer followed by s, m, h or d, from 1s to 3650d, such as 30d";
+    let text = fields.optional_text("ttl", expected);
     let on_expired = on_expired(fields);
     let (text, on_expired) = (text?, on_expired?);
     let Some(text) = text else {
         if on_expired.is_some() {
-            fields.wrong(
+            fields.error(
                 "on_expired",
                 "the feature group has no ttl, so rows never expire",
                 "set a ttl or remove this field",
@@ -246,30 +260,30 @@ fn ttl(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Ttl>> {
     let ttl = parse_duration_us(text).map(|after_us| Ttl { after_us, on_expired: on_expired.unwrap_or_default() });
     let ttl = ttl.filter(|ttl| ttl.check().is_ok());
     if ttl.is_none() {
-        fields.wrong("ttl", format!("found the string {text:?}"), format!("expected {right}"));
+        fields.error("ttl", format!("found the string {text:?}"), format!("expected {expected}"));
     }
     ttl.map(Some)
 }
 
 fn on_expired(fields: &mut Fields<'_, '_, '_>) -> Option<Option<OnExpired>> {
-    let right = "expire (an expired row has no values) or serve_last (it keeps its last values, marked as expired)";
-    match fields.optional_text("on_expired", right)? {
+    let expected = "expire (an expired row has no values) or serve_last (it keeps its last values, marked as expired)";
+    match fields.optional_text("on_expired", expected)? {
         None => Some(None),
         Some("expire") => Some(Some(OnExpired::Expire)),
         Some("serve_last") => Some(Some(OnExpired::ServeLast)),
         Some(text) => {
-            fields.wrong("on_expired", format!("found the string {text:?}"), format!("expected {right}"));
+            fields.error("on_expired", format!("found the string {text:?}"), format!("expected {expected}"));
             None
         }
     }
 }
 
 fn late_horizon(fields: &mut Fields<'_, '_, '_>) -> Option<i64> {
-    let right = "an integer followed by s, m, h or d, such as 7d";
-    let Some(text) = fields.optional_text("late_horizon", right)? else { return Some(LATE_HORIZON_US_DEFAULT) };
+    let expected = "an integer followed by s, m, h or d, such as 7d";
+    let Some(text) = fields.optional_text("late_horizon", expected)? else { return Some(LATE_HORIZON_US_DEFAULT) };
     let parsed = parse_duration_us(text);
     if parsed.is_none() {
-        fields.wrong("late_horizon", format!("found the string {text:?}"), format!("expected {right}"));
+        fields.error("late_horizon", format!("found the string {text:?}"), format!("expected {expected}"));
     }
     parsed
 }
@@ -291,17 +305,17 @@ pub(super) fn parse_duration_us(text: &str) -> Option<i64> {
     digits.parse::<i64>().ok()?.checked_mul(seconds)?.checked_mul(1_000_000)
 }
 
-fn feature(notes: &mut Notes<'_>, at: usize, node: &Node) -> Option<Feature> {
+fn feature(diagnostics: &mut Diagnostics<'_>, at: usize, node: &Node) -> Option<Feature> {
     let known = [
         &["name", "type", "unit", "storage", "description", "aliases", "default", "dropped"],
         &OF_FEATURES[..],
         &super::freshness::OF_FEATURES,
     ]
     .concat();
-    let mut fields = Fields::of(notes, node, format!("features[{at}]"), &known)?;
+    let mut fields = Fields::of(diagnostics, node, format!("features[{at}]"), &known)?;
     let name = fields.column_name("the name of a feature");
-    let right = "a feature type, such as Int32, String or \"FixedArray<Float32, 16>\"";
-    let text = fields.text("type", right);
+    let expected = "a feature type, such as Int32, String or \"FixedArray<Float32, 16>\"";
+    let text = fields.text("type", expected);
     let ty = text.and_then(|text| fields.checked("type", FeatureType::parse(text)));
     let storage = storage(&mut fields, ty);
     let description = fields.description();
@@ -317,7 +331,7 @@ fn feature(notes: &mut Notes<'_>, at: usize, node: &Node) -> Option<Feature> {
         Some(node) => match default_bytes(ty, storage, node) {
             Ok(bytes) => Some(bytes),
             Err(problem) => {
-                fields.wrong("default", problem, format!("expected a value of type {ty}"));
+                fields.error("default", problem, format!("expected a value of type {ty}"));
                 return None;
             }
         },
@@ -398,16 +412,16 @@ fn check_group(group: &GroupDefinition) -> Result<(), stoa_protocol::DecodeError
     whole.check()
 }
 
-fn grant(notes: &mut Notes<'_>, node: &Node) -> Option<GrantDefinition> {
-    let mut fields = Fields::of(notes, node, String::new(), &["kind", "project", "group", "features", "to"])?;
+fn grant(diagnostics: &mut Diagnostics<'_>, node: &Node) -> Option<GrantDefinition> {
+    let mut fields = Fields::of(diagnostics, node, String::new(), &["kind", "project", "group", "features", "to"])?;
     let project = fields.name("project", "the name of a project");
-    let right = "name@version, such as household_profile@1";
-    let text = fields.text("group", right);
+    let expected = "name@version, such as household_profile@1";
+    let text = fields.text("group", expected);
     let group = text.and_then(|text| {
         // The protocol parses only full names, but a grant has its project in a separate field, so use a placeholder.
         let parts = parse_full_name("a feature group", &format!("x/{text}")).ok();
         if parts.is_none() {
-            fields.wrong("group", format!("found the string {text:?}"), format!("expected {right}"));
+            fields.error("group", format!("found the string {text:?}"), format!("expected {expected}"));
         }
         parts
     });

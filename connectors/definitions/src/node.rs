@@ -7,12 +7,12 @@ use serde_saphyr::{Location, Spanned};
 
 /// A line and column in the parsed text, starting at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Spot {
+pub(super) struct Position {
     pub line: usize,
     pub column: usize,
 }
 
-impl From<Location> for Spot {
+impl From<Location> for Position {
     fn from(location: Location) -> Self {
         Self { line: location.line() as usize, column: location.column() as usize }
     }
@@ -22,7 +22,7 @@ impl From<Location> for Spot {
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Node {
     /// Where it starts.
-    pub spot: Spot,
+    pub position: Position,
     /// Its value.
     pub content: Content,
 }
@@ -37,7 +37,7 @@ pub(super) enum Content {
     Text(String),
     List(Vec<Node>),
     /// The keys, their positions and their values, in document order.
-    Mapping(Vec<(String, Spot, Node)>),
+    Mapping(Vec<(String, Position, Node)>),
 }
 
 impl Node {
@@ -66,7 +66,7 @@ impl Node {
 impl<'de> Deserialize<'de> for Node {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let spanned = Spanned::<Content>::deserialize(deserializer)?;
-        Ok(Self { spot: spanned.referenced.into(), content: spanned.value })
+        Ok(Self { position: spanned.referenced.into(), content: spanned.value })
     }
 }
 
@@ -136,12 +136,12 @@ mod tests {
         let text = "# note\nkind: x\nlist:\n  - {a: 1,\n     b: no}\n  - 2.5\nempty:\nflag: true\n";
         let node = Node::parse(text).unwrap();
         let Content::Mapping(fields) = &node.content else { panic!("{node:?}") };
-        let lines: Vec<_> = fields.iter().map(|(name, spot, _)| (name.as_str(), spot.line)).collect();
+        let lines: Vec<_> = fields.iter().map(|(name, position, _)| (name.as_str(), position.line)).collect();
         assert_eq!(lines, [("kind", 2), ("list", 3), ("empty", 7), ("flag", 8)]);
         let Content::List(items) = &fields[1].2.content else { panic!("{node:?}") };
         let Content::Mapping(inner) = &items[0].content else { panic!("{node:?}") };
-        assert_eq!(inner[1].2, Node { spot: Spot { line: 5, column: 9 }, content: Content::Text("no".into()) });
-        assert_eq!(items[1], Node { spot: Spot { line: 6, column: 5 }, content: Content::Float(2.5) });
+        assert_eq!(inner[1].2, Node { position: Position { line: 5, column: 9 }, content: Content::Text("no".into()) });
+        assert_eq!(items[1], Node { position: Position { line: 6, column: 5 }, content: Content::Float(2.5) });
         assert_eq!(fields[2].2.content, Content::Null);
         assert_eq!(fields[3].2.content, Content::Bool(true));
     }

@@ -11,9 +11,9 @@ use stoa_protocol::extension::{Extended, ExtensionMap};
 use super::about::{about, location};
 use super::error::{DefinitionError, DefinitionErrors};
 use super::extensions::extensions;
-use super::fields::Notes;
+use super::fields::Diagnostics;
 use super::kinds::{definition, history};
-use super::node::{Node, Spot};
+use super::node::{Node, Position};
 
 /// The maximum size of a definition file, enough for tens of thousands of features with descriptions.
 pub const DEFINITIONS_BYTES_MAX: usize = 4 << 20;
@@ -31,7 +31,7 @@ pub(super) fn load_extended(path: &Path) -> Result<Extended<Vec<Definition>>, De
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(DEFINITIONS_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
     if let Err(error) = read {
-        return Err(whole_file(
+        return Err(file_error(
             &name,
             format!("the file cannot be read: {error}"),
             "expected a file of YAML documents",
@@ -42,7 +42,7 @@ pub(super) fn load_extended(path: &Path) -> Result<Extended<Vec<Definition>>, De
         // Truncation at the limit can split a character, but the size is the error that the user needs to see.
         Err(_) if bytes.len() > DEFINITIONS_BYTES_MAX => Err(too_large(&name)),
         Err(error) => {
-            Err(whole_file(&name, format!("the file is not UTF-8 at byte {}", error.valid_up_to()), "save it as UTF-8"))
+            Err(file_error(&name, format!("the file is not UTF-8 at byte {}", error.valid_up_to()), "save it as UTF-8"))
         }
     }
 }
@@ -70,10 +70,10 @@ pub fn parse_extended(file: &str, text: &str) -> Result<Extended<Vec<Definition>
     let documents = split_documents(&text);
     if documents.len() > DOCUMENTS_MAX {
         let problem = format!("the file has {} documents", documents.len());
-        return Err(whole_file(file, problem, &format!("the limit is {DOCUMENTS_MAX}; split it")));
+        return Err(file_error(file, problem, &format!("the limit is {DOCUMENTS_MAX}; split it")));
     }
     if documents.is_empty() {
-        return Err(whole_file(
+        return Err(file_error(
             file,
             "the file has no definitions".into(),
             "expected documents with `kind`, separated by `---`",
@@ -85,32 +85,32 @@ pub fn parse_extended(file: &str, text: &str) -> Result<Extended<Vec<Definition>
     // The document that first defined each name, to report duplicates.
     let mut first: BTreeMap<String, usize> = BTreeMap::new();
     for (at, (lines_before, text)) in documents.into_iter().enumerate() {
-        let mut notes = Notes { file, document: at + 1, lines_before, errors: &mut errors };
+        let mut diagnostics = Diagnostics { file, document: at + 1, lines_before, errors: &mut errors };
         let node = match Node::parse(text) {
             Ok(node) => node,
             Err(error) => {
-                let spot = error.location().map_or(Spot { line: 1, column: 1 }, Spot::from);
+                let position = error.location().map_or(Position { line: 1, column: 1 }, Position::from);
                 // Drop the parser's line number, which is relative to the document.
                 let error = error.to_string();
                 let why = error.rsplit_once(" at line ").map_or(error.as_str(), |(why, _)| why);
-                notes.add(spot, "", format!("invalid YAML: {why}"), "");
+                diagnostics.add(position, "", format!("invalid YAML: {why}"), "");
                 continue;
             }
         };
-        let Some(found) = definition(&mut notes, &node) else { continue };
-        let said = about(&mut notes, &node, &found).filter(|about| !about.is_empty());
-        let history = history(&mut notes, &node, &found);
-        let location = location(&mut notes, &node, &found);
-        extended.extend(found.subject().zip(extensions(&mut notes, &node, &found)));
+        let Some(found) = definition(&mut diagnostics, &node) else { continue };
+        let metadata = about(&mut diagnostics, &node, &found).filter(|about| !about.is_empty());
+        let history = history(&mut diagnostics, &node, &found);
+        let location = location(&mut diagnostics, &node, &found);
+        extended.extend(found.subject().zip(extensions(&mut diagnostics, &node, &found)));
         match first.entry(identity(&found)) {
             Entry::Occupied(first) => {
                 let problem = format!("{} is already defined in document {}", first.key(), first.get());
-                notes.add(node.spot, "name", problem, "define it once");
+                diagnostics.add(node.position, "name", problem, "define it once");
             }
             Entry::Vacant(new) => {
                 new.insert(at + 1);
                 definitions.push(found);
-                definitions.extend(said.map(Definition::About));
+                definitions.extend(metadata.map(Definition::About));
                 definitions.extend(history.map(Definition::History));
                 definitions.extend(location.map(Definition::Location));
             }
@@ -126,7 +126,7 @@ pub(super) fn without_extensions(
 ) -> Result<Vec<Definition>, DefinitionErrors> {
     let Some((subject, extensions)) = all.extensions.first_key_value() else { return Ok(all.base) };
     let names = Vec::from_iter(extensions.fields().map(|(name, _)| name)).join(", ");
-    Err(whole_file(file, format!("{subject} has options ({names}) that this program cannot apply"), "use `stoa apply`"))
+    Err(file_error(file, format!("{subject} has options ({names}) that this program cannot apply"), "use `stoa apply`"))
 }
 
 /// The name that must be unique within a file, as it appears in messages.
@@ -173,12 +173,13 @@ fn split_documents(text: &str) -> Vec<(usize, &str)> {
 }
 
 fn too_large(file: &str) -> DefinitionErrors {
-    whole_file(file, "the file is too large".into(), &format!("the limit is {DEFINITIONS_BYTES_MAX} bytes; split it"))
+    file_error(file, "the file is too large".into(), &format!("the limit is {DEFINITIONS_BYTES_MAX} bytes; split it"))
 }
 
-fn whole_file(file: &str, problem: String, right: &str) -> DefinitionErrors {
-    let (file, right) = (file.to_owned(), right.to_owned());
-    let error = DefinitionError { file, document: 0, line: 0, column: 0, field: String::new(), problem, right };
+fn file_error(file: &str, problem: String, expected: &str) -> DefinitionErrors {
+    let (file, expected) = (file.to_owned(), expected.to_owned());
+    let error =
+        DefinitionError { file, document: 0, line: 0, column: 0, field: String::new(), problem, right: expected };
     DefinitionErrors { errors: vec![error] }
 }
 
@@ -258,7 +259,7 @@ features:
     }
 
     #[test]
-    fn times_that_files_have_as_numbers_say_what_they_count() {
+    fn numeric_time_columns_can_declare_a_unit() {
         let text = "kind: feature_group\nproject: p\nname: g\nversion: 1\nentity: e\nevent_time: {column: Event Time, unit: ms}\n\
                     features:\n- {name: seen, type: Timestamp, unit: date}\n- {name: n, type: Int64}\n";
         let found = parse_definitions("x", text).unwrap();
@@ -332,7 +333,7 @@ features:
     }
 
     #[test]
-    fn what_may_be_absent_has_its_default() {
+    fn optional_fields_have_defaults() {
         let text = "kind: entity\nname: e\nkeys:\n- name: a\n  type: String\n- name: b\n  type: Date\n---\nkind: \
                     feature_group\nproject: p\nname: g\nversion: 1\nentity: e\nevent_time: none\nfeatures: [{name: x, \
                     type: Bool}]\n...\n";
@@ -347,7 +348,7 @@ features:
     }
 
     #[test]
-    fn what_changes_of_a_feature_is_read_with_defaults_of_every_kind() {
+    fn aliases_storage_and_defaults_of_every_type_are_parsed() {
         let text = r#"
 kind: feature_group
 project: p
@@ -405,11 +406,11 @@ features:
     }
 
     #[test]
-    fn all_errors_of_a_file_are_told_with_document_line_and_field() {
+    fn all_errors_of_a_file_are_reported_with_document_line_and_field() {
         let text = "kind: table\nname: x\n---\nkind: entity\nname: Bad\nkeys: [{name: a, type: Float32}, {name: b}]\n---\nkind: \
                     project\nnam: shop\n---\nkind: [\n---\nkind: project\nname: 7\n";
         let errors = parse_definitions("f.yaml", text).unwrap_err();
-        let told: Vec<String> = errors.errors.iter().map(ToString::to_string).collect();
+        let messages: Vec<String> = errors.errors.iter().map(ToString::to_string).collect();
         let wanted = [
             "f.yaml:1:7: document 1, kind: the string \"table\" is not a valid kind; expected project, entity",
             "f.yaml:5:7: document 2, name: the name of an entity is \"Bad\"; expected 1 to 64 characters (a-z",
@@ -420,14 +421,14 @@ features:
             "document 4: invalid YAML",
             "f.yaml:14:7: document 5, name: found the number 7; expected a string",
         ];
-        assert_eq!(told.len(), wanted.len(), "{told:#?}");
-        for (told, wanted) in told.iter().zip(wanted) {
-            assert!(told.contains(wanted), "{told}\nshould have\n{wanted}");
+        assert_eq!(messages.len(), wanted.len(), "{messages:#?}");
+        for (messages, wanted) in messages.iter().zip(wanted) {
+            assert!(messages.contains(wanted), "{messages}\nshould have\n{wanted}");
         }
     }
 
     #[test]
-    fn each_mistake_says_what_would_be_right() {
+    fn each_error_says_what_was_expected() {
         let group = |changes: &str| {
             format!(
                 "kind: feature_group\nproject: p\nname: g\nversion: 1\nentity: e\nfeatures: [{{name: x, type: Bool}}]\n{changes}"

@@ -8,7 +8,7 @@ use stoa_protocol::source::{DeleteMarker, Deletes, KeyFormat, RecordFormat, Sour
 use stoa_protocol::source_shape::Computed;
 use stoa_protocol::{DecodeError, FeatureType, Value};
 
-use super::fields::{Fields, Notes};
+use super::fields::{Diagnostics, Fields};
 use super::node::{Content, Node};
 
 const KNOWN: [&str; 16] = [
@@ -50,9 +50,10 @@ pub fn parse_start(text: &str) -> Result<StartPosition, DecodeError> {
     }
 }
 
-pub(super) fn source(notes: &mut Notes<'_>, node: &Node) -> Option<SourceDefinition> {
-    let node = without_connection(notes, node);
-    let mut fields = Fields::of(notes, &node, String::new(), &[&KNOWN[..], &field_names(ItemKind::Source)].concat())?;
+pub(super) fn source(diagnostics: &mut Diagnostics<'_>, node: &Node) -> Option<SourceDefinition> {
+    let node = without_connection(diagnostics, node);
+    let mut fields =
+        Fields::of(diagnostics, &node, String::new(), &[&KNOWN[..], &field_names(ItemKind::Source)].concat())?;
     let project = fields.name("project", "the name of a project");
     let name = fields.name("name", "the name of a source");
     let description = fields.description();
@@ -99,14 +100,14 @@ pub(super) fn source(notes: &mut Notes<'_>, node: &Node) -> Option<SourceDefinit
 }
 
 /// Reports connection settings without their values, and returns the other fields.
-fn without_connection(notes: &mut Notes<'_>, node: &Node) -> Node {
+fn without_connection(diagnostics: &mut Diagnostics<'_>, node: &Node) -> Node {
     let mut rest = node.clone();
     if let Content::Mapping(fields) = &mut rest.content {
-        fields.retain(|(name, spot, _)| {
+        fields.retain(|(name, position, _)| {
             let is_connection = CONNECTION.iter().any(|prefix| name.replace(['.', '-'], "_").starts_with(prefix));
             if is_connection {
-                let right = "connection settings are options of `stoa ingest`";
-                notes.add(*spot, name, "the catalog holds no addresses or secrets", right);
+                let expected = "connection settings are options of `stoa ingest`";
+                diagnostics.add(*position, name, "the catalog holds no addresses or secrets", expected);
             }
             !is_connection
         });
@@ -121,30 +122,30 @@ fn group(fields: &mut Fields<'_, '_, '_>, project: Option<&str>) -> Option<FullN
 }
 
 fn choice<T: Copy>(fields: &mut Fields<'_, '_, '_>, field: &str, all: &[T], name: fn(T) -> &'static str) -> Option<T> {
-    let right = format!("one of {}", all.iter().copied().map(name).collect::<Vec<_>>().join(", "));
-    let text = fields.text(field, &right)?;
+    let expected = format!("one of {}", all.iter().copied().map(name).collect::<Vec<_>>().join(", "));
+    let text = fields.text(field, &expected)?;
     let found = all.iter().copied().find(|one| name(*one) == text);
-    fields.checked(field, found.ok_or_else(|| DecodeError::invalid("the format", format!("{text:?}"), right)))
+    fields.checked(field, found.ok_or_else(|| DecodeError::invalid("the format", format!("{text:?}"), expected)))
 }
 
-fn optional(fields: &mut Fields<'_, '_, '_>, name: &str, right: &str) -> Option<Option<String>> {
-    fields.optional_text(name, right).map(|text| text.map(str::to_owned))
+fn optional(fields: &mut Fields<'_, '_, '_>, name: &str, expected: &str) -> Option<Option<String>> {
+    fields.optional_text(name, expected).map(|text| text.map(str::to_owned))
 }
 
 fn paths(fields: &mut Fields<'_, '_, '_>) -> Option<Vec<(String, String)>> {
     let Some(node) = fields.value("fields") else { return Some(Vec::new()) };
     let Content::Mapping(columns) = &node.content else {
-        let right = "expected a mapping from columns to paths, such as {price: offer.amount}";
-        fields.wrong("fields", format!("found {}", node.describe()), right);
+        let expected = "expected a mapping from columns to paths, such as {price: offer.amount}";
+        fields.error("fields", format!("found {}", node.describe()), expected);
         return None;
     };
-    let mut fields = Fields::known(fields.notes, node, "fields".into())?;
+    let mut fields = Fields::known(fields.diagnostics, node, "fields".into())?;
     let paths = columns.iter().map(|(column, _, _)| {
         let path = fields.text(column, PATH)?;
         let parsed = stoa_protocol::field_path::FieldPath::parse(path);
         if parsed.is_err() && path.contains("[*]") {
-            let right = "for one row per element, set `explode: items` and use paths such as items.sku";
-            fields.wrong(column, "a path cannot have a wildcard", right);
+            let expected = "for one row per element, set `explode: items` and use paths such as items.sku";
+            fields.error(column, "a path cannot have a wildcard", expected);
             return None;
         }
         fields.checked(column, parsed)?;
@@ -157,11 +158,11 @@ fn paths(fields: &mut Fields<'_, '_, '_>) -> Option<Vec<(String, String)>> {
 pub(super) fn computed(fields: &mut Fields<'_, '_, '_>, name: &str) -> Option<Computed> {
     let node = fields.value(name)?;
     let Content::Mapping(columns) = &node.content else {
-        let right = "expected a mapping from columns to expressions, such as {total: price * qty}";
-        fields.wrong(name, format!("found {}", node.describe()), right);
+        let expected = "expected a mapping from columns to expressions, such as {total: price * qty}";
+        fields.error(name, format!("found {}", node.describe()), expected);
         return None;
     };
-    let mut fields = Fields::known(fields.notes, node, name.into())?;
+    let mut fields = Fields::known(fields.diagnostics, node, name.into())?;
     let columns = columns.iter().filter_map(|(column, _, value)| {
         let text = match value.content {
             Content::Null | Content::Bool(_) | Content::Integer(_) => json(value),
@@ -179,7 +180,7 @@ pub(super) fn absent_is_null(fields: &mut Fields<'_, '_, '_>, name: &str) -> boo
     match &node.content {
         Content::Text(text) if text == "null" => return true,
         Content::Text(text) if text == "keep" => {}
-        _ => fields.wrong(name, format!("found {}", node.describe()), "expected keep, or \"null\" in quotes"),
+        _ => fields.error(name, format!("found {}", node.describe()), "expected keep, or \"null\" in quotes"),
     }
     false
 }
@@ -190,7 +191,7 @@ fn deletes(fields: &mut Fields<'_, '_, '_>) -> Option<Deletes> {
         Content::Text(text) if text == "tombstones" => Some(Deletes::Tombstones),
         Content::Text(text) if text == "ignore" => Some(Deletes::Ignore),
         Content::Mapping(_) => {
-            let mut fields = Fields::of(fields.notes, node, "deletes".into(), &["field", "equals"])?;
+            let mut fields = Fields::of(fields.diagnostics, node, "deletes".into(), &["field", "equals"])?;
             let field = fields.text("field", PATH);
             let equals = match fields.value("equals").map(|node| &node.content) {
                 Some(Content::Bool(value)) => value.to_string(),
@@ -200,8 +201,8 @@ fn deletes(fields: &mut Fields<'_, '_, '_>) -> Option<Deletes> {
             Some(Deletes::When(DeleteMarker { field: field?.to_owned(), equals }))
         }
         _ => {
-            let right = "expected tombstones, ignore or {field: PATH, equals: VALUE}";
-            fields.wrong("deletes", format!("found {}", node.describe()), right);
+            let expected = "expected tombstones, ignore or {field: PATH, equals: VALUE}";
+            fields.error("deletes", format!("found {}", node.describe()), expected);
             None
         }
     }
@@ -214,7 +215,7 @@ fn hopsworks_group_id(fields: &mut Fields<'_, '_, '_>) -> Option<Option<u64>> {
     {
         return Some(Some(id));
     }
-    fields.wrong(
+    fields.error(
         "hopsworks_group_id",
         format!("found {}", node.describe()),
         "expected the ID of a Hopsworks feature group",

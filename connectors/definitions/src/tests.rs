@@ -105,7 +105,7 @@ fn documents(definitions: &[Definition]) -> Vec<String> {
 }
 
 #[test]
-fn what_is_written_is_read_as_what_it_was() {
+fn definitions_round_trip_through_yaml() {
     for (name, text) in [("all", ALL), ("demo", include_str!("../../../examples/demo/shop.yaml"))] {
         let definitions = parse_definitions(name, text).unwrap_or_else(|errors| panic!("{errors}"));
         let written = documents(&definitions).join("---\n");
@@ -147,7 +147,7 @@ fn the_schema_for_editors_has_the_fields_that_are_read() {
 }
 
 #[test]
-fn what_is_said_in_the_wrong_place_is_pointed_at() {
+fn invalid_metadata_is_reported_with_its_position() {
     for (document, wanted) in [
         ("kind: project\nname: a\nmodels: [m@1]\n", "x:3:1: document 1, models: unknown field"),
         (

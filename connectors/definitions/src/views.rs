@@ -11,7 +11,7 @@ use stoa_protocol::limits::{KEY_COLUMNS_MAX, VIEW_FEATURES_MAX};
 use stoa_protocol::listing::ItemKind;
 
 use super::about::{OF_ALL, OF_VIEWS};
-use super::fields::{Fields, Notes};
+use super::fields::{Diagnostics, Fields};
 use super::node::{Content, Node};
 use super::on_demand::on_demand;
 
@@ -19,10 +19,10 @@ use super::on_demand::on_demand;
 const VIEW_ENTITIES_MAX: usize = 64;
 
 /// Parses a feature view. Returns `None` if it has errors, which go to `diagnostics`.
-pub(super) fn view(notes: &mut Notes<'_>, node: &Node) -> Option<Definition> {
+pub(super) fn view(diagnostics: &mut Diagnostics<'_>, node: &Node) -> Option<Definition> {
     let known = ["kind", "project", "name", "version", "description", "entities", "features", "inputs", "on_demand"];
     let known = [&known[..], &OF_ALL, &OF_VIEWS, &field_names(ItemKind::View)].concat();
-    let mut fields = Fields::of(notes, node, String::new(), &known)?;
+    let mut fields = Fields::of(diagnostics, node, String::new(), &known)?;
     let project = fields.name("project", "the name of a project");
     let name = fields.name("name", "the name of a feature view");
     let version = fields.version();
@@ -31,11 +31,11 @@ pub(super) fn view(notes: &mut Notes<'_>, node: &Node) -> Option<Definition> {
     let entities = items.and_then(|items| {
         let mut entities: Vec<ViewEntity> = Vec::with_capacity(items.len());
         for (at, item) in items.iter().enumerate() {
-            if let Some(entity) = view_entity(fields.notes, at, item) {
+            if let Some(entity) = view_entity(fields.diagnostics, at, item) {
                 if entities.iter().any(|other| other.name() == entity.name()) {
                     let problem = format!("{} is listed twice", entity.name());
-                    let right = "list it once, or give each occurrence its own role: {entity: user, as: buyer}";
-                    fields.notes.add(item.spot, format!("entities[{at}]"), problem, right);
+                    let expected = "list it once, or give each occurrence its own role: {entity: user, as: buyer}";
+                    fields.diagnostics.add(item.position, format!("entities[{at}]"), problem, expected);
                 }
                 entities.push(entity);
             }
@@ -46,11 +46,11 @@ pub(super) fn view(notes: &mut Notes<'_>, node: &Node) -> Option<Definition> {
     let features = items.and_then(|items| {
         let (mut features, mut names) = (Vec::with_capacity(items.len()), BTreeSet::new());
         for (at, item) in items.iter().enumerate() {
-            if let Some(feature) = view_feature(fields.notes, at, item) {
+            if let Some(feature) = view_feature(fields.diagnostics, at, item) {
                 let name = feature.name().to_owned();
                 if names.contains(&name) {
                     let problem = format!("the view already has a feature named {name}");
-                    fields.notes.add(item.spot, format!("features[{at}]"), problem, "rename it with `as`");
+                    fields.diagnostics.add(item.position, format!("features[{at}]"), problem, "rename it with `as`");
                 }
                 names.insert(name);
                 features.push(feature);
@@ -71,16 +71,16 @@ pub(super) fn view(notes: &mut Notes<'_>, node: &Node) -> Option<Definition> {
 }
 
 /// Parses an entity of a view, which is a name or a mapping with a role.
-fn view_entity(notes: &mut Notes<'_>, at: usize, node: &Node) -> Option<ViewEntity> {
+fn view_entity(diagnostics: &mut Diagnostics<'_>, at: usize, node: &Node) -> Option<ViewEntity> {
     let path = format!("entities[{at}]");
     if let Content::Text(name) = &node.content {
         let checked = check_name("the name of an entity", name);
         return checked
-            .inspect_err(|error| notes.add_decode(node.spot, path, error))
+            .inspect_err(|error| diagnostics.add_decode(node.position, path, error))
             .ok()
             .map(|()| name.as_str().into());
     }
-    let mut fields = Fields::of(notes, node, path, &["entity", "as", "keys"])?;
+    let mut fields = Fields::of(diagnostics, node, path, &["entity", "as", "keys"])?;
     let entity = fields.name("entity", "the name of an entity");
     let role = match fields.has("as") {
         true => fields.name("as", "the name of a role").map(Some),
@@ -93,41 +93,47 @@ fn view_entity(notes: &mut Notes<'_>, at: usize, node: &Node) -> Option<ViewEnti
 /// Parses the key columns that callers pass under other names, as in `{user_id: seller_id}`, or that come from
 /// features.
 fn keys_given(fields: &mut Fields<'_, '_, '_>) -> Option<Vec<KeyGiven>> {
-    let right = "a mapping from the entity's key columns to the names that callers use, such as {user_id: seller_id}, \
+    let expected = "a mapping from the entity's key columns to the names that callers use, such as {user_id: seller_id}, \
         or to features, such as {brand_id: {feature: brand_id}}";
     let Some(node) = fields.value("keys") else { return Some(Vec::new()) };
     let Content::Mapping(pairs) = &node.content else {
-        fields.wrong("keys", format!("found {}", node.describe()), format!("expected {right}"));
+        fields.error("keys", format!("found {}", node.describe()), format!("expected {expected}"));
         return None;
     };
     if pairs.is_empty() || pairs.len() > KEY_COLUMNS_MAX {
-        fields.wrong("keys", format!("found {}", node.describe()), format!("expected 1 to {KEY_COLUMNS_MAX} entries"));
+        fields.error("keys", format!("found {}", node.describe()), format!("expected 1 to {KEY_COLUMNS_MAX} entries"));
         return None;
     }
     let mut keys = Vec::with_capacity(pairs.len());
-    for (key, spot, value) in pairs {
+    for (key, position, value) in pairs {
         let path = format!("{}.{key}", fields.path_of("keys"));
         if matches!(value.content, Content::Mapping(_)) {
-            let link = Fields::of(fields.notes, value, path, &["feature"])
+            let link = Fields::of(fields.diagnostics, value, path, &["feature"])
                 .and_then(|mut link| link.name("feature", "the name of a feature in the view"));
             keys.extend(link.map(|link| KeyGiven::from_link(key, &link)));
             continue;
         }
         let Content::Text(given) = &value.content else {
-            fields.notes.add(*spot, path, format!("found {}", value.describe()), format!("expected {right}"));
+            fields.diagnostics.add(
+                *position,
+                path,
+                format!("found {}", value.describe()),
+                format!("expected {expected}"),
+            );
             continue;
         };
         let checked = [key, given].into_iter().try_for_each(|name| check_name("the name of a key column", name));
         match checked {
             Ok(()) => keys.push(KeyGiven { key: key.clone(), given: given.clone() }),
-            Err(error) => fields.notes.add_decode(*spot, path, &error),
+            Err(error) => fields.diagnostics.add_decode(*position, path, &error),
         }
     }
     (keys.len() == pairs.len()).then_some(keys)
 }
 
-fn view_feature(notes: &mut Notes<'_>, at: usize, node: &Node) -> Option<ViewFeatureDefinition> {
-    let mut fields = Fields::of(notes, node, format!("features[{at}]"), &["group", "feature", "of", "as", "hidden"])?;
+fn view_feature(diagnostics: &mut Diagnostics<'_>, at: usize, node: &Node) -> Option<ViewFeatureDefinition> {
+    let mut fields =
+        Fields::of(diagnostics, node, format!("features[{at}]"), &["group", "feature", "of", "as", "hidden"])?;
     let text = fields.text("group", "project/name@version, such as shop/product_catalog@1");
     let group = text.and_then(|text| fields.checked("group", parse_full_name("a feature group", text)));
     let feature = fields.name("feature", "the name of a feature");

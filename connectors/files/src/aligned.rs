@@ -8,7 +8,7 @@ use std::ops::Range;
 const PAGE_BYTES: usize = 4_096;
 
 /// Returns a page-aligned range of `bytes` bytes in `memory`, which grows if necessary. The range is not zeroed.
-pub(crate) fn room(memory: &mut Vec<u8>, bytes: usize) -> Range<usize> {
+pub(crate) fn page_aligned(memory: &mut Vec<u8>, bytes: usize) -> Range<usize> {
     if memory.len() < bytes + PAGE_BYTES {
         memory.resize(bytes + PAGE_BYTES, 0);
     }

@@ -12,10 +12,11 @@ use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::Value;
 use stoa_protocol::{RowColumns, Slices, ValueColumn};
 
-use super::column_formats::{Role, Units};
+use super::column_formats::{ColumnFormats, Role};
 use super::columns::Columns;
 use super::convert::{
-    Faults, JSON_DEPTH_MAX, Source, constant, convert, convert_key, fits, fits_key, laid_out, of_key, spelled,
+    JSON_DEPTH_MAX, RowErrors, Source, constant, convert, convert_key, fits, fits_key, of_key, parse_strings,
+    to_value_column,
 };
 use super::error::LoadError;
 use super::row::{ColumnChunk, RowCheck};
@@ -34,7 +35,7 @@ pub(super) struct ArrowRows {
     pub in_file: usize,
     pub folders: Vec<Option<String>>,
     pub columns: Arc<Columns>,
-    pub units: Arc<Units>,
+    pub formats: Arc<ColumnFormats>,
     pub check: Arc<RowCheck>,
 }
 
@@ -111,27 +112,27 @@ fn allowed(ty: FeatureType) -> String {
 impl ArrowRows {
     /// Converts a batch of Arrow arrays to the types of the feature group.
     pub fn rows(&self, arrays: &[ArrayRef], first_row: u64, rows: usize) -> ColumnChunk {
-        let (columns, mut faults) = (&self.columns, Faults::new(rows));
-        let mut read = |place: String, role: Role, column: usize, ty: FeatureType| -> (ArrayRef, ValueColumn) {
-            faults.begin(place);
-            let spelling = &self.units[&role];
+        let (columns, mut errors) = (&self.columns, RowErrors::new(rows));
+        let mut read = |prefix: String, role: Role, column: usize, ty: FeatureType| -> (ArrayRef, ValueColumn) {
+            errors.set_prefix(prefix);
+            let value_format = &self.formats[&role];
             let array = match column.checked_sub(self.in_file) {
-                Some(folder) => constant(self.folders[folder].as_deref(), spelling, ty, &mut faults),
+                Some(folder) => constant(self.folders[folder].as_deref(), value_format, ty, &mut errors),
                 None => {
                     let at = self.read.binary_search(&column).expect("every column that is read is listed");
-                    spelled(&arrays[at], spelling, ty, &mut faults).unwrap_or_else(|| {
-                        let (array, unit) = (arrays[at].clone(), Some(spelling.unit()));
+                    parse_strings(&arrays[at], value_format, ty, &mut errors).unwrap_or_else(|| {
+                        let (array, unit) = (arrays[at].clone(), Some(value_format.unit()));
                         let source = Source { array, uuid: self.uuids[at], unit };
                         let converted = match role {
-                            Role::Key(at) => convert_key(&source, columns.keys[at].ty, &mut faults),
-                            Role::EventTime | Role::Feature(_) => convert(&source, ty, &mut faults),
+                            Role::Key(at) => convert_key(&source, columns.keys[at].ty, &mut errors),
+                            Role::EventTime | Role::Feature(_) => convert(&source, ty, &mut errors),
                         };
                         converted.expect("check_types has seen that the type fits")
                     })
                 }
             };
-            let laid_out = laid_out(&array, ty, &mut faults);
-            (array, laid_out)
+            let to_value_column = to_value_column(&array, ty, &mut errors);
+            (array, to_value_column)
         };
         let keys: Vec<ValueColumn> = (columns.keys.iter().enumerate())
             .map(|(at, key)| read(format!("key column {}: ", key.name), Role::Key(at), key.column, of_key(key.ty)).1)
@@ -141,27 +142,27 @@ impl ArrowRows {
             .as_ref()
             .map(|(name, column)| read(format!("column {name}: "), Role::EventTime, *column, FeatureType::Timestamp).0);
         let features = columns.features.iter().map(|feature| {
-            let place = format!("column {}: ", feature.name);
-            read(place, Role::Feature(feature.feature), feature.column, feature.ty).1
+            let prefix = format!("column {}: ", feature.name);
+            read(prefix, Role::Feature(feature.feature), feature.column, feature.ty).1
         });
         let features = features.collect();
-        let keys = self.keys(&keys, rows, &mut faults);
+        let keys = self.keys(&keys, rows, &mut errors);
         let event_times = match (&columns.event_time, event_times) {
             (Some((name, _)), Some(times)) => {
-                faults.begin(format!("column {name}: "));
+                errors.set_prefix(format!("column {name}: "));
                 for row in (0..rows).filter(|row| times.null_count() > 0 && times.is_null(*row)) {
-                    faults.note(row, "the event time is null");
+                    errors.record(row, "the event time is null");
                 }
                 times.as_primitive::<TimestampMicrosecondType>().values().to_vec()
             }
             _ => vec![self.check.load_time_us; rows],
         };
         let lines = (first_row + 1..).take(rows).collect();
-        self.check.finish(lines, RowColumns { keys, event_times, columns: features }, faults, Vec::new())
+        self.check.finish(lines, RowColumns { keys, event_times, columns: features }, errors, Vec::new())
     }
 
     /// Encodes the canonical key of each row. An invalid row gets an empty key.
-    fn keys(&self, columns: &[ValueColumn], rows: usize, faults: &mut Faults) -> Slices {
+    fn keys(&self, columns: &[ValueColumn], rows: usize, errors: &mut RowErrors) -> Slices {
         if let ([key], [values]) = (&*self.columns.keys, columns)
             && let Some(keys) = numbers(key.ty, values)
         {
@@ -169,20 +170,20 @@ impl ArrowRows {
         }
         let (mut ends, mut bytes) = (Vec::with_capacity(rows + 1), Vec::with_capacity(rows * 9));
         let mut key: Vec<KeyValue> = Vec::with_capacity(columns.len());
-        faults.begin(String::new());
+        errors.set_prefix(String::new());
         ends.push(0);
         for row in 0..rows {
             key.clear();
             for (column, values) in self.columns.keys.iter().zip(columns) {
                 match values.get(row) {
                     Some(value) => key.push(key_value(column.ty, value)),
-                    None => faults.note(row, &format!("key column {}: the key is null", column.name)),
+                    None => errors.record(row, &format!("key column {}: the key is null", column.name)),
                 }
             }
             if key.len() == columns.len()
                 && let Err(why) = self.check.key(&key, &mut bytes)
             {
-                faults.note(row, &why);
+                errors.record(row, &why);
             }
             ends.push(bytes.len());
         }

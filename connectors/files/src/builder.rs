@@ -6,7 +6,7 @@ use stoa_protocol::{RowColumns, Slices, ValueColumn};
 
 /// Collects the values of one feature.
 #[derive(Debug)]
-pub(crate) struct ColumnFilling {
+pub(crate) struct ColumnBuilder {
     ty: FeatureType,
     /// `None` for values of variable width.
     width: Option<usize>,
@@ -17,7 +17,7 @@ pub(crate) struct ColumnFilling {
     bytes: Vec<u8>,
 }
 
-impl ColumnFilling {
+impl ColumnBuilder {
     pub fn new(ty: FeatureType) -> Self {
         let width = match ty.width() {
             Width::Fixed(width) => Some(width),
@@ -87,18 +87,18 @@ impl ColumnFilling {
 
 /// Collects rows. Callers append the key, event time and values of a row, and then commit it with [`Self::end_row`].
 #[derive(Debug)]
-pub(crate) struct Filling {
+pub(crate) struct RowsBuilder {
     pub lines: Vec<u64>,
     pub keys: Vec<u8>,
     key_ends: Vec<usize>,
     pub event_times: Vec<i64>,
-    pub columns: Vec<ColumnFilling>,
+    pub columns: Vec<ColumnBuilder>,
 }
 
-impl Filling {
+impl RowsBuilder {
     /// Creates a builder for features of these types.
     pub fn new(types: impl Iterator<Item = FeatureType>) -> Self {
-        let columns = types.map(ColumnFilling::new).collect();
+        let columns = types.map(ColumnBuilder::new).collect();
         Self { lines: Vec::new(), keys: Vec::new(), key_ends: vec![0], event_times: Vec::new(), columns }
     }
 
@@ -110,7 +110,7 @@ impl Filling {
     }
 
     /// Discards the incomplete current row.
-    pub fn forget_row(&mut self) {
+    pub fn discard_row(&mut self) {
         let rows = self.lines.len();
         self.keys.truncate(self.key_ends[rows]);
         self.event_times.truncate(rows);
@@ -120,7 +120,7 @@ impl Filling {
     /// Returns the line numbers and the rows.
     pub fn finish(self) -> (Vec<u64>, RowColumns) {
         let keys = Slices::new(self.key_ends, self.keys);
-        let columns = self.columns.into_iter().map(ColumnFilling::finish).collect();
+        let columns = self.columns.into_iter().map(ColumnBuilder::finish).collect();
         (self.lines, RowColumns { keys, event_times: self.event_times, columns })
     }
 }

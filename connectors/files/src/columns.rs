@@ -13,14 +13,14 @@ use stoa_protocol::storage::Storage;
 use stoa_protocol::types::FeatureType;
 
 pub(crate) use self::names::names_of;
-use self::names::{Names, join, meant, near};
+use self::names::{Names, join, most_similar, suggestion};
 use super::error::LoadError;
 use super::options::{LoadOptions, UnknownColumns};
-use super::value_format::Stated;
+use super::value_format::DeclaredUnit;
 pub use crate::plain_name::{normalized, plain};
 
 /// The maximum number of unknown columns for which an error message suggests a similar name.
-const MEANT_MAX: usize = 10;
+const SUGGESTIONS_MAX: usize = 10;
 
 /// The columns of a file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(super) struct FileColumns {
     /// group has a column of that name.
     pub added: BTreeSet<usize>,
     /// The names of pandas range indexes, which the file's metadata mentions but the file does not store.
-    pub left_out: Vec<String>,
+    pub range_indexes: Vec<String>,
     /// The number of trailing columns that come from directory names rather than from the file.
     pub folders: usize,
     /// Whether the names come from a line of text, which might be data rather than a header.
@@ -69,7 +69,7 @@ pub(super) struct KeyColumnOfFile {
     pub name: String,
     pub ty: KeyType,
     /// The declared unit of numeric dates and timestamps, if any.
-    pub unit: Option<Stated>,
+    pub unit: Option<DeclaredUnit>,
     pub column: usize,
 }
 
@@ -82,7 +82,7 @@ pub(super) struct FeatureColumn {
     pub feature: u16,
     pub ty: FeatureType,
     /// The declared unit of numeric dates and timestamps, if any.
-    pub unit: Option<Stated>,
+    pub unit: Option<DeclaredUnit>,
     /// The feature's reduced-precision storage format, if any.
     pub storage: Option<Storage>,
     pub column: usize,
@@ -96,7 +96,7 @@ pub(super) struct Columns {
     /// The file column of the event time, if the group has one.
     pub event_time: Option<(String, usize)>,
     /// The declared unit of numeric event times, if any.
-    pub event_time_unit: Option<Stated>,
+    pub event_time_unit: Option<DeclaredUnit>,
     /// Sorted by position in the feature group. Empty only if the group has no features.
     pub features: Vec<FeatureColumn>,
     /// File columns that are not read.
@@ -125,11 +125,11 @@ impl Columns {
                 what,
                 column: name.to_owned(),
                 found: join(columns.names.iter().map(String::as_str)),
-                hint: match near(name, names.strange()) {
-                    _ if columns.left_out.iter().any(|other| plain(other) == plain(name)) => {
+                hint: match most_similar(name, names.unknown()) {
+                    _ if columns.range_indexes.iter().any(|other| plain(other) == plain(name)) => {
                         format!("; pandas omitted {name} because it is a range index: write the file with index=True")
                     }
-                    Some(near) => format!(". If you meant {near}, use --map \"{near}={name}\""),
+                    Some(most_similar) => format!(". If you meant {most_similar}, use --map \"{most_similar}={name}\""),
                     // Do not suggest only `--map`: treating a data row as the header would lose that row.
                     None if !has_header => format!(
                         ". None of them is a column of {}: if they are values, the file has no header and needs one \
@@ -142,8 +142,8 @@ impl Columns {
         };
         // A unit from the load options takes precedence over one from the definition.
         let unit = |column: usize, name: &str, defined: Option<Unit>| {
-            let said = options.text.unit(&columns.names[column]).or_else(|| options.text.unit(name));
-            said.map(Stated::ByCaller).or(defined.map(Stated::ByDefinition))
+            let specified = options.text.unit(&columns.names[column]).or_else(|| options.text.unit(name));
+            specified.map(DeclaredUnit::ByCaller).or(defined.map(DeclaredUnit::ByDefinition))
         };
         let mut keys = Vec::with_capacity(group.entity.keys.len());
         for key in &group.entity.keys {
@@ -167,8 +167,8 @@ impl Columns {
             }
         }
         let mut used = vec![false; columns.names.len()];
-        let places = keys.iter().map(|key| key.column).chain(event_time.iter().map(|(_, column)| *column));
-        places.chain(features.iter().map(|feature| feature.column)).for_each(|at| used[at] = true);
+        let positions = keys.iter().map(|key| key.column).chain(event_time.iter().map(|(_, column)| *column));
+        positions.chain(features.iter().map(|feature| feature.column)).for_each(|at| used[at] = true);
         let unused = || (0..used.len()).filter(|at| !used[*at]);
         // An unnamed column is not a misspelled feature. It is the row index that pandas and R write.
         let unknown = || unused().filter(|at| !columns.added.contains(at) && !columns.names[*at].trim().is_empty());
@@ -176,16 +176,17 @@ impl Columns {
         // If no feature is missing, an unknown column cannot be a misspelled one.
         if is_strict && features.len() < group.writable_features().count() && unknown().next().is_some() {
             let instead = |name: &str| options.map.iter().find(|map| plain(&map.name) == plain(name));
-            let told = unknown().enumerate().map(|(nth, at)| match (&columns.names[at], instead(&columns.names[at])) {
-                (name, Some(map)) => format!("{name} (--map assigns that name to {})", map.column),
-                (name, None) if nth < MEANT_MAX => format!("{name}{}", meant(name, names_of(group))),
-                (name, None) => name.clone(),
-            });
-            let told: Vec<String> = told.collect();
+            let described =
+                unknown().enumerate().map(|(nth, at)| match (&columns.names[at], instead(&columns.names[at])) {
+                    (name, Some(map)) => format!("{name} (--map assigns that name to {})", map.column),
+                    (name, None) if nth < SUGGESTIONS_MAX => format!("{name}{}", suggestion(name, names_of(group))),
+                    (name, None) => name.clone(),
+                });
+            let described: Vec<String> = described.collect();
             return Err(LoadError::UnknownColumns {
                 path: path.to_owned(),
                 group: group.full_name(),
-                columns: join(told.iter().map(String::as_str)),
+                columns: join(described.iter().map(String::as_str)),
                 known: join(names_of(group)),
             });
         }

@@ -25,10 +25,10 @@ use stoa_protocol::key::KeyType;
 use stoa_protocol::types::FeatureType;
 
 pub(crate) use self::json::JSON_DEPTH_MAX;
-pub(crate) use self::row_errors::Faults;
-pub(crate) use self::texts::{constant, note_texts, spelled};
-pub(crate) use self::times::note_numbers;
-pub(crate) use self::values::laid_out;
+pub(crate) use self::row_errors::RowErrors;
+pub(crate) use self::texts::{constant, observe_texts, parse_strings};
+pub(crate) use self::times::observe_numbers;
+pub(crate) use self::values::to_value_column;
 #[cfg(test)]
 pub(crate) use self::values::value;
 
@@ -55,53 +55,53 @@ impl Source {
 
 /// No value of the source type can be converted to the target type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Unfit;
+pub(crate) struct IncompatibleType;
 
 /// Converts a column to a feature type. Invalid values are recorded in `errors` and become null.
-pub(crate) fn convert(source: &Source, ty: FeatureType, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
+pub(crate) fn convert(source: &Source, ty: FeatureType, errors: &mut RowErrors) -> Result<ArrayRef, IncompatibleType> {
     let array = &source.array;
     match (ty, array.data_type()) {
         // A column with only nulls has no type of its own.
         (_, DataType::Null) => Ok(new_null_array(&target(ty), array.len())),
         (FeatureType::String, ty) if ty.is_numeric() => texts::fractions(array),
-        (FeatureType::String, DataType::Timestamp(_, Some(zone))) => texts::zoned(source, zone, faults),
-        (FeatureType::String, _) => texts::texts(source, faults),
-        (FeatureType::Json, _) => json::documents(source, faults),
+        (FeatureType::String, DataType::Timestamp(_, Some(zone))) => texts::zoned(source, zone, errors),
+        (FeatureType::String, _) => texts::texts(source, errors),
+        (FeatureType::Json, _) => json::documents(source, errors),
         (FeatureType::Binary, _) => texts::bytes(source),
-        (ty, DataType::LargeUtf8) => texts::parsed(source, ty, faults),
-        (FeatureType::Bool, _) => numbers::bools(array, faults),
+        (ty, DataType::LargeUtf8) => texts::parsed(source, ty, errors),
+        (FeatureType::Bool, _) => numbers::bools(array, errors),
         (FeatureType::Int8 | FeatureType::Int16 | FeatureType::Int32 | FeatureType::Int64, _) => {
-            numbers::integers(array, ty, faults)
+            numbers::integers(array, ty, errors)
         }
-        (FeatureType::Float32, _) => numbers::floats32(array, faults),
-        (FeatureType::Float64, _) => numbers::floats64(array, faults),
-        (FeatureType::Decimal128 { scale }, _) => numbers::decimals(array, scale, faults),
-        (FeatureType::Date, _) => times::dates(source, faults),
-        (FeatureType::Timestamp, _) => times::instants(source, faults),
-        (FeatureType::Array(item), _) => lists::lists(source, item.as_feature_type(), faults),
-        (FeatureType::FixedArray { .. }, _) => lists::lists(source, FeatureType::Float32, faults),
+        (FeatureType::Float32, _) => numbers::floats32(array, errors),
+        (FeatureType::Float64, _) => numbers::floats64(array, errors),
+        (FeatureType::Decimal128 { scale }, _) => numbers::decimals(array, scale, errors),
+        (FeatureType::Date, _) => times::dates(source, errors),
+        (FeatureType::Timestamp, _) => times::instants(source, errors),
+        (FeatureType::Array(item), _) => lists::lists(source, item.as_feature_type(), errors),
+        (FeatureType::FixedArray { .. }, _) => lists::lists(source, FeatureType::Float32, errors),
     }
 }
 
 /// Like [`convert`], for a key column. The result has the type [`of_key`]. Integers can be converted to String keys.
-pub(crate) fn convert_key(source: &Source, ty: KeyType, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
+pub(crate) fn convert_key(source: &Source, ty: KeyType, errors: &mut RowErrors) -> Result<ArrayRef, IncompatibleType> {
     match ty {
         KeyType::String if source.array.data_type().is_numeric() => texts::digits(&source.array),
-        KeyType::String if source.array.data_type().is_temporal() => Err(Unfit),
-        _ => convert(source, of_key(ty), faults),
+        KeyType::String if source.array.data_type().is_temporal() => Err(IncompatibleType),
+        _ => convert(source, of_key(ty), errors),
     }
 }
 
 /// Like [`fits`], for a key column.
 pub(crate) fn fits_key(found: &DataType, uuid: bool, ty: KeyType) -> bool {
     let source = Source { array: new_empty_array(found), uuid, unit: Some(Unit::Micros) };
-    convert_key(&source, ty, &mut Faults::new(0)).is_ok()
+    convert_key(&source, ty, &mut RowErrors::new(0)).is_ok()
 }
 
 /// Whether the Arrow type `found` can be converted to `ty`, for at least some values.
 pub(crate) fn fits(found: &DataType, uuid: bool, ty: FeatureType) -> bool {
     let source = Source { array: new_empty_array(found), uuid, unit: Some(Unit::Micros) };
-    convert(&source, ty, &mut Faults::new(0)).is_ok()
+    convert(&source, ty, &mut RowErrors::new(0)).is_ok()
 }
 
 /// The Arrow type of a feature in dumps and HTTP responses.

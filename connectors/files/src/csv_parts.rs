@@ -7,7 +7,7 @@ use crate::csv::{CsvFile, Field};
 use crate::error::LoadError;
 use crate::options::TextOptions;
 use crate::parts::PartFile;
-use crate::value_format::{Hints, TypeSurvey};
+use crate::value_format::{Hints, TypeInference};
 
 pub(crate) struct CsvParts {
     /// The columns of the first part, followed by those in directory names below the path.
@@ -57,17 +57,23 @@ impl CsvParts {
 
     /// Runs type inference over all parts, starting from the `empty` states. Positions, including those in `columns`,
     /// refer to [`Self::names`].
-    pub fn survey(&self, columns: &Columns, empty: &[(usize, TypeSurvey)]) -> Result<Vec<TypeSurvey>, LoadError> {
-        let mut all = Vec::from_iter(empty.iter().map(|(_, survey)| survey.clone()));
+    pub fn infer_types(
+        &self,
+        columns: &Columns,
+        empty: &[(usize, TypeInference)],
+    ) -> Result<Vec<TypeInference>, LoadError> {
+        let mut all = Vec::from_iter(empty.iter().map(|(_, inference)| inference.clone()));
         for part in self.parts.iter().filter(|_| !empty.is_empty()) {
             let (in_file, folders) = (part.found.in_file(), part.found.values_of(&part.file.folders));
-            let own = empty.iter().map(|(at, survey)| (part.positions[*at], survey.clone()));
+            let own = empty.iter().map(|(at, inference)| (part.positions[*at], inference.clone()));
             let own = Vec::from_iter(own.filter(|(at, _)| *at < in_file));
-            let mut filled = part.csv.survey_types(&part.locate(columns), &own)?.into_iter();
-            for (survey, (at, _)) in all.iter_mut().zip(empty) {
+            let mut filled = part.csv.infer_types(&part.locate(columns), &own)?.into_iter();
+            for (inference, (at, _)) in all.iter_mut().zip(empty) {
                 match part.positions[*at].checked_sub(in_file) {
-                    Some(folder) => survey.note(&Field::quoted(folders[folder].as_deref().unwrap_or_default()), 1),
-                    None => survey.merge(&filled.next().expect("one for each column in the file").1),
+                    Some(folder) => {
+                        inference.observe(&Field::quoted(folders[folder].as_deref().unwrap_or_default()), 1)
+                    }
+                    None => inference.merge(&filled.next().expect("one for each column in the file").1),
                 }
             }
         }

@@ -80,7 +80,7 @@ pub enum LoadError {
         why: String,
     },
     /// The unit of a numeric time column is ambiguous or implausible.
-    #[error("{path}: column {column}: {problem}{}", .problem.way_out(.column))]
+    #[error("{path}: column {column}: {problem}{}", .problem.remedy(.column))]
     Unit {
         /// The file.
         path: PathBuf,

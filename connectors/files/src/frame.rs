@@ -9,13 +9,13 @@ use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_schema::DataType;
 
 use crate::arrow_rows::{ArrowRows, check_types, chunk_rows};
-use crate::column_formats::{UnitSurveys, Units, read_columns};
+use crate::column_formats::{ColumnFormats, FormatInferences, read_columns};
 use crate::columns::{Columns, FileColumns};
-use crate::convert::{UUID_EXTENSION, note_numbers, note_texts};
+use crate::convert::{UUID_EXTENSION, observe_numbers, observe_texts};
 use crate::error::LoadError;
-use crate::read_ahead::Ahead;
+use crate::read_ahead::ReadAhead;
 use crate::row::{ColumnChunk, RowCheck};
-use crate::value_format::Stated;
+use crate::value_format::DeclaredUnit;
 
 /// Rows in memory. Clones share the data.
 #[derive(Debug, Clone)]
@@ -57,13 +57,16 @@ impl Frame {
     }
 
     /// Runs format inference on string columns and numeric time columns.
-    pub(crate) fn survey(&self, columns: &Columns, surveys: &mut UnitSurveys) {
+    pub(crate) fn infer_formats(&self, columns: &Columns, inferences: &mut FormatInferences) {
         for column in read_columns(columns) {
             let values = self.0.column(column.column);
-            let needs_unit = column.wanted.is_time() && !matches!(column.stated, Some(Stated::ByCaller(_)));
+            let needs_unit =
+                column.wanted.is_time() && !matches!(column.declared_unit, Some(DeclaredUnit::ByCaller(_)));
             match values.data_type() {
-                DataType::LargeUtf8 if column.wanted.is_open() => note_texts(values, 1, surveys.of(&column)),
-                ty if needs_unit && ty.is_numeric() => note_numbers(values, 1, surveys.of(&column).units_mut()),
+                DataType::LargeUtf8 if column.wanted.needs_inference() => {
+                    observe_texts(values, 1, inferences.of(&column))
+                }
+                ty if needs_unit && ty.is_numeric() => observe_numbers(values, 1, inferences.of(&column).units_mut()),
                 _ => {}
             }
         }
@@ -72,17 +75,17 @@ impl Frame {
     pub(crate) fn chunks(
         &self,
         columns: Arc<Columns>,
-        units: Arc<Units>,
+        formats: Arc<ColumnFormats>,
         check: Arc<RowCheck>,
-    ) -> Result<Ahead<ColumnChunk>, LoadError> {
+    ) -> Result<ReadAhead<ColumnChunk>, LoadError> {
         let (read, bytes, total) = (columns.read(), self.bytes(), self.rows());
         let arrays: Vec<ArrayRef> = read.iter().map(|at| self.0.column(*at).clone()).collect();
         let uuids = read.iter().map(|at| self.is_uuid(*at)).collect();
         let arrow =
-            ArrowRows { read, uuids, in_file: self.0.num_columns(), folders: Vec::new(), columns, units, check };
+            ArrowRows { read, uuids, in_file: self.0.num_columns(), folders: Vec::new(), columns, formats, check };
         let per_chunk = chunk_rows(bytes / total.max(1));
-        Ahead::new(bytes, 0, move |turn| {
-            let first = Some(turn.number * per_chunk).filter(|first| *first < total)?;
+        ReadAhead::new(bytes, 0, move |task| {
+            let first = Some(task.number * per_chunk).filter(|first| *first < total)?;
             let rows = per_chunk.min(total - first) as usize;
             let slices: Vec<ArrayRef> = arrays.iter().map(|array| array.slice(first as usize, rows)).collect();
             Some(Ok(arrow.rows(&slices, first, rows)))

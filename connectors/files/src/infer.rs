@@ -14,7 +14,7 @@ use stoa_protocol::limits::KEY_COLUMNS_MAX;
 use stoa_protocol::{Feature, FeatureGroup, FeatureType, KeyType, Unit};
 
 pub use self::input::InferInput;
-use self::input::{Column, Surveyed};
+use self::input::{Column, InferredColumns};
 use self::names::{Name, name_columns, valid_name};
 use self::trial::Trial;
 use crate::error::LoadError;
@@ -102,10 +102,10 @@ pub fn infer(
 ) -> Result<Inferred, LoadError> {
     let time = given.event_time.iter().filter(|name| *name != "none");
     let wanted = given.keys.iter().chain(time).chain(load.map.iter().map(|map| &map.column));
-    let surveyed = input.survey(path, &Vec::from_iter(wanted.cloned()), &load.text)?;
-    let headers = Vec::from_iter(surveyed.columns.iter().map(|column| column.name.clone()));
+    let input_columns = input.infer_columns(path, &Vec::from_iter(wanted.cloned()), &load.text)?;
+    let headers = Vec::from_iter(input_columns.columns.iter().map(|column| column.name.clone()));
     let names = name_columns(path, &headers, &load.map)?;
-    Inference { input, path, given, load, surveyed, headers, names }.run()
+    Inference { input, path, given, load, input_columns, headers, names }.run()
 }
 
 struct Inference<'a> {
@@ -113,8 +113,8 @@ struct Inference<'a> {
     path: &'a Path,
     given: &'a InferOptions,
     load: &'a LoadOptions,
-    surveyed: Surveyed,
-    /// Both are in the order of `inferred.columns`.
+    input_columns: InferredColumns,
+    /// Both are in the order of `input_columns.columns`.
     headers: Vec<String>,
     names: Vec<Name>,
 }
@@ -170,7 +170,7 @@ impl Inference<'_> {
     }
 
     fn guess_time(&self, keys: &[usize]) -> Option<usize> {
-        let columns = || self.surveyed.columns.iter().enumerate().filter(|(at, _)| !keys.contains(at));
+        let columns = || self.input_columns.columns.iter().enumerate().filter(|(at, _)| !keys.contains(at));
         // The trial shows whether strings and integers are times.
         let may_be_time = |column: &Column| match column.ty {
             FeatureType::String | FeatureType::Int64 => column.has_values,
@@ -187,7 +187,7 @@ impl Inference<'_> {
 
     /// The likely key, and then the columns to add while rows collide.
     fn guess_keys(&self, time: Option<usize>) -> Result<Vec<usize>, LoadError> {
-        let columns = &self.surveyed.columns;
+        let columns = &self.input_columns.columns;
         let is_id = |at: usize| {
             let last_word = self.names[at].name.rsplit('_').next();
             matches!(last_word, Some("id" | "key" | "uuid" | "sku")) || self.headers[at].ends_with("Id") || {
@@ -210,9 +210,9 @@ impl Inference<'_> {
     }
 
     fn attempt(&self, keys: &[usize], time: Option<usize>) -> Result<(Inferred, Trial), LoadError> {
-        let mut inferred = self.define(self.surveyed.columns.clone(), keys, time)?;
+        let mut inferred = self.define(self.input_columns.columns.clone(), keys, time)?;
         let options = LoadOptions { map: inferred.map.clone(), ..self.load.clone() };
-        if let Some(columns) = self.surveyed.refine(self.path, &inferred.group, &options)? {
+        if let Some(columns) = self.input_columns.refine(self.path, &inferred.group, &options)? {
             inferred = self.define(columns, keys, time)?;
         }
         let trial = Trial::of(&self.input.open(self.path, &inferred.group, options)?)?;

@@ -7,9 +7,9 @@ use arrow_array::types::{Date32Type, TimestampMicrosecondType};
 use arrow_array::{Array, Float64Array};
 use stoa_protocol::key::{KeyType, KeyValue};
 
-use crate::convert::{Faults, Source, convert_key};
+use crate::convert::{RowErrors, Source, convert_key};
 use crate::csv::{Delimiter, Field};
-use crate::value_format::{FileSurvey, Hints, Problem, Spelling, Survey, Wanted};
+use crate::value_format::{FileEvidence, FormatInference, Hints, Problem, Target, ValueFormat};
 
 /// A key that does not have its column's type.
 #[derive(Debug, Clone, PartialEq)]
@@ -23,35 +23,39 @@ pub enum KeyLiteral {
 /// Reads the values of a key column. As in a load, all values together determine the date order, the decimal separator and
 /// the time unit. A value that is invalid or ambiguous gives the reason.
 pub fn read_key_column(ty: KeyType, literals: &[KeyLiteral]) -> impl Iterator<Item = Result<KeyValue, String>> {
-    let mut survey = Survey::new(Wanted::Key(ty), None);
+    let mut inference = FormatInference::new(Target::Key(ty), None);
     for (line, literal) in (1..).zip(literals) {
         match literal {
-            KeyLiteral::Text(text) => survey.note(&Field::quoted(text), line),
-            KeyLiteral::Time(number) => survey.units_mut().note_float(*number, line),
+            KeyLiteral::Text(text) => inference.observe(&Field::quoted(text), line),
+            KeyLiteral::Time(number) => inference.units_mut().observe_float(*number, line),
         }
     }
     // As for the strings of a Parquet file.
     let hints = Hints { delimiter: Delimiter::Tab, ..Hints::default() };
-    let spelling = survey.finish(FileSurvey::of([&survey].into_iter()), &hints).map_err(|problem| match problem {
-        Problem::Unit(_) => "the time unit of the column is ambiguous; use a form such as 2026-12-24",
-        Problem::Other(_) if Wanted::Key(ty).is_time() => "the date order of the column is ambiguous; use 2026-12-24",
-        Problem::Other(_) => "the decimal separator of the column is ambiguous; use digits only",
-    });
-    literals.iter().map(move |literal| match (literal, spelling.as_ref().map_err(|why| *why)?) {
-        (KeyLiteral::Text(text), spelling) => spelling.key(&Field::quoted(text)),
-        (KeyLiteral::Time(number), spelling) => time(ty, *number, spelling),
+    let value_format =
+        inference.finish(FileEvidence::of([&inference].into_iter()), &hints).map_err(|problem| match problem {
+            Problem::Unit(_) => "the time unit of the column is ambiguous; use a form such as 2026-12-24",
+            Problem::Other(_) if Target::Key(ty).is_time() => {
+                "the date order of the column is ambiguous; use 2026-12-24"
+            }
+            Problem::Other(_) => "the decimal separator of the column is ambiguous; use digits only",
+        });
+    literals.iter().map(move |literal| match (literal, value_format.as_ref().map_err(|why| *why)?) {
+        (KeyLiteral::Text(text), value_format) => value_format.key(&Field::quoted(text)),
+        (KeyLiteral::Time(number), value_format) => time(ty, *number, value_format),
     })
 }
 
-fn time(ty: KeyType, number: f64, spelling: &Spelling) -> Result<KeyValue, String> {
-    let source = Source { unit: Some(spelling.unit()), ..Source::plain(Arc::new(Float64Array::from(vec![number]))) };
-    let mut faults = Faults::new(1);
-    match (ty, convert_key(&source, ty, &mut faults).ok().filter(|key| key.is_valid(0))) {
+fn time(ty: KeyType, number: f64, value_format: &ValueFormat) -> Result<KeyValue, String> {
+    let source =
+        Source { unit: Some(value_format.unit()), ..Source::plain(Arc::new(Float64Array::from(vec![number]))) };
+    let mut errors = RowErrors::new(1);
+    match (ty, convert_key(&source, ty, &mut errors).ok().filter(|key| key.is_valid(0))) {
         (KeyType::Date, Some(key)) => Ok(KeyValue::Date(key.as_primitive::<Date32Type>().value(0))),
         (KeyType::Timestamp, Some(key)) => {
             Ok(KeyValue::Timestamp(key.as_primitive::<TimestampMicrosecondType>().value(0)))
         }
-        _ => Err(faults.of(0).map_or_else(|| format!("{number} is not a key of type {ty}"), str::to_owned)),
+        _ => Err(errors.of(0).map_or_else(|| format!("{number} is not a key of type {ty}"), str::to_owned)),
     }
 }
 

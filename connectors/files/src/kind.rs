@@ -66,11 +66,17 @@ impl Kind {
         // A compressed file is classified by its contents. Decompression errors are reported later, when it is read.
         let inner = match compression {
             Compression::None => head,
-            packed => packed.unpack(origin.stream(path).map_err(read)?).and_then(self::head).unwrap_or_default(),
+            compressed => {
+                compressed.decompress(origin.stream(path).map_err(read)?).and_then(self::head).unwrap_or_default()
+            }
         };
         let other = |what: &str, instead: &str| {
-            let packed = if compression == Compression::None { "" } else { "a compressed file containing " };
-            Err(LoadError::Kind { path: path.to_owned(), what: format!("{packed}{what}"), instead: instead.to_owned() })
+            let compressed = if compression == Compression::None { "" } else { "a compressed file containing " };
+            Err(LoadError::Kind {
+                path: path.to_owned(),
+                what: format!("{compressed}{what}"),
+                instead: instead.to_owned(),
+            })
         };
         let has_lines = has_lines(&inner);
         if inner.starts_with(b"PAR1") && !has_lines {
@@ -123,7 +129,7 @@ impl Compression {
     }
 
     /// Wraps a reader, positioned at the start of the file, in a decompressor.
-    pub fn unpack(self, file: Box<dyn Read + Send>) -> io::Result<Unpacked> {
+    pub fn decompress(self, file: Box<dyn Read + Send>) -> io::Result<Decompressed> {
         Ok(match self {
             Self::None => file,
             Self::Gzip => Box::new(flate2::read::MultiGzDecoder::new(BufReader::new(file))),
@@ -133,7 +139,7 @@ impl Compression {
 }
 
 /// The decompressed contents of a text file.
-pub(crate) type Unpacked = Box<dyn Read + Send>;
+pub(crate) type Decompressed = Box<dyn Read + Send>;
 
 fn head(file: impl Read) -> io::Result<Vec<u8>> {
     let mut head = Vec::new();

@@ -22,6 +22,7 @@ mod builder;
 mod column_formats;
 #[cfg(feature = "readers")]
 mod columns;
+mod compat;
 #[cfg(feature = "readers")]
 mod convert;
 #[cfg(feature = "readers")]
@@ -57,6 +58,8 @@ mod row;
 mod source;
 #[cfg(feature = "readers")]
 mod table;
+#[cfg(feature = "readers")]
+mod transitional;
 pub mod value_format;
 
 #[cfg(feature = "readers")]
@@ -74,7 +77,7 @@ pub use keys::{KeyLiteral, read_key_column};
 #[cfg(feature = "readers")]
 pub use options::{ColumnMap, LoadOptions, TextOptions, UnknownColumns};
 #[cfg(feature = "readers")]
-pub use parquet_file::panic_is_told;
+pub use parquet_file::is_panic_caught;
 pub use plain_name::{normalized as normalized_name, plain as plain_name};
 #[cfg(feature = "readers")]
 pub use remote::{ObjectReader, Remote, Version};
@@ -86,8 +89,10 @@ pub use source::{
 };
 #[cfg(feature = "readers")]
 pub use table::{RELOAD_TABLE, Since, Table, TableRead};
+#[cfg(feature = "readers")]
+pub use transitional::*;
 pub use value_format::{
-    DateOrder, DecimalSign, Noted, Number, TimesOf, UnitProblem, UnitSurvey, digits_us, parse_key, parse_value,
+    DateOrder, DecimalSign, Number, Sample, TimesOf, UnitInference, UnitProblem, digits_us, parse_key, parse_value,
 };
 
 /// The maximum total size of a row's key and variable-width values. It is half a batch, so that any row fits in one.

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_map_is_divided_at_its_last_sign() {
+    fn a_mapping_is_split_at_its_last_equals_sign() {
         let map = |text: &str| text.parse::<ColumnMap>().map(|map| (map.column, map.name));
         assert_eq!(map("Customer ID=customer_id"), Ok(("Customer ID".into(), "customer_id".into())));
         assert_eq!(map("a=b = c"), Ok(("a=b ".into(), "c".into())));

@@ -17,16 +17,16 @@ use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchR
 use parquet::file::metadata::RowGroupMetaData;
 
 use self::guard::guarded;
-pub use self::guard::panic_is_told;
+pub use self::guard::is_panic_caught;
 pub(super) use self::header::ParquetHeader;
-pub(super) use self::inference::Look;
+pub(super) use self::inference::ScanDepth;
 use self::shared::SharedFile;
 use super::arrow_rows::{ArrowRows, chunk_rows};
-use super::column_formats::Units;
+use super::column_formats::ColumnFormats;
 use super::columns::Columns;
 use super::error::LoadError;
 use super::origin::File;
-use super::read_ahead::{Ahead, Turn};
+use super::read_ahead::{ReadAhead, Task};
 use super::row::{ColumnChunk, RowCheck};
 use super::table::Shape;
 
@@ -53,9 +53,9 @@ pub(super) fn rows(
     header: ParquetHeader,
     folders: Vec<Option<String>>,
     columns: Arc<Columns>,
-    units: Arc<Units>,
+    formats: Arc<ColumnFormats>,
     check: Arc<RowCheck>,
-) -> Result<Ahead<ColumnChunk>, LoadError> {
+) -> Result<ReadAhead<ColumnChunk>, LoadError> {
     let (read, in_file) = (header.read_of(&columns), header.columns.names.len());
     let file = SharedFile::new(file);
     let rows_per_chunk = rows_per_chunk(&header, read.len());
@@ -71,10 +71,10 @@ pub(super) fn rows(
     }
     let lines = header.selection.map(|rows| Vec::from_iter(rows.set_indices().map(|row| row as u64 + 1)));
     let rows_total = lines.as_ref().map_or(header.rows, |lines| lines.len() as u64);
-    let (path, stations) = (path.to_owned(), groups.len());
-    let arrow = ArrowRows { read, uuids, in_file, folders, columns, units, check };
+    let (path, stages) = (path.to_owned(), groups.len());
+    let arrow = ArrowRows { read, uuids, in_file, folders, columns, formats, check };
     let rows = ParquetRows { path, groups, rows_per_chunk, rows_total, lines, nested: header.nested, arrow };
-    Ahead::new(parquet::file::reader::Length::len(&file), stations, move |turn| rows.chunk(turn))
+    ReadAhead::new(parquet::file::reader::Length::len(&file), stages, move |task| rows.chunk(task))
 }
 
 fn rows_per_chunk(header: &ParquetHeader, columns: usize) -> u64 {
@@ -93,12 +93,12 @@ fn bytes_of(group: &RowGroupMetaData) -> u64 {
 }
 
 impl ParquetRows {
-    fn chunk(&self, turn: &Turn<'_, ColumnChunk>) -> Option<Result<ColumnChunk, LoadError>> {
-        let first_row = turn.number.saturating_mul(self.rows_per_chunk);
+    fn chunk(&self, task: &Task<'_, ColumnChunk>) -> Option<Result<ColumnChunk, LoadError>> {
+        let first_row = task.number.saturating_mul(self.rows_per_chunk);
         let mut arrays = Vec::with_capacity(self.arrow.read.len());
         let mut lengths = Vec::with_capacity(self.groups.len());
-        for (station, group) in self.groups.iter().enumerate() {
-            let batch = turn.at(station, || {
+        for (stage, group) in self.groups.iter().enumerate() {
+            let batch = task.in_order(stage, || {
                 guarded(&self.path, || {
                     let next = group.lock().unwrap_or_else(PoisonError::into_inner).next();
                     next.transpose().map_err(|error| format!("after row {first_row}: {error}"))

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn part_files_come_in_the_order_of_their_names_without_what_has_no_rows() {
+    fn part_files_are_sorted_by_name_and_markers_are_skipped() {
         let dir = tempfile::tempdir().unwrap();
         write(
             dir.path(),
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_within_a_table_is_refused_as_the_table_is() {
+    fn paths_inside_a_table_are_rejected() {
         for (log, inside, is_refused) in [
             ("t/_delta_log/0.json", "t/day=2026-12-01/part-0", true),
             ("t/metadata/v1.metadata.json", "t/data/0f/part-0", true),
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn directories_that_are_no_plain_part_files_are_refused_by_name() {
+    fn empty_directories_and_tables_are_rejected_with_the_reason() {
         for (inside, wanted) in [
             ("_SUCCESS", "contains no data files"),
             ("_delta_log/0.json", "is a table in Delta format"),

@@ -11,9 +11,9 @@ use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::{Value, ValueError};
 use stoa_protocol::{RowColumns, ValueColumn};
 
-use super::builder::Filling;
+use super::builder::RowsBuilder;
 use super::columns::FeatureColumn;
-use super::convert::Faults;
+use super::convert::RowErrors;
 pub use crate::ROW_BYTES_MAX;
 
 const _: () = {
@@ -62,14 +62,14 @@ impl ColumnChunk {
     /// # Errors
     /// If a value is of another type.
     pub fn of_rows(types: &[FeatureType], rows: &[LoadRow]) -> Result<Self, ValueError> {
-        let mut filling = Filling::new(types.iter().copied());
+        let mut builder = RowsBuilder::new(types.iter().copied());
         for row in rows {
-            filling.keys.extend_from_slice(&row.key);
-            filling.event_times.push(row.event_time);
-            filling.columns.iter_mut().zip(&row.values).try_for_each(|(column, value)| column.push_value(value))?;
-            filling.end_row(row.line);
+            builder.keys.extend_from_slice(&row.key);
+            builder.event_times.push(row.event_time);
+            builder.columns.iter_mut().zip(&row.values).try_for_each(|(column, value)| column.push_value(value))?;
+            builder.end_row(row.line);
         }
-        let (lines, rows) = filling.finish();
+        let (lines, rows) = builder.finish();
         Ok(Self { lines, rows, bad: Vec::new() })
     }
 
@@ -135,34 +135,40 @@ impl RowCheck {
 
     /// Runs the remaining checks, and separates valid from invalid rows. `errors` has the earlier errors for `rows`,
     /// and `bad` has the rows that could not be parsed at all.
-    pub fn finish(&self, lines: Vec<u64>, rows: RowColumns, mut faults: Faults, mut bad: Vec<BadRow>) -> ColumnChunk {
-        self.check_times(&rows.event_times, &mut faults);
+    pub fn finish(
+        &self,
+        lines: Vec<u64>,
+        rows: RowColumns,
+        mut errors: RowErrors,
+        mut bad: Vec<BadRow>,
+    ) -> ColumnChunk {
+        self.check_times(&rows.event_times, &mut errors);
         for (column, values) in self.features.iter().zip(&rows.columns) {
-            check_values(column, values, &mut faults);
+            check_values(column, values, &mut errors);
             if self.limited_strings.contains(&column.feature) {
-                faults.begin(format!("column {}: ", column.name));
+                errors.set_prefix(format!("column {}: ", column.name));
                 for row in
                     (0..values.len()).filter(|row| values.get(*row).map(<[u8]>::len) > Some(LAST_STRING_BYTES_MAX))
                 {
-                    faults.note(row, &format!("`last` keeps strings of up to {LAST_STRING_BYTES_MAX} bytes"));
+                    errors.record(row, &format!("`last` keeps strings of up to {LAST_STRING_BYTES_MAX} bytes"));
                 }
             }
         }
         for (name, column) in &self.id_columns {
-            faults.begin(format!("column {name}: "));
+            errors.set_prefix(format!("column {name}: "));
             for row in (0..rows.len()).filter(|row| column.and_then(|at| rows.columns.get(at)?.get(*row)).is_none()) {
-                if faults.of(row).is_none() {
-                    faults.note(row, EventId::MISSING);
+                if errors.of(row).is_none() {
+                    errors.record(row, EventId::MISSING);
                 }
             }
         }
-        check_bytes(&rows, &mut faults);
-        if faults.is_empty() {
+        check_bytes(&rows, &mut errors);
+        if errors.is_empty() {
             return ColumnChunk { lines, rows, bad };
         }
         let mut good = Vec::with_capacity(rows.len());
         for (row, line) in lines.iter().enumerate() {
-            match faults.of(row) {
+            match errors.of(row) {
                 Some(why) => bad.push(BadRow { line: *line, reason: why.to_owned() }),
                 None => good.push(row as u32),
             }
@@ -176,9 +182,9 @@ impl RowCheck {
     }
 
     /// Rejects event times more than [`EVENT_FUTURE_US_MAX`] after the load time.
-    fn check_times(&self, times: &[i64], faults: &mut Faults) {
+    fn check_times(&self, times: &[i64], errors: &mut RowErrors) {
         let max = self.load_time_us.saturating_add(EVENT_FUTURE_US_MAX);
-        faults.begin(String::new());
+        errors.set_prefix(String::new());
         for (row, time) in times.iter().enumerate().filter(|(_, time)| **time > max) {
             let why = format!(
                 "the event time {} is more than 5 minutes after the time of the load; the latest allowed is {}. Times without an offset \
@@ -186,14 +192,14 @@ impl RowCheck {
                 timestamp(*time),
                 timestamp(max)
             );
-            faults.note(row, &why);
+            errors.record(row, &why);
         }
     }
 }
 
 /// Checks what the column type does not guarantee: value lengths, JSON syntax, and the range of reduced-precision
 /// storage.
-fn check_values(column: &FeatureColumn, values: &ValueColumn, faults: &mut Faults) {
+fn check_values(column: &FeatureColumn, values: &ValueColumn, errors: &mut RowErrors) {
     let check = |bytes: &[u8]| -> Result<(), String> {
         if column.ty == FeatureType::Json {
             serde_json::from_slice::<serde::de::IgnoredAny>(bytes).map_err(|error| format!("not JSON: {error}"))?;
@@ -205,21 +211,21 @@ fn check_values(column: &FeatureColumn, values: &ValueColumn, faults: &mut Fault
     };
     let are_long = values.slices().is_some_and(|slices| slices.lengths().any(|bytes| bytes > VALUE_BYTES_MAX));
     if are_long || column.ty == FeatureType::Json || column.storage.is_some() {
-        faults.begin(format!("column {}: ", column.name));
+        errors.set_prefix(format!("column {}: ", column.name));
         for row in 0..values.len() {
             if let Some(Err(why)) = values.get(row).map(check) {
-                faults.note(row, &why);
+                errors.record(row, &why);
             }
         }
     }
 }
 
 /// Checks the total size of each row.
-fn check_bytes(rows: &RowColumns, faults: &mut Faults) {
+fn check_bytes(rows: &RowColumns, errors: &mut RowErrors) {
     let bytes = variable_bytes(rows);
-    faults.begin(String::new());
+    errors.set_prefix(String::new());
     for (row, bytes) in bytes.into_iter().enumerate().filter(|(_, bytes)| *bytes > ROW_BYTES_MAX) {
-        faults.note(row, &format!("the row's key and values have {bytes} bytes; the limit is {ROW_BYTES_MAX}"));
+        errors.record(row, &format!("the row's key and values have {bytes} bytes; the limit is {ROW_BYTES_MAX}"));
     }
 }
 

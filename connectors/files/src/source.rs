@@ -15,10 +15,10 @@ use xxhash_rust::xxh3::Xxh3Default;
 pub use self::chunks::{Chunk, Chunks, ColumnChunks};
 pub use self::columns::SourceColumn;
 pub use self::labels::{CsvLabels, LabelColumn, parse_label_columns};
-use self::part::{Part, spelled, units_of};
-use super::column_formats::Units;
+use self::part::{Part, finish_inference, infer_column_formats};
+use super::column_formats::ColumnFormats;
 use super::columns::Columns;
-use super::csv::TableSurvey;
+use super::csv::TableInference;
 use super::error::LoadError;
 use super::frame::Frame;
 use super::options::LoadOptions;
@@ -39,7 +39,7 @@ pub struct SourceFile {
     /// At least one; all have the same features.
     parts: Vec<Part>,
     /// The formats of the columns in Parquet files and frames.
-    units: Units,
+    formats: ColumnFormats,
     check: RowCheck,
     checker: Arc<Checker>,
     check_results: OnceLock<CheckResults>,
@@ -87,7 +87,7 @@ impl SourceFile {
         let header = &source.parts[0];
         let reader = TableReader { origin: &origin, path, table, columns: &header.columns, group, options: &options };
         let (files, read) = origin.checked(reader.read(since, &mut source.notes))?;
-        files.iter().take(1).for_each(|first| source.units.clone_from(&first.units));
+        files.iter().take(1).for_each(|first| source.formats.clone_from(&first.formats));
         let parts = Vec::from_iter(files.into_iter().map(|file| header.with_data(file)));
         source.rows_total = parts.iter().map(Part::rows_total).sum();
         source.parts.extend(parts);
@@ -100,19 +100,19 @@ impl SourceFile {
     }
 
     fn inspect(origin: &Origin, path: PathBuf, group: &FeatureGroup, options: LoadOptions) -> Result<Self, LoadError> {
-        let looked = part::look_at_all(files_at(origin, &path)?, group, &options)?;
-        Self::of_parts(origin, path, looked, group, &options)
+        let inspected = part::inspect_all(files_at(origin, &path)?, group, &options)?;
+        Self::of_parts(origin, path, inspected, group, &options)
     }
 
     fn of_parts(
         origin: &Origin,
         path: PathBuf,
-        looked: Vec<Part<TableSurvey>>,
+        inspected: Vec<Part<TableInference>>,
         group: &FeatureGroup,
         options: &LoadOptions,
     ) -> Result<Self, LoadError> {
-        let units = units_of(&path, &looked, options)?;
-        let (parts, mut notes) = spelled(&path, looked, options)?;
+        let formats = infer_column_formats(&path, &inspected, options)?;
+        let (parts, mut notes) = finish_inference(&path, inspected, options)?;
         notes.extend(Columns::note_on_extra(parts.iter().map(|part| &*part.columns), group));
         let check = RowCheck::new(group, &parts[0].columns.features, options.load_time_us);
         let rows_total = parts.iter().map(Part::rows_total).sum();
@@ -121,7 +121,7 @@ impl SourceFile {
             origin: origin.clone(),
             path,
             parts,
-            units,
+            formats,
             check,
             checker,
             check_results,

@@ -219,7 +219,7 @@ impl TableReader<'_> {
         let text = &self.options.text;
         let mut described = format!("{:?}", (text.decimal, text.dates, self.group.ttl));
         for read in read_columns(self.columns) {
-            described += &format!("{:?}", (read.role, read.wanted, read.stated));
+            described += &format!("{:?}", (read.role, read.wanted, read.declared_unit));
             described += &self.table.columns[read.column].identity();
         }
         xxh3_64(described.as_bytes())

@@ -155,11 +155,11 @@ fn load(bytes: &[u8], text: TextOptions) -> Result<(Vec<LoadRow>, Vec<String>), 
     let path = dir.path().join("t.csv");
     std::fs::write(&path, bytes).unwrap();
     let options = LoadOptions { text, ..LoadOptions::new(NOW) };
-    let told = |error: LoadError| error.to_string().replace(path.to_str().unwrap(), "t.csv");
-    let source = SourceFile::open(&path, &group(), options).map_err(told)?;
+    let describe = |error: LoadError| error.to_string().replace(path.to_str().unwrap(), "t.csv");
+    let source = SourceFile::open(&path, &group(), options).map_err(describe)?;
     let mut rows = Vec::new();
-    for chunk in source.chunks(2).map_err(told)? {
-        let chunk = chunk.map_err(told)?;
+    for chunk in source.chunks(2).map_err(describe)? {
+        let chunk = chunk.map_err(describe)?;
         if let Some(bad) = chunk.bad.first() {
             return Err(format!("line {}: {}", bad.line, bad.reason));
         }
@@ -242,7 +242,7 @@ fn a_table_is_the_same_whatever_divides_and_quotes_its_fields() {
 }
 
 #[test]
-fn what_people_write_around_a_table_is_no_part_of_it() {
+fn titles_units_totals_and_notes_are_skipped() {
     let text = Sheet::clean().text();
     let (header, below) = text.split_once('\n').unwrap();
     let commas = ",".repeat(13);
@@ -327,7 +327,7 @@ fn arrays_are_the_same_from_every_program() {
 }
 
 #[test]
-fn missing_values_and_truth_are_known_by_their_words() {
+fn null_markers_and_boolean_words_are_recognized() {
     let clean = Sheet::clean();
     let missing = |word: &'static str| {
         let mut sheet = clean.clone();
@@ -437,7 +437,7 @@ fn one_unit_is_found_for_the_numbers_of_a_column() {
 }
 
 #[test]
-fn what_a_file_leaves_open_is_asked_about_and_an_option_answers() {
+fn ambiguities_are_reported_and_options_resolve_them() {
     let clean = Sheet::clean();
     let slashes = clean.clone().with("birthday", |date| format!("0{}/04/{}", (&date[3..4]).max("1"), &date[..4]));
     let amounts =

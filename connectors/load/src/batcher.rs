@@ -50,7 +50,7 @@ pub struct Batcher {
     open_bytes_max: usize,
     open_bytes: usize,
     /// The gauge for `open_bytes`, if it is monitored.
-    counted: Option<Gauge>,
+    gauge: Option<Gauge>,
     /// In the order of the set's partitions.
     open: Vec<OpenBatch>,
     /// Empty builders whose buffers can be reused.
@@ -68,7 +68,7 @@ struct OpenBatch {
     /// The rows of earlier chunks, if there are any.
     builder: Option<RowBatchBuilder>,
     /// The indexes of the rows in the current chunk that have yet to be copied to the builder.
-    places: Vec<u32>,
+    pending_rows: Vec<u32>,
     /// The size of the batch, including the pending rows.
     size: BatchSize,
     first_line: u64,
@@ -105,7 +105,7 @@ impl Batcher {
             rows_per_batch: rows_per_batch.clamp(1, BATCH_ROWS_MAX),
             open_bytes_max: OPEN_BYTES_MAX,
             open_bytes: 0,
-            counted: None,
+            gauge: None,
             open: set.partitions.iter().map(|_| OpenBatch::new(empty)).collect(),
             spare: Vec::new(),
             pool: Pool::new(SPARE_BYTES_MAX),
@@ -118,7 +118,7 @@ impl Batcher {
     pub fn counted(self, bounds: &Bounds) -> Self {
         // One more row is added before the fullest batch is closed.
         let bound = OPEN_BYTES_MAX + BATCH_BYTES_MAX;
-        Self { counted: Some(bounds.node_gauge("load: bytes of batches that are not full yet", bound as u64)), ..self }
+        Self { gauge: Some(bounds.node_gauge("load: bytes of batches that are not full yet", bound as u64)), ..self }
     }
 
     /// Adds rows, and returns the batches that were closed as a result.
@@ -132,7 +132,7 @@ impl Batcher {
         let mut partitions = Vec::new();
         for (row, (line, bytes)) in chunk.lines.iter().zip(&bytes).enumerate() {
             if row % part_rows == 0 {
-                (0..self.open.len()).for_each(|at| self.lay_out(at, &chunk.rows));
+                (0..self.open.len()).for_each(|at| self.copy_pending(at, &chunk.rows));
                 let part = row..(row + part_rows).min(chunk.lines.len());
                 chunk.rows.fetch(part.clone());
                 partitions.clear();
@@ -159,8 +159,8 @@ impl Batcher {
                 ready.extend(fullest.and_then(|fullest| self.close(fullest, &chunk.rows)));
             }
         }
-        (0..self.open.len()).for_each(|at| self.lay_out(at, &chunk.rows));
-        self.counted.iter().for_each(|gauge| gauge.note_len(most_open));
+        (0..self.open.len()).for_each(|at| self.copy_pending(at, &chunk.rows));
+        self.gauge.iter().for_each(|gauge| gauge.note_len(most_open));
         ready
     }
 
@@ -183,7 +183,7 @@ impl Batcher {
     /// Closes and returns the remaining batches, in partition order.
     pub fn finish(mut self) -> Vec<ReadyBatch> {
         let open = self.open.len() - usize::from(planted!(DropLastBatch));
-        (0..open).filter_map(|at| self.hand_out(at)).collect()
+        (0..open).filter_map(|at| self.take_batch(at)).collect()
     }
 
     fn partition_of(&self, key: &[u8]) -> usize {
@@ -204,33 +204,33 @@ impl Batcher {
     }
 
     /// Copies the pending rows of the current chunk into an open batch.
-    fn lay_out(&mut self, at: usize, rows: &RowColumns) {
+    fn copy_pending(&mut self, at: usize, rows: &RowColumns) {
         let open = &mut self.open[at];
-        if !open.places.is_empty() {
+        if !open.pending_rows.is_empty() {
             let new = || RowBatchBuilder::new(&self.group, &self.features);
             let builder = open.builder.get_or_insert_with(|| self.spare.pop().unwrap_or_else(new));
-            let places = open.places.iter().map(|place| *place as usize);
+            let pending_rows = open.pending_rows.iter().map(|row_index| *row_index as usize);
             match &self.events {
-                None => builder.extend(rows, &open.places),
+                None => builder.extend(rows, &open.pending_rows),
                 Some((RowOp::Upsert, sequences)) => {
-                    builder.extend(rows, &open.places);
-                    builder.set_last_sequences(places.map(|at| sequences[at]));
+                    builder.extend(rows, &open.pending_rows);
+                    builder.set_last_sequences(pending_rows.map(|at| sequences[at]));
                 }
                 Some((RowOp::Delete, sequences)) => {
-                    places.for_each(|at| builder.delete(rows.keys.get(at), rows.event_times[at], sequences[at]));
+                    pending_rows.for_each(|at| builder.delete(rows.keys.get(at), rows.event_times[at], sequences[at]));
                 }
             }
             debug_assert_eq!(builder.bytes(), open.size.bytes());
-            open.places.clear();
+            open.pending_rows.clear();
         }
     }
 
     fn close(&mut self, at: usize, rows: &RowColumns) -> Option<ReadyBatch> {
-        self.lay_out(at, rows);
-        self.hand_out(at)
+        self.copy_pending(at, rows);
+        self.take_batch(at)
     }
 
-    fn hand_out(&mut self, at: usize) -> Option<ReadyBatch> {
+    fn take_batch(&mut self, at: usize) -> Option<ReadyBatch> {
         let open = &mut self.open[at];
         let mut builder = open.builder.take()?;
         let batch = builder.take_in(&self.pool)?;
@@ -248,7 +248,7 @@ impl Batcher {
 
 impl OpenBatch {
     fn new(empty: BatchSize) -> Self {
-        Self { builder: None, places: Vec::new(), size: empty, first_line: 0, last_line: 0, done: 0 }
+        Self { builder: None, pending_rows: Vec::new(), size: empty, first_line: 0, last_line: 0, done: 0 }
     }
 
     /// Its contribution to the total size of open batches.
@@ -257,13 +257,13 @@ impl OpenBatch {
     }
 
     /// Adds a row, and returns the increase in size.
-    fn add(&mut self, place: u32, line: u64, bytes: usize) -> usize {
+    fn add(&mut self, row_index: u32, line: u64, bytes: usize) -> usize {
         let before = self.bytes();
         if self.size.rows() == 0 {
             self.first_line = line;
         }
         self.last_line = line;
-        self.places.push(place);
+        self.pending_rows.push(row_index);
         self.size.add(bytes);
         self.bytes() - before
     }
@@ -341,7 +341,7 @@ mod tests {
 
     /// The reference implementation of batch boundaries. Resuming a load from an earlier release depends on these
     /// rules.
-    fn by_the_rule(
+    fn reference_batches(
         group: &FeatureGroup,
         set: &PartitionSet,
         rows: &[LoadRow],
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_end_where_the_rule_for_single_rows_has_them_end_whatever_the_chunks_are() {
+    fn batch_boundaries_match_the_reference_for_any_chunk_size() {
         let features =
             [("a", FeatureType::String), ("b", FeatureType::Array(ItemType::Int8)), ("c", FeatureType::Int64)];
         let (group, set) = (group(&features), set(3));
@@ -386,7 +386,7 @@ mod tests {
         });
         let rows: Vec<_> = rows.collect();
         for rows_per_batch in [1, 7, BATCH_ROWS_MAX] {
-            let wanted = by_the_rule(&group, &set, &rows, rows_per_batch);
+            let wanted = reference_batches(&group, &set, &rows, rows_per_batch);
             for rows_per_chunk in [1, 64, 700] {
                 let ready =
                     run_in(Batcher::new(&group, &[0, 1, 2], &set, rows_per_batch).unwrap(), &rows, rows_per_chunk);
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn every_row_comes_once_to_its_partition_in_numbered_batches_and_again_the_same() {
+    fn every_row_is_batched_once_for_its_partition_deterministically() {
         let group = group(&[("a", FeatureType::Int32), ("b", FeatureType::String)]);
         let set = set(5);
         let rows: Vec<_> = (0..1_000)
@@ -449,12 +449,12 @@ mod tests {
         let names: Vec<String> = (0..GROUP_FEATURES_MAX).map(|n| format!("f{n}")).collect();
         let features: Vec<_> = names.iter().map(|name| (name.as_str(), FeatureType::String)).collect();
         let group = group(&features);
-        let places: Vec<u16> = (0..GROUP_FEATURES_MAX as u16).collect();
+        let pending_rows: Vec<u16> = (0..GROUP_FEATURES_MAX as u16).collect();
         let bytes_each = (ROW_BYTES_MAX - 64) / GROUP_FEATURES_MAX;
         for bytes in [bytes_each, 60, 1, 0] {
             let values = vec![Value::String("x".repeat(bytes)); GROUP_FEATURES_MAX];
             let rows: Vec<_> = (0..100).map(|n| row(n, 7, values.clone())).collect();
-            let ready = run(Batcher::new(&group, &places, &set(1), BATCH_ROWS_MAX).unwrap(), &rows);
+            let ready = run(Batcher::new(&group, &pending_rows, &set(1), BATCH_ROWS_MAX).unwrap(), &rows);
             assert_eq!(ready.iter().map(|ready| ready.batch.rows()).sum::<usize>(), 100);
         }
     }

@@ -8,7 +8,7 @@ use stoa_protocol::checks::{CheckResults, Checker};
 
 use super::details::{self, ROW_FILTER};
 use super::job::{RECORD_LIMIT, refused};
-use super::{Fates, Job, LoadFailure, LoadReport, LoadSession};
+use super::{Job, LoadFailure, LoadReport, LoadSession, RowOutcomes};
 
 /// The checks of a feature group, for a load that may replace its rows.
 pub fn load_checker<T: Transport>(group: &Group<T>, replaces: bool) -> Arc<Checker> {
@@ -21,7 +21,7 @@ impl LoadFailure {
         let why = results.refusal(replaces)?;
         // Neither the failure nor the report can get a new field, so the reason is the last note.
         let notes = [&read.notes[..], &[why]].concat();
-        Some(Self::BadRows(Box::new(LoadReport { notes, fates: Fates::default(), ..read.clone() })))
+        Some(Self::BadRows(Box::new(LoadReport { notes, fates: RowOutcomes::default(), ..read.clone() })))
     }
 }
 

@@ -6,58 +6,64 @@ use stoa_client::Group;
 use stoa_env::Transport;
 use stoa_protocol::RowBatch;
 use stoa_protocol::batch::RowOp;
-use stoa_protocol::fate::KeyFate;
+use stoa_protocol::key_status::KeyStatus;
 
-use super::Fates;
+use super::RowOutcomes;
 
 /// The maximum number of unchanged keys per partition whose status is queried. That is enough to notice rows blocked by
 /// tombstones, without slowing down a repeated load much. Further rows count as unchanged.
-const ASKED_MAX: usize = 10_000;
+const QUERIED_KEYS_MAX: usize = 10_000;
 /// The timeout for that query. It is short because the result only affects the report.
-const ASK_DEADLINE: Duration = Duration::from_secs(2);
+const QUERY_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Classifies the rows of one partition.
-pub(super) struct Judge<T: Transport> {
+pub(super) struct RowClassifier<T: Transport> {
     group: Group<T>,
     /// Rows with an earlier event time have expired.
     expired_before_us: i64,
     /// The keys of unchanged rows, whose status is queried at the end.
-    stood: Vec<Vec<u8>>,
+    unchanged: Vec<Vec<u8>>,
 }
 
-impl<T: Transport> Judge<T> {
+impl<T: Transport> RowClassifier<T> {
     /// Creates a classifier that evaluates expiry at `now_us`.
     pub fn new(group: Group<T>, now_us: i64) -> Self {
         let expired_before_us = group.definition().expired_before(now_us);
-        Self { group, expired_before_us, stood: Vec::new() }
+        Self { group, expired_before_us, unchanged: Vec::new() }
     }
 
     /// Classifies the rows of a batch. `unchanged` has the ascending indexes of the rows that this run did not write,
     /// because an earlier run had written them or the stored row is newer.
-    pub fn fates(&mut self, batch: &RowBatch, stood: &[u32]) -> Fates {
+    pub fn classify(&mut self, batch: &RowBatch, unchanged: &[u32]) -> RowOutcomes {
         let is_upsert = |row: usize| batch.op(row) == RowOp::Upsert;
         let is_expired = |row: &usize| batch.event_time(*row) < self.expired_before_us && is_upsert(*row);
         let expired = (0..batch.rows()).filter(is_expired).count();
-        let stood: Vec<u32> = stood.iter().copied().filter(|row| !is_expired(&(*row as usize))).collect();
-        let written = batch.rows() - stood.len() - expired;
-        let asked = stood.iter().filter(|row| is_upsert(**row as usize)).take(ASKED_MAX - self.stood.len());
-        self.stood.extend(asked.map(|row| batch.key(*row as usize).to_vec()));
-        Fates { written: written as u64, unchanged: stood.len() as u64, expired: expired as u64, ..Fates::default() }
+        let unchanged: Vec<u32> = unchanged.iter().copied().filter(|row| !is_expired(&(*row as usize))).collect();
+        let written = batch.rows() - unchanged.len() - expired;
+        let queried =
+            unchanged.iter().filter(|row| is_upsert(**row as usize)).take(QUERIED_KEYS_MAX - self.unchanged.len());
+        self.unchanged.extend(queried.map(|row| batch.key(*row as usize).to_vec()));
+        RowOutcomes {
+            written: written as u64,
+            unchanged: unchanged.len() as u64,
+            expired: expired as u64,
+            ..RowOutcomes::default()
+        }
     }
 
     /// Counts the rows classified as unchanged that were actually blocked by a tombstone.
-    pub async fn kept_out(self) -> Fates {
-        let mut fates = Fates::default();
-        if self.stood.is_empty() {
-            return fates;
+    pub async fn tombstoned(self) -> RowOutcomes {
+        let mut outcomes = RowOutcomes::default();
+        if self.unchanged.is_empty() {
+            return outcomes;
         }
         // Nodes of an earlier release do not support this request.
-        for fate in self.group.fates(&self.stood, ASK_DEADLINE).await.unwrap_or_default() {
-            if let KeyFate::Deleted(deletion) = fate {
-                fates.deleted += 1;
-                fates.deleted_until_us = fates.deleted_until_us.max(Some(deletion.until_us));
+        for status in self.group.key_statuses(&self.unchanged, QUERY_DEADLINE).await.unwrap_or_default() {
+            if let KeyStatus::Deleted(deletion) = status {
+                outcomes.deleted += 1;
+                outcomes.deleted_until_us = outcomes.deleted_until_us.max(Some(deletion.until_us));
             }
         }
-        fates
+        outcomes
     }
 }

@@ -104,7 +104,7 @@ impl<'a> Conversion<'a> {
         let mut chunks = self.source.column_chunks()?;
         while let Some(mut chunk) = chunks.next().transpose()? {
             progress.bad_rows(&chunk.bad);
-            report.note_rows(chunk.len() as u64, chunk.bad.len() as u64, std::mem::take(&mut chunk.bad));
+            report.add_rows(chunk.len() as u64, chunk.bad.len() as u64, std::mem::take(&mut chunk.bad));
             if !has_failed(&report) && !emit_all(batcher.push_as(&chunk, chunks.op())) {
                 return Ok(report);
             }

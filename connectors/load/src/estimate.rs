@@ -16,7 +16,7 @@ use stoa_protocol::{FeatureGroup, FixedSet, Width};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::run::partitions_of;
-use super::{OpenLoad, Silent, Survey};
+use super::{InputStats, OpenLoad, Silent};
 
 const DEADLINE: Duration = Duration::from_secs(3);
 /// A row's event time, sequence and flags.
@@ -50,33 +50,33 @@ pub struct MemoryEstimate {
 impl MemoryEstimate {
     /// Reads the inputs of one load. Returns `None` if one cannot be read, or as [`Self::new`] does.
     pub async fn of_inputs<T: Transport>(mut inputs: Vec<OpenLoad<T>>, replaces: bool) -> Option<Self> {
-        let mut survey = Survey::default();
+        let mut stats = InputStats::default();
         for input in &mut inputs {
-            survey.merge(&input.survey(Arc::new(Silent)).await.ok()?);
+            stats.merge(&input.scan(Arc::new(Silent)).await.ok()?);
         }
-        Self::new(&inputs.first()?.group, &survey, replaces).await
+        Self::new(&inputs.first()?.group, &stats, replaces).await
     }
 
     /// Returns `None` if the input has no rows, or no node reports its usage.
-    pub async fn new<T: Transport>(group: &Group<T>, input: &Survey, replaces: bool) -> Option<Self> {
+    pub async fn new<T: Transport>(group: &Group<T>, input: &InputStats, replaces: bool) -> Option<Self> {
         let (client, definition, set) = (group.client(), group.definition(), partitions_of(group).ok()?);
         let bytes = input.keys() as f64 * row_bytes(definition, input)?;
         let nodes = Vec::from_iter(client.map().nodes.iter().map(|of| of.id).filter(|node| set.share_of(*node) > 0.0));
         let responses = join_all(Vec::from_iter(nodes.iter().map(|node| client.project_memory_on(*node, DEADLINE))));
         let each = nodes.into_iter().zip(responses.await).filter_map(|(node, response)| {
-            let (room, projects) = response.ok()?;
+            let (usage, projects) = response.ok()?;
             let project = projects?.into_iter().find(|of| of.project == definition.project).unwrap_or_default();
             let own = project.groups.iter().find(|of| of.id == definition.id).cloned().unwrap_or_default();
             let (of_node, of_quota, overwritten) = match replaces {
-                false => (room.max.saturating_sub(room.used), project.free(), own.bytes - own.hidden_bytes),
+                false => (usage.max.saturating_sub(usage.used), project.free(), own.bytes - own.hidden_bytes),
                 // It reuses the staged generation. Only the node's limit evicts the previous one.
                 true => (
-                    (room.max / 100 * EVICT_AT_PERCENT + own.hidden_bytes).saturating_sub(room.used),
+                    (usage.max / 100 * EVICT_AT_PERCENT + own.hidden_bytes).saturating_sub(usage.used),
                     project.limit.map(|limit| (limit + own.staged_bytes).saturating_sub(project.used)),
                     0,
                 ),
             };
-            let free_bytes = of_quota.into_iter().chain((room.max > 0).then_some(of_node)).min();
+            let free_bytes = of_quota.into_iter().chain((usage.max > 0).then_some(of_node)).min();
             let needed_bytes = (bytes * set.share_of(node)) as u64;
             let fits = match free_bytes {
                 Some(free) if free == 0 || needed_bytes > free + overwritten => Some(false),
@@ -95,12 +95,12 @@ impl fmt::Display for MemoryEstimate {
         write!(f, "memory: the rows need about {} on node {}", mib(self.needed_bytes), self.node)?;
         let Some(free) = self.free_bytes else { return Ok(()) };
         let limit = if self.limited_by == "quota" { "the project's quota" } else { "the node's limit" };
-        let verdict = match self.fits {
+        let suffix = match self.fits {
             Some(true) => "",
             Some(false) => "; they do not fit",
             None => "; they fit only if they overwrite existing rows",
         };
-        write!(f, ", and {} of {limit} are free{verdict}", mib(free))
+        write!(f, ", and {} of {limit} are free{suffix}", mib(free))
     }
 }
 
@@ -137,7 +137,7 @@ pub(super) fn slot_bytes(length: usize) -> usize {
 }
 
 /// The average memory of a key's row, unless the input is empty.
-pub(super) fn row_bytes(group: &FeatureGroup, input: &Survey) -> Option<f64> {
+pub(super) fn row_bytes(group: &FeatureGroup, input: &InputStats) -> Option<f64> {
     let key: Option<usize> = group.entity.keys.iter().map(|column| column.ty.canonical_width()).sum();
     let widths = group.features.iter().map(|of| match of.stored_width() {
         Width::Fixed(bytes) => bytes,

@@ -16,7 +16,7 @@ use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
 use stoa_protocol::text::timestamp;
 
 use super::details::{self, LOG_ENDS, LogEnds, SESSION_PREFIX};
-use super::identity::{ASKED_AT_ONCE, Found};
+use super::identity::{CONCURRENT_QUERIES_MAX, Found};
 use super::job::{RECORD_LIMIT, refused};
 use super::repeat::generations_of;
 use super::session_writer::BATCH_DEADLINE;
@@ -177,7 +177,7 @@ async fn intact_partitions<T: Transport>(group: &Group<T>, first: &Load, found: 
 async fn own_entries<T: Transport>(client: &Client<T>, partition: PartitionId, found: &Found) -> u64 {
     let (first, parts) = (found.session.id & !0xff, if found.session.is_known { PARTS_MAX } else { 0 });
     let counts = stream::iter(0..parts).map(|part| batches(client, partition, first | u128::from(part)));
-    counts.buffer_unordered(ASKED_AT_ONCE).collect::<Vec<_>>().await.into_iter().flatten().sum()
+    counts.buffer_unordered(CONCURRENT_QUERIES_MAX).collect::<Vec<_>>().await.into_iter().flatten().sum()
 }
 
 async fn batches<T: Transport>(client: &Client<T>, partition: PartitionId, session: u128) -> Result<u64, WriteError> {

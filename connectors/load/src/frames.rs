@@ -13,12 +13,12 @@ use stoa_client::{Group, GroupWriter, OnLostAnswer, WriteError, WriterOptions};
 use stoa_env::Transport;
 use stoa_protocol::{FeatureGroup, PartitionId};
 
-use super::classifier::Judge;
+use super::classifier::RowClassifier;
 use super::pacer::HISTORY_TIMEOUT;
 use super::preview::{PreviewInput, preview_checked};
 use super::run::{NO_SESSION, partitions_of};
 use super::sender::is_denial;
-use super::session_writer::{BATCH_DEADLINE, write_whole};
+use super::session_writer::{BATCH_DEADLINE, write_repartitioned};
 use super::{
     Batcher, Frame, JobOptions, JobReport, LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad, Preview,
     Progress, ReadyBatch, SourceFile, run_job,
@@ -122,13 +122,13 @@ async fn write_directly<T: Transport>(
     let outcomes: Vec<Vec<_>> = stream::iter(writes).buffer_unordered(BATCHES_IN_FLIGHT_MAX).collect().await;
     let maybe_written =
         outcomes.iter().flatten().any(|(_, outcome)| outcome.as_ref().err().is_none_or(WriteError::may_have_happened));
-    let (mut judge, mut failed) = (Judge::new(group.clone(), now_us), None);
+    let (mut classifier, mut failed) = (RowClassifier::new(group.clone(), now_us), None);
     for (ReadyBatch { partition, sequence, batch, .. }, outcome) in outcomes.into_iter().flatten() {
         match outcome {
             Ok(older) => {
                 report.rows_acknowledged += batch.rows() as u64;
                 report.rows_older += older.len() as u64;
-                report.fates.add(&judge.fates(&batch, &older));
+                report.fates.add(&classifier.classify(&batch, &older));
             }
             Err(error) => failed = failed.or(Some((partition, sequence, error))),
         }
@@ -142,7 +142,7 @@ async fn write_directly<T: Transport>(
         let sequence = if counts_again { NO_SESSION } else { sequence };
         return Err(LoadFailure::Write { partition, sequence, error: error.to_string(), report: Box::new(report) });
     }
-    report.fates.correct(&judge.kept_out().await);
+    report.fates.correct(&classifier.tombstoned().await);
     progress.acknowledged(report.rows_acknowledged, Some(report.rows_read));
     Ok(report)
 }
@@ -159,7 +159,7 @@ fn batches_of<T: Transport>(
         let chunk = chunk?;
         ready.extend(batcher.push(&chunk));
         progress.bad_rows(&chunk.bad);
-        report.note_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);
+        report.add_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);
     }
     let mut batches = BTreeMap::<_, Vec<_>>::new();
     ready.into_iter().chain(batcher.finish()).for_each(|one| batches.entry(one.partition).or_default().push(one));
@@ -173,7 +173,7 @@ async fn write_in_order<T: Transport>(
 ) -> Vec<(ReadyBatch, Result<Vec<u32>, WriteError>)> {
     let mut outcomes = Vec::with_capacity(batches.len());
     for ready in batches {
-        let outcome = write_whole(writer, &ready.batch).await.map(|answer| answer.older);
+        let outcome = write_repartitioned(writer, &ready.batch).await.map(|answer| answer.older);
         let has_failed = outcome.is_err();
         outcomes.push((ready, outcome));
         if has_failed {

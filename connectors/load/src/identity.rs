@@ -17,11 +17,11 @@ use stoa_protocol::{FeatureGroup, FeatureGroupId};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The maximum number of concurrent queries. Each costs a round trip between a partition's leader and its followers.
-pub(super) const ASKED_AT_ONCE: usize = 64;
+pub(super) const CONCURRENT_QUERIES_MAX: usize = 64;
 /// The timeout for one partition's response, which allows for a leader election.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 /// The most upper halves that a node looks up in one request.
-const HASHES_AT_ONCE: usize = 4_096;
+const HASHES_PER_REQUEST_MAX: usize = 4_096;
 
 /// A generation and a schema version.
 pub(super) type Schema = (FeatureGroupId, u32);
@@ -74,7 +74,7 @@ impl LoadIdentity<'_> {
             partition.first_hash.put(&mut bytes);
         }
         // No options add no bytes, so loads from releases without these options keep their identity.
-        format_options(self.map, self.text).into_iter().for_each(|said| said.put(&mut bytes));
+        format_options(self.map, self.text).into_iter().for_each(|options| options.put(&mut bytes));
         xxh3_64(&bytes)
     }
 }
@@ -82,14 +82,15 @@ impl LoadIdentity<'_> {
 /// The options for reading a file, as text that does not depend on the order in which they were given.
 pub(super) fn format_options(map: &[ColumnMap], text: &TextOptions) -> Vec<String> {
     let TextOptions { encoding, delimiter, decimal, dates, units } = text;
-    let mut said: Vec<String> = map.iter().map(|ColumnMap { column, name }| format!("map {column}={name}")).collect();
-    said.extend(units.iter().map(|(column, unit)| format!("unit {column}={unit}")));
-    said.extend(encoding.iter().map(|encoding| format!("encoding {encoding}")));
-    said.extend(delimiter.iter().map(|delimiter| format!("delimiter {delimiter}")));
-    said.extend(decimal.iter().map(|decimal| format!("decimal {}", decimal.name())));
-    said.extend(dates.iter().map(|dates| format!("dates {}", dates.name())));
-    said.sort_unstable();
-    said
+    let mut options: Vec<String> =
+        map.iter().map(|ColumnMap { column, name }| format!("map {column}={name}")).collect();
+    options.extend(units.iter().map(|(column, unit)| format!("unit {column}={unit}")));
+    options.extend(encoding.iter().map(|encoding| format!("encoding {encoding}")));
+    options.extend(delimiter.iter().map(|delimiter| format!("delimiter {delimiter}")));
+    options.extend(decimal.iter().map(|decimal| format!("decimal {}", decimal.name())));
+    options.extend(dates.iter().map(|dates| format!("dates {}", dates.name())));
+    options.sort_unstable();
+    options
 }
 
 /// The writer session of a load.
@@ -181,18 +182,18 @@ pub(super) async fn find_under<T: Transport>(
     for set in layouts(identity.set, &history) {
         hashes.extend(schemas.iter().map(|schema| LoadIdentity { set: &set, ..*identity }.hash_under(*schema)));
     }
-    let (hashes, mut questions) = (&hashes, Vec::new());
+    let (hashes, mut queries) = (&hashes, Vec::new());
     for partition in &identity.set.partitions {
-        questions.extend((0..hashes.len()).step_by(HASHES_AT_ONCE).map(|first| (partition.id, first)));
+        queries.extend((0..hashes.len()).step_by(HASHES_PER_REQUEST_MAX).map(|first| (partition.id, first)));
     }
-    let questions = questions.into_iter().map(|(partition, first)| async move {
-        let hashes = &hashes[first..hashes.len().min(first + HASHES_AT_ONCE)];
+    let queries = queries.into_iter().map(|(partition, first)| async move {
+        let hashes = &hashes[first..hashes.len().min(first + HASHES_PER_REQUEST_MAX)];
         match hashes[..] {
             [hash] => client.newest_session(partition, hash, ANSWER_LIMIT).await,
             _ => client.newest_session_of(partition, hashes, ANSWER_LIMIT).await.map(Some),
         }
     });
-    let answers: Vec<_> = stream::iter(questions).buffer_unordered(ASKED_AT_ONCE).try_collect().await?;
+    let answers: Vec<_> = stream::iter(queries).buffer_unordered(CONCURRENT_QUERIES_MAX).try_collect().await?;
     // A leader that runs an earlier release returns no answer.
     let answers = || answers.iter().flatten();
     let now_us = answers().map(|answer| answer.time_us).max().unwrap_or(own_now_us);
@@ -222,7 +223,7 @@ mod tests {
     use stoa_protocol::{FeatureType, KeyType, PartitionSetId, Unit};
 
     #[test]
-    fn each_part_of_the_identity_makes_another_session_and_each_time_one_that_is_found_beside_it() {
+    fn every_identity_field_changes_the_prefix_and_the_start_time_does_not() {
         let group = FeatureGroup::simple(7, "g", &[("id", KeyType::Int64)], &[("a", FeatureType::Int32)]);
         let newer = FeatureGroup { schema_version: 2, ..group.clone() };
         let other_name = FeatureGroup { version: 2, ..group.clone() };

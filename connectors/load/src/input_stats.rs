@@ -12,7 +12,7 @@ const SAMPLE_MAX: usize = 100_000;
 /// The size of the valid rows of an input.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
-pub struct Survey {
+pub struct InputStats {
     /// Their number.
     pub rows: u64,
     /// The bytes of their keys and variable-length values.
@@ -29,7 +29,7 @@ pub struct Survey {
     pub(super) newest_event_us: Option<i64>,
 }
 
-impl Survey {
+impl InputStats {
     /// Adds another part of the input.
     pub fn merge(&mut self, other: &Self) {
         (self.rows, self.bytes) = (self.rows + other.rows, self.bytes + other.bytes);

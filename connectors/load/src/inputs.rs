@@ -10,8 +10,8 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::details;
 use super::repeat::Repeat;
 use super::{
-    BadRow, Job, JobOptions, JobReport, LoadFailure, LoadReport, OnBad, OpenLoad, Progress, Replaced, Silent, Survey,
-    load_checker,
+    BadRow, InputStats, Job, JobOptions, JobReport, LoadFailure, LoadReport, OnBad, OpenLoad, Progress, Replaced,
+    Silent, load_checker,
 };
 
 /// The result of [`run_job`].
@@ -84,11 +84,11 @@ pub async fn preview_replacement<T: Transport>(
     mut inputs: Vec<OpenLoad<T>>,
     max_shrink: f64,
 ) -> Result<Replaced, LoadFailure> {
-    let mut survey = Survey::default();
+    let mut stats = InputStats::default();
     for input in &mut inputs {
-        survey.merge(&input.survey(Arc::new(Silent)).await?);
+        stats.merge(&input.scan(Arc::new(Silent)).await?);
     }
-    Replaced::preview(&inputs[0].group, &survey, max_shrink).await
+    Replaced::preview(&inputs[0].group, &stats, max_shrink).await
 }
 
 async fn write_all<T: Transport>(
@@ -102,10 +102,10 @@ async fn write_all<T: Transport>(
     // The remaining inputs of a resumed load would overlap the events of its first ones.
     let checks_overlap =
         job.needs_rows() && options.replace.is_none() && !options.force && !Box::pin(job.has_written_events()).await?;
-    let (mut survey, mut checks) = (Survey::default(), Vec::new());
-    let (replaces, is_judged) = (options.replace.is_some(), !job.was_completed());
+    let (mut stats, mut checks) = (InputStats::default(), Vec::new());
+    let (replaces, enforces_checks) = (options.replace.is_some(), !job.was_completed());
     // A check that is newer than a completed load must not fail its retry.
-    let checker = if is_judged || (job.row_filter != 0 && !replaces) {
+    let checker = if enforces_checks || (job.row_filter != 0 && !replaces) {
         load_checker(&job.group, replaces)
     } else {
         Arc::default()
@@ -122,7 +122,7 @@ async fn write_all<T: Transport>(
         if aborts || replaces || has_mostly || !job.needs_rows() {
             progress.begin_input(&input.request.file);
             let progress = if aborts || !job.needs_rows() { progress.clone() } else { quiet.clone() };
-            survey.merge(&input.survey(progress).await?);
+            stats.merge(&input.scan(progress).await?);
             invalid = invalid.or_else(|| Some((at, input.bad_rows().filter(|_| aborts)?)));
             // `mostly` needs all inputs.
             if invalid.is_some() && !has_mostly {
@@ -136,14 +136,14 @@ async fn write_all<T: Transport>(
         checks.push(RealClock.boot().since(start));
     }
     *current = None;
-    if let Some(refused) = refusal(inputs, replaces).filter(|_| is_judged) {
+    if let Some(refused) = refusal(inputs, replaces).filter(|_| enforces_checks) {
         // Skipped rows are otherwise listed during the write.
         for input in inputs
             .iter_mut()
             .filter(|of| of.request.on_bad == OnBad::Skip && of.bad_rows().is_some() && job.needs_rows())
         {
             progress.begin_input(&input.request.file);
-            input.survey(progress.clone()).await?;
+            input.scan(progress.clone()).await?;
         }
         invalid = Some(refused);
     }
@@ -151,7 +151,7 @@ async fn write_all<T: Transport>(
         *current = Some(at);
         return Err(failure);
     }
-    job.check_room(&survey).await?;
+    job.check_memory(&stats).await?;
     let sessions = Vec::from_iter(inputs.iter().map(|input| input.session_prefix(job)));
     let mut earlier = Vec::new();
     for (at, input) in inputs.iter_mut().enumerate() {

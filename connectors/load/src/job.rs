@@ -17,7 +17,7 @@ use super::identity::format_options;
 use super::repeat::{Repeat, finished_run};
 use super::replacement::Replacement;
 use super::start::await_leader_clocks;
-use super::{LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, Replaced, Survey};
+use super::{InputStats, LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, Replaced};
 
 /// How long a load waits for an optional field of its record. It must not depend on the metadata group.
 pub(super) const RECORD_LIMIT: Duration = Duration::from_secs(3);
@@ -166,9 +166,9 @@ impl<T: Transport> Job<T> {
     ///
     /// # Errors
     /// If there is not.
-    pub async fn check_room(&mut self, input: &Survey) -> Result<(), LoadFailure> {
+    pub async fn check_memory(&mut self, input: &InputStats) -> Result<(), LoadFailure> {
         match self.replacement.as_mut().filter(|replacement| replacement.needs_rows()) {
-            Some(replacement) => replacement.check_room(input).await,
+            Some(replacement) => replacement.check_memory(input).await,
             None => Ok(()),
         }
     }

@@ -16,6 +16,7 @@
 mod batcher;
 mod checks;
 mod classifier;
+mod compat;
 mod conversion;
 pub mod details;
 mod estimate;
@@ -47,11 +48,13 @@ mod table;
 
 pub use batcher::{Batcher, ReadyBatch};
 pub use checks::load_checker;
+#[doc(hidden)]
+pub use compat::{Fates, LaneFailure, Lanes, Survey};
 pub use conversion::Conversion;
 pub use estimate::MemoryEstimate;
 pub use frames::{FRAME_ROWS_DIRECT_MAX, preview_frame, run_frame_job, write_frame, write_frame_with_history_timeout};
 pub use identity::{LoadIdentity, LoadSession, find_session};
-pub use input_stats::Survey;
+pub use input_stats::InputStats;
 pub use inputs::{JobOutcome, preview_replacement, run_job};
 pub use job::{Job, JobOptions, JobReport};
 pub use open::OpenLoad;
@@ -62,9 +65,9 @@ pub use reading::{Input, Item};
 pub use rebuild::Rebuild;
 pub use replacement::{MAX_SHRINK, Replaced};
 pub use replay::{Events, Replay};
-pub use report::{Acknowledged, Fates, LoadReport};
+pub use report::{Acknowledged, LoadReport, RowOutcomes};
 pub use run::{LoadFailure, LoadRequest, OnBad, Progress, Silent, check_file, load, open_file, read_file};
-pub use sender::{LaneFailure, Lanes};
+pub use sender::{BatchFailure, BatchSender};
 pub use stoa_files::{
     BadRow, CHUNK_ROWS_MAX, Chunk, Chunks, ColumnChunk, ColumnMap, Frame, LoadError, LoadOptions, LoadRow,
     ROW_BYTES_MAX, SourceFile, TextOptions, UnknownColumns,

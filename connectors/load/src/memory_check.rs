@@ -10,7 +10,7 @@ use stoa_protocol::memory_quota::mib;
 
 use super::job::{failed, refused};
 use super::run::partitions_of;
-use super::{LoadFailure, Survey};
+use super::{InputStats, LoadFailure};
 
 const DEADLINE: Duration = Duration::from_secs(3);
 const METADATA_DEADLINE: Duration = Duration::from_secs(30);
@@ -19,7 +19,7 @@ const METADATA_DEADLINE: Duration = Duration::from_secs(30);
 /// generation, which has the last good rows.
 pub(super) async fn check<T: Transport>(
     group: &Group<T>,
-    input: &Survey,
+    input: &InputStats,
     is_retry: bool,
 ) -> Result<Option<String>, LoadFailure> {
     let bytes_each = super::estimate::row_bytes(group.definition(), input).unwrap_or_default() as u64;
@@ -48,7 +48,7 @@ pub(super) async fn check_rows<T: Transport>(
     let responses = join_all(asked).await;
     let mut note = None;
     // A node that is down has the same rows as those of the other zones.
-    for (node, ((room, projects), memory)) in
+    for (node, ((usage, projects), memory)) in
         nodes.into_iter().zip(responses).filter_map(|(node, of)| Some((node, of.ok()?)))
     {
         let used_by = |id| memory.groups.iter().find(|of| of.group == id).map(|of| of.used).unwrap_or_default();
@@ -69,11 +69,13 @@ pub(super) async fn check_rows<T: Transport>(
                 return Err(refused(definition, format!("{why}. {remedy}")));
             }
         }
-        let fits = |freed: u64| (room.used + needed).saturating_sub(staged + freed) < room.max / 100 * EVICT_AT_PERCENT;
-        if room.max == 0 || needed == 0 || fits(0) {
+        let fits =
+            |freed: u64| (usage.used + needed).saturating_sub(staged + freed) < usage.max / 100 * EVICT_AT_PERCENT;
+        if usage.max == 0 || needed == 0 || fits(0) {
             continue;
         }
-        let [used, max, current, new] = [room.used, room.max, live.total, needed].map(|bytes| bytes.div_ceil(1 << 20));
+        let [used, max, current, new] =
+            [usage.used, usage.max, live.total, needed].map(|bytes| bytes.div_ceil(1 << 20));
         let numbers = format!(
             "node {node} uses {used} of {max} MiB, {current} MiB of that for the current rows, and the new rows need \
              about {new} MiB"

@@ -11,13 +11,14 @@ use stoa_protocol::limits::EVENT_FUTURE_US_MAX;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::{FeatureGroup, Wire};
 
-use super::reading::{apart, read_on_a_thread};
+use super::reading::{read_on_a_thread, run_blocking};
 use super::repeat::Repeat;
 use super::replacement::served_from_us;
 use super::run::{check_chunks, partitions_of, read_batches, transfer, with_digest};
 use super::{
-    Batcher, Fates, Frame, HISTORY_TIMEOUT, Job, JobOptions, Lanes, LoadError, LoadFailure, LoadOptions, LoadReport,
-    LoadRequest, LoadSession, OnBad, Pacer, Progress, Silent, SourceFile, Survey, TableInput, find_session, run_job,
+    BatchSender, Batcher, Frame, HISTORY_TIMEOUT, InputStats, Job, JobOptions, LoadError, LoadFailure, LoadOptions,
+    LoadReport, LoadRequest, LoadSession, OnBad, Pacer, Progress, RowOutcomes, Silent, SourceFile, TableInput,
+    find_session, run_job,
 };
 
 type Opener = dyn Fn(&FeatureGroup, LoadOptions) -> Result<SourceFile, LoadError> + Send + Sync;
@@ -89,7 +90,8 @@ impl<T: Transport> OpenLoad<T> {
         let own_now_us = RealClock.wall().0;
         let (options, definition) = (request.options(request.at_us.unwrap_or(own_now_us)), group.definition().clone());
         let opener = open.clone();
-        let (source, digest) = apart("open the file", move || with_digest(opener(&definition, options)?)).await??;
+        let (source, digest) =
+            run_blocking("open the file", move || with_digest(opener(&definition, options)?)).await??;
         let (set, file) = (partitions_of(&group)?, request.file.file_name().unwrap_or_default().to_string_lossy());
         let name = request.name.clone().unwrap_or_else(|| format!("{}:{file}", group.definition().full_name()));
         let identity = request.identity(&name, digest, group.definition(), &set);
@@ -140,8 +142,8 @@ impl<T: Transport> OpenLoad<T> {
     /// # Errors
     /// [`LoadFailure::BadRows`], if any of them cannot be written; [`LoadFailure::File`].
     pub async fn check(&mut self, progress: Arc<dyn Progress>) -> Result<u64, LoadFailure> {
-        let survey = self.survey(progress).await?;
-        self.bad_rows().map_or(Ok(survey.rows), Err)
+        let stats = self.scan(progress).await?;
+        self.bad_rows().map_or(Ok(stats.rows), Err)
     }
 
     /// For the changes of a table, checks that no earlier removal would hide a key that the table has.
@@ -192,40 +194,42 @@ impl<T: Transport> OpenLoad<T> {
         } else {
             // The caller has kept a clone.
             let (open, group, options) = (self.open.clone(), self.group().clone(), self.request.options(time_us));
-            let mut source = apart("open the file", move || open(&group, options)).await??;
+            let mut source = run_blocking("open the file", move || open(&group, options)).await??;
             source.set_checker(self.checker.clone());
             self.source = Arc::new(source);
         }
         Ok(())
     }
 
-    pub(super) async fn survey(&mut self, progress: Arc<dyn Progress>) -> Result<Survey, LoadError> {
+    pub(super) async fn scan(&mut self, progress: Arc<dyn Progress>) -> Result<InputStats, LoadError> {
         let (source, mut report, now_us) = (self.source.clone(), self.report.clone(), self.session.now_us);
         let (served_from_us, expired_before_us) =
             (served_from_us(self.group(), now_us), self.group().expired_before(now_us));
         let check = move || {
-            let mut survey = Survey::default();
+            let mut stats = InputStats::default();
             let found = check_chunks(&source, &*progress, |chunk| {
-                survey.add(chunk, served_from_us);
-                report.note_times(&chunk.rows.event_times, expired_before_us);
+                stats.add(chunk, served_from_us);
+                report.add_event_times(&chunk.rows.event_times, expired_before_us);
             })?;
-            report.note_rows(found.rows_read, found.rows_bad, found.bad);
-            Ok::<_, LoadError>((report, survey))
+            report.add_rows(found.rows_read, found.rows_bad, found.bad);
+            Ok::<_, LoadError>((report, stats))
         };
-        let (report, survey) = apart("check the file", check).await??;
-        self.checked = Some((report, survey.newest_event_us));
-        Ok(survey)
+        let (report, stats) = run_blocking("check the file", check).await??;
+        self.checked = Some((report, stats.newest_event_us));
+        Ok(stats)
     }
 
     pub(super) fn bad_rows(&self) -> Option<LoadFailure> {
         let (report, _) = self.checked.clone().filter(|(report, _)| report.rows_bad > 0)?;
-        Some(LoadFailure::BadRows(Box::new(LoadReport { fates: Fates::default(), ..report })))
+        Some(LoadFailure::BadRows(Box::new(LoadReport { fates: RowOutcomes::default(), ..report })))
     }
 
     pub(super) fn report_as_written_before(&self) -> LoadReport {
         let (report, _) = self.checked.clone().unwrap_or_default();
-        let (rows, fates) =
-            (report.rows_read - report.rows_bad, Fates { written: 0, unchanged: report.fates.written, ..report.fates });
+        let (rows, fates) = (
+            report.rows_read - report.rows_bad,
+            RowOutcomes { written: 0, unchanged: report.fates.written, ..report.fates },
+        );
         LoadReport { rows_acknowledged: rows, rows_before: rows, fates, ..report }
     }
 
@@ -252,9 +256,9 @@ impl<T: Transport> OpenLoad<T> {
         // Backlogs are listed under the current generation.
         let pacer = self.history_timeout.map(|timeout| (Pacer::new(self.group.clone(), timeout), progress.clone()));
         let rows_total = self.checked.as_ref().map(|(report, _)| report.rows_read).or(source.rows_total());
-        let lanes = Lanes::new(target.clone(), found.session, progress.clone(), rows_total);
+        let sender = BatchSender::new(target.clone(), found.session, progress.clone(), rows_total);
         let input = read_on_a_thread(move |send| read_batches(&source, batcher, &*progress, send))?;
-        transfer(input, lanes, (&check, target, found.session.id), pacer, self.report.clone()).await
+        transfer(input, sender, (&check, target, found.session.id), pacer, self.report.clone()).await
     }
 
     /// Whether a run at this time rejected rows that are valid now.
@@ -264,7 +268,7 @@ impl<T: Transport> OpenLoad<T> {
         }
         let newest_us = match self.checked {
             Some((_, newest_us)) => newest_us,
-            None => self.survey(Arc::new(Silent)).await?.newest_event_us,
+            None => self.scan(Arc::new(Silent)).await?.newest_event_us,
         };
         Ok(newest_us > Some(time_us.saturating_add(EVENT_FUTURE_US_MAX)))
     }

@@ -13,18 +13,18 @@ use std::sync::Arc;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_env::Transport;
 use stoa_protocol::ErrorClass;
-use stoa_protocol::fate::KeyFate;
+use stoa_protocol::key_status::KeyStatus;
 use stoa_protocol::text::timestamp;
 
 use super::job::{RECORD_LIMIT, refused};
-use super::reading::{Item, apart, read_on_a_thread};
+use super::reading::{Item, read_on_a_thread, run_blocking};
 use super::run::{check_chunks, partitions_of, read_batches};
 use super::session_writer::BATCH_DEADLINE;
 use super::{Batcher, LoadError, LoadFailure, OpenLoad, Progress, ReadyBatch, SourceFile};
 
 /// Enough keys to include some that have been idle since the input's period.
 const KEYS_MAX: usize = 10_000;
-const BATCHES_AT_ONCE: usize = 8;
+const CONCURRENT_BATCHES_MAX: usize = 8;
 
 /// Returns a note if an overlap can be neither shown nor ruled out.
 pub(super) async fn check<T: Transport>(
@@ -46,9 +46,9 @@ pub(super) async fn check<T: Transport>(
         return Ok(None);
     };
     let (name, file) = (source.definition.full_name(), input.source().clone());
-    let (keys, period) = apart("check the file", move || sample(&file, &*progress)).await??;
-    let fates = input.group.fates(&keys, BATCH_DEADLINE).await.map_err(LoadFailure::Group)?;
-    if fates.iter().any(|fate| matches!(fate, KeyFate::Row(time_us) if period.contains(time_us))) {
+    let (keys, period) = run_blocking("check the file", move || sample(&file, &*progress)).await??;
+    let statuses = input.group.key_statuses(&keys, BATCH_DEADLINE).await.map_err(LoadFailure::Group)?;
+    if statuses.iter().any(|status| matches!(status, KeyStatus::Row(time_us) if period.contains(time_us))) {
         let why = format!(
             "nothing was written: it has the source {name}, and has already counted events from the period of {}, \
              which would count twice. Load only the events from before the source's first one, or define an event_id. \
@@ -57,7 +57,7 @@ pub(super) async fn check<T: Transport>(
         );
         return Err(refused(group, why));
     }
-    let may_overlap = fates.iter().any(|fate| matches!(fate, KeyFate::Row(time_us) if time_us > period.end()));
+    let may_overlap = statuses.iter().any(|status| matches!(status, KeyStatus::Row(time_us) if time_us > period.end()));
     Ok(may_overlap.then(|| format!("without an event_id, any of these events that source {name} has read count twice")))
 }
 
@@ -82,7 +82,8 @@ async fn check_ids<T: Transport>(input: &OpenLoad<T>, progress: Arc<dyn Progress
             found => found,
         }
     });
-    let newest = checks.buffer_unordered(BATCHES_AT_ONCE).try_fold(None, |a, b| std::future::ready(Ok(b.max(a))));
+    let newest =
+        checks.buffer_unordered(CONCURRENT_BATCHES_MAX).try_fold(None, |a, b| std::future::ready(Ok(b.max(a))));
     let Some(newest_us) = newest.await.map_err(LoadFailure::Group)? else { return Ok(()) };
     let why = format!(
         "nothing was written: events of {} up to {} could count twice, because their keys no longer remember the IDs of \

@@ -95,17 +95,17 @@ impl<T: Transport> Pacer<T> {
             let pending = pending();
             let mut backlogs = self.group.client().history_backlogs().await;
             backlogs.retain(|backlog| backlog.set == group.set);
-            let verdict = Verdict::of(&backlogs, group.id, pending, self.timeout);
-            self.has_overtaken |= verdict.overtakes;
-            if verdict.credit != Some(0) {
-                return Ok(verdict.credit.unwrap_or(0));
+            let allowance = Allowance::of(&backlogs, group.id, pending, self.timeout);
+            self.has_overtaken |= allowance.overtakes;
+            if allowance.credit != Some(0) {
+                return Ok(allowance.credit.unwrap_or(0));
             }
             // A load that is run again gives an archiver that has just started the whole timeout too.
             let waited = RealClock.boot().since(began);
-            if verdict.is_stalled && waited >= self.timeout {
+            if allowance.is_stalled && waited >= self.timeout {
                 return Err(ArchiverStalled { group: group.full_name(), waited });
             }
-            if verdict.is_full {
+            if allowance.is_full {
                 progress.waiting_for_history();
             }
             stoa_env::sleep(PAUSE).await;
@@ -114,7 +114,7 @@ impl<T: Transport> Pacer<T> {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Verdict {
+struct Allowance {
     /// `None` if there is no archiver to wait for.
     credit: Option<u64>,
     /// Whether an archiver's backlog is full, even without the pending bytes.
@@ -125,22 +125,22 @@ struct Verdict {
     overtakes: bool,
 }
 
-impl Verdict {
+impl Allowance {
     fn of(backlogs: &[Backlog], own: FeatureGroupId, pending: u64, timeout: Duration) -> Self {
-        let mut verdict = Self::default();
+        let mut allowance = Self::default();
         for backlog in backlogs {
             let is_stalled = backlog.room() == 0 && Duration::from_millis(backlog.stalled_ms) >= timeout;
             if is_stalled && backlog.group != own {
-                verdict.overtakes = true;
+                allowance.overtakes = true;
                 continue;
             }
             // A busy cluster makes the loader resend batches, and the logs then hold each copy.
             let credit = backlog.room().div_ceil(2).saturating_sub(pending).min(backlog.bytes_max / CREDIT_SHARE);
-            verdict.credit = Some(credit.min(verdict.credit.unwrap_or(u64::MAX)));
-            verdict.is_full |= backlog.room() == 0;
-            verdict.is_stalled |= is_stalled;
+            allowance.credit = Some(credit.min(allowance.credit.unwrap_or(u64::MAX)));
+            allowance.is_full |= backlog.room() == 0;
+            allowance.is_stalled |= is_stalled;
         }
-        verdict
+        allowance
     }
 }
 
@@ -150,7 +150,7 @@ mod tests {
 
     use super::*;
 
-    fn verdict(backlogs: &[(u64, u64, u64)], pending: u64) -> Verdict {
+    fn allowance(backlogs: &[(u64, u64, u64)], pending: u64) -> Allowance {
         let backlog = |&(group, bytes, stalled_s): &(u64, u64, u64)| Backlog {
             group: FeatureGroupId(group),
             set: PartitionSetId(1),
@@ -158,23 +158,23 @@ mod tests {
             bytes_max: 800,
             stalled_ms: stalled_s * 1_000,
         };
-        Verdict::of(&backlogs.iter().map(backlog).collect::<Vec<_>>(), FeatureGroupId(1), pending, HISTORY_TIMEOUT)
+        Allowance::of(&backlogs.iter().map(backlog).collect::<Vec<_>>(), FeatureGroupId(1), pending, HISTORY_TIMEOUT)
     }
 
     #[test]
     fn the_fullest_backlog_and_the_pending_bytes_limit_the_credit() {
-        assert_eq!(verdict(&[], 0).credit, None);
-        assert_eq!(verdict(&[(1, 0, 0)], 0).credit, Some(100));
-        assert_eq!(verdict(&[(1, 0, 0), (2, 300, 0), (1, 10, 0)], 20).credit, Some(30));
-        assert_eq!(verdict(&[(1, 350, 0)], 60), Verdict { credit: Some(0), ..Verdict::default() });
+        assert_eq!(allowance(&[], 0).credit, None);
+        assert_eq!(allowance(&[(1, 0, 0)], 0).credit, Some(100));
+        assert_eq!(allowance(&[(1, 0, 0), (2, 300, 0), (1, 10, 0)], 20).credit, Some(30));
+        assert_eq!(allowance(&[(1, 350, 0)], 60), Allowance { credit: Some(0), ..Allowance::default() });
     }
 
     #[test]
     fn only_the_stalled_archivers_of_other_groups_are_ignored() {
-        let full = Verdict { credit: Some(0), is_full: true, ..Verdict::default() };
-        assert_eq!(verdict(&[(2, 400, 59)], 0), full);
-        assert_eq!(verdict(&[(1, 400, 60)], 0), Verdict { is_stalled: true, ..full });
-        let overtaking = Verdict { credit: Some(10), overtakes: true, ..Verdict::default() };
-        assert_eq!(verdict(&[(2, 400, 60), (3, 380, 0)], 0), overtaking);
+        let full = Allowance { credit: Some(0), is_full: true, ..Allowance::default() };
+        assert_eq!(allowance(&[(2, 400, 59)], 0), full);
+        assert_eq!(allowance(&[(1, 400, 60)], 0), Allowance { is_stalled: true, ..full });
+        let overtaking = Allowance { credit: Some(10), overtakes: true, ..Allowance::default() };
+        assert_eq!(allowance(&[(2, 400, 60), (3, 380, 0)], 0), overtaking);
     }
 }

@@ -18,8 +18,8 @@ use super::repeat::{Repeat, can_repeat_by_id, unsafe_repeat};
 use super::replacement::served_from_us;
 use super::run::{partitions_of, transfer};
 use super::{
-    BadRow, Batcher, Frame, Job, Lanes, LoadError, LoadFailure, LoadReport, LoadRequest, LoadSession, Pacer, Progress,
-    Silent, SourceFile, Survey,
+    BadRow, BatchSender, Batcher, Frame, InputStats, Job, LoadError, LoadFailure, LoadReport, LoadRequest, LoadSession,
+    Pacer, Progress, Silent, SourceFile,
 };
 
 /// All that a process needs to check or write a part. It has no credentials, and is valid only within one release.
@@ -105,7 +105,7 @@ pub struct Part {
     batcher: Option<(Vec<u16>, Batcher)>,
     output: Option<Output>,
     report: LoadReport,
-    survey: Survey,
+    stats: InputStats,
     checker: Arc<Checker>,
     check_results: CheckResults,
 }
@@ -122,7 +122,7 @@ impl Part {
             batcher: None,
             output: None,
             report: LoadReport::default(),
-            survey: Survey::default(),
+            stats: InputStats::default(),
         }
     }
 
@@ -161,8 +161,8 @@ impl Part {
             if !checks.all.is_empty() {
                 target = target.marked(WriteMark::Checked(checks.fingerprint()));
             }
-            let lanes = Lanes::new(target.clone(), session, progress, None);
-            transfer(input, lanes, (&check, &target, session.id), pacer, LoadReport::default()).await
+            let sender = BatchSender::new(target.clone(), session, progress, None);
+            transfer(input, sender, (&check, &target, session.id), pacer, LoadReport::default()).await
         }
     }
 
@@ -188,14 +188,14 @@ impl Part {
         let (first, mut bad) = (self.report.rows_read, Vec::new());
         for chunk in source.column_chunks()? {
             let chunk = chunk?;
-            self.report.note_rows(chunk.len() as u64, chunk.bad.len() as u64, Vec::new());
+            self.report.add_rows(chunk.len() as u64, chunk.bad.len() as u64, Vec::new());
             if let Some(output) = &mut self.output {
                 if batcher.push(&chunk).into_iter().try_for_each(|batch| output.batch(batch)).is_err() {
                     return Ok(None);
                 }
             } else {
-                self.survey.add(&chunk, served_from_us(target, *now_us));
-                self.report.note_times(&chunk.rows.event_times, target.expired_before(*now_us));
+                self.stats.add(&chunk, served_from_us(target, *now_us));
+                self.report.add_event_times(&chunk.rows.event_times, target.expired_before(*now_us));
             }
             bad.extend(chunk.bad.into_iter().map(|row| BadRow { line: first + row.line, ..row }));
         }
@@ -204,11 +204,11 @@ impl Part {
     }
 
     /// Passes the last batches to the writer, whose report says what was written. This one says what was read. Blocks.
-    pub fn finish(self) -> (LoadReport, Survey) {
+    pub fn finish(self) -> (LoadReport, InputStats) {
         if let Some(mut output) = self.output {
             let mut rest = self.batcher.into_iter().flat_map(|(_, batcher)| batcher.finish());
             _ = rest.try_for_each(|batch| output.batch(batch)).and_then(|()| output.end());
         }
-        (self.report, self.survey)
+        (self.report, self.stats)
     }
 }

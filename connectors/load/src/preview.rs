@@ -8,7 +8,7 @@ use stoa_files::{Remote, SourceColumn, TableRead};
 use stoa_protocol::checks::Checker;
 use stoa_protocol::{FeatureGroup, FeatureType, Storage, Value};
 
-use super::reading::apart;
+use super::reading::run_blocking;
 use super::{Frame, LoadError, LoadReport, LoadRequest, LoadRow, Progress, SourceFile, TableInput};
 
 /// The number of rows per chunk.
@@ -88,7 +88,7 @@ pub async fn preview_checked(
         progress.check_results(&source.check_results());
         Ok((preview, source.table()))
     };
-    apart("check the file", read).await?
+    run_blocking("check the file", read).await?
 }
 
 fn read_all(
@@ -103,12 +103,12 @@ fn read_all(
     for chunk in source.chunks(CHUNK_ROWS)?.take_while(|_| !progress.is_cancelled()) {
         let chunk = chunk?;
         progress.bad_rows(&chunk.bad);
-        report.note_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);
+        report.add_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);
         let expired = chunk.rows.iter().filter(|row| row.event_time < expired_before_us).count();
         report.fates.expired += expired as u64;
         report.fates.written += (chunk.rows.len() - expired) as u64;
-        let room = ROWS_SHOWN - rows.len();
-        rows.extend(chunk.rows.into_iter().take(room));
+        let remaining = ROWS_SHOWN - rows.len();
+        rows.extend(chunk.rows.into_iter().take(remaining));
         progress.checked(report.rows_read, source.rows_total());
     }
     let features: Vec<_> = source.features().into_iter().map(|at| &group.features[usize::from(at)]).collect();

@@ -9,7 +9,7 @@ use super::{BadRow, LoadError, ReadyBatch};
 
 /// The maximum number of queued batches. One chunk can fill a dozen at once, and a shorter queue would block the reader
 /// between them. A batch has at most 2 MiB, and typically a twentieth of that.
-const WAITING_MAX: usize = 16;
+const QUEUED_MAX: usize = 16;
 
 /// A message from the thread that reads an input.
 pub enum Item {
@@ -33,7 +33,7 @@ pub enum Item {
 /// Why the reader stopped before the end of the file.
 pub(super) enum ReadEnd {
     /// The receiver was dropped.
-    Unwanted,
+    Cancelled,
     /// The file cannot be read.
     Failed(LoadError),
 }
@@ -61,7 +61,7 @@ impl Output {
     }
 
     fn send(&mut self, item: Item) -> Result<(), ReadEnd> {
-        self.0.blocking_send(item).map_err(|_closed| ReadEnd::Unwanted)
+        self.0.blocking_send(item).map_err(|_closed| ReadEnd::Cancelled)
     }
 }
 
@@ -84,7 +84,7 @@ pub(super) fn read_on_a_thread(
         let last = match read(&mut output) {
             Ok(()) => Item::End,
             Err(ReadEnd::Failed(error)) => Item::Failed(error),
-            Err(ReadEnd::Unwanted) => return,
+            Err(ReadEnd::Cancelled) => return,
         };
         drop(output.send(last));
     })?;
@@ -92,12 +92,12 @@ pub(super) fn read_on_a_thread(
 }
 
 pub(super) fn channel() -> (Output, Input) {
-    let (send, receive) = mpsc::channel(WAITING_MAX);
+    let (send, receive) = mpsc::channel(QUEUED_MAX);
     (Output(send), Input(receive))
 }
 
 /// Runs blocking work on a dedicated thread, and waits for the result.
-pub(super) async fn apart<R: Send + 'static>(
+pub(super) async fn run_blocking<R: Send + 'static>(
     what: &'static str,
     work: impl FnOnce() -> R + Send + 'static,
 ) -> Result<R, LoadError> {

@@ -22,7 +22,7 @@ impl<T: Transport> Rebuild<T> {
     ///
     /// # Errors
     /// If they do not.
-    pub async fn check_room(current: &Group<T>, keys: u64) -> Result<Option<String>, LoadFailure> {
+    pub async fn check_memory(current: &Group<T>, keys: u64) -> Result<Option<String>, LoadFailure> {
         memory_check::check_rows(
             current,
             memory_check::NewRows { keys, bytes_each: u64::MAX, remedy: "Add memory" },

@@ -10,8 +10,8 @@ use std::time::Duration;
 use stoa_client::{Group, ScanError, WriteError};
 use stoa_env::Transport;
 use stoa_protocol::batch::RowOp;
-use stoa_protocol::fate::KeyFate;
 use stoa_protocol::key::decode_key;
+use stoa_protocol::key_status::KeyStatus;
 use stoa_protocol::limits::READ_ROWS_MAX;
 use stoa_protocol::scan::SCAN_KEYS_MAX;
 use stoa_protocol::stored_rows::Cell;
@@ -19,7 +19,7 @@ use stoa_protocol::text::timestamp;
 use stoa_protocol::{ErrorBody, ErrorCode, RowBatch};
 
 use super::job::{failed, refused};
-use super::reading::{apart, read_on_a_thread};
+use super::reading::{read_on_a_thread, run_blocking};
 use super::replacement::served_from_us;
 use super::run::{check_chunks, partitions_of, read_batches};
 use super::{Batcher, Item, LoadError, LoadFailure, LoadRequest, Silent, SourceFile, TableInput};
@@ -92,15 +92,15 @@ impl<T: Transport> Check<'_, T> {
             (served_from_us(group, self.now_us), self.now_us.saturating_sub(group.late_horizon_us));
         let rows = (0..batch.rows()).filter(|at| batch.op(*at) == RowOp::Upsert && batch.event_time(*at) >= served_us);
         let (keys, times): (Vec<_>, Vec<_>) = rows.map(|at| (batch.key(at).to_vec(), batch.event_time(at))).unzip();
-        let fates = self.group.fates(&keys, DEADLINE).await.map_err(LoadFailure::Group)?;
+        let statuses = self.group.key_statuses(&keys, DEADLINE).await.map_err(LoadFailure::Group)?;
         let mut older = BTreeMap::new();
-        for ((key, time_us), fate) in keys.into_iter().zip(times).zip(fates) {
-            match fate {
-                KeyFate::Deleted(delete) if time_us < delete.event_time => {
+        for ((key, time_us), status) in keys.into_iter().zip(times).zip(statuses) {
+            match status {
+                KeyStatus::Deleted(delete) if time_us < delete.event_time => {
                     self.removed.insert(key, delete.event_time);
                 }
-                KeyFate::Row(stored_us) if time_us < stored_us && is_partial => _ = older.insert(key, time_us),
-                KeyFate::None if time_us < horizon_us && self.table.table.removes_at_commit => {
+                KeyStatus::Row(stored_us) if time_us < stored_us && is_partial => _ = older.insert(key, time_us),
+                KeyStatus::None if time_us < horizon_us && self.table.table.removes_at_commit => {
                     self.notes.insert(FORGOTTEN);
                 }
                 _ => {}
@@ -162,7 +162,7 @@ impl<T: Transport> Check<'_, T> {
             let hidden = newest.into_iter().find(|((_, removed_us), time_us)| time_us < *removed_us);
             Ok::<_, LoadError>(hidden.map(|((key, removed_us), time_us)| (key.clone(), time_us, *removed_us)))
         };
-        let Some((key, time_us, removed_us)) = apart("search the table", search).await?? else { return Ok(()) };
+        let Some((key, time_us, removed_us)) = run_blocking("search the table", search).await?? else { return Ok(()) };
         let key =
             decode_key(&self.group.definition().entity.key_types(), &key).expect("valid rows have canonical keys");
         let why = format!(

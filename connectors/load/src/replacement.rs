@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use super::job::{failed, refused};
 use super::repeat::renews_ttl;
 use super::sources::await_checkpoints;
-use super::{LoadFailure, LoadRequest, OnBad, Survey, memory_check};
+use super::{InputStats, LoadFailure, LoadRequest, OnBad, memory_check};
 
 /// The default for the fraction of its rows that a feature group may lose in a replacement.
 pub const MAX_SHRINK: f64 = 0.5;
@@ -35,7 +35,11 @@ impl Replaced {
     ///
     /// # Errors
     /// If the feature group would shrink too much, memory is short, or a source is behind.
-    pub async fn preview<T: Transport>(group: &Group<T>, input: &Survey, max_shrink: f64) -> Result<Self, LoadFailure> {
+    pub async fn preview<T: Transport>(
+        group: &Group<T>,
+        input: &InputStats,
+        max_shrink: f64,
+    ) -> Result<Self, LoadFailure> {
         let replaced = Self { rows_before: live_rows(group).await?, rows_after: input.keys() };
         memory_check::check(group, input, false).await?;
         replaced.refusal(group.definition(), max_shrink).map_or(Ok(()), Err)?;
@@ -104,7 +108,7 @@ impl<T: Transport> Replacement<T> {
         self.staged.as_ref().is_some_and(|staged| staged.definition().is_filling())
     }
 
-    pub async fn check_room(&mut self, input: &Survey) -> Result<(), LoadFailure> {
+    pub async fn check_memory(&mut self, input: &InputStats) -> Result<(), LoadFailure> {
         let note = memory_check::check(&self.current, input, self.is_retry).await?;
         self.notes.extend(note);
         Ok(())

@@ -12,7 +12,8 @@ use stoa_protocol::{FeatureGroup, PartitionId, RowOp};
 use super::pacer::{HISTORY_TIMEOUT, Pacer};
 use super::run::partitions_of;
 use super::{
-    Batcher, Frame, Lanes, LoadError, LoadFailure, LoadOptions, LoadReport, LoadSession, ReadyBatch, Silent, SourceFile,
+    BatchSender, Batcher, Frame, LoadError, LoadFailure, LoadOptions, LoadReport, LoadSession, ReadyBatch, Silent,
+    SourceFile,
 };
 
 /// As for `stoa load`.
@@ -34,7 +35,7 @@ pub struct Events<'a> {
 pub struct Replay<T: Transport> {
     group: FeatureGroup,
     set: PartitionSet,
-    lanes: Lanes<T>,
+    sender: BatchSender<T>,
     /// `None` once the archiver has timed out. Restoring the online store matters more than a gap in history.
     pacer: Option<Pacer<T>>,
     /// The sequence number of each partition's last batch.
@@ -53,7 +54,7 @@ impl<T: Transport> Replay<T> {
         Ok(Self {
             group: group.definition().clone(),
             set: partitions_of(group)?,
-            lanes: Lanes::new(group.clone().marked(WriteMark::Accepted), session, Arc::new(Silent), None),
+            sender: BatchSender::new(group.clone().marked(WriteMark::Accepted), session, Arc::new(Silent), None),
             pacer: Some(Pacer::new(group.clone(), HISTORY_TIMEOUT)),
             numbers: BTreeMap::new(),
         })
@@ -83,7 +84,7 @@ impl<T: Transport> Replay<T> {
             let mut chunk = chunk?;
             if !chunk.bad.is_empty() {
                 let mut report = LoadReport::default();
-                report.note_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);
+                report.add_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);
                 return Err(LoadFailure::BadRows(Box::new(report)));
             }
             chunk.rows.columns.truncate(features.len());
@@ -98,13 +99,13 @@ impl<T: Transport> Replay<T> {
     pub async fn send(&mut self, batches: Vec<ReadyBatch>) -> bool {
         for ready in batches {
             if let Some(pacer) = &mut self.pacer
-                && pacer.admit(ready.batch.bytes().len(), || self.lanes.pending_bytes(), &Silent).await.is_err()
+                && pacer.admit(ready.batch.bytes().len(), || self.sender.pending_bytes(), &Silent).await.is_err()
             {
                 self.pacer = None;
             }
             let number = self.numbers.entry(ready.partition).or_default();
             *number += 1;
-            if !self.lanes.send(ReadyBatch { sequence: *number, ..ready }).await {
+            if !self.sender.send(ReadyBatch { sequence: *number, ..ready }).await {
                 return false;
             }
         }
@@ -120,7 +121,7 @@ impl<T: Transport> Replay<T> {
         let stalled = "the archiver is not running, so the history may have a gap. See `stoa history status`";
         let note = self.pacer.map_or(Some(stalled.into()), |pacer| pacer.note());
         let mut report = LoadReport { notes: Vec::from_iter(note), ..LoadReport::default() };
-        let failure = self.lanes.finish(&mut report).await;
+        let failure = self.sender.finish(&mut report).await;
         failure.map_or(Ok((!report.notes.is_empty()).then(|| report.notes.join(". "))), |failure| Err(failure.error))
     }
 }

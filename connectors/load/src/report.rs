@@ -29,7 +29,7 @@ pub struct Acknowledged {
 /// The number of acknowledged rows with each outcome. After a successful load, these and the invalid rows add up to all
 /// rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Fates {
+pub struct RowOutcomes {
     /// Rows that this run wrote, and that reads return.
     pub written: u64,
     /// Rows that changed nothing, because an earlier run had written them or the stored row is newer.
@@ -42,16 +42,16 @@ pub struct Fates {
     pub expired: u64,
 }
 
-impl Fates {
+impl RowOutcomes {
     /// The number of rows whose keys can be read.
     pub fn readable(&self) -> u64 {
         self.written + self.unchanged
     }
 
     /// Moves rows that were blocked by tombstones from `unchanged` to `deleted`.
-    pub(super) fn correct(&mut self, kept_out: &Self) {
-        self.add(kept_out);
-        self.unchanged -= kept_out.deleted;
+    pub(super) fn correct(&mut self, tombstoned: &Self) {
+        self.add(tombstoned);
+        self.unchanged -= tombstoned.deleted;
     }
 
     pub(super) fn add(&mut self, other: &Self) {
@@ -82,7 +82,7 @@ pub struct LoadReport {
     /// The first invalid rows.
     pub bad: Vec<BadRow>,
     /// The outcomes of the valid rows.
-    pub fates: Fates,
+    pub fates: RowOutcomes,
     /// Notes for the user, such as what was guessed or skipped.
     pub notes: Vec<String>,
     /// File columns that were not read.
@@ -131,23 +131,23 @@ impl LoadReport {
 
     /// Adds the counts of another input.
     pub(super) fn add(&mut self, other: &Self) {
-        self.note_rows(other.rows_read, other.rows_bad, other.bad.clone());
+        self.add_rows(other.rows_read, other.rows_bad, other.bad.clone());
         self.rows_acknowledged += other.rows_acknowledged;
         self.rows_before += other.rows_before;
         self.fates.add(&other.fates);
     }
 
     /// Counts rows as if they were written to an empty feature group.
-    pub(super) fn note_times(&mut self, event_times: &[i64], expired_before_us: i64) {
+    pub(super) fn add_event_times(&mut self, event_times: &[i64], expired_before_us: i64) {
         let expired = event_times.iter().filter(|time_us| **time_us < expired_before_us).count();
         self.fates.expired += expired as u64;
         self.fates.written += (event_times.len() - expired) as u64;
     }
 
-    pub(super) fn note_rows(&mut self, read: u64, bad: u64, first_bad: Vec<BadRow>) {
+    pub(super) fn add_rows(&mut self, read: u64, bad: u64, first_bad: Vec<BadRow>) {
         self.rows_read += read;
         self.rows_bad += bad;
-        let room = BAD_ROWS_SHOWN.saturating_sub(self.bad.len());
-        self.bad.extend(first_bad.into_iter().take(room));
+        let remaining = BAD_ROWS_SHOWN.saturating_sub(self.bad.len());
+        self.bad.extend(first_bad.into_iter().take(remaining));
     }
 }

@@ -18,7 +18,7 @@ use super::pacer::Pacer;
 use super::reading::{Input, Item, Output, ReadEnd, read_on_a_thread};
 use super::repeat::can_repeat_by_id;
 use super::report::{BAD_ROWS_SHOWN, LoadReport};
-use super::sender::{LaneFailure, Lanes};
+use super::sender::{BatchFailure, BatchSender};
 use super::{
     BadRow, Batcher, ColumnChunk, ColumnMap, JobOptions, LoadError, LoadIdentity, LoadOptions, OpenLoad, SourceFile,
     TextOptions, UnknownColumns, run_job,
@@ -229,7 +229,7 @@ pub(super) fn check_chunks(
         let chunk = chunk?;
         visit(&chunk);
         progress.bad_rows(&chunk.bad);
-        report.note_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);
+        report.add_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);
         progress.checked(report.rows_read, source.rows_total());
     }
     Ok(report)
@@ -258,7 +258,7 @@ pub(super) fn read_batches(
 /// Forwards the reader's batches to the partitions. Even after a failure, the report says what was acknowledged.
 pub(super) async fn transfer<T: Transport>(
     mut items: Input,
-    mut lanes: Lanes<T>,
+    mut sender: BatchSender<T>,
     (check, group, session): (&EvictionCheck, &Group<T>, u128),
     mut pacer: Option<(Pacer<T>, Arc<dyn Progress>)>,
     mut report: LoadReport,
@@ -270,26 +270,26 @@ pub(super) async fn transfer<T: Transport>(
                 let (partition, sequence) = (batch.partition, batch.sequence);
                 match Box::pin(check.refusal(group, session, &batch)).await {
                     Ok(found) if check.needs_ids || (found.is_some() && can_repeat_by_id(group.definition())) => {
-                        lanes.rely_on_ids(partition)
+                        sender.rely_on_ids(partition)
                     }
                     Ok(found) => refusal = found,
-                    Err(error) => stalled = Some(LaneFailure { partition, sequence, error: error.to_string() }),
+                    Err(error) => stalled = Some(BatchFailure { partition, sequence, error: error.to_string() }),
                 }
                 if refusal.is_some() || stalled.is_some() {
                     break;
                 }
                 if let Some((pacer, progress)) = &mut pacer
                     && let Err(error) =
-                        pacer.admit(batch.batch.bytes().len(), || lanes.pending_bytes(), &**progress).await
+                        pacer.admit(batch.batch.bytes().len(), || sender.pending_bytes(), &**progress).await
                 {
-                    stalled = Some(LaneFailure { partition, sequence, error: error.to_string() });
+                    stalled = Some(BatchFailure { partition, sequence, error: error.to_string() });
                     break;
                 }
-                if !lanes.send(batch).await {
+                if !sender.send(batch).await {
                     break;
                 }
             }
-            Item::Rows { read, bad, first_bad } => report.note_rows(read, bad, first_bad),
+            Item::Rows { read, bad, first_bad } => report.add_rows(read, bad, first_bad),
             Item::End => break,
             Item::Failed(error) => {
                 failure = Some(error);
@@ -299,13 +299,13 @@ pub(super) async fn transfer<T: Transport>(
     }
     // This stops the reader if it is still running.
     drop(items);
-    let failed = lanes.join(&mut report).await.or(stalled);
-    if let Some(error) = lanes.denial() {
+    let failed = sender.join(&mut report).await.or(stalled);
+    if let Some(error) = sender.denial() {
         return Err(LoadFailure::Group(error));
     }
     report.notes.extend(pacer.and_then(|(pacer, _)| pacer.note()));
     match (failed, failure) {
-        (Some(LaneFailure { partition, sequence, error }), _) => {
+        (Some(BatchFailure { partition, sequence, error }), _) => {
             Err(LoadFailure::Write { partition, sequence, error, report: Box::new(report) })
         }
         (None, Some(error)) => Err(LoadFailure::Interrupted { error, report: Box::new(report) }),

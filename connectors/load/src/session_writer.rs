@@ -22,67 +22,70 @@ use super::ReadyBatch;
 pub(super) const BATCH_DEADLINE: Duration = Duration::from_secs(30);
 
 /// A batch in the pipeline.
-pub(super) struct Step {
+pub(super) struct PendingBatch {
     pub ready: ReadyBatch,
     /// Whether an earlier run had written it.
-    pub before: bool,
+    pub was_written: bool,
     /// Whether it is sent without the session, and deduplicated by its event IDs.
     pub by_id: bool,
 }
 
 /// Writes the batches of one session.
-pub(super) struct Steps<'a, T: Transport> {
+pub(super) struct SessionWriter<'a, T: Transport> {
     client: &'a Client<T>,
     session: u128,
     forwarder: GroupWriter<T>,
     sessionless: GroupWriter<T>,
-    lanes: Mutex<BTreeMap<PartitionId, Arc<Lane>>>,
+    partitions: Mutex<BTreeMap<PartitionId, Arc<PartitionProgress>>>,
 }
 
 /// The progress of one partition.
 #[derive(Default)]
-struct Lane {
+struct PartitionProgress {
     /// The last sequence number that the partition had applied before this run.
-    found: OnceCell<u64>,
+    resumed_at: OnceCell<u64>,
     /// Its final sequence number, once it has been retired. `None` if it was deleted before it could be asked.
-    reached: OnceCell<Option<u64>>,
+    last_applied: OnceCell<Option<u64>>,
     /// The highest sequence number that is known to be written.
     written: AtomicU64,
     /// The highest sequence number whose outcome is unknown, and its error.
-    open: Mutex<Option<(u64, WriteError)>>,
+    in_doubt: Mutex<Option<(u64, WriteError)>>,
     /// The error of a batch that was only partly forwarded. It is not retried, so that no part is sent twice.
     failure: OnceLock<WriteError>,
 }
 
-impl<'a, T: Transport> Steps<'a, T> {
+impl<'a, T: Transport> SessionWriter<'a, T> {
     pub fn new(group: &'a Group<T>, session: u128) -> Self {
         let options = WriterOptions { deadline: BATCH_DEADLINE, session: Some(!session), ..WriterOptions::default() };
         let [forwarder, sessionless] = [options, WriterOptions { session: None, ..options }]
             .map(|options| group.writer(&[], options).expect("no feature is named, so none is wrong"));
-        Self { client: group.client(), session, forwarder, sessionless, lanes: Mutex::default() }
+        Self { client: group.client(), session, forwarder, sessionless, partitions: Mutex::default() }
     }
 
     /// Writes a batch, unless an earlier run has.
-    pub async fn write(&self, Step { ready, by_id, .. }: Step) -> (Step, Result<WriteAnswer, WriteError>) {
-        let lane =
-            self.lanes.lock().unwrap_or_else(PoisonError::into_inner).entry(ready.partition).or_default().clone();
-        let found = async || self.reached(ready.partition).await.map(Option::unwrap_or_default);
-        let (before, outcome) = match lane.found.get_or_try_init(found).await {
+    pub async fn write(
+        &self,
+        PendingBatch { ready, by_id, .. }: PendingBatch,
+    ) -> (PendingBatch, Result<WriteAnswer, WriteError>) {
+        let progress =
+            self.partitions.lock().unwrap_or_else(PoisonError::into_inner).entry(ready.partition).or_default().clone();
+        let found = async || self.last_applied(ready.partition).await.map(Option::unwrap_or_default);
+        let (was_written, outcome) = match progress.resumed_at.get_or_try_init(found).await {
             Ok(&found) if ready.sequence <= found + u64::from(found > 0 && planted!(SkipBatchOnResume)) => {
                 (true, Ok(applied(Vec::new())))
             }
-            Ok(_) if by_id => (false, write_whole(&self.sessionless, &ready.batch).await),
-            Ok(_) => (false, self.send_or_forward(&lane, &ready).await),
+            Ok(_) if by_id => (false, write_repartitioned(&self.sessionless, &ready.batch).await),
+            Ok(_) => (false, self.send_or_forward(&progress, &ready).await),
             Err(error) => (false, Err(error)),
         };
         if outcome.is_ok() {
-            lane.written.fetch_max(ready.sequence, Ordering::Relaxed);
+            progress.written.fetch_max(ready.sequence, Ordering::Relaxed);
         }
-        (Step { ready, before, by_id }, outcome)
+        (PendingBatch { ready, was_written, by_id }, outcome)
     }
 
     /// The last sequence number that a partition has applied, or `None` if the partition was deleted.
-    async fn reached(&self, partition: PartitionId) -> Result<Option<u64>, WriteError> {
+    async fn last_applied(&self, partition: PartitionId) -> Result<Option<u64>, WriteError> {
         match self.client.session(partition, self.session, BATCH_DEADLINE).await {
             Ok(SessionAnswer { last, .. }) => Ok(Some(last)),
             Err(_) if self.client.map().partition(partition).is_none() => Ok(None),
@@ -90,34 +93,43 @@ impl<'a, T: Transport> Steps<'a, T> {
         }
     }
 
-    async fn send_or_forward(&self, lane: &Lane, ready: &ReadyBatch) -> Result<WriteAnswer, WriteError> {
+    async fn send_or_forward(
+        &self,
+        progress: &PartitionProgress,
+        ready: &ReadyBatch,
+    ) -> Result<WriteAnswer, WriteError> {
         let ReadyBatch { partition, sequence, .. } = *ready;
         if !self.client.has_left(partition) {
             let sent = self.send(ready).await;
             if let Some(error) = sent.as_ref().err().filter(|error| error.may_have_happened()) {
-                let mut open = lane.open.lock().unwrap_or_else(PoisonError::into_inner);
-                *open = open.take().filter(|(last, _)| *last > sequence).or_else(|| Some((sequence, error.clone())));
+                let mut in_doubt = progress.in_doubt.lock().unwrap_or_else(PoisonError::into_inner);
+                *in_doubt =
+                    in_doubt.take().filter(|(last, _)| *last > sequence).or_else(|| Some((sequence, error.clone())));
             }
             if sent.is_ok() || !self.client.has_left(partition) {
                 return sent;
             }
         }
-        let open =
-            lane.open.lock().unwrap_or_else(PoisonError::into_inner).clone().filter(|(last, _)| *last >= sequence);
-        match (lane.reached.get_or_try_init(|| self.reached(partition)).await.copied(), open) {
-            (Ok(Some(reached)), _) if sequence <= reached => Ok(applied(Vec::new())),
+        let in_doubt = progress
+            .in_doubt
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+            .filter(|(last, _)| *last >= sequence);
+        match (progress.last_applied.get_or_try_init(|| self.last_applied(partition)).await.copied(), in_doubt) {
+            (Ok(Some(last_applied)), _) if sequence <= last_applied => Ok(applied(Vec::new())),
             (Ok(None) | Err(_), Some((_, error))) | (Err(error), None) => Err(error),
             // This batch was pipelined ahead of its predecessors. The pipeline retries it in order.
-            _ if lane.written.load(Ordering::Relaxed) + 1 < sequence => Err(WriteError::Skipped { partition }),
-            _ => match lane.failure.get() {
+            _ if progress.written.load(Ordering::Relaxed) + 1 < sequence => Err(WriteError::Skipped { partition }),
+            _ => match progress.failure.get() {
                 Some(error) => Err(error.clone()),
-                None => self.forward(ready).await.inspect_err(|error| _ = lane.failure.set(error.clone())),
+                None => self.forward(ready).await.inspect_err(|error| _ = progress.failure.set(error.clone())),
             },
         }
     }
 
     async fn forward(&self, ready: &ReadyBatch) -> Result<WriteAnswer, WriteError> {
-        write_whole(&self.forwarder, &ready.batch).await
+        write_repartitioned(&self.forwarder, &ready.batch).await
     }
 
     async fn send(
@@ -137,13 +149,13 @@ impl<'a, T: Transport> Steps<'a, T> {
         // The response was lost, and a later batch has been applied since. A partition remembers only its last batch's
         // response.
         if error.code() == Some(ErrorCode::SessionConflict)
-            && self.reached(partition).await.is_ok_and(|reached| reached > Some(sequence))
+            && self.last_applied(partition).await.is_ok_and(|last_applied| last_applied > Some(sequence))
         {
             return Ok(applied(Vec::new()));
         }
         // A slow first attempt may have filled the quota, which then refuses the retry.
         if mentions_refusal(&error.to_string())
-            && self.reached(partition).await.is_ok_and(|reached| reached >= Some(sequence))
+            && self.last_applied(partition).await.is_ok_and(|last_applied| last_applied >= Some(sequence))
         {
             return Ok(applied(Vec::new()));
         }
@@ -152,7 +164,7 @@ impl<'a, T: Transport> Steps<'a, T> {
 }
 
 /// Writes a batch to the partitions that have its keys now, and combines their row counts.
-pub(super) async fn write_whole<T: Transport>(
+pub(super) async fn write_repartitioned<T: Transport>(
     writer: &GroupWriter<T>,
     batch: &RowBatch,
 ) -> Result<WriteAnswer, WriteError> {

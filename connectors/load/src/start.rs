@@ -8,7 +8,7 @@ use futures_util::{StreamExt, stream};
 use stoa_client::Group;
 use stoa_env::Transport;
 
-use super::identity::ASKED_AT_ONCE;
+use super::identity::CONCURRENT_QUERIES_MAX;
 use super::job::RECORD_LIMIT;
 use super::run::partitions_of;
 
@@ -27,5 +27,5 @@ pub(super) async fn await_leader_clocks<T: Transport>(group: &Group<T>, record: 
             stoa_env::sleep(Duration::from_micros(started_us.abs_diff(now_us) + 1)).await;
         }
     });
-    waits.buffer_unordered(ASKED_AT_ONCE).collect::<Vec<_>>().await.into_iter().collect()
+    waits.buffer_unordered(CONCURRENT_QUERIES_MAX).collect::<Vec<_>>().await.into_iter().collect()
 }

@@ -7,7 +7,7 @@ use stoa_catalog::json_as_yaml;
 use stoa_protocol::about::FullName;
 use stoa_protocol::limits::DESCRIPTION_BYTES_MAX;
 
-use super::{fit, is_set, list, text};
+use super::{is_set, list, sanitize, text};
 use crate::{parse_extended, write_extended};
 
 /// The names and types of key columns.
@@ -68,7 +68,7 @@ impl Draft {
     }
 
     /// Adds a note for each of these JSON members that is set, since they are not imported.
-    pub(super) fn pass_over(&mut self, of: &str, json: &Json, members: &[&str]) {
+    pub(super) fn note_ignored(&mut self, of: &str, json: &Json, members: &[&str]) {
         for member in members.iter().filter(|member| is_set(&json[**member])) {
             self.note(of, format!("{member} is not imported"));
         }
@@ -82,7 +82,7 @@ impl Draft {
     }
 
     pub(super) fn name(&mut self, of: &str, name: &str) -> String {
-        self.rename(of, name, fit(name))
+        self.rename(of, name, sanitize(name))
     }
 
     pub(super) fn rename(&mut self, of: &str, old: &str, new: String) -> String {
@@ -194,8 +194,9 @@ fn feature_names(picks: &[Pick]) -> Vec<String> {
     picks.iter().enumerate().map(name).collect()
 }
 
-pub(super) fn free_name(wish: &str, is_free: impl Fn(&str) -> bool) -> String {
-    let mut names = std::iter::once(wish.to_owned()).chain((2..u32::MAX).map(|number| format!("{wish:.60}_{number}")));
+pub(super) fn free_name(preferred: &str, is_free: impl Fn(&str) -> bool) -> String {
+    let mut names =
+        std::iter::once(preferred.to_owned()).chain((2..u32::MAX).map(|number| format!("{preferred:.60}_{number}")));
     names.find(|name| is_free(name)).expect("there are fewer definitions than numbers")
 }
 

@@ -6,7 +6,7 @@ use stoa_protocol::extension::EXTENSIONS_BYTES_MAX;
 use stoa_protocol::{Feature, FeatureType};
 
 use super::draft::{Draft, free_name};
-use super::{fit, is_set, list, text};
+use super::{is_set, list, sanitize, text};
 
 /// Leaves room for the names of the checks, and for other options.
 const EXPRESSIONS_BYTES_MAX: usize = EXTENSIONS_BYTES_MAX / 4 * 3;
@@ -42,8 +42,9 @@ pub(super) fn checks(draft: &mut Draft, of: &str, suite: &Json, features: &[Json
             if mostly.as_f64().is_some_and(|share| share < 1.0) && !suffix.ends_with("null") {
                 draft.note(of, "nulls now count as passing rows; raise `mostly` if the feature has many");
             }
-            let name =
-                free_name(&format!("{:.50}_{suffix}", fit(column)), |name| checks.iter().all(|of| of["name"] != name));
+            let name = free_name(&format!("{:.50}_{suffix}", sanitize(column)), |name| {
+                checks.iter().all(|of| of["name"] != name)
+            });
             checks.push(json!({"name": name, "expression": expression, "mostly": mostly, "on_failure": on_failure}));
             Ok(())
         });
@@ -105,7 +106,7 @@ fn constant(value: &Json) -> Result<String, String> {
 
 /// Quotes a name that would be read as a keyword.
 fn identifier(column: &str) -> String {
-    let name = fit(column);
+    let name = sanitize(column);
     if Check::new("", &name).fits(&[Feature::new(&name, FeatureType::Bool)]).is_ok() {
         name
     } else {

@@ -43,7 +43,7 @@ pub fn take(registries: &[Json], project: Option<&str>) -> Draft {
             draft.attempt(&format!("feature service {name}"), |draft, of| view(draft, of, project, spec, &imported));
         }
         for (_, name, spec) in specs("entities") {
-            draft.pass_over(&format!("entity {name}"), spec, &["description", "owner", "tags"]);
+            draft.note_ignored(&format!("entity {name}"), spec, &["description", "owner", "tags"]);
         }
         for kind in WITHOUT_COUNTERPART {
             specs(kind)
@@ -59,7 +59,7 @@ fn view(draft: &mut Draft, of: &str, project: &str, spec: &Json, imported: &Impo
         .flat_map(|part| list(&part["featureColumns"]).iter().map(move |of| (part, text(&of["name"]))));
     let all: Vec<_> = all.collect();
     // Feast can serve a service with duplicate feature names only with `full_feature_names`.
-    let has_twins = all.iter().map(|(_, name)| name).collect::<BTreeSet<_>>().len() < all.len();
+    let has_duplicates = all.iter().map(|(_, name)| name).collect::<BTreeSet<_>>().len() < all.len();
     let pick = |(part, feature): &(&Json, &str)| {
         let group = text(&part["featureViewName"]);
         let column = imported.get(&(project, group)).and_then(|columns| columns.get(feature));
@@ -69,14 +69,14 @@ fn view(draft: &mut Draft, of: &str, project: &str, spec: &Json, imported: &Impo
         Ok(Pick {
             group: FullName { project: name_for(project), name: name_for(group), version: 1 },
             feature: column.clone(),
-            name: if has_twins { name_for(&full) } else { column.clone() },
+            name: if has_duplicates { name_for(&full) } else { column.clone() },
             keys: keys.map(|(key, given)| (name_for(key), name_for(text(given)))).collect(),
             links: Default::default(),
             is_hidden: false,
         })
     };
     let picks: Vec<_> = all.iter().map(pick).collect::<Result<_, String>>()?;
-    draft.pass_over(of, spec, &["loggingConfig"]);
+    draft.note_ignored(of, spec, &["loggingConfig"]);
     let name = FullName { project: name_for(project), name: noted_name(draft, of, text(&spec["name"])), version: 1 };
     let fields = metadata(draft, of, spec);
     draft.view(of, name, &picks, fields)

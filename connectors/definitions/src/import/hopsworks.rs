@@ -11,7 +11,7 @@ use stoa_protocol::about::FullName;
 
 use self::joins::{Column, Join, join_of, joins};
 use super::draft::{Draft, Pick};
-use super::{expectations, fit, list, text};
+use super::{expectations, list, sanitize, text};
 
 /// Converts Hopsworks exports into definitions.
 pub fn take(exports: &[Json], project: Option<&str>) -> Draft {
@@ -60,8 +60,8 @@ impl<'a> Export<'a> {
         let version =
             json["version"].as_u64().and_then(|version| version.try_into().ok()).ok_or("it has no version")?;
         Ok(FullName {
-            project: fit(store.strip_suffix("_featurestore").unwrap_or(store)),
-            name: fit(text(&json["name"])),
+            project: sanitize(store.strip_suffix("_featurestore").unwrap_or(store)),
+            name: sanitize(text(&json["name"])),
             version,
         })
     }
@@ -88,12 +88,12 @@ impl<'a> Export<'a> {
                     return Err("it is not online".into());
                 }
                 features.push(json!({"name": name, "type": ty?, "description": draft.description(of, feature)}));
-                draft.pass_over(of, feature, &["defaultValue"]);
+                draft.note_ignored(of, feature, &["defaultValue"]);
                 Ok(())
             });
         }
-        let passed = ["transformationFunctions", "embeddingIndex", "notificationTopicName", "deprecated", "tags"];
-        draft.pass_over(of, group, &passed);
+        let ignored = ["transformationFunctions", "embeddingIndex", "notificationTopicName", "deprecated", "tags"];
+        draft.note_ignored(of, group, &ignored);
         if is_external {
             draft.note(of, "an external table is not read in place; copy it with `stoa load`");
         }
@@ -109,7 +109,7 @@ impl<'a> Export<'a> {
             "online": is_online,
         });
         let entity = keys.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join("_");
-        draft.group(self.name(group)?, &format!("{:.60}", fit(&entity)), keys, fields)
+        draft.group(self.name(group)?, &format!("{:.60}", sanitize(&entity)), keys, fields)
     }
 
     fn view(&self, draft: &mut Draft, of: &str, view: &Json) -> Result<(), String> {
@@ -119,7 +119,7 @@ impl<'a> Export<'a> {
         served.sort_by_key(|feature| feature["index"].as_u64());
         for (place, feature) in served.into_iter().enumerate() {
             let (at, own) = join_of(&joins, feature)?;
-            let name = fit(text(&feature["name"]));
+            let name = sanitize(text(&feature["name"]));
             match joins[at].keys.get(&own) {
                 Some(given) => {
                     // A name that is another key's would echo that one.
@@ -132,8 +132,8 @@ impl<'a> Export<'a> {
             }
         }
         let picks = self.picks(&joins, selected)?;
-        let spellings: BTreeSet<_> = joins.iter().flat_map(|join| &join.spellings).collect();
-        for original in spellings {
+        let original_names: BTreeSet<_> = joins.iter().flat_map(|join| &join.original_names).collect();
+        for original in original_names {
             // Clients keep sending the original name.
             let given = draft.name(of, original);
             let is_derived = joins.iter().all(|join| join.keys.values().all(|key| *key != given));
@@ -142,7 +142,7 @@ impl<'a> Export<'a> {
         for join in &joins {
             for (own, given) in &join.keys {
                 let (prefixed, is_read) = (
-                    fit(&format!("{}{own}", join.prefix)),
+                    sanitize(&format!("{}{own}", join.prefix)),
                     picks.iter().any(|pick| pick.keys.values().any(|key| key == given)),
                 );
                 tags.extend(
@@ -152,8 +152,8 @@ impl<'a> Export<'a> {
             }
         }
         labels.iter().for_each(|label| draft.note(of, format!("the label {} is not served", text(&label["name"]))));
-        draft.pass_over(of, view, &["transformationFunctions", "loggingEnabled", "maxFeatureAgeSecs", "tags"]);
-        draft.pass_over(of, &view["query"], &["filter"]);
+        draft.note_ignored(of, view, &["transformationFunctions", "loggingEnabled", "maxFeatureAgeSecs", "tags"]);
+        draft.note_ignored(of, &view["query"], &["filter"]);
         joins[1..].iter().flat_map(Join::differences).for_each(|difference| draft.note(of, difference));
         let fields = json!({"description": draft.description(of, view), "tags": tags});
         draft.view(of, self.name(view)?, &picks, fields)
@@ -167,7 +167,7 @@ impl<'a> Export<'a> {
             for (key, link) in &join.links {
                 let position = columns.iter().position(|(column, _)| column == link).unwrap_or(columns.len());
                 if position == columns.len() {
-                    columns.push((link.clone(), fit(&format!("{}{}", joins[link.0].prefix, link.1))));
+                    columns.push((link.clone(), sanitize(&format!("{}{}", joins[link.0].prefix, link.1))));
                 }
                 links.insert(key.clone(), position);
             }

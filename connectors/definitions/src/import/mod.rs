@@ -31,7 +31,7 @@ fn is_set(json: &Json) -> bool {
 }
 
 /// Converts a name to the characters that Stoa allows.
-fn fit(name: &str) -> String {
+fn sanitize(name: &str) -> String {
     let name = name.to_ascii_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
     if name.starts_with(|first: char| !first.is_ascii_lowercase()) { format!("x{name}") } else { name }
 }

@@ -71,7 +71,7 @@ fn a_table_of_texts_has_the_rows_that_the_same_csv_has() {
 }
 
 #[test]
-fn what_texts_leave_open_is_asked_about_by_row_and_settled_by_other_files_or_the_caller() {
+fn ambiguous_strings_are_reported_by_row_and_resolved_by_other_files_or_an_option() {
     let dir = tempfile::tempdir().unwrap();
     write(&dir, "0", texts(&[("id", &["1", "2"]), ("born", &["2020-01-01", ""])]));
     write(&dir, "1", texts(&[("id", &["3", "4"]), ("born", &["03/04/2020", "05/06/2020"])]));
@@ -95,7 +95,7 @@ fn what_texts_leave_open_is_asked_about_by_row_and_settled_by_other_files_or_the
 }
 
 #[test]
-fn a_comma_that_may_divide_thousands_is_asked_about_and_a_point_is_what_programs_write() {
+fn a_comma_is_ambiguous_and_a_point_is_the_decimal_separator() {
     let dir = tempfile::tempdir().unwrap();
     let group = group(&[("id", KeyType::Int64)], &[("a", "Float64")], None);
     let read = |number: &str, decimal| {
@@ -110,7 +110,7 @@ fn a_comma_that_may_divide_thousands_is_asked_about_and_a_point_is_what_programs
 }
 
 #[test]
-fn folders_are_spelled_as_texts_are() {
+fn partition_columns_are_parsed_like_strings() {
     let dir = tempfile::tempdir().unwrap();
     for (folder, id) in [("born=03-04-2020", "1"), ("born=__HIVE_DEFAULT_PARTITION__", "2")] {
         in_folder(&dir, folder, texts(&[("id", &[id])]));

@@ -20,7 +20,7 @@ use crate::options::ColumnMap;
 use crate::plain_name::{normalized, plain};
 
 /// The minimum Jaro-Winkler similarity for a suggestion. It allows for one or two typos.
-const NEAR: f64 = 0.87;
+const SIMILARITY_MIN: f64 = 0.87;
 
 /// An index of a file's columns, for lookups by the names in a feature group.
 pub(super) struct Names<'a> {
@@ -66,7 +66,7 @@ impl<'a> Names<'a> {
         let known_plain: BTreeSet<String> = names_of(group).map(plain).collect();
         let taken = names.take_mapped(group, map)?;
         for (at, name) in columns.iter().enumerate().filter(|(at, _)| !taken.contains(at)) {
-            names.exact.entry(name).and_modify(|(_, twice)| *twice = true).or_insert((at, false));
+            names.exact.entry(name).and_modify(|(_, duplicate)| *duplicate = true).or_insert((at, false));
             if !names.known.contains(name.as_str()) {
                 // A column that matches `a__b` is no candidate for `a_b`.
                 let loose = &mut names.loose[usize::from(!known_plain.contains(&plain(name)))];
@@ -87,31 +87,31 @@ impl<'a> Names<'a> {
                 why,
             };
             if !self.known.contains(name.as_str()) {
-                let meant = meant(name, self.known.iter().copied());
+                let suggestion = suggestion(name, self.known.iter().copied());
                 return Err(wrong(format!(
-                    "{} has no column {name}{meant}; its columns are {}",
+                    "{} has no column {name}{suggestion}; its columns are {}",
                     group.full_name(),
                     join(names_of(group))
                 )));
             }
             let same = self.columns.iter().enumerate().filter(|(_, other)| *other == column);
-            let mut places: Vec<usize> = same.map(|(at, _)| at).collect();
+            let mut positions: Vec<usize> = same.map(|(at, _)| at).collect();
             for Loose { form, .. } in &self.loose {
-                if !places.is_empty() {
+                if !positions.is_empty() {
                     break;
                 }
                 let wanted = form(column);
                 let like = self.columns.iter().enumerate().filter(|(_, other)| form(other) == wanted);
-                places = like.map(|(at, _)| at).collect();
+                positions = like.map(|(at, _)| at).collect();
             }
-            let &[at] = places.as_slice() else {
+            let &[at] = positions.as_slice() else {
                 let names = || self.columns.iter().map(String::as_str);
-                let (many, meant) = match places.is_empty() {
-                    true => ("no", meant(column, names())),
+                let (many, suggestion) = match positions.is_empty() {
+                    true => ("no", suggestion(column, names())),
                     false => ("more than one", String::new()),
                 };
                 let found = join(names());
-                return Err(wrong(format!("the file has {many} column {column}{meant}; its columns are {found}")));
+                return Err(wrong(format!("the file has {many} column {column}{suggestion}; its columns are {found}")));
             };
             if self.mapped.insert(name, at).is_some() {
                 return Err(wrong(format!("another column is already mapped to {name}")));
@@ -122,17 +122,17 @@ impl<'a> Names<'a> {
     }
 
     /// The file columns whose exact names are not in the feature group.
-    pub fn strange(&self) -> impl Iterator<Item = &'a str> {
+    pub fn unknown(&self) -> impl Iterator<Item = &'a str> {
         self.columns.iter().map(String::as_str).filter(|name| !self.known.contains(name))
     }
 
     /// Finds the column for a key, event time or feature, given its name and aliases.
     pub fn find(&self, names: &[&str]) -> Result<Option<usize>, LoadError> {
-        let twice = |column: String| LoadError::DuplicateColumn { path: self.path.to_owned(), column };
+        let duplicate = |column: String| LoadError::DuplicateColumn { path: self.path.to_owned(), column };
         let mut mapped = names.iter().filter_map(|name| Some((*name, *self.mapped.get(name)?)));
         if let Some((first, at)) = mapped.next() {
             return match mapped.next() {
-                Some((second, _)) => Err(twice(format!("{first} or {second}"))),
+                Some((second, _)) => Err(duplicate(format!("{first} or {second}"))),
                 None => Ok(Some(at)),
             };
         }
@@ -140,8 +140,8 @@ impl<'a> Names<'a> {
         for &name in names {
             let Some((at, more)) = self.exact.get(name) else { continue };
             match found {
-                _ if *more => return Err(twice(name.to_owned())),
-                Some((first, _)) => return Err(twice(format!("{first} or {name}"))),
+                _ if *more => return Err(duplicate(name.to_owned())),
+                Some((first, _)) => return Err(duplicate(format!("{first} or {name}"))),
                 None => found = Some((name, *at)),
             }
         }
@@ -157,7 +157,7 @@ impl<'a> Names<'a> {
         let mut alike = alike.copied();
         let Some(at) = alike.next() else { return Ok(None) };
         let column = &self.columns[at];
-        let unclear = |what: String, name: &str| LoadError::UnclearColumn {
+        let ambiguous = |what: String, name: &str| LoadError::UnclearColumn {
             path: self.path.to_owned(),
             what,
             column: column.clone(),
@@ -165,10 +165,13 @@ impl<'a> Names<'a> {
         };
         if let Some(second) = alike.next() {
             let name = names[0];
-            return Err(unclear(format!("columns {column:?} and {:?} both match {name}", self.columns[second]), name));
+            return Err(ambiguous(
+                format!("columns {column:?} and {:?} both match {name}", self.columns[second]),
+                name,
+            ));
         }
         if let Some((one, other)) = loose.shared.get(&(loose.form)(column)) {
-            return Err(unclear(format!("column {column:?} matches both {one} and {other}"), one));
+            return Err(ambiguous(format!("column {column:?} matches both {one} and {other}"), one));
         }
         Ok(Some(at))
     }
@@ -202,15 +205,18 @@ fn shared_names(group: &FeatureGroup, form: fn(&str) -> String) -> BTreeMap<Stri
 }
 
 /// Returns a "did you mean" suffix for an error message, or an empty string if no name is similar.
-pub(super) fn meant<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
-    near(name, known).map(|near| format!(" (did you mean {near}?)")).unwrap_or_default()
+pub(super) fn suggestion<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
+    most_similar(name, known).map(|most_similar| format!(" (did you mean {most_similar}?)")).unwrap_or_default()
 }
 
 /// Returns the most similar known name, if any is similar enough.
-pub(super) fn near<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub(super) fn most_similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let name = plain(name);
     let scored = known.map(|other| (strsim::jaro_winkler(&name, &plain(other)), other));
-    scored.filter(|(score, _)| *score >= NEAR).max_by(|one, other| one.0.total_cmp(&other.0)).map(|(_, other)| other)
+    scored
+        .filter(|(score, _)| *score >= SIMILARITY_MIN)
+        .max_by(|one, other| one.0.total_cmp(&other.0))
+        .map(|(_, other)| other)
 }
 
 /// Joins names for an error message, limiting their number and length.

@@ -25,7 +25,7 @@ fn resolve(names: &str, unknown: UnknownColumns) -> Result<Columns, String> {
 }
 
 /// The file positions of the keys, the event time and the features.
-fn places(columns: &Columns) -> (Vec<usize>, Option<usize>, Vec<(u16, usize)>) {
+fn positions(columns: &Columns) -> (Vec<usize>, Option<usize>, Vec<(u16, usize)>) {
     (
         columns.keys.iter().map(|key| key.column).collect(),
         columns.event_time.as_ref().map(|(_, column)| *column),
@@ -36,14 +36,14 @@ fn places(columns: &Columns) -> (Vec<usize>, Option<usize>, Vec<(u16, usize)>) {
 #[test]
 fn columns_are_found_by_name_in_any_order() {
     let columns = resolve("b store x id a", UnknownColumns::Ignore).unwrap();
-    assert_eq!(places(&columns), (vec![3, 1], Some(0), vec![(0, 4), (1, 0)]));
+    assert_eq!(positions(&columns), (vec![3, 1], Some(0), vec![(0, 4), (1, 0)]));
     assert_eq!(columns.ignored, ["x"]);
     assert_eq!(columns.read(), [0, 1, 3, 4]);
     assert_eq!(resolve("b store id", UnknownColumns::Refuse).unwrap().features.len(), 1, "a partial row");
 }
 
 #[test]
-fn a_column_may_have_any_of_a_features_names_and_one_that_was_dropped_is_of_no_feature() {
+fn aliases_match_columns_and_dropped_features_do_not() {
     let mut group = group();
     group.features[0].aliases.push("aa".into());
     group.features[1].dropped = true;
@@ -51,9 +51,9 @@ fn a_column_may_have_any_of_a_features_names_and_one_that_was_dropped_is_of_no_f
     let resolve =
         |names: &str, unknown| resolve_in(&group, &names.split(' ').collect::<Vec<_>>(), &options(unknown, &[]));
     let columns = resolve("id store b aa", UnknownColumns::Ignore).unwrap();
-    assert_eq!(places(&columns).2, [(0, 3)]);
+    assert_eq!(positions(&columns).2, [(0, 3)]);
     assert_eq!(columns.ignored, ["b"]);
-    assert_eq!(places(&resolve("id store AA", UnknownColumns::Refuse).unwrap()).2, [(0, 2)]);
+    assert_eq!(positions(&resolve("id store AA", UnknownColumns::Refuse).unwrap()).2, [(0, 2)]);
     assert_eq!(resolve("id store b aa", UnknownColumns::Refuse).unwrap().extra, ["b"]);
     let message = resolve("id store b", UnknownColumns::Refuse).unwrap_err();
     assert!(message.contains("has no columns b; its columns are id, store, a, aa"), "{message}");
@@ -74,16 +74,16 @@ fn names_are_matched_as_people_and_warehouses_spell_them() {
         ["\u{feff}customer_id", "Event\u{a0}time", "total_spend"],
     ] {
         let columns = resolve_in(&group, &names, &options(UnknownColumns::Refuse, &[])).unwrap();
-        assert_eq!(places(&columns), (vec![0], Some(1), vec![(0, 2)]), "{names:?}");
+        assert_eq!(positions(&columns), (vec![0], Some(1), vec![(0, 2)]), "{names:?}");
         assert_eq!(columns.features[0].name, names[2], "messages have the names of the file");
     }
 }
 
 #[test]
-fn a_column_with_the_very_name_goes_before_one_that_is_like_it() {
+fn an_exact_name_takes_precedence_over_a_similar_one() {
     let group = FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &[("spend", FeatureType::Float64)]);
     let columns = resolve_in(&group, &["Spend", "spend", "id"], &options(UnknownColumns::Ignore, &[])).unwrap();
-    assert_eq!((places(&columns).2, columns.ignored), (vec![(0, 1)], vec!["Spend".to_owned()]));
+    assert_eq!((positions(&columns).2, columns.ignored), (vec![(0, 1)], vec!["Spend".to_owned()]));
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn the_number_of_separators_decides_between_similar_names() {
     let features = [("a_b", FeatureType::Int8), ("a__b", FeatureType::Int8)];
     let group = FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &features);
     let resolve = |names: &[&str], map: &[&str]| {
-        resolve_in(&group, names, &options(UnknownColumns::Ignore, map)).map(|columns| places(&columns).2)
+        resolve_in(&group, names, &options(UnknownColumns::Ignore, map)).map(|columns| positions(&columns).2)
     };
     assert_eq!(resolve(&["id", "A__B", "A_B", "a - b"], &[]), Ok(vec![(0, 2), (1, 1)]));
     assert_eq!(resolve(&["id", "A__B"], &[]), Ok(vec![(1, 1)]));
@@ -100,7 +100,7 @@ fn the_number_of_separators_decides_between_similar_names() {
 }
 
 #[test]
-fn where_two_columns_or_two_names_would_do_none_is_taken() {
+fn ambiguous_matches_are_rejected() {
     let features = [("unit_price", FeatureType::Float64), ("unit__price", FeatureType::Float64)];
     let one = FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &features[..1]);
     let none = options(UnknownColumns::Refuse, &[]);
@@ -108,8 +108,8 @@ fn where_two_columns_or_two_names_would_do_none_is_taken() {
     let wanted = "columns \"Unit Price\" and \"UNIT_PRICE\" both match unit_price; choose one with --map \"Unit \
          Price=unit_price\"";
     assert!(message.contains(wanted), "{message}");
-    let said = options(UnknownColumns::Ignore, &["UNIT_PRICE=unit_price"]);
-    assert_eq!(places(&resolve_in(&one, &["id", "Unit Price", "UNIT_PRICE"], &said).unwrap()).2, [(0, 2)]);
+    let specified = options(UnknownColumns::Ignore, &["UNIT_PRICE=unit_price"]);
+    assert_eq!(positions(&resolve_in(&one, &["id", "Unit Price", "UNIT_PRICE"], &specified).unwrap()).2, [(0, 2)]);
     let mut two = one.clone();
     two.features[0].aliases.push("price".into());
     two.entity.keys[0].name = "Price".into();
@@ -118,7 +118,7 @@ fn where_two_columns_or_two_names_would_do_none_is_taken() {
 }
 
 #[test]
-fn a_unit_is_taken_for_columns_of_times_alone_by_either_name() {
+fn a_unit_applies_only_to_time_columns_under_either_name() {
     let resolve = |units: &[&str]| {
         let mut options = options(UnknownColumns::Refuse, &["Seen at=b"]);
         options.text.units = units.iter().map(|unit| TextOptions::parse_unit(unit).unwrap()).collect();
@@ -126,8 +126,8 @@ fn a_unit_is_taken_for_columns_of_times_alone_by_either_name() {
     };
     for name in ["Seen at=ms", "seen_at=ms", "b=ms"] {
         let columns = resolve(&[name]).unwrap();
-        let said = Some(Stated::ByCaller(Unit::Millis));
-        assert_eq!((columns.event_time_unit, columns.features[1].unit), (said, said));
+        let specified = Some(DeclaredUnit::ByCaller(Unit::Millis));
+        assert_eq!((columns.event_time_unit, columns.features[1].unit), (specified, specified));
     }
     for (units, wanted) in [
         (&["a=ms"][..], "--unit \"a=ms\": not a date or timestamp column; expected one of: Seen at"),
@@ -140,12 +140,12 @@ fn a_unit_is_taken_for_columns_of_times_alone_by_either_name() {
 }
 
 #[test]
-fn a_map_says_what_a_column_is_and_goes_before_its_name() {
+fn a_mapping_takes_precedence_over_the_column_name() {
     let resolve = |map: &[&str]| {
         resolve_in(&group(), &["Kunde", "store", "b", "a", "old a"], &options(UnknownColumns::Ignore, map))
     };
     let columns = resolve(&["kunde=id", "old a=a"]).unwrap();
-    assert_eq!(places(&columns), (vec![0, 1], Some(2), vec![(0, 4), (1, 2)]));
+    assert_eq!(positions(&columns), (vec![0, 1], Some(2), vec![(0, 4), (1, 2)]));
     assert_eq!(columns.ignored, ["a"]);
     for (map, wanted) in [
         (&["Kunde=ids"][..], "test/g@1 has no column ids (did you mean id?); its columns are id, store, b, a, b"),
@@ -164,7 +164,7 @@ fn a_map_says_what_a_column_is_and_goes_before_its_name() {
 }
 
 #[test]
-fn columns_that_programs_add_are_passed_over_without_a_question() {
+fn columns_that_tools_add_are_ignored_silently() {
     let names = ["", "id", "store", "b", "__index_level_0__", "a"].map(str::to_owned).to_vec();
     let columns = FileColumns { names, added: [4].into(), ..FileColumns::default() };
     let found = Columns::resolve(Path::new("f"), &columns, &group(), &LoadOptions::new(0)).unwrap();

@@ -7,7 +7,7 @@ use stoa_protocol::Unit;
 use stoa_protocol::catalog::FeatureGroup;
 
 use super::Columns;
-use super::names::{join, meant};
+use super::names::{join, suggestion};
 use super::plain;
 use crate::column_formats::{ReadColumn, Role, read_columns};
 use crate::error::LoadError;
@@ -35,10 +35,10 @@ pub(super) fn check(
         let Some(named) = times.iter().find(|time| is_called(column, time)) else {
             // The event time may be a feature as well.
             let names: BTreeSet<&str> = times.iter().map(|time| time.name).collect();
-            let (meant, names) = (meant(column, names.iter().copied()), join(names.into_iter()));
+            let (suggestion, names) = (suggestion(column, names.iter().copied()), join(names.into_iter()));
             return Err(wrong(match times.is_empty() {
                 true => "the file has no date or timestamp columns".to_owned(),
-                false => format!("not a date or timestamp column{meant}; expected one of: {names}"),
+                false => format!("not a date or timestamp column{suggestion}; expected one of: {names}"),
             }));
         };
         let same = units[..nth].iter().find(|(other, of_other)| of_other != unit && is_called(other, named));

@@ -25,7 +25,7 @@ use stoa_protocol::limits::VALUE_BYTES_MAX;
 use stoa_protocol::text;
 
 use super::numbers::Numbers;
-use super::{Faults, Source, UUID_EXTENSION, Unfit, texts, widen};
+use super::{IncompatibleType, RowErrors, Source, UUID_EXTENSION, texts, widen};
 
 /// Levels of structs, maps and lists in a column's type. It bounds the recursion here, and many JSON parsers stop at 64.
 pub(crate) const JSON_DEPTH_MAX: usize = 64;
@@ -34,30 +34,30 @@ pub(crate) const JSON_DEPTH_MAX: usize = 64;
 type Encoder = Box<dyn Fn(usize, &mut String) -> Result<(), String>>;
 
 /// The JSON of each row. A column of strings or bytes already holds JSON text.
-pub(super) fn documents(source: &Source, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
+pub(super) fn documents(source: &Source, errors: &mut RowErrors) -> Result<ArrayRef, IncompatibleType> {
     if matches!(source.array.data_type(), DataType::LargeUtf8 | DataType::LargeBinary) {
-        return texts::texts(source, faults);
+        return texts::texts(source, errors);
     }
     let encode = encoder(&source.array, source.uuid, 0)?;
     let (mut documents, mut json) = (LargeStringBuilder::new(), String::new());
     for row in 0..source.array.len() {
         json.clear();
-        let encoded = encode(row, &mut json).inspect_err(|why| faults.note(row, why));
+        let encoded = encode(row, &mut json).inspect_err(|why| errors.record(row, why));
         documents.append_option((encoded.is_ok() && json != "null").then_some(&json));
     }
     Ok(Arc::new(documents.finish()))
 }
 
-fn encoder(array: &ArrayRef, uuid: bool, depth: usize) -> Result<Encoder, Unfit> {
+fn encoder(array: &ArrayRef, uuid: bool, depth: usize) -> Result<Encoder, IncompatibleType> {
     let child = |field: &Field, array: &ArrayRef| match depth < JSON_DEPTH_MAX {
         true => encoder(array, field.extension_type_name() == Some(UUID_EXTENSION), depth + 1),
-        false => Err(Unfit),
+        false => Err(IncompatibleType),
     };
     let encode: Encoder = match array.data_type() {
         DataType::Struct(fields) => {
             let members = fields.iter().zip(array.as_struct().columns());
             let members = members.map(|(field, values)| Ok((quoted(field.name()) + ": ", child(field, values)?)));
-            let members: Vec<(String, Encoder)> = members.collect::<Result<_, Unfit>>()?;
+            let members: Vec<(String, Encoder)> = members.collect::<Result<_, IncompatibleType>>()?;
             Box::new(move |row, out| {
                 sequence(['{', '}'], 0..members.len(), out, |at, out| {
                     out.push_str(&members[at].0);
@@ -142,7 +142,7 @@ fn member_name(key: &Encoder, at: usize, out: &mut String) -> Result<(), String>
     Ok(())
 }
 
-fn scalar_encoder(array: &ArrayRef, uuid: bool) -> Result<Encoder, Unfit> {
+fn scalar_encoder(array: &ArrayRef, uuid: bool) -> Result<Encoder, IncompatibleType> {
     use {DataType as D, TimeUnit as U};
     let base64 = |bytes: &[u8]| quoted(&BASE64.encode(bytes));
     let array = array.clone();
@@ -174,12 +174,12 @@ fn scalar_encoder(array: &ArrayRef, uuid: bool) -> Result<Encoder, Unfit> {
         D::Duration(unit @ U::Microsecond) => temporal::<DurationMicrosecondType>(array, unit, duration),
         D::Duration(unit @ U::Nanosecond) => temporal::<DurationNanosecondType>(array, unit, duration),
         _ => match Numbers::of(&array)? {
-            Numbers::Whole(numbers) => each(move |row| numbers.value(row).to_string()),
+            Numbers::Integer(numbers) => each(move |row| numbers.value(row).to_string()),
             Numbers::Unsigned(numbers) => each(move |row| numbers.value(row).to_string()),
             Numbers::Single(numbers) => each(move |row| float(numbers.value(row))),
             Numbers::Double(numbers) => each(move |row| float(numbers.value(row))),
             Numbers::Decimal(numbers, scale) => each(move |row| decimal(i256::from_i128(numbers.value(row)), scale)),
-            Numbers::Long(numbers, scale) => each(move |row| decimal(numbers.value(row), scale)),
+            Numbers::Decimal256(numbers, scale) => each(move |row| decimal(numbers.value(row), scale)),
         },
     })
 }

@@ -16,29 +16,29 @@ use arrow_schema::DataType;
 use stoa_protocol::types::FeatureType;
 
 use super::row_errors::map;
-use super::{Faults, Unfit, widen};
+use super::{IncompatibleType, RowErrors, widen};
 
 /// From these values on (2^24 and 2^53), floats cannot distinguish adjacent integers.
-const SINGLE_WHOLE_END: f32 = 16_777_216.0;
-const DOUBLE_WHOLE_END: f64 = 9_007_199_254_740_992.0;
+const F32_EXACT_END: f32 = 16_777_216.0;
+const F64_EXACT_END: f64 = 9_007_199_254_740_992.0;
 
 /// A numeric column, widened without loss.
 pub(super) enum Numbers {
-    Whole(Int64Array),
+    Integer(Int64Array),
     Unsigned(UInt64Array),
     Single(Float32Array),
     Double(Float64Array),
     Decimal(Decimal128Array, i8),
     /// Decimals with more than 38 digits.
-    Long(Decimal256Array, i8),
+    Decimal256(Decimal256Array, i8),
 }
 
 impl Numbers {
-    pub fn of(array: &ArrayRef) -> Result<Self, Unfit> {
+    pub fn of(array: &ArrayRef) -> Result<Self, IncompatibleType> {
         use DataType as D;
         Ok(match array.data_type() {
             D::Boolean | D::Int8 | D::Int16 | D::Int32 | D::Int64 | D::UInt8 | D::UInt16 | D::UInt32 => {
-                Self::Whole(widen::whole(array)?)
+                Self::Integer(widen::integer(array)?)
             }
             D::UInt64 => Self::Unsigned(array.as_primitive().clone()),
             D::Float16 | D::Float32 => Self::Single(widen::single(array)?),
@@ -46,52 +46,54 @@ impl Numbers {
             D::Decimal32(_, scale) | D::Decimal64(_, scale) | D::Decimal128(_, scale) => {
                 Self::Decimal(widen::decimals(array, *scale)?, *scale)
             }
-            D::Decimal256(_, scale) => Self::Long(array.as_primitive().clone(), *scale),
-            _ => return Err(Unfit),
+            D::Decimal256(_, scale) => Self::Decimal256(array.as_primitive().clone(), *scale),
+            _ => return Err(IncompatibleType),
         })
     }
 
     /// Converts to 64-bit integers. Fractions and values out of range are errors.
-    pub fn whole(self, faults: &mut Faults) -> Int64Array {
+    pub fn integer(self, errors: &mut RowErrors) -> Int64Array {
         match self {
-            Self::Whole(array) => array,
-            Self::Unsigned(array) => map(&array, faults, |v| i64::try_from(v).map(Some).map_err(|_| too_large(v))),
-            Self::Single(array) => map(&array, faults, |v| {
-                whole_float(v.into(), SINGLE_WHOLE_END.into()).map_err(|why| format!("{v} {why}"))
+            Self::Integer(array) => array,
+            Self::Unsigned(array) => map(&array, errors, |v| i64::try_from(v).map(Some).map_err(|_| too_large(v))),
+            Self::Single(array) => map(&array, errors, |v| {
+                float_to_integer(v.into(), F32_EXACT_END.into()).map_err(|why| format!("{v} {why}"))
             }),
             Self::Double(array) => {
-                map(&array, faults, |v| whole_float(v, DOUBLE_WHOLE_END).map_err(|why| format!("{v} {why}")))
+                map(&array, errors, |v| float_to_integer(v, F64_EXACT_END).map_err(|why| format!("{v} {why}")))
             }
-            Self::Decimal(array, scale) => map(&array, faults, |v| {
+            Self::Decimal(array, scale) => map(&array, errors, |v| {
                 let shown = || Decimal128Type::format_decimal(v, 38, scale);
-                let whole = rescale(v, scale, 0).ok_or_else(|| format!("{} is not an integer", shown()))?;
-                i64::try_from(whole).map(Some).map_err(|_| too_large(shown()))
+                let integer = rescale(v, scale, 0).ok_or_else(|| format!("{} is not an integer", shown()))?;
+                i64::try_from(integer).map(Some).map_err(|_| too_large(shown()))
             }),
-            Self::Long(array, scale) => {
-                let wholes: Decimal128Array = long_decimals(&array, scale, 0, faults);
-                map(&wholes, faults, |v| i64::try_from(v).map(Some).map_err(|_| too_large(v)))
+            Self::Decimal256(array, scale) => {
+                let integers: Decimal128Array = long_decimals(&array, scale, 0, errors);
+                map(&integers, errors, |v| i64::try_from(v).map(Some).map_err(|_| too_large(v)))
             }
         }
     }
 
     /// Converts each value to the nearest double.
-    pub fn doubles(self, faults: &mut Faults) -> Float64Array {
+    pub fn doubles(self, errors: &mut RowErrors) -> Float64Array {
         match self {
-            Self::Whole(array) => map(&array, faults, |v| Ok(Some(v as f64))),
-            Self::Unsigned(array) => map(&array, faults, |v| Ok(Some(v as f64))),
-            Self::Single(array) => map(&array, faults, |v| Ok(Some(v.into()))),
+            Self::Integer(array) => map(&array, errors, |v| Ok(Some(v as f64))),
+            Self::Unsigned(array) => map(&array, errors, |v| Ok(Some(v as f64))),
+            Self::Single(array) => map(&array, errors, |v| Ok(Some(v.into()))),
             Self::Double(array) => array,
             Self::Decimal(array, scale) => {
                 // If the unscaled value and the power of ten are both exact doubles, their quotient is correctly
                 // rounded.
                 let power =
                     u32::try_from(scale).ok().filter(|scale| *scale <= 22).map(|scale| 10_f64.powi(scale as i32));
-                map(&array, faults, |v| match power {
+                map(&array, errors, |v| match power {
                     Some(power) if v.unsigned_abs() < 1 << 53 => Ok(Some(v as f64 / power)),
                     _ => nearest(&Decimal128Type::format_decimal(v, 38, scale)),
                 })
             }
-            Self::Long(array, scale) => map(&array, faults, |v| nearest(&Decimal256Type::format_decimal(v, 76, scale))),
+            Self::Decimal256(array, scale) => {
+                map(&array, errors, |v| nearest(&Decimal256Type::format_decimal(v, 76, scale)))
+            }
         }
     }
 }
@@ -100,7 +102,7 @@ fn too_large(value: impl Display) -> String {
     format!("{value} is out of range for Int64")
 }
 
-fn whole_float(value: f64, end: f64) -> Result<Option<i64>, String> {
+fn float_to_integer(value: f64, end: f64) -> Result<Option<i64>, String> {
     if value.is_nan() {
         return Ok(None);
     }
@@ -130,12 +132,12 @@ fn rescale(value: i128, from: i8, to: i8) -> Option<i128> {
 }
 
 /// Converts to booleans. Numbers must be 0 or 1.
-pub(super) fn bools(array: &ArrayRef, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
+pub(super) fn bools(array: &ArrayRef, errors: &mut RowErrors) -> Result<ArrayRef, IncompatibleType> {
     if *array.data_type() == DataType::Boolean {
         return Ok(array.clone());
     }
-    let whole = Numbers::of(array)?.whole(faults);
-    let bits: Int8Array = map(&whole, faults, |v| match v {
+    let integer = Numbers::of(array)?.integer(errors);
+    let bits: Int8Array = map(&integer, errors, |v| match v {
         0 | 1 => Ok(Some(v as i8)),
         _ => Err(format!("{v} is not a valid Bool; expected 0 or 1")),
     });
@@ -145,52 +147,58 @@ pub(super) fn bools(array: &ArrayRef, faults: &mut Faults) -> Result<ArrayRef, U
 type Int8Array = PrimitiveArray<Int8Type>;
 
 /// Converts to integers of the width of `ty`.
-pub(super) fn integers(array: &ArrayRef, ty: FeatureType, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
+pub(super) fn integers(
+    array: &ArrayRef,
+    ty: FeatureType,
+    errors: &mut RowErrors,
+) -> Result<ArrayRef, IncompatibleType> {
     if *array.data_type() == super::target(ty) {
         return Ok(array.clone());
     }
-    let whole = Numbers::of(array)?.whole(faults);
+    let integer = Numbers::of(array)?.integer(errors);
     Ok(match ty {
-        FeatureType::Int8 => narrow::<Int8Type>(&whole, ty, faults),
-        FeatureType::Int16 => narrow::<Int16Type>(&whole, ty, faults),
-        FeatureType::Int32 => narrow::<Int32Type>(&whole, ty, faults),
-        _ => Arc::new(whole),
+        FeatureType::Int8 => narrow::<Int8Type>(&integer, ty, errors),
+        FeatureType::Int16 => narrow::<Int16Type>(&integer, ty, errors),
+        FeatureType::Int32 => narrow::<Int32Type>(&integer, ty, errors),
+        _ => Arc::new(integer),
     })
 }
 
-fn narrow<T: ArrowPrimitiveType>(whole: &Int64Array, ty: FeatureType, faults: &mut Faults) -> ArrayRef
+fn narrow<T: ArrowPrimitiveType>(integer: &Int64Array, ty: FeatureType, errors: &mut RowErrors) -> ArrayRef
 where
     T::Native: TryFrom<i64>,
 {
-    let narrow: PrimitiveArray<T> = map::<Int64Type, T>(whole, faults, |v| {
+    let narrow: PrimitiveArray<T> = map::<Int64Type, T>(integer, errors, |v| {
         T::Native::try_from(v).map(Some).map_err(|_| format!("{v} is out of range for {ty}"))
     });
     Arc::new(narrow)
 }
 
 /// Converts each value to the nearest Float64.
-pub(super) fn floats64(array: &ArrayRef, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
-    Ok(Arc::new(Numbers::of(array)?.doubles(faults)))
+pub(super) fn floats64(array: &ArrayRef, errors: &mut RowErrors) -> Result<ArrayRef, IncompatibleType> {
+    Ok(Arc::new(Numbers::of(array)?.doubles(errors)))
 }
 
 /// Converts each value directly to the nearest Float32. Going through a double would round twice.
-pub(super) fn floats32(array: &ArrayRef, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
+pub(super) fn floats32(array: &ArrayRef, errors: &mut RowErrors) -> Result<ArrayRef, IncompatibleType> {
     let floats: Float32Array = match Numbers::of(array)? {
-        Numbers::Whole(array) => map(&array, faults, |v| Ok(Some(v as f32))),
-        Numbers::Unsigned(array) => map(&array, faults, |v| Ok(Some(v as f32))),
+        Numbers::Integer(array) => map(&array, errors, |v| Ok(Some(v as f32))),
+        Numbers::Unsigned(array) => map(&array, errors, |v| Ok(Some(v as f32))),
         Numbers::Single(array) => array,
-        Numbers::Double(array) => map(&array, faults, |v| match v as f32 {
+        Numbers::Double(array) => map(&array, errors, |v| match v as f32 {
             single if single.is_infinite() && v.is_finite() => Err(format!("{v:e} is out of range for Float32")),
             single => Ok(Some(single)),
         }),
         Numbers::Decimal(array, scale) => {
             let power = u32::try_from(scale).ok().filter(|scale| *scale <= 10).map(|scale| 10_f32.powi(scale as i32));
-            map(&array, faults, |v| match power {
+            map(&array, errors, |v| match power {
                 Some(power) if v.unsigned_abs() < 1 << 24 => Ok(Some(v as f32 / power)),
                 _ => nearest(&Decimal128Type::format_decimal(v, 38, scale)),
             })
         }
-        Numbers::Long(array, scale) => map(&array, faults, |v| nearest(&Decimal256Type::format_decimal(v, 76, scale))),
+        Numbers::Decimal256(array, scale) => {
+            map(&array, errors, |v| nearest(&Decimal256Type::format_decimal(v, 76, scale)))
+        }
     };
     Ok(Arc::new(floats))
 }
@@ -201,7 +209,7 @@ fn nearest<F: std::str::FromStr>(decimal: &str) -> Result<Option<F>, String> {
 }
 
 /// Converts to decimals with `scale` decimal places, without rounding.
-pub(super) fn decimals(array: &ArrayRef, scale: u8, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
+pub(super) fn decimals(array: &ArrayRef, scale: u8, errors: &mut RowErrors) -> Result<ArrayRef, IncompatibleType> {
     let to = scale as i8;
     let digits = |shown: String| format!("{shown} does not fit Decimal128({scale}), which has {scale} decimal places");
     let from_float = |nan: bool, shown: String| match unscaled(&shown, scale) {
@@ -210,29 +218,29 @@ pub(super) fn decimals(array: &ArrayRef, scale: u8, faults: &mut Faults) -> Resu
         None => Err(digits(shown)),
     };
     let decimals: Decimal128Array = match Numbers::of(array)? {
-        Numbers::Whole(array) => {
-            map(&array, faults, |v| rescale(v.into(), 0, to).map(Some).ok_or_else(|| digits(v.to_string())))
+        Numbers::Integer(array) => {
+            map(&array, errors, |v| rescale(v.into(), 0, to).map(Some).ok_or_else(|| digits(v.to_string())))
         }
         Numbers::Unsigned(array) => {
-            map(&array, faults, |v| rescale(v.into(), 0, to).map(Some).ok_or_else(|| digits(v.to_string())))
+            map(&array, errors, |v| rescale(v.into(), 0, to).map(Some).ok_or_else(|| digits(v.to_string())))
         }
         // A float is read as its shortest decimal representation: 19.99, not 19.989999999999998…
-        Numbers::Single(array) => map::<Float32Type, _>(&array, faults, |v| from_float(v.is_nan(), v.to_string())),
-        Numbers::Double(array) => map::<Float64Type, _>(&array, faults, |v| from_float(v.is_nan(), v.to_string())),
+        Numbers::Single(array) => map::<Float32Type, _>(&array, errors, |v| from_float(v.is_nan(), v.to_string())),
+        Numbers::Double(array) => map::<Float64Type, _>(&array, errors, |v| from_float(v.is_nan(), v.to_string())),
         Numbers::Decimal(array, from) if from == to => array,
-        Numbers::Decimal(array, from) => map(&array, faults, |v| {
+        Numbers::Decimal(array, from) => map(&array, errors, |v| {
             let shown = || digits(Decimal128Type::format_decimal(v, 38, from));
             rescale(v, from, to).map(Some).ok_or_else(shown)
         }),
-        Numbers::Long(array, from) => long_decimals(&array, from, to, faults),
+        Numbers::Decimal256(array, from) => long_decimals(&array, from, to, errors),
     };
-    let typed = decimals.with_precision_and_scale(38, to).map_err(|_| Unfit)?;
+    let typed = decimals.with_precision_and_scale(38, to).map_err(|_| IncompatibleType)?;
     Ok(Arc::new(typed))
 }
 
 /// Narrows 256-bit decimals. This succeeds only if the excess digits are zeros.
-fn long_decimals(array: &Decimal256Array, from: i8, to: i8, faults: &mut Faults) -> Decimal128Array {
-    map(array, faults, |v| {
+fn long_decimals(array: &Decimal256Array, from: i8, to: i8, errors: &mut RowErrors) -> Decimal128Array {
+    map(array, errors, |v| {
         let shown = Decimal256Type::format_decimal(v, 76, from);
         match unscaled(&shown, to.unsigned_abs()) {
             Some(v) => Ok(Some(v)),
@@ -245,10 +253,10 @@ fn long_decimals(array: &Decimal256Array, from: i8, to: i8, faults: &mut Faults)
 /// places, or overflows.
 fn unscaled(shown: &str, scale: u8) -> Option<i128> {
     let scale = usize::from(scale);
-    let (whole, fraction) = shown.split_once('.').unwrap_or((shown, ""));
+    let (integer, fraction) = shown.split_once('.').unwrap_or((shown, ""));
     let fraction = fraction.trim_end_matches('0');
     if fraction.len() > scale {
         return None;
     }
-    format!("{whole}{fraction:0<scale$}").parse().ok()
+    format!("{integer}{fraction:0<scale$}").parse().ok()
 }

@@ -5,31 +5,31 @@ use arrow_array::{Array, ArrowNativeTypeOp, PrimitiveArray};
 
 /// The first error of each row, or of each list item.
 #[derive(Debug, Clone)]
-pub(crate) struct Faults {
+pub(crate) struct RowErrors {
     /// Stays empty until the first error, to avoid an allocation.
     reasons: Vec<Option<String>>,
     len: usize,
     /// The prefix of each new error, which names the current column.
-    place: String,
+    prefix: String,
 }
 
-impl Faults {
+impl RowErrors {
     /// Creates an empty collection for `len` rows.
     pub fn new(len: usize) -> Self {
-        Self { reasons: Vec::new(), len, place: String::new() }
+        Self { reasons: Vec::new(), len, prefix: String::new() }
     }
 
     /// Sets the prefix for the following errors.
-    pub fn begin(&mut self, place: String) {
-        self.place = place;
+    pub fn set_prefix(&mut self, prefix: String) {
+        self.prefix = prefix;
     }
 
     /// Records an error, unless the row already has one.
     #[cold]
-    pub fn note(&mut self, row: usize, why: &str) {
+    pub fn record(&mut self, row: usize, why: &str) {
         self.reasons.resize(self.len, None);
         if self.reasons[row].is_none() {
-            self.reasons[row] = Some(format!("{}{why}", self.place));
+            self.reasons[row] = Some(format!("{}{why}", self.prefix));
         }
     }
 
@@ -52,28 +52,28 @@ impl Faults {
 /// Converts each value with `fit`, which returns a value, null or an error.
 pub(super) fn map<S: ArrowPrimitiveType, T: ArrowPrimitiveType>(
     source: &PrimitiveArray<S>,
-    faults: &mut Faults,
+    errors: &mut RowErrors,
     fit: impl Fn(S::Native) -> Result<Option<T::Native>, String>,
 ) -> PrimitiveArray<T> {
     // The slots of nulls are converted too, and the result is discarded. They almost always hold 0, which converts
     // without error, and this keeps a branch out of the loop.
-    let mut lost: Vec<(usize, Option<String>)> = Vec::new();
+    let mut rejected: Vec<(usize, Option<String>)> = Vec::new();
     let values = source.values().iter().enumerate().map(|(row, value)| match fit(*value) {
         Ok(Some(value)) => value,
         other => {
-            lost.push((row, other.err()));
+            rejected.push((row, other.err()));
             T::Native::ZERO
         }
     });
     let values: Vec<T::Native> = values.collect();
-    lost.retain(|(row, _)| source.is_valid(*row));
-    if lost.is_empty() {
+    rejected.retain(|(row, _)| source.is_valid(*row));
+    if rejected.is_empty() {
         return PrimitiveArray::new(values.into(), source.nulls().cloned());
     }
-    let mut there: Vec<bool> = (0..values.len()).map(|row| source.is_valid(row)).collect();
-    for (row, why) in lost {
-        there[row] = false;
-        why.iter().for_each(|why| faults.note(row, why));
+    let mut valid_rows: Vec<bool> = (0..values.len()).map(|row| source.is_valid(row)).collect();
+    for (row, why) in rejected {
+        valid_rows[row] = false;
+        why.iter().for_each(|why| errors.record(row, why));
     }
-    PrimitiveArray::new(values.into(), Some(there.into()))
+    PrimitiveArray::new(values.into(), Some(valid_rows.into()))
 }

@@ -7,16 +7,16 @@ use stoa_protocol::value::Value;
 
 use super::*;
 
-fn read(array: impl Array + 'static, ty: &str) -> Result<Vec<Result<Value, String>>, Unfit> {
+fn read(array: impl Array + 'static, ty: &str) -> Result<Vec<Result<Value, String>>, IncompatibleType> {
     read_source(Source::plain(Arc::new(array)), ty)
 }
 
-fn read_source(source: Source, ty: &str) -> Result<Vec<Result<Value, String>>, Unfit> {
+fn read_source(source: Source, ty: &str) -> Result<Vec<Result<Value, String>>, IncompatibleType> {
     let ty = FeatureType::parse(ty).unwrap();
-    let mut faults = Faults::new(source.array.len());
-    let converted = convert(&source, ty, &mut faults)?;
+    let mut errors = RowErrors::new(source.array.len());
+    let converted = convert(&source, ty, &mut errors)?;
     assert_eq!((converted.data_type(), converted.len()), (&target(ty), source.array.len()));
-    let value = |row| match faults.of(row) {
+    let value = |row| match errors.of(row) {
         Some(why) => Err(why.to_owned()),
         None => Ok(value(&converted, ty, row)),
     };
@@ -58,13 +58,21 @@ fn whole_numbers_that_became_floats_are_whole_numbers_again() {
 
 #[test]
 fn integers_fit_wherever_their_values_do() {
-    let far = Err("is out of range for Int8");
-    becomes(Int64Array::from(vec![127, -128, 128, -129]), "Int8", &[int(127), int(-128), far.clone(), far.clone()]);
+    let out_of_range = Err("is out of range for Int8");
+    becomes(
+        Int64Array::from(vec![127, -128, 128, -129]),
+        "Int8",
+        &[int(127), int(-128), out_of_range.clone(), out_of_range.clone()],
+    );
     becomes(UInt64Array::from(vec![7, u64::MAX]), "Int64", &[int(7), Err("18446744073709551615 is out of range")]);
     becomes(BooleanArray::from(vec![Some(true), None]), "Int16", &[int(1), NULL]);
     let decimals = Decimal128Array::from(vec![500, 550, i128::MAX]).with_precision_and_scale(38, 2).unwrap();
     becomes(decimals, "Int32", &[int(5), Err("5.50 is not an integer"), Err("is not an integer")]);
-    becomes(LargeStringArray::from(vec!["12", "", "300", "x"]), "Int8", &[int(12), NULL, far, Err("\"x\" is not")]);
+    becomes(
+        LargeStringArray::from(vec!["12", "", "300", "x"]),
+        "Int8",
+        &[int(12), NULL, out_of_range, Err("\"x\" is not")],
+    );
     let bools = [Ok(Value::Bool(false)), Ok(Value::Bool(true)), Err("2 is not a valid Bool; expected 0 or 1"), NULL];
     becomes(Float64Array::from(vec![0.0, 1.0, 2.0, f64::NAN]), "Bool", &bools);
 }
@@ -129,11 +137,11 @@ fn numbers_are_times_in_the_unit_of_their_column() {
     for (unit, per_second) in
         [(Unit::Seconds, 1), (Unit::Millis, 1_000), (Unit::Micros, 1_000_000), (Unit::Nanos, 1_000_000_000)]
     {
-        let whole = Int64Array::from(vec![Some(at * per_second), None]);
+        let integer = Int64Array::from(vec![Some(at * per_second), None]);
         let floats = Float64Array::from(vec![(at * per_second) as f64, f64::NAN]);
         let decimals = Decimal128Array::from(vec![Some(i128::from(at * per_second) * 100), None]);
         let decimals = decimals.with_precision_and_scale(38, 2).unwrap();
-        for array in [Arc::new(whole) as ArrayRef, Arc::new(floats), Arc::new(decimals)] {
+        for array in [Arc::new(integer) as ArrayRef, Arc::new(floats), Arc::new(decimals)] {
             assert_eq!(read(array, unit, "Timestamp"), wanted, "{unit}");
         }
     }
@@ -157,7 +165,7 @@ fn text_may_be_unnamed_bytes_or_a_uuid() {
     let shown = "00010203-0405-0607-0809-0a0b0c0d0e0f";
     assert_eq!(read_source(source.clone(), "String"), Ok(vec![Ok(Value::String(shown.into()))]));
     assert_eq!(read_source(source.clone(), "Binary"), Ok(vec![Ok(Value::Binary(bytes))]));
-    assert_eq!(read_source(Source { uuid: false, ..source }, "String"), Err(Unfit));
+    assert_eq!(read_source(Source { uuid: false, ..source }, "String"), Err(IncompatibleType));
 }
 
 #[test]
@@ -165,18 +173,18 @@ fn decimals_and_zoned_timestamps_are_strings_without_loss() {
     let text = |text: &str| Ok(Value::String(text.into()));
     let decimals = |scale| Decimal128Array::from(vec![Some(-110), None]).with_precision_and_scale(9, scale).unwrap();
     becomes(decimals(2), "String", &[text("-1.10"), NULL]);
-    assert_eq!(read(decimals(0), "String"), Err(Unfit));
+    assert_eq!(read(decimals(0), "String"), Err(IncompatibleType));
     let times = TimestampSecondArray::from(vec![Some(60), None]);
     let zoned = times.clone().with_timezone("Europe/Oslo");
     becomes(zoned.clone(), "String", &[text("1970-01-01T00:01:00Z[Europe/Oslo]"), NULL]);
-    assert_eq!(read(times, "String"), Err(Unfit));
+    assert_eq!(read(times, "String"), Err(IncompatibleType));
     assert!(!fits_key(zoned.data_type(), false, KeyType::String));
 }
 
 #[test]
 fn integers_are_string_keys_by_their_digits() {
     let key = |array: ArrayRef| {
-        let keys = convert_key(&Source::plain(array), KeyType::String, &mut Faults::new(2))?;
+        let keys = convert_key(&Source::plain(array), KeyType::String, &mut RowErrors::new(2))?;
         Ok((0..keys.len()).map(|row| value(&keys, FeatureType::String, row).to_string()).collect::<Vec<_>>().join(" "))
     };
     let decimal =
@@ -184,9 +192,9 @@ fn integers_are_string_keys_by_their_digits() {
     assert_eq!(key(Arc::new(Int8Array::from(vec![Some(-7), None]))), Ok("-7 null".to_owned()));
     assert_eq!(key(Arc::new(UInt64Array::from(vec![u64::MAX]))), Ok("18446744073709551615".to_owned()));
     assert_eq!(key(decimal(0)), Ok("100000000000000000000".to_owned()));
-    assert_eq!(key(decimal(2)), Err(Unfit));
-    assert_eq!(key(Arc::new(Float64Array::from(vec![1.0]))), Err(Unfit));
-    assert_eq!(key(Arc::new(BooleanArray::from(vec![true]))), Err(Unfit));
+    assert_eq!(key(decimal(2)), Err(IncompatibleType));
+    assert_eq!(key(Arc::new(Float64Array::from(vec![1.0]))), Err(IncompatibleType));
+    assert_eq!(key(Arc::new(BooleanArray::from(vec![true]))), Err(IncompatibleType));
 }
 
 #[test]
@@ -216,7 +224,7 @@ fn an_item_that_does_not_fit_makes_its_row_a_bad_one() {
 }
 
 #[test]
-fn types_without_a_common_value_are_told_apart_from_values_that_do_not_fit() {
+fn incompatible_types_are_distinguished_from_invalid_values() {
     let types = [
         (DataType::Int64, "String"),
         (DataType::Interval(IntervalUnit::DayTime), "Json"),
@@ -242,21 +250,21 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
     /// A number keeps its value through every intermediate type that can represent it.
     #[test]
-    fn integers_come_back_from_every_type_that_holds_them(numbers in prop::collection::vec(prop::option::of(-(1_i64 << 53) + 1..1 << 53), 1..20)) {
+    fn integers_round_trip_through_every_type_that_holds_them(numbers in prop::collection::vec(prop::option::of(-(1_i64 << 53) + 1..1 << 53), 1..20)) {
         let wanted: Vec<_> = numbers.iter().map(|n| Ok(n.map_or(Value::Null, Value::Int))).collect();
-        let whole = Int64Array::from(numbers.clone());
+        let integer = Int64Array::from(numbers.clone());
         let floats = Float64Array::from_iter(numbers.iter().map(|n| n.map(|n| n as f64)));
         let texts = LargeStringArray::from_iter(numbers.iter().map(|n| n.map(|n| n.to_string())));
         let decimals = numbers.iter().map(|n| n.map(|n| i128::from(n) * 1_000));
         let decimals = Decimal128Array::from_iter(decimals).with_precision_and_scale(38, 3).unwrap();
-        prop_assert_eq!(read(whole, "Int64").unwrap(), wanted.clone());
+        prop_assert_eq!(read(integer, "Int64").unwrap(), wanted.clone());
         prop_assert_eq!(read(floats, "Int64").unwrap(), wanted.clone());
         prop_assert_eq!(read(texts, "Int64").unwrap(), wanted.clone());
         prop_assert_eq!(read(decimals, "Int64").unwrap(), wanted);
     }
 
     #[test]
-    fn prices_come_back_from_floats_texts_and_finer_decimals(cents in prop::collection::vec(-(1_i64 << 49)..1 << 49, 1..20)) {
+    fn prices_round_trip_through_floats_and_finer_decimals(cents in prop::collection::vec(-(1_i64 << 49)..1 << 49, 1..20)) {
         let wanted: Vec<_> = cents.iter().map(|n| Ok(Value::Decimal128((*n).into()))).collect();
         let floats = Float64Array::from_iter_values(cents.iter().map(|n| *n as f64 / 100.0));
         let finer = Decimal128Array::from_iter_values(cents.iter().map(|n| i128::from(*n) * 10_000));

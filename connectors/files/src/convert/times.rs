@@ -16,21 +16,21 @@ use stoa_protocol::calendar::DAY_US;
 
 use super::numbers::Numbers;
 use super::row_errors::map;
-use super::{Faults, Source, Unfit};
-use crate::value_format::{UnitSurvey, us_of};
+use super::{IncompatibleType, RowErrors, Source};
+use crate::value_format::{UnitInference, us_of};
 
 /// Converts to microseconds since the Unix epoch. Times without a zone are UTC, dates become midnight UTC, and
 /// nanoseconds are rounded down. Numbers are accepted only if their unit is known.
-pub(super) fn instants(source: &Source, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
-    Ok(Arc::new(microseconds(source, faults)?))
+pub(super) fn instants(source: &Source, errors: &mut RowErrors) -> Result<ArrayRef, IncompatibleType> {
+    Ok(Arc::new(microseconds(source, errors)?))
 }
 
 /// Converts to dates. Timestamps must be at midnight UTC.
-pub(super) fn dates(source: &Source, faults: &mut Faults) -> Result<ArrayRef, Unfit> {
+pub(super) fn dates(source: &Source, errors: &mut RowErrors) -> Result<ArrayRef, IncompatibleType> {
     if *source.array.data_type() == DataType::Date32 {
         return Ok(source.array.clone());
     }
-    let days: Date32Array = map(&microseconds(source, faults)?, faults, |us| match us.rem_euclid(DAY_US) {
+    let days: Date32Array = map(&microseconds(source, errors)?, errors, |us| match us.rem_euclid(DAY_US) {
         0 => i32::try_from(us / DAY_US).map(Some).map_err(|_| "the date is out of range".to_owned()),
         _ => {
             let shown = timestamp_us_to_datetime(us).map_or_else(|| us.to_string(), |time| time.to_string());
@@ -40,74 +40,79 @@ pub(super) fn dates(source: &Source, faults: &mut Faults) -> Result<ArrayRef, Un
     Ok(Arc::new(days))
 }
 
-fn microseconds(source: &Source, faults: &mut Faults) -> Result<TimestampMicrosecondArray, Unfit> {
+fn microseconds(source: &Source, errors: &mut RowErrors) -> Result<TimestampMicrosecondArray, IncompatibleType> {
     let array = &source.array;
-    let far = |us: Option<i64>| us.map(Some).ok_or_else(|| "the time is out of range".to_owned());
+    let in_range = |us: Option<i64>| us.map(Some).ok_or_else(|| "the time is out of range".to_owned());
     Ok(match array.data_type() {
         DataType::Timestamp(TimeUnit::Microsecond, _) => {
             // Arrow stores UTC, and the zone affects only display.
             array.as_primitive::<TimestampMicrosecondType>().clone().with_timezone_opt(None::<Arc<str>>)
         }
         DataType::Timestamp(TimeUnit::Second, _) => {
-            map(array.as_primitive::<TimestampSecondType>(), faults, |v| far(v.checked_mul(1_000_000)))
+            map(array.as_primitive::<TimestampSecondType>(), errors, |v| in_range(v.checked_mul(1_000_000)))
         }
         DataType::Timestamp(TimeUnit::Millisecond, _) => {
-            map(array.as_primitive::<TimestampMillisecondType>(), faults, |v| far(v.checked_mul(1_000)))
+            map(array.as_primitive::<TimestampMillisecondType>(), errors, |v| in_range(v.checked_mul(1_000)))
         }
         DataType::Timestamp(TimeUnit::Nanosecond, _) => {
-            map(array.as_primitive::<TimestampNanosecondType>(), faults, |v| Ok(Some(v.div_euclid(1_000))))
+            map(array.as_primitive::<TimestampNanosecondType>(), errors, |v| Ok(Some(v.div_euclid(1_000))))
         }
-        DataType::Date32 => map(array.as_primitive::<Date32Type>(), faults, |v| Ok(Some(i64::from(v) * DAY_US))),
-        DataType::Date64 => map(array.as_primitive::<Date64Type>(), faults, |v| far(v.checked_mul(1_000))),
-        number if number.is_numeric() => numbers(array, source.unit.ok_or(Unfit)?, faults)?,
-        _ => return Err(Unfit),
+        DataType::Date32 => map(array.as_primitive::<Date32Type>(), errors, |v| Ok(Some(i64::from(v) * DAY_US))),
+        DataType::Date64 => map(array.as_primitive::<Date64Type>(), errors, |v| in_range(v.checked_mul(1_000))),
+        number if number.is_numeric() => numbers(array, source.unit.ok_or(IncompatibleType)?, errors)?,
+        _ => return Err(IncompatibleType),
     })
 }
 
 /// Converts numbers in `unit` to microseconds.
-fn numbers(array: &ArrayRef, unit: Unit, faults: &mut Faults) -> Result<TimestampMicrosecondArray, Unfit> {
-    let whole = |v: i64| us_of(unit, v).map(Some).ok_or_else(|| format!("{v} is not a valid timestamp in unit {unit}"));
+fn numbers(
+    array: &ArrayRef,
+    unit: Unit,
+    errors: &mut RowErrors,
+) -> Result<TimestampMicrosecondArray, IncompatibleType> {
+    let integer =
+        |v: i64| us_of(unit, v).map(Some).ok_or_else(|| format!("{v} is not a valid timestamp in unit {unit}"));
     Ok(match Numbers::of(array)? {
-        Numbers::Whole(array) => map(&array, faults, whole),
-        numbers => map(&numbers.doubles(faults), faults, |v| match (unit, whole_number(v)) {
+        Numbers::Integer(array) => map(&array, errors, integer),
+        numbers => map(&numbers.doubles(errors), errors, |v| match (unit, exact_integer(v)) {
             _ if v.is_nan() => Ok(None),
-            (_, Some(v)) => whole(v),
-            (Unit::Seconds, None) => far_float(v, 1e6),
-            (Unit::Millis, None) => far_float(v, 1e3),
-            (Unit::Micros, None) => far_float(v, 1.0),
-            (Unit::Nanos, None) => far_float(v, 1e-3),
+            (_, Some(v)) => integer(v),
+            (Unit::Seconds, None) => round_to_us(v, 1e6),
+            (Unit::Millis, None) => round_to_us(v, 1e3),
+            (Unit::Micros, None) => round_to_us(v, 1.0),
+            (Unit::Nanos, None) => round_to_us(v, 1e-3),
             (Unit::Date, None) => Err(format!("{v} is not a valid date; expected a number such as 20240302")),
         }),
     })
 }
 
 /// Rounds to the nearest microsecond, which is about the precision of a Unix time in seconds as a double.
-fn far_float(value: f64, per_unit: f64) -> Result<Option<i64>, String> {
-    whole_number((value * per_unit).round()).map(Some).ok_or_else(|| "the time is out of range".to_owned())
+fn round_to_us(value: f64, per_unit: f64) -> Result<Option<i64>, String> {
+    exact_integer((value * per_unit).round()).map(Some).ok_or_else(|| "the time is out of range".to_owned())
 }
 
 /// Converts a float to an integer, if that is exact.
-fn whole_number(value: f64) -> Option<i64> {
+fn exact_integer(value: f64) -> Option<i64> {
     // Both limits are powers of two, and exact.
     let fits = value.fract() == 0.0 && (-(2_f64.powi(63))..2_f64.powi(63)).contains(&value);
     fits.then_some(value as i64)
 }
 
 /// Feeds a numeric time column to unit inference. `line` is the number of its first row.
-pub(crate) fn note_numbers(array: &ArrayRef, line: u64, survey: &mut UnitSurvey) {
-    let mut faults = Faults::new(array.len());
+pub(crate) fn observe_numbers(array: &ArrayRef, line: u64, inference: &mut UnitInference) {
+    let mut errors = RowErrors::new(array.len());
     match Numbers::of(array) {
-        Ok(Numbers::Whole(numbers)) => {
+        Ok(Numbers::Integer(numbers)) => {
             (line..)
                 .zip(numbers.iter())
-                .for_each(|(line, number)| number.iter().for_each(|number| survey.note(*number, line)));
+                .for_each(|(line, number)| number.iter().for_each(|number| inference.observe(*number, line)));
         }
         Ok(numbers) => {
-            let floats = numbers.doubles(&mut faults);
+            let floats = numbers.doubles(&mut errors);
             (line..)
                 .zip(floats.iter())
-                .for_each(|(line, number)| number.iter().for_each(|number| survey.note_float(*number, line)));
+                .for_each(|(line, number)| number.iter().for_each(|number| inference.observe_float(*number, line)));
         }
-        Err(Unfit) => {}
+        Err(IncompatibleType) => {}
     }
 }

@@ -16,11 +16,11 @@ use stoa_protocol::types::{FeatureType, ItemType};
 use stoa_protocol::value::Value;
 use stoa_protocol::{Slices, ValueColumn};
 
-use super::{Faults, target};
+use super::{RowErrors, target};
 
 /// Converts the result of `convert` to the layout of a row batch. Null list items are omitted; their rows are already
 /// invalid.
-pub(crate) fn laid_out(array: &ArrayRef, ty: FeatureType, faults: &mut Faults) -> ValueColumn {
+pub(crate) fn to_value_column(array: &ArrayRef, ty: FeatureType, errors: &mut RowErrors) -> ValueColumn {
     // Arrow buffers are reused as wire data, which is correct only on little-endian machines.
     const { assert!(cfg!(target_endian = "little")) };
     let valid = array.nulls().filter(|nulls| nulls.null_count() > 0).map(|nulls| nulls.iter().collect());
@@ -45,19 +45,20 @@ pub(crate) fn laid_out(array: &ArrayRef, ty: FeatureType, faults: &mut Faults) -
         FeatureType::Timestamp => numbers!(TimestampMicrosecondType),
         FeatureType::String | FeatureType::Json => {
             let texts = array.as_string::<i64>();
-            ValueColumn::variable(ty, valid, Slices::new(places(texts.offsets()), shared(texts.values())))
+            ValueColumn::variable(ty, valid, Slices::new(usize_offsets(texts.offsets()), shared(texts.values())))
         }
         FeatureType::Binary => {
             let bytes = array.as_binary::<i64>();
-            ValueColumn::variable(ty, valid, Slices::new(places(bytes.offsets()), shared(bytes.values())))
+            ValueColumn::variable(ty, valid, Slices::new(usize_offsets(bytes.offsets()), shared(bytes.values())))
         }
         FeatureType::Array(item) => {
             let lists = array.as_list::<i64>();
-            let items = laid_out(lists.values(), item.as_feature_type(), &mut Faults::new(lists.values().len()));
+            let items =
+                to_value_column(lists.values(), item.as_feature_type(), &mut RowErrors::new(lists.values().len()));
             let (mut ends, mut bytes) = (vec![0], Vec::new());
             for row in 0..lists.len() {
-                let places = if lists.is_valid(row) { items_of(lists, row) } else { 0..0 };
-                for value in places.filter_map(|at| items.get(at)) {
+                let range = if lists.is_valid(row) { items_of(lists, row) } else { 0..0 };
+                for value in range.filter_map(|at| items.get(at)) {
                     if item == ItemType::String {
                         bytes.extend_from_slice(&(value.len() as u32).to_le_bytes());
                     }
@@ -73,13 +74,13 @@ pub(crate) fn laid_out(array: &ArrayRef, ty: FeatureType, faults: &mut Faults) -
             let values = lists.values().as_primitive::<Float32Type>().values().inner();
             let mut bytes = Vec::with_capacity(lists.len() * items * ITEM_BYTES);
             for row in 0..lists.len() {
-                let places = items_of(lists, row);
-                if lists.is_valid(row) && places.len() == items {
-                    bytes.extend_from_slice(&values[places.start * ITEM_BYTES..places.end * ITEM_BYTES]);
+                let range = items_of(lists, row);
+                if lists.is_valid(row) && range.len() == items {
+                    bytes.extend_from_slice(&values[range.start * ITEM_BYTES..range.end * ITEM_BYTES]);
                     continue;
                 }
                 if lists.is_valid(row) {
-                    faults.note(row, &format!("found {} items, but {ty} requires {items}", places.len()));
+                    errors.record(row, &format!("found {} items, but {ty} requires {items}", range.len()));
                 }
                 bytes.resize(bytes.len() + items * ITEM_BYTES, 0);
             }
@@ -93,7 +94,7 @@ fn items_of(lists: &LargeListArray, row: usize) -> Range<usize> {
     ends[row] as usize..ends[row + 1] as usize
 }
 
-fn places(offsets: &OffsetBuffer<i64>) -> Vec<usize> {
+fn usize_offsets(offsets: &OffsetBuffer<i64>) -> Vec<usize> {
     offsets.iter().map(|offset| *offset as usize).collect()
 }
 
@@ -105,7 +106,7 @@ fn shared(buffer: &Buffer) -> Bytes {
 /// The value of a row of a converted column.
 #[cfg(test)]
 pub(crate) fn value(array: &ArrayRef, ty: FeatureType, row: usize) -> Value {
-    laid_out(array, ty, &mut Faults::new(array.len())).value(row)
+    to_value_column(array, ty, &mut RowErrors::new(array.len())).value(row)
 }
 
 /// Builds an Arrow array from values of type `ty`. All integers become Int64.
@@ -166,7 +167,7 @@ pub(super) fn column(ty: FeatureType, values: Vec<Value>) -> ArrayRef {
 }
 
 fn lists(item: FeatureType, values: Vec<Value>) -> ArrayRef {
-    let there: Vec<bool> = values.iter().map(|value| *value != Value::Null).collect();
+    let valid_rows: Vec<bool> = values.iter().map(|value| *value != Value::Null).collect();
     let mut ends = vec![0];
     let mut items = Vec::new();
     for value in values {
@@ -179,5 +180,5 @@ fn lists(item: FeatureType, values: Vec<Value>) -> ArrayRef {
     }
     let items = column(item, items);
     let field = Arc::new(Field::new_list_field(items.data_type().clone(), true));
-    Arc::new(LargeListArray::new(field, OffsetBuffer::new(ends.into()), items, Some(there.into())))
+    Arc::new(LargeListArray::new(field, OffsetBuffer::new(ends.into()), items, Some(valid_rows.into())))
 }

@@ -12,7 +12,7 @@ use arrow_array::{FixedSizeListArray, PrimitiveArray};
 use arrow_buffer::OffsetBuffer;
 use arrow_schema::{DataType, Field};
 
-use super::Unfit;
+use super::IncompatibleType;
 
 fn widened<A: ArrowPrimitiveType, B: ArrowPrimitiveType>(array: &ArrayRef) -> PrimitiveArray<B>
 where
@@ -22,7 +22,7 @@ where
 }
 
 /// Widens integers to Int64. Booleans become 0 and 1.
-pub(super) fn whole(array: &ArrayRef) -> Result<Int64Array, Unfit> {
+pub(super) fn integer(array: &ArrayRef) -> Result<Int64Array, IncompatibleType> {
     Ok(match array.data_type() {
         DataType::Boolean => {
             let bits = array.as_boolean();
@@ -35,32 +35,32 @@ pub(super) fn whole(array: &ArrayRef) -> Result<Int64Array, Unfit> {
         DataType::UInt8 => widened::<UInt8Type, Int64Type>(array),
         DataType::UInt16 => widened::<UInt16Type, Int64Type>(array),
         DataType::UInt32 => widened::<UInt32Type, Int64Type>(array),
-        _ => return Err(Unfit),
+        _ => return Err(IncompatibleType),
     })
 }
 
 /// Widens floats of up to 32 bits to Float32.
-pub(super) fn single(array: &ArrayRef) -> Result<Float32Array, Unfit> {
+pub(super) fn single(array: &ArrayRef) -> Result<Float32Array, IncompatibleType> {
     Ok(match array.data_type() {
         DataType::Float16 => widened::<Float16Type, Float32Type>(array),
         DataType::Float32 => array.as_primitive().clone(),
-        _ => return Err(Unfit),
+        _ => return Err(IncompatibleType),
     })
 }
 
 /// Widens decimals of up to 38 digits to Decimal128.
-pub(super) fn decimals(array: &ArrayRef, scale: i8) -> Result<Decimal128Array, Unfit> {
+pub(super) fn decimals(array: &ArrayRef, scale: i8) -> Result<Decimal128Array, IncompatibleType> {
     let wide = match array.data_type() {
         DataType::Decimal32(..) => widened::<Decimal32Type, Decimal128Type>(array),
         DataType::Decimal64(..) => widened::<Decimal64Type, Decimal128Type>(array),
         DataType::Decimal128(..) => array.as_primitive().clone(),
-        _ => return Err(Unfit),
+        _ => return Err(IncompatibleType),
     };
-    wide.with_precision_and_scale(38, scale).map_err(|_| Unfit)
+    wide.with_precision_and_scale(38, scale).map_err(|_| IncompatibleType)
 }
 
 /// Widens binary arrays to `LargeBinary`.
-pub(super) fn bytes(array: &ArrayRef) -> Result<LargeBinaryArray, Unfit> {
+pub(super) fn bytes(array: &ArrayRef) -> Result<LargeBinaryArray, IncompatibleType> {
     match array.data_type() {
         DataType::LargeBinary => Ok(array.as_binary().clone()),
         DataType::FixedSizeBinary(width) => {
@@ -68,12 +68,12 @@ pub(super) fn bytes(array: &ArrayRef) -> Result<LargeBinaryArray, Unfit> {
             let ends = offsets(values.len(), *width)?;
             Ok(LargeBinaryArray::new(ends, values.values().clone(), values.nulls().cloned()))
         }
-        _ => Err(Unfit),
+        _ => Err(IncompatibleType),
     }
 }
 
 /// Widens list arrays to `LargeList`.
-pub(crate) fn lists(array: &ArrayRef) -> Result<LargeListArray, Unfit> {
+pub(crate) fn lists(array: &ArrayRef) -> Result<LargeListArray, IncompatibleType> {
     let wide = |item: &Field, ends, items: &ArrayRef| {
         let field = Arc::new(Field::new_list_field(item.data_type().clone(), true));
         LargeListArray::new(field, ends, items.clone(), array.nulls().cloned())
@@ -89,12 +89,12 @@ pub(crate) fn lists(array: &ArrayRef) -> Result<LargeListArray, Unfit> {
             let lists: &FixedSizeListArray = array.as_fixed_size_list();
             wide(item, offsets(lists.len(), *width)?, lists.values())
         }
-        _ => return Err(Unfit),
+        _ => return Err(IncompatibleType),
     })
 }
 
 /// Builds the offsets for `len` values of a fixed width.
-fn offsets(len: usize, width: i32) -> Result<OffsetBuffer<i64>, Unfit> {
-    let width = usize::try_from(width).map_err(|_| Unfit)?;
+fn offsets(len: usize, width: i32) -> Result<OffsetBuffer<i64>, IncompatibleType> {
+    let width = usize::try_from(width).map_err(|_| IncompatibleType)?;
     Ok(OffsetBuffer::from_repeated_length(width, len))
 }

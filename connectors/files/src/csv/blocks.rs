@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use memchr::{memchr, memchr_iter, memrchr};
 
 use super::dialect::{Dialect, Quotes};
-use super::records::{Records, is_behind_backslash};
+use super::records::{Records, ends_in_escape};
 use super::text::TextReader;
 use crate::error::LoadError;
 
@@ -22,7 +22,7 @@ pub(super) const RECORD_BYTES_MAX: usize = 16 << 20;
 pub struct Block {
     pub(super) text: String,
     /// The offsets in `text` at which the file has invalid bytes, in ascending order.
-    pub(super) broken: Vec<usize>,
+    pub(super) invalid_offsets: Vec<usize>,
     /// The line number of the first record.
     pub(super) first_line: u64,
     pub(super) dialect: Dialect,
@@ -30,11 +30,11 @@ pub struct Block {
 
 impl Block {
     pub(super) fn new(bytes: Vec<u8>, first_line: u64, dialect: Dialect) -> Self {
-        let (text, broken) = match String::from_utf8(bytes) {
+        let (text, invalid_offsets) = match String::from_utf8(bytes) {
             Ok(text) => (text, Vec::new()),
-            Err(error) => with_places_of_no_text(error.as_bytes()),
+            Err(error) => replace_invalid_utf8(error.as_bytes()),
         };
-        Self { text, broken, first_line, dialect }
+        Self { text, invalid_offsets, first_line, dialect }
     }
 
     /// Returns a reader for the block's records.
@@ -64,7 +64,7 @@ pub struct Blocks {
 
 impl Blocks {
     /// Starts at byte `offset` of the decoded text, which is on line `line`.
-    pub(super) fn new(path: &Path, reader: TextReader, dialect: Dialect, place: u64, line: u64) -> io::Result<Self> {
+    pub(super) fn new(path: &Path, reader: TextReader, dialect: Dialect, offset: u64, line: u64) -> io::Result<Self> {
         let mut blocks = Self {
             path: path.to_owned(),
             reader,
@@ -74,16 +74,16 @@ impl Blocks {
             line,
             ended: false,
         };
-        let mut left = place as usize;
+        let mut left = offset as usize;
         while left > 0 && blocks.reader.read(left, &mut blocks.buffer)? {
-            let passed = blocks.buffer.len().min(left);
-            blocks.buffer.drain(..passed);
-            left -= passed;
+            let skipped = blocks.buffer.len().min(left);
+            blocks.buffer.drain(..skipped);
+            left -= skipped;
         }
         Ok(blocks)
     }
 
-    fn cut(&mut self) -> Result<Option<Block>, LoadError> {
+    fn next_block(&mut self) -> Result<Option<Block>, LoadError> {
         let wrong = |why| LoadError::Csv { path: self.path.clone(), why };
         let mut scan = Scan::default();
         while !self.ended {
@@ -92,7 +92,7 @@ impl Blocks {
                 .reader
                 .read(wanted, &mut self.buffer)
                 .map_err(|reason| LoadError::Read { path: self.path.clone(), reason })?;
-            scan.go_on(&self.buffer, self.dialect, self.ended);
+            scan.advance(&self.buffer, self.dialect, self.ended);
             if scan.end > 0 && self.buffer.len() >= self.block_bytes {
                 break;
             }
@@ -132,12 +132,12 @@ impl Iterator for Blocks {
     type Item = Result<Block, LoadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let cut = self.cut();
-        if cut.is_err() {
+        let next_block = self.next_block();
+        if next_block.is_err() {
             self.ended = true;
             self.buffer.clear();
         }
-        cut.transpose()
+        next_block.transpose()
     }
 }
 
@@ -155,7 +155,7 @@ struct Scan {
 
 impl Scan {
     /// Scans the new bytes in the buffer. As in [`Records`], a quote is special only at the start of a field.
-    fn go_on(&mut self, buffer: &[u8], dialect: Dialect, is_last: bool) {
+    fn advance(&mut self, buffer: &[u8], dialect: Dialect, is_last: bool) {
         let line_end = dialect.line_end.byte();
         while let Some(length) = memchr(b'"', &buffer[self.at..]) {
             let quote = self.at + length;
@@ -175,7 +175,7 @@ impl Scan {
                     _ => (self.opened, self.at) = (None, quote + 1),
                 },
                 Some(opened) => {
-                    if !is_behind_backslash(&buffer[opened + 1..quote]) {
+                    if !ends_in_escape(&buffer[opened + 1..quote]) {
                         self.opened = None;
                     }
                     self.at = quote + 1;
@@ -188,8 +188,8 @@ impl Scan {
         self.at = buffer.len();
     }
 
-    fn end_before(&mut self, place: usize, buffer: &[u8], line_end: u8) {
-        if let Some(end) = memrchr(line_end, &buffer[self.at..place]) {
+    fn end_before(&mut self, offset: usize, buffer: &[u8], line_end: u8) {
+        if let Some(end) = memrchr(line_end, &buffer[self.at..offset]) {
             self.end = self.at + end + 1;
         }
     }
@@ -205,16 +205,16 @@ fn opens(buffer: &[u8], quote: usize, dialect: Dialect) -> bool {
 
 /// Replaces each invalid byte with a one-byte placeholder, which preserves offsets. Also returns the offsets of the
 /// placeholders.
-fn with_places_of_no_text(bytes: &[u8]) -> (String, Vec<usize>) {
-    let (mut text, mut broken) = (String::with_capacity(bytes.len()), Vec::new());
+fn replace_invalid_utf8(bytes: &[u8]) -> (String, Vec<usize>) {
+    let (mut text, mut invalid_offsets) = (String::with_capacity(bytes.len()), Vec::new());
     for chunk in bytes.utf8_chunks() {
         text.push_str(chunk.valid());
         for _ in chunk.invalid() {
-            broken.push(text.len());
+            invalid_offsets.push(text.len());
             text.push('\x1a');
         }
     }
-    (text, broken)
+    (text, invalid_offsets)
 }
 
 #[cfg(test)]
@@ -229,12 +229,12 @@ mod tests {
         delimiter: Delimiter::Comma,
         line_end: LineEnd::Feed,
         quotes: Quotes::Doubled,
-        padding: Padding { before: false, behind: false },
+        padding: Padding { before: false, after: false },
     };
 
     fn blocks(text: &[u8], dialect: Dialect, block_bytes: usize) -> Blocks {
         let file = Box::new(io::Cursor::new(text.to_vec()));
-        let reader = TextReader::new(file, Charset { encoding: encoding_rs::UTF_8, mark: 0 }).unwrap();
+        let reader = TextReader::new(file, Charset { encoding: encoding_rs::UTF_8, bom_bytes: 0 }).unwrap();
         let mut blocks = Blocks::new(Path::new("t.csv"), reader, dialect, 0, 1).unwrap();
         blocks.block_bytes = block_bytes;
         blocks
@@ -246,7 +246,7 @@ mod tests {
         let (mut records, mut all) = (block.records(), Vec::new());
         while let Some(record) = records.read() {
             let fields = record.fields.iter().map(|field| (field.text().into_owned(), field.is_quoted()));
-            all.push((record.line, fields.collect(), record.fault.is_some()));
+            all.push((record.line, fields.collect(), record.error.is_some()));
         }
         all
     }
@@ -265,16 +265,16 @@ mod tests {
             let block = Block::new(text.clone().into_bytes(), 1, RFC);
             let (ours, theirs) = (records(&block), by_crate(&text));
             prop_assert_eq!(ours.len(), theirs.len());
-            for ((_, fields, is_faulty), wanted) in ours.iter().zip(&theirs) {
+            for ((_, fields, is_malformed), wanted) in ours.iter().zip(&theirs) {
                 prop_assert_eq!(fields.len(), wanted.len());
-                if !is_faulty {
+                if !is_malformed {
                     prop_assert!(fields.iter().map(|(text, _)| text).eq(wanted), "{:?}: {:?}, {:?}", text, fields, wanted);
                 }
             }
         }
 
         #[test]
-        fn what_the_csv_crate_writes_comes_back(table in proptest::collection::vec(proptest::collection::vec("[ab \r\n,\"\\\\\u{e9}]{0,6}", 3), 1..6)) {
+        fn the_output_of_the_csv_crate_round_trips(table in proptest::collection::vec(proptest::collection::vec("[ab \r\n,\"\\\\\u{e9}]{0,6}", 3), 1..6)) {
             let mut writer = ::csv::WriterBuilder::new().quote_style(::csv::QuoteStyle::Always).from_writer(Vec::new());
             table.iter().for_each(|row| writer.write_record(row).unwrap());
             let read = records(&Block::new(writer.into_inner().unwrap(), 1, RFC));
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quote_that_stays_open_is_told_with_its_line() {
+    fn an_unclosed_quote_is_reported_with_its_line() {
         let last = |text: &[u8]| blocks(text, RFC, 4).last().unwrap().unwrap_err().to_string();
         assert_eq!(last(b"a,b\n1,2\n3,\"4\n5,6\n"), "t.csv: line 3 opens a quote that is never closed");
         let long = [b"a,b\n1,\"", vec![b'x'; RECORD_BYTES_MAX + (2 << 20)].as_slice()].concat();
@@ -312,9 +312,9 @@ mod tests {
     }
 
     #[test]
-    fn a_record_with_bytes_that_are_no_text_is_at_fault_and_its_neighbours_are_not() {
+    fn invalid_bytes_affect_only_their_own_record() {
         let block = blocks(b"a,b\n1,\xe4\n2,\xc3\xa4\n", RFC, 1 << 20).next().unwrap().unwrap();
-        let faults: Vec<bool> = records(&block).into_iter().map(|(_, _, fault)| fault).collect();
-        assert_eq!(faults, [false, true, false]);
+        let errors: Vec<bool> = records(&block).into_iter().map(|(_, _, error)| error).collect();
+        assert_eq!(errors, [false, true, false]);
     }
 }

@@ -11,7 +11,7 @@ use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use memchr::memchr_iter;
 
 use super::shown;
-use super::windows1252::Western;
+use super::windows1252::Windows1252Score;
 
 /// The size of the scan buffer.
 const PART_BYTES: usize = 1 << 20;
@@ -23,7 +23,7 @@ const COUNTED_MAX: u64 = 100_000;
 pub(super) struct Charset {
     pub encoding: &'static Encoding,
     /// The length of the byte order mark, or 0.
-    pub mark: u64,
+    pub bom_bytes: u64,
 }
 
 /// Detects the encoding of a file, or validates the one that the caller has `given`. Also returns a note if the
@@ -35,42 +35,42 @@ pub(super) fn find(file: &mut impl Read, given: Option<&str>) -> io::Result<Resu
     if first.starts_with(b"\xff\xfe\0\0") || first.starts_with(b"\0\0\xfe\xff") {
         return Ok(Err("UTF-32 is not supported; save the file as UTF-8".to_owned()));
     }
-    let marked = Encoding::for_bom(first).map(|(encoding, bytes)| Charset { encoding, mark: bytes as u64 });
+    let from_bom = Encoding::for_bom(first).map(|(encoding, bytes)| Charset { encoding, bom_bytes: bytes as u64 });
     if let Some(label) = given {
         let encoding = match named(label) {
             Ok(encoding) => encoding,
             Err(why) => return Ok(Err(why)),
         };
-        return Ok(match marked {
-            Some(marked) if marked.encoding != encoding => Err(format!(
+        return Ok(match from_bom {
+            Some(from_bom) if from_bom.encoding != encoding => Err(format!(
                 "the byte order mark indicates {}, not {}; load the file without --encoding",
-                marked.encoding.name(),
+                from_bom.encoding.name(),
                 encoding.name()
             )),
-            _ => Ok((Charset { encoding, mark: marked.map_or(0, |marked| marked.mark) }, None)),
+            _ => Ok((Charset { encoding, bom_bytes: from_bom.map_or(0, |from_bom| from_bom.bom_bytes) }, None)),
         });
     }
-    if let Some(marked) = marked {
-        return Ok(Ok((marked, None)));
+    if let Some(from_bom) = from_bom {
+        return Ok(Ok((from_bom, None)));
     }
     match zeros(first) {
         Zeros::Few => {}
-        Zeros::Utf16(encoding) => return Ok(Ok((Charset { encoding, mark: 0 }, None))),
+        Zeros::Utf16(encoding) => return Ok(Ok((Charset { encoding, bom_bytes: 0 }, None))),
         Zeros::Many => return Ok(Err("not a text file: it contains many NUL bytes".to_owned())),
     }
-    let mut survey = Survey::default();
+    let mut evidence = EncodingEvidence::default();
     loop {
         // The buffer may end within a character. Its first bytes are carried over to the next iteration.
         let is_last = filled < part.len();
-        let whole = if is_last { filled } else { whole_letters(&part[..filled]) };
-        survey.note(&part[..whole]);
+        let complete = if is_last { filled } else { complete_utf8_len(&part[..filled]) };
+        evidence.observe(&part[..complete]);
         if is_last {
             break;
         }
-        part.copy_within(whole..filled, 0);
-        filled = fill(file, &mut part, filled - whole)?;
+        part.copy_within(complete..filled, 0);
+        filled = fill(file, &mut part, filled - complete)?;
     }
-    Ok(survey.finish())
+    Ok(evidence.finish())
 }
 
 /// Looks up an encoding by its WHATWG label.
@@ -93,7 +93,7 @@ fn fill(file: &mut impl Read, buffer: &mut [u8], mut filled: usize) -> io::Resul
 }
 
 /// The length of `part` without a trailing incomplete UTF-8 sequence.
-fn whole_letters(part: &[u8]) -> usize {
+fn complete_utf8_len(part: &[u8]) -> usize {
     let begin = part.iter().rposition(|byte| byte & 0xc0 != 0x80).unwrap_or(0);
     match std::str::from_utf8(&part[begin..]) {
         Err(error) if error.error_len().is_none() && begin > 0 => begin,
@@ -123,19 +123,19 @@ fn zeros(first: &[u8]) -> Zeros {
 
 /// Collects the evidence for UTF-8 and for Windows-1252.
 #[derive(Default)]
-struct Survey {
+struct EncodingEvidence {
     lines: u64,
     /// The number of valid non-ASCII UTF-8 characters.
     utf8: u64,
     /// The number of bytes that are invalid in UTF-8.
-    strange: u64,
+    invalid_bytes: u64,
     /// The field that contains the first invalid byte, and its line.
     sample: Option<(Vec<u8>, u64)>,
-    western: Western,
+    windows1252: Windows1252Score,
 }
 
-impl Survey {
-    fn note(&mut self, part: &[u8]) {
+impl EncodingEvidence {
+    fn observe(&mut self, part: &[u8]) {
         if std::str::from_utf8(part).is_ok() {
             // Characters are counted only while the count can affect the result.
             if self.utf8 < COUNTED_MAX && !part.is_ascii() {
@@ -149,7 +149,7 @@ impl Survey {
             self.utf8 += chunk.valid().bytes().filter(|byte| *byte >= 0xc0).count() as u64;
             at += chunk.valid().len();
             if !chunk.invalid().is_empty() {
-                self.strange += chunk.invalid().len() as u64;
+                self.invalid_bytes += chunk.invalid().len() as u64;
                 if self.sample.is_none() {
                     let line = self.lines + memchr_iter(b'\n', &part[..at]).count() as u64 + 1;
                     self.sample = Some((word(part, at).to_vec(), line));
@@ -157,19 +157,19 @@ impl Survey {
             }
             at += chunk.invalid().len();
         }
-        self.western.weigh(part);
+        self.windows1252.score(part);
     }
 
     fn finish(self) -> Result<(Charset, Option<String>), String> {
-        let utf8 = Charset { encoding: UTF_8, mark: 0 };
+        let utf8 = Charset { encoding: UTF_8, bom_bytes: 0 };
         let Some((sample, line)) = self.sample else { return Ok((utf8, None)) };
         // A few stray bytes in a UTF-8 file invalidate only their rows. Another encoding would garble all valid
         // characters.
-        if self.utf8 * 20 > self.strange {
+        if self.utf8 * 20 > self.invalid_bytes {
             return Ok((utf8, None));
         }
         let (text, _) = WINDOWS_1252.decode_without_bom_handling(&sample);
-        if !self.western.is_likely() {
+        if !self.windows1252.is_likely() {
             return Err(format!(
                 "the file is neither UTF-8 nor Windows-1252 (in which line {line} would contain {}); specify \
                  --encoding, such as windows-1250, windows-1251, macintosh or gbk, or save the file as UTF-8",
@@ -181,7 +181,7 @@ impl Survey {
              override",
             shown(&text)
         );
-        Ok((Charset { encoding: WINDOWS_1252, mark: 0 }, Some(note)))
+        Ok((Charset { encoding: WINDOWS_1252, bom_bytes: 0 }, Some(note)))
     }
 }
 
@@ -202,11 +202,11 @@ mod tests {
 
     fn found(bytes: &[u8], given: Option<&str>) -> Result<(&'static str, u64, String), String> {
         let (charset, note) = find(&mut &*bytes, given).unwrap()?;
-        Ok((charset.encoding.name(), charset.mark, note.unwrap_or_default()))
+        Ok((charset.encoding.name(), charset.bom_bytes, note.unwrap_or_default()))
     }
 
     #[test]
-    fn marks_zeros_and_letters_tell_the_encoding() {
+    fn the_encoding_is_detected_from_boms_zeros_and_characters() {
         let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
         for (bytes, wanted) in [
             (&b"id,a\n1,2\n"[..], ("UTF-8", 0)),
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn western_text_is_read_as_such_with_a_note_and_other_text_is_asked_about() {
+    fn windows_1252_is_read_with_a_note_and_other_code_pages_need_an_option() {
         for text in [
             "K\u{f6}ln",
             "5 \u{b5}m, 20 \u{b0}C",
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_called_by_its_name() {
+    fn binary_files_and_utf32_are_rejected_with_the_reason() {
         for (bytes, wanted) in [(&b"\0\0\0\0\0\0\0\0"[..], "NUL bytes"), (b"\xff\xfe\0\0a\0\0\0", "UTF-32")] {
             let message = found(bytes, None).unwrap_err();
             assert!(message.contains(wanted), "{message}");

@@ -21,7 +21,7 @@ pub struct Padding {
     /// `1, Ann, Graz`
     pub before: bool,
     /// `1 |Ann |Graz `
-    pub behind: bool,
+    pub after: bool,
 }
 
 /// A field delimiter.

@@ -10,8 +10,8 @@ use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::Value;
 
 use super::field::Field;
-use crate::builder::ColumnFilling;
-use crate::value_format::{NULL_MARK, Spelling, is_null};
+use crate::builder::ColumnBuilder;
+use crate::value_format::{NULL_MARK, ValueFormat, is_null};
 
 /// Any number with this many digits fits in 64 bits.
 const DIGITS_MAX: usize = 18;
@@ -21,7 +21,7 @@ const POWERS: [f64; DIGITS_MAX + 1] =
 
 /// The fast parser for one feature column.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Quick {
+pub(super) struct FastParser {
     ty: FeatureType,
     /// Whether the column uses a decimal point.
     has_points: bool,
@@ -29,20 +29,20 @@ pub(super) struct Quick {
     has_null_words: bool,
 }
 
-impl Quick {
+impl FastParser {
     /// Creates the parser for a column with the given type and format.
-    pub fn new(ty: FeatureType, spelling: &Spelling) -> Self {
+    pub fn new(ty: FeatureType, value_format: &ValueFormat) -> Self {
         let is_fractional = matches!(ty, FeatureType::Float32 | FeatureType::Float64 | FeatureType::Decimal128 { .. });
         Self {
             ty,
-            has_points: is_fractional && spelling.value(&Field::plain("1.0")).is_ok(),
-            has_null_words: ty == FeatureType::String && spelling.value(&Field::plain("NULL")) == Ok(Value::Null),
+            has_points: is_fractional && value_format.value(&Field::plain("1.0")).is_ok(),
+            has_null_words: ty == FeatureType::String && value_format.value(&Field::plain("NULL")) == Ok(Value::Null),
         }
     }
 
     /// Appends the value of a field. Returns false, and appends nothing, if the field needs the slow path.
     #[inline]
-    pub fn read(self, field: &Field<'_>, out: &mut ColumnFilling) -> bool {
+    pub fn read(self, field: &Field<'_>, out: &mut ColumnBuilder) -> bool {
         let Some(text) = field.unescaped() else { return false };
         if text.is_empty() {
             if !field.is_quoted() {
@@ -56,13 +56,13 @@ impl Quick {
         self.push(text.as_bytes(), out).is_some()
     }
 
-    fn push(self, text: &[u8], out: &mut ColumnFilling) -> Option<()> {
+    fn push(self, text: &[u8], out: &mut ColumnBuilder) -> Option<()> {
         match self.ty {
             FeatureType::String if text.len() <= VALUE_BYTES_MAX => out.push(text),
-            FeatureType::Int64 => out.push(&whole(text)?.to_le_bytes()),
-            FeatureType::Int32 => out.push(&i32::try_from(whole(text)?).ok()?.to_le_bytes()),
-            FeatureType::Int16 => out.push(&i16::try_from(whole(text)?).ok()?.to_le_bytes()),
-            FeatureType::Int8 => out.push(&i8::try_from(whole(text)?).ok()?.to_le_bytes()),
+            FeatureType::Int64 => out.push(&integer(text)?.to_le_bytes()),
+            FeatureType::Int32 => out.push(&i32::try_from(integer(text)?).ok()?.to_le_bytes()),
+            FeatureType::Int16 => out.push(&i16::try_from(integer(text)?).ok()?.to_le_bytes()),
+            FeatureType::Int8 => out.push(&i8::try_from(integer(text)?).ok()?.to_le_bytes()),
             FeatureType::Float64 => out.push(&self.double(text)?.to_le_bytes()),
             FeatureType::Float32 => out.push(&single(self.double(text)?)?.to_le_bytes()),
             FeatureType::Decimal128 { scale } => out.push(&self.decimal(text, scale)?.to_le_bytes()),
@@ -81,20 +81,20 @@ impl Quick {
     /// Parses a double if its digits and the power of ten are both exact doubles, so that their quotient is correctly
     /// rounded.
     fn double(self, text: &[u8]) -> Option<f64> {
-        let Digits { negative, digits, behind } = Digits::of(text)?;
-        if digits > 1 << 53 || (behind.is_some() && !self.has_points) {
+        let Digits { negative, digits, places } = Digits::of(text)?;
+        if digits > 1 << 53 || (places.is_some() && !self.has_points) {
             return None;
         }
-        let value = digits as f64 / POWERS[behind.unwrap_or(0)];
+        let value = digits as f64 / POWERS[places.unwrap_or(0)];
         Some(if negative { -value } else { value })
     }
 
     fn decimal(self, text: &[u8], scale: u8) -> Option<i128> {
-        let Digits { negative, digits, behind } = Digits::of(text)?;
-        if behind.is_some() && !self.has_points {
+        let Digits { negative, digits, places } = Digits::of(text)?;
+        if places.is_some() && !self.has_points {
             return None;
         }
-        let zeros = usize::from(scale).checked_sub(behind.unwrap_or(0))?;
+        let zeros = usize::from(scale).checked_sub(places.unwrap_or(0))?;
         let value = (0..zeros).try_fold(i128::from(digits), |value, _| value.checked_mul(10))?;
         Some(if negative { -value } else { value })
     }
@@ -102,7 +102,7 @@ impl Quick {
 
 /// Parses an integer of up to [`DIGITS_MAX`] digits.
 #[inline]
-pub(super) fn whole(text: &[u8]) -> Option<i64> {
+pub(super) fn integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
@@ -126,7 +126,7 @@ struct Digits {
     negative: bool,
     digits: u64,
     /// The number of decimal places, if there is a decimal point.
-    behind: Option<usize>,
+    places: Option<usize>,
 }
 
 impl Digits {
@@ -147,8 +147,8 @@ impl Digits {
                 _ => return None,
             }
         }
-        let behind = point.map(|point| text.len() - point - 1);
-        (text.len() > usize::from(point.is_some())).then_some(Self { negative, digits, behind })
+        let places = point.map(|point| text.len() - point - 1);
+        (text.len() > usize::from(point.is_some())).then_some(Self { negative, digits, places })
     }
 }
 
@@ -184,8 +184,8 @@ pub(super) fn instant(text: &[u8]) -> Option<i64> {
     let (text, fraction) = text.split_at_checked(19)?;
     let fraction_us = match fraction {
         [] => 0,
-        [b'.', b'0'..=b'9', _, _] => whole(&fraction[1..])? * 1_000,
-        [b'.', b'0'..=b'9', _, _, _, _, _] => whole(&fraction[1..])?,
+        [b'.', b'0'..=b'9', _, _] => integer(&fraction[1..])? * 1_000,
+        [b'.', b'0'..=b'9', _, _, _, _, _] => integer(&fraction[1..])?,
         _ => return None,
     };
     if !matches!(text[10], b'T' | b' ') || text[13] != b':' || text[16] != b':' {
@@ -202,9 +202,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::builder::Filling;
+    use crate::builder::RowsBuilder;
     use crate::csv::Delimiter;
-    use crate::value_format::{DecimalSign, FileSurvey, Hints, Survey, Wanted};
+    use crate::value_format::{DecimalSign, FileEvidence, FormatInference, Hints, Target};
 
     const TYPES: [&str; 12] = [
         "Bool",
@@ -223,25 +223,25 @@ mod tests {
 
     /// Parses a string with both the fast and the slow path.
     fn both(ty: FeatureType, text: &str, decimal: DecimalSign) -> (Option<Value>, Result<Value, String>) {
-        let wanted = Wanted::Feature(ty);
+        let wanted = Target::Feature(ty);
         let hints = Hints { delimiter: Delimiter::Semicolon, decimal: Some(decimal), dates: None };
         // Half of the test cases have null markers in string columns.
-        let file = FileSurvey { null_words: decimal == DecimalSign::Comma, ..FileSurvey::default() };
-        let spelling = Survey::new(wanted, None).finish(file, &hints).unwrap();
+        let file = FileEvidence { null_words: decimal == DecimalSign::Comma, ..FileEvidence::default() };
+        let value_format = FormatInference::new(wanted, None).finish(file, &hints).unwrap();
         let field = Field::plain(text);
-        let mut filling = Filling::new([ty].into_iter());
-        let quick = Quick::new(ty, &spelling).read(&field, &mut filling.columns[0]).then(|| {
-            filling.event_times.push(0);
-            filling.end_row(1);
-            filling.finish().1.columns[0].value(0)
+        let mut builder = RowsBuilder::new([ty].into_iter());
+        let fast = FastParser::new(ty, &value_format).read(&field, &mut builder.columns[0]).then(|| {
+            builder.event_times.push(0);
+            builder.end_row(1);
+            builder.finish().1.columns[0].value(0)
         });
-        (quick, spelling.value(&field))
+        (fast, value_format.value(&field))
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(3_000))]
         #[test]
-        fn what_is_read_quickly_is_what_the_spelling_says(
+        fn the_fast_path_agrees_with_the_slow_path(
             text in prop_oneof![
                 "-?[0-9]{0,20}", "-?[0-9]{0,9}\\.[0-9]{0,12}", "[0-9]{1,3}[.,][0-9]{3}", "[-0-9.eE+ ]{0,6}",
                 "20[0-9]{2}-[01][0-9]-[0-3][0-9]", "[12][09][0-9]{2}-0[0-9]-[0-3][0-9][T ][0-2][0-9]:[0-6][0-9]:[0-6][0-9]Z?",
@@ -253,16 +253,16 @@ mod tests {
             let decimal = if has_commas { DecimalSign::Comma } else { DecimalSign::Point };
             for ty in TYPES {
                 let ty = FeatureType::parse(ty).unwrap();
-                if let (Some(quick), said) = both(ty, &text, decimal) {
-                    let same = said.as_ref().is_ok_and(|said| format!("{said:?}") == format!("{quick:?}"));
-                    prop_assert!(same, "{:?} as {}: {:?}, and not {:?}", text, ty, quick, said);
+                if let (Some(fast), slow) = both(ty, &text, decimal) {
+                    let same = slow.as_ref().is_ok_and(|slow| format!("{slow:?}") == format!("{fast:?}"));
+                    prop_assert!(same, "{:?} as {}: {:?}, and not {:?}", text, ty, fast, slow);
                 }
             }
         }
     }
 
     #[test]
-    fn the_plainest_texts_are_read_quickly() {
+    fn common_formats_take_the_fast_path() {
         let texts = [
             "true",
             "-128",
@@ -278,9 +278,9 @@ mod tests {
             "a text",
         ];
         for (ty, text) in TYPES.into_iter().zip(texts) {
-            let (quick, said) = both(FeatureType::parse(ty).unwrap(), text, DecimalSign::Point);
-            assert_eq!(quick, said.ok(), "{text} as {ty}");
-            assert!(quick.is_some(), "{text} as {ty}");
+            let (fast, slow) = both(FeatureType::parse(ty).unwrap(), text, DecimalSign::Point);
+            assert_eq!(fast, slow.ok(), "{text} as {ty}");
+            assert!(fast.is_some(), "{text} as {ty}");
         }
     }
 }

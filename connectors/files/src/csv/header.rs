@@ -15,9 +15,9 @@ use super::{CsvOptions, shown};
 use crate::columns::normalized;
 
 /// The header must end within this many bytes, which is enough for 3,000 names of 300 characters.
-pub(super) const HEAD_BYTES: usize = 1 << 20;
+pub(super) const HEADER_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of records that are searched for the header.
-const HEAD_RECORDS_MAX: usize = 100;
+const HEADER_RECORDS_MAX: usize = 100;
 
 /// How the note on a delimiter other than the comma starts.
 pub(crate) const DELIMITED_BY: &str = "fields are delimited by";
@@ -26,14 +26,14 @@ pub(super) const BACKSLASHES: &str = "quotes inside strings are escaped with a b
 
 /// The header and dialect of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct Header {
     pub dialect: Dialect,
     /// The column names, without trailing unnamed columns.
     pub names: Vec<String>,
     /// The number of fields in the header, including unnamed ones.
     pub width: usize,
     /// The byte offset in the decoded text and the line number that follow the header.
-    pub place: usize,
+    pub offset: usize,
     pub line: u64,
     pub notes: Vec<String>,
 }
@@ -43,16 +43,16 @@ struct Candidate {
     /// The number of expected names that the line contains.
     found: usize,
     /// Whether the line has all required names and at least one other, so that data rows can follow it.
-    is_whole: bool,
+    is_complete: bool,
     dialect: Dialect,
     names: Vec<String>,
-    place: usize,
+    offset: usize,
     line: u64,
     /// The first and last non-blank lines above it.
     above: Option<(u64, u64)>,
 }
 
-impl Head {
+impl Header {
     /// Finds the header in the beginning of a file.
     pub fn find(text: Vec<u8>, options: &CsvOptions) -> Result<Self, String> {
         let line_end = match memchr(b'\n', &text).is_none() && memchr(b'\r', &text).is_some() {
@@ -62,8 +62,8 @@ impl Head {
         let padding = Padding::default();
         let dialect = |delimiter| Dialect { delimiter, line_end, quotes: Quotes::Doubled, padding };
         let mut block = Block::new(text, 1, dialect(Delimiter::Comma));
-        let told = said_first(&block.text);
-        let only = options.delimiter.or(told);
+        let directive = delimiter_directive(&block.text);
+        let only = options.delimiter.or(directive);
         let plain_names = |names: &Vec<String>| names.iter().map(|name| normalized(name)).collect::<BTreeSet<String>>();
         let wanted = match options.wanted.is_empty() {
             true => likely_names(&mut block, only),
@@ -73,7 +73,7 @@ impl Head {
         let mut candidates = Vec::new();
         for delimiter in Delimiter::ALL {
             block.dialect = dialect(delimiter);
-            candidates.extend(Candidate::best(&block, &wanted, &required, usize::from(told.is_some())));
+            candidates.extend(Candidate::best(&block, &wanted, &required, usize::from(directive.is_some())));
         }
         let is_allowed = |one: &Candidate| only.is_none_or(|only| one.dialect.delimiter == only);
         let other = candidates
@@ -92,26 +92,22 @@ impl Head {
             return Err(format!("the file is delimited by {delimiter}, not by {given}; load it without --delimiter"));
         }
         block.dialect = best.dialect;
-        let head = if best.found > 0 || only.is_some() { best } else { Candidate::by_shape(&block).unwrap_or(best) };
-        block.dialect = head.dialect;
-        Ok(head.finish(&block))
+        let header =
+            if best.found > 0 || only.is_some() { best } else { Candidate::by_field_count(&block).unwrap_or(best) };
+        block.dialect = header.dialect;
+        Ok(header.finish(&block))
     }
 }
 
 impl Candidate {
     /// The first line with the most expected names, searching up to the first data row.
-    fn best(
-        block: &Block,
-        wanted: &BTreeSet<String>,
-        required: &[BTreeSet<String>],
-        passed_over: usize,
-    ) -> Option<Self> {
+    fn best(block: &Block, wanted: &BTreeSet<String>, required: &[BTreeSet<String>], skipped: usize) -> Option<Self> {
         let mut records = block.records();
         let mut best: Option<Self> = None;
         let mut text: Option<(u64, u64)> = None;
-        for nth in 0..HEAD_RECORDS_MAX {
+        for nth in 0..HEADER_RECORDS_MAX {
             let Some(record) = records.read() else { break };
-            if nth < passed_over || record.fields.iter().all(|field| field.is_blank()) {
+            if nth < skipped || record.fields.iter().all(|field| field.is_blank()) {
                 continue;
             }
             let line = record.line;
@@ -120,17 +116,18 @@ impl Candidate {
                 names.iter().map(|name| normalized(name)).filter(|name| wanted.contains(name)).collect();
             if best.as_ref().is_none_or(|best| known.len() > best.found) {
                 let dialect = Dialect { padding: padding_of(record.fields), ..block.dialect };
-                let (place, next_line) = (records.place(), records.line());
+                let (offset, next_line) = (records.offset(), records.line());
                 best = Some(Self {
                     found: known.len(),
-                    is_whole: known.len() > required.len() && required.iter().all(|names| !names.is_disjoint(&known)),
+                    is_complete: known.len() > required.len()
+                        && required.iter().all(|names| !names.is_disjoint(&known)),
                     dialect,
                     names,
-                    place,
+                    offset,
                     line: next_line,
                     above: text,
                 });
-            } else if best.as_ref().is_some_and(|best| best.is_whole) {
+            } else if best.as_ref().is_some_and(|best| best.is_complete) {
                 break;
             }
             text = Some((text.map_or(line, |(first, _)| first), line));
@@ -139,14 +136,14 @@ impl Candidate {
     }
 
     /// The fallback if no expected name is found: the first line with the most common number of fields.
-    fn by_shape(block: &Block) -> Option<Self> {
+    fn by_field_count(block: &Block) -> Option<Self> {
         let mut shaped: Option<(usize, Dialect, usize)> = None;
         let mut block = block.clone();
         for delimiter in Delimiter::ALL {
             block.dialect.delimiter = delimiter;
             let mut records = block.records();
             let mut counts = Vec::new();
-            while counts.len() < HEAD_RECORDS_MAX
+            while counts.len() < HEADER_RECORDS_MAX
                 && let Some(record) = records.read()
             {
                 counts.push(record.fields.len());
@@ -171,10 +168,10 @@ impl Candidate {
                 let dialect = Dialect { padding: padding_of(record.fields), ..dialect };
                 return Some(Self {
                     found: 0,
-                    is_whole: false,
+                    is_complete: false,
                     dialect,
                     names,
-                    place: records.place(),
+                    offset: records.offset(),
                     line: records.line(),
                     above: None,
                 });
@@ -182,7 +179,7 @@ impl Candidate {
         }
     }
 
-    fn finish(mut self, block: &Block) -> Head {
+    fn finish(mut self, block: &Block) -> Header {
         let width = self.names.len();
         let last = self.names.iter().rposition(|name| !name.is_empty()).map_or(0, |last| last + 1);
         self.names.truncate(last);
@@ -202,16 +199,16 @@ impl Candidate {
             self.dialect.quotes = Quotes::Backslash;
             notes.push(BACKSLASHES.to_owned());
         }
-        Head { dialect: self.dialect, names: self.names, width, place: self.place, line: self.line, notes }
+        Header { dialect: self.dialect, names: self.names, width, offset: self.offset, line: self.line, notes }
     }
 }
 
 /// The names in the first line that is as wide as most others and, unlike a title, mostly filled.
 fn likely_names(block: &mut Block, delimiter: Option<Delimiter>) -> BTreeSet<String> {
-    let by_shape = || Candidate::by_shape(block).map(|head| head.dialect.delimiter);
-    block.dialect.delimiter = delimiter.or_else(by_shape).unwrap_or(Delimiter::Comma);
+    let by_field_count = || Candidate::by_field_count(block).map(|header| header.dialect.delimiter);
+    block.dialect.delimiter = delimiter.or_else(by_field_count).unwrap_or(Delimiter::Comma);
     let (mut records, mut lines) = (block.records(), Vec::new());
-    while lines.len() < HEAD_RECORDS_MAX
+    while lines.len() < HEADER_RECORDS_MAX
         && let Some(record) = records.read()
     {
         let Some(last) = record.fields.iter().rposition(|field| !field.is_blank()) else { continue };
@@ -233,12 +230,12 @@ fn padding_of(header: &[Field<'_>]) -> Padding {
     };
     Padding {
         before: all(header.get(1..).unwrap_or_default(), |name| name.starts_with(' ')),
-        behind: header.len() > 1 && all(header, |name| name.ends_with(' ')),
+        after: header.len() > 1 && all(header, |name| name.ends_with(' ')),
     }
 }
 
 /// Parses Excel's delimiter directive, such as `sep=;`, in the first line.
-fn said_first(text: &str) -> Option<Delimiter> {
+fn delimiter_directive(text: &str) -> Option<Delimiter> {
     let line = text.lines().next()?.trim_matches(['"', ' ']);
     let (key, delimiter) = line.split_at_checked(4)?;
     key.eq_ignore_ascii_case("sep=").then(|| Delimiter::parse(delimiter).ok())?
@@ -249,15 +246,15 @@ fn uses_backslashes(block: &Block, dialect: Dialect) -> bool {
     if !block.text.contains("\\\"") {
         return false;
     }
-    let faults = |quotes| {
+    let malformed = |quotes| {
         let mut block = block.clone();
         block.dialect = Dialect { quotes, ..dialect };
         let mut records = block.records();
-        let mut faults = 0;
+        let mut malformed = 0;
         while let Some(record) = records.read() {
-            faults += usize::from(record.fault.is_some());
+            malformed += usize::from(record.error.is_some());
         }
-        faults
+        malformed
     };
-    faults(Quotes::Doubled) > 0 && faults(Quotes::Backslash) == 0
+    malformed(Quotes::Doubled) > 0 && malformed(Quotes::Backslash) == 0
 }

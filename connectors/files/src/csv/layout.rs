@@ -10,14 +10,14 @@ use stoa_protocol::types::FeatureType;
 use super::field::Field;
 use super::records::Record;
 use crate::columns::Columns;
-use crate::value_format::{Spelling, Wanted, is_sum, may_be_value};
+use crate::value_format::{Target, ValueFormat, is_total, may_be_value};
 
 /// The most decimal places that suggest a number split at its decimal comma. Prices have two, and measurements three.
 const FRACTION_DIGITS_MAX: usize = 3;
 
 /// The number of fields in a record, and the positions of the keys, event time and features.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Shape {
+pub(super) struct RecordLayout {
     pub names: Vec<String>,
     /// The number of fields in the header, including unnamed ones.
     pub width: usize,
@@ -31,17 +31,17 @@ pub(super) struct Shape {
 
 /// The classification of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum RecordKind {
     Row,
     /// Units, totals or a note. It is skipped if it is above or below all data rows.
-    Beside,
+    Annotation,
     /// Either an annotation or a data row with a missing key. There is no event time to distinguish them.
     Keyless,
     /// A blank record, or a repeated header in concatenated files.
-    Nothing,
+    Ignored,
 }
 
-impl Shape {
+impl RecordLayout {
     pub fn new((names, width): (&[String], usize), folders: Vec<Option<String>>, columns: &Columns) -> Self {
         let in_file = |column: &usize| *column < names.len();
         Self {
@@ -71,47 +71,47 @@ impl Shape {
         }
     }
 
-    pub fn kind(&self, record: &Record<'_, '_>) -> Kind {
+    pub fn kind(&self, record: &Record<'_, '_>) -> RecordKind {
         if self.is_header(record) {
-            return Kind::Nothing;
+            return RecordKind::Ignored;
         }
         // The fast path: almost all records have an event time.
         if self.event_time.is_some_and(|column| !is_blank(record, column)) {
-            return Kind::Row;
+            return RecordKind::Row;
         }
         if record.fields.iter().all(Field::is_blank) {
-            return Kind::Nothing;
+            return RecordKind::Ignored;
         }
         let has_no_key = !self.keys.is_empty() && self.keys.iter().all(|(column, _)| is_blank(record, *column));
         match self.event_time {
-            Some(_) if has_no_key || self.has_word_for_key(record) || self.is_note(record) => Kind::Beside,
-            Some(_) if is_sum(&first_text(record)) => Kind::Beside,
-            Some(_) => Kind::Row,
-            None if !has_no_key => match self.is_beside_without_times(record) {
-                true => Kind::Beside,
-                false => Kind::Row,
+            Some(_) if has_no_key || self.has_word_for_key(record) || self.is_note(record) => RecordKind::Annotation,
+            Some(_) if is_total(&first_text(record)) => RecordKind::Annotation,
+            Some(_) => RecordKind::Row,
+            None if !has_no_key => match self.is_annotation_without_times(record) {
+                true => RecordKind::Annotation,
+                false => RecordKind::Row,
             },
-            None if is_sum(&first_text(record)) => Kind::Beside,
-            None if self.has_values_of_row(record) => Kind::Row,
-            None => Kind::Keyless,
+            None if is_total(&first_text(record)) => RecordKind::Annotation,
+            None if self.has_values_of_row(record) => RecordKind::Row,
+            None => RecordKind::Keyless,
         }
     }
 
     /// Whether an annotation could instead be a label without a time. Labels may have null keys.
     pub fn may_be_label(&self, record: &Record<'_, '_>) -> bool {
         let first = first_text(record);
-        let is_sentence = is_alone(record) && first.trim().contains(' ');
+        let is_sentence = has_single_value(record) && first.trim().contains(' ');
         record.fields.len() >= self.names.len()
-            && !(is_sum(&first) || is_sentence || self.has_word_for_key(record))
+            && !(is_total(&first) || is_sentence || self.has_word_for_key(record))
             && self.features.iter().all(|(at, ty)| is_blank(record, *at) || may_be_value(*ty, &record.fields[*at]))
     }
 
     /// Whether a record with a non-blank key is an annotation, in a feature group without event times. A word in a
     /// numeric key column counts as an invalid key, unless it is a word such as "Total".
-    fn is_beside_without_times(&self, record: &Record<'_, '_>) -> bool {
+    fn is_annotation_without_times(&self, record: &Record<'_, '_>) -> bool {
         let is_line = self.has_text_keys() && record.fields.len() == 1 && self.names.len() > 1;
         let lacks_key = || self.keys.iter().any(|key| !has_key(record, *key));
-        is_line || (lacks_key() && (self.is_note(record) || is_sum(&first_text(record))))
+        is_line || (lacks_key() && (self.is_note(record) || is_total(&first_text(record))))
     }
 
     /// Whether a numeric or date key column contains a word, which cannot be the key of any row.
@@ -129,7 +129,7 @@ impl Shape {
     /// string key, but a key without values is not a data row.
     fn is_note(&self, record: &Record<'_, '_>) -> bool {
         let is_number = |key: &(usize, KeyType)| key.1 != KeyType::String && has_key(record, *key);
-        is_alone(record) && !self.keys.is_empty() && !self.keys.iter().any(is_number)
+        has_single_value(record) && !self.keys.is_empty() && !self.keys.iter().any(is_number)
     }
 
     /// Whether a record without a key looks like a data row: its feature values are valid, and they are not all
@@ -139,9 +139,9 @@ impl Shape {
             let fields = self.features.iter().map(|(column, ty)| (record.fields.get(*column), *ty));
             fields.filter_map(|(field, ty)| Some((field.filter(|field| !field.is_blank())?, ty)))
         };
-        let is_note = is_alone(record) && !is_blank(record, 0);
+        let is_note = has_single_value(record) && !is_blank(record, 0);
         !is_note
-            && filled().any(|(_, ty)| !Wanted::Feature(ty).is_number())
+            && filled().any(|(_, ty)| !Target::Feature(ty).is_number())
             && filled().all(|(field, ty)| may_be_value(ty, field))
     }
 
@@ -169,7 +169,7 @@ impl Shape {
             let is_line = fields == 1 && self.has_text_keys();
             return match is_line || last.is_some_and(|last| last >= fields) {
                 true => Err(format!("{fields} fields where the header has {names}")),
-                false if record.is_open => Err(format!(
+                false if record.is_unterminated => Err(format!(
                     "{fields} fields where the header has {names}, and the file ends without a newline, so it may be \
                      truncated. If it is complete, add a final newline"
                 )),
@@ -184,7 +184,7 @@ impl Shape {
 
     /// Returns the number that was probably split into two fields at its decimal comma, such as `12,50`. The symptoms
     /// are an extra empty field, and digits that have shifted into a later string column.
-    pub fn torn_number(&self, record: &Record<'_, '_>) -> Option<String> {
+    pub fn split_number(&self, record: &Record<'_, '_>) -> Option<String> {
         if record.fields.len() <= self.width {
             return None;
         }
@@ -196,10 +196,10 @@ impl Shape {
         let texts = self.features.iter().filter(|(_, ty)| *ty == FeatureType::String);
         let last_moved = texts.map(|(column, _)| *column).filter(|column| digits(*column).is_some()).max()?;
         self.features.iter().filter(|(_, ty)| has_fractions(*ty)).find_map(|(column, _)| {
-            let (whole, fraction) = (digits(*column)?, digits(column + 1)?);
+            let (integer, fraction) = (digits(*column)?, digits(column + 1)?);
             let has_moved = last_moved > *column;
             let is_fraction = !fraction.starts_with('-') && fraction.len() <= FRACTION_DIGITS_MAX;
-            (has_moved && is_fraction).then(|| format!("{whole},{fraction}"))
+            (has_moved && is_fraction).then(|| format!("{integer},{fraction}"))
         })
     }
 }
@@ -213,7 +213,7 @@ fn is_blank(record: &Record<'_, '_>, column: usize) -> bool {
 }
 
 /// Whether a record has exactly one non-blank field.
-fn is_alone(record: &Record<'_, '_>) -> bool {
+fn has_single_value(record: &Record<'_, '_>) -> bool {
     record.fields.iter().filter(|field| !field.is_blank()).take(2).count() == 1
 }
 
@@ -223,6 +223,6 @@ pub(super) fn first_text(record: &Record<'_, '_>) -> String {
 
 /// Whether a key column has a valid value. Any non-blank text is a valid string key.
 fn has_key(record: &Record<'_, '_>, (column, ty): (usize, KeyType)) -> bool {
-    let is_key = |field: &Field<'_>| ty == KeyType::String || Spelling::plain(Wanted::Key(ty)).key(field).is_ok();
+    let is_key = |field: &Field<'_>| ty == KeyType::String || ValueFormat::plain(Target::Key(ty)).key(field).is_ok();
     record.fields.get(column).is_some_and(|field| !field.is_blank() && is_key(field))
 }

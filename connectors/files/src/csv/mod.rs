@@ -28,10 +28,10 @@ pub use self::field::Field;
 pub(crate) use self::field::shown;
 pub(crate) use self::header::DELIMITED_BY;
 pub use self::records::{Record, Records};
-pub(super) use self::table::{Table, TableSurvey, UNNAMED_VALUE};
+pub(super) use self::table::{Table, TableInference, UNNAMED_VALUE};
 
 use self::charset::Charset;
-use self::header::{HEAD_BYTES, Head};
+use self::header::{HEADER_BYTES_MAX, Header};
 use self::text::TextReader;
 use crate::error::LoadError;
 use crate::kind::Compression;
@@ -58,7 +58,7 @@ pub struct CsvFile {
     path: PathBuf,
     compression: Compression,
     charset: Charset,
-    head: Head,
+    header: Header,
 }
 
 impl CsvFile {
@@ -67,11 +67,11 @@ impl CsvFile {
     /// # Errors
     /// If the file cannot be read, is not text, or has an ambiguous format.
     pub fn open(path: &Path, options: &CsvOptions) -> Result<Self, LoadError> {
-        Self::packed(&Origin::Local, path, Compression::None, options)
+        Self::open_from(&Origin::Local, path, Compression::None, options)
     }
 
     /// Like [`Self::open`], for a file that may be compressed or remote.
-    pub(crate) fn packed(
+    pub(crate) fn open_from(
         origin: &Origin,
         path: &Path,
         compression: Compression,
@@ -79,48 +79,48 @@ impl CsvFile {
     ) -> Result<Self, LoadError> {
         let read = |reason| LoadError::Read { path: path.to_owned(), reason };
         let wrong = |why| LoadError::Csv { path: path.to_owned(), why };
-        let from_its_beginning = || compression.unpack(origin.stream(path)?);
-        let found = from_its_beginning().and_then(|mut file| charset::find(&mut file, options.encoding.as_deref()));
+        let reopen = || compression.decompress(origin.stream(path)?);
+        let found = reopen().and_then(|mut file| charset::find(&mut file, options.encoding.as_deref()));
         let (charset, note) = found.map_err(read)?.map_err(wrong)?;
         let mut text = Vec::new();
-        let mut reader = from_its_beginning().and_then(|file| TextReader::new(file, charset)).map_err(read)?;
-        while text.len() < HEAD_BYTES && reader.read(HEAD_BYTES - text.len(), &mut text).map_err(read)? {}
-        let mut head = Head::find(text, options).map_err(wrong)?;
-        head.notes.splice(0..0, note);
-        Ok(Self { origin: origin.clone(), path: path.to_owned(), compression, charset, head })
+        let mut reader = reopen().and_then(|file| TextReader::new(file, charset)).map_err(read)?;
+        while text.len() < HEADER_BYTES_MAX && reader.read(HEADER_BYTES_MAX - text.len(), &mut text).map_err(read)? {}
+        let mut header = Header::find(text, options).map_err(wrong)?;
+        header.notes.splice(0..0, note);
+        Ok(Self { origin: origin.clone(), path: path.to_owned(), compression, charset, header })
     }
 
     /// The names of the columns, in the order of the file.
     pub fn names(&self) -> &[String] {
-        &self.head.names
+        &self.header.names
     }
 
     /// The number of fields in the header, including trailing unnamed ones.
     pub(crate) fn width(&self) -> usize {
-        self.head.width
+        self.header.width
     }
 
     /// Makes the unnamed fields at the end of the header columns too.
     pub(crate) fn keep_unnamed(&mut self) {
-        self.head.names.resize(self.head.width, String::new());
+        self.header.names.resize(self.header.width, String::new());
     }
 
     /// Notes for the user on what was guessed.
     pub fn notes(&self) -> &[String] {
-        &self.head.notes
+        &self.header.notes
     }
 
     /// The detected dialect.
     pub fn dialect(&self) -> Dialect {
-        self.head.dialect
+        self.header.dialect
     }
 
     /// The same file with backslash escapes, or `None` if it already uses them.
     pub(crate) fn with_backslashes(&self) -> Option<Self> {
         let mut other = self.clone();
-        other.head.dialect.quotes = Quotes::Backslash;
-        other.head.notes.push(header::BACKSLASHES.to_owned());
-        (self.head.dialect.quotes == Quotes::Doubled).then_some(other)
+        other.header.dialect.quotes = Quotes::Backslash;
+        other.header.notes.push(header::BACKSLASHES.to_owned());
+        (self.header.dialect.quotes == Quotes::Doubled).then_some(other)
     }
 
     /// Reads the records below the header.
@@ -132,8 +132,8 @@ impl CsvFile {
     /// Like [`Self::blocks`], with a handle that the caller has opened.
     pub(crate) fn blocks_of(&self, file: File) -> Result<Blocks, LoadError> {
         let blocks = || -> io::Result<Blocks> {
-            let reader = TextReader::new(self.compression.unpack(file.into_stream())?, self.charset)?;
-            Blocks::new(&self.path, reader, self.head.dialect, self.head.place as u64, self.head.line)
+            let reader = TextReader::new(self.compression.decompress(file.into_stream())?, self.charset)?;
+            Blocks::new(&self.path, reader, self.header.dialect, self.header.offset as u64, self.header.line)
         };
         blocks().map_err(|reason| LoadError::Read { path: self.path.clone(), reason })
     }

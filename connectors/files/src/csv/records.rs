@@ -22,9 +22,9 @@ pub struct Record<'r, 'b> {
     /// Its fields.
     pub fields: &'r [Field<'b>],
     /// Why the record is malformed, if it is.
-    pub fault: Option<&'static str>,
+    pub error: Option<&'static str>,
     /// Whether the text ends without a line ending, so that the record may be truncated.
-    pub is_open: bool,
+    pub is_unterminated: bool,
 }
 
 /// A reader for the records of a block. It skips blank lines.
@@ -33,23 +33,23 @@ pub struct Records<'b> {
     text: &'b str,
     dialect: Dialect,
     /// The offsets of invalid bytes.
-    broken: &'b [usize],
+    invalid_offsets: &'b [usize],
     at: usize,
     line: u64,
     fields: Vec<Field<'b>>,
-    ends: Ends,
+    ends: TerminatorScanner,
 }
 
 impl<'b> Records<'b> {
     /// Starts at the record at byte `offset`, which is on line `line`.
-    pub(super) fn from(block: &'b Block, place: usize, line: u64) -> Self {
-        let (text, broken) = (block.text.as_str(), block.broken.as_slice());
-        let ends = Ends::new(&block.dialect);
-        Self { text, dialect: block.dialect, broken, at: place, line, fields: Vec::new(), ends }
+    pub(super) fn from(block: &'b Block, offset: usize, line: u64) -> Self {
+        let (text, invalid_offsets) = (block.text.as_str(), block.invalid_offsets.as_slice());
+        let ends = TerminatorScanner::new(&block.dialect);
+        Self { text, dialect: block.dialect, invalid_offsets, at: offset, line, fields: Vec::new(), ends }
     }
 
     /// The byte offset after the last record that was read.
-    pub(super) fn place(&self) -> usize {
+    pub(super) fn offset(&self) -> usize {
         self.at
     }
 
@@ -65,21 +65,21 @@ impl<'b> Records<'b> {
                 return None;
             }
             let (from, line) = (self.at, self.line);
-            let mut fault = self.split();
+            let mut error = self.split();
             if let [field] = self.fields.as_slice()
                 && !field.is_quoted()
                 && field.is_blank()
             {
                 continue;
             }
-            if !self.broken.is_empty() {
-                let next = self.broken.partition_point(|place| *place < from);
-                if self.broken.get(next).is_some_and(|place| *place < self.at) {
-                    fault = Some("the row contains bytes that are invalid in the file's encoding");
+            if !self.invalid_offsets.is_empty() {
+                let next = self.invalid_offsets.partition_point(|offset| *offset < from);
+                if self.invalid_offsets.get(next).is_some_and(|offset| *offset < self.at) {
+                    error = Some("the row contains bytes that are invalid in the file's encoding");
                 }
             }
-            let is_open = self.at == self.text.len() && !self.text.ends_with(char::from(self.ends.line_end));
-            return Some(Record { line, fields: &self.fields, fault, is_open });
+            let is_unterminated = self.at == self.text.len() && !self.text.ends_with(char::from(self.ends.line_end));
+            return Some(Record { line, fields: &self.fields, error, is_unterminated });
         }
     }
 
@@ -87,14 +87,14 @@ impl<'b> Records<'b> {
     fn split(&mut self) -> Option<&'static str> {
         let bytes = self.text.as_bytes();
         let (delimiter, line_end) = (self.dialect.delimiter.byte(), self.dialect.line_end.byte());
-        let mut fault = None;
+        let mut error = None;
         self.fields.clear();
         loop {
             let begin = self.at;
             let end = match bytes.get(begin) {
-                Some(b'"') => self.quoted(begin, &mut fault),
+                Some(b'"') => self.quoted(begin, &mut error),
                 Some(b' ') => match bytes[begin..].iter().position(|byte| *byte != b' ') {
-                    Some(blanks) if bytes[begin + blanks] == b'"' => self.quoted(begin + blanks, &mut fault),
+                    Some(blanks) if bytes[begin + blanks] == b'"' => self.quoted(begin + blanks, &mut error),
                     _ => self.plain(begin),
                 },
                 _ => self.plain(begin),
@@ -105,11 +105,11 @@ impl<'b> Records<'b> {
                 Some(byte) => {
                     debug_assert_eq!(*byte, line_end);
                     self.line += 1;
-                    return fault;
+                    return error;
                 }
                 None => {
                     self.at = end;
-                    return fault;
+                    return error;
                 }
             }
         }
@@ -126,7 +126,7 @@ impl<'b> Records<'b> {
         if padding.before {
             text = text.trim_start();
         }
-        if padding.behind {
+        if padding.after {
             text = text.trim_end();
         }
         self.fields.push(Field::plain(text));
@@ -134,7 +134,7 @@ impl<'b> Records<'b> {
     }
 
     /// Reads the field whose opening quote is at `quote`, and returns the offset of its terminator.
-    fn quoted(&mut self, quote: usize, fault: &mut Option<&'static str>) -> usize {
+    fn quoted(&mut self, quote: usize, error: &mut Option<&'static str>) -> usize {
         let bytes = self.text.as_bytes();
         let begin = quote + 1;
         let (close, is_escaped) = closing(bytes, begin, self.dialect.quotes);
@@ -146,7 +146,7 @@ impl<'b> Records<'b> {
         let ends = memchr2(self.dialect.delimiter.byte(), self.dialect.line_end.byte(), &bytes[after..]);
         let end = ends.map_or(bytes.len(), |length| after + length);
         if bytes[after..end].iter().any(|byte| !matches!(byte, b' ' | b'\r')) {
-            *fault = Some("unescaped quote inside a quoted field; escape it by doubling it");
+            *error = Some("unescaped quote inside a quoted field; escape it by doubling it");
         }
         end
     }
@@ -155,7 +155,7 @@ impl<'b> Records<'b> {
 /// Finds the terminators of unquoted fields. It builds a bitmap for 64 bytes at a time, which avoids branches that
 /// depend on field lengths and that the processor would mispredict.
 #[derive(Debug)]
-struct Ends {
+struct TerminatorScanner {
     delimiter: u8,
     line_end: u8,
     /// The start and end offsets of the current window.
@@ -167,7 +167,7 @@ struct Ends {
 
 const WINDOW: usize = 64;
 
-impl Ends {
+impl TerminatorScanner {
     fn new(dialect: &Dialect) -> Self {
         let (delimiter, line_end) = (dialect.delimiter.byte(), dialect.line_end.byte());
         Self { delimiter, line_end, window: 0, end: 0, found: 0 }
@@ -187,12 +187,12 @@ impl Ends {
             if at >= bytes.len() {
                 return bytes.len();
             }
-            self.look(&bytes[at..]);
+            self.scan_window(&bytes[at..]);
             (self.window, self.end) = (at, at + WINDOW);
         }
     }
 
-    fn look(&mut self, bytes: &[u8]) {
+    fn scan_window(&mut self, bytes: &[u8]) {
         self.found = match bytes.first_chunk::<WINDOW>() {
             Some(window) => self.ends_in(window),
             None => {
@@ -232,7 +232,7 @@ fn closing(bytes: &[u8], begin: usize, quotes: Quotes) -> (usize, bool) {
                 is_escaped = true;
                 at = quote + 2;
             }
-            Quotes::Backslash if is_behind_backslash(&bytes[begin..quote]) => {
+            Quotes::Backslash if ends_in_escape(&bytes[begin..quote]) => {
                 is_escaped = true;
                 at = quote + 1;
             }
@@ -244,6 +244,6 @@ fn closing(bytes: &[u8], begin: usize, quotes: Quotes) -> (usize, bool) {
 }
 
 /// Whether the text ends in an odd number of backslashes, so that the next character is escaped.
-pub(super) fn is_behind_backslash(text: &[u8]) -> bool {
+pub(super) fn ends_in_escape(text: &[u8]) -> bool {
     text.iter().rev().take_while(|byte| **byte == b'\\').count() % 2 == 1
 }

@@ -5,16 +5,16 @@ use std::io::{self, Read};
 use encoding_rs::{Decoder, DecoderResult, UTF_8};
 
 use super::charset::Charset;
-use crate::kind::Unpacked;
+use crate::kind::Decompressed;
 
 /// A byte that never occurs in UTF-8. It replaces sequences that are invalid in the file's encoding.
-const NO_TEXT: u8 = 0xff;
+const INVALID_BYTE: u8 = 0xff;
 /// The number of input bytes that are decoded at a time.
 const PART_BYTES: usize = 64 << 10;
 
 /// Reads a file as UTF-8. Invalid input stays invalid in the output, so that the parser can reject the affected rows.
 pub(super) struct TextReader {
-    file: Unpacked,
+    file: Decompressed,
     /// `None` for a file in UTF-8.
     decoder: Option<Decoder>,
     /// Bytes that were read and not decoded yet.
@@ -24,8 +24,8 @@ pub(super) struct TextReader {
 
 impl TextReader {
     /// `file` must be positioned at its start.
-    pub fn new(mut file: Unpacked, charset: Charset) -> io::Result<Self> {
-        io::copy(&mut (&mut file).take(charset.mark), &mut io::sink())?;
+    pub fn new(mut file: Decompressed, charset: Charset) -> io::Result<Self> {
+        io::copy(&mut (&mut file).take(charset.bom_bytes), &mut io::sink())?;
         let decoder = (charset.encoding != UTF_8).then(|| charset.encoding.new_decoder_without_bom_handling());
         Ok(Self { file, decoder, input: Vec::new(), ended: false })
     }
@@ -62,7 +62,7 @@ fn decode(decoder: &mut Decoder, mut input: &[u8], is_last: bool, out: &mut Vec<
         match result {
             DecoderResult::InputEmpty => return,
             DecoderResult::OutputFull => {}
-            DecoderResult::Malformed(..) => out.push(NO_TEXT),
+            DecoderResult::Malformed(..) => out.push(INVALID_BYTE),
         }
     }
 }
@@ -73,9 +73,9 @@ mod tests {
 
     use super::*;
 
-    fn read(encoding: &'static encoding_rs::Encoding, mark: u64, bytes: &[u8], part: usize) -> Vec<u8> {
+    fn read(encoding: &'static encoding_rs::Encoding, bom_bytes: u64, bytes: &[u8], part: usize) -> Vec<u8> {
         let file = Box::new(io::Cursor::new(bytes.to_vec()));
-        let mut reader = TextReader::new(file, Charset { encoding, mark }).unwrap();
+        let mut reader = TextReader::new(file, Charset { encoding, bom_bytes }).unwrap();
         let mut out = Vec::new();
         while reader.read(part, &mut out).unwrap() {}
         out
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_stays_none() {
+    fn invalid_input_stays_invalid() {
         assert_eq!(read(UTF_16LE, 0, b"a\0\0\xd8b\0c", 10), b"a\xffb\xff");
         assert_eq!(read(SHIFT_JIS, 0, b"a\xfdb", 10), b"a\xffb");
         assert_eq!(read(UTF_8, 0, b"a\xe4b", 10), b"a\xe4b");

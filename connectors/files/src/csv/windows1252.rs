@@ -5,40 +5,40 @@
 //! in its word and, for some letters, which other letters the file contains.
 
 /// Scoring stops after this many non-ASCII bytes, because more would not change the result.
-const WEIGHED_MAX: u64 = 100_000;
+const SCORED_MAX: u64 = 100_000;
 
 /// Scores the non-ASCII bytes of a file.
-pub(super) struct Western {
-    weighed: u64,
+pub(super) struct Windows1252Score {
+    scored: u64,
     /// The number of bytes that are implausible in their context.
     unlikely: u64,
     /// The frequency of each byte from 0x80 on.
     letters: [u64; 128],
 }
 
-impl Default for Western {
+impl Default for Windows1252Score {
     fn default() -> Self {
-        Self { weighed: 0, unlikely: 0, letters: [0; 128] }
+        Self { scored: 0, unlikely: 0, letters: [0; 128] }
     }
 }
 
-impl Western {
-    pub fn weigh(&mut self, part: &[u8]) {
-        if self.weighed >= WEIGHED_MAX {
+impl Windows1252Score {
+    pub fn score(&mut self, part: &[u8]) {
+        if self.scored >= SCORED_MAX {
             return;
         }
         let at = |at: usize| part.get(at).copied().unwrap_or(b' ');
         for (here, byte) in part.iter().enumerate().filter(|(_, byte)| **byte >= 0x80) {
             let (before, after) = (at(here.wrapping_sub(1)), at(here + 1));
-            self.weighed += 1;
+            self.scored += 1;
             self.unlikely += u64::from(is_unlikely(before, *byte, after));
             // These uses are normal: Portuguese õ as in Camões, and French û as in août.
-            let is_at_home = match char::from(*byte) {
+            let is_normal_use = match char::from(*byte) {
                 'õ' | 'Õ' => after.eq_ignore_ascii_case(&b'e'),
                 'û' | 'Û' => before.eq_ignore_ascii_case(&b'o'),
                 _ => false,
             };
-            self.letters[usize::from(byte - 0x80)] += u64::from(!is_at_home);
+            self.letters[usize::from(byte - 0x80)] += u64::from(!is_normal_use);
         }
     }
 
@@ -58,7 +58,7 @@ impl Western {
         if count("àâçèêëîïôù") < circumflex && count("áíóúõ") > 0 {
             unlikely += circumflex;
         }
-        unlikely * 50 <= self.weighed
+        unlikely * 50 <= self.scored
     }
 }
 
@@ -109,13 +109,13 @@ mod tests {
     fn is_likely(encoding: &'static Encoding, text: &str) -> bool {
         let (bytes, _, lost) = encoding.encode(text);
         assert!(!lost, "{text}");
-        let mut western = Western::default();
-        western.weigh(&bytes);
+        let mut western = Windows1252Score::default();
+        western.score(&bytes);
         western.is_likely()
     }
 
     #[test]
-    fn languages_of_the_west_read_well() {
+    fn western_european_text_is_plausible() {
         for text in [
             "Köln, Straße, Bäcker & Söhne, „Übergrößen“ – 5 € je Stück",
             "Hélène, Noël, août, où, dès, crème brûlée, cœur, français, L’Haÿ, « déjà », poème",
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn other_encodings_do_not() {
+    fn other_encodings_are_implausible() {
         for (encoding, text) in [
             (WINDOWS_1250, "Erdős"),
             (WINDOWS_1250, "Kovács, Szűcs, Nagy"),
@@ -158,8 +158,8 @@ mod tests {
         }
         // DOS code pages, which Excel can still write.
         for bytes in [&b"K\x94ln"[..], b"M\x81ller", b"Andr\x82", b"B\x84cker", b"Gen\x8ave"] {
-            let mut western = Western::default();
-            western.weigh(bytes);
+            let mut western = Windows1252Score::default();
+            western.score(bytes);
             assert!(!western.is_likely(), "{bytes:?}");
         }
     }

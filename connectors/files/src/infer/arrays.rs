@@ -8,11 +8,11 @@ use stoa_protocol::limits::FIXED_ARRAY_ITEMS_MAX;
 use stoa_protocol::types::FeatureType;
 
 use super::input::Column;
-use crate::convert::{Faults, Source, UUID_EXTENSION, convert, widen};
+use crate::convert::{RowErrors, Source, UUID_EXTENSION, convert, widen};
 use crate::value_format::{Guess, Lengths, untyped};
 
 #[derive(Default)]
-pub(super) struct ArraySurvey {
+pub(super) struct ArrayInference {
     /// `None` while all arrays were of the null type.
     ty: Option<FeatureType>,
     note: Option<&'static str>,
@@ -23,8 +23,8 @@ pub(super) struct ArraySurvey {
     lengths: Lengths,
 }
 
-impl ArraySurvey {
-    pub fn note(&mut self, field: &Field, array: &ArrayRef) {
+impl ArrayInference {
+    pub fn observe(&mut self, field: &Field, array: &ArrayRef) {
         use {DataType as D, FeatureType as F};
         let nulls = array.logical_null_count();
         self.has_values |= nulls < array.len();
@@ -57,7 +57,7 @@ impl ArraySurvey {
             D::LargeUtf8 => F::String,
             D::FixedSizeBinary(16) if field.extension_type_name() == Some(UUID_EXTENSION) => F::String,
             D::LargeBinary | D::FixedSizeBinary(_) => F::Binary,
-            D::List(_) | D::LargeList(_) | D::FixedSizeList(..) => self.note_lists(array),
+            D::List(_) | D::LargeList(_) | D::FixedSizeList(..) => self.observe_lists(array),
             _ => F::Json,
         };
         self.ty = Some(self.ty.map_or(ty, |before| wider(before, ty)));
@@ -69,13 +69,13 @@ impl ArraySurvey {
     }
 
     /// Returns Json for lists whose type depends on all their items.
-    fn note_lists(&mut self, array: &ArrayRef) -> FeatureType {
+    fn observe_lists(&mut self, array: &ArrayRef) -> FeatureType {
         let lists = widen::lists(array).expect("it has a list type");
         let (field, items) = (Field::new_list_field(lists.value_type(), true), self.items.get_or_insert_default());
-        items.note(&field, &lists.values().slice(0, 0));
+        items.observe(&field, &lists.values().slice(0, 0));
         for list in lists.iter().flatten() {
-            self.lengths.note(list.len());
-            items.note(&field, &list);
+            self.lengths.observe(list.len());
+            items.observe(&field, &list);
         }
         match (array.data_type(), items.ty) {
             (DataType::FixedSizeList(_, length), Some(FeatureType::Float32))
@@ -108,8 +108,8 @@ impl ArraySurvey {
 }
 
 fn fits(array: &ArrayRef, ty: FeatureType) -> bool {
-    let mut faults = Faults::new(array.len());
-    convert(&Source::plain(array.clone()), ty, &mut faults).is_ok() && faults.is_empty()
+    let mut errors = RowErrors::new(array.len());
+    convert(&Source::plain(array.clone()), ty, &mut errors).is_ok() && errors.is_empty()
 }
 
 /// The type for a column whose files disagree. If there is none, the trial reports the file that does not fit.

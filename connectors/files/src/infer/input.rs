@@ -5,7 +5,7 @@ use std::path::Path;
 
 use stoa_protocol::{FeatureGroup, FeatureType, KeyType};
 
-use super::arrays::ArraySurvey;
+use super::arrays::ArrayInference;
 use crate::columns::Columns;
 use crate::csv::{CsvFile, CsvOptions, Delimiter, Field};
 use crate::csv_parts::CsvParts;
@@ -14,7 +14,7 @@ use crate::origin::Origin;
 use crate::parquet_file::ParquetHeader;
 use crate::parts::{PartFile, files_at};
 use crate::remote::RemoteLoad;
-use crate::value_format::{Hints, Purpose, TypeSurvey};
+use crate::value_format::{Hints, Purpose, TypeInference};
 use crate::{Frame, LoadError, LoadOptions, Remote, SourceFile, Table, TextOptions};
 
 /// What a definition is inferred from.
@@ -39,30 +39,36 @@ pub(super) struct Column {
     pub exceeds_int64: bool,
 }
 
-pub(super) struct Surveyed {
+pub(super) struct InferredColumns {
     pub columns: Vec<Column>,
     csv: Option<CsvParts>,
 }
 
 impl InferInput<'_> {
     /// `wanted` are names that the header of a CSV file may have.
-    pub(super) fn survey(self, path: &Path, wanted: &[String], text: &TextOptions) -> Result<Surveyed, LoadError> {
+    pub(super) fn infer_columns(
+        self,
+        path: &Path,
+        wanted: &[String],
+        text: &TextOptions,
+    ) -> Result<InferredColumns, LoadError> {
         let origin = match self {
             Self::Files(Some(remote)) | Self::Table(Some(remote), _) => Origin::Remote(RemoteLoad::new(remote.clone())),
             _ => Origin::Local,
         };
         let mut arrays = Arrays::default();
         match self {
-            Self::Files(_) => return origin.checked(survey_files(&origin, path, wanted, text)),
+            Self::Files(_) => return origin.checked(infer_files(&origin, path, wanted, text)),
             Self::Table(_, table) => {
-                origin.checked(table.scan(&origin, path, |name, field, array| arrays.of(name).note(field, array)))?;
+                origin
+                    .checked(table.scan(&origin, path, |name, field, array| arrays.of(name).observe(field, array)))?;
             }
             Self::Frame(frame) => {
                 let columns = frame.batch().schema_ref().fields().iter().zip(frame.batch().columns());
-                columns.for_each(|(field, array)| arrays.of(field.name()).note(field, array));
+                columns.for_each(|(field, array)| arrays.of(field.name()).observe(field, array));
             }
         }
-        Ok(Surveyed { columns: arrays.finish(), csv: None })
+        Ok(InferredColumns { columns: arrays.finish(), csv: None })
     }
 
     pub(super) fn open(self, path: &Path, group: &FeatureGroup, options: LoadOptions) -> Result<SourceFile, LoadError> {
@@ -74,7 +80,7 @@ impl InferInput<'_> {
     }
 }
 
-impl Surveyed {
+impl InferredColumns {
     /// Infers the types of CSV columns again, since which lines are data rows depends on the keys and the event time.
     pub fn refine(
         &self,
@@ -86,7 +92,7 @@ impl Surveyed {
         let mut columns = Columns::resolve(path, &csv.parts[0].found, group, options)?;
         // A line of units has made its columns strings, and would pass for a row of those.
         columns.features.iter_mut().for_each(|feature| feature.ty = FeatureType::Float64);
-        survey_csv(csv, &columns, &options.text).map(Some)
+        infer_csv(csv, &columns, &options.text).map(Some)
     }
 }
 
@@ -103,18 +109,18 @@ impl Column {
 
 /// The inference state of each column by name, with the order in which the columns appeared.
 #[derive(Default)]
-struct Arrays(BTreeMap<String, (usize, ArraySurvey)>);
+struct Arrays(BTreeMap<String, (usize, ArrayInference)>);
 
 impl Arrays {
-    fn of(&mut self, name: &str) -> &mut ArraySurvey {
+    fn of(&mut self, name: &str) -> &mut ArrayInference {
         let next = self.0.len();
-        &mut self.0.entry(name.to_owned()).or_insert((next, ArraySurvey::default())).1
+        &mut self.0.entry(name.to_owned()).or_insert((next, ArrayInference::default())).1
     }
 
     fn finish(self) -> Vec<Column> {
         let mut all = Vec::from_iter(self.0.into_iter().filter(|(name, _)| is_data(name)));
         all.sort_by_key(|(_, (at, _))| *at);
-        all.into_iter().map(|(name, (_, survey))| survey.finish(name)).collect()
+        all.into_iter().map(|(name, (_, inference))| inference.finish(name)).collect()
     }
 }
 
@@ -123,7 +129,12 @@ fn is_data(name: &str) -> bool {
     !name.trim().is_empty() && !name.starts_with("__index_level_")
 }
 
-fn survey_files(origin: &Origin, path: &Path, wanted: &[String], text: &TextOptions) -> Result<Surveyed, LoadError> {
+fn infer_files(
+    origin: &Origin,
+    path: &Path,
+    wanted: &[String],
+    text: &TextOptions,
+) -> Result<InferredColumns, LoadError> {
     let (mut parquet, mut csv) = (Vec::new(), Vec::<(PartFile, CsvFile)>::new());
     let (delimiter, encoding) = (text.delimiter, text.encoding.clone());
     let mut options = CsvOptions { wanted: wanted.to_vec(), required: Vec::new(), delimiter, encoding };
@@ -132,7 +143,7 @@ fn survey_files(origin: &Origin, path: &Path, wanted: &[String], text: &TextOpti
             parquet.push(file);
             continue;
         };
-        let opened = CsvFile::packed(origin, &file.path, compression, &options)?;
+        let opened = CsvFile::open_from(origin, &file.path, compression, &options)?;
         options.wanted = opened.names().iter().filter(|name| is_data(name)).cloned().collect();
         if wanted.is_empty() && options.wanted.iter().any(|name| name.parse().is_ok_and(f64::is_finite)) {
             let why = "the first row has numbers in place of column names; add a header, or set --key if it is one";
@@ -141,20 +152,20 @@ fn survey_files(origin: &Origin, path: &Path, wanted: &[String], text: &TextOpti
         csv.push((file, opened));
     }
     if !parquet.is_empty() {
-        return Ok(Surveyed { columns: survey_parquet(path, &parquet, wanted, text)?, csv: None });
+        return Ok(InferredColumns { columns: infer_parquet(path, &parquet, wanted, text)?, csv: None });
     }
     let csv = CsvParts::new(path, csv, wanted)?;
-    Ok(Surveyed { columns: survey_csv(&csv, &Columns::default(), text)?, csv: Some(csv) })
+    Ok(InferredColumns { columns: infer_csv(&csv, &Columns::default(), text)?, csv: Some(csv) })
 }
 
-fn survey_csv(csv: &CsvParts, columns: &Columns, text: &TextOptions) -> Result<Vec<Column>, LoadError> {
+fn infer_csv(csv: &CsvParts, columns: &Columns, text: &TextOptions) -> Result<Vec<Column>, LoadError> {
     let named = || csv.names.iter().enumerate().filter(|(_, name)| is_data(name));
-    let surveys =
-        csv.survey(columns, &Vec::from_iter(named().map(|(at, _)| (at, TypeSurvey::new(Purpose::Definition)))))?;
-    Ok(of_texts(named().map(|(_, name)| name.clone()), &surveys, &csv.hints(text)))
+    let inferences = csv
+        .infer_types(columns, &Vec::from_iter(named().map(|(at, _)| (at, TypeInference::new(Purpose::Definition)))))?;
+    Ok(of_texts(named().map(|(_, name)| name.clone()), &inferences, &csv.hints(text)))
 }
 
-fn survey_parquet(
+fn infer_parquet(
     path: &Path,
     files: &[PartFile],
     wanted: &[String],
@@ -166,24 +177,24 @@ fn survey_parquet(
             part.origin.open(&part.path).map_err(|reason| LoadError::Read { path: part.path.clone(), reason })?;
         let header = ParquetHeader::read(&part.path, &file)?;
         let all = Vec::from_iter(0..header.columns.names.len());
-        header.scan(&part.path, &file, &all, |field, array| arrays.of(field.name()).note(field, array))?;
+        header.scan(&part.path, &file, &all, |field, array| arrays.of(field.name()).observe(field, array))?;
         for (name, value) in
             part.folders_below(path, wanted).into_iter().filter(|(name, _)| !arrays.0.contains_key(name))
         {
-            let survey = folders.entry(name).or_insert_with(|| TypeSurvey::new(Purpose::Definition));
-            survey.note(&Field::quoted(&value.unwrap_or_default()), 1);
+            let inference = folders.entry(name).or_insert_with(|| TypeInference::new(Purpose::Definition));
+            inference.observe(&Field::quoted(&value.unwrap_or_default()), 1);
         }
     }
-    let (names, surveys): (Vec<_>, Vec<_>) = folders.into_iter().unzip();
+    let (names, inferences): (Vec<_>, Vec<_>) = folders.into_iter().unzip();
     let hints = Hints { delimiter: Delimiter::Tab, decimal: text.decimal, dates: text.dates };
-    Ok([arrays.finish(), of_texts(names.into_iter(), &surveys, &hints)].concat())
+    Ok([arrays.finish(), of_texts(names.into_iter(), &inferences, &hints)].concat())
 }
 
-fn of_texts(names: impl Iterator<Item = String>, surveys: &[TypeSurvey], hints: &Hints) -> Vec<Column> {
-    let guesses = names.zip(surveys).zip(TypeSurvey::finish(surveys, hints, Purpose::Definition));
-    let columns = guesses.map(|((name, survey), (ty, note))| {
-        let has_nulls = survey.has_nulls || (survey.has_null_words && ty != FeatureType::String);
-        Column { name, ty, note, has_values: survey.has_values, has_nulls, exceeds_int64: false }
+fn of_texts(names: impl Iterator<Item = String>, inferences: &[TypeInference], hints: &Hints) -> Vec<Column> {
+    let guesses = names.zip(inferences).zip(TypeInference::finish(inferences, hints, Purpose::Definition));
+    let columns = guesses.map(|((name, inference), (ty, note))| {
+        let has_nulls = inference.has_nulls || (inference.has_null_words && ty != FeatureType::String);
+        Column { name, ty, note, has_values: inference.has_values, has_nulls, exceeds_int64: false }
     });
     columns.collect()
 }

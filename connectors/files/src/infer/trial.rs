@@ -23,8 +23,8 @@ pub(super) struct Trial {
 impl Trial {
     pub fn of(source: &SourceFile) -> Result<Self, LoadError> {
         let mut trial = Self { notes: source.notes().to_vec(), ..Self::default() };
-        let spelled = source.columns().into_iter().filter(|one| !matches!(&*one.spelling, "" | "decimal point"));
-        trial.notes.extend(spelled.map(|one| format!("column {}: read as {}", one.name, one.spelling)));
+        let formats = source.columns().into_iter().filter(|one| !matches!(&*one.spelling, "" | "decimal point"));
+        trial.notes.extend(formats.map(|one| format!("column {}: read as {}", one.name, one.spelling)));
         trial.notes.extend(source.ignored_columns().iter().map(|name| format!("left out {name}")));
         for chunk in source.column_chunks()? {
             let chunk = chunk?;
@@ -34,7 +34,7 @@ impl Trial {
             trial.bad_rows += chunk.bad.len() as u64;
             for (row, time) in chunk.rows.event_times.iter().enumerate() {
                 let key = xxh3_64_with_seed(chunk.rows.keys.get(row), 0);
-                trial.note(xxh3_64_with_seed(&time.to_le_bytes(), key), HASHES_MAX);
+                trial.observe(xxh3_64_with_seed(&time.to_le_bytes(), key), HASHES_MAX);
             }
         }
         trial.count_duplicates();
@@ -55,7 +55,7 @@ impl Trial {
         (self.bad_rows > 0).then_some(bad).into_iter().chain((self.duplicates > 0).then_some(duplicates)).collect()
     }
 
-    fn note(&mut self, hash: u64, hashes_max: usize) {
+    fn observe(&mut self, hash: u64, hashes_max: usize) {
         if hash.leading_zeros() >= self.sampled_bits {
             self.hashes.push(hash);
         }
@@ -84,7 +84,7 @@ mod tests {
     fn duplicates_far_apart_are_found_in_bounded_memory() {
         let mut trial = Trial::default();
         for has_duplicates in [false, true] {
-            (0..10_000_u64).for_each(|key| trial.note(xxh3_64_with_seed(&key.to_le_bytes(), 0), 128));
+            (0..10_000_u64).for_each(|key| trial.observe(xxh3_64_with_seed(&key.to_le_bytes(), 0), 128));
             trial.count_duplicates();
             assert_eq!(trial.duplicates > 0, has_duplicates);
             assert!(trial.hashes.capacity() <= 128);

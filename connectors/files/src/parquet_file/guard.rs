@@ -17,7 +17,7 @@ thread_local! {
 
 /// Whether a panic on this thread would be caught and reported as a corrupt Parquet file. A panic hook should print
 /// nothing in that case, because it would look like a crash.
-pub fn panic_is_told() -> bool {
+pub fn is_panic_caught() -> bool {
     GUARDED.get()
 }
 
@@ -44,7 +44,7 @@ mod tests {
     #[test]
     fn a_panic_of_the_reader_becomes_an_error_that_names_the_file() {
         let found = guarded(Path::new("f.parquet"), || -> Result<(), String> {
-            assert!(panic_is_told(), "the hook is to stay silent");
+            assert!(is_panic_caught(), "the hook is to stay silent");
             panic!("no such page: {}", 7)
         });
         let message = found.unwrap_err().to_string();
@@ -52,6 +52,6 @@ mod tests {
             message,
             "f.parquet: truncated or invalid Parquet file: inconsistent file structure (no such page: 7)"
         );
-        assert!(!panic_is_told());
+        assert!(!is_panic_caught());
     }
 }

@@ -54,18 +54,18 @@ impl ParquetHeader {
         guarded(path, || {
             let file = SharedFile::new(file.clone());
             let metadata = ParquetMetaDataReader::new().parse_and_finish(&file).map_err(|error| error.to_string())?;
-            let said = metadata.file_metadata().num_rows();
+            let declared = metadata.file_metadata().num_rows();
             let parts: i64 = metadata.row_groups().iter().fold(0, |sum, group| sum.saturating_add(group.num_rows()));
-            let rows = u64::try_from(said).ok().filter(|_| said == parts);
-            let rows =
-                rows.ok_or_else(|| format!("the metadata declares {said} rows, but the row groups contain {parts}"))?;
+            let rows = u64::try_from(declared).ok().filter(|_| declared == parts);
+            let rows = rows
+                .ok_or_else(|| format!("the metadata declares {declared} rows, but the row groups contain {parts}"))?;
             let fields = metadata.file_metadata().schema_descr().root_schema().get_fields();
             let names: Vec<String> = fields.iter().map(|field| field.name().to_owned()).collect();
-            let (index, left_out) = pandas_index(&metadata);
+            let (index, range_indexes) = pandas_index(&metadata);
             // `stoa dump` writes `_event_time` for a feature group that has no column for it.
             let added =
                 (0..names.len()).filter(|at| index.contains(&names[*at]) || names[*at] == "_event_time").collect();
-            let columns = FileColumns { names, added, left_out, folders: 0, is_text: false };
+            let columns = FileColumns { names, added, range_indexes, folders: 0, is_text: false };
             Ok(Self { metadata, columns, rows, selection: None, nested: Vec::new() })
         })
     }
@@ -111,11 +111,11 @@ impl ParquetHeader {
 
     fn reduced(&self, columns: &[usize]) -> Result<ParquetMetaData, ParquetError> {
         let file = self.metadata.file_metadata();
-        let whole = file.schema_descr();
-        let roots = whole.root_schema().get_fields();
+        let full = file.schema_descr();
+        let roots = full.root_schema().get_fields();
         let schema = Arc::new(schema_of(columns.iter().map(|at| roots[*at].clone()).collect())?);
-        let leaves = (0..whole.num_columns()).filter(|leaf| {
-            let root = whole.get_column_root_idx(*leaf);
+        let leaves = (0..full.num_columns()).filter(|leaf| {
+            let root = full.get_column_root_idx(*leaf);
             columns.binary_search(&root).is_ok()
         });
         let leaves: Vec<usize> = leaves.collect();

@@ -12,39 +12,39 @@ use stoa_protocol::Unit;
 use super::ParquetHeader;
 use super::guard::guarded;
 use super::shared::SharedFile;
-use crate::column_formats::{ReadColumn, UnitSurveys, read_columns};
+use crate::column_formats::{FormatInferences, ReadColumn, read_columns};
 use crate::columns::Columns;
-use crate::convert::{note_numbers, note_texts};
+use crate::convert::{observe_numbers, observe_texts};
 use crate::error::LoadError;
 use crate::origin::File;
-use crate::value_format::{Stated, Survey, UnitSurvey};
+use crate::value_format::{DeclaredUnit, FormatInference, UnitInference};
 
 /// The number of rows that are decoded at a time.
 const ROWS: usize = 65_536;
 
 /// How much of a numeric column unit inference reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Look {
+pub(crate) enum ScanDepth {
     /// Use the footer's statistics if they determine the unit. Errors then have no row numbers.
-    AtLimits,
+    Statistics,
     /// Read every value, with its row number.
-    AtAll,
+    AllValues,
 }
 
 impl ParquetHeader {
     /// Feeds each column that needs it to format inference. `rows_before` is the number of rows in earlier files.
-    pub fn survey(
+    pub fn infer_formats(
         &self,
         path: &Path,
         file: &File,
         columns: &Columns,
-        (rows_before, look): (u64, Look),
-        surveys: &mut UnitSurveys,
+        (rows_before, depth): (u64, ScanDepth),
+        inferences: &mut FormatInferences,
     ) -> Result<(), LoadError> {
-        for column in read_columns(columns).filter(|column| self.is_open(column)) {
-            let survey = surveys.of(&column);
-            if look == Look::AtAll || !self.note_limits(&column, survey.units_mut()) {
-                guarded(path, || self.note_column(file, &column, rows_before, survey))?;
+        for column in read_columns(columns).filter(|column| self.needs_inference(column)) {
+            let inference = inferences.of(&column);
+            if depth == ScanDepth::AllValues || !self.observe_statistics(&column, inference.units_mut()) {
+                guarded(path, || self.observe_column(file, &column, rows_before, inference))?;
             }
         }
         Ok(())
@@ -73,12 +73,13 @@ impl ParquetHeader {
     }
 
     /// Whether a column has numbers of an unknown unit, or strings of an unknown format.
-    fn is_open(&self, column: &ReadColumn<'_>) -> bool {
+    fn needs_inference(&self, column: &ReadColumn<'_>) -> bool {
         let roots = self.metadata.file_metadata().schema_descr().root_schema().get_fields();
         let Some(root) = roots.get(column.column) else { return false };
         let is_text = root.is_primitive() && root.get_physical_type() == PhysicalType::BYTE_ARRAY;
-        let is_said = matches!(column.stated, Some(Stated::ByCaller(_)));
-        let (is_text, is_number) = (is_text && column.wanted.is_open(), column.wanted.is_time() && !is_said);
+        let is_specified = matches!(column.declared_unit, Some(DeclaredUnit::ByCaller(_)));
+        let (is_text, is_number) =
+            (is_text && column.wanted.needs_inference(), column.wanted.is_time() && !is_specified);
         // Most columns are neither, which avoids computing their Arrow types.
         (is_text || is_number)
             && self.types(&[column.column])[0].as_ref().is_ok_and(|(field, _)| match field.data_type() {
@@ -89,13 +90,13 @@ impl ParquetHeader {
 
     /// Tries to infer the unit from the minimum and maximum of each row group, and returns whether that succeeded. Any
     /// value between two plausible times in one unit is also plausible in it.
-    fn note_limits(&self, column: &ReadColumn<'_>, survey: &mut UnitSurvey) -> bool {
+    fn observe_statistics(&self, column: &ReadColumn<'_>, inference: &mut UnitInference) -> bool {
         let schema = self.metadata.file_metadata().schema_descr();
         let Some(leaf) = (0..schema.num_columns()).find(|leaf| schema.get_column_root_idx(*leaf) == column.column)
         else {
             return false;
         };
-        let mut limits = survey.clone();
+        let mut limits = inference.clone();
         let mut least = i64::MAX;
         for group in self.metadata.row_groups() {
             let (min, max) = match group.column(leaf).statistics() {
@@ -104,25 +105,25 @@ impl ParquetHeader {
             };
             let (Some(min), Some(max)) = (min, max) else { return false };
             least = least.min(*min);
-            limits.note(*min, 0);
-            limits.note(*max, 0);
+            limits.observe(*min, 0);
+            limits.observe(*max, 0);
         }
         // That does not hold for dates such as 20240302, which have gaps, or for times near 1970, which fit any unit.
-        let tells =
+        let determines =
             |unit: Unit| unit != Unit::Date && unit.to_us(least).is_some_and(|us| us > 2 * 365 * 86_400_000_000);
-        let is_told = limits.finish().is_ok_and(tells);
-        if is_told {
-            *survey = limits;
+        let is_determined = limits.finish().is_ok_and(determines);
+        if is_determined {
+            *inference = limits;
         }
-        is_told
+        is_determined
     }
 
-    fn note_column(
+    fn observe_column(
         &self,
         file: &File,
         column: &ReadColumn<'_>,
         rows_before: u64,
-        survey: &mut Survey,
+        inference: &mut FormatInference,
     ) -> Result<(), String> {
         let file = SharedFile::new(file.clone());
         let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(file, self.only(&[column.column])?.reader);
@@ -132,8 +133,8 @@ impl ParquetHeader {
             let batch = batch.map_err(|error| error.to_string())?;
             let values = batch.column(0);
             match values.data_type() {
-                DataType::LargeUtf8 => note_texts(values, line, survey),
-                _ => note_numbers(values, line, survey.units_mut()),
+                DataType::LargeUtf8 => observe_texts(values, line, inference),
+                _ => observe_numbers(values, line, inference.units_mut()),
             }
             line += values.len() as u64;
         }

@@ -7,7 +7,7 @@ use parquet::errors::{ParquetError, Result};
 use parquet::file::reader::{ChunkReader, Length};
 use stoa_protocol::Pool;
 
-use crate::aligned::room;
+use crate::aligned::page_aligned;
 use crate::origin::File;
 
 /// The maximum size of the page buffers that are kept for reuse.
@@ -28,15 +28,15 @@ impl SharedFile {
 }
 
 /// Reads sequentially from an offset.
-pub(super) struct From {
+pub(super) struct OffsetReader {
     file: File,
-    place: u64,
+    offset: u64,
 }
 
-impl Read for From {
+impl Read for OffsetReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.read_at(out, self.place)?;
-        self.place += read as u64;
+        let read = self.file.read_at(out, self.offset)?;
+        self.offset += read as u64;
         Ok(read)
     }
 }
@@ -48,10 +48,10 @@ impl Length for SharedFile {
 }
 
 impl ChunkReader for SharedFile {
-    type T = BufReader<From>;
+    type T = BufReader<OffsetReader>;
 
     fn get_read(&self, start: u64) -> Result<Self::T> {
-        Ok(BufReader::new(From { file: self.file.clone(), place: start }))
+        Ok(BufReader::new(OffsetReader { file: self.file.clone(), offset: start }))
     }
 
     fn get_bytes(&self, start: u64, length: usize) -> Result<Bytes> {
@@ -63,10 +63,10 @@ impl ChunkReader for SharedFile {
             )));
         }
         let mut page = self.pool.piece(length);
-        let room = room(&mut page, length);
-        if self.file.read_at(&mut page[room.clone()], start)? < length {
+        let range = page_aligned(&mut page, length);
+        if self.file.read_at(&mut page[range.clone()], start)? < length {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
-        Ok(self.pool.lend(page).slice(room))
+        Ok(self.pool.lend(page).slice(range))
     }
 }

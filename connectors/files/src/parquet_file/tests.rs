@@ -91,7 +91,7 @@ fn int96_times_keep_their_century() {
 }
 
 #[test]
-fn nested_columns_are_passed_over_unless_they_are_wanted() {
+fn nested_columns_are_skipped_unless_they_are_needed() {
     let schema = "message m {
         required group place { required int64 x; required group deep { required int32 y; } }
         required int64 id;
@@ -177,7 +177,7 @@ fn every_codec_of_common_writers_is_read() {
 }
 
 #[test]
-fn the_index_of_pandas_is_passed_over_unless_it_is_a_key() {
+fn a_pandas_index_is_skipped_unless_it_is_a_key() {
     let columns: [(&str, ArrayRef); 3] = [
         ("a", Arc::new(Int64Array::from(vec![2]))),
         ("id", Arc::new(Int64Array::from(vec![1]))),
@@ -206,7 +206,7 @@ fn the_index_of_pandas_is_passed_over_unless_it_is_a_key() {
 }
 
 #[test]
-fn types_that_only_the_writers_own_schema_tells_are_known() {
+fn types_from_the_embedded_arrow_schema_are_used() {
     let dir = tempfile::tempdir().unwrap();
     let mut colors = StringDictionaryBuilder::<Int32Type>::new();
     colors.append("red").unwrap();
@@ -228,7 +228,7 @@ fn types_that_only_the_writers_own_schema_tells_are_known() {
 }
 
 #[test]
-fn texts_that_repeat_are_counted_as_often_as_they_come() {
+fn chunk_sizes_count_every_repeat_of_a_string() {
     let ids: ArrayRef = Arc::new(Int64Array::from_iter_values(0..4_000));
     let texts: ArrayRef = Arc::new(StringArray::from_iter_values((0..4_000).map(|_| "x".repeat(4_096))));
     let dir = tempfile::tempdir().unwrap();

@@ -6,19 +6,19 @@ use stoa_protocol::batch::RowOp;
 use stoa_protocol::checks::CheckResults;
 
 use super::{CHUNK_ROWS_MAX, SourceFile};
-use crate::column_formats::Units;
+use crate::column_formats::ColumnFormats;
 use crate::error::LoadError;
-use crate::read_ahead::Ahead;
+use crate::read_ahead::ReadAhead;
 use crate::row::{BadRow, ColumnChunk, LoadRow, RowCheck};
 
 /// An iterator over columnar chunks, created by [`SourceFile::column_chunks`]. It ends after an error.
 pub struct ColumnChunks<'a> {
     source: &'a SourceFile,
-    units: Arc<Units>,
+    formats: Arc<ColumnFormats>,
     check: Arc<RowCheck>,
     /// The index of the current part. `rows` is `None` after the last one.
     part: usize,
-    rows: Option<Ahead<ColumnChunk>>,
+    rows: Option<ReadAhead<ColumnChunk>>,
     /// The number of lines in earlier parts.
     lines_before: u64,
     /// The last line that was read from the current part.
@@ -28,11 +28,11 @@ pub struct ColumnChunks<'a> {
 
 impl<'a> ColumnChunks<'a> {
     pub(super) fn new(source: &'a SourceFile) -> Result<Self, LoadError> {
-        let (units, check) = (Arc::new(source.units.clone()), Arc::new(source.check.clone()));
-        let rows = Some(source.parts[0].rows(&units, &check)?);
+        let (formats, check) = (Arc::new(source.formats.clone()), Arc::new(source.check.clone()));
+        let rows = Some(source.parts[0].rows(&formats, &check)?);
         Ok(Self {
             source,
-            units,
+            formats,
             check,
             part: 0,
             rows,
@@ -58,7 +58,7 @@ impl<'a> ColumnChunks<'a> {
                     self.part += 1;
                     self.lines_before += std::mem::take(&mut self.line);
                     let next = self.source.parts.get(self.part);
-                    self.rows = next.map(|next| next.rows(&self.units, &self.check)).transpose()?;
+                    self.rows = next.map(|next| next.rows(&self.formats, &self.check)).transpose()?;
                     if self.rows.is_none() {
                         _ = self.source.check_results.set(std::mem::take(&mut self.check_results));
                     }

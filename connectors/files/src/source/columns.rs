@@ -20,11 +20,11 @@ impl SourceFile {
     /// the event time and a feature appears twice.
     pub fn columns(&self) -> Vec<SourceColumn> {
         let first = &self.parts[0];
-        let spelled = read_columns(&first.columns).zip(first.spellings(&self.units));
-        let column = spelled.map(|(column, spelling)| SourceColumn {
+        let formats = read_columns(&first.columns).zip(first.value_formats(&self.formats));
+        let column = formats.map(|(column, value_format)| SourceColumn {
             name: column.name.to_owned(),
             role: column.role,
-            spelling: spelling.found().to_owned(),
+            spelling: value_format.description().to_owned(),
         });
         column.collect()
     }

@@ -62,7 +62,7 @@ fn folders_of_a_directory_are_columns() {
 }
 
 #[test]
-fn folders_that_are_nothing_to_the_group_are_passed_over_and_told() {
+fn unknown_partition_columns_are_ignored_and_listed() {
     let dir = tempfile::tempdir().unwrap();
     in_folder(&dir, "run=7", "0.parquet", part(&[1], &[1.0]));
     let source = SourceFile::open(dir.path(), &spend(), LoadOptions::new(NOW)).unwrap();
@@ -84,7 +84,7 @@ fn the_digest_of_a_directory_tells_contents_names_and_order_apart() {
 }
 
 #[test]
-fn the_digest_of_a_directory_has_what_rows_have_from_the_folders_above_it() {
+fn the_digest_of_a_directory_includes_loaded_partition_columns_above_it() {
     let dir = tempfile::tempdir().unwrap();
     let keyed = group(&[("id", KeyType::Int64), ("day", KeyType::Date)], &[("spend", "Float64")], None);
     let days = ["day=2020-09-01", "day=2020-09-02"];
@@ -127,7 +127,7 @@ fn a_part_with_other_features_is_refused_by_name_and_one_with_another_type_is_no
 }
 
 #[test]
-fn numbers_of_times_count_the_same_in_all_parts() {
+fn numeric_times_have_one_unit_in_all_parts() {
     let timed = group(&[("id", KeyType::Int64)], &[("spend", "Float64"), ("seen", "Timestamp")], Some("at"));
     let part = |at: Vec<i64>, seen: Vec<Option<f64>>| {
         let ids = Int64Array::from_iter_values(0..at.len() as i64);
@@ -155,19 +155,19 @@ fn numbers_of_times_count_the_same_in_all_parts() {
 }
 
 #[test]
-fn packed_text_is_read_whatever_its_name() {
+fn compressed_text_is_read_whatever_its_name() {
     let text = b"id,spend\n1,0.5\n2,1.5\n";
-    let packed = |text: &[u8]| {
+    let compressed = |text: &[u8]| {
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
         gzip.write_all(text).unwrap();
         gzip.finish().unwrap()
     };
-    let gzip = packed(text);
+    let gzip = compressed(text);
     let dir = tempfile::tempdir().unwrap();
     for (name, bytes) in [
         ("f.csv.gz", gzip.clone()),
         ("f.csv", gzip.clone()),
-        ("two members.gz", [packed(&text[..15]), packed(&text[15..])].concat()),
+        ("two members.gz", [compressed(&text[..15]), compressed(&text[15..])].concat()),
         ("f.csv.zst", zstd::encode_all(&text[..], 3).unwrap()),
         ("f.txt", text.to_vec()),
     ] {
@@ -179,7 +179,7 @@ fn packed_text_is_read_whatever_its_name() {
 }
 
 #[test]
-fn other_formats_are_named_with_the_way_out() {
+fn unsupported_formats_are_named_with_a_remedy() {
     let dir = tempfile::tempdir().unwrap();
     for (name, bytes, wanted) in [
         (
@@ -199,7 +199,7 @@ fn other_formats_are_named_with_the_way_out() {
         let message = read(&write(&dir, name, bytes), &spend(), 10).unwrap_err().to_string();
         assert!(message.contains(wanted), "{message}");
     }
-    let packed = zstd::encode_all(&part(&[1], &[1.0])[..], 3).unwrap();
-    let message = read(&write(&dir, "f.zst", packed), &spend(), 10).unwrap_err().to_string();
+    let compressed = zstd::encode_all(&part(&[1], &[1.0])[..], 3).unwrap();
+    let message = read(&write(&dir, "f.zst", compressed), &spend(), 10).unwrap_err().to_string();
     assert!(message.contains("a compressed file containing a Parquet file"), "{message}");
 }

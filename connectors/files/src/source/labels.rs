@@ -8,9 +8,9 @@ use std::path::Path;
 use stoa_protocol::{FeatureGroup, FeatureType, ValueColumn};
 
 use super::part::{self, Part};
-use crate::column_formats::{UnitSurveys, read_columns};
+use crate::column_formats::{FormatInferences, read_columns};
 use crate::columns::{Columns, FeatureColumn, FileColumns, names_of};
-use crate::convert::{self, Faults, Source};
+use crate::convert::{self, RowErrors, Source};
 use crate::csv::{CsvFile, DELIMITED_BY, UNNAMED_VALUE};
 use crate::csv_parts::CsvParts;
 use crate::error::LoadError;
@@ -19,7 +19,7 @@ use crate::kind::Kind;
 use crate::options::LoadOptions;
 use crate::origin::Origin;
 use crate::parts::{PartFile, files_at};
-use crate::value_format::{LabelRole, Purpose, TypeSurvey};
+use crate::value_format::{LabelRole, Purpose, TypeInference};
 
 /// Labels in a local CSV file, or in a directory of them.
 #[derive(Debug)]
@@ -55,17 +55,17 @@ impl CsvLabels {
             let csv = part::open_csv(&file, compression, group, options)?;
             files.push((file, csv));
         }
-        let named = Self::survey(path, files.clone(), group, options)?;
+        let named = Self::scan(path, files.clone(), group, options)?;
         if !named.notes.iter().any(|note| note.contains(UNNAMED_VALUE)) {
             return Ok(Some(named));
         }
         files.iter_mut().for_each(|(_, csv)| csv.keep_unnamed());
         // Only one column can have the empty name. Otherwise they are skipped with a note, as in a load.
         let is_valid = |all: &Self| all.columns.iter().filter(|column| column.name.is_empty()).count() == 1;
-        Ok(Some(Self::survey(path, files, group, options).ok().filter(is_valid).unwrap_or(named)))
+        Ok(Some(Self::scan(path, files, group, options).ok().filter(is_valid).unwrap_or(named)))
     }
 
-    fn survey(
+    fn scan(
         path: &Path,
         files: Vec<(PartFile, CsvFile)>,
         group: &FeatureGroup,
@@ -78,7 +78,7 @@ impl CsvLabels {
         let (columns, mut notes) = add_other_columns(&files, &mut read, options)?;
         let role = |at| if declared.contains(&at) { LabelRole::Input } else { LabelRole::Other };
         let roles = Vec::from_iter(read.features.iter().map(|one| role(one.column)));
-        let (parts, of_files) = part::spelled(path, part::survey_all(files, &read, &roles)?, options)?;
+        let (parts, of_files) = part::finish_inference(path, part::scan_all(files, &read, &roles)?, options)?;
         notes.extend(of_files.into_iter().filter(|note| !note.contains(DELIMITED_BY)));
         Ok(Self { columns, notes, parts })
     }
@@ -105,19 +105,21 @@ pub fn parse_label_columns(
     group: &FeatureGroup,
     options: &LoadOptions,
 ) -> Result<Vec<ValueColumn>, LoadError> {
-    let (columns, mut surveys) = (Columns::resolve(path, &frame.columns(), group, options)?, UnitSurveys::default());
+    let (columns, mut inferences) =
+        (Columns::resolve(path, &frame.columns(), group, options)?, FormatInferences::default());
     frame.check_types(path, &columns)?;
-    frame.survey(&columns, &mut surveys);
-    let units = surveys.finish(path, &columns, &options.text)?;
+    frame.infer_formats(&columns, &mut inferences);
+    let formats = inferences.finish(path, &columns, &options.text)?;
     let parsed = read_columns(&columns).map(|column| {
-        let (array, spelling, ty) = (frame.batch().column(column.column), &units[&column.role], column.wanted.ty());
-        let mut faults = Faults::new(array.len());
-        let values = convert::spelled(array, spelling, ty, &mut faults).unwrap_or_else(|| {
-            let source = Source { unit: Some(spelling.unit()), ..Source::plain(array.clone()) };
-            convert::convert(&source, ty, &mut faults).expect("the types were checked")
+        let (array, value_format, ty) =
+            (frame.batch().column(column.column), &formats[&column.role], column.wanted.ty());
+        let mut errors = RowErrors::new(array.len());
+        let values = convert::parse_strings(array, value_format, ty, &mut errors).unwrap_or_else(|| {
+            let source = Source { unit: Some(value_format.unit()), ..Source::plain(array.clone()) };
+            convert::convert(&source, ty, &mut errors).expect("the types were checked")
         });
-        let values = convert::laid_out(&values, ty, &mut faults);
-        match (0..array.len()).find_map(|row| Some(format!("row {row}: {}", faults.of(row)?))) {
+        let values = convert::to_value_column(&values, ty, &mut errors);
+        match (0..array.len()).find_map(|row| Some(format!("row {row}: {}", errors.of(row)?))) {
             Some(why) => Err(LoadError::Column { path: path.to_owned(), column: column.name.to_owned(), why }),
             None => Ok(values),
         }
@@ -154,19 +156,19 @@ fn add_other_columns(
     let (mut columns, mut notes, taken) = (Vec::from_iter(required), Vec::new(), read.read());
     let empty = Vec::from_iter((0..files.names.len()).filter(|at| !taken.contains(at)).map(|at| {
         let has_lists = input_at(at).is_some_and(|input| is_list(input.ty));
-        (at, TypeSurvey::new(if has_lists { Purpose::Definition } else { Purpose::Labels }))
+        (at, TypeInference::new(if has_lists { Purpose::Definition } else { Purpose::Labels }))
     }));
-    let surveys = files.survey(read, &empty)?;
-    let guesses = TypeSurvey::finish(&surveys, &files.hints(&options.text), Purpose::Labels);
-    for ((&(at, _), survey), (inferred, note)) in empty.iter().zip(&surveys).zip(guesses) {
+    let inferences = files.infer_types(read, &empty)?;
+    let guesses = TypeInference::finish(&inferences, &files.hints(&options.text), Purpose::Labels);
+    for ((&(at, _), inference), (inferred, note)) in empty.iter().zip(&inferences).zip(guesses) {
         let (name, input) = (files.names[at].clone(), input_at(at));
         // Spreadsheets add empty columns.
-        if name.is_empty() && !survey.has_values {
+        if name.is_empty() && !inference.has_values {
             continue;
         }
         notes.extend(note.filter(|_| input.is_none()).map(|note| format!("column {name}: {note}")));
-        let (ty, shown) = input.map_or((inferred, inferred), |input| input_types(input.ty, inferred, survey));
-        columns.push(label(at, shown, shown == FeatureType::Timestamp && survey.is_naive(), columns.len()));
+        let (ty, shown) = input.map_or((inferred, inferred), |input| input_types(input.ty, inferred, inference));
+        columns.push(label(at, shown, shown == FeatureType::Timestamp && inference.is_naive(), columns.len()));
         let unit = input.and_then(|input| input.unit);
         read.features.push(FeatureColumn { name, feature: at as u16, ty, unit, storage: None, column: at });
     }
@@ -178,12 +180,12 @@ fn add_other_columns(
 
 /// The type that an input is parsed as, and that of its column in the training set. The latter is inferred as for any
 /// other column, if the input's values follow from it.
-fn input_types(declared: FeatureType, inferred: FeatureType, survey: &TypeSurvey) -> (FeatureType, FeatureType) {
+fn input_types(declared: FeatureType, inferred: FeatureType, inference: &TypeInference) -> (FeatureType, FeatureType) {
     use FeatureType as F;
-    let is_json = survey.lists.as_ref().is_some_and(|lists| !lists.has_non_json) && !survey.has_null_words;
+    let is_json = inference.lists.as_ref().is_some_and(|lists| !lists.has_non_json) && !inference.has_null_words;
     match (declared, inferred) {
         (F::Float32 | F::Float64, F::Int64 | F::Float64) => (inferred, inferred),
-        (F::Decimal128 { .. }, F::Int64 | F::Float64) if survey.fits_float() => (inferred, inferred),
+        (F::Decimal128 { .. }, F::Int64 | F::Float64) if inference.fits_float() => (inferred, inferred),
         (F::Bool | F::Int8 | F::Int16 | F::Int32 | F::Int64, F::Int64 | F::Float64) | (F::Timestamp, F::Date) => {
             (declared, inferred)
         }

@@ -8,23 +8,23 @@ use stoa_protocol::batch::RowOp;
 use stoa_protocol::{FeatureGroup, ValueColumn};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use crate::aligned::room;
+use crate::aligned::page_aligned;
 use crate::arrow_rows::check_types;
-use crate::column_formats::{UnitSurveys, Units};
+use crate::column_formats::{ColumnFormats, FormatInferences};
 use crate::columns::{Columns, FileColumns, names_of, plain};
-use crate::csv::{CsvFile, CsvOptions, Quotes, Table, TableSurvey};
+use crate::csv::{CsvFile, CsvOptions, Quotes, Table, TableInference};
 use crate::csv_parts::{CsvPart, CsvParts};
 use crate::error::LoadError;
 use crate::frame::Frame;
 use crate::kind::{Compression, Kind};
 use crate::options::LoadOptions;
 use crate::origin::{File, Origin, Stamp};
-use crate::parquet_file::{self, Look, ParquetHeader};
+use crate::parquet_file::{self, ParquetHeader, ScanDepth};
 use crate::parts::PartFile;
-use crate::read_ahead::Ahead;
+use crate::read_ahead::ReadAhead;
 use crate::row::{ColumnChunk, RowCheck};
 use crate::table::DataFile;
-use crate::value_format::{Hints, LabelRole, Spelling};
+use crate::value_format::{Hints, LabelRole, ValueFormat};
 
 /// The maximum number of notes about files, and about columns. The files of one job tend to have the same notes.
 const NOTES_MAX: usize = 12;
@@ -50,15 +50,15 @@ enum Contents<T> {
 }
 
 /// Resolves the columns of all files, and runs the first pass over those that are CSV.
-pub(super) fn look_at_all(
+pub(super) fn inspect_all(
     files: Vec<PartFile>,
     group: &FeatureGroup,
     options: &LoadOptions,
-) -> Result<Vec<Part<TableSurvey>>, LoadError> {
-    let mut parts: Vec<Part<TableSurvey>> = Vec::with_capacity(files.len());
+) -> Result<Vec<Part<TableInference>>, LoadError> {
+    let mut parts: Vec<Part<TableInference>> = Vec::with_capacity(files.len());
     let mut lines_before = 0;
     for file in files {
-        let part = Part::look(file, group, options, parts.last(), lines_before)?;
+        let part = Part::inspect(file, group, options, parts.last(), lines_before)?;
         parts.iter().take(1).try_for_each(|first| part.check_like(first))?;
         if let Contents::Csv(csv) = &part.contents {
             lines_before += csv.1.last_line();
@@ -69,18 +69,18 @@ pub(super) fn look_at_all(
     Ok(parts)
 }
 
-/// Like [`look_at_all`], for CSV files whose columns are already resolved.
-pub(super) fn survey_all(
+/// Like [`inspect_all`], for CSV files whose columns are already resolved.
+pub(super) fn scan_all(
     files: CsvParts,
     columns: &Columns,
     roles: &[LabelRole],
-) -> Result<Vec<Part<TableSurvey>>, LoadError> {
+) -> Result<Vec<Part<TableInference>>, LoadError> {
     let (mut parts, mut lines_before) = (Vec::new(), 0);
     for part in files.parts {
         let columns = Arc::new(part.locate(columns));
         let CsvPart { file, csv, found, .. } = part;
-        let (stamp, empty) = (open(&file)?.stamp, empty_survey(&csv, &file, &found, &columns, lines_before));
-        let csv = survey_csv(csv, &empty, stamp.bytes)?;
+        let (stamp, empty) = (open(&file)?.stamp, empty_inference(&csv, &file, &found, &columns, lines_before));
+        let csv = scan_csv(csv, &empty, stamp.bytes)?;
         lines_before += csv.1.last_line();
         parts.push(Part { file, stamp, found: Arc::new(found), columns, contents: Contents::Csv(Box::new(csv)) });
     }
@@ -95,21 +95,21 @@ pub(super) fn survey_all(
 
 /// Applies backslash escaping to all parts if any uses it, because one job writes all its files alike. A part without
 /// quotes in its strings does not reveal the escaping, but its backslashes are still doubled.
-fn agree_on_quotes(parts: &mut [Part<TableSurvey>]) -> Result<(), LoadError> {
-    let is_behind_backslash = |part: &Part<TableSurvey>| match &part.contents {
+fn agree_on_quotes(parts: &mut [Part<TableInference>]) -> Result<(), LoadError> {
+    let uses_backslashes = |part: &Part<TableInference>| match &part.contents {
         Contents::Csv(csv) => csv.0.dialect().quotes == Quotes::Backslash,
         Contents::Parquet { .. } | Contents::Frame(_) | Contents::Table(_) => false,
     };
-    if !parts.iter().any(is_behind_backslash) {
+    if !parts.iter().any(uses_backslashes) {
         return Ok(());
     }
     let mut lines_before = 0;
     for Part { file, stamp, found, columns, contents } in parts {
         let Contents::Csv(csv) = contents else { continue };
         if let Some(other) = csv.0.with_backslashes() {
-            let empty = empty_survey(&other, file, found, columns, lines_before);
-            if let Ok(again) = survey_of(&other, &empty, stamp.bytes)
-                && again.faults == 0
+            let empty = empty_inference(&other, file, found, columns, lines_before);
+            if let Ok(again) = infer_table(&other, &empty, stamp.bytes)
+                && again.malformed == 0
             {
                 **csv = (other, again);
             }
@@ -120,57 +120,61 @@ fn agree_on_quotes(parts: &mut [Part<TableSurvey>]) -> Result<(), LoadError> {
 }
 
 /// Infers the column formats of Parquet files and frames. A column has the same format in all parts.
-pub(super) fn units_of(path: &Path, parts: &[Part<TableSurvey>], options: &LoadOptions) -> Result<Units, LoadError> {
-    let survey = |look: Look| {
-        let (mut surveys, mut rows_before) = (UnitSurveys::default(), 0);
+pub(super) fn infer_column_formats(
+    path: &Path,
+    parts: &[Part<TableInference>],
+    options: &LoadOptions,
+) -> Result<ColumnFormats, LoadError> {
+    let inference = |depth: ScanDepth| {
+        let (mut inferences, mut rows_before) = (FormatInferences::default(), 0);
         for part in parts {
             if let Contents::Frame(frame) = &part.contents {
-                frame.survey(&part.columns, &mut surveys);
+                frame.infer_formats(&part.columns, &mut inferences);
             }
             let Contents::Parquet { rows } = part.contents else { continue };
             let (path, file) = (&part.file.path, part.reopen()?);
             let header = ParquetHeader::read(path, &file)?;
-            header.survey(path, &file, &part.columns, (rows_before, look), &mut surveys)?;
+            header.infer_formats(path, &file, &part.columns, (rows_before, depth), &mut inferences)?;
             let folders = part.found.values_of(&part.file.folders);
-            surveys.note_folders(&part.columns, part.found.in_file(), &folders, rows_before + 1);
+            inferences.observe_folders(&part.columns, part.found.in_file(), &folders, rows_before + 1);
             rows_before += rows;
         }
-        surveys.finish(path, &parts[0].columns, &options.text)
+        inferences.finish(path, &parts[0].columns, &options.text)
     };
-    match survey(Look::AtLimits) {
+    match inference(ScanDepth::Statistics) {
         // Repeat with a full scan, so that the error has row numbers.
-        Err(LoadError::Unit { .. }) => survey(Look::AtAll),
+        Err(LoadError::Unit { .. }) => inference(ScanDepth::AllValues),
         found => found,
     }
 }
 
 /// Finishes format inference for CSV files. A column has the same format in all parts. Also returns notes on what was
 /// guessed or skipped.
-pub(super) fn spelled(
+pub(super) fn finish_inference(
     path: &Path,
-    parts: Vec<Part<TableSurvey>>,
+    parts: Vec<Part<TableInference>>,
     options: &LoadOptions,
 ) -> Result<(Vec<Part>, Vec<String>), LoadError> {
-    let mut surveys = parts.iter().filter_map(|part| match &part.contents {
+    let mut inferences = parts.iter().filter_map(|part| match &part.contents {
         Contents::Csv(csv) => Some(&csv.1.columns),
         Contents::Parquet { .. } | Contents::Frame(_) | Contents::Table(_) => None,
     });
-    let all = surveys.next().map(|first| {
+    let all = inferences.next().map(|first| {
         let mut all = first.clone();
-        surveys.for_each(|later| all.merge(later));
+        inferences.for_each(|later| all.merge(later));
         all
     });
-    let (are_many, mut told, mut notes) = (parts.len() > 1, BTreeSet::new(), Vec::new());
-    let finish = |part: Part<TableSurvey>| {
+    let (are_many, mut seen, mut notes) = (parts.len() > 1, BTreeSet::new(), Vec::new());
+    let finish = |part: Part<TableInference>| {
         let Part { file, stamp, found, columns, contents } = part;
         let contents = match (contents, &all) {
             (Contents::Csv(csv), Some(all)) => {
-                let (csv, survey) = *csv;
+                let (csv, inference) = *csv;
                 let (decimal, dates) = (options.text.decimal, options.text.dates);
                 let hints = Hints { delimiter: csv.dialect().delimiter, decimal, dates };
-                let (table, of_table) = survey.finish(path, &columns, all, &hints)?;
+                let (table, of_table) = inference.finish(path, &columns, all, &hints)?;
                 for note in csv.notes().iter().chain(&of_table) {
-                    if told.len() < NOTES_MAX && told.insert(note.clone()) {
+                    if seen.len() < NOTES_MAX && seen.insert(note.clone()) {
                         let name = file.path.strip_prefix(path).unwrap_or(&file.path).display();
                         notes.push(if are_many { format!("{name}: {note}") } else { note.clone() });
                     }
@@ -191,7 +195,7 @@ pub(super) fn spelled(
     Ok((parts, notes))
 }
 
-impl Part<TableSurvey> {
+impl Part<TableInference> {
     /// A frame in place of a file. `name` stands for it in messages.
     pub fn of_frame(frame: Frame, name: &Path, group: &FeatureGroup, options: &LoadOptions) -> Result<Self, LoadError> {
         let found = Arc::new(frame.columns());
@@ -203,7 +207,7 @@ impl Part<TableSurvey> {
 
     /// `before` is the previous part, which usually has the same columns. `lines_before` counts the lines of all
     /// earlier parts.
-    fn look(
+    fn inspect(
         file: PartFile,
         group: &FeatureGroup,
         options: &LoadOptions,
@@ -239,8 +243,8 @@ impl Part<TableSurvey> {
                 let csv = open_csv(&file, compression, group, options)?;
                 let (found, columns) =
                     columns_of(FileColumns { names: csv.names().to_vec(), is_text: true, ..FileColumns::default() })?;
-                let survey = empty_survey(&csv, &file, &found, &columns, lines_before);
-                let csv = survey_csv(csv, &survey, stamp.bytes)?;
+                let inference = empty_inference(&csv, &file, &found, &columns, lines_before);
+                let csv = scan_csv(csv, &inference, stamp.bytes)?;
                 (found, columns, Contents::Csv(Box::new(csv)))
             }
         };
@@ -296,10 +300,10 @@ impl Part {
 
     /// The column formats, in the order of [`crate::column_formats::read_columns`]. `formats` applies unless the part
     /// is CSV.
-    pub fn spellings<'a>(&'a self, units: &'a Units) -> Vec<&'a Spelling> {
+    pub fn value_formats<'a>(&'a self, formats: &'a ColumnFormats) -> Vec<&'a ValueFormat> {
         match &self.contents {
-            Contents::Parquet { .. } | Contents::Frame(_) | Contents::Table(_) => units.values().collect(),
-            Contents::Csv(csv) => csv.1.spellings().collect(),
+            Contents::Parquet { .. } | Contents::Frame(_) | Contents::Table(_) => formats.values().collect(),
+            Contents::Csv(csv) => csv.1.value_formats().collect(),
         }
     }
 
@@ -324,21 +328,25 @@ impl Part {
     }
 
     /// Starts reading the rows, with read-ahead.
-    pub fn rows(&self, units: &Arc<Units>, check: &Arc<RowCheck>) -> Result<Ahead<ColumnChunk>, LoadError> {
+    pub fn rows(
+        &self,
+        formats: &Arc<ColumnFormats>,
+        check: &Arc<RowCheck>,
+    ) -> Result<ReadAhead<ColumnChunk>, LoadError> {
         let (path, columns, check) = (&self.file.path, self.columns.clone(), check.clone());
         match &self.contents {
-            Contents::Frame(frame) => frame.chunks(columns, units.clone(), check),
+            Contents::Frame(frame) => frame.chunks(columns, formats.clone(), check),
             Contents::Table(data) => data.chunks(check),
             Contents::Parquet { .. } => {
                 let folders = self.found.values_of(&self.file.folders);
                 let file = self.reopen()?;
                 let header = ParquetHeader::read(path, &file)?;
-                parquet_file::rows(path, file, header, folders, columns, units.clone(), check)
+                parquet_file::rows(path, file, header, folders, columns, formats.clone(), check)
             }
             Contents::Csv(csv) => {
                 let (blocks, table) = (Mutex::new(csv.0.blocks_of(self.reopen()?)?), csv.1.clone());
-                Ahead::new(self.stamp.bytes, 1, move |turn| {
-                    let block = turn.at(0, || blocks.lock().unwrap_or_else(PoisonError::into_inner).next())??;
+                ReadAhead::new(self.stamp.bytes, 1, move |task| {
+                    let block = task.in_order(0, || blocks.lock().unwrap_or_else(PoisonError::into_inner).next())??;
                     Some(block.map(|block| table.rows(&block, &columns, &check)))
                 })
             }
@@ -346,12 +354,12 @@ impl Part {
     }
 
     /// The rows of a CSV file as labels; see [`Table::labels`].
-    pub fn labels(&self) -> Result<Ahead<Vec<ValueColumn>>, LoadError> {
+    pub fn labels(&self) -> Result<ReadAhead<Vec<ValueColumn>>, LoadError> {
         let Contents::Csv(csv) = &self.contents else { unreachable!("labels come from survey_all") };
         let (blocks, table) = (Mutex::new(csv.0.blocks_of(self.reopen()?)?), csv.1.clone());
         let (path, columns) = (self.file.path.clone(), self.columns.clone());
-        Ahead::new(self.stamp.bytes, 1, move |turn| {
-            let block = turn.at(0, || locked(&blocks).next())??;
+        ReadAhead::new(self.stamp.bytes, 1, move |task| {
+            let block = task.in_order(0, || locked(&blocks).next())??;
             let invalid = |why| LoadError::Csv { path: path.clone(), why };
             Some(block.and_then(|block| table.labels(&block, &columns).map_err(invalid)))
         })
@@ -399,47 +407,47 @@ pub(super) fn open_csv(
     });
     let required = required.collect();
     let (delimiter, encoding) = (options.text.delimiter, options.text.encoding.clone());
-    CsvFile::packed(&file.origin, &file.path, compression, &CsvOptions { wanted, required, delimiter, encoding })
+    CsvFile::open_from(&file.origin, &file.path, compression, &CsvOptions { wanted, required, delimiter, encoding })
 }
 
 /// The initial state for the first pass over a CSV file.
-fn empty_survey(
+fn empty_inference(
     csv: &CsvFile,
     file: &PartFile,
     found: &FileColumns,
     columns: &Columns,
     lines_before: u64,
-) -> TableSurvey {
-    TableSurvey::new((csv.names(), csv.width()), found.values_of(&file.folders), columns, lines_before)
+) -> TableInference {
+    TableInference::new((csv.names(), csv.width()), found.values_of(&file.folders), columns, lines_before)
 }
 
 /// Runs the first pass over all records, so that each column has one format from the first row on. `empty` is the
 /// initial state.
-fn survey_of(csv: &CsvFile, empty: &TableSurvey, bytes: u64) -> Result<TableSurvey, LoadError> {
+fn infer_table(csv: &CsvFile, empty: &TableInference, bytes: u64) -> Result<TableInference, LoadError> {
     let (blocks, new) = (Mutex::new(csv.blocks()?), empty.clone());
-    let surveys = Ahead::new(bytes, 1, move |turn| {
-        let block = turn.at(0, || blocks.lock().unwrap_or_else(PoisonError::into_inner).next())??;
+    let inferences = ReadAhead::new(bytes, 1, move |task| {
+        let block = task.in_order(0, || blocks.lock().unwrap_or_else(PoisonError::into_inner).next())??;
         Some(block.map(|block| {
-            let mut survey = new.clone();
-            survey.note(&block);
-            survey
+            let mut inference = new.clone();
+            inference.observe(&block);
+            inference
         }))
     })?;
     let mut all = empty.clone();
-    for later in surveys {
+    for later in inferences {
         all.merge(&later?);
     }
     Ok(all)
 }
 
 /// Like [`infer_table`], and also detects how quotes are escaped.
-fn survey_csv(csv: CsvFile, empty: &TableSurvey, bytes: u64) -> Result<(CsvFile, TableSurvey), LoadError> {
-    let found = survey_of(&csv, empty, bytes)?;
+fn scan_csv(csv: CsvFile, empty: &TableInference, bytes: u64) -> Result<(CsvFile, TableInference), LoadError> {
+    let found = infer_table(&csv, empty, bytes)?;
     // Records that are malformed with doubled quotes may be valid with backslash escapes.
-    if found.faults > 0
+    if found.malformed > 0
         && let Some(other) = csv.with_backslashes()
-        && let Ok(again) = survey_of(&other, empty, bytes)
-        && again.faults == 0
+        && let Ok(again) = infer_table(&other, empty, bytes)
+        && again.malformed == 0
     {
         return Ok((other, again));
     }
@@ -458,14 +466,14 @@ fn digest_of(file: File, path: &Path) -> Result<u128, LoadError> {
     let bytes = file.stamp.bytes;
     let (hash, spare) = (Arc::new(Mutex::new(Xxh3Default::new())), Mutex::new(Vec::new()));
     let (summed, path) = (hash.clone(), path.to_owned());
-    let blocks = Ahead::new(bytes, 1, move |turn| {
+    let blocks = ReadAhead::new(bytes, 1, move |task| {
         let mut block: Vec<u8> = locked(&spare).pop().unwrap_or_default();
-        let room = room(&mut block, BLOCK_BYTES);
-        let read = match file.read_sequential(&mut block[room.clone()], turn.number * BLOCK_BYTES as u64) {
+        let range = page_aligned(&mut block, BLOCK_BYTES);
+        let read = match file.read_sequential(&mut block[range.clone()], task.number * BLOCK_BYTES as u64) {
             Ok(read) => read,
             Err(reason) => return Some(Err(failed(&path, reason))),
         };
-        turn.at(0, || locked(&summed).update(&block[room.start..room.start + read]))?;
+        task.in_order(0, || locked(&summed).update(&block[range.start..range.start + read]))?;
         locked(&spare).push(block);
         // The caller detects a growing file by its stamp.
         (read > 0).then_some(Ok(()))

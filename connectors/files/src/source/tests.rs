@@ -76,8 +76,8 @@ fn a_row_whose_value_cannot_be_kept_in_its_storage_is_a_bad_row_and_the_others_a
     let path = write(&dir, "x.csv", lines.join("\n"));
     let (rows, bad) = read(&path, &group, 10).unwrap();
     assert_eq!(rows.iter().map(|row| row.line).collect::<Vec<_>>(), [2, 5], "binary16 has a NaN");
-    let told: Vec<_> = bad.iter().map(|bad| (bad.line, bad.reason.as_str())).collect();
-    let [(3, share), (4, taste)] = told[..] else { panic!("{told:?}") };
+    let outcome: Vec<_> = bad.iter().map(|bad| (bad.line, bad.reason.as_str())).collect();
+    let [(3, share), (4, taste)] = outcome[..] else { panic!("{outcome:?}") };
     assert!(
         share.starts_with("column share: the value is 65505.0, but float16 only stores values up to 65504.0"),
         "{share}"
@@ -158,7 +158,7 @@ fn lines_are_counted_over_blank_lines_and_to_a_file_without_a_last_line_feed() {
 }
 
 #[test]
-fn csv_bytes_that_are_no_text_and_values_that_are_too_long_make_bad_rows() {
+fn invalid_bytes_and_oversized_values_make_bad_rows() {
     let dir = tempfile::tempdir().unwrap();
     let group = group(&[("id", KeyType::String)], &[("a", "String"), ("b", "FixedArray<Float32, 2>")], None);
     let mut text = b"id,a,b\nx,\xff,\n\xc3\xa4,1,\n".to_vec();
@@ -378,7 +378,7 @@ fn a_column_that_cannot_have_a_fitting_value_is_refused_before_any_row_is_read()
 }
 
 #[test]
-fn files_that_are_no_feature_files_are_named_with_what_is_wrong() {
+fn unusable_files_are_rejected_with_their_path_and_the_reason() {
     let dir = tempfile::tempdir().unwrap();
     let group = one_int("a");
     let good = parquet(vec![("id", Arc::new(Int64Array::from(vec![1]))), ("a", Arc::new(Int32Array::from(vec![1])))]);

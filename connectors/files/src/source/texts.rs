@@ -5,25 +5,25 @@ use super::*;
 use stoa_protocol::key::{KeyType, decode_key};
 
 /// Describes the result of reading a CSV file: its rows, row errors and notes, or why it is rejected.
-fn told(key: (&str, KeyType), features: &[(&str, &str)], event_time: Option<&str>, text: &str) -> String {
+fn outcome(key: (&str, KeyType), features: &[(&str, &str)], event_time: Option<&str>, text: &str) -> String {
     let dir = tempfile::tempdir().unwrap();
     let (path, group) = (write(&dir, "f.csv", text), group(&[key], features, event_time));
     let source = match SourceFile::open(&path, &group, LoadOptions::new(NOW)) {
         Ok(source) => source,
         Err(error) => return error.to_string(),
     };
-    let mut told = Vec::new();
+    let mut outcome = Vec::new();
     for chunk in source.chunks(100).unwrap().map(Result::unwrap) {
         let key = |row: &crate::LoadRow| decode_key(&group.entity.key_types(), &row.key).unwrap().remove(0);
-        told.extend(chunk.rows.iter().map(|row| format!("{:?} {:?}", key(row), row.values)));
-        told.extend(chunk.bad.iter().map(|bad| format!("line {}: {}", bad.line, bad.reason)));
+        outcome.extend(chunk.rows.iter().map(|row| format!("{:?} {:?}", key(row), row.values)));
+        outcome.extend(chunk.bad.iter().map(|bad| format!("line {}: {}", bad.line, bad.reason)));
     }
-    told.extend(source.notes().iter().map(|note| format!("note: {note}")));
-    told.join("\n")
+    outcome.extend(source.notes().iter().map(|note| format!("note: {note}")));
+    outcome.join("\n")
 }
 
 #[test]
-fn what_is_no_number_or_no_longer_one_is_a_bad_row() {
+fn invalid_and_spreadsheet_rounded_numbers_make_bad_rows() {
     let (id, cut) = (("id", KeyType::Int64), "it appears to have been rounded by a spreadsheet");
     for (ty, event_time, text, wanted) in [
         ("Int64", None, "id,a\n1,100-249\n", "line 2: column a: \"100-249\" is not a value of type Int64"),
@@ -37,8 +37,8 @@ fn what_is_no_number_or_no_longer_one_is_a_bad_row() {
         ("Date", None, "id,a\n1,23/01/01\n2,23/02/01\n3,24/03/01\n", "--dates"),
         ("Binary", None, "id,a\n1,\\x\n2,\\x0a\n3,\n", "Int(1) [Binary([])]\nInt(2) [Binary([10])]\nInt(3) [Null]"),
     ] {
-        let told = told(id, &[("a", ty)], event_time, text);
-        assert!(told.contains(wanted), "{text}{told}\nshould have\n{wanted}");
+        let outcome = outcome(id, &[("a", ty)], event_time, text);
+        assert!(outcome.contains(wanted), "{text}{outcome}\nshould have\n{wanted}");
     }
 }
 
@@ -59,12 +59,12 @@ fn texts_keep_their_blanks_unless_the_header_has_them_too() {
         ("\"name\",\"a\",\"b\"\n\"Ann\",\"1\",\"\"\n", "String(\"Ann\") [Int(1), Null]"),
         ("\"name\",\"a\",\"b\"\n\"Ann\",1,\"\"\n", "String(\"Ann\") [Int(1), String(\"\")]"),
     ] {
-        assert_eq!(told(key, &features, None, text), wanted, "{text}");
+        assert_eq!(outcome(key, &features, None, text), wanted, "{text}");
     }
 }
 
 #[test]
-fn no_row_is_taken_for_a_line_beside_the_table() {
+fn data_rows_are_never_skipped_as_annotations() {
     let (id, features) = (("id", KeyType::Int64), [("a", "Int64"), ("b", "String")]);
     let null = "key column id: the key is null";
     for (text, wanted) in [
@@ -92,13 +92,13 @@ fn no_row_is_taken_for_a_line_beside_the_table() {
         ("id,a,\n1,5,6,\n", "line 2: 4 fields where the header has 2".into()),
         ("1,5,x\n2,6,y\n", "None of them is a column of test/g@1: if they are values, the file has no header".into()),
     ] {
-        let told = told(id, &features, None, text);
-        assert!(told.contains(&wanted), "{text}{told}\nshould have\n{wanted}");
+        let outcome = outcome(id, &features, None, text);
+        assert!(outcome.contains(&wanted), "{text}{outcome}\nshould have\n{wanted}");
     }
 }
 
 #[test]
-fn a_row_that_lost_its_key_is_told_from_a_sum_and_a_note() {
+fn a_row_without_a_key_is_distinguished_from_totals_and_notes() {
     let (id, features) = (("id", KeyType::Int64), [("brand", "String"), ("price", "Float64")]);
     let null = "key column id: the key is null";
     for (text, wanted) in [
@@ -116,21 +116,21 @@ fn a_row_that_lost_its_key_is_told_from_a_sum_and_a_note() {
             "note: skipped line 3 below the data rows: \"Source: the shop\"".into(),
         ),
     ] {
-        let told = told(id, &features, None, text);
-        assert!(told.contains(&wanted), "{text}{told}\nshould have\n{wanted}");
+        let outcome = outcome(id, &features, None, text);
+        assert!(outcome.contains(&wanted), "{text}{outcome}\nshould have\n{wanted}");
     }
 }
 
 #[test]
-fn a_line_within_the_table_is_no_key() {
+fn a_continuation_line_is_not_a_key() {
     // An unquoted string contains a line break.
     let text = "sku,comment\na,first line\nsecond line\nb,x\n";
-    let told = told(("sku", KeyType::String), &[("comment", "String")], None, text);
-    assert!(told.contains("line 3: 1 fields where the header has 2"), "{told}");
+    let outcome = outcome(("sku", KeyType::String), &[("comment", "String")], None, text);
+    assert!(outcome.contains("line 3: 1 fields where the header has 2"), "{outcome}");
 }
 
 #[test]
-fn sums_are_none_whatever_they_are_called() {
+fn totals_are_skipped_in_any_language() {
     let (id, name) = (("id", KeyType::Int64), ("id", KeyType::String));
     let below = |text: &str| format!("note: skipped line 3 below the data rows: {text:?}");
     for (key, event_time, text, wanted) in [
@@ -149,8 +149,8 @@ fn sums_are_none_whatever_they_are_called() {
         (id, None, "id,a\n1,5\nx,5\n", "line 3: key column id: \"x\" is not a key of type Int64".into()),
         (name, None, "id,a\nx,5\nTotal,5\n", "String(\"Total\") [Int(5)]".into()),
     ] {
-        let told = told(key, &[("a", "Int64")], event_time, text);
-        assert!(told.contains(&wanted), "{text}{told}\nshould have\n{wanted}");
+        let outcome = outcome(key, &[("a", "Int64")], event_time, text);
+        assert!(outcome.contains(&wanted), "{text}{outcome}\nshould have\n{wanted}");
     }
 }
 
@@ -165,16 +165,16 @@ fn rows_may_lack_their_last_fields_unless_the_file_was_cut_off_in_them() {
         (Some("at"), "id,at,a,b\n1,2020-01-01\n", "Int(1) [Null, Null]".into()),
         (Some("at"), "id,a,b,at\n1,5,x,2020-01-01\n2,6\n", "line 3: 2 fields where the header has 4".into()),
     ] {
-        let told = told(id, &features, event_time, text);
+        let outcome = outcome(id, &features, event_time, text);
         assert!(
-            told.starts_with(&wanted) || told.contains(&format!("\n{wanted}")),
-            "{text}{told}\nshould have\n{wanted}"
+            outcome.starts_with(&wanted) || outcome.contains(&format!("\n{wanted}")),
+            "{text}{outcome}\nshould have\n{wanted}"
         );
     }
 }
 
 #[test]
-fn a_number_whose_comma_divides_fields_is_told_from_a_separator_at_the_end() {
+fn a_split_number_is_distinguished_from_a_trailing_delimiter() {
     let (id, features) = (("id", KeyType::Int64), [("amount", "Float64"), ("note", "String")]);
     for (text, wanted) in [
         (
@@ -200,12 +200,12 @@ fn a_number_whose_comma_divides_fields_is_told_from_a_separator_at_the_end() {
         ),
         ("id,amount,note,\n1,12,50,\n", "Int(1) [Float64(12.0), String(\"50\")]"),
     ] {
-        assert_eq!(told(id, &features, None, text), wanted, "{text}");
+        assert_eq!(outcome(id, &features, None, text), wanted, "{text}");
     }
 }
 
 #[test]
-fn missing_texts_are_known_by_the_words_for_missing_numbers() {
+fn null_markers_in_numeric_columns_apply_to_strings() {
     let (id, name) = (("id", KeyType::Int64), ("id", KeyType::String));
     let features = [("a", "Int64"), ("b", "String")];
     for (key, text, wanted) in [
@@ -226,12 +226,12 @@ fn missing_texts_are_known_by_the_words_for_missing_numbers() {
             "String(\"NA\") [Int(5), String(\"x\")]\nline 2: key column id: the key is null\nline 3: key column id: the key is null",
         ),
     ] {
-        assert_eq!(told(key, &features, None, text), wanted, "{text}");
+        assert_eq!(outcome(key, &features, None, text), wanted, "{text}");
     }
 }
 
 #[test]
-fn texts_that_were_numbers_are_refused_as_keys_if_they_lost_digits_and_told_of_else() {
+fn rounded_numbers_are_rejected_as_string_keys_and_noted_elsewhere() {
     let (sku, features) = (("sku", KeyType::String), [("ean", "String")]);
     let cut =
         "appears to have been rounded by a spreadsheet; format the column to show all digits and save the file again";
@@ -252,14 +252,14 @@ fn texts_that_were_numbers_are_refused_as_keys_if_they_lost_digits_and_told_of_e
                 .into(),
         ),
     ] {
-        assert_eq!(told(sku, &features, None, text), wanted, "{text}");
+        assert_eq!(outcome(sku, &features, None, text), wanted, "{text}");
     }
 }
 
 #[test]
-fn a_header_that_begins_like_another_format_is_one() {
+fn a_header_may_start_with_the_magic_of_another_format() {
     for name in ["PARENT_ID", "PAR1", "ORCID", "SEQ", "FEA1", "BZh", "ARROW1", "id_name_DUCK"] {
-        let told = told((name, KeyType::Int64), &[("a", "Int64")], None, &format!("{name},a\n1,5\n"));
-        assert_eq!(told, "Int(1) [Int(5)]", "{name}");
+        let outcome = outcome((name, KeyType::Int64), &[("a", "Int64")], None, &format!("{name},a\n1,5\n"));
+        assert_eq!(outcome, "Int(1) [Int(5)]", "{name}");
     }
 }

@@ -15,7 +15,7 @@ const NOON_S: i64 = 1_577_880_000;
 
 /// Reads numbers as event times, with a unit from the definition or the options. Returns the results for CSV and for
 /// Parquet.
-fn event_times(numbers: &[i64], defined: Option<Unit>, said: Option<Unit>) -> [Result<Vec<i64>, String>; 2] {
+fn event_times(numbers: &[i64], defined: Option<Unit>, specified: Option<Unit>) -> [Result<Vec<i64>, String>; 2] {
     let dir = tempfile::tempdir().unwrap();
     let mut group = group(&[("id", KeyType::Int64)], &[("a", "Int64")], Some("at"));
     group.event_time_unit = defined;
@@ -25,7 +25,7 @@ fn event_times(numbers: &[i64], defined: Option<Unit>, said: Option<Unit>) -> [R
     let times: ArrayRef = Arc::new(Int64Array::from(numbers.to_vec()));
     let parquet = write(&dir, "f.parquet", parquet(vec![("id", ids.clone()), ("a", ids), ("at", times)]));
     [csv, parquet].map(|path| {
-        let units = said.map(|unit| ("at".to_owned(), unit)).into_iter().collect();
+        let units = specified.map(|unit| ("at".to_owned(), unit)).into_iter().collect();
         let options = LoadOptions { text: TextOptions { units, ..TextOptions::default() }, ..LoadOptions::new(NOW) };
         let source = SourceFile::open(path, &group, options).map_err(|error| error.to_string())?;
         let chunk = source.column_chunks().unwrap().next().unwrap().unwrap();
@@ -46,7 +46,7 @@ fn the_unit_of_a_definition_is_that_of_the_numbers() {
 }
 
 #[test]
-fn a_unit_of_a_definition_that_no_number_fits_is_refused_unless_the_caller_says_it_too() {
+fn an_implausible_defined_unit_is_rejected_unless_an_option_confirms_it() {
     let numbers = [NOON_S + 1, NOON_S + 2];
     let refused = event_times(&numbers, Some(Unit::Millis), None);
     for (refused, line) in refused.into_iter().zip([2, 1]) {
@@ -58,9 +58,13 @@ fn a_unit_of_a_definition_that_no_number_fits_is_refused_unless_the_caller_says_
         let message = refused.unwrap_err();
         assert!(message.ends_with(&wanted), "{message}\nshould have\n{wanted}");
     }
-    for (said, per_unit) in [(Unit::Seconds, 1_000_000), (Unit::Millis, 1_000)] {
+    for (specified, per_unit) in [(Unit::Seconds, 1_000_000), (Unit::Millis, 1_000)] {
         let wanted = numbers.map(|number| number * per_unit).to_vec();
-        assert_eq!(event_times(&numbers, Some(Unit::Millis), Some(said)), [Ok(wanted.clone()), Ok(wanted)], "{said}");
+        assert_eq!(
+            event_times(&numbers, Some(Unit::Millis), Some(specified)),
+            [Ok(wanted.clone()), Ok(wanted)],
+            "{specified}"
+        );
     }
 }
 

@@ -195,7 +195,7 @@ fn newest_rows(table: &mut Choice, wanted: &[Row], check: &Arc<RowCheck>) -> Res
 fn content_of(chunk: &ColumnChunk, at: usize, bytes: &mut Vec<u8>) -> u64 {
     bytes.clear();
     // The event time of an invalid row may be undefined.
-    match fault_of(chunk, at) {
+    match error_of(chunk, at) {
         Some(reason) => bytes.extend_from_slice(reason.as_bytes()),
         None => bytes.extend_from_slice(&chunk.rows.event_times[at].to_le_bytes()),
     }
@@ -206,7 +206,7 @@ fn content_of(chunk: &ColumnChunk, at: usize, bytes: &mut Vec<u8>) -> u64 {
     xxh3_64(bytes)
 }
 
-fn fault_of(chunk: &ColumnChunk, at: usize) -> Option<&str> {
+fn error_of(chunk: &ColumnChunk, at: usize) -> Option<&str> {
     let found = chunk.bad.binary_search_by_key(&chunk.lines[at], |bad| bad.line);
     found.ok().map(|found| chunk.bad[found].reason.as_str())
 }
@@ -216,7 +216,7 @@ impl Row {
 
     fn of(chunk: &ColumnChunk, at: usize, file: u32) -> Self {
         let (key, time_us) = (xxh3_128(chunk.rows.keys.get(at)), chunk.rows.event_times[at]);
-        let (index, is_valid) = (chunk.lines[at] - 1, fault_of(chunk, at).is_none());
+        let (index, is_valid) = (chunk.lines[at] - 1, error_of(chunk, at).is_none());
         Self { key, content: 0, is_added: false, file, index, time_us, is_valid }
     }
 

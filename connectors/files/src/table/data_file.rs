@@ -11,14 +11,14 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{Column, ListedFile, Shape, TableReader};
 use crate::arrow_rows::check_types;
-use crate::column_formats::{UnitSurveys, Units, read_columns};
+use crate::column_formats::{ColumnFormats, FormatInferences, read_columns};
 use crate::columns::Columns;
 use crate::origin::{File, Stamp};
-use crate::parquet_file::{self, Look, ParquetHeader};
+use crate::parquet_file::{self, ParquetHeader, ScanDepth};
 use crate::parts::PartFile;
-use crate::read_ahead::Ahead;
+use crate::read_ahead::ReadAhead;
 use crate::row::RowCheck;
-use crate::value_format::Spelling;
+use crate::value_format::ValueFormat;
 use crate::{ColumnChunk, LoadError};
 
 /// Which rows of a change data file are meant.
@@ -40,7 +40,7 @@ pub(crate) struct DataFile {
     /// Partition values, and nulls for the columns that the file predates.
     constants: Vec<Option<String>>,
     nested: Vec<(usize, Shape)>,
-    pub units: Arc<Units>,
+    pub formats: Arc<ColumnFormats>,
     /// If the rows stand for removed keys: whether these are deleted, or get nulls.
     pub removal: Option<RowOp>,
     /// The event time of that removal, unless the row is newer.
@@ -56,25 +56,25 @@ impl TableReader<'_> {
         side: Side,
     ) -> Result<Vec<DataFile>, LoadError> {
         self.check_columns(schema)?;
-        let open = |look: Look| {
-            let (mut files, mut surveys, mut rows_before) = (Vec::<DataFile>::new(), UnitSurveys::default(), 0);
+        let open = |depth: ScanDepth| {
+            let (mut files, mut inferences, mut rows_before) = (Vec::<DataFile>::new(), FormatInferences::default(), 0);
             for listed in listed {
                 let (mut data, header, file) = self.origin.checked(self.open_file(listed, schema, side))?;
-                header.survey(&data.file.path, &file, &data.columns, (rows_before, look), &mut surveys)?;
-                surveys.note_folders(&data.columns, data.stored, &data.constants, rows_before + 1);
+                header.infer_formats(&data.file.path, &file, &data.columns, (rows_before, depth), &mut inferences)?;
+                inferences.observe_folders(&data.columns, data.stored, &data.constants, rows_before + 1);
                 rows_before += data.rows();
                 if let Some(last) = files.last().filter(|last| last.columns == data.columns) {
                     data.columns = last.columns.clone();
                 }
                 files.extend(Some(data).filter(|data| data.rows() > 0));
             }
-            let units = Arc::new(surveys.finish(self.path, self.columns, &self.options.text)?);
-            files.iter_mut().for_each(|file| file.units = units.clone());
+            let formats = Arc::new(inferences.finish(self.path, self.columns, &self.options.text)?);
+            files.iter_mut().for_each(|file| file.formats = formats.clone());
             Ok(files)
         };
-        match open(Look::AtLimits) {
+        match open(ScanDepth::Statistics) {
             // The limits in a footer include deleted rows.
-            Err(LoadError::Unit { .. }) => open(Look::AtAll),
+            Err(LoadError::Unit { .. }) => open(ScanDepth::AllValues),
             other => other,
         }
     }
@@ -113,10 +113,10 @@ impl TableReader<'_> {
         let read = header.read_of(&columns);
         check_types(self.path, &read, &header.types(&read), &columns)?;
         let file = PartFile { origin: self.origin.clone(), path, folders: Vec::new() };
-        let (stamp, columns, units) = (opened.stamp, Arc::new(columns), Arc::default());
+        let (stamp, columns, formats) = (opened.stamp, Arc::new(columns), Arc::default());
         let removed_us = listed.removed_us.filter(|_| self.table.removes_at_commit);
         let data =
-            DataFile { file, stamp, selection, columns, stored, constants, nested, units, removal: None, removed_us };
+            DataFile { file, stamp, selection, columns, stored, constants, nested, formats, removal: None, removed_us };
         Ok((data, header, opened))
     }
 }
@@ -128,7 +128,7 @@ impl DataFile {
     }
 
     /// The selected rows. Their lines count all stored rows.
-    pub fn chunks(&self, check: Arc<RowCheck>) -> Result<Ahead<ColumnChunk>, LoadError> {
+    pub fn chunks(&self, check: Arc<RowCheck>) -> Result<ReadAhead<ColumnChunk>, LoadError> {
         let PartFile { origin, path, .. } = &self.file;
         let file = origin.open(path).map_err(|reason| LoadError::Read { path: path.clone(), reason })?;
         if file.stamp != self.stamp {
@@ -137,7 +137,15 @@ impl DataFile {
         let mut header = ParquetHeader::read(path, &file)?;
         header.select(&self.selection);
         header.nested.clone_from(&self.nested);
-        parquet_file::rows(path, file, header, self.constants.clone(), self.columns.clone(), self.units.clone(), check)
+        parquet_file::rows(
+            path,
+            file,
+            header,
+            self.constants.clone(),
+            self.columns.clone(),
+            self.formats.clone(),
+            check,
+        )
     }
 
     /// A table never changes a file, so its path stands for its bytes.
@@ -155,12 +163,12 @@ impl DataFile {
 
     /// Reads null for the features of `all`.
     pub(super) fn into_removal(mut self, all: &Columns, op: RowOp) -> Self {
-        let (columns, units) = (Arc::make_mut(&mut self.columns), Arc::make_mut(&mut self.units));
+        let (columns, formats) = (Arc::make_mut(&mut self.columns), Arc::make_mut(&mut self.formats));
         columns.features.clone_from(&all.features);
         columns.features.iter_mut().for_each(|feature| feature.column = self.stored + self.constants.len());
         self.constants.push(None);
         for column in read_columns(all) {
-            units.entry(column.role).or_insert_with(|| Spelling::plain(column.wanted));
+            formats.entry(column.role).or_insert_with(|| ValueFormat::plain(column.wanted));
         }
         Self { removal: Some(op), ..self }
     }

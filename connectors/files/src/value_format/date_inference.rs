@@ -11,11 +11,11 @@ use crate::csv::shown;
 
 /// Collects evidence from the dates whose text does not determine their order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct DateSurvey {
+pub(super) struct DateInference {
     /// For each of [`ORDERS`], the first date that is invalid in it.
-    against: [Option<Example>; 3],
+    counterexamples: [Option<Example>; 3],
     /// The first date whose value differs between day-first and month-first.
-    open: Option<Example>,
+    ambiguous: Option<Example>,
     first: Option<Example>,
     /// Whether any date has a separator other than dots, which allows month-first.
     undotted: bool,
@@ -29,27 +29,27 @@ const EDGES: u128 = 1 << 1 | 1 << 28 | 1 << 29 | 1 << 30 | 1 << 31;
 
 const ORDERS: [DateOrder; 3] = [DateOrder::DayFirst, DateOrder::MonthFirst, DateOrder::YearFirst];
 
-impl DateSurvey {
+impl DateInference {
     /// Observes a date. One that is invalid in every order is ignored here, and later makes its row invalid.
-    pub fn note(&mut self, date: Triple, text: &str, line: u64) {
+    pub fn observe(&mut self, date: Triple, text: &str, line: u64) {
         if !ORDERS.into_iter().any(|order| date.is_possible(order)) {
             return;
         }
-        let example = |place: &mut Option<Example>| {
-            if place.is_none() {
-                *place = Some(Example::new(text, line));
+        let example = |slot: &mut Option<Example>| {
+            if slot.is_none() {
+                *slot = Some(Example::new(text, line));
             }
         };
         example(&mut self.first);
-        for (order, against) in ORDERS.into_iter().zip(&mut self.against) {
+        for (order, counterexamples) in ORDERS.into_iter().zip(&mut self.counterexamples) {
             if !date.is_possible(order) {
-                example(against);
+                example(counterexamples);
             }
         }
         if !date.dotted {
             self.undotted = true;
             if date.first.value != date.second.value {
-                example(&mut self.open);
+                example(&mut self.ambiguous);
             }
         }
         self.begins |= 1 << date.first.value.min(127);
@@ -68,8 +68,8 @@ impl DateSurvey {
                 mine.clone_from(other);
             }
         };
-        self.against.iter_mut().zip(&later.against).for_each(|(mine, other)| first(mine, other));
-        first(&mut self.open, &later.open);
+        self.counterexamples.iter_mut().zip(&later.counterexamples).for_each(|(mine, other)| first(mine, other));
+        first(&mut self.ambiguous, &later.ambiguous);
         first(&mut self.first, &later.first);
         self.undotted |= later.undotted;
         self.begins |= later.begins;
@@ -79,29 +79,29 @@ impl DateSurvey {
     /// Returns the column's date order, or a message if it is ambiguous or inconsistent.
     pub fn finish(&self) -> Result<DateOrder, String> {
         let Some(first) = &self.first else { return Ok(DateOrder::DayFirst) };
-        let [day, month, year] = &self.against;
+        let [day, month, year] = &self.counterexamples;
         let are_edges = self.ends & !EDGES == 0;
         let may_have_year_first = year.is_none() && (are_edges || self.begins.count_ones() <= self.ends.count_ones());
-        let ask = |example: &Example, what: &str, options: &str| {
+        let ambiguity = |example: &Example, what: &str, options: &str| {
             Err(format!("line {}: {} could be {what}; specify --dates {options}", example.line, shown(&example.text)))
         };
         match (day, month) {
             // Dotted dates are day-first, unless the last number varies more than the first.
             (None, _) if !self.undotted => {
                 match may_have_year_first && self.begins.count_ones() < self.ends.count_ones() {
-                    true => ask(first, "a date in either of two years", "day-first or year-first"),
+                    true => ambiguity(first, "a date in either of two years", "day-first or year-first"),
                     false => Ok(DateOrder::DayFirst),
                 }
             }
-            (None, None) => match &self.open {
-                Some(open) => ask(open, &open.readings(), "day-first or month-first"),
+            (None, None) => match &self.ambiguous {
+                Some(ambiguous) => ambiguity(ambiguous, &ambiguous.interpretations(), "day-first or month-first"),
                 None => Ok(DateOrder::DayFirst),
             },
             (None, Some(_)) if may_have_year_first => {
-                ask(first, "a date in either of two years", "day-first or year-first")
+                ambiguity(first, "a date in either of two years", "day-first or year-first")
             }
             (Some(_), None) if may_have_year_first => {
-                ask(first, "a date in either of two years", "month-first or year-first")
+                ambiguity(first, "a date in either of two years", "month-first or year-first")
             }
             (None, Some(_)) => Ok(DateOrder::DayFirst),
             (Some(_), None) => Ok(DateOrder::MonthFirst),
@@ -120,7 +120,7 @@ impl DateSurvey {
 
 impl Example {
     /// Describes the day-first and month-first interpretations of a date.
-    fn readings(&self) -> String {
+    fn interpretations(&self) -> String {
         const MONTHS: [&str; 12] = [
             "January",
             "February",
@@ -147,18 +147,18 @@ impl Example {
 
 #[cfg(test)]
 mod tests {
-    use super::super::date_time::{Day, Moment};
+    use super::super::date_time::{DateTime, Day};
     use super::*;
 
     fn order(dates: &str) -> Result<DateOrder, String> {
-        let mut survey = DateSurvey::default();
+        let mut inference = DateInference::default();
         for (date, line) in dates.split(' ').zip(2..) {
-            match Moment::parse(date).unwrap().day {
-                Day::Open(triple) => survey.note(triple, date, line),
+            match DateTime::parse(date).unwrap().day {
+                Day::Ambiguous(triple) => inference.observe(triple, date, line),
                 Day::Known(_) => {}
             }
         }
-        survey.finish()
+        inference.finish()
     }
 
     #[test]
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stays_open_is_asked_about_with_both_readings() {
+    fn ambiguous_dates_are_reported_with_both_interpretations() {
         assert_eq!(
             order("03/03/2026 03/04/2026"),
             Err("line 3: \"03/04/2026\" could be 3 April or 4 March; specify --dates day-first or month-first".into())

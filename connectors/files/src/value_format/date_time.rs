@@ -5,18 +5,18 @@
 
 use stoa_protocol::calendar::{DAY_US, day_of};
 
-use super::Unfit;
-use super::numbers::in_ascii;
+use super::ParseError;
+use super::numbers::to_ascii;
 use super::words::{is_weekday, month};
 
 /// A parsed date with an optional time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Moment {
+pub(super) struct DateTime {
     pub day: Day,
     /// Microseconds since local midnight.
-    pub clock_us: Option<i64>,
+    pub time_of_day_us: Option<i64>,
     /// The offset from UTC in microseconds, positive to the east.
-    pub ahead_us: i64,
+    pub offset_us: i64,
 }
 
 /// A parsed date.
@@ -25,7 +25,7 @@ pub(super) enum Day {
     /// Days since 1970-01-01.
     Known(i32),
     /// Three numbers whose meaning depends on the column's date order.
-    Open(Triple),
+    Ambiguous(Triple),
 }
 
 /// Three numbers that make a date.
@@ -74,23 +74,23 @@ impl DateOrder {
 }
 
 impl Part {
-    fn year(self) -> Result<i32, Unfit> {
+    fn year(self) -> Result<i32, ParseError> {
         match (self.digits, self.value) {
             (4, year) => Ok(year as i32),
             (2, year @ 0..=29) => Ok(2_000 + year as i32),
             (2, year @ 69..) => Ok(1_900 + year as i32),
             // Programs disagree about the century of these years, so any choice would be a guess.
             (2, year) => {
-                Err(Unfit::Because(format!("the year could be 19{year} or 20{year}; write it with four digits")))
+                Err(ParseError::Because(format!("the year could be 19{year} or 20{year}; write it with four digits")))
             }
-            _ => Err(Unfit::No),
+            _ => Err(ParseError::Invalid),
         }
     }
 }
 
 impl Triple {
     /// Returns the days since the Unix epoch under this order. For dotted dates, month-first is treated as day-first.
-    pub fn day(&self, order: DateOrder) -> Result<i32, Unfit> {
+    pub fn day(&self, order: DateOrder) -> Result<i32, ParseError> {
         let (year, month, day) = match order {
             DateOrder::YearFirst => (self.first, self.second, self.third),
             DateOrder::MonthFirst if !self.dotted => (self.third, self.first, self.second),
@@ -100,28 +100,28 @@ impl Triple {
         // year.
         let known = year.year();
         let any = known.as_ref().copied().unwrap_or(2_000);
-        let day = day_of(any, month.value, day.value).ok_or(Unfit::No)?;
+        let day = day_of(any, month.value, day.value).ok_or(ParseError::Invalid)?;
         known.map(|_| day)
     }
 
     /// Whether the date is valid in at least one century.
     pub fn is_possible(&self, order: DateOrder) -> bool {
-        !matches!(self.day(order), Err(Unfit::No))
+        !matches!(self.day(order), Err(ParseError::Invalid))
     }
 }
 
-impl Moment {
+impl DateTime {
     /// Parses any supported format except plain numbers.
-    pub fn parse(text: &str) -> Result<Self, Unfit> {
-        if let Some(moment) = Self::iso(text) {
-            return Ok(moment);
+    pub fn parse(text: &str) -> Result<Self, ParseError> {
+        if let Some(date_time) = Self::iso(text) {
+            return Ok(date_time);
         }
-        let text = in_ascii(text);
+        let text = to_ascii(text);
         let text = text.trim();
         let Some(colon) = text.find(':') else { return Self::without_colon(text) };
         let hour = text[..colon].bytes().rev().take_while(u8::is_ascii_digit).count();
         let (date, clock) = text.split_at(colon - hour);
-        let (clock_us, rest) = clock_of(clock).ok_or(Unfit::No)?;
+        let (time_of_day_us, rest) = parse_time_of_day(clock).ok_or(ParseError::Invalid)?;
         let date = date.trim_end_matches([' ', ',']);
         let date = date
             .strip_suffix(['T', 't'])
@@ -133,10 +133,10 @@ impl Moment {
             _ => (rest, None),
         };
         let day = match year {
-            Some(year) => date_of_text(&format!("{date} {year}"))?,
-            None => date_of_text(date)?,
+            Some(year) => parse_date(&format!("{date} {year}"))?,
+            None => parse_date(date)?,
         };
-        Ok(Self { day, clock_us: Some(clock_us), ahead_us: offset(zone)? })
+        Ok(Self { day, time_of_day_us: Some(time_of_day_us), offset_us: offset(zone)? })
     }
 
     /// Parses the ISO 8601 forms that most programs write: 2024-03-02, 2024-03-02T10:15:30.5Z, 2024-03-02 10:15:30+00.
@@ -150,46 +150,46 @@ impl Moment {
         }
         let day = Day::Known(day_of((two(0)? * 100 + two(2)?) as i32, two(5)?, two(8)?)?);
         if rest.is_empty() {
-            return Some(Self { day, clock_us: None, ahead_us: 0 });
+            return Some(Self { day, time_of_day_us: None, offset_us: 0 });
         }
         if !matches!(rest[0], b'T' | b't' | b' ') {
             return None;
         }
-        let (clock_us, zone) = clock_of(&text[11..]).or_else(|| hour_of(&text[11..]))?;
-        let ahead_us = if matches!(zone, "" | "Z") { 0 } else { offset(zone).ok()? };
-        Some(Self { day, clock_us: Some(clock_us), ahead_us })
+        let (time_of_day_us, zone) = parse_time_of_day(&text[11..]).or_else(|| parse_hour(&text[11..]))?;
+        let offset_us = if matches!(zone, "" | "Z") { 0 } else { offset(zone).ok()? };
+        Some(Self { day, time_of_day_us: Some(time_of_day_us), offset_us })
     }
 
     /// Parses text without a colon: dates, and compact timestamps such as 20240302T101530Z.
-    fn without_colon(text: &str) -> Result<Self, Unfit> {
+    fn without_colon(text: &str) -> Result<Self, ParseError> {
         let digits = text.bytes().take_while(u8::is_ascii_digit).count();
         let (date, rest) = text.split_at(digits);
         let clock = match digits {
             14 => Some((&date[8..], rest)),
             8 if !rest.is_empty() => rest.strip_prefix(['T', 't', ' ']).and_then(|clock| clock.split_at_checked(6)),
-            _ => return Ok(Self { day: date_of_text(text)?, clock_us: None, ahead_us: 0 }),
+            _ => return Ok(Self { day: parse_date(text)?, time_of_day_us: None, offset_us: 0 }),
         };
         let Some((clock, zone)) = clock else {
-            return Ok(Self { day: date_of_text(text)?, clock_us: None, ahead_us: 0 });
+            return Ok(Self { day: parse_date(text)?, time_of_day_us: None, offset_us: 0 });
         };
         let clock = match clock.is_ascii() {
             true => format!("{}:{}:{}{zone}", &clock[..2], &clock[2..4], &clock[4..]),
-            false => return Err(Unfit::No),
+            false => return Err(ParseError::Invalid),
         };
-        let (clock_us, zone) = clock_of(&clock).ok_or(Unfit::No)?;
-        Ok(Self { day: date_of_text(&date[..8])?, clock_us: Some(clock_us), ahead_us: offset(zone)? })
+        let (time_of_day_us, zone) = parse_time_of_day(&clock).ok_or(ParseError::Invalid)?;
+        Ok(Self { day: parse_date(&date[..8])?, time_of_day_us: Some(time_of_day_us), offset_us: offset(zone)? })
     }
 
     /// Microseconds since 1970-01-01T00:00:00Z.
-    pub fn us(&self, order: DateOrder) -> Result<i64, Unfit> {
-        Ok(i64::from(self.day(order)?) * DAY_US + self.clock_us.unwrap_or(0) - self.ahead_us)
+    pub fn us(&self, order: DateOrder) -> Result<i64, ParseError> {
+        Ok(i64::from(self.day(order)?) * DAY_US + self.time_of_day_us.unwrap_or(0) - self.offset_us)
     }
 
     /// Days since 1970-01-01 in local time, ignoring the offset.
-    pub fn day(&self, order: DateOrder) -> Result<i32, Unfit> {
+    pub fn day(&self, order: DateOrder) -> Result<i32, ParseError> {
         match self.day {
             Day::Known(day) => Ok(day),
-            Day::Open(triple) => triple.day(order),
+            Day::Ambiguous(triple) => triple.day(order),
         }
     }
 }
@@ -200,7 +200,7 @@ fn two_digits(tens: u8, ones: u8) -> Option<u32> {
 }
 
 /// An ISO 8601 time without minutes, and the rest of the text.
-fn hour_of(text: &str) -> Option<(i64, &str)> {
+fn parse_hour(text: &str) -> Option<(i64, &str)> {
     let [tens, ones] = *text.as_bytes().first_chunk()?;
     let hour = two_digits(tens, ones).filter(|hour| *hour < 24)?;
     Some((i64::from(hour) * 3_600_000_000, &text[2..]))
@@ -208,7 +208,7 @@ fn hour_of(text: &str) -> Option<(i64, &str)> {
 
 /// Parses a leading time of day, such as 9:15, 09:15:30.123456789 or 9:15:30 PM. Returns its microseconds and the
 /// trimmed rest.
-fn clock_of(text: &str) -> Option<(i64, &str)> {
+fn parse_time_of_day(text: &str) -> Option<(i64, &str)> {
     let bytes = text.as_bytes();
     let (hour, mut at) = match (bytes.first()?, bytes.get(1)?) {
         (ones, b':') => (two_digits(b'0', *ones)?, 1),
@@ -241,7 +241,7 @@ fn clock_of(text: &str) -> Option<(i64, &str)> {
         (second, fraction_us) = (59, 999_999);
     }
     let rest = text[at..].trim();
-    let (hour, rest) = match half(rest) {
+    let (hour, rest) = match am_pm(rest) {
         Some((_, _)) if !(1..=12).contains(&hour) => return None,
         Some((is_afternoon, rest)) => (hour % 12 + if is_afternoon { 12 } else { 0 }, rest),
         None => (hour, rest),
@@ -251,7 +251,7 @@ fn clock_of(text: &str) -> Option<(i64, &str)> {
 }
 
 /// Parses a leading AM or PM. Returns true for PM, and the rest of the text.
-fn half(text: &str) -> Option<(bool, &str)> {
+fn am_pm(text: &str) -> Option<(bool, &str)> {
     if !matches!(text.as_bytes().first(), Some(b'a' | b'A' | b'p' | b'P')) {
         return None;
     }
@@ -262,7 +262,7 @@ fn half(text: &str) -> Option<(bool, &str)> {
 }
 
 /// Parses a UTC offset to microseconds: Z, UTC, +01, +0100, +01:00, GMT+0100 (CET), +01:00[Europe/Berlin].
-fn offset(zone: &str) -> Result<i64, Unfit> {
+fn offset(zone: &str) -> Result<i64, ParseError> {
     let zone = zone.trim();
     let utc = ["UTC", "GMT", "Z", "z"].iter().find_map(|name| zone.strip_prefix(name)).unwrap_or(zone);
     if utc.is_empty() {
@@ -273,41 +273,43 @@ fn offset(zone: &str) -> Result<i64, Unfit> {
         b'-' => -1,
         b'[' | b'(' if utc.len() < zone.len() => return Ok(0),
         _ if zone.bytes().all(|byte| byte.is_ascii_alphabetic() || matches!(byte, b'/' | b'_')) => {
-            return Err(Unfit::Because(format!("unsupported time zone {zone}; write it as an offset, such as +01:00")));
+            return Err(ParseError::Because(format!(
+                "unsupported time zone {zone}; write it as an offset, such as +01:00"
+            )));
         }
-        _ => return Err(Unfit::No),
+        _ => return Err(ParseError::Invalid),
     };
     let end = utc[1..].find(|letter: char| !letter.is_ascii_digit() && letter != ':').map_or(utc.len(), |end| end + 1);
     let (number, name) = utc[1..].split_at(end - 1);
     // A zone name after the offset is ignored.
     if !(name.is_empty() || name.starts_with([' ', '[', '('])) {
-        return Err(Unfit::No);
+        return Err(ParseError::Invalid);
     }
     let digits: String = number.chars().filter(|letter| *letter != ':').collect();
-    let is_divided = number.len() == digits.len() || number.split(':').all(|part| part.len() == 2);
+    let is_separated = number.len() == digits.len() || number.split(':').all(|part| part.len() == 2);
     let part = |at: usize| digits.get(at..at + 2).map_or(Some(0), |part| part.parse::<i64>().ok());
     let parts = match digits.len() {
         1 => digits.parse().ok().map(|hours: i64| (hours, 0, 0)),
-        2 | 4 | 6 if is_divided => {
+        2 | 4 | 6 if is_separated => {
             part(0).zip(part(2)).zip(part(4)).map(|((hours, minutes), seconds)| (hours, minutes, seconds))
         }
         _ => None,
     };
     let (hours, minutes, seconds) =
-        parts.filter(|parts| parts.0 < 16 && parts.1 < 60 && parts.2 < 60).ok_or(Unfit::No)?;
+        parts.filter(|parts| parts.0 < 16 && parts.1 < 60 && parts.2 < 60).ok_or(ParseError::Invalid)?;
     Ok(sign * (hours * 3_600 + minutes * 60 + seconds) * 1_000_000)
 }
 
 /// A token of a date.
 #[derive(Clone, Copy)]
-enum Piece {
+enum Token {
     Number(Part),
     Month(u32),
 }
 
 /// Parses a date without a time: 2024-03-02, 20240302, 02.03.2024, 3/2/24, 2-Mar-2024, or "Sat, March 2nd, 2024".
-fn date_of_text(text: &str) -> Result<Day, Unfit> {
-    let (mut pieces, mut marks, mut has_weekday) = (Vec::new(), Vec::new(), false);
+fn parse_date(text: &str) -> Result<Day, ParseError> {
+    let (mut tokens, mut separators, mut has_weekday) = (Vec::new(), Vec::new(), false);
     let mut rest = text;
     while let Some(next) = rest.chars().next() {
         let of_kind: fn(char) -> bool = match next {
@@ -315,56 +317,60 @@ fn date_of_text(text: &str) -> Result<Day, Unfit> {
             _ if next.is_alphabetic() => char::is_alphabetic,
             _ => |letter| !letter.is_ascii_digit() && !letter.is_alphabetic(),
         };
-        let (piece, after) = rest.split_at(rest.find(|letter| !of_kind(letter)).unwrap_or(rest.len()));
-        let behind_number =
+        let (token, after) = rest.split_at(rest.find(|letter| !of_kind(letter)).unwrap_or(rest.len()));
+        let after_number =
             rest.len() < text.len() && text[..text.len() - rest.len()].ends_with(|last: char| last.is_ascii_digit());
         rest = after;
         match next {
-            _ if next.is_ascii_digit() && piece.len() <= 8 => {
-                let value = piece.parse().expect("eight digits are a u32");
-                pieces.push(Piece::Number(Part { value, digits: piece.len() }));
+            _ if next.is_ascii_digit() && token.len() <= 8 => {
+                let value = token.parse().expect("eight digits are a u32");
+                tokens.push(Token::Number(Part { value, digits: token.len() }));
             }
-            _ if next.is_ascii_digit() => return Err(Unfit::No),
-            _ if next.is_alphabetic() => match month(piece) {
-                Some(month) => pieces.push(Piece::Month(month)),
-                None if pieces.is_empty() && is_weekday(piece) => has_weekday = true,
-                None if behind_number && matches!(piece, "st" | "nd" | "rd" | "th") => {}
-                None => return Err(Unfit::No),
+            _ if next.is_ascii_digit() => return Err(ParseError::Invalid),
+            _ if next.is_alphabetic() => match month(token) {
+                Some(month) => tokens.push(Token::Month(month)),
+                None if tokens.is_empty() && is_weekday(token) => has_weekday = true,
+                None if after_number && matches!(token, "st" | "nd" | "rd" | "th") => {}
+                None => return Err(ParseError::Invalid),
             },
-            _ if pieces.is_empty() && has_weekday => {}
-            _ if piece.trim().bytes().all(|byte| b"-/.,".contains(&byte)) => marks.push(piece.trim()),
-            _ => return Err(Unfit::No),
+            _ if tokens.is_empty() && has_weekday => {}
+            _ if token.trim().bytes().all(|byte| b"-/.,".contains(&byte)) => separators.push(token.trim()),
+            _ => return Err(ParseError::Invalid),
         }
-        if pieces.len() > 3 {
-            return Err(Unfit::No);
+        if tokens.len() > 3 {
+            return Err(ParseError::Invalid);
         }
     }
     let known = |year: Part, month: u32, day: Part| {
         let day = if day.digits <= 2 { day_of(year.year()?, month, day.value) } else { None };
-        day.map(Day::Known).ok_or(Unfit::No)
+        day.map(Day::Known).ok_or(ParseError::Invalid)
     };
-    match pieces[..] {
-        [Piece::Number(Part { value, digits: 8 })] if marks.is_empty() => {
-            day_of((value / 10_000) as i32, value / 100 % 100, value % 100).map(Day::Known).ok_or(Unfit::No)
+    match tokens[..] {
+        [Token::Number(Part { value, digits: 8 })] if separators.is_empty() => {
+            day_of((value / 10_000) as i32, value / 100 % 100, value % 100).map(Day::Known).ok_or(ParseError::Invalid)
         }
-        [Piece::Number(year @ Part { digits: 4, .. }), Piece::Month(month), Piece::Number(day)] => {
+        [Token::Number(year @ Part { digits: 4, .. }), Token::Month(month), Token::Number(day)] => {
             known(year, month, day)
         }
-        [Piece::Number(day), Piece::Month(month), Piece::Number(year)]
-        | [Piece::Month(month), Piece::Number(day), Piece::Number(year)] => known(year, month, day),
-        [Piece::Number(first), Piece::Number(second), Piece::Number(third)] if second.digits <= 2 => {
-            let mark = match marks[..] {
-                [mark, other] | [mark, other, "."] if mark == other && matches!(mark, "-" | "/" | "." | "") => mark,
-                _ => return Err(Unfit::No),
+        [Token::Number(day), Token::Month(month), Token::Number(year)]
+        | [Token::Month(month), Token::Number(day), Token::Number(year)] => known(year, month, day),
+        [Token::Number(first), Token::Number(second), Token::Number(third)] if second.digits <= 2 => {
+            let separator = match separators[..] {
+                [separator, other] | [separator, other, "."]
+                    if separator == other && matches!(separator, "-" | "/" | "." | "") =>
+                {
+                    separator
+                }
+                _ => return Err(ParseError::Invalid),
             };
             match (first.digits, third.digits) {
                 (4, 1 | 2) => known(first, second.value, third),
-                (1 | 2, 4) if mark == "." => known(third, second.value, first),
-                (1 | 2, 2 | 4) => Ok(Day::Open(Triple { first, second, third, dotted: mark == "." })),
-                _ => Err(Unfit::No),
+                (1 | 2, 4) if separator == "." => known(third, second.value, first),
+                (1 | 2, 2 | 4) => Ok(Day::Ambiguous(Triple { first, second, third, dotted: separator == "." })),
+                _ => Err(ParseError::Invalid),
             }
         }
-        _ => Err(Unfit::No),
+        _ => Err(ParseError::Invalid),
     }
 }
 
@@ -378,7 +384,7 @@ mod tests {
     const US: i64 = 1_709_374_530_000_000;
 
     fn us(text: &str) -> Result<i64, String> {
-        Moment::parse(text).and_then(|moment| moment.us(DateOrder::DayFirst)).map_err(|why| why.to_string())
+        DateTime::parse(text).and_then(|date_time| date_time.us(DateOrder::DayFirst)).map_err(|why| why.to_string())
     }
 
     #[test]
@@ -446,16 +452,16 @@ mod tests {
             "2024-Mar-02",
             "2 mars 2024",
         ] {
-            let moment = Moment::parse(text).unwrap();
-            assert_eq!((moment.day(DateOrder::DayFirst), moment.clock_us), (Ok(19_784), None), "{text}");
+            let date_time = DateTime::parse(text).unwrap();
+            assert_eq!((date_time.day(DateOrder::DayFirst), date_time.time_of_day_us), (Ok(19_784), None), "{text}");
         }
-        let open = Moment::parse("3/2/2024").unwrap();
+        let open = DateTime::parse("3/2/2024").unwrap();
         assert_eq!(open.day(DateOrder::MonthFirst), Ok(19_784));
-        assert_eq!(Moment::parse("24/3/02").unwrap().day(DateOrder::YearFirst), Ok(19_784));
+        assert_eq!(DateTime::parse("24/3/02").unwrap().day(DateOrder::YearFirst), Ok(19_784));
     }
 
     #[test]
-    fn what_is_no_time_is_refused_and_years_do_not_wrap() {
+    fn invalid_times_are_rejected_and_years_do_not_wrap() {
         for text in [
             "",
             "x",
@@ -498,7 +504,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_instant_comes_back_from_every_form(us_since in -62_135_596_800_000_000_i64..253_402_300_800_000_000, minutes in -839_i64..840) {
+        fn timestamps_round_trip_through_every_format(us_since in -62_135_596_800_000_000_i64..253_402_300_800_000_000, minutes in -839_i64..840) {
             let local = us_since + minutes * 60_000_000;
             prop_assume!((-62_135_596_800_000_000..253_402_300_800_000_000).contains(&local));
             let (year, month, day) = date_of(local.div_euclid(DAY_US) as i32);
@@ -506,7 +512,7 @@ mod tests {
             let (hour, minute, second, us_of) = (clock / 3_600_000_000, clock / 60_000_000 % 60, clock / 1_000_000 % 60, clock % 1_000_000);
             let (sign, off) = (if minutes < 0 { '-' } else { '+' }, minutes.abs());
             let time = format!("{hour:02}:{minute:02}:{second:02}.{us_of:06}");
-            let half = if hour < 12 { "AM" } else { "PM" };
+            let am_pm = if hour < 12 { "AM" } else { "PM" };
             let of_twelve = if hour % 12 == 0 { 12 } else { hour % 12 };
             let zone = format!("{sign}{:02}:{:02}", off / 60, off % 60);
             for (text, order) in [
@@ -514,15 +520,15 @@ mod tests {
                 (format!("{day}.{month}.{year:04} {time} {zone}"), DateOrder::MonthFirst),
                 (format!("{day:02}/{month:02}/{year:04} {time} {zone}"), DateOrder::DayFirst),
                 (format!("{month}/{day}/{year:04} {time} {zone}"), DateOrder::MonthFirst),
-                (format!("{month}/{day}/{year:04} {of_twelve}:{minute:02}:{second:02}.{us_of:06} {half} {}", zone.replace(':', "")), DateOrder::MonthFirst),
+                (format!("{month}/{day}/{year:04} {of_twelve}:{minute:02}:{second:02}.{us_of:06} {am_pm} {}", zone.replace(':', "")), DateOrder::MonthFirst),
             ] {
-                prop_assert_eq!(Moment::parse(&text).and_then(|moment| moment.us(order)), Ok(us_since), "{}", text);
+                prop_assert_eq!(DateTime::parse(&text).and_then(|date_time| date_time.us(order)), Ok(us_since), "{}", text);
             }
         }
 
         #[test]
         fn no_text_makes_the_reader_panic(text in "[0-9TZ:/. +aApPmM\u{e9}-]{0,24}") {
-            let _ = Moment::parse(&text).and_then(|moment| moment.us(DateOrder::MonthFirst));
+            let _ = DateTime::parse(&text).and_then(|date_time| date_time.us(DateOrder::MonthFirst));
         }
     }
 }

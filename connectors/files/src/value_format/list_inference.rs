@@ -14,7 +14,7 @@ const EMBEDDING_ITEMS_MIN: usize = 8;
 const ITEMS: [ItemType; 4] = [ItemType::String, ItemType::Bool, ItemType::Int64, ItemType::Float64];
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ListSurvey {
+pub(crate) struct ListInference {
     /// In the order of [`ITEMS`].
     fails: [bool; 4],
     pub has_non_json: bool,
@@ -27,7 +27,7 @@ pub(crate) struct ListSurvey {
 pub(crate) struct Lengths(Option<(usize, usize)>);
 
 impl Lengths {
-    pub fn note(&mut self, length: usize) {
+    pub fn observe(&mut self, length: usize) {
         self.0 = Some(self.0.map_or((length, length), |(min, max)| (min.min(length), max.max(length))));
     }
 
@@ -46,9 +46,9 @@ impl Lengths {
     }
 }
 
-impl ListSurvey {
+impl ListInference {
     /// Whether a type remains that all values fit.
-    pub fn note(&mut self, text: &str) -> bool {
+    pub fn observe(&mut self, text: &str) -> bool {
         if !text.starts_with(['[', '{']) {
             return false;
         }
@@ -60,7 +60,7 @@ impl ListSurvey {
                 *fails = true;
                 continue;
             };
-            self.lengths.note(values.len());
+            self.lengths.observe(values.len());
             self.exceeds_float32 = self.exceeds_float32 || values.iter().any(exceeds_float32);
         }
         !self.has_non_json || self.fails.contains(&false)
@@ -70,7 +70,7 @@ impl ListSurvey {
         self.fails.iter_mut().zip(later.fails).for_each(|(mine, later)| *mine |= later);
         self.has_non_json |= later.has_non_json;
         self.exceeds_float32 |= later.exceeds_float32;
-        later.lengths.0.into_iter().flat_map(<[usize; 2]>::from).for_each(|length| self.lengths.note(length));
+        later.lengths.0.into_iter().flat_map(<[usize; 2]>::from).for_each(|length| self.lengths.observe(length));
     }
 
     pub fn finish(&self) -> Guess {

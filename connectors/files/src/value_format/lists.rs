@@ -16,18 +16,18 @@ use stoa_protocol::calendar::DAY_US;
 use stoa_protocol::types::{FeatureType, ItemType};
 use stoa_protocol::value::Value;
 
-use super::date_time::{DateOrder, Moment};
+use super::date_time::{DateOrder, DateTime};
 use super::words::is_missing;
-use super::{Spelling, Unfit, Wanted, plain};
+use super::{ParseError, Target, ValueFormat, plain};
 use crate::csv::Field;
 
 /// NumPy's placeholder for the middle of an array with more than a thousand items.
-const LEFT_OUT: &str = "...";
+const ELLIPSIS: &str = "...";
 
 const BRACKETS: [(char, char); 3] = [('[', ']'), ('{', '}'), ('(', ')')];
 
 /// Parses an array of type `ty`.
-pub(super) fn parse(ty: FeatureType, text: &str) -> Result<Value, Unfit> {
+pub(super) fn parse(ty: FeatureType, text: &str) -> Result<Value, ParseError> {
     if let Some(array) = plain::parse_array(ty, text) {
         return Ok(array);
     }
@@ -35,13 +35,13 @@ pub(super) fn parse(ty: FeatureType, text: &str) -> Result<Value, Unfit> {
         FeatureType::Array(item) => item,
         _ => ItemType::Float32,
     };
-    let items = items(text, item_type).ok_or(Unfit::No)?;
-    if items.iter().any(|item| !item.is_quoted && item.text == LEFT_OUT) {
-        return Err(Unfit::because("NumPy truncated the array; convert it with tolist() before writing"));
+    let items = items(text, item_type).ok_or(ParseError::Invalid)?;
+    if items.iter().any(|item| !item.is_quoted && item.text == ELLIPSIS) {
+        return Err(ParseError::because("NumPy truncated the array; convert it with tolist() before writing"));
     }
-    let spelling = Spelling::plain(Wanted::Feature(item_type.as_feature_type()));
+    let value_format = ValueFormat::plain(Target::Feature(item_type.as_feature_type()));
     let values = items.iter().enumerate().map(|(at, item)| {
-        item.value(item_type, &spelling).map_err(|why| Unfit::Because(format!("item {}: {why}", at + 1)))
+        item.value(item_type, &value_format).map_err(|why| ParseError::Because(format!("item {}: {why}", at + 1)))
     });
     let values: Vec<Value> = values.collect::<Result<_, _>>()?;
     if let FeatureType::Array(_) = ty {
@@ -61,9 +61,9 @@ fn items(text: &str, ty: ItemType) -> Option<Vec<Item<'_>>> {
     // All items must have the same separator.
     let mut has_commas = None;
     while !rest.is_empty() {
-        let (item, behind) = Item::first(rest, ty)?;
+        let (item, rest_after) = Item::first(rest, ty)?;
         items.push(item);
-        let blanks = behind.trim_start();
+        let blanks = rest_after.trim_start();
         let (is_comma, next) = match blanks.strip_prefix(',') {
             Some(next) => (true, next.trim_start()),
             None => (false, blanks),
@@ -72,8 +72,8 @@ fn items(text: &str, ty: ItemType) -> Option<Vec<Item<'_>>> {
         if next.is_empty() && (!is_comma || items.len() == 1) {
             break;
         }
-        let is_divided = is_comma || blanks.len() < behind.len();
-        if next.is_empty() || !is_divided || *has_commas.get_or_insert(is_comma) != is_comma {
+        let is_separated = is_comma || blanks.len() < rest_after.len();
+        if next.is_empty() || !is_separated || *has_commas.get_or_insert(is_comma) != is_comma {
             return None;
         }
         rest = next;
@@ -82,7 +82,7 @@ fn items(text: &str, ty: ItemType) -> Option<Vec<Item<'_>>> {
     if items.iter().any(|item| !item.is_quoted && item.text.starts_with(['[', '{'])) {
         return None;
     }
-    let is_loose = |item: &Item<'_>| !item.is_quoted && item.text != LEFT_OUT;
+    let is_loose = |item: &Item<'_>| !item.is_quoted && item.text != ELLIPSIS;
     let is_list = has_commas != Some(false) || !may_have_blanks(ty) || !items.iter().any(is_loose);
     is_list.then_some(items)
 }
@@ -103,19 +103,19 @@ impl<'a> Item<'a> {
     fn first(text: &'a str, ty: ItemType) -> Option<(Self, &'a str)> {
         // Python prints the NumPy scalars in a list with their types.
         if let Some(inside) = text.strip_prefix("np.str_(") {
-            let (item, behind) = Self::quoted(inside)?;
-            return Some((item, behind.strip_prefix(')')?));
+            let (item, rest_after) = Self::quoted(inside)?;
+            return Some((item, rest_after.strip_prefix(')')?));
         }
         if text.starts_with(['\'', '"']) {
             return Self::quoted(text);
         }
-        let has_blanks = may_have_blanks(ty) && !text.starts_with(LEFT_OUT);
+        let has_blanks = may_have_blanks(ty) && !text.starts_with(ELLIPSIS);
         let is_end = |letter: char| letter == ',' || (letter.is_whitespace() && !has_blanks);
-        let (item, behind) = text.split_at(text.find(is_end).unwrap_or(text.len()));
+        let (item, rest_after) = text.split_at(text.find(is_end).unwrap_or(text.len()));
         let item = item.trim_end();
         let of_numpy = item.strip_prefix("np.").filter(|_| !has_blanks).and_then(|call| call.split_once('('));
         let item = of_numpy.and_then(|(_, number)| number.strip_suffix(')')).unwrap_or(item);
-        (!item.is_empty()).then_some((Self { text: Cow::Borrowed(item), is_quoted: false }, behind))
+        (!item.is_empty()).then_some((Self { text: Cow::Borrowed(item), is_quoted: false }, rest_after))
     }
 
     /// Parses a leading quoted string, and returns it with the rest.
@@ -135,7 +135,7 @@ impl<'a> Item<'a> {
     }
 
     /// Parses the item. `value_format` is used for numbers and booleans.
-    fn value(&self, ty: ItemType, spelling: &Spelling) -> Result<Value, String> {
+    fn value(&self, ty: ItemType, value_format: &ValueFormat) -> Result<Value, String> {
         let (text, null) = (self.text.trim(), || Err("array items cannot be null".to_owned()));
         match ty {
             ItemType::String if !self.is_quoted && matches!(text, "NULL" | "null" | "None") => null(),
@@ -143,16 +143,16 @@ impl<'a> Item<'a> {
             ItemType::Date | ItemType::Timestamp if is_missing(text) => null(),
             // Only ISO 8601 is accepted, because the date order is not inferred for list items.
             ItemType::Date | ItemType::Timestamp => {
-                let moment = Moment::iso(text)
+                let date_time = DateTime::iso(text)
                     .ok_or_else(|| format!("{text:?} is not a valid date or time, such as 2026-12-24"))?;
-                let us = moment.us(DateOrder::DayFirst).map_err(|why| why.to_string())?;
+                let us = date_time.us(DateOrder::DayFirst).map_err(|why| why.to_string())?;
                 match ty {
                     ItemType::Timestamp => Ok(Value::Timestamp(us)),
                     _ if us % DAY_US == 0 => Ok(Value::Date((us / DAY_US) as i32)),
                     _ => Err(format!("{text:?} has a time of day, which a Date cannot store")),
                 }
             }
-            _ => match spelling.value(&Field::quoted(text))? {
+            _ => match value_format.value(&Field::quoted(text))? {
                 Value::Null => null(),
                 value => Ok(value),
             },
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_array_or_has_a_null_is_told() {
+    fn invalid_arrays_and_null_items_are_reported() {
         for (ty, text, wanted) in [
             ("Array<String>", "{\"a b\",NULL}", "item 2: array items cannot be null"),
             ("Array<Float64>", "[1.0, None]", "item 2: array items cannot be null"),
@@ -257,7 +257,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn texts_come_back_from_every_list(texts in proptest::collection::vec("[a '\",{}\\\\\n\u{e9}]{1,6}", 0..5)) {
+        fn strings_round_trip_through_every_list_format(texts in proptest::collection::vec("[a '\",{}\\\\\n\u{e9}]{1,6}", 0..5)) {
             let wanted = Value::Array(texts.iter().cloned().map(Value::String).collect());
             let quoted = texts.iter().map(|text| format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'")));
             let quoted: Vec<String> = quoted.collect();

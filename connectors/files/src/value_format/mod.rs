@@ -31,10 +31,10 @@ use stoa_protocol::Unit;
 use stoa_protocol::key::KeyType;
 use stoa_protocol::types::FeatureType;
 
-use self::date_inference::DateSurvey;
-use self::date_time::{Day, Moment};
-use self::number_inference::{NumberKind, NumberSurvey, Signs};
-use self::text_inference::TextSurvey;
+use self::date_inference::DateInference;
+use self::date_time::{DateTime, Day};
+use self::number_inference::{NumberInference, NumberKind, SeenSeparators};
+use self::text_inference::TextInference;
 use crate::csv::{Delimiter, Field};
 
 pub use self::date_time::DateOrder;
@@ -42,17 +42,17 @@ pub use self::digits::digits_us;
 pub(crate) use self::digits::us_of;
 pub(crate) use self::list_inference::Lengths;
 pub use self::numbers::DecimalSign;
-pub use self::parser::Spelling;
+pub use self::parser::ValueFormat;
 pub(crate) use self::parser::may_be_value;
 pub use self::plain::{parse_key, parse_value};
 pub use self::single::{SingleError, exact_number, single_time, single_value};
-pub(crate) use self::type_inference::{Guess, Purpose, TypeSurvey, untyped};
-pub use self::unit_inference::{Noted, Number, TimesOf, UnitProblem, UnitSurvey};
-pub(crate) use self::words::{NULL_MARK, is_null, is_sum};
+pub(crate) use self::type_inference::{Guess, Purpose, TypeInference, untyped};
+pub use self::unit_inference::{Number, Sample, TimesOf, UnitInference, UnitProblem};
+pub(crate) use self::words::{NULL_MARK, is_null, is_total};
 
 /// The role and type that a column is parsed for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wanted {
+pub enum Target {
     /// A key column.
     Key(KeyType),
     /// The time of the event.
@@ -80,7 +80,7 @@ impl Default for Hints {
 
 /// The declared unit of a numeric time column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stated {
+pub enum DeclaredUnit {
     /// From the load options. It always applies, whatever the values are.
     ByCaller(Unit),
     /// From the feature group's definition, which may have been written for other files, so the values are checked
@@ -90,17 +90,17 @@ pub enum Stated {
 
 /// The evidence from all columns of a file, which resolves ambiguities in a single column.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct FileSurvey {
-    pub signs: Signs,
+pub(crate) struct FileEvidence {
+    pub signs: SeenSeparators,
     /// Whether `""` is null rather than an empty string.
     pub missing_in_quotes: bool,
     /// Whether non-string columns use words such as `NULL` for null, which then applies to string columns too.
     pub null_words: bool,
 }
 
-impl FileSurvey {
+impl FileEvidence {
     /// Combines the evidence from these columns.
-    pub fn of<'a>(columns: impl Iterator<Item = &'a Survey>) -> Self {
+    pub fn of<'a>(columns: impl Iterator<Item = &'a FormatInference>) -> Self {
         let mut file = Self::default();
         for column in columns {
             file.signs.add(&column.numbers);
@@ -127,23 +127,23 @@ pub enum Problem {
 
 /// Why a string cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Unfit {
+enum ParseError {
     /// It does not resemble a value of the type.
-    No,
+    Invalid,
     /// It resembles one, but is invalid for this reason.
     Because(String),
 }
 
-impl Unfit {
+impl ParseError {
     fn because(why: &str) -> Self {
         Self::Because(why.to_owned())
     }
 }
 
-impl fmt::Display for Unfit {
+impl fmt::Display for ParseError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::No => f.write_str("invalid value"),
+            Self::Invalid => f.write_str("invalid value"),
             Self::Because(why) => f.write_str(why),
         }
     }
@@ -175,7 +175,7 @@ enum Kind {
     Json,
 }
 
-impl Wanted {
+impl Target {
     /// The type of its values.
     pub(crate) fn ty(self) -> FeatureType {
         match self {
@@ -196,7 +196,7 @@ impl Wanted {
     }
 
     /// Whether strings can be ambiguous for this type, so that the column needs format inference.
-    pub(crate) fn is_open(self) -> bool {
+    pub(crate) fn needs_inference(self) -> bool {
         matches!(self.kind(), Kind::Number(_) | Kind::Time)
     }
 
@@ -205,7 +205,7 @@ impl Wanted {
         use KeyType as K;
         match self {
             Self::Key(K::Int8 | K::Int16 | K::Int32 | K::Int64)
-            | Self::Feature(F::Int8 | F::Int16 | F::Int32 | F::Int64) => Kind::Number(NumberKind::Whole),
+            | Self::Feature(F::Int8 | F::Int16 | F::Int32 | F::Int64) => Kind::Number(NumberKind::Integer),
             Self::Feature(F::Float32 | F::Float64 | F::Decimal128 { .. }) => Kind::Number(NumberKind::Fractional),
             Self::EventTime | Self::Key(K::Date | K::Timestamp) | Self::Feature(F::Date | F::Timestamp) => Kind::Time,
             Self::Key(K::String) | Self::Feature(F::String) => Kind::Text,
@@ -230,33 +230,33 @@ pub(crate) enum LabelRole {
 /// Parts of a file can be processed separately and [merged](Self::merge) in file order, with the same result as a
 /// single pass.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Survey {
-    wanted: Wanted,
+pub struct FormatInference {
+    wanted: Target,
     kind: Kind,
     /// The declared unit of numeric dates and timestamps, if any.
-    stated: Option<Stated>,
-    numbers: NumberSurvey,
-    dates: DateSurvey,
-    units: UnitSurvey,
-    texts: TextSurvey,
+    declared_unit: Option<DeclaredUnit>,
+    numbers: NumberInference,
+    dates: DateInference,
+    units: UnitInference,
+    texts: TextInference,
     /// Whether a null is written as `""`, or as a word such as `NULL`. Either then applies to string columns too.
     missing_in_quotes: bool,
     null_words: bool,
     pub(crate) role: Option<LabelRole>,
 }
 
-impl Survey {
+impl FormatInference {
     /// Starts the inference for a column, with its declared time unit if it has one.
-    pub fn new(wanted: Wanted, stated: Option<Stated>) -> Self {
-        let times = if wanted == Wanted::EventTime { TimesOf::Events } else { TimesOf::Values };
+    pub fn new(wanted: Target, declared_unit: Option<DeclaredUnit>) -> Self {
+        let times = if wanted == Target::EventTime { TimesOf::Events } else { TimesOf::Values };
         Self {
             wanted,
             kind: wanted.kind(),
-            stated,
-            numbers: NumberSurvey::default(),
-            dates: DateSurvey::default(),
-            units: UnitSurvey::new(times),
-            texts: TextSurvey::default(),
+            declared_unit,
+            numbers: NumberInference::default(),
+            dates: DateInference::default(),
+            units: UnitInference::new(times),
+            texts: TextInference::default(),
             missing_in_quotes: false,
             null_words: false,
             role: None,
@@ -264,13 +264,13 @@ impl Survey {
     }
 
     /// Observes a value of the column.
-    pub fn note(&mut self, field: &Field<'_>, line: u64) {
+    pub fn observe(&mut self, field: &Field<'_>, line: u64) {
         match self.kind {
-            Kind::Text => return self.texts.note(field, line),
+            Kind::Text => return self.texts.observe(field, line),
             Kind::Json => return,
-            Kind::Number(NumberKind::Whole) => {
+            Kind::Number(NumberKind::Integer) => {
                 if let Some(digits) = field.digits() {
-                    return self.numbers.note_whole(digits.len());
+                    return self.numbers.observe_integer(digits.len());
                 }
             }
             Kind::Time if field.unescaped().is_some_and(starts_with_year) => return,
@@ -284,27 +284,27 @@ impl Survey {
         let text = text.trim();
         match self.kind {
             _ if words::is_missing(text) => self.null_words |= is_null(text) && !field.is_quoted(),
-            Kind::Number(_) => self.numbers.note(text, line),
-            Kind::Time => self.note_time(text, line),
+            Kind::Number(_) => self.numbers.observe(text, line),
+            Kind::Time => self.observe_time(text, line),
             Kind::Plain | Kind::Text | Kind::Json => {}
         }
     }
 
-    fn note_time(&mut self, text: &str, line: u64) {
+    fn observe_time(&mut self, text: &str, line: u64) {
         if starts_with_year(text) {
             return;
         }
         if parser::is_number(text) {
-            if matches!(self.stated, Some(Stated::ByCaller(_))) {
+            if matches!(self.declared_unit, Some(DeclaredUnit::ByCaller(_))) {
                 return;
             }
             match (text.parse::<i64>(), text.parse::<f64>()) {
-                (Ok(number), _) => self.units.note(number, line),
-                (_, Ok(number)) => self.units.note_float(number, line),
+                (Ok(number), _) => self.units.observe(number, line),
+                (_, Ok(number)) => self.units.observe_float(number, line),
                 _ => {}
             }
-        } else if let Ok(Moment { day: Day::Open(date), .. }) = Moment::parse(text) {
-            self.dates.note(date, text, line);
+        } else if let Ok(DateTime { day: Day::Ambiguous(date), .. }) = DateTime::parse(text) {
+            self.dates.observe(date, text, line);
         }
     }
 
@@ -319,12 +319,12 @@ impl Survey {
     }
 
     /// The unit inference, for values that are numbers rather than strings.
-    pub(crate) fn units_mut(&mut self) -> &mut UnitSurvey {
+    pub(crate) fn units_mut(&mut self) -> &mut UnitInference {
         &mut self.units
     }
 
     /// Notes on suspicious strings, which are loaded unchanged.
-    pub(crate) fn notes(&self, file: FileSurvey) -> Vec<String> {
+    pub(crate) fn notes(&self, file: FileEvidence) -> Vec<String> {
         self.texts.notes(self.wanted, file)
     }
 
@@ -332,37 +332,37 @@ impl Survey {
     ///
     /// # Errors
     /// If the format is ambiguous or inconsistent, so that the caller must specify it.
-    pub(crate) fn finish(&self, file: FileSurvey, hints: &Hints) -> Result<Spelling, Problem> {
-        let mut spelling = Spelling::plain(self.wanted);
-        spelling.missing_in_quotes = self.role.map_or(file.missing_in_quotes, |role| role == LabelRole::Other);
-        spelling.null_words = file.null_words;
+    pub(crate) fn finish(&self, file: FileEvidence, hints: &Hints) -> Result<ValueFormat, Problem> {
+        let mut value_format = ValueFormat::plain(self.wanted);
+        value_format.missing_in_quotes = self.role.map_or(file.missing_in_quotes, |role| role == LabelRole::Other);
+        value_format.null_words = file.null_words;
         match self.kind {
             Kind::Number(kind) => {
                 let prefers_comma = self.role == Some(LabelRole::Other) && hints.delimiter == Delimiter::Semicolon;
-                spelling.decimal = match self.numbers.finish(file.signs, hints, kind) {
+                value_format.decimal = match self.numbers.finish(file.signs, hints, kind) {
                     Err(_) if prefers_comma && self.numbers.has_only_commas() => DecimalSign::Comma,
                     found => found.map_err(Problem::Other)?,
                 };
-                spelling.currency = self.numbers.currency;
-                let sign = self.numbers.has_signs().then(|| format!("decimal {}", spelling.decimal.name()));
-                let currency = spelling.currency.map(|currency| format!("in {currency}"));
-                spelling.found = sign.into_iter().chain(currency).collect::<Vec<_>>().join(", ");
+                value_format.currency = self.numbers.currency;
+                let sign = self.numbers.has_separators().then(|| format!("decimal {}", value_format.decimal.name()));
+                let currency = value_format.currency.map(|currency| format!("in {currency}"));
+                value_format.description = sign.into_iter().chain(currency).collect::<Vec<_>>().join(", ");
             }
             Kind::Time => {
-                spelling.order = hints.dates.map_or_else(|| self.dates.finish(), Ok).map_err(Problem::Other)?;
-                spelling.unit = match self.stated {
-                    Some(Stated::ByCaller(unit)) => unit,
-                    Some(Stated::ByDefinition(unit)) => self.units.finish_defined(unit).map_err(Problem::Unit)?,
+                value_format.order = hints.dates.map_or_else(|| self.dates.finish(), Ok).map_err(Problem::Other)?;
+                value_format.unit = match self.declared_unit {
+                    Some(DeclaredUnit::ByCaller(unit)) => unit,
+                    Some(DeclaredUnit::ByDefinition(unit)) => self.units.finish_defined(unit).map_err(Problem::Unit)?,
                     None => self.units.finish().map_err(Problem::Unit)?,
                 };
-                let order = self.dates.has_dates().then(|| spelling.order.name().replace('-', " "));
-                let has_numbers = self.units.has_numbers() || self.stated.is_some();
-                let unit = has_numbers.then(|| in_words(spelling.unit).to_owned());
-                spelling.found = order.into_iter().chain(unit).collect::<Vec<_>>().join(", ");
+                let order = self.dates.has_dates().then(|| value_format.order.name().replace('-', " "));
+                let has_numbers = self.units.has_numbers() || self.declared_unit.is_some();
+                let unit = has_numbers.then(|| unit_name(value_format.unit).to_owned());
+                value_format.description = order.into_iter().chain(unit).collect::<Vec<_>>().join(", ");
             }
             Kind::Plain | Kind::Text | Kind::Json => {}
         }
-        Ok(spelling)
+        Ok(value_format)
     }
 }
 
@@ -371,7 +371,7 @@ fn starts_with_year(text: &str) -> bool {
     matches!(text.as_bytes().get(..5), Some([year @ .., b'-']) if year.iter().all(u8::is_ascii_digit))
 }
 
-fn in_words(unit: Unit) -> &'static str {
+fn unit_name(unit: Unit) -> &'static str {
     match unit {
         Unit::Seconds => "seconds",
         Unit::Millis => "milliseconds",

@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use super::Unfit;
+use super::ParseError;
 
 /// A decimal separator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -55,21 +55,21 @@ const EXACT_MAX: i128 = 1 << 53;
 /// The significant digits that spreadsheets display for a long number. They save the displayed text, so distinct IDs
 /// can become equal.
 const SHOWN_MAX: usize = 6;
-pub(super) const CUT: &str = "it appears to have been rounded by a spreadsheet; format the column to show all \
+pub(super) const ROUNDED: &str = "it appears to have been rounded by a spreadsheet; format the column to show all \
      digits and save the file again, or write the value in full";
 
 /// A number with its sign, parentheses and currency split off.
 #[derive(Debug, PartialEq)]
-pub(super) struct Bare<'a> {
+pub(super) struct NumberParts<'a> {
     pub negative: bool,
     pub currency: Option<&'static str>,
     /// The digits, separators and exponent.
     pub body: Cow<'a, str>,
 }
 
-impl<'a> Bare<'a> {
-    pub fn of(text: &'a str) -> Result<Self, Unfit> {
-        let text = in_ascii(text);
+impl<'a> NumberParts<'a> {
+    pub fn of(text: &'a str) -> Result<Self, ParseError> {
+        let text = to_ascii(text);
         let mut rest = text.trim();
         let is_bracketed = rest.starts_with('(') && rest.ends_with(')');
         if is_bracketed {
@@ -93,17 +93,17 @@ impl<'a> Bare<'a> {
             }
         }
         if rest.ends_with(['%', '‰']) && rest.starts_with(|first: char| first.is_ascii_digit()) {
-            return Err(Unfit::because(
+            return Err(ParseError::because(
                 "it could mean a fraction or a percentage; write it without the percent or per mille sign",
             ));
         }
         let begins = rest.starts_with(|first: char| first.is_ascii_digit() || matches!(first, '.' | ','));
-        let goes_on = rest.bytes().all(|byte| byte.is_ascii_digit() || b".,' eE+-".contains(&byte));
-        if !begins || !goes_on || (is_bracketed && sign.is_some()) {
-            return Err(Unfit::No);
+        let is_valid_body = rest.bytes().all(|byte| byte.is_ascii_digit() || b".,' eE+-".contains(&byte));
+        if !begins || !is_valid_body || (is_bracketed && sign.is_some()) {
+            return Err(ParseError::Invalid);
         }
         let body = match text {
-            Cow::Borrowed(text) => Cow::Borrowed(&text[place_in(text, rest)]),
+            Cow::Borrowed(text) => Cow::Borrowed(&text[range_in(text, rest)]),
             Cow::Owned(_) => Cow::Owned(rest.to_owned()),
         };
         Ok(Self { negative: is_bracketed || sign == Some('-'), currency, body })
@@ -206,36 +206,37 @@ pub(super) fn scaled(plain: &str, scale: i32) -> Option<(i128, bool)> {
 }
 
 /// Parses an integer. A number with an exponent was once a float, so it is rejected if it may have lost digits.
-pub(super) fn whole(plain: &str) -> Result<i64, Unfit> {
-    let (value, is_exact) = scaled(plain, 0).ok_or(Unfit::No)?;
+pub(super) fn integer(plain: &str) -> Result<i64, ParseError> {
+    let (value, is_exact) = scaled(plain, 0).ok_or(ParseError::Invalid)?;
     if !is_exact {
-        return Err(Unfit::because("it is not an integer"));
+        return Err(ParseError::because("it is not an integer"));
     }
     if let Some((mantissa, exponent)) = plain.split_once(['e', 'E']) {
         let digits = mantissa.bytes().filter(u8::is_ascii_digit).count();
         if value != 0 && digits <= SHOWN_MAX && exponent.parse().is_ok_and(|exponent: i32| exponent >= 11) {
-            return Err(Unfit::because(CUT));
+            return Err(ParseError::because(ROUNDED));
         }
         if value.abs() > EXACT_MAX {
-            return Err(Unfit::because("its last digits were lost in a conversion to float"));
+            return Err(ParseError::because("its last digits were lost in a conversion to float"));
         }
     }
-    i64::try_from(value).map_err(|_| Unfit::because("it does not fit in 64 bits"))
+    i64::try_from(value).map_err(|_| ParseError::because("it does not fit in 64 bits"))
 }
 
 /// Rejects a time or amount that a spreadsheet has rounded: 1.70934E+12 milliseconds is accurate only to about three
 /// hours. Programs write exact round numbers in a similar but distinguishable form: 1.728e+12, 1.728E12.
-pub(super) fn check_uncut(text: &str) -> Result<(), Unfit> {
+pub(super) fn check_not_rounded(text: &str) -> Result<(), ParseError> {
     let Some((mantissa, exponent)) = text.split_once("E+") else { return Ok(()) };
     let digits = mantissa.bytes().filter(u8::is_ascii_digit).count();
     let is_zero = !mantissa.bytes().any(|byte| (b'1'..=b'9').contains(&byte));
-    let is_cut = !is_zero && digits <= SHOWN_MAX && exponent.trim().parse().is_ok_and(|exponent: u32| exponent >= 9);
-    if is_cut { Err(Unfit::because(CUT)) } else { Ok(()) }
+    let is_spreadsheet_rounded =
+        !is_zero && digits <= SHOWN_MAX && exponent.trim().parse().is_ok_and(|exponent: u32| exponent >= 9);
+    if is_spreadsheet_rounded { Err(ParseError::because(ROUNDED)) } else { Ok(()) }
 }
 
 /// Whether a string looks like a number of twelve or more digits that a spreadsheet has rounded, such as 4.00638E+12
 /// for 4006381333931. Spreadsheets show shorter numbers in full.
-pub(super) fn is_cut(text: &str) -> bool {
+pub(super) fn is_spreadsheet_rounded(text: &str) -> bool {
     let Some((mantissa, exponent)) = text.len().checked_sub(4).and_then(|at| text.split_at_checked(at)) else {
         return false;
     };
@@ -264,7 +265,7 @@ fn without_currency(text: &str) -> Option<(&'static str, &str)> {
 }
 
 /// Replaces typographic and full-width spaces, signs, apostrophes and digits with their ASCII equivalents.
-pub(super) fn in_ascii(text: &str) -> Cow<'_, str> {
+pub(super) fn to_ascii(text: &str) -> Cow<'_, str> {
     if text.is_ascii() {
         return Cow::Borrowed(text);
     }
@@ -282,7 +283,7 @@ pub(super) fn in_ascii(text: &str) -> Cow<'_, str> {
 }
 
 /// The byte range of `part`, which must be a slice of `text`.
-fn place_in(text: &str, part: &str) -> std::ops::Range<usize> {
+fn range_in(text: &str, part: &str) -> std::ops::Range<usize> {
     let from = part.as_ptr() as usize - text.as_ptr() as usize;
     from..from + part.len()
 }
@@ -294,11 +295,11 @@ mod tests {
     use super::*;
 
     fn plain(text: &str, decimal: DecimalSign) -> Option<String> {
-        Bare::of(text).ok()?.plain(decimal)
+        NumberParts::of(text).ok()?.plain(decimal)
     }
 
     #[test]
-    fn numbers_of_people_become_plain_ones() {
+    fn formatted_numbers_are_normalized() {
         use DecimalSign::{Comma, Point};
         for (text, decimal, wanted) in [
             ("1,234,567.50", Point, "1234567.50"),
@@ -329,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_stays_none() {
+    fn invalid_numbers_are_rejected() {
         use DecimalSign::{Comma, Point};
         for (text, decimal) in [
             ("12,5", Point),
@@ -369,7 +370,7 @@ mod tests {
             ("-9223372036854775808.000", i64::MIN),
             ("0e99999", 0),
         ] {
-            assert_eq!(whole(text), Ok(wanted), "{text}");
+            assert_eq!(integer(text), Ok(wanted), "{text}");
         }
         for (text, wanted) in [
             ("5.5", "not an integer"),
@@ -378,30 +379,30 @@ mod tests {
             ("1.23457E+11", "rounded by a spreadsheet"),
             ("9223372036854775808", "does not fit in 64 bits"),
         ] {
-            assert!(whole(text).unwrap_err().to_string().contains(wanted), "{text}");
+            assert!(integer(text).unwrap_err().to_string().contains(wanted), "{text}");
         }
-        assert_eq!(whole("1e99999"), Err(Unfit::No));
+        assert_eq!(integer("1e99999"), Err(ParseError::Invalid));
     }
 
     #[test]
-    fn amounts_and_times_that_a_spreadsheet_has_cut_are_told_from_round_ones() {
+    fn spreadsheet_rounding_is_distinguished_from_round_numbers() {
         for text in ["1.70934E+12", "-1,70934E+12", "1.71E+09"] {
-            assert!(check_uncut(text).is_err(), "{text}");
+            assert!(check_not_rounded(text).is_err(), "{text}");
         }
         for text in ["1.7093376E+12", "1.728e+12", "1.728E12", "0.00E+12", "1.5E+03", "1709337600000"] {
-            assert_eq!(check_uncut(text), Ok(()), "{text}");
+            assert_eq!(check_not_rounded(text), Ok(()), "{text}");
         }
     }
 
     #[test]
-    fn a_text_that_a_spreadsheet_has_cut_is_told_from_codes() {
+    fn spreadsheet_rounding_is_distinguished_from_codes() {
         for text in ["4.00638E+12", "4,00638E+12", "-1E+11", "1.2E+15"] {
-            assert!(is_cut(text), "{text}");
+            assert!(is_spreadsheet_rounded(text), "{text}");
         }
         for text in
             ["", "E+12", "1.2E+10", "1.2e+12", "12E+12", "0E+12", "1.234567E+12", "1.2E+1x", "1.E+12", "é.2E+12"]
         {
-            assert!(!is_cut(text), "{text}");
+            assert!(!is_spreadsheet_rounded(text), "{text}");
         }
     }
 
@@ -420,7 +421,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn amounts_come_back_from_every_form(whole_part in 0_u64..1 << 53, hundredths in 0_u8..100, negative: bool) {
+        fn amounts_round_trip_through_every_format(whole_part in 0_u64..1 << 53, hundredths in 0_u8..100, negative: bool) {
             let value = i128::from(whole_part) * 100 + i128::from(hundredths);
             let value = if negative { -value } else { value };
             for (between, decimal) in [(',', DecimalSign::Point), ('.', DecimalSign::Comma), (' ', DecimalSign::Comma), ('\'', DecimalSign::Point)] {

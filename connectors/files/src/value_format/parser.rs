@@ -6,17 +6,17 @@ use stoa_protocol::key::{KeyType, KeyValue};
 use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::Value;
 
-use super::date_time::{DateOrder, Moment};
+use super::date_time::{DateOrder, DateTime};
 use super::digits::us_of;
-use super::numbers::{Bare, CUT, DecimalSign, check_uncut, is_cut, scaled, whole};
+use super::numbers::{DecimalSign, NumberParts, ROUNDED, check_not_rounded, integer, is_spreadsheet_rounded, scaled};
 use super::words::{NULL_MARK, is_missing, is_null, is_spreadsheet_error, parse_bool};
-use super::{Unfit, Wanted, lists, plain};
+use super::{ParseError, Target, lists, plain};
 use crate::csv::{Field, shown};
 
 /// The format of a column, which parses its values.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Spelling {
-    pub(super) wanted: Wanted,
+pub struct ValueFormat {
+    pub(super) wanted: Target,
     pub(super) decimal: DecimalSign,
     /// The currency of the column, if any amount has one.
     pub(super) currency: Option<&'static str>,
@@ -27,12 +27,12 @@ pub struct Spelling {
     /// Whether words such as `NULL` are null in string columns.
     pub(super) null_words: bool,
     /// See [`Self::description`].
-    pub(super) found: String,
+    pub(super) description: String,
 }
 
-impl Spelling {
+impl ValueFormat {
     /// The default format: a decimal point, day-first for ambiguous dates, and numeric times in microseconds.
-    pub fn plain(wanted: Wanted) -> Self {
+    pub fn plain(wanted: Target) -> Self {
         Self {
             wanted,
             decimal: DecimalSign::Point,
@@ -41,14 +41,14 @@ impl Spelling {
             unit: Unit::Micros,
             missing_in_quotes: false,
             null_words: false,
-            found: String::new(),
+            description: String::new(),
         }
     }
 
     /// Describes what was inferred or specified, such as `day first, milliseconds`. It is empty if the values are
     /// unambiguous.
-    pub fn found(&self) -> &str {
-        &self.found
+    pub fn description(&self) -> &str {
+        &self.description
     }
 
     /// The unit of numeric dates and timestamps.
@@ -62,9 +62,9 @@ impl Spelling {
     /// As [`Self::value`], [`Self::key`] and [`Self::event_time`].
     pub(crate) fn any(&self, field: &Field<'_>) -> Result<Value, String> {
         match self.wanted {
-            Wanted::Feature(_) => self.value(field),
-            Wanted::EventTime => self.event_time(field).map(Value::Timestamp),
-            Wanted::Key(_) => self.key(field).map(|key| match key {
+            Target::Feature(_) => self.value(field),
+            Target::EventTime => self.event_time(field).map(Value::Timestamp),
+            Target::Key(_) => self.key(field).map(|key| match key {
                 KeyValue::Bool(value) => Value::Bool(value),
                 KeyValue::Int(value) => Value::Int(value),
                 KeyValue::Date(value) => Value::Date(value),
@@ -80,7 +80,7 @@ impl Spelling {
     /// # Errors
     /// A message for the user, if the field is invalid.
     pub fn value(&self, field: &Field<'_>) -> Result<Value, String> {
-        let Wanted::Feature(ty) = self.wanted else { unreachable!("the column is not a feature") };
+        let Target::Feature(ty) = self.wanted else { unreachable!("the column is not a feature") };
         let text = field.text();
         match ty {
             FeatureType::String if field.is_quoted() && !(text.is_empty() && self.missing_in_quotes) => {
@@ -90,7 +90,7 @@ impl Spelling {
             FeatureType::String => return Ok(Value::String(text.into_owned())),
             // `null` is a JSON value.
             FeatureType::Json if text.trim() == "null" => return Ok(Value::String(text.into_owned())),
-            FeatureType::Binary if is_no_bytes(text.trim()) => return Ok(Value::Binary(Vec::new())),
+            FeatureType::Binary if is_empty_binary(text.trim()) => return Ok(Value::Binary(Vec::new())),
             _ => {}
         }
         let trimmed = text.trim();
@@ -99,9 +99,9 @@ impl Spelling {
             return Ok(Value::Null);
         }
         let read = match ty {
-            FeatureType::Bool => parse_bool(trimmed).map(Value::Bool).ok_or(Unfit::No),
+            FeatureType::Bool => parse_bool(trimmed).map(Value::Bool).ok_or(ParseError::Invalid),
             FeatureType::Int8 | FeatureType::Int16 | FeatureType::Int32 | FeatureType::Int64 => {
-                self.whole(trimmed).map(Value::Int)
+                self.integer(trimmed).map(Value::Int)
             }
             FeatureType::Float32 => self.float(trimmed, f32::INFINITY).map(Value::Float32),
             FeatureType::Float64 => self.float(trimmed, f64::INFINITY).map(Value::Float64),
@@ -110,9 +110,9 @@ impl Spelling {
             FeatureType::Timestamp => self.us(trimmed).map(Value::Timestamp),
             FeatureType::Json => Ok(Value::String(text.clone().into_owned())),
             FeatureType::Array(_) | FeatureType::FixedArray { .. } => lists::parse(ty, trimmed),
-            FeatureType::Binary | FeatureType::String => return plain::parse_value(ty, without_mark(trimmed)),
+            FeatureType::Binary | FeatureType::String => return plain::parse_value(ty, without_hex_prefix(trimmed)),
         };
-        read.map_err(|unfit| told(unfit, trimmed, || format!("not a value of type {ty}")))
+        read.map_err(|error| describe_error(error, trimmed, || format!("not a value of type {ty}")))
     }
 
     /// Parses the value of a key column.
@@ -120,26 +120,28 @@ impl Spelling {
     /// # Errors
     /// As [`Self::value`], or if the key is null.
     pub fn key(&self, field: &Field<'_>) -> Result<KeyValue, String> {
-        let Wanted::Key(ty) = self.wanted else { unreachable!("the column is not a key") };
+        let Target::Key(ty) = self.wanted else { unreachable!("the column is not a key") };
         let text = field.text();
         let trimmed = text.trim();
         if self.is_null_key(field) {
             return Err("the key is null".into());
         }
         let read = match ty {
-            KeyType::Bool => parse_bool(trimmed).map(KeyValue::Bool).ok_or(Unfit::No),
-            KeyType::Int8 | KeyType::Int16 | KeyType::Int32 | KeyType::Int64 => self.whole(trimmed).map(KeyValue::Int),
+            KeyType::Bool => parse_bool(trimmed).map(KeyValue::Bool).ok_or(ParseError::Invalid),
+            KeyType::Int8 | KeyType::Int16 | KeyType::Int32 | KeyType::Int64 => {
+                self.integer(trimmed).map(KeyValue::Int)
+            }
             KeyType::Date => self.day(trimmed).map(KeyValue::Date),
             KeyType::Timestamp => self.us(trimmed).map(KeyValue::Timestamp),
             // Rounding would merge many distinct keys into one.
-            KeyType::String if !field.is_quoted() && is_cut(trimmed) => {
-                Err(Unfit::Because(format!("{CUT}; if the key is correct, quote it")))
+            KeyType::String if !field.is_quoted() && is_spreadsheet_rounded(trimmed) => {
+                Err(ParseError::Because(format!("{ROUNDED}; if the key is correct, quote it")))
             }
             KeyType::String => Ok(KeyValue::String(text.clone().into_owned())),
-            KeyType::Binary if is_no_bytes(trimmed) => Ok(KeyValue::Binary(Vec::new())),
-            KeyType::Binary => return plain::parse_key(ty, without_mark(trimmed)),
+            KeyType::Binary if is_empty_binary(trimmed) => Ok(KeyValue::Binary(Vec::new())),
+            KeyType::Binary => return plain::parse_key(ty, without_hex_prefix(trimmed)),
         };
-        read.map_err(|unfit| told(unfit, trimmed, || format!("not a key of type {ty}")))
+        read.map_err(|error| describe_error(error, trimmed, || format!("not a key of type {ty}")))
     }
 
     /// Parses an event time to microseconds since the Unix epoch. A date is read as midnight UTC.
@@ -152,16 +154,17 @@ impl Spelling {
         if is_missing(text) {
             return Err("the event time is null".into());
         }
-        self.us(text).map_err(|unfit| told(unfit, text, || "not an event time, such as 2017-12-31T23:59:59Z".into()))
+        self.us(text)
+            .map_err(|error| describe_error(error, text, || "not an event time, such as 2017-12-31T23:59:59Z".into()))
     }
 
     /// Whether the column is a key and the field has no value.
     #[inline]
     pub(crate) fn is_null_key(&self, field: &Field<'_>) -> bool {
         match self.wanted {
-            Wanted::Key(KeyType::String) => field.is_blank() || self.is_null(field),
-            Wanted::Key(_) => is_missing(field.text().trim()),
-            Wanted::EventTime | Wanted::Feature(_) => false,
+            Target::Key(KeyType::String) => field.is_blank() || self.is_null(field),
+            Target::Key(_) => is_missing(field.text().trim()),
+            Target::EventTime | Target::Feature(_) => false,
         }
     }
 
@@ -171,25 +174,25 @@ impl Spelling {
         !field.is_quoted() && field.unescaped().is_some_and(is_word)
     }
 
-    fn whole(&self, text: &str) -> Result<i64, Unfit> {
+    fn integer(&self, text: &str) -> Result<i64, ParseError> {
         match text.parse() {
             Ok(number) => Ok(number),
-            Err(_) => whole(&self.bare(text)?),
+            Err(_) => integer(&self.parts(text)?),
         }
     }
 
-    fn decimal(&self, text: &str, scale: u8) -> Result<i128, Unfit> {
-        check_uncut(text)?;
+    fn decimal(&self, text: &str, scale: u8) -> Result<i128, ParseError> {
+        check_not_rounded(text)?;
         let is_plain = self.decimal == DecimalSign::Point || !text.contains(['.', ',']);
         let number = if is_plain { scaled(text, i32::from(scale)) } else { None };
         let number = match number {
             Some(number) => number,
-            None => scaled(&self.bare(text)?, i32::from(scale))
-                .ok_or_else(|| Unfit::because("it does not fit in 128 bits"))?,
+            None => scaled(&self.parts(text)?, i32::from(scale))
+                .ok_or_else(|| ParseError::because("it does not fit in 128 bits"))?,
         };
         match number {
             (number, true) => Ok(number),
-            (_, false) => Err(Unfit::Because(format!("it has more than {scale} decimal places"))),
+            (_, false) => Err(ParseError::Because(format!("it has more than {scale} decimal places"))),
         }
     }
 
@@ -198,7 +201,7 @@ impl Spelling {
         &self,
         text: &str,
         infinity: F,
-    ) -> Result<F, Unfit> {
+    ) -> Result<F, ParseError> {
         let is_infinite = |number: F| number == infinity || number == -infinity;
         let is_plain = self.decimal == DecimalSign::Point || !text.contains('.');
         let number = match text.parse::<F>() {
@@ -207,62 +210,66 @@ impl Spelling {
             _ if text.ends_with('∞') => match text.trim_end_matches('∞') {
                 "" | "+" => return Ok(infinity),
                 "-" | "\u{2212}" => return Ok(-infinity),
-                _ => return Err(Unfit::No),
+                _ => return Err(ParseError::Invalid),
             },
-            _ => self.bare(text)?.parse().map_err(|_| Unfit::No)?,
+            _ => self.parts(text)?.parse().map_err(|_| ParseError::Invalid)?,
         };
         match is_infinite(number) && text.bytes().any(|byte| byte.is_ascii_digit()) {
-            true => Err(Unfit::because("it is out of range for the type")),
+            true => Err(ParseError::because("it is out of range for the type")),
             false => Ok(number),
         }
     }
 
     /// Checks the currency of a number, and normalizes it to machine format.
-    fn bare(&self, text: &str) -> Result<String, Unfit> {
-        let bare = Bare::of(text)?;
-        if let (Some(currency), Some(first)) = (bare.currency, self.currency)
+    fn parts(&self, text: &str) -> Result<String, ParseError> {
+        let parts = NumberParts::of(text)?;
+        if let (Some(currency), Some(first)) = (parts.currency, self.currency)
             && currency != first
         {
-            return Err(Unfit::Because(format!(
+            return Err(ParseError::Because(format!(
                 "it is in {currency}, but the first amount in the column is in {first}"
             )));
         }
-        bare.plain(self.decimal).ok_or(Unfit::No)
+        parts.plain(self.decimal).ok_or(ParseError::Invalid)
     }
 
-    fn us(&self, text: &str) -> Result<i64, Unfit> {
-        if let Some(moment) = Moment::iso(text) {
-            return moment.us(self.order);
+    fn us(&self, text: &str) -> Result<i64, ParseError> {
+        if let Some(date_time) = DateTime::iso(text) {
+            return date_time.us(self.order);
         }
         match is_number(text) {
             true => self.number_us(text),
-            false => Moment::parse(text)?.us(self.order),
+            false => DateTime::parse(text)?.us(self.order),
         }
     }
 
     /// Converts a numeric time to microseconds. It can have a fraction, such as 1709337600.123 seconds.
-    fn number_us(&self, text: &str) -> Result<i64, Unfit> {
-        check_uncut(text)?;
+    fn number_us(&self, text: &str) -> Result<i64, ParseError> {
+        check_not_rounded(text)?;
         let scale = match self.unit {
             Unit::Seconds => 6,
             Unit::Millis => 3,
             Unit::Micros => 0,
             Unit::Nanos => -3,
-            Unit::Date => return us_of(self.unit, whole(text)?).ok_or(Unfit::No),
+            Unit::Date => return us_of(self.unit, integer(text)?).ok_or(ParseError::Invalid),
         };
         let number = scaled(text, scale).and_then(|(number, _)| i64::try_from(number).ok());
-        number.ok_or_else(|| Unfit::because("it is outside the supported time range"))
+        number.ok_or_else(|| ParseError::because("it is outside the supported time range"))
     }
 
-    fn day(&self, text: &str) -> Result<i32, Unfit> {
-        let timed = || Unfit::because("it has a time of day, which a Date cannot store");
+    fn day(&self, text: &str) -> Result<i32, ParseError> {
+        let timed = || ParseError::because("it has a time of day, which a Date cannot store");
         if is_number(text) {
             let us = self.number_us(text)?;
-            return if us % DAY_US == 0 { i32::try_from(us / DAY_US).map_err(|_| Unfit::No) } else { Err(timed()) };
+            return if us % DAY_US == 0 {
+                i32::try_from(us / DAY_US).map_err(|_| ParseError::Invalid)
+            } else {
+                Err(timed())
+            };
         }
-        let moment = Moment::parse(text)?;
-        match moment.clock_us {
-            None | Some(0) => moment.day(self.order),
+        let date_time = DateTime::parse(text)?;
+        match date_time.time_of_day_us {
+            None | Some(0) => date_time.day(self.order),
             Some(_) => Err(timed()),
         }
     }
@@ -278,8 +285,8 @@ pub(super) fn is_number(text: &str) -> bool {
 
 /// Whether a field could be a value of the type, before the format of its column is known.
 pub(crate) fn may_be_value(ty: FeatureType, field: &Field<'_>) -> bool {
-    let wanted = Wanted::Feature(ty);
-    let reads = |decimal| Spelling { decimal, ..Spelling::plain(wanted) }.value(field).is_ok();
+    let wanted = Target::Feature(ty);
+    let reads = |decimal| ValueFormat { decimal, ..ValueFormat::plain(wanted) }.value(field).is_ok();
     (wanted.is_time() && is_number(field.text().trim())) || reads(DecimalSign::Point) || reads(DecimalSign::Comma)
 }
 
@@ -288,21 +295,21 @@ fn is_not_a_number(text: &str) -> bool {
 }
 
 /// Whether the text is only a hexadecimal prefix, which is how databases write empty binary values.
-fn is_no_bytes(text: &str) -> bool {
+fn is_empty_binary(text: &str) -> bool {
     matches!(text, "\\x" | "0x")
 }
 
 /// Removes the prefix that databases put before hexadecimal bytes.
-fn without_mark(text: &str) -> &str {
+fn without_hex_prefix(text: &str) -> &str {
     text.strip_prefix("\\x").or_else(|| text.strip_prefix("0x")).unwrap_or(text)
 }
 
-fn told(unfit: Unfit, text: &str, wanted: impl Fn() -> String) -> String {
-    match unfit {
-        Unfit::No if is_spreadsheet_error(text) => {
+fn describe_error(error: ParseError, text: &str, wanted: impl Fn() -> String) -> String {
+    match error {
+        ParseError::Invalid if is_spreadsheet_error(text) => {
             format!("{} is a spreadsheet error, not a value", shown(text))
         }
-        Unfit::No => format!("{} is {}", shown(text), wanted()),
-        Unfit::Because(why) => format!("{} is {}: {why}", shown(text), wanted()),
+        ParseError::Invalid => format!("{} is {}", shown(text), wanted()),
+        ParseError::Because(why) => format!("{} is {}: {why}", shown(text), wanted()),
     }
 }

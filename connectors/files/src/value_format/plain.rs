@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_value_is_told_with_its_type() {
+    fn an_invalid_value_is_reported_with_its_type() {
         for (ty, text) in [
             ("Bool", "yes"),
             ("Int32", "12.0"),

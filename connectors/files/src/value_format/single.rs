@@ -4,8 +4,11 @@ use stoa_protocol::Unit;
 use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::Value;
 
-use super::date_time::Moment;
-use super::{FileSurvey, Hints, Problem, Spelling, Stated, Survey, TimesOf, UnitProblem, UnitSurvey, Wanted};
+use super::date_time::DateTime;
+use super::{
+    DeclaredUnit, FileEvidence, FormatInference, Hints, Problem, Target, TimesOf, UnitInference, UnitProblem,
+    ValueFormat,
+};
 use crate::csv::{Field, shown};
 
 /// Why a single value was not read.
@@ -22,16 +25,16 @@ pub enum SingleError {
 /// # Errors
 /// If it is invalid, or ambiguous without the rest of a column.
 pub fn single_value(ty: FeatureType, times: TimesOf, unit: Option<Unit>, text: &str) -> Result<Value, SingleError> {
-    let (wanted, field) = (Wanted::Feature(ty), Field::quoted(text));
-    if !wanted.is_open() || (wanted.is_time() && Moment::iso(text).is_some()) {
-        return Spelling::plain(wanted).value(&field).map_err(SingleError::Invalid);
+    let (wanted, field) = (Target::Feature(ty), Field::quoted(text));
+    if !wanted.needs_inference() || (wanted.is_time() && DateTime::iso(text).is_some()) {
+        return ValueFormat::plain(wanted).value(&field).map_err(SingleError::Invalid);
     }
-    let mut survey = Survey::new(wanted, unit.map(Stated::ByDefinition));
-    survey.units = UnitSurvey::new(times);
-    survey.note(&field, 1);
+    let mut inference = FormatInference::new(wanted, unit.map(DeclaredUnit::ByDefinition));
+    inference.units = UnitInference::new(times);
+    inference.observe(&field, 1);
     let example = if wanted.is_time() { "2026-12-24" } else { "1234.5" };
-    match survey.finish(FileSurvey::of([&survey].into_iter()), &Hints::default()) {
-        Ok(spelling) => spelling.value(&field).map_err(SingleError::Invalid),
+    match inference.finish(FileEvidence::of([&inference].into_iter()), &Hints::default()) {
+        Ok(value_format) => value_format.value(&field).map_err(SingleError::Invalid),
         Err(Problem::Unit(problem)) => Err(SingleError::Unit(problem)),
         Err(Problem::Other(_)) => {
             Err(SingleError::Invalid(format!("{} is ambiguous; write it in the form {example}", shown(text))))
@@ -44,9 +47,10 @@ pub fn single_value(ty: FeatureType, times: TimesOf, unit: Option<Unit>, text: &
 /// # Errors
 /// As [`single_value`].
 pub fn single_time(times: TimesOf, unit: Option<Unit>, number: i64) -> Result<i64, SingleError> {
-    let mut survey = UnitSurvey::new(times);
-    survey.note(number, 1);
-    let unit = unit.map_or_else(|| survey.finish(), |unit| survey.finish_defined(unit)).map_err(SingleError::Unit)?;
+    let mut inference = UnitInference::new(times);
+    inference.observe(number, 1);
+    let unit =
+        unit.map_or_else(|| inference.finish(), |unit| inference.finish_defined(unit)).map_err(SingleError::Unit)?;
     super::us_of(unit, number)
         .ok_or_else(|| SingleError::Invalid(format!("{number} is not a valid timestamp in unit {unit}")))
 }

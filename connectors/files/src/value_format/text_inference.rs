@@ -3,16 +3,16 @@
 //!
 //! The strings are loaded unchanged. They get a note, because a lookup of `4006381333931` will not find `4.00638E+12`.
 
-use super::numbers::is_cut;
+use super::numbers::is_spreadsheet_rounded;
 use super::words::{NULL_MARK, is_null};
-use super::{Example, FileSurvey, Wanted};
+use super::{Example, FileEvidence, Target};
 use crate::csv::{Field, shown};
 
 /// Collects examples of suspicious strings in a column.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct TextSurvey {
+pub(super) struct TextInference {
     /// The first number that a spreadsheet has rounded.
-    cut: Option<Example>,
+    rounded: Option<Example>,
     /// The first null marker.
     null: Option<Example>,
     /// The first integer with a `.0` suffix, and whether the column has any other strings.
@@ -20,18 +20,18 @@ pub(super) struct TextSurvey {
     has_others: bool,
 }
 
-impl TextSurvey {
+impl TextInference {
     /// Observes a field.
     #[inline]
-    pub fn note(&mut self, field: &Field<'_>, line: u64) {
+    pub fn observe(&mut self, field: &Field<'_>, line: u64) {
         // The last byte rules out almost all strings.
-        let may_tell = |last: &u8| last.is_ascii_digit() || matches!(last, b'L' | b'l' | b')' | b'>');
-        if !self.has_others || field.unescaped().is_some_and(|text| text.as_bytes().last().is_some_and(may_tell)) {
-            self.note_closely(field, line);
+        let is_suspicious = |last: &u8| last.is_ascii_digit() || matches!(last, b'L' | b'l' | b')' | b'>');
+        if !self.has_others || field.unescaped().is_some_and(|text| text.as_bytes().last().is_some_and(is_suspicious)) {
+            self.observe_slow(field, line);
         }
     }
 
-    fn note_closely(&mut self, field: &Field<'_>, line: u64) {
+    fn observe_slow(&mut self, field: &Field<'_>, line: u64) {
         // A string with escape sequences is none of these.
         let Some(text) = field.unescaped() else {
             self.has_others = true;
@@ -52,8 +52,8 @@ impl TextSurvey {
             false if is_null(text) => first(&mut self.null),
             false => {
                 self.has_others = true;
-                if is_cut(text) {
-                    first(&mut self.cut);
+                if is_spreadsheet_rounded(text) {
+                    first(&mut self.rounded);
                 }
             }
         }
@@ -66,22 +66,22 @@ impl TextSurvey {
                 mine.clone_from(other);
             }
         };
-        first(&mut self.cut, &later.cut);
+        first(&mut self.rounded, &later.rounded);
         first(&mut self.null, &later.null);
         first(&mut self.float, &later.float);
         self.has_others |= later.has_others;
     }
 
     /// Returns the notes for the user.
-    pub fn notes(&self, wanted: Wanted, file: FileSurvey) -> Vec<String> {
+    pub fn notes(&self, wanted: Target, file: FileEvidence) -> Vec<String> {
         let place = |example: &Example| format!("{} in line {}", shown(&example.text), example.line);
-        let is_key = matches!(wanted, Wanted::Key(_));
+        let is_key = matches!(wanted, Target::Key(_));
         // A rounded key makes its row invalid instead.
-        let cut = self.cut.as_ref().filter(|_| !is_key).map(|cut| {
+        let rounded = self.rounded.as_ref().filter(|_| !is_key).map(|rounded| {
             format!(
                 "{} appears to have been rounded by a spreadsheet; format the column to show all digits and save the \
                  file again",
-                place(cut)
+                place(rounded)
             )
         });
         let null = self.null.as_ref().filter(|_| !file.null_words).map(|null| {
@@ -99,7 +99,7 @@ impl TextSurvey {
                  {whole} is a different {what}"
             )
         });
-        cut.into_iter().chain(null).chain(float).collect()
+        rounded.into_iter().chain(null).chain(float).collect()
     }
 }
 
@@ -116,16 +116,16 @@ mod tests {
 
     use super::*;
 
-    fn notes(wanted: Wanted, texts: &[&str]) -> String {
-        let mut survey = TextSurvey::default();
-        texts.iter().zip(2..).for_each(|(text, line)| survey.note(&Field::plain(text), line));
-        survey.notes(wanted, FileSurvey::default()).join("\n")
+    fn notes(wanted: Target, texts: &[&str]) -> String {
+        let mut inference = TextInference::default();
+        texts.iter().zip(2..).for_each(|(text, line)| inference.observe(&Field::plain(text), line));
+        inference.notes(wanted, FileEvidence::default()).join("\n")
     }
 
     #[test]
-    fn texts_that_were_numbers_are_told_and_others_are_not() {
-        let (key, text) = (Wanted::Key(KeyType::String), Wanted::Feature(FeatureType::String));
-        for (wanted, texts, told) in [
+    fn only_suspicious_strings_get_notes() {
+        let (key, text) = (Target::Key(KeyType::String), Target::Feature(FeatureType::String));
+        for (wanted, texts, expected) in [
             (
                 text,
                 &["x", "4.00638E+12"][..],
@@ -147,7 +147,7 @@ mod tests {
             (text, &["E+12", "1E+1", "SIZE+12", ".0", "1.00638e+12", "12E+12"], ""),
         ] {
             let notes = notes(wanted, texts);
-            assert!(notes.starts_with(told) && (notes.is_empty() == told.is_empty()), "{texts:?}: {notes}");
+            assert!(notes.starts_with(expected) && (notes.is_empty() == expected.is_empty()), "{texts:?}: {notes}");
         }
     }
 }

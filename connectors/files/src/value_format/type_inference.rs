@@ -5,11 +5,11 @@ use std::net::Ipv4Addr;
 
 use stoa_protocol::types::FeatureType;
 
-use super::date_inference::DateSurvey;
-use super::date_time::{Day, Moment};
-use super::list_inference::ListSurvey;
-use super::number_inference::{NumberKind, NumberSurvey, Signs};
-use super::numbers::Bare;
+use super::date_inference::DateInference;
+use super::date_time::{DateTime, Day};
+use super::list_inference::ListInference;
+use super::number_inference::{NumberInference, NumberKind, SeenSeparators};
+use super::numbers::NumberParts;
 use super::words::is_missing;
 use super::{DateOrder, DecimalSign, Hints};
 use crate::csv::{Delimiter, Field};
@@ -41,7 +41,7 @@ pub(crate) enum Purpose {
 
 /// The types that all values so far fit. Parts of a column can be processed separately and merged.
 #[derive(Debug, Clone)]
-pub(crate) struct TypeSurvey {
+pub(crate) struct TypeInference {
     pub has_values: bool,
     pub has_nulls: bool,
     /// Words such as `NA`, which are values in a string column.
@@ -50,12 +50,12 @@ pub(crate) struct TypeSurvey {
     are_bools: bool,
     numbers: Option<Numbers>,
     times: Option<Times>,
-    pub lists: Option<ListSurvey>,
+    pub lists: Option<ListInference>,
 }
 
 #[derive(Debug, Clone, Default)]
 struct Numbers {
-    separators: NumberSurvey,
+    separators: NumberInference,
     /// In the order of [`SIGNS`].
     readings: [Reading; 2],
     has_non_integers: bool,
@@ -81,7 +81,7 @@ struct Reading {
 
 #[derive(Debug, Clone, Default)]
 struct Times {
-    order: DateSurvey,
+    order: DateInference,
     /// In the order of [`ORDERS`].
     fails: [bool; 3],
     has_clock: bool,
@@ -93,7 +93,7 @@ struct Times {
     has_nanoseconds: bool,
 }
 
-impl TypeSurvey {
+impl TypeInference {
     pub fn new(purpose: Purpose) -> Self {
         Self {
             has_values: false,
@@ -103,25 +103,25 @@ impl TypeSurvey {
             are_bools: true,
             numbers: Some(Numbers::default()),
             times: Some(Times::default()),
-            lists: (purpose == Purpose::Definition).then(ListSurvey::default),
+            lists: (purpose == Purpose::Definition).then(ListInference::default),
         }
     }
 
     #[inline]
-    pub fn note(&mut self, field: &Field<'_>, line: u64) {
+    pub fn observe(&mut self, field: &Field<'_>, line: u64) {
         match (&mut self.numbers, field.digits()) {
             // Small integers are the most common values.
             (Some(numbers), Some(digits @ ([_] | [b'1'..=b'9', ..]))) if digits.len() <= EXACT_DIGITS => {
-                numbers.separators.note_whole(digits.len());
+                numbers.separators.observe_integer(digits.len());
                 numbers.readings.iter_mut().for_each(|one| one.whole_digits = one.whole_digits.max(digits.len()));
                 (numbers.has_non_addresses, self.has_values, self.times, self.lists) = (true, true, None, None);
                 self.are_bools &= matches!(digits, b"0" | b"1");
             }
-            _ => self.note_any(field, line),
+            _ => self.observe_slow(field, line),
         }
     }
 
-    fn note_any(&mut self, field: &Field<'_>, line: u64) {
+    fn observe_slow(&mut self, field: &Field<'_>, line: u64) {
         if field.is_blank() {
             self.has_nulls = true;
             return;
@@ -138,13 +138,13 @@ impl TypeSurvey {
         }
         self.has_values = true;
         self.are_bools = self.are_bools && ["0", "1", "true", "false"].iter().any(|one| text.eq_ignore_ascii_case(one));
-        if self.numbers.as_mut().is_some_and(|numbers| !numbers.note(text, line)) {
+        if self.numbers.as_mut().is_some_and(|numbers| !numbers.observe(text, line)) {
             self.numbers = None;
         }
-        if self.times.as_mut().is_some_and(|times| !times.note(text, line)) {
+        if self.times.as_mut().is_some_and(|times| !times.observe(text, line)) {
             self.times = None;
         }
-        if self.lists.as_mut().is_some_and(|lists| !lists.note(text)) {
+        if self.lists.as_mut().is_some_and(|lists| !lists.observe(text)) {
             self.lists = None;
         }
     }
@@ -163,7 +163,7 @@ impl TypeSurvey {
         self.are_bools &= later.are_bools;
         both(&mut self.numbers, &later.numbers, Numbers::merge);
         both(&mut self.times, &later.times, Times::merge);
-        both(&mut self.lists, &later.lists, ListSurvey::merge);
+        both(&mut self.lists, &later.lists, ListInference::merge);
     }
 
     /// Whether the values are times without a zone.
@@ -179,7 +179,7 @@ impl TypeSurvey {
 
     /// The types of all columns of a file, which together determine its decimal separator.
     pub fn finish(columns: &[Self], hints: &Hints, purpose: Purpose) -> Vec<Guess> {
-        let mut signs = Signs::default();
+        let mut signs = SeenSeparators::default();
         let numbers = columns.iter().filter_map(|column| column.numbers.as_ref());
         numbers
             .filter(|one| !one.are_codes() && !one.may_be_text(hints, purpose))
@@ -187,7 +187,7 @@ impl TypeSurvey {
         columns.iter().map(|column| column.guess(signs, hints, purpose)).collect()
     }
 
-    fn guess(&self, signs: Signs, hints: &Hints, purpose: Purpose) -> Guess {
+    fn guess(&self, signs: SeenSeparators, hints: &Hints, purpose: Purpose) -> Guess {
         let as_string = |why: String| (FeatureType::String, Some(format!("read as String: {why}")));
         match (&self.numbers, &self.times, &self.lists) {
             _ if !self.has_values && self.has_nan => (FeatureType::Float64, None),
@@ -207,7 +207,13 @@ impl TypeSurvey {
         }
     }
 
-    fn number(&self, numbers: &Numbers, signs: Signs, hints: &Hints, purpose: Purpose) -> Result<FeatureType, String> {
+    fn number(
+        &self,
+        numbers: &Numbers,
+        signs: SeenSeparators,
+        hints: &Hints,
+        purpose: Purpose,
+    ) -> Result<FeatureType, String> {
         if !numbers.has_non_integers {
             let is_float = self.has_nan && !numbers.readings[0].exceeds_float;
             return Ok(if is_float { FeatureType::Float64 } else { FeatureType::Int64 });
@@ -239,7 +245,7 @@ impl TypeSurvey {
 
 impl Numbers {
     /// Whether the text is a number.
-    fn note(&mut self, text: &str, line: u64) -> bool {
+    fn observe(&mut self, text: &str, line: u64) -> bool {
         let body = text.strip_prefix(['-', '+']).unwrap_or(text);
         let whole = body.bytes().take_while(u8::is_ascii_digit).count();
         let (rest, is_integer) = (&body.as_bytes()[whole..], whole == body.len() && whole > 0);
@@ -248,7 +254,7 @@ impl Numbers {
         self.has_plus |= text.starts_with('+');
         self.has_non_integers |= !is_integer;
         self.has_non_addresses = self.has_non_addresses || text.parse::<Ipv4Addr>().is_err();
-        self.separators.note(text, line);
+        self.separators.observe(text, line);
         if is_integer {
             self.exceeds_int64 |= whole > PRINTED_DIGITS && text.parse::<i64>().is_err();
             for reading in &mut self.readings {
@@ -260,31 +266,31 @@ impl Numbers {
         let is_plain = rest.len() > 1 && rest[0] == b'.' && rest[1..].iter().all(u8::is_ascii_digit);
         if is_plain && (self.readings[1].fails || body.starts_with('0')) {
             self.readings[1].fails = true;
-            self.readings[0].note(body, whole);
+            self.readings[0].observe(body, whole);
             return true;
         }
-        self.note_formatted(body)
+        self.observe_formatted(body)
     }
 
-    fn note_formatted(&mut self, body: &str) -> bool {
+    fn observe_formatted(&mut self, body: &str) -> bool {
         if body.eq_ignore_ascii_case("inf") || body.eq_ignore_ascii_case("infinity") {
             self.readings.iter_mut().for_each(|reading| reading.needs_float = true);
             return true;
         }
-        let Ok(bare) = Bare::of(body) else { return false };
+        let Ok(parts) = NumberParts::of(body) else { return false };
         // A number would drop the currency, and (12), 12- and 555 123 may be codes.
         let is_spaced = body.contains(' ') && !body.contains(['.', ',']);
-        if bare.currency.is_some() || bare.negative || body.starts_with('+') || is_spaced {
+        if parts.currency.is_some() || parts.negative || body.starts_with('+') || is_spaced {
             return false;
         }
         let mut is_number = false;
         for ((reading, sign), mark) in self.readings.iter_mut().zip(SIGNS).zip(['.', ',']) {
             reading.is_grouped |= body.contains(|c: char| !c.is_ascii_alphanumeric() && ![mark, '+', '-'].contains(&c));
-            let plain = bare.plain(sign).filter(|plain| plain.parse().is_ok_and(f64::is_finite));
+            let plain = parts.plain(sign).filter(|plain| plain.parse().is_ok_and(f64::is_finite));
             is_number |= plain.is_some();
             match plain {
                 Some(plain) if plain.contains('e') => reading.needs_float = true,
-                Some(plain) => reading.note(&plain, plain.find('.').unwrap_or(plain.len())),
+                Some(plain) => reading.observe(&plain, plain.find('.').unwrap_or(plain.len())),
                 None => reading.fails = true,
             }
         }
@@ -330,7 +336,7 @@ impl Reading {
     }
 
     /// `plain` has `whole` digits, and then possibly a point and more.
-    fn note(&mut self, plain: &str, whole: usize) {
+    fn observe(&mut self, plain: &str, whole: usize) {
         let scale = plain.len().saturating_sub(whole + 1);
         (self.whole_digits, self.scale) = (self.whole_digits.max(whole), self.scale.max(scale));
         if whole + scale <= EXACT_DIGITS || self.exceeds_float {
@@ -346,9 +352,9 @@ impl Reading {
 
 impl Times {
     /// Whether the text is a date or a time.
-    fn note(&mut self, text: &str, line: u64) -> bool {
-        let iso = Moment::iso(text);
-        let Some(moment) = iso.or_else(|| Moment::parse(text).ok()) else { return false };
+    fn observe(&mut self, text: &str, line: u64) -> bool {
+        let iso = DateTime::iso(text);
+        let Some(date_time) = iso.or_else(|| DateTime::parse(text).ok()) else { return false };
         let colon = text.find(':').unwrap_or(text.len());
         let (date, clock) =
             text.as_bytes().split_at(if iso.is_some() { colon.min("2024-01-01T10".len()) } else { colon });
@@ -356,16 +362,17 @@ impl Times {
             return false;
         }
         let is_zoned = clock.iter().any(|byte| matches!(byte, b'Z' | b'z' | b'+' | b'-' | b'U' | b'G'));
-        self.has_clock |= moment.clock_us.is_some();
+        self.has_clock |= date_time.time_of_day_us.is_some();
         self.has_non_iso |= iso.is_none() || clock.iter().any(|byte| byte.is_ascii_alphabetic() && *byte != b'Z');
         let may_be_version = date.contains(&b'.') && date.len() < "01.10.2020".len();
-        self.may_be_codes |= moment.clock_us.is_none() && (may_be_version || date.iter().any(u8::is_ascii_alphabetic));
+        self.may_be_codes |=
+            date_time.time_of_day_us.is_none() && (may_be_version || date.iter().any(u8::is_ascii_alphabetic));
         self.has_zoned |= is_zoned;
         self.has_naive |= !is_zoned;
         let fraction = clock.iter().skip(":00:00.".len()).take_while(|byte| byte.is_ascii_digit());
         self.has_nanoseconds |= fraction.skip(6).any(|digit| *digit != b'0');
-        if let Day::Open(date) = moment.day {
-            self.order.note(date, text, line);
+        if let Day::Ambiguous(date) = date_time.day {
+            self.order.observe(date, text, line);
             self.may_be_codes |= date.third.digits < 4 && clock.is_empty();
             self.fails.iter_mut().zip(ORDERS).for_each(|(fails, order)| *fails |= date.day(order).is_err());
             return ORDERS.into_iter().any(|order| date.is_possible(order));

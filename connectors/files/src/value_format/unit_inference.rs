@@ -5,7 +5,7 @@
 //! chosen if **every** value is plausible in it, and at least one is far enough from 1970 to support it.
 //!
 //! The plausible range depends on the column ([`TimesOf`]). Events were recorded by computers, from 1980 to 2099. Other
-//! values can be birthdays or contract ends, from 1800 to 2299, or sentinel dates ([`NEVER`]). A value within a year of
+//! values can be birthdays or contract ends, from 1800 to 2299, or sentinel dates ([`SENTINEL_DATES`]). A value within a year of
 //! 1970 fits a unit only if it is on a quarter hour, as a birthday at local midnight is. Otherwise, a column of mixed
 //! units would pass as the finer one. Zero is the same instant in every unit except compact dates, and supports none.
 //!
@@ -34,18 +34,18 @@ pub enum TimesOf {
 /// Parts of a column can be processed separately and [merged](Self::merge) in file order, with the same result as a
 /// single pass.
 #[derive(Debug, Clone, PartialEq)]
-pub struct UnitSurvey {
+pub struct UnitInference {
     times: TimesOf,
     /// For each unit in [`Unit::ALL`], the first number that is implausible in it.
-    against: [Option<Noted>; 5],
+    counterexamples: [Option<Sample>; 5],
     /// For each unit, the first number that supports it.
-    speaks: [Option<Noted>; 5],
+    supporting: [Option<Sample>; 5],
     /// The first number that is plausible in no unit.
-    odd: Option<Noted>,
+    implausible: Option<Sample>,
     /// The first number that is not 0.
-    first: Option<Noted>,
+    first: Option<Sample>,
     /// The first 0, which is not a valid compact date.
-    zero: Option<Noted>,
+    zero: Option<Sample>,
 }
 
 /// Why no unit could be inferred. The message names neither the column nor the file. The caller adds those, and the
@@ -54,43 +54,43 @@ pub struct UnitSurvey {
 pub enum UnitProblem {
     /// A number looks like a spreadsheet's serial date, which counts days from the end of 1899.
     #[error("line {}: the number {} looks like a spreadsheet serial date for {}", .0.line, .0.number, serial(&.0.number).unwrap_or_default())]
-    Serial(Noted),
+    Serial(Sample),
     /// A number is a plausible time in no unit.
-    #[error("line {}: the number {} is not a plausible time in any unit: {}", .0.line, .0.number, readings(&.0.number))]
-    Odd(Noted),
+    #[error("line {}: the number {} is not a plausible time in any unit: {}", .0.line, .0.number, interpretations(&.0.number))]
+    Odd(Sample),
     /// All numbers are so close to 0 that they support no unit.
-    #[error("line {}: the number {} has an ambiguous unit: {}", .0.line, .0.number, readings(&.0.number))]
-    Near(Noted),
+    #[error("line {}: the number {} has an ambiguous unit: {}", .0.line, .0.number, interpretations(&.0.number))]
+    Near(Sample),
     /// All numbers are valid both as compact dates with an hour and as seconds, from 2030 on.
     #[error(
         "line {}: the number {} could be {}, or {}",
-        .0.line, .0.number, reading(&.0.number, Unit::Seconds), reading(&.0.number, Unit::Date)
+        .0.line, .0.number, interpretation(&.0.number, Unit::Seconds), interpretation(&.0.number, Unit::Date)
     )]
-    Either(Noted),
+    Either(Sample),
     /// Different numbers support different units.
     #[error(
         "the values have mixed units: {} in line {} is {}, and {} in line {} is {}",
-        .0.number, .0.line, reading(&.0.number, *.1), .2.number, .2.line, reading(&.2.number, *.3)
+        .0.number, .0.line, interpretation(&.0.number, *.1), .2.number, .2.line, interpretation(&.2.number, *.3)
     )]
-    Mixed(Noted, Unit, Noted, Unit),
+    Mixed(Sample, Unit, Sample, Unit),
     /// One number supports a unit in which another is implausible.
     #[error(
         "{} in line {} is {}, but {} in line {} would be {}",
-        .0.number, .0.line, reading(&.0.number, *.1), .2.number, .2.line, reading(&.2.number, *.1)
+        .0.number, .0.line, interpretation(&.0.number, *.1), .2.number, .2.line, interpretation(&.2.number, *.1)
     )]
-    Unlike(Noted, Unit, Noted),
+    Unlike(Sample, Unit, Sample),
     /// The definition specifies one unit, but all numbers are in another. The fields are an example, the defined unit
     /// and the inferred unit.
     #[error(
         "the feature group definition specifies unit {}, but {} in line {} is {}, and {}",
-        .1, .0.number, .0.line, reading(&.0.number, *.2), reading(&.0.number, *.1)
+        .1, .0.number, .0.line, interpretation(&.0.number, *.2), interpretation(&.0.number, *.1)
     )]
-    Defined(Noted, Unit, Unit),
+    Defined(Sample, Unit, Unit),
 }
 
 impl UnitProblem {
     /// Advice for the user, to append to the message.
-    pub fn way_out(&self, column: &str) -> String {
+    pub fn remedy(&self, column: &str) -> String {
         match self {
             Self::Serial(_) => "; format the column as dates in the spreadsheet and save the file again".to_owned(),
             Self::Defined(_, defined, found) => {
@@ -103,7 +103,7 @@ impl UnitProblem {
 
 /// A number and where it appears, kept as evidence for messages.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Noted {
+pub struct Sample {
     /// The number.
     pub number: Number,
     /// Its line or row.
@@ -120,7 +120,7 @@ pub enum Number {
 }
 
 /// Sentinel dates that mean "never" or "since forever", as year, month and day.
-const NEVER: [(i32, u32, u32); 6] =
+const SENTINEL_DATES: [(i32, u32, u32); 6] =
     [(1, 1, 1), (1601, 1, 1), (1753, 1, 1), (2999, 12, 31), (3000, 1, 1), (9999, 12, 31)];
 
 /// The spreadsheet serial date of 1970-01-01.
@@ -137,48 +137,48 @@ const PER_SECOND: [i64; 4] = [1, 1_000, 1_000_000, 1_000_000_000];
 const DATE: usize = 4;
 /// A compact date of at least this value includes minutes. That is unlikely to be a coincidence, so its year is not
 /// checked.
-const SURE_DATE: i64 = 100_000_000_000;
+const UNAMBIGUOUS_DATE_MIN: i64 = 100_000_000_000;
 
-impl UnitSurvey {
+impl UnitInference {
     /// Starts the inference for a column.
     pub fn new(times: TimesOf) -> Self {
-        Self { times, against: [None; 5], speaks: [None; 5], odd: None, first: None, zero: None }
+        Self { times, counterexamples: [None; 5], supporting: [None; 5], implausible: None, first: None, zero: None }
     }
 
     /// Observes a non-null value. `line` is its line or row number, for messages.
-    pub fn note(&mut self, number: i64, line: u64) {
-        let noted = Noted { number: Number::Whole(number), line };
+    pub fn observe(&mut self, number: i64, line: u64) {
+        let sample = Sample { number: Number::Whole(number), line };
         match number {
-            0 => self.zero = self.zero.or(Some(noted)),
-            _ => self.note_verdict(noted, self.times.verdict(number)),
+            0 => self.zero = self.zero.or(Some(sample)),
+            _ => self.observe_plausibility(sample, self.times.plausibility(number)),
         }
     }
 
     /// Like [`Self::observe`], for a float. NaN counts as null.
-    pub fn note_float(&mut self, number: f64, line: u64) {
+    pub fn observe_float(&mut self, number: f64, line: u64) {
         if number.is_nan() {
             return;
         }
-        match whole(number) {
-            Some(whole) => self.note(whole, line),
+        match exact_integer(number) {
+            Some(exact_integer) => self.observe(exact_integer, line),
             None => {
-                let verdict = self.times.verdict_of_fraction(number);
-                self.note_verdict(Noted { number: Number::Float(number), line }, verdict);
+                let plausibility = self.times.plausibility_of_fraction(number);
+                self.observe_plausibility(Sample { number: Number::Float(number), line }, plausibility);
             }
         }
     }
 
-    fn note_verdict(&mut self, noted: Noted, verdict: [Verdict; 5]) {
-        for (at, verdict) in verdict.iter().enumerate() {
-            match verdict {
-                Verdict::Speaks => self.speaks[at] = self.speaks[at].or(Some(noted)),
-                Verdict::Fits => {}
-                Verdict::Not => self.against[at] = self.against[at].or(Some(noted)),
+    fn observe_plausibility(&mut self, sample: Sample, plausibility: [Plausibility; 5]) {
+        for (at, plausibility) in plausibility.iter().enumerate() {
+            match plausibility {
+                Plausibility::Supports => self.supporting[at] = self.supporting[at].or(Some(sample)),
+                Plausibility::Possible => {}
+                Plausibility::Implausible => self.counterexamples[at] = self.counterexamples[at].or(Some(sample)),
             }
         }
-        self.first = self.first.or(Some(noted));
-        if verdict == [Verdict::Not; 5] {
-            self.odd = self.odd.or(Some(noted));
+        self.first = self.first.or(Some(sample));
+        if plausibility == [Plausibility::Implausible; 5] {
+            self.implausible = self.implausible.or(Some(sample));
         }
     }
 
@@ -190,10 +190,10 @@ impl UnitSurvey {
     /// Adds the evidence from a later part of the column.
     pub fn merge(&mut self, later: &Self) {
         for at in 0..Unit::ALL.len() {
-            self.against[at] = self.against[at].or(later.against[at]);
-            self.speaks[at] = self.speaks[at].or(later.speaks[at]);
+            self.counterexamples[at] = self.counterexamples[at].or(later.counterexamples[at]);
+            self.supporting[at] = self.supporting[at].or(later.supporting[at]);
         }
-        self.odd = self.odd.or(later.odd);
+        self.implausible = self.implausible.or(later.implausible);
         self.first = self.first.or(later.first);
         self.zero = self.zero.or(later.zero);
     }
@@ -204,10 +204,10 @@ impl UnitSurvey {
     /// # Errors
     /// If the values clearly have another unit.
     pub fn finish_defined(&self, defined: Unit) -> Result<Unit, UnitProblem> {
-        let at = place(defined);
-        match (self.finish(), self.against[at]) {
-            (Ok(found), Some(against)) if found != defined && self.speaks[at].is_none() => {
-                Err(UnitProblem::Defined(against, defined, found))
+        let at = unit_index(defined);
+        match (self.finish(), self.counterexamples[at]) {
+            (Ok(found), Some(counterexamples)) if found != defined && self.supporting[at].is_none() => {
+                Err(UnitProblem::Defined(counterexamples, defined, found))
             }
             _ => Ok(defined),
         }
@@ -220,8 +220,8 @@ impl UnitSurvey {
     /// If the unit is ambiguous, or the values are implausible or inconsistent.
     pub fn finish(&self) -> Result<Unit, UnitProblem> {
         let Some(first) = self.first else { return Ok(Unit::Micros) };
-        let fits = |at: &usize| self.against[*at].is_none() && self.speaks[*at].is_some();
-        match (self.speaks[DATE].filter(|_| fits(&DATE)), self.zero) {
+        let fits = |at: &usize| self.counterexamples[*at].is_none() && self.supporting[*at].is_some();
+        match (self.supporting[DATE].filter(|_| fits(&DATE)), self.zero) {
             // A value such as the end of a contract can be that far in the future, but an event cannot.
             (Some(date), None) if self.times == TimesOf::Values && fits(&0) => return Err(UnitProblem::Either(date)),
             (Some(_), None) => return Ok(Unit::Date),
@@ -232,13 +232,19 @@ impl UnitSurvey {
         if let (Some(at), None) = (fit.next(), fit.next()) {
             return Ok(Unit::ALL[at]);
         }
-        if let Some(odd) = self.odd {
-            return Err(if serial(&odd.number).is_some() { UnitProblem::Serial(odd) } else { UnitProblem::Odd(odd) });
+        if let Some(implausible) = self.implausible {
+            return Err(if serial(&implausible.number).is_some() {
+                UnitProblem::Serial(implausible)
+            } else {
+                UnitProblem::Odd(implausible)
+            });
         }
-        let mut spoken = (0..Unit::ALL.len()).filter_map(|at| Some((self.speaks[at]?, Unit::ALL[at])));
-        Err(match (spoken.next(), spoken.next()) {
+        let mut supported = (0..Unit::ALL.len()).filter_map(|at| Some((self.supporting[at]?, Unit::ALL[at])));
+        Err(match (supported.next(), supported.next()) {
             (Some((one, unit)), Some((other, other_unit))) => UnitProblem::Mixed(one, unit, other, other_unit),
-            (Some((one, unit)), None) => UnitProblem::Unlike(one, unit, self.against[place(unit)].unwrap_or(one)),
+            (Some((one, unit)), None) => {
+                UnitProblem::Unlike(one, unit, self.counterexamples[unit_index(unit)].unwrap_or(one))
+            }
             _ => UnitProblem::Near(first),
         })
     }
@@ -246,13 +252,13 @@ impl UnitSurvey {
 
 /// How plausible a number is in one unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+enum Plausibility {
     /// It is implausible.
-    Not,
+    Implausible,
     /// It is possible, but too close to 1970 to be evidence.
-    Fits,
+    Possible,
     /// It is plausible, and is evidence for the unit.
-    Speaks,
+    Supports,
 }
 
 impl TimesOf {
@@ -264,50 +270,50 @@ impl TimesOf {
         }
     }
 
-    fn verdict(self, number: i64) -> [Verdict; 5] {
-        use Verdict::{Fits, Not, Speaks};
+    fn plausibility(self, number: i64) -> [Plausibility; 5] {
+        use Plausibility::{Implausible, Possible, Supports};
         let (first, end) = self.seconds();
-        let mut verdict = [Not; 5];
+        let mut plausibility = [Implausible; 5];
         for (at, per_second) in PER_SECOND.into_iter().enumerate() {
             let plausible = number >= first.saturating_mul(per_second) && number < end.saturating_mul(per_second);
             let near = number.unsigned_abs() < YEAR_S.saturating_mul(per_second).unsigned_abs();
-            verdict[at] = match (plausible, near) {
-                (false, _) => Not,
-                (true, false) => Speaks,
-                (true, true) if number % (QUARTER_HOUR_S * per_second) == 0 => Fits,
-                (true, true) => Not,
+            plausibility[at] = match (plausible, near) {
+                (false, _) => Implausible,
+                (true, false) => Supports,
+                (true, true) if number % (QUARTER_HOUR_S * per_second) == 0 => Possible,
+                (true, true) => Implausible,
             };
         }
         if let Some(us) = us_of(Unit::Date, number)
-            && (number >= SURE_DATE || (first..end).contains(&(us / 1_000_000)))
+            && (number >= UNAMBIGUOUS_DATE_MIN || (first..end).contains(&(us / 1_000_000)))
         {
-            verdict[DATE] = Speaks;
+            plausibility[DATE] = Supports;
         }
         if self == Self::Values
-            && let Some(at) = never(number)
+            && let Some(at) = sentinel_unit(number)
         {
-            verdict = [Not; 5];
-            verdict[at] = Speaks;
+            plausibility = [Implausible; 5];
+            plausibility[at] = Supports;
         }
-        verdict
+        plausibility
     }
 
-    fn verdict_of_fraction(self, number: f64) -> [Verdict; 5] {
+    fn plausibility_of_fraction(self, number: f64) -> [Plausibility; 5] {
         let (first, end) = self.seconds();
-        let mut verdict = [Verdict::Not; 5];
+        let mut plausibility = [Plausibility::Implausible; 5];
         for (at, per_second) in PER_SECOND.into_iter().enumerate() {
             let seconds = number / per_second as f64;
             if seconds >= first as f64 && seconds < end as f64 && seconds.abs() >= YEAR_S as f64 {
-                verdict[at] = Verdict::Speaks;
+                plausibility[at] = Plausibility::Supports;
             }
         }
-        verdict
+        plausibility
     }
 }
 
 /// The index of the unit in which a number is a sentinel date, if any.
-fn never(number: i64) -> Option<usize> {
-    NEVER.into_iter().find_map(|(year, month, day)| {
+fn sentinel_unit(number: i64) -> Option<usize> {
+    SENTINEL_DATES.into_iter().find_map(|(year, month, day)| {
         if number == i64::from(year) * 10_000 + i64::from(month) * 100 + i64::from(day) {
             return Some(DATE);
         }
@@ -322,12 +328,12 @@ fn never(number: i64) -> Option<usize> {
 }
 
 /// The index of a unit in [`Unit::ALL`].
-fn place(unit: Unit) -> usize {
+fn unit_index(unit: Unit) -> usize {
     Unit::ALL.iter().position(|other| *other == unit).expect("every unit is listed")
 }
 
 /// Converts a float to an integer, if that is exact.
-fn whole(number: f64) -> Option<i64> {
+fn exact_integer(number: f64) -> Option<i64> {
     // Both limits are powers of two, and exact.
     let fits = number.fract() == 0.0 && (-(2_f64.powi(63))..2_f64.powi(63)).contains(&number);
     fits.then_some(number as i64)
@@ -338,7 +344,7 @@ impl Number {
     fn to_us(self, unit: Unit) -> Option<i64> {
         match self {
             Self::Whole(number) => us_of(unit, number),
-            Self::Float(number) => whole((number / *PER_SECOND.get(place(unit))? as f64 * 1e6).round()),
+            Self::Float(number) => exact_integer((number / *PER_SECOND.get(unit_index(unit))? as f64 * 1e6).round()),
         }
     }
 }
@@ -356,23 +362,23 @@ impl fmt::Display for Number {
 fn serial(number: &Number) -> Option<String> {
     let days = match number {
         Number::Whole(number) => *number,
-        Number::Float(number) => whole(number.floor())?,
+        Number::Float(number) => exact_integer(number.floor())?,
     };
     let (year, month, day) = date_of(i32::try_from(days).ok()?.checked_sub(SERIAL_OF_1970)?);
     (10_000..80_000).contains(&days).then(|| format!("{year:04}-{month:02}-{day:02}"))
 }
 
 /// Describes a number as a time in the two coarsest units in which it is within range.
-fn readings(number: &Number) -> String {
-    let readings = Unit::ALL[..DATE].iter().filter(|unit| instant(*number, **unit).is_some());
-    let readings: Vec<String> = readings.take(2).map(|unit| reading(number, *unit)).collect();
-    match readings.is_empty() {
+fn interpretations(number: &Number) -> String {
+    let interpretations = Unit::ALL[..DATE].iter().filter(|unit| instant(*number, **unit).is_some());
+    let interpretations: Vec<String> = interpretations.take(2).map(|unit| interpretation(number, *unit)).collect();
+    match interpretations.is_empty() {
         true => "it is beyond the year 9999".to_owned(),
-        false => readings.join(", "),
+        false => interpretations.join(", "),
     }
 }
 
-fn reading(number: &Number, unit: Unit) -> String {
+fn interpretation(number: &Number, unit: Unit) -> String {
     let Some(instant) = instant(*number, unit) else {
         return match unit {
             Unit::Date => "an invalid date".to_owned(),
@@ -403,9 +409,9 @@ mod tests {
     use super::*;
 
     fn unit(times: TimesOf, numbers: &[i64]) -> Result<Unit, String> {
-        let mut survey = UnitSurvey::new(times);
-        numbers.iter().zip(2..).for_each(|(number, line)| survey.note(*number, line));
-        survey.finish().map_err(|problem| problem.to_string())
+        let mut inference = UnitInference::new(times);
+        numbers.iter().zip(2..).for_each(|(number, line)| inference.observe(*number, line));
+        inference.finish().map_err(|problem| problem.to_string())
     }
 
     #[test]
@@ -452,11 +458,11 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_of_the_definition_stands_unless_the_file_speaks_for_another_alone() {
+    fn the_defined_unit_applies_unless_the_values_support_only_another() {
         let finish = |numbers: &[i64], defined| {
-            let mut survey = UnitSurvey::new(TimesOf::Values);
-            numbers.iter().zip(2..).for_each(|(number, line)| survey.note(*number, line));
-            survey.finish_defined(defined).map_err(|problem| format!("{problem}{}", problem.way_out("ts")))
+            let mut inference = UnitInference::new(TimesOf::Values);
+            numbers.iter().zip(2..).for_each(|(number, line)| inference.observe(*number, line));
+            inference.finish_defined(defined).map_err(|problem| format!("{problem}{}", problem.remedy("ts")))
         };
         assert_eq!(
             finish(&[1_709_337_600, 1_709_337_661], Unit::Millis).unwrap_err(),
@@ -491,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn a_column_that_leaves_its_unit_open_is_told_with_what_a_value_would_be() {
+    fn an_ambiguous_unit_is_reported_with_its_interpretations() {
         for (times, numbers, wanted) in [
             (
                 TimesOf::Events,
@@ -531,9 +537,9 @@ mod tests {
     #[test]
     fn floats_are_read_as_the_numbers_that_they_are() {
         let of = |numbers: &[f64]| {
-            let mut survey = UnitSurvey::new(TimesOf::Events);
-            numbers.iter().for_each(|number| survey.note_float(*number, 1));
-            survey.finish()
+            let mut inference = UnitInference::new(TimesOf::Events);
+            numbers.iter().for_each(|number| inference.observe_float(*number, 1));
+            inference.finish()
         };
         assert_eq!(of(&[1_709_337_600.123, 1_709_337_600.0, f64::NAN]), Ok(Unit::Seconds));
         assert_eq!(of(&[1.7093376e18]), Ok(Unit::Nanos));
@@ -543,20 +549,20 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_are_merged_say_what_the_whole_says() {
+    fn merged_parts_give_the_same_inference_as_one_pass() {
         let numbers = [0, 1_709_337_600, 7, 1_709_337_600_000, 20_240_302, 864_000, -86_400_000];
         for times in [TimesOf::Events, TimesOf::Values] {
             for mask in 1..1_u32 << numbers.len() {
                 let chosen: Vec<_> = (0..numbers.len()).filter(|at| mask & 1 << at != 0).collect();
-                let survey = |part: &[usize]| {
-                    let mut survey = UnitSurvey::new(times);
-                    part.iter().for_each(|at| survey.note(numbers[*at], *at as u64));
-                    survey
+                let inference = |part: &[usize]| {
+                    let mut inference = UnitInference::new(times);
+                    part.iter().for_each(|at| inference.observe(numbers[*at], *at as u64));
+                    inference
                 };
                 for cut in 0..=chosen.len() {
-                    let mut merged = survey(&chosen[..cut]);
-                    merged.merge(&survey(&chosen[cut..]));
-                    assert_eq!(merged, survey(&chosen));
+                    let mut merged = inference(&chosen[..cut]);
+                    merged.merge(&inference(&chosen[cut..]));
+                    assert_eq!(merged, inference(&chosen));
                 }
             }
         }

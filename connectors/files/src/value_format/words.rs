@@ -52,7 +52,7 @@ const MONTHS: [&[&str]; 12] = [
 const WEEKDAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 
 /// The labels that people and pivot tables give to totals, in many languages.
-const SUMS: [&str; 83] = [
+const TOTALS: [&str; 83] = [
     "total",
     "totals",
     "grand total",
@@ -139,8 +139,8 @@ const SUMS: [&str; 83] = [
 ];
 
 /// Whether the text is the label of a total, ignoring case and a trailing colon.
-pub(crate) fn is_sum(text: &str) -> bool {
-    SUMS.contains(&text.trim().trim_end_matches(':').trim_end().to_lowercase().as_str())
+pub(crate) fn is_total(text: &str) -> bool {
+    TOTALS.contains(&text.trim().trim_end_matches(':').trim_end().to_lowercase().as_str())
 }
 
 /// Parses a full or abbreviated month name to its number, starting at 1.
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn truth_is_known_in_any_case_and_no_word_means_both() {
+    fn booleans_ignore_case_and_no_word_means_both() {
         for (text, wanted) in [
             ("T", true),
             ("f", false),
@@ -211,15 +211,15 @@ mod tests {
     }
 
     #[test]
-    fn sums_are_known_in_the_languages_of_spreadsheets() {
+    fn totals_are_recognized_in_many_languages() {
         for text in ["Total", "GRAND TOTAL", " Summe: ", "Gesamtergebnis", "Total général", "Totalt", "Razem", "Celkem"]
         {
-            assert!(is_sum(text), "{text}");
+            assert!(is_total(text), "{text}");
         }
         for text in ["", "Total Wine", "Summer"] {
-            assert!(!is_sum(text), "{text}");
+            assert!(!is_total(text), "{text}");
         }
-        assert!(SUMS.iter().all(|word| word.to_lowercase() == *word));
+        assert!(TOTALS.iter().all(|word| word.to_lowercase() == *word));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::io::Write;
 
 use stoa_env::{Clock, RealClock};
 use stoa_protocol::message::Kind;
-use support::{Cluster, Mood, product};
+use support::{Cluster, NodeBehavior, product};
 
 use super::*;
 use crate::{LoadSession, Silent};
@@ -60,10 +60,10 @@ async fn carry(
 ) -> Result<LoadReport, LoadFailure> {
     let session = LoadSession { id: 9, is_known: false, now_us: 9 };
     let group = cluster.client().await.group("test/product@1").await.unwrap();
-    let lanes = Lanes::new(group.clone(), session, Arc::new(Silent), None);
+    let sender = BatchSender::new(group.clone(), session, Arc::new(Silent), None);
     transfer(
         read_on_a_thread(read).unwrap(),
-        lanes,
+        sender,
         (&EvictionCheck::default(), &group, session.id),
         None,
         LoadReport::default(),
@@ -72,7 +72,7 @@ async fn carry(
 }
 
 #[tokio::test]
-async fn a_reader_that_panics_is_no_end_of_the_file() {
+async fn a_reader_panic_is_not_the_end_of_the_file() {
     let failure = carry(&Cluster::new(), reader(10, || panic!("as the test wants"))).await.unwrap_err();
     let LoadFailure::Interrupted { error: LoadError::Stopped { .. }, report } = failure else { panic!("{failure}") };
     assert_eq!(report.rows_acknowledged, 20);
@@ -97,7 +97,7 @@ impl Progress for Panics {
 }
 
 #[tokio::test]
-async fn a_writer_of_a_partition_that_panics_fails_the_load_and_its_batches_are_told() {
+async fn a_writer_panic_fails_the_load_and_its_batches_are_reported() {
     let (cluster, file) = (Cluster::new(), whole_file());
     let client = cluster.client().await;
     let failure = load(&client, &request(&file, OnBad::Skip), Arc::new(Panics)).await.unwrap_err();
@@ -107,11 +107,11 @@ async fn a_writer_of_a_partition_that_panics_fails_the_load_and_its_batches_are_
 }
 
 #[tokio::test]
-async fn a_load_that_failed_is_gone_on_with_and_tells_what_was_there() {
+async fn a_failed_load_resumes_and_reports_the_earlier_rows() {
     let (cluster, file) = (Cluster::new(), whole_file());
     let client = cluster.client().await;
     let whole = request(&file, OnBad::Abort);
-    cluster.set(1, Mood::Well);
+    cluster.set(1, NodeBehavior::Healthy);
     cluster.state().refuse_after = Some(9);
     let failure = load(&client, &whole, Arc::new(Silent)).await.unwrap_err();
     assert!(matches!(failure, LoadFailure::Write { .. }), "{failure}");
@@ -159,7 +159,7 @@ async fn a_time_that_was_given_holds_for_all_runs_of_a_load_and_another_one_make
 }
 
 #[tokio::test]
-async fn a_cluster_of_an_earlier_program_is_loaded_into_by_the_clock_of_this_machine() {
+async fn a_load_into_an_earlier_release_uses_the_local_clock() {
     let (cluster, file) = (Cluster::new(), whole_file());
     (cluster.state().is_early, cluster.state().time_us) = (true, 1_000);
     let before_us = RealClock.wall().0;
@@ -169,7 +169,7 @@ async fn a_cluster_of_an_earlier_program_is_loaded_into_by_the_clock_of_this_mac
 }
 
 #[tokio::test]
-async fn bad_rows_are_told_by_line_and_end_the_load_or_are_left_out() {
+async fn bad_rows_are_reported_by_line_and_abort_the_load_or_are_skipped() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let file = file(["1,1", "2,many", "3,3", "4,4,4", "5,5"].into_iter().map(str::to_owned));
@@ -184,20 +184,20 @@ async fn bad_rows_are_told_by_line_and_end_the_load_or_are_left_out() {
 
 /// Loads 20 batches into one partition, whose node applies these behaviors to successive writes. Returns the number of
 /// writes sent and the elapsed time.
-async fn load_one_partition(moods: Vec<Mood>) -> (usize, std::time::Duration) {
+async fn load_one_partition(behaviors: Vec<NodeBehavior>) -> (usize, std::time::Duration) {
     let (cluster, file) = (Cluster::new(), file((0..400).map(|id| format!("{id},7"))));
     let source = SourceFile::open(file.path(), &product(), LoadOptions::new(5)).unwrap();
     let mut batcher = Batcher::new(&product(), &source.features(), &cluster.map().sets[0], 1).unwrap();
     let batches = batcher.push(&source.column_chunks().unwrap().next().unwrap().unwrap());
     let group = cluster.client().await.group("test/product@1").await.unwrap();
-    cluster.state().write_moods = moods.into();
-    let mut lanes = Lanes::new(group, LoadSession { id: 9, is_known: false, now_us: 9 }, Arc::new(Silent), None);
+    cluster.state().write_behaviors = behaviors.into();
+    let mut sender = BatchSender::new(group, LoadSession { id: 9, is_known: false, now_us: 9 }, Arc::new(Silent), None);
     #[allow(clippy::disallowed_methods)] // the test's own time, which is paused
     let (start, mut report) = (tokio::time::Instant::now(), LoadReport::default());
     for batch in batches.into_iter().filter(|batch| batch.partition == PartitionId(2)).take(20) {
-        assert!(lanes.send(batch).await);
+        assert!(sender.send(batch).await);
     }
-    assert_eq!(lanes.finish(&mut report).await, None);
+    assert_eq!(sender.finish(&mut report).await, None);
     assert_eq!((report.rows_acknowledged, report.fates.written, cluster.state().batches), (20, 20, 20));
     #[allow(clippy::disallowed_methods)] // the same
     (cluster.asked(Kind::Write).len(), start.elapsed())
@@ -206,16 +206,16 @@ async fn load_one_partition(moods: Vec<Mood>) -> (usize, std::time::Duration) {
 #[tokio::test(start_paused = true)]
 async fn batches_of_one_partition_do_not_wait_for_each_other() {
     let commit = std::time::Duration::from_millis(50);
-    let (writes, took) = load_one_partition(vec![Mood::Slow(commit); 20]).await;
+    let (writes, took) = load_one_partition(vec![NodeBehavior::Slow(commit); 20]).await;
     assert_eq!((writes, took.div_duration_f32(commit) as u32), (20, 7), "1, 2, and then 4 at a time");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_batch_that_is_lost_or_whose_answer_is_lost_is_applied_once_though_others_have_passed_it() {
-    for lost in [Mood::Silent, Mood::Deaf] {
+    for lost in [NodeBehavior::Silent, NodeBehavior::LosingResponses] {
         for at in 0..20 {
-            let moods = std::iter::repeat_n(Mood::Well, at).chain([lost.clone()]);
-            assert!(load_one_partition(moods.collect()).await.0 > 20, "{lost:?} at {at}");
+            let behaviors = std::iter::repeat_n(NodeBehavior::Healthy, at).chain([lost.clone()]);
+            assert!(load_one_partition(behaviors.collect()).await.0 > 20, "{lost:?} at {at}");
         }
     }
 }

@@ -41,8 +41,8 @@ pub(super) fn define<'a>(draft: &mut Draft, of: &str, project: &str, spec: &'a J
     fields["event_time"] = json!({"column": in_source.get(time).map_or(time, String::as_str)});
     fields["ttl"] = json!(ttl(draft, of, spec));
     fields["sources"] = json!(sources(draft, of, project, spec));
-    draft.pass_over(of, spec, &["aggregations", "featureTransformation", "userDefinedFunction"]);
-    draft.pass_over(of, source, &["createdTimestampColumn"]);
+    draft.note_ignored(of, spec, &["aggregations", "featureTransformation", "userDefinedFunction"]);
+    draft.note_ignored(of, source, &["createdTimestampColumn"]);
     let name = noted_name(draft, of, text(&spec["name"]));
     let name = FullName { project: noted_name(draft, of, project), name, version: 1 };
     draft.group(name, &entity_name(&keys), keys, fields)?;
@@ -91,24 +91,24 @@ fn features<'a>(
     keys: &Keys,
     in_source: &Columns,
 ) -> (Vec<Json>, Columns<'a>) {
-    let mut wishes = BTreeMap::<String, usize>::new();
+    let mut preferred_counts = BTreeMap::<String, usize>::new();
     for feature in list(&spec["features"]) {
-        *wishes.entry(name_for(text(&feature["name"]))).or_default() += 1;
+        *preferred_counts.entry(name_for(text(&feature["name"]))).or_default() += 1;
     }
     let mut taken: BTreeSet<String> = keys.iter().map(|(name, _)| name.clone()).collect();
     let (mut features, mut columns) = (Vec::new(), Columns::new());
     for feature in list(&spec["features"]) {
         let given = text(&feature["name"]);
         draft.attempt(&format!("{of}, feature {given}"), |draft, of| {
-            let (ty, wish) = (feature_type(feature)?, name_for(given));
-            let name = match wishes[&wish] {
-                _ if taken.contains(&wish) => hashed(given, &ty),
-                1 => wish,
+            let (ty, preferred) = (feature_type(feature)?, name_for(given));
+            let name = match preferred_counts[&preferred] {
+                _ if taken.contains(&preferred) => hashed(given, &ty),
+                1 => preferred,
                 _ => hashed(given, ""),
             };
             let mut fields = metadata(draft, of, feature);
             (fields["name"], fields["type"]) = (json!(name), json!(ty));
-            draft.pass_over(of, feature, &["vectorIndex"]);
+            draft.note_ignored(of, feature, &["vectorIndex"]);
             columns.insert(given, draft.rename(of, given, name));
             features.push((given, fields));
             Ok(())

@@ -4,14 +4,14 @@ use ring::digest::{SHA256, digest};
 use stoa_protocol::codec::check_name;
 
 use crate::import::draft::Draft;
-use crate::import::fit;
+use crate::import::sanitize;
 
 /// Leaves room for `_` and the hash in a name of 64 characters.
 const STEM_LENGTH_MAX: usize = 55;
 
 /// The name of a project, feature group, view, key column or feature.
 pub(super) fn name_for(name: &str) -> String {
-    let simple = fit(name);
+    let simple = sanitize(name);
     if name.is_ascii() && is_valid(&simple) { simple } else { hashed(name, "") }
 }
 

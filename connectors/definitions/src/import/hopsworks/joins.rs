@@ -9,7 +9,7 @@ use serde_json::Value as Json;
 use stoa_protocol::lookup::ROUNDS_MAX;
 
 use super::type_of;
-use crate::import::{fit, is_set, list, text};
+use crate::import::{is_set, list, sanitize, text};
 
 /// A feature, by the position of its join and its name in the feature group.
 pub(super) type Column = (usize, String);
@@ -23,7 +23,7 @@ pub(super) struct Join<'a> {
     /// The feature that supplies each of the other key columns.
     pub links: BTreeMap<String, Column>,
     /// Its serving keys as Hopsworks spells them. It generates prefixes such as `0_`, which Stoa does not allow.
-    pub spellings: Vec<String>,
+    pub original_names: Vec<String>,
     /// Its query, type and conditions. For the root, this is the view.
     exported: &'a Json,
     /// For a nested join, the position of its parent.
@@ -48,7 +48,7 @@ pub(super) fn joins<'a>(view: &'a Json, groups: &BTreeMap<u64, &'a Json>) -> Res
             prefix: text(&join["prefix"]),
             keys: BTreeMap::new(),
             links: BTreeMap::new(),
-            spellings: Vec::new(),
+            original_names: Vec::new(),
             exported: join,
             nested: (parent > 0).then_some(parent),
             ignored_keys: Vec::new(),
@@ -66,15 +66,15 @@ pub(super) fn joins<'a>(view: &'a Json, groups: &BTreeMap<u64, &'a Json>) -> Res
 
 /// Where a feature of a view comes from, and its name there.
 pub(super) fn join_of(joins: &[Join<'_>], feature: &Json) -> Result<Column, String> {
-    let (name, said) = (text(&feature["name"]), feature["featureGroupFeatureName"].as_str());
+    let (name, declared) = (text(&feature["name"]), feature["featureGroupFeatureName"].as_str());
     let of_group: Vec<_> =
         (0..joins.len()).filter(|at| joins[*at].group["id"] == feature["featuregroup"]["id"]).collect();
-    if let ([only], Some(own)) = (&of_group[..], said) {
-        return Ok((*only, fit(own)));
+    if let ([only], Some(own)) = (&of_group[..], declared) {
+        return Ok((*only, sanitize(own)));
     }
     let fitting = of_group.iter().filter_map(|at| Some((*at, name.strip_prefix(joins[*at].prefix)?)));
-    match fitting.filter(|(_, own)| said.is_none_or(|said| said == *own)).collect::<Vec<_>>()[..] {
-        [(join, own)] => Ok((join, fit(own))),
+    match fitting.filter(|(_, own)| declared.is_none_or(|declared| declared == *own)).collect::<Vec<_>>()[..] {
+        [(join, own)] => Ok((join, sanitize(own))),
         _ => Err(format!("the export does not specify which join {name} belongs to")),
     }
 }
@@ -102,8 +102,8 @@ fn add_serving_key(joins: &mut [Join<'_>], key: &Json) -> Result<(), String> {
         true => text(either("/joinOn", "join_on")).to_owned(),
         false => format!("{prefix}{own}"),
     };
-    joins[at].keys.insert(fit(own), fit(&given));
-    joins[at].spellings.push(given);
+    joins[at].keys.insert(sanitize(own), sanitize(&given));
+    joins[at].original_names.push(given);
     Ok(())
 }
 
@@ -158,7 +158,7 @@ impl Join<'_> {
 
     /// Pairs of a column of the parent and one of its own. The default is the primary key columns that both have.
     fn conditions(&self, parent: &Self) -> Vec<(String, String)> {
-        let names = |member: &str| list(&self.exported[member]).iter().map(|feature| fit(text(&feature["name"])));
+        let names = |member: &str| list(&self.exported[member]).iter().map(|feature| sanitize(text(&feature["name"])));
         let given = Vec::from_iter(names("leftOn").zip(names("rightOn")).chain(names("on").zip(names("on"))));
         let shared = self.primary_key().into_iter().filter(|key| parent.primary_key().contains(key));
         if given.is_empty() { shared.map(|key| (key.clone(), key)).collect() } else { given }
@@ -166,12 +166,12 @@ impl Join<'_> {
 
     fn primary_key(&self) -> Vec<String> {
         let keys = list(&self.group["features"]).iter().filter(|feature| feature["primary"] == true);
-        keys.map(|feature| fit(text(&feature["name"]))).collect()
+        keys.map(|feature| sanitize(text(&feature["name"]))).collect()
     }
 
     /// The type of a column, without the width of an integer.
     fn key_class(&self, name: &str) -> Option<String> {
-        let feature = list(&self.group["features"]).iter().find(|feature| fit(text(&feature["name"])) == name)?;
+        let feature = list(&self.group["features"]).iter().find(|feature| sanitize(text(&feature["name"])) == name)?;
         let ty = type_of(&text(&feature["type"]).to_ascii_lowercase()).ok()?;
         Some(if ty.starts_with("Int") { "Int".to_owned() } else { ty })
     }

@@ -18,7 +18,7 @@ fn list_of(items: impl Array + 'static) -> FixedSizeListArray {
 }
 
 #[test]
-fn every_scalar_type_has_a_spelling() {
+fn every_scalar_type_has_a_json_form() {
     let check = |items: ArrayRef, wanted: &str| {
         assert!(serde_json::from_str::<serde::de::IgnoredAny>(wanted).is_ok(), "{wanted}");
         becomes(list_of(items), "Json", &[json(wanted)]);
