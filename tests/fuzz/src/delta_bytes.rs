@@ -1,4 +1,4 @@
-//! A snapshot with a base and two deltas, and checksums that fit whatever has become of its bytes.
+//! Builds a snapshot with a base and two deltas, and repairs its checksums after mutation.
 
 use stoa_protocol::LogIndex;
 use stoa_store::{Command, SnapshotBase, SnapshotPart, StoreOptions};
@@ -9,10 +9,10 @@ use crate::snapshot_bytes::ROWS;
 
 const HEAD_BYTES: usize = 24;
 const ENTRY_BYTES: usize = 12;
-/// Group and number of rows.
+/// The offset after the feature group ID and the row count.
 const ROWS_AT: usize = 12;
 
-/// Its chunks.
+/// The chunks of the sample snapshot.
 pub fn sample(options: StoreOptions) -> Vec<Vec<u8>> {
     let (mut partition, _) = sample::partition(options);
     let group = partition.groups().next().expect("it has groups").clone();
@@ -32,7 +32,7 @@ pub fn sample(options: StoreOptions) -> Vec<Vec<u8>> {
     chunks
 }
 
-/// Mends lengths and checksums, in the table too.
+/// Repairs the lengths and checksums of the chunks, including their copies in the trailer.
 pub fn reseal(chunks: &mut [Vec<u8>]) {
     let mut renamed: Vec<([u8; 4], [u8; 4])> = Vec::new();
     for (head, payload) in chunks.iter_mut().filter_map(|chunk| chunk.split_first_chunk_mut::<HEAD_BYTES>()) {
@@ -51,7 +51,7 @@ pub fn reseal(chunks: &mut [Vec<u8>]) {
     }
 }
 
-/// Says where the entries begin.
+/// Repairs the checksum of each row, and returns the offset of the row table.
 fn reseal_rows(payload: &mut [u8]) -> Option<usize> {
     let number = |of: &[u8], at: usize| Some(u32::from_le_bytes(*of.get(at..)?.first_chunk()?) as usize);
     let entries_at = payload.len().checked_sub(number(payload, 8)? * ENTRY_BYTES)?;

@@ -1,17 +1,17 @@
-//! What a target reads its choices from.
+//! Turns fuzzer bytes into structured choices.
 
-/// The bytes of an input, taken from the front; zeros once they are used up, so that every input means something.
+/// A cursor over the fuzzer's input. It yields zeros after the end, so that every input is meaningful.
 pub struct Input<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Input<'a> {
-    /// Begins at the first byte.
+    /// Starts at the first byte.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
 
-    /// Whether all has been taken.
+    /// Whether the input is exhausted.
     pub fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
@@ -44,36 +44,36 @@ impl<'a> Input<'a> {
         u64::from_le_bytes(self.array())
     }
 
-    /// A number below `end`, which is at least 1 and fits a byte: one byte.
+    /// Reads one byte as a number below `end`, which must be between 1 and 256.
     pub fn below(&mut self, end: usize) -> usize {
         usize::from(self.byte()) % end
     }
 
-    /// Yes or no: one byte.
+    /// Reads one byte as a boolean.
     pub fn flag(&mut self) -> bool {
         self.byte() & 1 == 1
     }
 
-    /// Up to `bytes` bytes, as many as there are.
+    /// Reads `bytes` bytes, or fewer if the input ends.
     pub fn take(&mut self, bytes: usize) -> &'a [u8] {
         let (taken, rest) = self.rest.split_at(bytes.min(self.rest.len()));
         self.rest = rest;
         taken
     }
 
-    /// The bytes behind a u16 length.
+    /// Reads a byte string with a u16 length prefix.
     pub fn piece(&mut self) -> &'a [u8] {
         let bytes = usize::from(self.u16());
         self.take(bytes)
     }
 
-    /// All that is left.
+    /// Returns the remaining bytes.
     pub fn rest(self) -> &'a [u8] {
         self.rest
     }
 }
 
-/// Appends bytes as [`Input::piece`] takes them.
+/// Appends a byte string in the form that [`Input::piece`] reads.
 pub fn put_piece(bytes: &[u8], out: &mut Vec<u8>) {
     let length = u16::try_from(bytes.len()).expect("seeds are small");
     out.extend_from_slice(&length.to_le_bytes());

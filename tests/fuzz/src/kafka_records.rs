@@ -1,4 +1,4 @@
-//! What the targets for Kafka records share.
+//! Shared code for the targets that decode Kafka records.
 //!
 //! An input is a record's value. After [`SEPARATOR`] it may have a text: a schema, or for JSON an expression.
 

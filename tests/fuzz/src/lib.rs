@@ -1,8 +1,9 @@
-//! Every decoder of foreign bytes, fuzzed: bytes of the wire, of the log and of snapshots. A target takes bytes as they
-//! come, or makes bytes of them that pass checksums and digests, and says what must hold of whatever is accepted: what
-//! is written again is what was read, nothing is beyond its limit, what is applied leaves a sound state.
+//! Fuzz targets for every decoder of untrusted bytes, from the network, the log and snapshots.
 //!
-//! Start reading at [`TARGETS`], then at any module of [`targets`]: its input, its assertions, its seeds.
+//! A target uses its input as it is, or repairs checksums and digests so that it reaches deeper code. It then asserts
+//! invariants for whatever is accepted: values round-trip, limits hold, and applying a command leaves a valid state.
+//!
+//! Start reading at [`TARGETS`], and then any module in [`targets`]. Each describes its input, assertions and seeds.
 
 mod delta_bytes;
 pub mod input;

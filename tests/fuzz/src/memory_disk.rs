@@ -1,4 +1,4 @@
-//! Files in memory: a [`Disk`] on which everything succeeds at once and everything is durable.
+//! An in-memory [`Disk`] on which every operation completes immediately and is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,7 +16,7 @@ pub struct MemoryDisk {
     files: Arc<Mutex<BTreeMap<PathBuf, Content>>>,
 }
 
-/// An open file of it.
+/// An open file of a [`MemoryDisk`].
 pub struct MemoryFile(Content);
 
 impl MemoryDisk {
@@ -26,7 +26,7 @@ impl MemoryDisk {
         Self { files: Arc::new(Mutex::new(files.collect())) }
     }
 
-    /// What all files hold.
+    /// The contents of all files.
     pub fn content(&self) -> BTreeMap<PathBuf, Vec<u8>> {
         lock(&self.files).iter().map(|(path, content)| (path.clone(), lock(content).clone())).collect()
     }

@@ -1,17 +1,17 @@
-//! What holds of every structure that is read from foreign bytes.
+//! Round-trip assertions for decoded structures.
 
 use std::fmt::Debug;
 
 use stoa_protocol::{DecodeError, Wire};
 
-/// A structure of one form: bytes that are taken are the bytes that it is written with.
+/// Decodes a type with a single encoding, and asserts that encoding it again gives the same bytes.
 pub fn canonical<T: Wire + Debug>(bytes: &[u8]) -> Option<T> {
     let value = taken(T::from_bytes(bytes))?;
     assert_eq!(value.to_bytes(), bytes, "{value:?} has two forms");
     Some(value)
 }
 
-/// A structure of more forms than one: what is taken is written in one that is taken for the same.
+/// Decodes a type with several encodings, and asserts that its own encoding decodes to an equal value.
 pub fn stable<T: Wire + Debug + PartialEq>(bytes: &[u8]) -> Option<T> {
     let value = taken(T::from_bytes(bytes))?;
     let written = value.to_bytes();
@@ -20,7 +20,7 @@ pub fn stable<T: Wire + Debug + PartialEq>(bytes: &[u8]) -> Option<T> {
     Some(value)
 }
 
-/// What was decoded, if it was. A refusal can be put into words: they are logged and sent.
+/// Returns the decoded value, if any. An error must have a message, because errors are logged and sent to peers.
 pub fn taken<T>(decoded: Result<T, DecodeError>) -> Option<T> {
     decoded.inspect_err(|error| assert!(!error.to_string().is_empty())).ok()
 }

@@ -9,7 +9,7 @@ use stoa_protocol::{
 };
 use stoa_store::{Command, Partition, PartitionReader, StoreOptions};
 
-/// Every type of a feature, and lengths of arrays on both sides of what columns share lanes by.
+/// Every feature type, with array lengths below and above the limit for sharing a column group.
 pub const TYPES: [FeatureType; 18] = [
     FeatureType::Bool,
     FeatureType::Int8,
@@ -44,7 +44,7 @@ pub const KEY_TYPES: [KeyType; 9] = [
     KeyType::Binary,
 ];
 
-/// A group whose keys lie in their rows.
+/// A feature group whose keys are stored inline in their rows.
 pub fn product() -> FeatureGroup {
     let features = [
         ("units", FeatureType::Int32),
@@ -54,7 +54,7 @@ pub fn product() -> FeatureGroup {
     FeatureGroup { late_horizon_us: 10, ..FeatureGroup::simple(7, "product", &[("id", KeyType::Int64)], &features) }
 }
 
-/// A group with all types and every storage, whose keys lie in the arena.
+/// A feature group with every type and storage format, whose keys are stored in the arena.
 pub fn visitor() -> FeatureGroup {
     let names: Vec<String> = (0..TYPES.len()).map(|at| format!("f{at}")).collect();
     let features: Vec<_> = names.iter().map(String::as_str).zip(TYPES).collect();
@@ -66,8 +66,8 @@ pub fn visitor() -> FeatureGroup {
     group
 }
 
-/// The same group with one more feature, with a default if it is an Int32 and in a storage if it has one, and with one more
-/// change: a feature is widened if that is possible, dropped else.
+/// The next schema version of a feature group. It appends a feature, with a default if it is an Int32, and with reduced
+/// precision if its type allows. It also widens one existing feature if possible, and otherwise drops it.
 pub fn grown(group: &FeatureGroup, ty: FeatureType) -> FeatureGroup {
     let mut group = group.clone();
     group.schema_version += 1;
@@ -94,7 +94,7 @@ pub fn grown(group: &FeatureGroup, ty: FeatureType) -> FeatureGroup {
     group
 }
 
-/// A key of a group, by a number.
+/// Derives a key of a feature group from a number.
 pub fn key(group: &FeatureGroup, number: u8) -> Vec<u8> {
     let value = |ty: &KeyType| match ty {
         KeyType::Bool => KeyValue::Bool(number & 1 == 1),
@@ -111,7 +111,7 @@ pub fn key(group: &FeatureGroup, number: u8) -> Vec<u8> {
     out
 }
 
-/// A value of a type, by a number; for some numbers there is none.
+/// Derives a value of a type from a number. Multiples of five give null.
 pub fn value(ty: FeatureType, number: u8) -> Value {
     use FeatureType as T;
     let wide = i64::from(number) * 0x0102_0304;
@@ -135,20 +135,20 @@ pub fn value(ty: FeatureType, number: u8) -> Value {
     }
 }
 
-/// A row on its way in: its key's number, event time, sequence; its values, by one number, or a delete.
+/// A compact description of an upsert or a delete.
 #[derive(Debug, Clone, Copy)]
 pub struct Row {
-    /// The number of the key.
+    /// The number that the key is derived from.
     pub key: u8,
     /// The event time.
     pub time: i64,
     /// The source sequence.
     pub sequence: u64,
-    /// The number of its values; `None` for a delete.
+    /// The number that the values are derived from, or `None` for a delete.
     pub values: Option<u8>,
 }
 
-/// The value of a feature, by a number; none if its storage does not keep it.
+/// Derives a feature's value from a number. It is null if the feature's storage format cannot represent it.
 fn kept(feature: &Feature, number: u8) -> Value {
     let (value, mut bytes) = (value(feature.ty, number), Vec::new());
     value.encode(feature.ty, &mut bytes).expect("it is of the type");
@@ -174,7 +174,7 @@ pub fn batch(group: &FeatureGroup, features: &[u16], rows: &[Row]) -> Option<Row
     builder.finish()
 }
 
-/// What the sample partition's log says.
+/// The log of the sample partition.
 pub fn commands() -> Vec<Command> {
     let (product, visitor) = (product(), visitor());
     let later = grown(&product, FeatureType::Binary);

@@ -1,5 +1,5 @@
-//! Chunks of a snapshot by docs/internals/snapshots.md, written a second time here: so that damage gets past checksums, the
-//! order of rows and the digest, and so that the page and the code are held against each other.
+//! An independent implementation of the snapshot format in docs/internals/snapshots.md. It lets mutations pass the
+//! checks of checksums, row order and digests, and it verifies that the documentation matches the code.
 
 use std::collections::BTreeMap;
 
@@ -13,38 +13,38 @@ const MAGIC: &[u8; 4] = b"SSN1";
 const VERSION: u16 = 2;
 const ENTRY_BYTES: usize = 8;
 const RANGES: usize = 64;
-/// The first bits of the partition hash say which partition it is, the next six which range.
+/// The top bits of the partition hash select the partition, and the next six select the digest range.
 const RANGE_SHIFT: u32 = 64 - SET_PARTITIONS_MAX.ilog2() - RANGES.ilog2();
 const HEAD_BYTES: usize = 24;
 const HEADER_BYTES: usize = 32;
 const SESSION_BYTES: usize = 40;
 
-/// The kind of a chunk of the header.
+/// The kind of the header chunk.
 pub const HEADER: u16 = 1;
-/// The kind of a chunk of a definition.
+/// The kind of a definition chunk.
 pub const DEFINITION: u16 = 2;
 /// The kind of a chunk of rows.
 pub const ROWS: u16 = 3;
 /// The kind of the last chunk.
 pub const TRAILER: u16 = 4;
 
-/// What a chunk says.
+/// A decoded chunk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chunk {
-    /// What it holds.
+    /// One of the kind constants.
     pub kind: u16,
     /// Its payload.
     pub payload: Vec<u8>,
 }
 
 impl Chunk {
-    /// What a sound chunk says.
+    /// Splits a valid chunk into its kind and payload.
     pub fn open(bytes: &[u8]) -> Self {
         let kind = u16::from_le_bytes([bytes[6], bytes[7]]);
         Self { kind, payload: bytes[HEAD_BYTES..].to_vec() }
     }
 
-    /// The chunk's bytes.
+    /// Encodes the chunk with a correct checksum.
     pub fn seal(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
         VERSION.put(&mut out);
@@ -61,17 +61,17 @@ impl Chunk {
     }
 }
 
-/// A row: its key, and all that stands behind it.
+/// A row, split into its key and the bytes that follow.
 struct Row<'a> {
     key: &'a [u8],
     rest: &'a [u8],
     digest: u128,
     tombstone: bool,
-    /// Bytes of its key and its values of variable width.
+    /// The size of its key and its variable-width values.
     variable: usize,
 }
 
-/// What the table says of a group.
+/// The trailer's entry for one feature group.
 struct Total {
     ranges: [u128; RANGES],
     rows: u64,
@@ -81,8 +81,8 @@ struct Total {
     chunks: Vec<(u64, u32, u32)>,
 }
 
-/// Puts rows into their order and gives the table the digests of what is there. `None`, and nothing done, if the chunks
-/// cannot be read. All ranges are one.
+/// Sorts the rows of each chunk, and rewrites the trailer to match them. Returns `None`, and changes nothing, if the
+/// chunks cannot be parsed.
 pub fn settle(chunks: &mut [Chunk]) -> Option<()> {
     let header = chunks.iter().find(|chunk| chunk.kind == HEADER)?;
     let seed = u64::from_le_bytes(header.payload.get(..8)?.try_into().ok()?);

@@ -1,11 +1,11 @@
-//! Frames of the log by docs/internals/storage.md, as far as it takes to find one and to make its checksums fit again.
+//! Enough of the WAL format in docs/internals/storage.md to find a frame and repair its checksums.
 
 use stoa_protocol::{Reader, Wire};
 use stoa_raft::wal::WalIdentity;
 
-/// Bytes of a frame's header.
+/// The size of a frame header.
 pub const HEADER_BYTES: usize = 80;
-/// Bytes of the last frame of a log that was closed, which has no payload.
+/// The size of the closing marker, a final frame without a payload.
 pub const MARK_BYTES: usize = HEADER_BYTES;
 
 const KIND_AT: usize = 4;
@@ -14,7 +14,7 @@ const PAYLOAD_CRC_AT: usize = 12;
 const CRC_AT: usize = 72;
 const SEGMENT: u8 = 1;
 
-/// Where frames begin, as far as their lengths tell.
+/// The offsets of the frames, according to their length fields.
 pub fn frames(file: &[u8]) -> Vec<usize> {
     let mut out = Vec::new();
     let mut at = 0;
@@ -35,7 +35,7 @@ fn payload_bytes(file: &[u8], at: usize) -> usize {
     u32::get(&mut input).expect("a header is whole") as usize
 }
 
-/// Makes both checksums of the frame at `at` fit what is there.
+/// Recomputes both checksums of the frame at `at`.
 pub fn seal(file: &mut [u8], at: usize, identity: WalIdentity) {
     let payload = at + HEADER_BYTES..(at + HEADER_BYTES + payload_bytes(file, at)).min(file.len());
     let crc = crc32fast::hash(&file[payload]);

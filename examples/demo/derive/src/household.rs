@@ -1,4 +1,4 @@
-//! `household_profile` and `household_activity`: who a household is, and what it bought of late.
+//! `household_profile` and `household_activity`: the demographics and recent purchases of each household.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use crate::source::{PROFILE_COLUMNS, Product, Products, Profile, Redemption, Sal
 use crate::table::{Table, count, dollars, dollars_per, ratio};
 use crate::window::{AsOf, Micros};
 
-/// Departments with a place of their own in `department_share`; one more place holds all others.
+/// The number of departments with their own element in `department_share`. One more element covers all others.
 const DEPARTMENTS_NAMED: usize = 15;
 const DEPARTMENT_PLACES: usize = DEPARTMENTS_NAMED + 1;
 
@@ -21,7 +21,7 @@ pub fn profile(profiles: &BTreeMap<i64, Profile>, known_since: Micros) -> Table 
         .fold(table, |table, (i, name)| table.text(name, profiles.values().map(|profile| profile.values[i].as_deref())))
 }
 
-/// The departments with the largest spend of the whole source, largest first; equals in the order of their names.
+/// The departments with the highest total spend, in descending order. Ties are sorted by name.
 pub fn largest_departments<'a>(sales: &[Sale], products: &'a Products) -> Vec<&'a str> {
     let mut spend: BTreeMap<&str, i64> = BTreeMap::new();
     for sale in sales {
@@ -73,7 +73,7 @@ pub fn activity(
         .array("department_share", rows().map(|h| h.department_share(departments)))
 }
 
-/// What one household did. Money in cents.
+/// The aggregates of one household. Amounts are in cents.
 struct Activity<'a> {
     last_visit: Micros,
     spend_7d: i64,
@@ -87,9 +87,9 @@ struct Activity<'a> {
     discount_28d: i64,
     private_28d: i64,
     coupons_used_28d: i32,
-    /// Baskets of the year in each store.
+    /// The baskets of the whole year, by store.
     stores: BTreeMap<i64, BTreeSet<i64>>,
-    /// Spend of the year by department; what the catalog does not know is under `None`.
+    /// The spend of the whole year, by department. Products that are not in the catalog count under `None`.
     departments: BTreeMap<Option<&'a str>, i64>,
 }
 
@@ -141,13 +141,13 @@ impl<'a> Activity<'a> {
         i16::try_from(as_of.whole_days_since(self.last_visit)).expect("the source covers one year")
     }
 
-    /// The store of most baskets; of equals the smallest id.
+    /// The store with the most baskets. Ties go to the smallest ID.
     fn usual_store(&self) -> i64 {
         let most = self.stores.iter().max_by_key(|&(id, baskets)| (baskets.len(), -id));
         *most.expect("a household is known by its sales, and a sale has a store").0
     }
 
-    /// The known department of largest spend; of equals the first by name. None if nothing was spent in any.
+    /// The known department with the highest spend, or `None` if there is none. Ties go to the first name.
     fn top_department(&self) -> Option<&'a str> {
         let known = self.departments.iter().filter_map(|(name, &cents)| name.map(|name| (name, cents)));
         known.filter(|&(_, cents)| cents > 0).min_by_key(|&(name, cents)| (-cents, name)).map(|(name, _)| name)

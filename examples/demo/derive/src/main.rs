@@ -1,8 +1,8 @@
-//! Derives the demo's feature files from the public retail data: same input, same bytes.
+//! Derives the demo's feature files from the public retail data. The output is deterministic.
 //!
-//! It knows the source's tables and nothing of Stoa; the demo's loader reads what it leaves in `examples/demo/data`. Start
-//! reading at [`derive`]. The rules of all columns are in [`SOURCE.template.md`](./SOURCE.template.md), which becomes
-//! `SOURCE.md` beside the files.
+//! This tool knows the source's tables, and must not depend on Stoa. The demo loads its output from
+//! `examples/demo/data`. Start reading at [`derive`]. All columns are defined in
+//! [`SOURCE.template.md`](./SOURCE.template.md), which becomes `SOURCE.md` beside the files.
 
 mod household;
 mod product;
@@ -33,7 +33,7 @@ struct Args {
     to: PathBuf,
 }
 
-/// What a clone of the repository may cost for the demo's data.
+/// The maximum total size of the demo's data, which every clone of the repository includes.
 const BYTES_MAX: u64 = 8_000_000;
 
 fn main() -> Result<()> {
@@ -86,7 +86,7 @@ impl Year {
         let last = sales.iter().max_by_key(|sale| sale.at).context("the source has no sales")?;
         let as_of = AsOf::after(last.at);
         let last_week_start = as_of.days_before(7);
-        // The source's weeks are only numbered. That the last one is full, and where it begins, its sales must show.
+        // The source has only week numbers, so check against the sales that the last week is the last seven days.
         for sale in sales {
             let in_last_week = sale.at >= last_week_start;
             ensure!(

@@ -1,4 +1,4 @@
-//! `product_catalog`, `product_activity` and `product_store_promo`: what a product is, how it sells, where it is shown.
+//! `product_catalog`, `product_activity` and `product_store_promo`: product attributes, sales and promotions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,10 +60,10 @@ pub fn promotions(source: &Source, week: i64, week_start: Micros) -> Result<Tabl
         .text("mailer_location", shown.values().map(|(_, mailer)| Some(mailer.as_str()))))
 }
 
-/// How one product sold. Money in cents.
+/// The sales aggregates of one product. Amounts are in cents.
 struct Activity {
     last_sale: Micros,
-    /// The newest sale with units: time, then basket and cents to settle equal times, then units.
+    /// The newest sale with a positive quantity: its time, basket, cents and units. The later fields break ties.
     last_priced: Option<(Micros, i64, i64, i64)>,
     units_7d: i64,
     units_28d: i64,
@@ -124,7 +124,7 @@ impl Activity {
     }
 }
 
-/// Keeps the promotions of the newest week seen, so that the large table passes through without being held.
+/// Keeps only the promotions of the newest week so far, so that the large table can be streamed.
 #[derive(Default)]
 struct NewestWeek {
     week: i64,
@@ -133,7 +133,7 @@ struct NewestWeek {
 }
 
 impl NewestWeek {
-    /// Of several rows with one key the greatest codes win: `0` (not shown) yields to any place.
+    /// Among rows with the same key, the highest codes win, so any location beats `0` (not displayed).
     fn add(&mut self, promotion: Promotion) {
         if promotion.week < self.week {
             return;

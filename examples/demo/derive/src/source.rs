@@ -1,4 +1,4 @@
-//! The source's tables, read from Parquet in batches into plain rows; only the columns that features need.
+//! Reads the source's Parquet tables into plain rows, with only the columns that features need.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,10 +15,10 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 
 use crate::window::Micros;
 
-/// Rows of one batch: small beside the tables, large enough that the cost of a batch does not count.
+/// The number of rows per batch: small compared with the tables, but large enough to amortize the overhead.
 const BATCH_ROWS: usize = 64 * 1024;
 
-/// The product type whose `quantity` is a volume (thousands for one filling of a tank), not a number of units.
+/// The product type whose `quantity` is a volume rather than a count. One tank of fuel has a quantity in the thousands.
 const SOLD_BY_VOLUME: &str = "GASOLINE-REG UNLEADED";
 
 /// The directory that holds the source's files.
@@ -33,7 +33,7 @@ pub struct Sale {
     pub store: i64,
     pub basket: i64,
     pub product: i64,
-    /// Units as the source counts them; see [`Product::units`].
+    /// The raw quantity from the source; see [`units`].
     pub quantity: i64,
     pub sales: i64,
     pub retail_disc: i64,
@@ -49,8 +49,8 @@ impl Sale {
         self.sales + self.retail_disc + self.coupon_match_disc
     }
 
-    /// What the household saved. A maker's coupon counts up to the line's own value, so this never exceeds
-    /// [`Sale::shelf_value`]: some coupons are worth more than the one line the till booked them to.
+    /// The amount that the household saved. A manufacturer's coupon is capped at the line's value, because some are
+    /// worth more than the line they were booked on. So this never exceeds [`Sale::shelf_value`].
     pub fn discount(&self) -> i64 {
         self.retail_disc + self.coupon_match_disc + self.coupon_disc.min(self.sales)
     }
@@ -68,7 +68,7 @@ pub struct Product {
 }
 
 impl Product {
-    /// Whether the shop's own brand.
+    /// Whether the product is the retailer's private label.
     pub fn is_private(&self) -> bool {
         self.brand == "Private"
     }
@@ -85,7 +85,7 @@ pub fn units(sale: &Sale, product: Option<&Product>) -> i64 {
     }
 }
 
-/// Demographics of a household: nothing but text, and gaps.
+/// The demographics of a household. All values are optional strings.
 #[derive(Clone, Debug)]
 pub struct Profile {
     /// In the order of [`PROFILE_COLUMNS`].
@@ -235,7 +235,7 @@ impl Source {
         Ok(redemptions)
     }
 
-    /// Hands over the promotions one by one: the table is too large to hold.
+    /// Passes the promotions to `take` one at a time, because the table is too large to keep in memory.
     pub fn each_promotion(&self, mut take: impl FnMut(Promotion)) -> Result<()> {
         let columns = ["product_id", "store_id", "display_location", "mailer_location", "week"];
         self.scan("promotions", &columns, |batch| {
@@ -281,7 +281,7 @@ fn column(batch: &RecordBatch, name: &str, to: &DataType) -> Result<ArrayRef> {
     cast(column, to).with_context(|| format!("column {name} as {to}"))
 }
 
-/// A column of numbers, which must have no gaps.
+/// Reads a numeric column, which must have no nulls.
 fn whole(batch: &RecordBatch, name: &str, to: &DataType) -> Result<ArrayRef> {
     let column = column(batch, name, to)?;
     ensure!(column.null_count() == 0, "column {name} has {} nulls, expected none", column.null_count());

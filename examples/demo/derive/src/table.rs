@@ -1,4 +1,4 @@
-//! A table of features on its way to a Parquet file: keys first, then the event time, then the features.
+//! Builds a feature table and writes it as Parquet: keys first, then the event time, then the features.
 
 use std::fs::File;
 use std::path::Path;
@@ -25,11 +25,11 @@ pub struct Table {
     name: &'static str,
     fields: Vec<Field>,
     columns: Vec<ArrayRef>,
-    /// Columns of sorted or spread-out integers, which deltas shrink better than a dictionary does.
+    /// Columns of sorted or widely spread integers, which compress better with delta encoding than with a dictionary.
     delta: Vec<&'static str>,
 }
 
-/// What was written.
+/// A summary of a written file.
 pub struct Written {
     pub name: &'static str,
     pub rows: usize,
@@ -41,7 +41,7 @@ impl Table {
         Self { name, fields: Vec::new(), columns: Vec::new(), delta: Vec::new() }
     }
 
-    /// A key column. Rows come sorted by their keys; the caller's ordered map sees to it.
+    /// Adds a key column. The caller must supply the rows in key order.
     pub fn key(mut self, name: &'static str, values: impl IntoIterator<Item = i64>) -> Self {
         self.delta.push(name);
         self.push(name, false, Arc::new(Int64Array::from_iter_values(values)))
@@ -73,7 +73,7 @@ impl Table {
         self.push(name, true, Arc::new(StringArray::from_iter(values)))
     }
 
-    /// A column of arrays of one length; an array is there as a whole or not at all.
+    /// Adds a column of fixed-length arrays. An array can be null, but its items cannot.
     pub fn array<const N: usize>(self, name: &'static str, values: impl IntoIterator<Item = Option<[f32; N]>>) -> Self {
         let rows: Vec<Option<[f32; N]>> = values.into_iter().collect();
         let present = rows.iter().map(Option::is_some).collect();
@@ -119,17 +119,17 @@ pub fn dollars(cents: i64) -> f32 {
     (cents as f64 / 100.0) as f32
 }
 
-/// A share or a mean, which nothing divided by nothing does not have.
+/// A share or a mean, or `None` if the denominator is zero.
 pub fn ratio(part: i64, of: i64) -> Option<f32> {
     (of != 0).then(|| (part as f64 / of as f64) as f32)
 }
 
-/// Cents per unit in dollars; none without units.
+/// The price per unit in dollars, or `None` if there are no units.
 pub fn dollars_per(cents: i64, units: i64) -> Option<f32> {
     (units != 0).then(|| (cents as f64 / 100.0 / units as f64) as f32)
 }
 
-/// A count as the column type that holds it.
+/// Converts a count to the type of its column.
 pub fn count(n: usize) -> i32 {
     i32::try_from(n).expect("counts of one year's sales fit 32 bits")
 }

@@ -1,9 +1,9 @@
-//! The arithmetic of time windows: which sale counts for "the last 28 days", and when a week began.
+//! Time windows: which sales count for "the last 28 days", and when a week starts.
 //!
-//! The source's timestamps are UTC, but its shops keep the time of New York: its weeks turn at 05:00 UTC in winter
-//! and at 04:00 in summer. All days here are *store days* of 24 hours that begin at 05:00 UTC. That is exact for the
-//! winter, in which all windows of 7 and 28 days lie; a window of 84 days begins at the hour that winter's midnight
-//! has in UTC, although the shops' clocks were one hour ahead on that October day.
+//! The source's timestamps are UTC, but its stores are on New York time, so weeks start at 05:00 UTC in winter and at
+//! 04:00 in summer. All days here are *store days* of 24 hours that start at 05:00 UTC. That is exact for the 7-day and
+//! 28-day windows, which lie in winter. The 84-day window starts in October, during daylight saving time, so it starts
+//! one hour after local midnight.
 
 /// Microseconds since 1970 in UTC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -12,11 +12,11 @@ pub struct Micros(pub i64);
 /// Length of a day in microseconds.
 const DAY: i64 = 24 * 3600 * 1_000_000;
 
-/// Midnight in the shops, as time since midnight in UTC.
+/// Local midnight in the stores, as an offset from midnight UTC.
 const STORE_MIDNIGHT: i64 = 5 * 3600 * 1_000_000;
 
 impl Micros {
-    /// The first instant of the store day this instant lies in.
+    /// The start of the store day that contains this instant.
     pub fn store_day_start(self) -> Self {
         Self((self.0 - STORE_MIDNIGHT).div_euclid(DAY) * DAY + STORE_MIDNIGHT)
     }
@@ -27,7 +27,7 @@ impl Micros {
     }
 }
 
-/// The instant all features describe: the end of the last sale's store day. Windows end here, this instant excluded.
+/// The time that all features describe: the end of the last sale's store day. It is the exclusive end of every window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AsOf(pub Micros);
 
@@ -42,7 +42,7 @@ impl AsOf {
         Micros(self.0.0 - days * DAY)
     }
 
-    /// Whether an instant lies in the window of the last `days` days: its start belongs to it, its end does not.
+    /// Whether an instant is in the half-open window of the last `days` days.
     pub fn within(self, days: i64, at: Micros) -> bool {
         self.days_before(days) <= at && at < self.0
     }

@@ -1,4 +1,4 @@
-//! Writes the inputs to begin with below `corpus/`, made by the encoders of the product.
+//! Writes the seed inputs to `corpus/`. They are generated with the product's own encoders.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! `protocol::message`: the body of an answer of each kind, and of an error.
+//! `protocol::message`: the body of each kind of response, and of an error.
 
 use stoa_protocol::access::{AuditAnswer, KeysAnswer, OpenAnswer};
 use stoa_protocol::catalog::{FeatureView, ViewFeature};
@@ -22,10 +22,10 @@ use super::{Seed, read_answers, stored_rows};
 use crate::round_trip::{canonical, stable};
 use crate::{Input, sample};
 
-/// The byte of an error.
+/// The kind byte that selects an error body.
 const ERROR: u8 = 0xff;
 
-/// A byte of kind, then the body.
+/// The input is a kind byte followed by the body.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let number = input.byte();
@@ -127,7 +127,7 @@ fn error(body: &[u8]) {
     }
 }
 
-/// Whatever a map says, it can be asked.
+/// Lookups must work on any map that decodes.
 fn map(body: &[u8]) {
     let Some(map) = stable::<ClusterMap>(body) else { return };
     assert!(map.root_nodes().count() <= map.root.len());

@@ -1,4 +1,4 @@
-//! `store::Command`: entries of a partition's log, read and applied to two partitions that must stay the same.
+//! `store::Command`: decodes log entries and applies them to two partitions, which must stay equal.
 
 use std::sync::Arc;
 
@@ -16,10 +16,11 @@ use crate::input::put_piece;
 use crate::sample::{self, Row, TYPES};
 use crate::{Input, round_trip};
 
-/// Commands of one input.
+/// The maximum number of commands per input.
 const COMMANDS_MAX: usize = 40;
 
-/// A list of commands, each a byte of what it is and then its parts: the bytes of one, or what one is made of.
+/// The input is a list of commands. Each has a selector byte, followed by an encoded command or the choices to build
+/// one.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let mut pair = Pair::new();
@@ -62,14 +63,15 @@ pub fn run(data: &[u8]) {
     pair.finish();
 }
 
-/// Seeds differ here, and a range of hashes means other rows under another seed: a sweep goes through all of a group.
+/// Makes a sweep cover a whole feature group. The two partitions have different hash seeds, so a partial hash range
+/// would select different rows.
 fn whole(command: &mut Command) {
     if let Command::Sweep(sweep) | Command::GuardedSweep { sweep, .. } = command {
         (sweep.first_hash, sweep.last_hash, sweep.rows_max) = (0, u64::MAX, SWEEP_ROWS_MAX);
     }
 }
 
-/// A batch of up to four rows of few keys, event times and sequences, so that they meet.
+/// Builds a write of up to four rows. Keys, event times and sequences come from small ranges, so that they collide.
 fn write(group: &FeatureGroup, input: &mut Input<'_>) -> Option<Command> {
     let stamp_us = i64::from(input.byte());
     let step = input.flag().then(|| SessionStep { session: input.below(3) as u128, sequence: input.below(5) as u64 });
@@ -88,7 +90,7 @@ fn write(group: &FeatureGroup, input: &mut Input<'_>) -> Option<Command> {
     Some(if input.flag() { command.by_row() } else { command })
 }
 
-/// Two partitions with the same log. Seeds and lanes differ, and a snapshot of one may be open, or may not.
+/// Two partitions with the same log, but different hash seeds and column groups. One may have an open snapshot.
 struct Pair {
     one: Partition,
     other: Partition,
@@ -191,7 +193,7 @@ fn check_answer(answer: &WriteAnswer, batch: &RowBatch, index: LogIndex) {
     assert!(answer.older.last().is_none_or(|row| (*row as usize) < batch.rows()));
 }
 
-/// Each command of the sample by itself, all of them, and some that are made up.
+/// Each sample command alone, all of them together, and some generated sequences.
 pub fn seeds() -> Vec<Seed> {
     let bytes = |command: &Command| {
         let mut out = vec![0];
@@ -216,7 +218,7 @@ pub fn seeds() -> Vec<Seed> {
         .collect()
 }
 
-/// The commands that bring the rows of the sample to another partition, and that seal that one.
+/// The commands that copy the sample's rows to another partition, and then seal that partition.
 fn copied() -> Vec<Command> {
     let (mut source, _) = Partition::new(StoreOptions::default());
     (1..).zip(sample::commands()).for_each(|(index, command)| drop(source.apply(LogIndex(index), &command)));

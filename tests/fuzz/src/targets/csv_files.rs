@@ -1,4 +1,4 @@
-//! A CSV file of a user, from its bytes to typed rows.
+//! Reads a user's CSV file as typed rows.
 
 use std::path::Path;
 
@@ -23,14 +23,14 @@ const FEATURES: [(&str, FeatureType); 9] = [
     ("vector", FeatureType::FixedArray { items: 2 }),
 ];
 
-/// A byte of what the caller says, and the file.
+/// The input is a byte of option flags followed by the file.
 pub fn run(data: &[u8]) {
     let Some((said, bytes)) = data.split_first() else { return };
     let dir = tempfile::tempdir().expect("a directory for the file");
     let path = dir.path().join("f.csv");
     let Some(rows) = read(&path, bytes, *said, 3) else { return };
     assert_eq!(read(&path, bytes, *said, 1_000), Some(rows.clone()), "chunks of another size have the same rows");
-    // What is text in UTF-8 is the same text in UTF-16.
+    // A valid UTF-8 file must give the same rows when it is converted to UTF-16.
     if let Ok(text) = std::str::from_utf8(bytes)
         && !text.starts_with('\u{feff}')
         && !text.contains('\0')
@@ -42,7 +42,7 @@ pub fn run(data: &[u8]) {
     }
 }
 
-/// Its rows, and the lines of those that are bad; `None` for a file that is refused.
+/// Returns the valid rows and the lines of the invalid ones, or `None` if the file is rejected.
 fn read(path: &Path, bytes: &[u8], said: u8, rows_per_chunk: usize) -> Option<(Vec<LoadRow>, Vec<u64>)> {
     std::fs::write(path, bytes).expect("the file is written");
     let mut group = FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &FEATURES);

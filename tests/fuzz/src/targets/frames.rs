@@ -1,4 +1,4 @@
-//! `protocol::frame`: frames as they come, and frames whose checksums fit.
+//! `protocol::frame`: arbitrary frames, and frames with repaired checksums.
 
 use bytes::Bytes;
 use stoa_protocol::frame::{
@@ -10,13 +10,13 @@ use stoa_protocol::{ClusterId, MapVersion};
 use super::Seed;
 use crate::Input;
 
-// Each bit puts right what it names before the frame is decoded.
+// Each flag repairs one part of the frame before it is decoded.
 const MAGIC: u8 = 1;
 const LENGTH: u8 = 2;
 const FIELDS: u8 = 4;
 const CHECKSUMS: u8 = 8;
 
-/// A byte of what is put right, then the frame.
+/// The input is a byte of repair flags followed by the frame.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let right = input.byte();
@@ -28,7 +28,7 @@ pub fn run(data: &[u8]) {
     let frame = Bytes::from(frame);
     let decoded = decode_frame(&frame);
     match &decoded {
-        // An answer to a read that has no checksum of its body.
+        // A read response may omit the checksum of its body.
         Ok((header, _)) if frame[12] == 1 => assert_eq!(header.kind, 12 | stoa_protocol::message::ANSWER),
         Ok((header, body)) => {
             assert!(header.remaining_us <= DEADLINE_US_MAX && frame.len() <= FRAME_BYTES_MAX);
@@ -52,7 +52,7 @@ fn put_right(frame: &mut [u8], right: u8) {
     put(FIELDS, 4, &PROTOCOL_VERSION.to_le_bytes());
     put(LENGTH, 8, &length.to_le_bytes());
     put(FIELDS, 12, &[0; 4]);
-    // Up to 16.8 s.
+    // Limits the deadline to 16.8 s.
     put(FIELDS, 51, &[0; 5]);
     if right & CHECKSUMS != 0 {
         let body = crc32fast::hash(&frame[FRAME_HEADER_BYTES..]);
@@ -62,7 +62,7 @@ fn put_right(frame: &mut [u8], right: u8) {
     }
 }
 
-/// No frame is another one but for a bit.
+/// Flipping a single bit must make a frame invalid.
 fn flip(frame: &Bytes, number: usize) {
     let mut copy = frame.to_vec();
     let bit = number.wrapping_mul(0x9e37_79b1) % (copy.len() * 8);
@@ -70,7 +70,7 @@ fn flip(frame: &Bytes, number: usize) {
     assert!(decode_frame(&copy.into()).is_err(), "bit {bit} went unseen");
 }
 
-/// A frame with a body, one without, and one to be put right.
+/// Frames with and without a body, one to be repaired, and one of a later protocol version.
 pub fn seeds() -> Vec<Seed> {
     let header = FrameHeader {
         kind: 7,

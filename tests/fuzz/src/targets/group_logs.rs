@@ -1,4 +1,4 @@
-//! `raft::GroupLog`: votes, log ids, entries and memberships of a group, as its log gives them back.
+//! `raft::GroupLog`: the votes, log IDs, entries and memberships that are recovered from the WAL.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -14,7 +14,7 @@ use crate::Input;
 use crate::input::put_piece;
 use crate::memory_disk::MemoryDisk;
 
-/// A log that nothing is written to: a group's log has a handle of it.
+/// An unused WAL, which `GroupLog` needs a handle to.
 fn wal() -> &'static Wal {
     static WAL: OnceLock<(Wal, tokio::runtime::Runtime)> = OnceLock::new();
     let (wal, _) = WAL.get_or_init(|| {
@@ -27,7 +27,8 @@ fn wal() -> &'static Wal {
     wal
 }
 
-/// A byte of what there is, then the vote, the commit position, the purge point, the first index and the entries.
+/// The input is a byte of presence flags, then the vote, the commit position, the purge point, the first index and the
+/// entries.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let has = input.byte();
@@ -38,14 +39,14 @@ pub fn run(data: &[u8]) {
     let first = input.u64();
     let mut index = Some(first);
     while let Some(at) = index.filter(|_| !input.is_empty()) {
-        // A gap now and then.
+        // Occasionally leave a gap.
         index = at.checked_add(if input.byte() == 0xff { 2 } else { 1 });
         entries.insert(at, Bytes::copy_from_slice(input.piece()));
     }
     open(wal(), RecoveredGroup { vote, committed, purged, entries });
 }
 
-/// Opens what was recovered: the log holds all of it, or says what is wrong.
+/// Opens a recovered log. It must either contain all entries or fail with a message.
 pub(super) fn open(wal: &Wal, recovered: RecoveredGroup) {
     let log = match GroupLog::new(PartitionId(2), wal.clone(), recovered.clone()) {
         Ok(log) => log,
@@ -60,7 +61,7 @@ pub(super) fn open(wal: &Wal, recovered: RecoveredGroup) {
     assert!(indices.clone().zip(indices.clone().skip(1)).all(|(one, next)| next == one + 1), "without gaps");
     if let Some((last, entry)) = entries.last_key_value() {
         assert_eq!(size.last, *last);
-        // There is no index after the last one that there can be.
+        // No index can follow `u64::MAX`.
         assert!(*last == u64::MAX || log.bytes_after(Some(*last)) == 0);
         assert!(entry.len() >= 10, "an entry has a format, a term and a payload");
         assert!(!log.is_untouched(ReplicaId(1)));

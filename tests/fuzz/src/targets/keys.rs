@@ -9,7 +9,7 @@ use crate::input::put_piece;
 use crate::sample::KEY_TYPES;
 use crate::{Input, round_trip};
 
-/// A byte of how many columns, one of the type of each, the pieces of two keys, and a block of keys.
+/// The input is the column count, a byte for each column's type, two length-prefixed keys, and a key block.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let columns = 1 + input.below(KEY_COLUMNS_MAX);
@@ -21,7 +21,7 @@ pub fn run(data: &[u8]) {
     block(input.rest());
 }
 
-/// The values of a key, if it is one.
+/// Decodes a key and checks its invariants. Returns `None` if it is invalid.
 fn key(types: &[KeyType], bytes: &[u8]) -> Option<Vec<KeyValue>> {
     let decoded = decode_key(types, bytes);
     assert_eq!(check_key(types, bytes), decoded.clone().map(drop));

@@ -26,16 +26,16 @@ pub mod texts;
 pub mod values;
 pub mod wal;
 
-/// An input to begin with: the name of its file, and its bytes.
+/// A seed input: its file name and its bytes.
 pub type Seed = (&'static str, Vec<u8>);
 
-/// A target.
+/// A fuzz target.
 pub struct Target {
-    /// Its name: that of its program, and of its directory of seeds.
+    /// The name of its binary, and of its corpus directory.
     pub name: &'static str,
-    /// Takes an input; panics if what must hold does not.
+    /// Runs one input, and panics if an invariant is violated.
     pub run: fn(&[u8]),
-    /// What to begin with.
+    /// Generates its seed inputs.
     pub seeds: fn() -> Vec<Seed>,
 }
 

@@ -1,4 +1,4 @@
-//! `protocol::position`: what a caller keeps of a read.
+//! `protocol::position`: the read positions that callers store and send back.
 
 use stoa_protocol::position::PartitionPosition;
 use stoa_protocol::{LogIndex, PartitionId, PartitionSetId, Position, Wire};
@@ -6,7 +6,7 @@ use stoa_protocol::{LogIndex, PartitionId, PartitionSetId, Position, Wire};
 use super::Seed;
 use crate::round_trip::stable;
 
-/// A position.
+/// The input is an encoded position.
 pub fn run(data: &[u8]) {
     if let Some(timelines) = stable::<stoa_protocol::timeline::Timelines>(data) {
         timelines.pending().for_each(|partition| _ = timelines.start_of(partition));
@@ -23,7 +23,7 @@ pub fn run(data: &[u8]) {
     assert_eq!(again, position, "it only rises");
 }
 
-/// No part, two parts, and two of one partition.
+/// An empty position, one with two parts, and one with a duplicate partition.
 pub fn seeds() -> Vec<Seed> {
     let part = |partition, index| PartitionPosition {
         set: PartitionSetId(1),

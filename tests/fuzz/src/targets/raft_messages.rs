@@ -7,7 +7,7 @@ use stoa_raft::{Envelope, RaftAnswer, RaftCall, open_envelope, open_message, sea
 use super::Seed;
 use crate::round_trip::taken;
 
-/// An envelope.
+/// The input is one envelope.
 pub fn run(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
     let Some((envelope, message)) = taken(open_envelope(&bytes)) else { return };
@@ -25,7 +25,7 @@ pub fn run(data: &[u8]) {
     }
 }
 
-/// A bundle of them.
+/// The input is a batch of envelopes.
 pub fn run_bundle(data: &[u8]) {
     let Some(parts) = taken(stoa_raft::open_bundle(&Bytes::copy_from_slice(data))) else { return };
     assert_eq!(parts.iter().map(|part| 4 + part.len()).sum::<usize>(), data.len());
@@ -36,8 +36,8 @@ fn opened(sealed: &[u8]) -> (Envelope, Bytes) {
     open_envelope(&Bytes::copy_from_slice(sealed)).expect("what was just written")
 }
 
-/// A call and an answer of each kind. Most are written out, since the types in them are openraft's: numbers below 251 are
-/// a byte, what is optional has a byte before it, and so have a list its length and an enum its variant.
+/// A request and a response of each kind. Most are written as bytes, because their types belong to openraft. A number
+/// below 251 is one byte. An option, a list and an enum start with a byte for presence, length and variant.
 pub fn seeds() -> Vec<Seed> {
     let envelope = Envelope { partition: PartitionId(7), to: ReplicaId(2), from: ReplicaId(1) };
     let head = seal(&envelope, &());

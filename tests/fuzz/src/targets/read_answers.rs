@@ -1,4 +1,4 @@
-//! `protocol::row_block`: the answer to a read, looked at wherever it can be.
+//! `protocol::row_block`: parses a read response, and accesses all of its values.
 
 use stoa_protocol::limits::{GROUP_FEATURES_MAX, READ_SECTIONS_MAX};
 use stoa_protocol::read::{Reach, RowStatus, SectionHead, SectionResult};
@@ -8,7 +8,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureType, LogIndex, Width, Wire};
 use super::Seed;
 use crate::round_trip;
 
-/// The body of an answer.
+/// The input is the body of a response.
 pub fn run(data: &[u8]) {
     let Some(sections) = round_trip::taken(parse_answer(data.to_vec().into())) else { return };
     for section in &sections {
@@ -19,13 +19,14 @@ pub fn run(data: &[u8]) {
     }
 }
 
-/// Looks at every value of a section: as many rows as there are bytes, since sections may share them.
+/// Accesses every value of a sub-response. Sub-responses can share rows, so each is bounded by the size of the whole
+/// body.
 fn walk(rows: &SectionRows, bytes: usize) {
     assert!(rows.types().len() <= GROUP_FEATURES_MAX && usize::from(rows.head.block) < READ_SECTIONS_MAX);
     for reach in rows.reaches() {
         assert_eq!(Reach::new(reach.partition(), reach.applied(), reach.age()), Some(reach));
     }
-    // A row has 9 bytes at least.
+    // A row has at least 9 bytes.
     assert!(rows.rows() <= bytes / 9);
     for row in 0..rows.rows() {
         let status = rows.status(row);
@@ -37,13 +38,13 @@ fn walk(rows: &SectionRows, bytes: usize) {
                 Width::Fixed(width) => assert_eq!(value.len(), width),
                 Width::Variable => assert!(value.len() <= bytes),
             }
-            // Reads the first and the last byte, so that a wrong place is noticed.
+            // Read the first and last bytes, so that an out-of-bounds slice is detected.
             std::hint::black_box((value.first(), value.last()));
         }
     }
 }
 
-/// An answer of two blocks, an empty one, and a refusal.
+/// A response with two blocks, an empty one, and one with an error.
 pub fn seeds() -> Vec<Seed> {
     let types = [FeatureType::Int32, FeatureType::String, FeatureType::Bool, FeatureType::FixedArray { items: 2 }];
     let layout = BlockLayout::packed(types.into_iter());

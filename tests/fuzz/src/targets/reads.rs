@@ -1,4 +1,4 @@
-//! A foreign read of a partition: what it answers is what the partition holds.
+//! Runs untrusted read requests against a partition. The responses must match its contents.
 
 use std::cell::LazyCell;
 
@@ -17,10 +17,10 @@ thread_local! {
         LazyCell::new(|| sample::partition(StoreOptions { index_seed: 5, incarnation: 1, ..StoreOptions::default() }));
 }
 
-/// A request, as its caller sends it.
+/// The input is an encoded request.
 pub fn run(data: &[u8]) {
     let Some(request) = round_trip::taken(ReadRequest::from_bytes(data)) else { return };
-    // A section may name the same keys as another: few bytes can ask for many rows.
+    // Sub-requests can share keys, so a small input can ask for very many rows.
     if request.sections.iter().map(|section| section.keys as usize).sum::<usize>() > READ_ROWS_MAX {
         return;
     }
@@ -61,7 +61,7 @@ fn has_features(group: &FeatureGroup, projection: &Projection) -> bool {
     projection.features.iter().all(is_live)
 }
 
-/// The rows are those that each key has by itself, by all features.
+/// Each row must match a separate read of its key with all features.
 fn check_rows(partition: &Partition, projection: &Projection, source: &SectionSource<'_>, rows: &SectionRows) {
     let group = definition(partition, projection).expect("a section is answered by a group");
     assert!(has_features(group, projection) && source.at_least <= rows.head.applied);

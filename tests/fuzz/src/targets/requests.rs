@@ -28,7 +28,7 @@ use stoa_protocol::{
 use super::{Seed, raft_messages, schemas, stored_rows};
 use crate::{Input, round_trip, sample};
 
-/// A byte of kind, then the body.
+/// The input is a kind byte followed by the body.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let (kind, body) = match (AnyKind::from_number(u16::from(input.byte())), input.rest()) {
@@ -180,14 +180,14 @@ fn added(kind: AddedKind, body: &[u8]) {
     }
 }
 
-/// A request of one form, if it is one.
+/// Decodes a request with a single encoding, and asserts that it round-trips.
 fn canonical<T: Wire + Debug>(body: &[u8]) -> Option<T> {
     let (caller, request) = round_trip::taken(decode_request::<T>(body))?;
     assert_eq!(encode_request(&caller, &request), body, "{request:?} has two forms");
     Some(request)
 }
 
-/// An address has more forms than one.
+/// For requests that contain a socket address, which has several encodings.
 fn stable<T: Wire + Debug + PartialEq>(body: &[u8]) {
     if let Some((caller, request)) = round_trip::taken(decode_request::<T>(body)) {
         let written = encode_request(&caller, &request);
@@ -215,7 +215,7 @@ fn read(body: &[u8]) {
     }
 }
 
-/// A read of two sections by one projection.
+/// A read with two sub-requests that share a projection.
 pub(super) fn read_request(level: ReadLevel) -> ReadRequest {
     let mut keys = KeyBlock::new();
     for id in [2, 5, 99] {

@@ -1,4 +1,4 @@
-//! `raft::root`: bytes of the root state, and commands of the root group as clients and nodes bring them about.
+//! `raft::root`: encoded cluster metadata, and the commands that clients and nodes can make the metadata group apply.
 
 use std::path::PathBuf;
 
@@ -18,12 +18,12 @@ use crate::input::put_piece;
 use crate::{Input, round_trip};
 
 const CLUSTER: ClusterId = ClusterId(1);
-/// The cluster version that a machine speaks.
+/// The cluster version that the state machine supports.
 const SPOKEN: u32 = 2;
-/// Commands of one input.
+/// The maximum number of commands per input.
 const COMMANDS_MAX: usize = 60;
 
-/// A byte: 0 bytes of a state; else a list of commands.
+/// An even first byte selects an encoded state, and an odd one a list of commands.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     match input.below(2) {
@@ -32,7 +32,7 @@ pub fn run(data: &[u8]) {
     }
 }
 
-/// What a node keeps of the root state, or gets from another: it is written as it was read.
+/// Cluster metadata from disk or from another node must round-trip, and must be restored only if it is compatible.
 fn state(bytes: &[u8]) {
     let state = round_trip::stable::<RootState>(bytes);
     let (mut machine, watch) = RootMachine::new(CLUSTER, SPOKEN);
@@ -43,7 +43,7 @@ fn state(bytes: &[u8]) {
     assert_eq!(machine.state().versioned(), **watch.borrow());
 }
 
-/// Commands in the order of a log. Those that are refused change nothing; the state is sound after each.
+/// Applies commands in log order. A rejected command must change nothing, and the state must be valid after each.
 fn commands(mut input: Input<'_>) {
     let (mut machine, _watch) = RootMachine::new(CLUSTER, SPOKEN);
     for index in 1..=COMMANDS_MAX as u64 {
@@ -76,7 +76,7 @@ fn chunk(bytes: Bytes) -> SnapshotChunk {
     SnapshotChunk { source: bytes.into(), file: PathBuf::from("chunk") }
 }
 
-/// What the catalog holds is within the limits of the protocol.
+/// Checks that the catalog is within the protocol's limits.
 fn check_limits(state: &RootState) {
     let entities = state.catalog.entities().map(|entity| entity.check());
     let groups = state.catalog.groups().map(|known| known.group.check());
@@ -88,7 +88,7 @@ fn check_limits(state: &RootState) {
     }
 }
 
-/// A command about few things, so that commands meet; 0 and 1: bytes of one.
+/// Generates a command from small ranges of IDs, so that commands interact. Selectors 0 and 1 decode one from bytes.
 fn command(input: &mut Input<'_>, state: &RootState) -> Option<RootCommand> {
     let partition = |input: &mut Input<'_>| PartitionId(input.below(8) as u64);
     let replica = |input: &mut Input<'_>| ReplicaId(input.below(40) as u64);
@@ -105,7 +105,7 @@ fn command(input: &mut Input<'_>, state: &RootState) -> Option<RootCommand> {
             RootCommand::CreateSet(CreateSet { name, partitions, seed: input.u64() })
         }
         6 => {
-            // Once every node speaks it, as nobody proposes it before.
+            // A version is proposed only after nodes have reported which versions they support.
             let version = input.below(4) as u32;
             if state.versions.is_empty() {
                 return None;
@@ -126,7 +126,7 @@ fn command(input: &mut Input<'_>, state: &RootState) -> Option<RootCommand> {
     })
 }
 
-/// A command from its bytes, unless it is one that no node makes of what others say.
+/// Decodes a command, unless it is one that untrusted input cannot make a node propose.
 fn foreign(bytes: &[u8]) -> Option<RootCommand> {
     let command = round_trip::stable::<RootCommand>(bytes)?;
     let own = match &command {
@@ -154,7 +154,7 @@ fn known(id: u64, zone: usize, incarnation: u64) -> NodeInfo {
     NodeInfo { id: NodeId(id), zone: ["a", "b", "c", "d"][zone].into(), addr, incarnation }
 }
 
-/// A state with all there is, and the commands that lead to it.
+/// States with every kind of content, and the commands that produce them.
 pub fn seeds() -> Vec<Seed> {
     let mut commands = vec![RootCommand::Form(form())];
     for id in 1..=6u64 {
@@ -179,7 +179,8 @@ pub fn seeds() -> Vec<Seed> {
         seeds.push((name, [&[0][..], &state].concat()));
     }
     let mut log = vec![1];
-    // Those that are made of few bytes first: the cluster, its nodes, its version, its set.
+    // First the generated commands, which need few bytes: form the cluster, join nodes, raise the version, create a
+    // set.
     log.push(2);
     (1..=6u8).for_each(|id| log.extend([3, id, (id - 1) % 3, id, 1, 2]));
     log.extend([6, 2, 5, 0, 4, 9, 0, 0, 0, 0, 0, 0, 0]);

@@ -1,4 +1,4 @@
-//! `protocol::batch`: a batch is walked, checked against a group that is made to fit it, built again and applied.
+//! `protocol::batch`: parses a batch, validates it against a matching feature group, rebuilds it and applies it.
 
 use stoa_protocol::key::{decode_key, encode_key};
 use stoa_protocol::limits::{
@@ -13,7 +13,7 @@ use super::Seed;
 use crate::sample::{self, Row};
 use crate::{Input, round_trip};
 
-/// A byte of the types of numbers in keys and of how values are kept, then a batch.
+/// The input is a byte that selects the integer key type and the storage format, followed by a batch.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let choice = input.byte();
@@ -48,7 +48,8 @@ fn walk(batch: &RowBatch, bytes: &[u8]) {
     }
 }
 
-/// A group that has the batch's features and key columns; what the batch does not say is made up.
+/// Builds a feature group with the batch's features and key columns. `choice` decides what the batch does not
+/// determine.
 fn fitting(batch: &RowBatch, choice: u8) -> Option<FeatureGroup> {
     let last = batch.columns().last().map_or(0, |column| usize::from(column.feature));
     if last >= GROUP_FEATURES_MAX {
@@ -70,7 +71,7 @@ fn fitting(batch: &RowBatch, choice: u8) -> Option<FeatureGroup> {
     (group.check().is_ok() && group.id.0 > 0).then_some(group)
 }
 
-/// Types of key columns by the tags of a key.
+/// Derives the key column types from the tags in a key.
 fn key_types(key: &[u8], choice: u8) -> Vec<KeyType> {
     let mut types: Vec<KeyType> = Vec::new();
     let mut rest = key;
@@ -91,12 +92,12 @@ fn key_types(key: &[u8], choice: u8) -> Vec<KeyType> {
     types
 }
 
-/// Bytes up to an end mark and with it.
+/// The length of an encoded string, including its terminator.
 fn text_bytes(bytes: &[u8]) -> usize {
     bytes.windows(2).position(|pair| pair == [0, 0]).map_or(bytes.len(), |at| at + 2)
 }
 
-/// What was checked can be taken apart, and is of one form.
+/// The keys and values of a validated batch must decode, and have a single encoding.
 fn decode(batch: &RowBatch, group: &FeatureGroup) {
     let types = group.entity.key_types();
     for row in 0..batch.rows() {
@@ -114,7 +115,7 @@ fn decode(batch: &RowBatch, group: &FeatureGroup) {
     }
 }
 
-/// The builder makes a batch of the same rows.
+/// Rebuilding a batch must give the same rows.
 fn build(batch: &RowBatch, group: &FeatureGroup) {
     let features: Vec<u16> = batch.columns().iter().map(|column| column.feature).collect();
     let mut builder = RowBatchBuilder::new(group, &features);
@@ -143,7 +144,7 @@ fn build(batch: &RowBatch, group: &FeatureGroup) {
     }
 }
 
-/// A batch that was checked is not refused, and leaves a sound partition.
+/// A validated batch must be accepted, and must leave the partition valid.
 fn apply(batch: &RowBatch, group: &FeatureGroup) {
     let (mut partition, _reader) = Partition::new(StoreOptions::default());
     assert_eq!(partition.apply(LogIndex(1), &Command::Define(group.clone())), Outcome::Defined);

@@ -16,7 +16,7 @@ use super::Seed;
 use crate::round_trip::canonical;
 use crate::{Input, sample};
 
-/// A byte of what it is, then its bytes.
+/// The input is a byte that selects the type, followed by its encoding.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let what = input.below(3);
@@ -61,7 +61,7 @@ fn check_limits(group: &FeatureGroup) {
         let Some(storage) = feature.storage else { continue };
         assert!(storage.check_type(feature.ty).is_ok() && feature.earlier.is_empty());
         assert!(width(feature.stored_width()) < width(feature.ty.width()));
-        // What is read of a default is what is read of it once it has been written.
+        // Writing a default as reads return it must not change it again.
         let read = feature.default_as_read();
         assert!(read.as_ref().is_none_or(|bytes| storage.check(bytes).is_ok() && storage.as_read(bytes) == *bytes));
     }

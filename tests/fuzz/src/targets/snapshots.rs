@@ -1,5 +1,5 @@
-//! `Partition::restore`: the chunks of a snapshot of a real partition, damaged as the input says. What restores is sound,
-//! is written again to the same state, and takes commands.
+//! `Partition::restore`: mutates the chunks of a real snapshot. Whatever is restored must be valid, must survive
+//! another snapshot, and must accept commands.
 
 use std::cell::LazyCell;
 
@@ -14,18 +14,18 @@ use crate::sample::{self, Row};
 use crate::snapshot_bytes::{Chunk, DEFINITION, HEADER, ROWS, TRAILER, settle};
 use crate::{Input, delta_bytes};
 
-// What is done to the chunks before they are restored.
+// Flags that select the source of the chunks, and how they are repaired before the restore.
 const SEALED: u8 = 1;
 const SETTLED: u8 = 2;
 const OWN: u8 = 4;
 const DELTAS: u8 = 8;
 
-/// Changes of one input.
+/// The maximum number of mutations per input.
 const CHANGES_MAX: usize = 16;
 
 thread_local! {
     static SAMPLE: LazyCell<Vec<Vec<u8>>> = LazyCell::new(|| {
-        // Without times of values: `settle` knows format 2. The sample with deltas has them.
+        // This sample has no per-value times, because `settle` supports only format 2. The sample with deltas has them.
         let (mut partition, _) = Partition::new(options());
         for (index, command) in (1..).zip(sample::commands()) {
             partition.apply(LogIndex(index), &command.by_row());
@@ -39,7 +39,7 @@ fn options() -> StoreOptions {
     StoreOptions { index_seed: 5, incarnation: 3, ..StoreOptions::default() }
 }
 
-/// A byte of what is done, then changes of the sample's chunks, or chunks.
+/// The input is a byte of flags, followed by mutations of the sample or by complete chunks.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let done = input.byte();
@@ -81,7 +81,7 @@ fn seal(mut chunks: Vec<Chunk>, done: u8) -> Vec<Vec<u8>> {
     chunks.iter().map(Chunk::seal).collect()
 }
 
-/// Bytes are written over, put in and taken out; chunks change places, come twice, and go.
+/// Overwrites, inserts and deletes bytes, and swaps, duplicates and removes chunks.
 fn change<T: Clone>(chunks: &mut Vec<T>, input: &mut Input<'_>, bytes: impl Fn(&mut T) -> &mut Vec<u8>) {
     for _ in 0..CHANGES_MAX {
         if input.is_empty() || chunks.is_empty() {
@@ -116,7 +116,7 @@ fn whole(partition: &Partition) -> Vec<Bytes> {
     partition.snapshot().map(|part| part.expect("it is sound").into_chunk().expect("it has no base")).collect()
 }
 
-/// What the head and the table of a snapshot let through; its rows may be no good.
+/// Checks a partition whose snapshot had a valid header and trailer. Its rows may still be corrupt.
 fn restored(mut partition: Partition) {
     let cold: Result<Vec<_>, _> = partition.snapshot().collect();
     let thawed = loop {
@@ -145,7 +145,7 @@ fn restored(mut partition: Partition) {
     go_on(&mut partition);
 }
 
-/// The log goes on: a writer session that is new, and rows of every group.
+/// Checks that the partition accepts writes to every feature group in new sessions.
 fn go_on(partition: &mut Partition) {
     let groups: Vec<FeatureGroup> = partition.groups().cloned().collect();
     for (group, session) in groups.iter().zip(1 << 90..) {
@@ -161,7 +161,7 @@ fn go_on(partition: &mut Partition) {
     partition.check();
 }
 
-/// The sample as it is, as chunks of its own, and with changes of each kind.
+/// The unchanged sample, the sample as explicit chunks, and each kind of mutation.
 pub fn seeds() -> Vec<Seed> {
     let chunks: Vec<_> = SAMPLE.with(|sample| sample.iter().map(|chunk| Chunk::open(chunk)).collect());
     let mut own = vec![OWN];

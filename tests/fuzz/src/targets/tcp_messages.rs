@@ -1,10 +1,10 @@
-//! `env::transport::tcp::messages`: what a connection over TCP brings.
+//! `env::transport::tcp::messages`: the message framing of a TCP connection.
 
 use stoa_env::transport::tcp::messages::{FRAME, Head, Messages, PING};
 
 use super::Seed;
 
-/// Bytes give the same messages whole as in pieces, whose size the first byte says.
+/// A stream must give the same messages however it is fragmented. The first byte is the fragment size.
 pub fn run(data: &[u8]) {
     let Some((size, bytes)) = data.split_first() else { return };
     let read = |size: usize| {

@@ -1,4 +1,4 @@
-//! What people write: types, full names, cluster ids.
+//! Parsers of user-written text: types, full names and cluster IDs.
 
 use stoa_protocol::catalog::parse_full_name;
 use stoa_protocol::codec::check_name;
@@ -8,7 +8,7 @@ use stoa_protocol::{ClusterId, FeatureType, KeyType, Wire};
 use super::Seed;
 use crate::sample;
 
-/// A text.
+/// The input is one string.
 pub fn run(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(ty) = FeatureType::parse(text) {

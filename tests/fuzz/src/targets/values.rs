@@ -7,7 +7,7 @@ use stoa_protocol::{FeatureType, Value, Width, Wire};
 use super::Seed;
 use crate::{Input, round_trip, sample};
 
-/// Three bytes of type, then the value.
+/// The input is a three-byte type followed by a value.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let Some(ty) = round_trip::canonical::<FeatureType>(&input.array::<3>()) else { return };

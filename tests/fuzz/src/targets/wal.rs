@@ -1,7 +1,7 @@
-//! `raft::wal`: a log is written as the input says and closed; then its files are damaged, and it is opened.
+//! `raft::wal`: writes and closes a log as the input directs, corrupts its files, and opens it again.
 //!
-//! Damage that a checksum is sure to find costs no more than the groups that it is said to have hit. Frames that were
-//! written by somebody else may say anything: the log opens, and opens to the same again, or says why not.
+//! Corruption that a checksum is certain to detect may affect only the Raft groups that recovery reports. Forged frames
+//! can contain anything, so the log must either fail with an error, or open and give the same result a second time.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,15 +21,16 @@ use crate::wal_bytes::{HEADER_BYTES, MARK_BYTES, frames, seal};
 
 const DIR: &str = "wal";
 const IDENTITY: WalIdentity = WalIdentity { cluster: 1, node: 2 };
-/// Calls of one input.
+/// The maximum number of WAL operations per input.
 const CALLS_MAX: usize = 40;
-/// Frames that are forged in one input.
+/// The maximum number of forged frames per input.
 const FORGED_MAX: usize = 8;
 
 type Files = BTreeMap<PathBuf, Vec<u8>>;
 type Groups = BTreeMap<u64, RecoveredGroup>;
 
-/// A byte: 0 damage, 1 forged frames, 2 files as they come; then a count of calls, the calls, and what is done to the files.
+/// The first byte selects corruption (0), forged frames (1) or raw files (2). For the first two, an operation count,
+/// the operations and the mutations follow.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime is made");
@@ -65,8 +66,9 @@ async fn damaged(input: &mut Input<'_>) {
     assert!(found.groups.iter().all(sound), "{:?} and {groups:?}", found.groups);
 }
 
-/// One damage that is found for sure: up to four bytes side by side, or a segment that lost its end or all of itself while
-/// a later one is there. False if nothing was changed, or if it hit the mark that attests the rest.
+/// Applies one corruption that is always detectable: up to four adjacent bytes are changed, or a segment other than the
+/// last is truncated or removed. Returns false if nothing changed, or if the change would hit the closing marker that
+/// attests the rest.
 fn damage(files: &mut Files, input: &mut Input<'_>) -> bool {
     let (what, chosen, place) = (input.below(4), input.below(files.len()), input.u32() as usize);
     let last = chosen + 1 == files.len();
@@ -111,7 +113,7 @@ async fn forged(input: &mut Input<'_>) {
     reopens(files).await;
 }
 
-/// What the files say, if they open; then they open to the same again.
+/// Opens the files twice, and asserts the same result. Returns `None` if they do not open.
 async fn reopens(files: Files) -> Option<Recovered> {
     let disk = MemoryDisk::with(files);
     let (wal, found) = match open(&disk).await {
@@ -135,7 +137,7 @@ async fn open(disk: &MemoryDisk) -> Result<(Wal, Recovered), WalError> {
     Wal::open(disk.clone(), DIR.into(), IDENTITY, options, Arc::new(RealClock)).await
 }
 
-/// The files of a log that was written and closed, and what it was given.
+/// Writes and closes a log. Returns its files and their expected contents.
 async fn written(input: &mut Input<'_>) -> (Files, Groups) {
     let disk = MemoryDisk::default();
     let (wal, _) = open(&disk).await.expect("an empty directory opens");
@@ -147,7 +149,7 @@ async fn written(input: &mut Input<'_>) -> (Files, Groups) {
     (disk.content(), groups)
 }
 
-/// A call, to one of three groups.
+/// Runs one operation on one of three Raft groups, and updates the expected contents.
 async fn call(wal: &Wal, groups: &mut Groups, input: &mut Input<'_>) {
     let (what, id) = (input.below(8), 1 + input.below(3) as u64);
     let small = |input: &mut Input<'_>| Bytes::from(vec![input.byte(); 9]);
@@ -197,7 +199,7 @@ async fn call(wal: &Wal, groups: &mut Groups, input: &mut Input<'_>) {
     }
 }
 
-/// Logs of one segment and of several, whole, damaged, forged, and a file by itself.
+/// Logs with one or several segments that are intact, corrupt or forged, and one raw file.
 pub fn seeds() -> Vec<Seed> {
     let long: Vec<u8> = (0..30u8).flat_map(|at| [at % 3, at % 2, 100, 120, 90]).collect();
     let calls = [
