@@ -1,4 +1,4 @@
-//! What a read gave. Each form is made when it is asked for, in memory that numpy then owns.
+//! The result of a read. Each representation is built on demand, in memory that numpy then owns.
 
 use numpy::ndarray::Array2;
 use numpy::{IntoPyArray, PyArray2};

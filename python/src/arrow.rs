@@ -1,4 +1,4 @@
-//! Columns as buffers of Arrow, in one allocation that pyarrow takes as it is.
+//! Columns as Arrow buffers, in a single allocation that pyarrow uses without copying.
 
 use numpy::{IntoPyArray, PyArray1};
 use pyo3::prelude::*;
@@ -6,16 +6,16 @@ use stoa_client::arrow::{ArrowBatch, ArrowColumn, ArrowValues};
 use stoa_client::{Columnar, ViewAnswer};
 use stoa_protocol::{FeatureType, Width};
 
-/// That of the widest value, a decimal.
+/// The alignment of the widest value type, a decimal.
 const ALIGNMENT: usize = 16;
 
-/// Start and length.
+/// The offset and length of a buffer.
 pub type Span = (usize, usize);
 
-/// Rows, types, bytes, and where each buffer lies in them.
+/// The row count, the column types, the bytes, and the span of each buffer in them.
 pub type Buffers<'py> = (usize, Vec<String>, Bound<'py, PyArray1<u8>>, Vec<Span>);
 
-/// The same after the names of the columns.
+/// The column names and their buffers.
 pub type NamedBuffers<'py> = (Vec<String>, Buffers<'py>);
 
 pub fn named_buffers(py: Python<'_>, rows: ArrowBatch) -> NamedBuffers<'_> {
@@ -33,7 +33,8 @@ pub fn named_columns(py: Python<'_>, count: usize, columns: Vec<(String, ArrowCo
     (names, (count, types, batch.body.into_pyarray(py), batch.spans))
 }
 
-/// For each column its validity, empty if all is valid, and then the buffers of its type. Items of lists have no validity.
+/// The buffers of each column: its validity bitmap (empty if there are no nulls), then the buffers of its type.
+/// List items have no validity bitmap.
 #[derive(Default)]
 pub struct Batch {
     pub body: Vec<u8>,

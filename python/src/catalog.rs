@@ -15,10 +15,10 @@ use stoa_protocol::extension::Extended;
 use crate::connection::Connection;
 use crate::error::{invalid, of_admin, of_chain};
 
-/// It covers an election.
+/// Long enough to outlast an election.
 const DROP_DEADLINE: Duration = Duration::from_secs(10);
 
-/// As much as a main thread has, for deeply nested YAML.
+/// The stack size of a main thread, for deeply nested YAML.
 const PARSER_STACK_BYTES: usize = 8 << 20;
 
 #[pyclass(frozen)]

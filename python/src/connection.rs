@@ -1,4 +1,4 @@
-//! A client, and what it opens.
+//! A client connection, which opens feature groups and views.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ use crate::records::{Export, History, NewSet, RECORD_DEADLINE, Report, SavedSet,
 use crate::streams::{Changes, Scan};
 use crate::view::View;
 
-/// For registering a consumer and acknowledging its changes. It covers an election.
+/// For registering a consumer and acknowledging its changes. Long enough to outlast an election.
 const CONSUMER_DEADLINE: Duration = Duration::from_secs(10);
 
 #[pyclass(frozen)]

@@ -1,5 +1,7 @@
-//! Who drives a connection. A thread that waits for a call drives it itself, since waking another one costs as much as a read.
-//! A keeper thread does so between calls, for the pings, and while calls of asyncio are under way.
+//! The async runtime behind a connection.
+//!
+//! A thread that waits for a call drives the runtime itself, because waking another thread costs as much as a read.
+//! A background "keeper" thread drives it between calls, to send pings, and while asyncio calls are in flight.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -11,9 +13,9 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-/// How long Ctrl-C may go unheard.
+/// How often a waiting thread checks for signals such as Ctrl-C.
 const SIGNALS_EVERY: Duration = Duration::from_millis(100);
-/// Well below the second after which a connection wants a ping.
+/// Well below the one-second ping interval of a connection.
 const KEEPER_PAUSE: Duration = Duration::from_millis(200);
 const KEEPER_TURN: Duration = Duration::from_millis(1);
 
@@ -41,7 +43,7 @@ impl Engine {
         Ok(Arc::new(Self { runtime, keeper: keeper.thread().clone(), calls }))
     }
 
-    /// Waits without the GIL. If the handler of a signal raises, the call is given up.
+    /// Runs `call` to completion without the GIL. The call is cancelled if a signal handler raises.
     pub fn wait<V: Send>(&self, py: Python<'_>, call: impl Future<Output = V> + Send) -> PyResult<V> {
         let _context = self.runtime.enter();
         let mut call = std::pin::pin!(call);
@@ -64,8 +66,9 @@ impl Engine {
     }
 }
 
-/// What only the process that made it may drop. A forked child shares its parent's sockets and poller, and has copies of locks
-/// that nobody will release.
+/// A value that is leaked instead of dropped in a forked child.
+///
+/// The child shares its parent's sockets and poller, and has copies of locks that will never be released.
 pub struct OfProcess<T> {
     value: Option<T>,
     process: u32,

@@ -1,4 +1,4 @@
-//! Errors of the client as the exceptions of `stoa.errors`.
+//! Maps client errors to the exceptions in `stoa.errors`.
 
 use pyo3::prelude::*;
 use stoa_client::{AdminError, CallError, ChangesError, ConnectError, HistoryError, ReadError, ScanError, WriteError};
@@ -77,7 +77,7 @@ pub fn of_erasure(error: ErasureError) -> PyErr {
     }
 }
 
-/// The input is to blame, unless one of the causes is a failed request.
+/// Maps an error chain to an input error, unless one of its causes is a failed request.
 pub fn of_chain(error: anyhow::Error) -> PyErr {
     let message = format!("{error:#}");
     match error.chain().find_map(|cause| cause.downcast_ref::<AdminError>()).cloned().map(ScanError::from) {

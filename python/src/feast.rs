@@ -1,5 +1,7 @@
-//! An answer in the Protobuf encoding of Feast's `GetOnlineFeaturesResponse`. To parse these bytes takes a tenth of the time
-//! that Python needs to build the messages. Field numbers are those of `ServingService.proto` and `Value.proto` in Feast.
+//! Encodes a read result as Feast's `GetOnlineFeaturesResponse` Protobuf message.
+//!
+//! Parsing these bytes takes Python a tenth of the time it needs to build the messages itself.
+//! Field numbers follow Feast's `ServingService.proto` and `Value.proto`.
 
 use std::collections::BTreeSet;
 

@@ -16,10 +16,10 @@ use crate::keys::{KeyReader, Keys};
 use crate::load::{self, Outcome};
 use crate::values::value;
 
-/// An election, and a machine that has much else to do, end earlier.
+/// Long enough to outlast an election or a busy machine.
 const WRITE_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Event time, sequence, and values; none for a delete.
+/// The event time, the sequence, and the values (`None` for a delete).
 type Event<'py> = (i64, u64, Option<Vec<Bound<'py, PyAny>>>);
 
 #[pyclass(frozen)]
@@ -136,7 +136,8 @@ impl Group {
 
     /// Says how many rows were older than what stands.
     fn put(&self, py: Python<'_>, features: Vec<String>, keys: Keys<'_>, events: Vec<Event<'_>>) -> PyResult<usize> {
-        // No session: partitions remember few, and loads need theirs. Rows have their times, so a repeat undoes nothing newer.
+        // No session: partitions keep only a few, and loads need them.
+        // Resending is safe because rows carry their event times and cannot overwrite newer values.
         let options = WriterOptions { deadline: WRITE_DEADLINE, session: None, on_lost_answer: OnLostAnswer::Resend };
         let names: Vec<&str> = features.iter().map(String::as_str).collect();
         let writer = self.group.writer(&names, options).map_err(of_write)?;

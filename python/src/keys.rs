@@ -1,4 +1,4 @@
-//! Python objects as keys. Dates come as days and timestamps as microseconds.
+//! Converts Python objects to keys. Dates arrive as days and timestamps as microseconds.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -14,7 +14,7 @@ use crate::values::whole;
 /// A list for each key column, all of one length.
 pub type Keys<'py> = Vec<Bound<'py, PyList>>;
 
-/// A key, or the reason why a value is none if there is more to say than its type.
+/// A key value, or the reason it is invalid. The reason is `None` if the value simply has the wrong type.
 type Converted = Result<KeyValue, Option<String>>;
 
 /// Reads keys row by row. It accepts what a write accepts.
@@ -114,7 +114,7 @@ fn convert_column(ty: KeyType, list: &Bound<'_, PyList>) -> PyResult<Vec<Convert
     Ok(converted)
 }
 
-/// A value that has the column's own type.
+/// Converts a value that already has the column's type.
 fn plain(ty: KeyType, given: &Bound<'_, PyAny>) -> Option<KeyValue> {
     Some(match ty {
         KeyType::Bool => KeyValue::Bool(given.extract().ok()?),

@@ -1,7 +1,7 @@
-//! `stoa._native`: the client for Rust, as the package `stoa` calls it.
+//! `stoa._native`: the bindings through which the Python package `stoa` calls the Rust client.
 //!
-//! It must never know pandas or Delta Lake: those belong to the package. No thread that it starts touches
-//! the interpreter. Start reading at [`engine`].
+//! This crate must not depend on pandas or Delta Lake, which belong to the Python package. The threads it starts
+//! never touch the interpreter. Start reading at [`engine`].
 
 mod answer;
 mod arrow;

@@ -1,4 +1,4 @@
-//! Where answers wait for an event loop, which watches a socket for them.
+//! A completion queue for asyncio reads. The event loop polls a socket to learn that results are ready.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -21,7 +21,7 @@ type Outcome = Result<Answer, ReadError>;
 pub struct Mailbox(OfProcess<Arc<Mutex<State>>>);
 
 struct State {
-    /// It has one byte to read while `done` has anything.
+    /// Holds one unread byte whenever `done` is not empty.
     heard: UnixStream,
     bell: UnixStream,
     last: u64,

@@ -1,4 +1,4 @@
-//! The steps of a rebuild, for `stoa/offline/_rebuild.py`.
+//! The steps of a rebuild, for `stoa/offline/_repair/rebuild.py`.
 
 use pyo3::prelude::*;
 use stoa_env::RealTransport;

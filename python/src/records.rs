@@ -9,7 +9,7 @@ use stoa_protocol::training::{TrainingExport, TrainingSet};
 
 use crate::error::invalid;
 
-/// It covers an election.
+/// Long enough to outlast an election.
 pub const RECORD_DEADLINE: Duration = Duration::from_secs(15);
 
 #[derive(IntoPyObject)]

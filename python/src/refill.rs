@@ -1,4 +1,4 @@
-//! The online store's side of a refill: the events that it holds, and bulk writes of those that it lacks.
+//! The online store's side of a refill: scans the stored events and bulk-writes the missing ones.
 
 use std::sync::Arc;
 

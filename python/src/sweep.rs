@@ -1,4 +1,4 @@
-//! The pending erasures of history tables, for `offline/_sweep.py`.
+//! The pending erasures of history tables, for `stoa/offline/_erasure/sweep.py`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,10 +1,10 @@
-//! Objects of Python as feature values. Times come as microseconds.
+//! Converts Python objects to feature values. Timestamps arrive as microseconds.
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyFloat, PyList};
 use stoa_protocol::{FeatureType, Value};
 
-/// From here on a float stands for several whole numbers.
+/// The magnitude from which an `f64` no longer identifies a single integer.
 const FLOAT_EXACT_END: f64 = (1_u64 << 53) as f64;
 
 pub fn value(ty: FeatureType, given: &Bound<'_, PyAny>) -> Option<Value> {
@@ -25,12 +25,12 @@ pub fn value(ty: FeatureType, given: &Bound<'_, PyAny>) -> Option<Value> {
             let items = given.cast::<PyList>().ok()?.iter().map(|given| value(item.as_feature_type(), &given));
             Value::Array(items.collect::<Option<_>>()?)
         }
-        // These are written by loads alone, which have the rules for them.
+        // Only loads write these types, because the conversion rules live there.
         T::Date | T::Decimal128 { .. } => return None,
     })
 }
 
-/// pandas makes floats of whole numbers at the first occasion.
+/// Extracts an integer. Integral floats are accepted, because pandas readily converts integer columns to floats.
 pub fn whole(given: &Bound<'_, PyAny>) -> Option<i64> {
     if given.is_exact_instance_of::<PyBool>() {
         return None;

@@ -1,4 +1,4 @@
-//! Reads, for threads and for asyncio.
+//! Blocking and asyncio reads of a view.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,7 +89,7 @@ impl View {
 }
 
 impl View {
-    /// At least one, so that an answer without rows has its columns.
+    /// Splits the keys into multi-gets. Returns at least one, so that an empty result still has its columns.
     fn parts(&self, keys: &Keys<'_>, inputs: Inputs<'_>) -> PyResult<Vec<Rows>> {
         let columns = &self.view.plan().keys;
         let names: Vec<&str> = columns.iter().map(|key| key.name.as_str()).collect();
@@ -129,7 +129,7 @@ async fn read(
     for rows in &parts {
         let started = after_write.then(|| RealClock.boot());
         let mut answer = view.get(rows, &options).await;
-        // A busy replica gives up on its leader quickly. A client that has just written would rather wait.
+        // A busy replica stops waiting for its leader quickly, but after its own write a client prefers to wait.
         if let (Some(started), Ok(true)) = (started, answer.as_ref().map(ViewAnswer::is_stale)) {
             let deadline = options.deadline.saturating_sub(RealClock.boot().since(started)) / 2;
             let confirmed = view.get(rows, &ReadOptions { deadline, ..ReadOptions::default() }.linearizable()).await;
