@@ -12,7 +12,7 @@ use crate::envelope::{self, FIRST_FORMAT, Fault, Key};
 use crate::manifest::{BACKUPS, DATA, DataFile, Manifest, RUNNING, number_of, numbered};
 use crate::{Error, Progress, compute, concurrency};
 
-/// Takes the place of the manifest of a backup that was given up, so that it can never complete.
+/// Replaces the manifest of an abandoned backup, so that the backup can never complete.
 pub(crate) const INTERRUPTED: &[u8] = b"interrupted\n";
 
 /// A directory or bucket prefix with the backups of one cluster or project.

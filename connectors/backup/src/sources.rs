@@ -11,7 +11,7 @@ use stoa_protocol::source_status::{Checkpoint, SourceStatus};
 
 use crate::Error;
 
-/// It covers an election.
+/// Long enough to outlast an election.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
 /// By `project/name`.

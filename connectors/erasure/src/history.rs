@@ -15,7 +15,7 @@ use stoa_protocol::history::{HistorySetting, HistoryState, HistoryStatus};
 use crate::clusters::Erased;
 use crate::{Request, TableRows};
 
-/// It covers an election.
+/// Long enough to outlast an election.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 /// An archiver reports every 10 s. It is not waited for once it has missed a report.
 const REPORT_AGE_US_MAX: i64 = 20_000_000;

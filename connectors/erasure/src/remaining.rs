@@ -23,7 +23,7 @@ use crate::{Holder, Receipt, Remaining, RemainingItem, Request};
 
 type Items = Vec<RemainingItem>;
 
-/// It covers an election.
+/// Long enough to outlast an election.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 const NODES: &str = "Node logs and snapshots, until the next purge. `stoa forget --purge` runs it now.";

@@ -24,7 +24,7 @@ use super::replacement::served_from_us;
 use super::run::{check_chunks, partitions_of, read_batches};
 use super::{Batcher, Item, LoadError, LoadFailure, LoadRequest, Silent, SourceFile, TableInput};
 
-/// It covers an election.
+/// Long enough to outlast an election.
 const DEADLINE: Duration = Duration::from_secs(30);
 /// Keys per search of the table, which bounds memory.
 const KEYS_MAX: usize = 1 << 19;

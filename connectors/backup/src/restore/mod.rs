@@ -155,7 +155,7 @@ struct Prepared {
 }
 
 impl Prepared {
-    /// Prints and changes nothing.
+    /// Has no side effects and prints nothing.
     async fn new<T: Transport>(
         client: &Client<T>,
         repository: &Repository,

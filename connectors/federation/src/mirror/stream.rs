@@ -28,7 +28,7 @@ const ROUND_LIMIT: Duration = Duration::from_millis(20);
 /// How often the checkpoint is stored. An idle mirror stores only its age, and less often.
 const SAVE_EVERY: Duration = Duration::from_secs(2);
 const SAVE_IDLE_EVERY: Duration = Duration::from_secs(30);
-/// It covers an election.
+/// Long enough to outlast an election.
 const DEADLINE: Duration = Duration::from_secs(10);
 
 pub(super) struct Stream<'a, T: Transport> {

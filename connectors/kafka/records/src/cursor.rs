@@ -40,7 +40,7 @@ impl<'a> Cursor<'a> {
         Err("an integer of more than 64 bits")
     }
 
-    /// Bytes behind their length.
+    /// Reads length-prefixed bytes.
     #[inline]
     pub fn sized(&mut self) -> Result<&'a [u8], &'static str> {
         let length = self.zigzag()?.try_into().map_err(|_| "a negative length")?;

@@ -261,7 +261,7 @@ impl Mapping {
         {
             return Ok(commit_us);
         }
-        // Judging by the record's own time gives the same result whenever it is read.
+        // Checking against the record's own timestamp makes the result independent of when it is read.
         let produced_us = parts.timestamp_us().unwrap_or(commit_us).max(commit_us).min(now_us);
         let us = self.event_time(parts, column)?;
         Ok(if us > EVENT_TIME_US_MIN && check_time(us, produced_us).is_ok() { us } else { commit_us })
