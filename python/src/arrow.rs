@@ -43,16 +43,16 @@ pub struct Batch {
 
 impl Batch {
     pub fn of(answer: &ViewAnswer) -> Self {
-        let (mut batch, whole) = (Self::default(), Columnar::new(answer));
+        let (mut batch, columnar) = (Self::default(), Columnar::new(answer));
         for column in answer.columns() {
-            batch.buffer(|out| _ = whole.put_validity(column, out));
+            batch.buffer(|out| _ = columnar.put_validity(column, out));
             let ty = column.ty();
             if ty == FeatureType::Bool || ty.width() == Width::Variable {
                 let mut values = ArrowColumn::new(ty);
                 (0..answer.rows()).for_each(|row| values.push(column.value(row)));
                 batch.values(&values);
             } else {
-                batch.buffer(|out| whole.put_values(column, out));
+                batch.buffer(|out| columnar.put_values(column, out));
             }
         }
         batch

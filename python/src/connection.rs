@@ -14,7 +14,7 @@ use stoa_protocol::limits::VIEW_FEATURES_MAX;
 use stoa_protocol::message::ViewAnswer as ViewDefinition;
 use stoa_protocol::{ErrorCode, FeatureGroup, FeatureGroupId, FeatureView, KeyColumn, ViewId, Wire};
 
-use crate::engine::{Engine, OfProcess};
+use crate::engine::{Engine, ProcessLocal};
 use crate::error::{invalid, of_admin, of_changes, of_connect, of_history, of_read, of_scan, of_write};
 use crate::generations::Generations;
 use crate::group::Group;
@@ -28,8 +28,8 @@ const CONSUMER_DEADLINE: Duration = Duration::from_secs(10);
 
 #[pyclass(frozen)]
 pub struct Connection {
-    pub client: OfProcess<Client<RealTransport>>,
-    pub engine: OfProcess<Arc<Engine>>,
+    pub client: ProcessLocal<Client<RealTransport>>,
+    pub engine: ProcessLocal<Arc<Engine>>,
 }
 
 #[derive(FromPyObject)]

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 /// How often a waiting thread checks for signals such as Ctrl-C.
-const SIGNALS_EVERY: Duration = Duration::from_millis(100);
+const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Well below the one-second ping interval of a connection.
 const KEEPER_PAUSE: Duration = Duration::from_millis(200);
 const KEEPER_TURN: Duration = Duration::from_millis(1);
@@ -48,7 +48,7 @@ impl Engine {
         let _context = self.runtime.enter();
         let mut call = std::pin::pin!(call);
         loop {
-            match py.detach(|| self.runtime.block_on(stoa_env::timeout(SIGNALS_EVERY, &mut call))) {
+            match py.detach(|| self.runtime.block_on(stoa_env::timeout(SIGNAL_CHECK_INTERVAL, &mut call))) {
                 Ok(value) => return Ok(value),
                 Err(_elapsed) => py.check_signals()?,
             }
@@ -56,10 +56,10 @@ impl Engine {
     }
 
     pub fn spawn(&self, call: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
-        let under_way = self.calls.subscribe();
+        let in_flight = self.calls.subscribe();
         let task = self.runtime.spawn(async move {
             call.await;
-            drop(under_way);
+            drop(in_flight);
         });
         self.keeper.unpark();
         task.abort_handle()
@@ -69,25 +69,25 @@ impl Engine {
 /// A value that is leaked instead of dropped in a forked child.
 ///
 /// The child shares its parent's sockets and poller, and has copies of locks that will never be released.
-pub struct OfProcess<T> {
+pub struct ProcessLocal<T> {
     value: Option<T>,
     process: u32,
 }
 
-impl<T> OfProcess<T> {
+impl<T> ProcessLocal<T> {
     /// False in a forked child.
-    pub fn is_here(&self) -> bool {
+    pub fn is_owning_process(&self) -> bool {
         self.process == std::process::id()
     }
 }
 
-impl<T> From<T> for OfProcess<T> {
+impl<T> From<T> for ProcessLocal<T> {
     fn from(value: T) -> Self {
         Self { value: Some(value), process: std::process::id() }
     }
 }
 
-impl<T> Deref for OfProcess<T> {
+impl<T> Deref for ProcessLocal<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -95,15 +95,15 @@ impl<T> Deref for OfProcess<T> {
     }
 }
 
-impl<T> DerefMut for OfProcess<T> {
+impl<T> DerefMut for ProcessLocal<T> {
     fn deref_mut(&mut self) -> &mut T {
         self.value.as_mut().expect("only drop takes it")
     }
 }
 
-impl<T> Drop for OfProcess<T> {
+impl<T> Drop for ProcessLocal<T> {
     fn drop(&mut self) {
-        if !self.is_here() {
+        if !self.is_owning_process() {
             std::mem::forget(self.value.take());
         }
     }

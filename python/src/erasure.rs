@@ -14,14 +14,14 @@ use stoa_protocol::erasure_status::{ErasureId, ErasureQuery};
 use tokio::sync::oneshot;
 
 use crate::connection::Connection;
-use crate::engine::{Engine, OfProcess};
+use crate::engine::{Engine, ProcessLocal};
 use crate::error::{invalid, of_admin, of_chain, of_erasure};
 use crate::frame::with_frame;
 
 #[pyclass]
 pub struct Erasure {
-    erasure: OfProcess<stoa_erasure::Erasure<RealTransport>>,
-    engine: OfProcess<Arc<Engine>>,
+    erasure: ProcessLocal<stoa_erasure::Erasure<RealTransport>>,
+    engine: ProcessLocal<Arc<Engine>>,
     keys: Vec<Vec<KeyValue>>,
 }
 

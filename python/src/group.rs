@@ -9,7 +9,7 @@ use stoa_env::RealTransport;
 use stoa_protocol::MapVersion;
 
 use crate::definition::GroupDefinition;
-use crate::engine::{Engine, OfProcess};
+use crate::engine::{Engine, ProcessLocal};
 use crate::error::{invalid, of_admin, of_write};
 use crate::frame::with_frame;
 use crate::keys::{KeyReader, Keys};
@@ -24,8 +24,8 @@ type Event<'py> = (i64, u64, Option<Vec<Bound<'py, PyAny>>>);
 
 #[pyclass(frozen)]
 pub struct Group {
-    pub group: OfProcess<stoa_client::Group<RealTransport>>,
-    pub engine: OfProcess<Arc<Engine>>,
+    pub group: ProcessLocal<stoa_client::Group<RealTransport>>,
+    pub engine: ProcessLocal<Arc<Engine>>,
     /// The definition is at least as new as this version of the catalog.
     pub opened_at: MapVersion,
 }

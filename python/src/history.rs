@@ -9,7 +9,7 @@ use stoa_protocol::Wire;
 
 use crate::arrow::{NamedBuffers, named_buffers};
 use crate::definition::GroupDefinition;
-use crate::engine::{Engine, OfProcess};
+use crate::engine::{Engine, ProcessLocal};
 use crate::error::{invalid, of_history};
 
 /// The positions of the supplied features, and the rows.
@@ -24,8 +24,8 @@ pub fn chunks(py: Python<'_>, chunks: Vec<stoa_client::Chunk>) -> Vec<Chunk<'_>>
 
 #[pyclass]
 pub struct HistoryReader {
-    pub reader: OfProcess<stoa_client::HistoryReader<RealTransport>>,
-    pub engine: OfProcess<Arc<Engine>>,
+    pub reader: ProcessLocal<stoa_client::HistoryReader<RealTransport>>,
+    pub engine: ProcessLocal<Arc<Engine>>,
 }
 
 #[pymethods]

@@ -9,7 +9,7 @@ use stoa_files::{KeyLiteral, read_key_column};
 use stoa_protocol::{KeyColumn, KeyType, KeyValue};
 
 use crate::error::invalid;
-use crate::values::whole;
+use crate::values::extract_integer;
 
 /// A list for each key column, all of one length.
 pub type Keys<'py> = Vec<Bound<'py, PyList>>;
@@ -118,7 +118,7 @@ fn convert_column(ty: KeyType, list: &Bound<'_, PyList>) -> PyResult<Vec<Convert
 fn plain(ty: KeyType, given: &Bound<'_, PyAny>) -> Option<KeyValue> {
     Some(match ty {
         KeyType::Bool => KeyValue::Bool(given.extract().ok()?),
-        KeyType::Int8 | KeyType::Int16 | KeyType::Int32 | KeyType::Int64 => KeyValue::Int(whole(given)?),
+        KeyType::Int8 | KeyType::Int16 | KeyType::Int32 | KeyType::Int64 => KeyValue::Int(extract_integer(given)?),
         KeyType::Date => KeyValue::Date(given.extract().ok()?),
         KeyType::Timestamp => KeyValue::Timestamp(given.extract().ok()?),
         KeyType::String => KeyValue::String(given.extract().ok()?),

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 use stoa_env::RealTransport;
-use stoa_load::{Fates, Job, LoadFailure, LoadReport, MemoryEstimate, Part, Replaced, Survey, Ticket};
+use stoa_load::{InputStats, Job, LoadFailure, LoadReport, MemoryEstimate, Part, Replaced, RowOutcomes, Ticket};
 use stoa_protocol::Wire;
 use tokio::sync::oneshot;
 
 use crate::checks::Checked;
 use crate::connection::decode;
-use crate::engine::{Engine, OfProcess};
+use crate::engine::{Engine, ProcessLocal};
 use crate::error::{invalid, of_load};
 use crate::frame::with_frame;
 use crate::group::Group;
@@ -19,7 +19,7 @@ use crate::load::{Memory, Options, ReplacedRows};
 /// Keeps the result of a part small. The distinct keys of a larger input are estimated within about 3%.
 const SAMPLE_MAX: usize = 2_048;
 
-/// The rows, sizes, level and sample of a [`Survey`].
+/// The rows, sizes, level and sample of an [`InputStats`].
 type Measured = (u64, (u64, u64, u64), u32, Vec<u64>);
 
 /// The fields of `Part` that a job needs.
@@ -41,7 +41,7 @@ pub struct Counts {
 #[pyclass]
 pub struct LoadJob {
     /// `None` in a dry run, and at the end. The sender keeps the connection driven, which renews the lease.
-    job: OfProcess<Option<(Job<RealTransport>, oneshot::Sender<()>)>>,
+    job: ProcessLocal<Option<(Job<RealTransport>, oneshot::Sender<()>)>>,
     group: Py<Group>,
     options: Options,
     memory: Option<MemoryEstimate>,
@@ -88,19 +88,19 @@ impl LoadJob {
 
     /// Checks that a replacement fits. Returns its row counts in a dry run.
     fn accept(&mut self, py: Python<'_>, parts: Vec<Measured>) -> PyResult<Option<ReplacedRows>> {
-        let (Group { group, engine, .. }, mut survey) = (self.group.get(), Survey::default());
+        let (Group { group, engine, .. }, mut stats) = (self.group.get(), InputStats::default());
         for (rows, (bytes, keys, values), level, sample) in parts {
-            let mut part = Survey::default();
+            let mut part = InputStats::default();
             (part.rows, part.bytes, part.level, part.sample) = (rows, bytes, level, sample.into_iter().collect());
             (part.key_memory, part.value_memory) = (keys, values);
-            survey.merge(&part);
+            stats.merge(&part);
         }
         if self.options.dry_run {
-            self.memory = engine.wait(py, MemoryEstimate::new(group, &survey, self.options.job().replace.is_some()))?;
+            self.memory = engine.wait(py, MemoryEstimate::new(group, &stats, self.options.job().replace.is_some()))?;
         }
         let checked = match (&mut *self.job, self.options.job().replace) {
-            (Some((job, _)), _) => engine.wait(py, job.check_room(&survey))?.map(|()| None),
-            (None, Some(max_shrink)) => engine.wait(py, Replaced::preview(group, &survey, max_shrink))?.map(Some),
+            (Some((job, _)), _) => engine.wait(py, job.check_memory(&stats))?.map(|()| None),
+            (None, Some(max_shrink)) => engine.wait(py, Replaced::preview(group, &stats, max_shrink))?.map(Some),
             (None, None) => Ok(None),
         };
         Ok(checked.map_err(of_load)?.map(ReplacedRows::from))
@@ -156,9 +156,9 @@ pub fn load_target(group: &Group, ticket: &[u8]) -> PyResult<Group> {
 
 #[pyclass]
 pub struct LoadPart {
-    part: OfProcess<Option<Part>>,
-    written: OfProcess<Option<oneshot::Receiver<Result<LoadReport, LoadFailure>>>>,
-    engine: OfProcess<Arc<Engine>>,
+    part: ProcessLocal<Option<Part>>,
+    written: ProcessLocal<Option<oneshot::Receiver<Result<LoadReport, LoadFailure>>>>,
+    engine: ProcessLocal<Arc<Engine>>,
 }
 
 #[pymethods]
@@ -190,20 +190,20 @@ impl LoadPart {
     fn finish(&mut self, py: Python<'_>) -> PyResult<(Counts, Measured)> {
         let part = self.part.take().ok_or_else(closed)?;
         let checks = Checked::all(part.check_results().all.clone());
-        let (mut report, mut survey) = py.detach(|| part.finish());
+        let (mut report, mut stats) = py.detach(|| part.finish());
         if let Some(written) = self.written.take() {
             let written = self.engine.wait(py, written)?.map_err(|_| closed())?.map_err(of_load)?;
             (report.fates, report.rows_before) = (written.fates, written.rows_before);
             report.notes.extend(written.notes);
         }
-        survey.limit(SAMPLE_MAX);
+        stats.limit(SAMPLE_MAX);
         Ok((
             Counts { checks, ..report.into() },
             (
-                survey.rows,
-                (survey.bytes, survey.key_memory, survey.value_memory),
-                survey.level,
-                survey.sample.into_iter().collect(),
+                stats.rows,
+                (stats.bytes, stats.key_memory, stats.value_memory),
+                stats.level,
+                stats.sample.into_iter().collect(),
             ),
         ))
     }
@@ -216,7 +216,7 @@ impl LoadPart {
 
 impl From<LoadReport> for Counts {
     fn from(LoadReport { rows_read, rows_bad, rows_before, fates, notes, ignored_columns, .. }: LoadReport) -> Self {
-        let Fates {
+        let RowOutcomes {
             written: rows_written,
             unchanged: rows_unchanged,
             deleted: rows_deleted,
@@ -248,7 +248,7 @@ impl From<Counts> for LoadReport {
             ..
         } = counts;
         let Counts { rows_read, rows_bad, rows_before, notes, .. } = counts;
-        let fates = Fates { written, unchanged, deleted, expired, deleted_until_us: None };
+        let fates = RowOutcomes { written, unchanged, deleted, expired, deleted_until_us: None };
         let rows_acknowledged = written + unchanged + deleted + expired;
         Self { rows_read, rows_bad, rows_before, rows_acknowledged, fates, notes, ..Self::default() }
     }

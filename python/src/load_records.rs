@@ -10,14 +10,14 @@ use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
 
 use crate::checks::Checked;
 use crate::connection::Connection;
-use crate::engine::{Engine, OfProcess};
+use crate::engine::{Engine, ProcessLocal};
 use crate::error::{invalid, of_admin};
 use crate::group::Group;
 
 #[pyclass(frozen)]
 pub struct RunningLoad {
-    running: OfProcess<stoa_client::RunningLoad<RealTransport>>,
-    engine: OfProcess<Arc<Engine>>,
+    running: ProcessLocal<stoa_client::RunningLoad<RealTransport>>,
+    engine: ProcessLocal<Arc<Engine>>,
 }
 
 #[pymethods]

@@ -12,20 +12,20 @@ use stoa_client::ReadError;
 use tokio::task::AbortHandle;
 
 use crate::answer::Answer;
-use crate::engine::{Engine, OfProcess};
+use crate::engine::{Engine, ProcessLocal};
 use crate::error::of_read;
 
 type Outcome = Result<Answer, ReadError>;
 
 #[pyclass(frozen)]
-pub struct Mailbox(OfProcess<Arc<Mutex<State>>>);
+pub struct Mailbox(ProcessLocal<Arc<Mutex<State>>>);
 
 struct State {
     /// Holds one unread byte whenever `done` is not empty.
-    heard: UnixStream,
-    bell: UnixStream,
+    wake_reader: UnixStream,
+    wake_writer: UnixStream,
     last: u64,
-    under_way: BTreeMap<u64, AbortHandle>,
+    in_flight: BTreeMap<u64, AbortHandle>,
     done: Vec<(u64, Outcome)>,
 }
 
@@ -33,13 +33,13 @@ struct State {
 impl Mailbox {
     #[new]
     fn new() -> PyResult<Self> {
-        let (heard, bell) = UnixStream::pair()?;
-        let state = State { heard, bell, last: 0, under_way: BTreeMap::new(), done: Vec::new() };
+        let (wake_reader, wake_writer) = UnixStream::pair()?;
+        let state = State { wake_reader, wake_writer, last: 0, in_flight: BTreeMap::new(), done: Vec::new() };
         Ok(Self(Arc::new(Mutex::new(state)).into()))
     }
 
     fn fileno(&self) -> i32 {
-        lock(&self.0).heard.as_raw_fd()
+        lock(&self.0).wake_reader.as_raw_fd()
     }
 
     /// The reads that have ended, each with its answer or exception.
@@ -47,7 +47,7 @@ impl Mailbox {
         let done = {
             let mut state = lock(&self.0);
             if !state.done.is_empty() {
-                state.heard.read_exact(&mut [0])?;
+                state.wake_reader.read_exact(&mut [0])?;
             }
             std::mem::take(&mut state.done)
         };
@@ -59,7 +59,7 @@ impl Mailbox {
     }
 
     fn cancel(&self, number: u64) {
-        lock(&self.0).under_way.remove(&number).inspect(AbortHandle::abort);
+        lock(&self.0).in_flight.remove(&number).inspect(AbortHandle::abort);
     }
 }
 
@@ -72,12 +72,12 @@ impl Mailbox {
             let outcome = read.await;
             let mut state = lock(&shared);
             if state.done.is_empty() {
-                state.bell.write_all(&[0]).expect("the socket is empty, and both ends are here");
+                state.wake_writer.write_all(&[0]).expect("the socket is empty, and both ends are here");
             }
-            state.under_way.remove(&number);
+            state.in_flight.remove(&number);
             state.done.push((number, outcome));
         });
-        state.under_way.insert(number, task);
+        state.in_flight.insert(number, task);
         number
     }
 }

@@ -7,7 +7,7 @@ use stoa_protocol::{FeatureGroup, Wire};
 use tokio::sync::oneshot;
 
 use crate::connection::decode;
-use crate::engine::OfProcess;
+use crate::engine::ProcessLocal;
 use crate::error::{invalid, of_load};
 use crate::group::Group;
 
@@ -18,7 +18,7 @@ pub struct Rebuild {
     group: Py<Group>,
     change: Redefinition,
     /// The sender keeps the connection driven, which renews the lease.
-    staged: OfProcess<Option<(Staged, oneshot::Sender<()>)>>,
+    staged: ProcessLocal<Option<(Staged, oneshot::Sender<()>)>>,
 }
 
 #[pymethods]
@@ -41,7 +41,7 @@ impl Rebuild {
 
     fn check_room(&self, py: Python<'_>, keys: u64) -> PyResult<Option<String>> {
         let Group { group, engine, .. } = self.group.get();
-        engine.wait(py, Staged::check_room(group, keys))?.map_err(of_load)
+        engine.wait(py, Staged::check_memory(group, keys))?.map_err(of_load)
     }
 
     /// Returns the generation to fill.

@@ -10,7 +10,7 @@ use stoa_load::{Events, LoadFailure, Replay};
 use stoa_protocol::RowOp;
 use tokio::task::AbortHandle;
 
-use crate::engine::{Engine, OfProcess};
+use crate::engine::{Engine, ProcessLocal};
 use crate::error::{invalid, of_scan};
 use crate::frame::with_frame;
 use crate::group::Group;
@@ -22,8 +22,8 @@ const READ_BYTES: usize = 8 << 20;
 /// A scan that returns each stored value with its own event time and sequence, and tombstones.
 #[pyclass]
 pub struct StoredEvents {
-    scan: OfProcess<Scan<RealTransport>>,
-    engine: OfProcess<Arc<Engine>>,
+    scan: ProcessLocal<Scan<RealTransport>>,
+    engine: ProcessLocal<Arc<Engine>>,
 }
 
 #[pymethods]
@@ -60,10 +60,10 @@ impl StoredEvents {
 /// Writes in the background between calls, until `finish` or `close`.
 #[pyclass]
 pub struct EventWriter {
-    replay: OfProcess<Option<Replay<RealTransport>>>,
-    engine: OfProcess<Arc<Engine>>,
+    replay: ProcessLocal<Option<Replay<RealTransport>>>,
+    engine: ProcessLocal<Arc<Engine>>,
     /// A task that never ends, so that the keeper thread drives the connection.
-    driver: OfProcess<AbortHandle>,
+    driver: ProcessLocal<AbortHandle>,
 }
 
 #[pymethods]

@@ -9,7 +9,7 @@ use stoa_client::{BufferError, BufferOptions, ChunkBuilder, FailedRows};
 use stoa_env::RealTransport;
 use stoa_protocol::RowBatch;
 
-use crate::engine::OfProcess;
+use crate::engine::ProcessLocal;
 use crate::error::{exception, invalid, of_write};
 use crate::group::Group;
 use crate::history::{Chunk, chunks};
@@ -22,7 +22,7 @@ type Failure<'py> = (Vec<Chunk<'py>>, PyErr, bool);
 pub struct RowWriter {
     #[pyo3(get)]
     group: Py<Group>,
-    driven: OfProcess<Arc<Driven>>,
+    driven: ProcessLocal<Arc<Driven>>,
     plain: PlainRows,
     /// The catalog version as of which the definition was last looked up.
     checked_at: AtomicU64,
@@ -48,7 +48,9 @@ impl RowWriter {
     /// Adds a row if that needs no waiting and no loader. It keeps the GIL, because a switch costs more than a row.
     fn try_write(&self, row: &Bound<'_, PyAny>) -> PyResult<bool> {
         let (group, mut raised) = (&*self.group.get().group, None);
-        if !self.driven.is_here() || group.client().catalog_version().0 != self.checked_at.load(Ordering::Relaxed) {
+        if !self.driven.is_owning_process()
+            || group.client().catalog_version().0 != self.checked_at.load(Ordering::Relaxed)
+        {
             return Ok(false);
         }
         let Some((features, row)) = self.plain.row(group, row, &mut raised) else {

@@ -13,13 +13,13 @@ use stoa_env::RealTransport;
 use stoa_protocol::Wire;
 
 use crate::arrow::{NamedBuffers, named_buffers};
-use crate::engine::{Engine, OfProcess};
+use crate::engine::{Engine, ProcessLocal};
 use crate::error::{invalid, of_changes, of_scan};
 
 #[pyclass]
 pub struct Scan {
-    scan: OfProcess<stoa_client::Scan<RealTransport>>,
-    engine: OfProcess<Arc<Engine>>,
+    scan: ProcessLocal<stoa_client::Scan<RealTransport>>,
+    engine: ProcessLocal<Arc<Engine>>,
     /// The next page, and the cursor before it.
     peeked: Option<(ScanPage, ScanCursor)>,
 }
@@ -65,8 +65,8 @@ impl Scan {
 
 #[pyclass]
 pub struct Changes {
-    changes: OfProcess<stoa_client::Changes<RealTransport>>,
-    engine: OfProcess<Arc<Engine>>,
+    changes: ProcessLocal<stoa_client::Changes<RealTransport>>,
+    engine: ProcessLocal<Arc<Engine>>,
     /// The next change, and the position before it.
     peeked: Option<(Change, Option<ChangePosition>)>,
 }

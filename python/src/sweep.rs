@@ -11,7 +11,7 @@ use stoa_protocol::erasure_status::{ErasureUpdate, HistoryWork, TableUpdate};
 use stoa_protocol::{Entity, KeyColumn, KeyType, KeyValue};
 
 use crate::connection::Connection;
-use crate::engine::{Engine, OfProcess};
+use crate::engine::{Engine, ProcessLocal};
 use crate::error::{invalid, of_admin, of_chain};
 
 const MEMBER_LIMIT: Duration = Duration::from_secs(5);
@@ -19,8 +19,8 @@ const MEMBER_LIMIT: Duration = Duration::from_secs(5);
 /// The work of one cluster.
 #[pyclass]
 pub struct Sweep {
-    client: OfProcess<Client<RealTransport>>,
-    engine: OfProcess<Arc<Engine>>,
+    client: ProcessLocal<Client<RealTransport>>,
+    engine: ProcessLocal<Arc<Engine>>,
     work: HistoryWork,
     lists: Option<stoa_erasure::Sweep>,
 }

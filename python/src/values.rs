@@ -12,7 +12,7 @@ pub fn value(ty: FeatureType, given: &Bound<'_, PyAny>) -> Option<Value> {
     Some(match ty {
         _ if given.is_none() => Value::Null,
         T::Bool => Value::Bool(given.extract().ok()?),
-        T::Int8 | T::Int16 | T::Int32 | T::Int64 => Value::Int(whole(given)?),
+        T::Int8 | T::Int16 | T::Int32 | T::Int64 => Value::Int(extract_integer(given)?),
         T::Float32 => Value::Float32(given.extract().ok()?),
         T::Float64 => Value::Float64(given.extract().ok()?),
         T::Timestamp => Value::Timestamp(given.extract().ok()?),
@@ -31,7 +31,7 @@ pub fn value(ty: FeatureType, given: &Bound<'_, PyAny>) -> Option<Value> {
 }
 
 /// Extracts an integer. Integral floats are accepted, because pandas readily converts integer columns to floats.
-pub fn whole(given: &Bound<'_, PyAny>) -> Option<i64> {
+pub fn extract_integer(given: &Bound<'_, PyAny>) -> Option<i64> {
     if given.is_exact_instance_of::<PyBool>() {
         return None;
     }

@@ -12,7 +12,7 @@ use stoa_protocol::{KeyColumn, KeyType};
 
 use crate::answer::Answer;
 use crate::definition::ViewDefinition;
-use crate::engine::{Engine, OfProcess};
+use crate::engine::{Engine, ProcessLocal};
 use crate::error::{invalid, of_read};
 use crate::keys::{KeyReader, Keys};
 use crate::mailbox::Mailbox;
@@ -26,8 +26,8 @@ type Inputs<'py> = Option<(Vec<Bound<'py, PyList>>, Option<i64>)>;
 
 #[pyclass(frozen)]
 pub struct View {
-    pub view: OfProcess<stoa_client::View<RealTransport>>,
-    pub engine: OfProcess<Arc<Engine>>,
+    pub view: ProcessLocal<stoa_client::View<RealTransport>>,
+    pub engine: ProcessLocal<Arc<Engine>>,
 }
 
 #[pymethods]
