@@ -22,8 +22,8 @@ use crate::value_format::DeclaredUnit;
 pub struct Frame(RecordBatch);
 
 impl Frame {
-    /// Wraps a batch without copying it. Strings must be `LargeUtf8` and variable-length bytes `LargeBinary`. Columns of
-    /// other encodings, such as dictionaries and views, are rejected when the frame is opened.
+    /// Wraps a batch without copying it. Strings must be `LargeUtf8` and variable-length bytes `LargeBinary`. Columns
+    /// of other encodings, such as dictionaries and views, are rejected when the frame is opened.
     pub fn new(batch: RecordBatch) -> Self {
         Self(batch)
     }

@@ -20,8 +20,8 @@ pub enum KeyLiteral {
     Time(f64),
 }
 
-/// Reads the values of a key column. As in a load, all values together determine the date order, the decimal separator and
-/// the time unit. A value that is invalid or ambiguous gives the reason.
+/// Parses the values of a key column. As in a load, the date order, the decimal separator and the time unit are
+/// inferred from all values together. An invalid or ambiguous value yields the reason.
 pub fn read_key_column(ty: KeyType, literals: &[KeyLiteral]) -> impl Iterator<Item = Result<KeyValue, String>> {
     let mut inference = FormatInference::new(Target::Key(ty), None);
     for (line, literal) in (1..).zip(literals) {

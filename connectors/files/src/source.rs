@@ -74,7 +74,8 @@ impl SourceFile {
         Self::of_parts(&Origin::Local, name.to_owned(), vec![part], group, &options)
     }
 
-    /// Like [`Self::open_from`], for the table at `path`. With `since`, the rows are its changes; see [`ColumnChunks::op`].
+    /// Like [`Self::open_from`], for the table at `path`. With `since`, the rows are its changes; see
+    /// [`ColumnChunks::op`].
     pub fn of_table(
         remote: Option<&Remote>,
         path: &Path,

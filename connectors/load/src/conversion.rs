@@ -1,4 +1,4 @@
-//! Converts a file or a frame into row batches in input order, without sending them. A backfill stores these as history.
+//! Converts a file or a frame into row batches in input order, without sending them. Backfills store these as history.
 
 use std::sync::Arc;
 

@@ -49,8 +49,8 @@ impl<T: Transport> Pacer<T> {
         Self { group, timeout, checked: None, credit: 0, has_overtaken: false }
     }
 
-    /// Waits until a batch of `bytes` may be sent. `pending` returns the bytes that were admitted and are still on their
-    /// way to the logs.
+    /// Waits until a batch of `bytes` may be sent. `pending` returns the bytes that were admitted and are still on
+    /// their way to the logs.
     ///
     /// # Errors
     /// The feature group has history, and its archiver has made no progress within the timeout.

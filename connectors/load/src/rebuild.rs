@@ -72,7 +72,7 @@ impl<T: Transport> Rebuild<T> {
             .collect())
     }
 
-    /// Discards the generation if it is still staged, which also ends a pause. If that fails, the cluster does it later.
+    /// Discards the generation if it is still staged, which also ends a pause. On failure, the cluster does it later.
     pub async fn end(self) {
         let (client, group) = (self.staged.client(), self.staged.definition());
         let found = stoa_env::timeout(CONFIRM_LIMIT, client.generations(&group.full_name())).await;

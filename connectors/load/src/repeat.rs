@@ -1,4 +1,4 @@
-//! Decides whether a load continues the writer session of an earlier run, and so skips its batches, or starts a new one.
+//! Decides whether a load starts a new writer session, or continues that of an earlier run and skips its batches.
 
 use stoa_client::{AdminError, Client, Group};
 use stoa_env::{Clock, RealClock, Transport};

@@ -46,7 +46,7 @@ pub struct LoadRequest {
     pub group: String,
     /// The file.
     pub file: PathBuf,
-    /// A load with a name applies only once. Without one, it is skipped only if it would change nothing, or has aggregates.
+    /// A named load applies only once. An unnamed one is skipped only if it would change nothing, or has aggregates.
     pub name: Option<String>,
     /// What to do with bad rows.
     pub on_bad: OnBad,

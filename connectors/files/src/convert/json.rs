@@ -27,7 +27,7 @@ use stoa_protocol::text;
 use super::numbers::Numbers;
 use super::{IncompatibleType, RowErrors, Source, UUID_EXTENSION, texts, widen};
 
-/// Levels of structs, maps and lists in a column's type. It bounds the recursion here, and many JSON parsers stop at 64.
+/// The maximum nesting of structs, maps and lists. It bounds the recursion here, and many JSON parsers stop at 64.
 pub(crate) const JSON_DEPTH_MAX: usize = 64;
 
 /// Appends the JSON of a row, or returns why the row cannot be encoded.

@@ -1,7 +1,8 @@
 //! The labels of a training set, parsed as a load would parse them.
 //!
 //! A feature group describes the labels: its keys are the view's, its event time is the labels' time, and its features
-//! are the view's inputs. Unlike in a load, keys may be null, the store's limits do not apply, and other columns are kept.
+//! are the view's inputs. Unlike in a load, keys may be null, the store's limits do not apply, and other columns are
+//! kept.
 
 use std::path::Path;
 

@@ -5,9 +5,10 @@
 //! chosen if **every** value is plausible in it, and at least one is far enough from 1970 to support it.
 //!
 //! The plausible range depends on the column ([`TimesOf`]). Events were recorded by computers, from 1980 to 2099. Other
-//! values can be birthdays or contract ends, from 1800 to 2299, or sentinel dates ([`SENTINEL_DATES`]). A value within a year of
-//! 1970 fits a unit only if it is on a quarter hour, as a birthday at local midnight is. Otherwise, a column of mixed
-//! units would pass as the finer one. Zero is the same instant in every unit except compact dates, and supports none.
+//! values can be birthdays or contract ends, from 1800 to 2299, or sentinel dates ([`SENTINEL_DATES`]). A value within
+//! a year of 1970 fits a unit only if it is on a quarter hour, as a birthday at local midnight is. Otherwise, a column
+//! of mixed units would pass as the finer one. Zero is the same instant in every unit except compact dates, and
+//! supports none.
 //!
 //! A compact date with an hour, such as 2024030210, is also a future time in seconds. If every number is a valid
 //! compact date, an event time column is read as dates, because only about one in a hundred Unix times looks like one.

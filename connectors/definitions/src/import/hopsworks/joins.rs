@@ -1,7 +1,7 @@
 //! The joins in the query of a feature view, and where their keys come from.
 //!
-//! Callers pass the serving keys of the root and of its direct joins. A nested join follows columns of its parent, which
-//! becomes a chained lookup.
+//! Callers pass the serving keys of the root and of its direct joins. A nested join follows columns of its parent,
+//! which becomes a chained lookup.
 
 use std::collections::BTreeMap;
 
