@@ -1,7 +1,7 @@
 //! Runs blocking work outside the async runtime.
 
 /// Runs blocking work on a new thread. A disk or remote server can hang, and must not block the node's runtime.
-pub(crate) async fn apart<V: Send + 'static>(
+pub(crate) async fn run_on_thread<V: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> V + Send + 'static,
 ) -> std::io::Result<V> {

@@ -36,7 +36,7 @@ const CA_VALIDITY: Duration = Duration::from_hours(10 * 365 * 24);
 /// The lifetime of a node or client certificate.
 const LEAF_VALIDITY: Duration = Duration::from_hours(365 * 24);
 /// Certificates are backdated by this much, to tolerate clock skew between machines.
-const CALENDAR_SLACK: Duration = Duration::from_hours(1);
+const CLOCK_SKEW_MAX: Duration = Duration::from_hours(1);
 
 /// Why certificates could not be issued or loaded.
 #[derive(Debug, thiserror::Error)]
@@ -237,7 +237,7 @@ fn sign_leaf(ca: &Issued, subject: &Subject, key: &KeyPair, now: WallTime) -> Re
 fn set_validity(params: &mut CertificateParams, now: WallTime, length: Duration) {
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     let now = epoch + Duration::from_secs(u64::try_from(now.0 / 1_000_000).unwrap_or(0));
-    params.not_before = now - CALENDAR_SLACK;
+    params.not_before = now - CLOCK_SKEW_MAX;
     params.not_after = now + length;
 }
 
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_issued_proves_its_identity_for_a_year() {
+    fn an_issued_certificate_proves_its_identity_for_a_year() {
         let ca = issue_ca(NOW).unwrap();
         let node = issue_node(&ca, 7, NOW).unwrap();
         let client = issue_client(&ca, "anna", NOW).unwrap();
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_was_killed_is_taken_up() {
+    fn the_next_run_finishes_a_killed_one() {
         let dir = tempfile::tempdir().unwrap();
         ensure_local(dir.path(), Some(1), &[], NOW).unwrap();
         let key = std::fs::read(dir.path().join("node-1.key")).unwrap();
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_that_do_not_fit_are_refused() {
+    fn mismatched_certificates_and_keys_are_rejected() {
         let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         for dir in [&dir, &other] {
             ensure_local(dir.path(), Some(1), &["anna"], NOW).unwrap();
@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cas_key_may_be_away_until_it_is_needed() {
+    fn the_ca_key_may_be_absent_until_it_is_needed() {
         let dir = tempfile::tempdir().unwrap();
         ensure_local(dir.path(), Some(1), &[], NOW).unwrap();
         std::fs::remove_file(dir.path().join("ca.key")).unwrap();

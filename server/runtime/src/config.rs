@@ -51,7 +51,7 @@ pub use placement::{CapacityConfig, PlacementConfig, ScheduleEntry};
 const CONFIG_BYTES_MAX: usize = 256 << 10;
 
 /// The number of initial members of the metadata group, each in a different zone.
-const ROOT_MEMBERS: usize = 3;
+const INITIAL_MEMBERS: usize = 3;
 
 /// The minimum difference between the shortest and longest election timeout. It covers several round trips between
 /// zones, so two candidates rarely start within the same one.
@@ -169,14 +169,14 @@ pub struct BootstrapConfig {
 
 impl Default for BootstrapConfig {
     fn default() -> Self {
-        Self::for_nodes(ROOT_MEMBERS)
+        Self::for_nodes(INITIAL_MEMBERS)
     }
 }
 
 impl BootstrapConfig {
     /// The default for a cluster that starts with this many nodes: 12 partitions, doubled until each node has three.
     pub fn for_nodes(nodes: usize) -> Self {
-        Self { partitions: stoa_node::default_partitions(nodes.div_ceil(ROOT_MEMBERS)), nodes }
+        Self { partitions: stoa_node::default_partitions(nodes.div_ceil(INITIAL_MEMBERS)), nodes }
     }
 }
 
@@ -228,7 +228,7 @@ impl RaftConfig {
 
     /// Returns a warning if a follower that must first finish a slow sync could answer a heartbeat late. Such timing is
     /// still accepted, because the leader only misses some lease renewals.
-    pub fn doubt(&self) -> Option<String> {
+    pub fn timing_warning(&self) -> Option<String> {
         let Self { heartbeat_ms, zone_delay_ms_max, fsync_ms_max, .. } = *self;
         let round_ms = 2 * zone_delay_ms_max + 2 * fsync_ms_max;
         (heartbeat_ms <= round_ms).then(|| {
@@ -408,7 +408,7 @@ pub enum ConfigProblem {
         given: String,
     },
     /// The metadata group does not have exactly three initial members.
-    #[error("root has {given} nodes; expected exactly {ROOT_MEMBERS} initial members, in three zones")]
+    #[error("root has {given} nodes; expected exactly {INITIAL_MEMBERS} initial members, in three zones")]
     RootCount {
         /// How many there are.
         given: usize,
@@ -560,7 +560,7 @@ impl Config {
             return Err(ConfigProblem::NodeZero { field: "node" });
         }
         check_reachable("advertise", &self.advertise)?;
-        self.check_root()?;
+        self.check_initial_members()?;
         check_name("pool", &self.pool)?;
         if self.pool != SHARED_POOL && self.is_root_member() {
             return Err(ConfigProblem::RootInPool { pool: self.pool.clone() });
@@ -568,7 +568,7 @@ impl Config {
         check_range("bootstrap.partitions", self.bootstrap.partitions as u64, 1, SET_PARTITIONS_MAX as u64)?;
         // 0 turns bootstrapping off.
         if self.bootstrap.nodes != 0 {
-            check_range("bootstrap.nodes", self.bootstrap.nodes as u64, ROOT_MEMBERS as u64, 100_000)?;
+            check_range("bootstrap.nodes", self.bootstrap.nodes as u64, INITIAL_MEMBERS as u64, 100_000)?;
         }
         self.raft.check()?;
         self.check_placement()?;
@@ -596,8 +596,8 @@ impl Config {
         Ok(())
     }
 
-    fn check_root(&self) -> Result<(), ConfigProblem> {
-        if self.root.len() != ROOT_MEMBERS {
+    fn check_initial_members(&self) -> Result<(), ConfigProblem> {
+        if self.root.len() != INITIAL_MEMBERS {
             return Err(ConfigProblem::RootCount { given: self.root.len() });
         }
         for (at, member) in self.root.iter().enumerate() {
@@ -663,7 +663,7 @@ struct ConfigFile {
     zone: String,
     pool: Option<String>,
     listen: Listen,
-    advertise: Option<Called>,
+    advertise: Option<AdvertisedAddr>,
     data_dir: PathBuf,
     tls: tls::TlsFile,
     root: Vec<RootFile>,
@@ -708,15 +708,15 @@ struct ClusterFile {
 struct RootFile {
     node: u64,
     zone: String,
-    addr: Called,
+    addr: AdvertisedAddr,
 }
 
 /// An address at which others reach a node.
 #[derive(Deserialize)]
 #[serde(try_from = "String")]
-struct Called(Address);
+struct AdvertisedAddr(Address);
 
-impl TryFrom<String> for Called {
+impl TryFrom<String> for AdvertisedAddr {
     type Error = NoAddress;
 
     fn try_from(text: String) -> Result<Self, NoAddress> {
@@ -756,7 +756,7 @@ impl ConfigFile {
             zone: stored_name(&self.zone),
             pool: self.pool.unwrap_or_else(|| SHARED_POOL.to_owned()),
             listen: self.listen.0,
-            advertise: self.advertise.map_or_else(|| self.listen.0.into(), |called| called.0),
+            advertise: self.advertise.map_or_else(|| self.listen.0.into(), |advertised| advertised.0),
             data_dir: base.join(self.data_dir),
             client_certificates: self.tls.client_certificates,
             tls: self.tls.resolve(base)?,

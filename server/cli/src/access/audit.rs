@@ -14,8 +14,8 @@ use stoa_node::audit::{COPIED, COPIES, check_line};
 use stoa_protocol::access::{AuditChain, AuditRequest};
 use stoa_runtime::cli::Connect;
 
-use crate::common::locate::warn_of_missing;
-use crate::common::terminal::{note, say};
+use crate::common::locate::warn_about_missing;
+use crate::common::terminal::{note, print_line};
 
 const DEADLINE: Duration = Duration::from_secs(10);
 /// The timeout for fetching all pages from one member cluster.
@@ -68,7 +68,7 @@ impl AuditCommand {
                 lines.sort_by(|one, other| one.0.cmp(&other.0));
                 let text: Vec<&str> = lines.iter().map(|(_, line)| line.as_str()).collect();
                 if !text.is_empty() {
-                    say(&text.join("\n"))?;
+                    print_line(&text.join("\n"))?;
                 }
                 Ok((!missing.is_empty()).into())
             }
@@ -105,7 +105,7 @@ async fn fetch(connect: &Connect) -> anyhow::Result<Gathered<Vec<(String, String
             Err(error) => all.missing.push((cluster, error.message)),
         }
     }
-    warn_of_missing(&all.missing);
+    warn_about_missing(&all.missing);
     Ok(all)
 }
 
@@ -166,17 +166,19 @@ impl VerifyCommand {
                 (all.found.into_iter().map(|(_, line)| line).collect(), all.missing)
             }
         };
-        let (chains, wrong) = verify(&lines);
-        for line in &wrong {
-            say(line)?;
+        let (chains, failures) = verify(&lines);
+        for line in &failures {
+            print_line(line)?;
         }
         let nodes: BTreeSet<&String> = chains.keys().map(|(node, _)| node).collect();
         let (records, of) = (lines.len(), nodes.len());
-        match wrong.is_empty() {
-            true => say(&format!("{records} records from {of} nodes verified"))?,
-            false => say(&format!("{} of {records} records from {of} nodes failed verification", wrong.len()))?,
+        match failures.is_empty() {
+            true => print_line(&format!("{records} records from {of} nodes verified"))?,
+            false => {
+                print_line(&format!("{} of {records} records from {of} nodes failed verification", failures.len()))?
+            }
         }
-        Ok(u8::from(!wrong.is_empty() || !missing.is_empty()))
+        Ok(u8::from(!failures.is_empty() || !missing.is_empty()))
     }
 }
 
@@ -198,7 +200,7 @@ type Runs = BTreeMap<Chain, BTreeMap<String, Run>>;
 
 /// Links the records into runs, and returns the runs and the verification failures.
 fn verify(lines: &[String]) -> (Runs, Vec<String>) {
-    let (mut records, mut wrong, mut removals) = (Vec::new(), Vec::new(), BTreeSet::<String>::new());
+    let (mut records, mut failures, mut removals) = (Vec::new(), Vec::new(), BTreeSet::<String>::new());
     for (at, line) in lines.iter().enumerate() {
         let (cluster, line) = unlabelled(line);
         let of_cluster = cluster.map(|cluster| format!(" of cluster {cluster}")).unwrap_or_default();
@@ -212,7 +214,7 @@ fn verify(lines: &[String]) -> (Runs, Vec<String>) {
                     removals.extend(ends.iter().filter_map(Value::as_str).map(str::to_owned));
                 }
             }
-            _ => wrong.push(format!("line {}: the record was changed", at + 1)),
+            _ => failures.push(format!("line {}: the record was changed", at + 1)),
         }
     }
     records.sort();
@@ -220,7 +222,7 @@ fn verify(lines: &[String]) -> (Runs, Vec<String>) {
     for (chain, number, prev, hash, time) in records {
         let runs = chains.entry(chain.clone()).or_default();
         if runs.contains_key(&hash) {
-            wrong.push(format!("node {}, {}: records are missing or repeated at {number}", chain.0, chain.1));
+            failures.push(format!("node {}, {}: records are missing or repeated at {number}", chain.0, chain.1));
             continue;
         }
         let follows = runs.get(&prev).is_some_and(|run| run.last.checked_add(1) == Some(number));
@@ -233,11 +235,11 @@ fn verify(lines: &[String]) -> (Runs, Vec<String>) {
         runs.sort();
         // Records before the first run may have expired. After a removal, another node may have taken the ID.
         for pair in runs.windows(2).filter(|pair| !removals.contains(&pair[0].last_hash)) {
-            wrong
+            failures
                 .push(format!("node {node}, {of}: records are missing between {} and {}", pair[0].last, pair[1].first));
         }
     }
-    (chains, wrong)
+    (chains, failures)
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use stoa_protocol::erasure_status::ErasureId;
 use stoa_runtime::cli::Connect;
 use stoa_runtime::cli::keys::KEYS_HELP;
 
-use crate::common::terminal::{note, say};
+use crate::common::terminal::{note, print_line};
 use crate::recovery::backup::options::Access;
 
 /// The exit status when the receipt lists problems.
@@ -154,10 +154,10 @@ impl ForgetCommand {
             receipt.add_purge(self.purge(erasure.client().clone(), receipt.id).await);
             saved = saved.and_then(|path| ReceiptFile::create(Some(&path))?.save(&receipt));
         }
-        say(&if self.access.json { serde_json::to_string(&receipt)? } else { receipt.to_string() })?;
+        print_line(&if self.access.json { serde_json::to_string(&receipt)? } else { receipt.to_string() })?;
         let path = saved?;
         if !self.access.json {
-            say(&format!("\nReceipt: {}", path.display()))?;
+            print_line(&format!("\nReceipt: {}", path.display()))?;
         }
         Ok(if receipt.problems.is_empty() { 0 } else { INCOMPLETE })
     }
@@ -182,7 +182,7 @@ impl ForgetCommand {
                 "keys": keys, "groups": plan.groups, "views": plan.views,
                 "entities": plan.entities, "mismatched_entities": plan.mismatched,
             });
-            return say(&shown.to_string());
+            return print_line(&shown.to_string());
         }
         let action = if self.lift { "Lifts the erasure of" } else { "Erases" };
         let keys = if keys == 0 { "keys".to_owned() } else { count(keys as u64, "key") };
@@ -190,7 +190,7 @@ impl ForgetCommand {
         let mut lines = vec![format!("{action} {keys} of {} in {groups} and their history:", self.entity)];
         lines.extend(plan.groups.iter().map(|name| format!("  {name}")));
         lines.extend(plan.mismatched.iter().map(|name| format!("Not entity {name}, whose key has another type.")));
-        say(&lines.join("\n"))
+        print_line(&lines.join("\n"))
     }
 
     fn confirm(&self, plan: &ErasurePlan, keys: usize) -> anyhow::Result<()> {
@@ -198,7 +198,7 @@ impl ForgetCommand {
         let mut line = String::new();
         if !self.access.json && std::io::stdin().is_terminal() && std::io::stdout().is_terminal() {
             let warning = if self.lift { "Replayed rows will be accepted" } else { "This cannot be undone" };
-            say(&format!("{warning}. Type \"{}\" to continue:", self.entity))?;
+            print_line(&format!("{warning}. Type \"{}\" to continue:", self.entity))?;
             std::io::stdin().read_line(&mut line)?;
         }
         ensure!(line.trim() == self.entity, "nothing was changed; to proceed, run the command again with --yes");
@@ -208,9 +208,9 @@ impl ForgetCommand {
     fn show_lifted(&self, Lifted { count: lifted, warnings, problems, .. }: Lifted) -> anyhow::Result<u8> {
         warnings.iter().chain(&problems).for_each(|warning| note(&format!("warning: {warning}")));
         match self.access.json {
-            true if problems.is_empty() => say(&json!({"lifted": lifted}).to_string())?,
-            true => say(&json!({"lifted": lifted, "problems": problems}).to_string())?,
-            false => say(&format!("{} lifted", count(lifted, "erasure")))?,
+            true if problems.is_empty() => print_line(&json!({"lifted": lifted}).to_string())?,
+            true => print_line(&json!({"lifted": lifted, "problems": problems}).to_string())?,
+            false => print_line(&format!("{} lifted", count(lifted, "erasure")))?,
         }
         Ok(if problems.is_empty() { 0 } else { INCOMPLETE })
     }

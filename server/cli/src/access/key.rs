@@ -9,7 +9,7 @@ use stoa_protocol::text;
 use stoa_runtime::cli::Connect;
 
 use crate::common::confirm::{confirm, confirm_clusters};
-use crate::common::terminal::say;
+use crate::common::terminal::print_line;
 
 const EXAMPLES: &str = "Examples:
   STOA_API_KEY=$(stoa key create ranker --project shop --role reader --days 90)
@@ -107,24 +107,24 @@ impl CreateCommand {
     async fn adopt(self) -> anyhow::Result<u8> {
         let (project, mut line) = (project_of(&self.connect)?, String::new());
         std::io::stdin().read_line(&mut line).context("reading the API key from standard input as UTF-8")?;
-        let whole = stoa_runtime::api_key::of_hopsworks(line.trim_start_matches('\u{feff}').trim())
+        let full_key = stoa_runtime::api_key::of_hopsworks(line.trim_start_matches('\u{feff}').trim())
             .context("standard input is not a Hopsworks API key; expected 16 characters, a dot and a secret")?;
-        let key = stoa_runtime::api_key::record(&whole, project, self.name, self.role.into(), self.days);
+        let key = stoa_runtime::api_key::record(&full_key, project, self.name, self.role.into(), self.days);
         let done = format!("adopted under the prefix {}", key.prefix);
         let client = self.connect.client().await?;
         client.keys(&KeysRequest::Add(key)).await?;
         confirm_clusters(&client).await;
-        say(&done)?;
+        print_line(&done)?;
         Ok(0)
     }
 
     async fn run(self) -> anyhow::Result<u8> {
         let project = project_of(&self.connect)?;
-        let (whole, key) = stoa_runtime::api_key::make(project, self.name, self.role.into(), self.days);
+        let (full_key, key) = stoa_runtime::api_key::make(project, self.name, self.role.into(), self.days);
         let client = self.connect.client().await?;
         client.keys(&KeysRequest::Add(key)).await?;
         confirm_clusters(&client).await;
-        say(&whole)?;
+        print_line(&full_key)?;
         Ok(0)
     }
 }
@@ -140,16 +140,16 @@ impl ListCommand {
                     "expires": key.expires_us.map(text::timestamp),
                 })
             };
-            say(&serde_json::Value::from_iter(keys.iter().map(json)).to_string())?;
+            print_line(&serde_json::Value::from_iter(keys.iter().map(json)).to_string())?;
             return Ok(0);
         }
         let mut table = Table::new();
         table.load_style(UTF8_FULL_CONDENSED).set_header(["name", "prefix", "role", "expires"]);
         for key in keys {
-            let ends = key.expires_us.map_or_else(|| "never".to_owned(), text::timestamp);
-            table.add_row([key.name, key.prefix, key.role.to_string(), ends]);
+            let expires = key.expires_us.map_or_else(|| "never".to_owned(), text::timestamp);
+            table.add_row([key.name, key.prefix, key.role.to_string(), expires]);
         }
-        say(&table.to_string())?;
+        print_line(&table.to_string())?;
         Ok(0)
     }
 }
@@ -158,13 +158,13 @@ impl DeleteCommand {
     async fn run(self) -> anyhow::Result<u8> {
         let project = project_of(&self.connect)?;
         let client = self.connect.client().await?;
-        let gone = client.keys(&KeysRequest::Remove(KeyName { project, name: self.name.clone() })).await?.keys;
-        if gone.is_empty() {
+        let removed = client.keys(&KeysRequest::Remove(KeyName { project, name: self.name.clone() })).await?.keys;
+        if removed.is_empty() {
             return Err(anyhow::anyhow!("the project has no API key {}", self.name)).context("nothing was deleted");
         }
         confirm(&client).await;
         confirm_clusters(&client).await;
-        say(&format!("{} deleted", gone.len()))?;
+        print_line(&format!("{} deleted", removed.len()))?;
         Ok(0)
     }
 }

@@ -24,7 +24,7 @@ use stoa_runtime::operator::checks::CheckDefinition;
 use stoa_runtime::operator::source_counts::CountedSource;
 
 use crate::common::format::duration;
-use crate::common::terminal::say;
+use crate::common::terminal::print_line;
 use crate::common::{locate, values};
 use crate::kafka::source::{NOT_A_SOURCE, is_source_name};
 use crate::offline::history;
@@ -77,7 +77,7 @@ impl DescribeCommand {
         let (mut as_text, mut as_json) = (text(group, &RowFacts::default()), json(group));
         let targets = stoa_runtime::operator::data_health::freshness(client, group);
         let (found, targets) = futures_util::future::join(client.group_facts(group), targets).await;
-        if let Some(found) = or_say_why(found) {
+        if let Some(found) = or_warn(found) {
             let now_us = RealClock.wall().0;
             as_text = [
                 text(group, &found.rows),
@@ -124,7 +124,7 @@ impl DescribeCommand {
             text += &usage::line("cluster", &cluster);
             json["cluster"] = cluster.into();
         }
-        say(&if self.json { json.to_string() } else { text }).map(|()| 0)
+        print_line(&if self.json { json.to_string() } else { text }).map(|()| 0)
     }
 
     async fn show_source(&self, client: &Client<QuicTransport>) -> anyhow::Result<u8> {
@@ -134,7 +134,7 @@ impl DescribeCommand {
                 + &write_extensions(&details.extensions(source));
             let mut json = serde_json::to_value(CountedSource::new(&details, source))?;
             json["definition"] = definition.trim_end().into();
-            say(&if self.json { json.to_string() } else { definition.trim_end().to_owned() })?;
+            print_line(&if self.json { json.to_string() } else { definition.trim_end().to_owned() })?;
         }
         Ok(0)
     }
@@ -160,7 +160,7 @@ impl DescribeCommand {
         if let Some(program) = on_demand {
             add_on_demand(program, &mut as_text, &mut as_json);
         }
-        if let Some(found) = or_say_why(client.view_facts(FullName::parse("a view", &view.name)?).await) {
+        if let Some(found) = or_warn(client.view_facts(FullName::parse("a view", &view.name)?).await) {
             as_text += &(usage::about(&found, None) + &usage::readers(&found));
             usage::add_json(&mut as_json, &found);
         }
@@ -230,14 +230,14 @@ fn add_on_demand(program: &Program, as_text: &mut String, as_json: &mut serde_js
 }
 
 /// Older nodes have no statistics, so a failure only prints a warning and the definition is still shown.
-fn or_say_why(facts: Result<Facts, AdminError>) -> Option<Facts> {
+fn or_warn(facts: Result<Facts, AdminError>) -> Option<Facts> {
     facts.inspect_err(|error| eprintln!("stoa: row and reader statistics are unavailable: {error}")).ok()
 }
 
 fn text(group: &FeatureGroup, rows: &RowFacts) -> String {
     let keys: Vec<String> = group.entity.keys.iter().map(|key| format!("{} {}", key.name, key.ty)).collect();
     let event_time = group.event_time.as_deref().unwrap_or("none (uses the load time)");
-    let lives = match group.ttl {
+    let ttl_text = match group.ttl {
         None => "none".to_owned(),
         Some(ttl) => format!("{} after the event time, then {}", duration(ttl.after_us), on_expired(ttl.on_expired)),
     };
@@ -250,17 +250,17 @@ fn text(group: &FeatureGroup, rows: &RowFacts) -> String {
             default_of(feature).map_or_else(String::new, |default| stoa_protocol::text::value(feature.ty, &default));
         table.add_row([&feature.name, &feature.ty.to_string(), &default, &storage, &feature.description, &nulls]);
     }
-    let is_there = |storage: &Storage| group.features.iter().any(|feature| feature.storage == Some(*storage));
-    let there = [Storage::Float16, Storage::Int8Scaled].into_iter().filter(is_there);
+    let is_used = |storage: &Storage| group.features.iter().any(|feature| feature.storage == Some(*storage));
+    let used = [Storage::Float16, Storage::Int8Scaled].into_iter().filter(is_used);
     let options = stoa_protocol::aggregate::Options::of(&group.features);
     let mut aggregates = String::from_iter(group.aggregates().enumerate().map(|(number, (at, aggregate))| {
         let fields = write_aggregate_as(&aggregate, options.variant(number), &group.features);
         format!("\n{}: {{{fields}}}", group.features[usize::from(at)].name)
     }));
     aggregates.extend(options.event_id.map(|id| format!("\nevent_id: {}", write_event_id(&id, &group.features))));
-    let errors: String = there.map(|storage| format!("\n{storage}: {}", storage.error())).collect();
+    let errors: String = used.map(|storage| format!("\n{storage}: {}", storage.error())).collect();
     format!(
-        "{} schema {}: {}\nentity       {} ({})\nevent time   {event_time}\nttl          {lives}\nlate horizon {}\n{table}{errors}{aggregates}",
+        "{} schema {}: {}\nentity       {} ({})\nevent time   {event_time}\nttl          {ttl_text}\nlate horizon {}\n{table}{errors}{aggregates}",
         group.full_name(),
         group.schema_version,
         group.description,
@@ -315,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_is_described_with_how_long_its_rows_live() {
+    fn a_description_shows_the_ttl_storage_and_defaults() {
         let text = |group: &FeatureGroup| text(group, &RowFacts::default());
         let mut group = FeatureGroup::simple(1, "sales", &[("id", KeyType::Int64)], &[("units", FeatureType::Int32)]);
         assert!(text(&group).contains("ttl          none\nlate horizon 7d"), "{}", text(&group));

@@ -10,8 +10,8 @@ use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::search::{LineageAnswer, LineageRequest, Link};
 use stoa_runtime::cli::Connect;
 
-use crate::common::locate::warn_of_missing;
-use crate::common::terminal::say;
+use crate::common::locate::warn_about_missing;
+use crate::common::terminal::print_line;
 use crate::kafka::source::{NOT_A_SOURCE, is_source_name};
 
 const EXAMPLES: &str = "Examples:
@@ -37,7 +37,7 @@ impl LineageCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let client = self.connect.client().await?;
         let Gathered { found: answer, missing } = self.fetch(&client).await?;
-        let (clusters, missing) = (client.clusters_of(answer.projects()).await, warn_of_missing(&missing));
+        let (clusters, missing) = (client.clusters_of(answer.projects()).await, warn_about_missing(&missing));
         if self.json {
             let links = |links: &[Link]| -> serde_json::Value {
                 links.iter().map(|link| serde_json::json!({"from": link.from, "to": link.to})).collect()
@@ -49,14 +49,14 @@ impl LineageCommand {
                 json["clusters"] = serde_json::json!(clusters);
                 json["unreachable_clusters"] = serde_json::json!(missing);
             }
-            say(&json.to_string())?;
+            print_line(&json.to_string())?;
             return Ok(0);
         }
         let mut out = Vec::new();
         tree("derived from", &answer.name, &answer.above, &|link| &link.to, &|link| &link.from, &mut out);
         tree("read by", &answer.name, &answer.below, &|link| &link.from, &|link| &link.to, &mut out);
         out.extend(clusters.iter().map(|(project, cluster)| format!("project {project} is in cluster {cluster}")));
-        say(&out.join("\n"))?;
+        print_line(&out.join("\n"))?;
         Ok(0)
     }
 

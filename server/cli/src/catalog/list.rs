@@ -9,7 +9,7 @@ use stoa_protocol::training::TrainingSet;
 use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::REQUEST_LIMIT;
 
-use crate::common::terminal::say;
+use crate::common::terminal::print_line;
 
 const EXAMPLES: &str = "Examples:
   stoa list
@@ -53,7 +53,7 @@ impl ListCommand {
             Some(Kind::Source) => Some(ItemKind::Source),
             Some(Kind::TrainingSet) => {
                 let sets = client.all_training_sets(None, &[], REQUEST_LIMIT).await?;
-                crate::common::locate::warn_of_missing(&sets.missing);
+                crate::common::locate::warn_about_missing(&sets.missing);
                 return self.list_training_sets(sets.found);
             }
         };
@@ -62,9 +62,9 @@ impl ListCommand {
         items.retain(|item| self.name.as_ref().is_none_or(|name| item.name.contains(name.as_str())));
         items.sort_by_cached_key(|item| (item.kind, by_version(&item.name)));
         match self.json {
-            true => say(&serde_json::Value::from_iter(items.iter().map(json)).to_string())?,
-            false if items.is_empty() => say("no matches in the catalog")?,
-            false => say(&table(&items).to_string())?,
+            true => print_line(&serde_json::Value::from_iter(items.iter().map(json)).to_string())?,
+            false if items.is_empty() => print_line("no matches in the catalog")?,
+            false => print_line(&table(&items).to_string())?,
         }
         Ok(0)
     }
@@ -72,9 +72,9 @@ impl ListCommand {
     fn list_training_sets(&self, mut sets: Vec<TrainingSet>) -> anyhow::Result<u8> {
         sets.retain(|set| self.name.as_ref().is_none_or(|name| set.name.contains(name.as_str())));
         match self.json {
-            true => say(&serde_json::Value::from_iter(sets.iter().map(training_set_json)).to_string())?,
-            false if sets.is_empty() => say("no matches in the catalog")?,
-            false => say(&training_set_table(&sets).to_string())?,
+            true => print_line(&serde_json::Value::from_iter(sets.iter().map(training_set_json)).to_string())?,
+            false if sets.is_empty() => print_line("no matches in the catalog")?,
+            false => print_line(&training_set_table(&sets).to_string())?,
         }
         Ok(0)
     }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use stoa_protocol::search::{FOUND_MAX, Found, FoundKind, SearchRequest};
 use stoa_runtime::cli::Connect;
 
-use crate::common::terminal::say;
+use crate::common::terminal::print_line;
 
 const EXAMPLES: &str = "Examples:
   stoa search \"basket size\"
@@ -100,8 +100,8 @@ impl SearchCommand {
         let clusters = client.clusters_of(answer.found.iter().filter_map(project_of).collect()).await;
         let json = |found| json(found, project_of(found).and_then(|project| clusters.get(project)));
         match self.json {
-            true => say(&serde_json::Value::from_iter(answer.found.iter().map(json)).to_string())?,
-            false if answer.found.is_empty() => say("no matches in the catalog")?,
+            true => print_line(&serde_json::Value::from_iter(answer.found.iter().map(json)).to_string())?,
+            false if answer.found.is_empty() => print_line("no matches in the catalog")?,
             false => {
                 let more = (answer.total as usize).saturating_sub(answer.found.len());
                 let more = match more {
@@ -109,7 +109,7 @@ impl SearchCommand {
                     more if self.limit < FOUND_MAX => format!("\nand {more} more: increase --limit to show them"),
                     more => format!("\nand {more} more: add search terms or filters"),
                 };
-                say(&format!("{}{more}", table(&answer.found, &clusters)))?;
+                print_line(&format!("{}{more}", table(&answer.found, &clusters)))?;
             }
         }
         Ok(0)
@@ -127,7 +127,7 @@ struct Listed {
 }
 
 /// The connection options for each listed cluster. Settings that an entry omits come from `defaults`.
-fn clusters(file: &Path, asks: &Connect) -> anyhow::Result<Vec<(String, Connect)>> {
+fn clusters(file: &Path, defaults: &Connect) -> anyhow::Result<Vec<(String, Connect)>> {
     let reading = || format!("reading {}", file.display());
     let text = std::fs::read_to_string(file).with_context(reading)?;
     let listed: Vec<Listed> = serde_saphyr::from_str(&text).with_context(reading)?;
@@ -137,8 +137,8 @@ fn clusters(file: &Path, asks: &Connect) -> anyhow::Result<Vec<(String, Connect)
         let connect = Connect {
             seeds: seeds.with_context(|| format!("parsing the seeds of cluster {name}"))?,
             certs: Some(base.join(certs)),
-            principal: principal.unwrap_or_else(|| asks.principal.clone()),
-            ..asks.clone()
+            principal: principal.unwrap_or_else(|| defaults.principal.clone()),
+            ..defaults.clone()
         };
         Ok((name, connect))
     };
@@ -152,8 +152,8 @@ async fn in_clusters(clusters: &[(String, Connect)], request: &SearchRequest, as
         let answer = async { anyhow::Ok(connect.client().await?.search(request).await?) }.await;
         match answer {
             Ok(answer) if as_json => all.extend(answer.found.iter().map(|found| json(found, Some(name)))),
-            Ok(answer) if answer.found.is_empty() => say(&format!("no matches in cluster {name}"))?,
-            Ok(answer) => say(&format!("{name}\n{}", table(&answer.found, &BTreeMap::new())))?,
+            Ok(answer) if answer.found.is_empty() => print_line(&format!("no matches in cluster {name}"))?,
+            Ok(answer) => print_line(&format!("{name}\n{}", table(&answer.found, &BTreeMap::new())))?,
             Err(error) => {
                 failed = 1;
                 eprintln!("stoa: cluster {name}: {error:#}");
@@ -161,7 +161,7 @@ async fn in_clusters(clusters: &[(String, Connect)], request: &SearchRequest, as
         }
     }
     if as_json {
-        say(&serde_json::Value::from(all).to_string())?;
+        print_line(&serde_json::Value::from(all).to_string())?;
     }
     Ok(failed)
 }

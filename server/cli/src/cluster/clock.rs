@@ -5,7 +5,7 @@ use stoa_env::{Clock, RealClock};
 use stoa_protocol::text::timestamp;
 use stoa_runtime::cli::Connect;
 
-use crate::common::terminal::{note, say};
+use crate::common::terminal::{note, print_line};
 
 #[derive(Debug, Subcommand)]
 pub enum ClockCommand {
@@ -26,7 +26,7 @@ impl ClockCommand {
         let (client, mut status) = (connect.client().await?, 0);
         for node in &client.map().nodes {
             match client.accept_clocks(node.id, (!force).then(|| RealClock.wall().0)).await {
-                Ok(time_us) => say(&format!("node {}: cluster time is {}", node.id, timestamp(time_us)))?,
+                Ok(time_us) => print_line(&format!("node {}: cluster time is {}", node.id, timestamp(time_us)))?,
                 Err(error) => {
                     note(&format!("error: node {}: {error}", node.id));
                     status = 1;

@@ -9,7 +9,7 @@ use stoa_protocol::placement::NodeState;
 use stoa_runtime::cli::NodeCommand;
 use stoa_runtime::operator::{self, NodeList, NodeProgress, Wait, mib};
 
-use crate::common::finish;
+use crate::common::block_on;
 use crate::common::options::{WaitOptions, hint_upgrade};
 use crate::common::terminal::note;
 
@@ -56,7 +56,7 @@ impl NodeArgs {
 
     pub fn run(self) -> anyhow::Result<u8> {
         match self.action {
-            Some(action) => finish(Box::pin(action.run())).map_err(hint_upgrade),
+            Some(action) => block_on(Box::pin(action.run())).map_err(hint_upgrade),
             None => self.server.context("specify --config or a subcommand")?.run(),
         }
     }

@@ -13,11 +13,11 @@ use stoa_protocol::{PartitionId, PartitionSetId};
 use stoa_runtime::cli::Connect;
 use stoa_runtime::survey;
 
-use crate::common::terminal::say;
+use crate::common::terminal::print_line;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 /// The interval for polling a split or merge.
-const LOOK_PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Lists, splits and merges partitions.
 #[derive(Debug, Subcommand)]
@@ -59,11 +59,11 @@ impl PartitionCommand {
             Self::List(connect) => list(&connect.client().await?).await,
             Self::Split(ChangeCommand { partition, wait, connect }) => {
                 let client = connect.client().await?;
-                follow(&client, client.split(PartitionId(partition), DEADLINE).await?, wait).await
+                wait_for_switch(&client, client.split(PartitionId(partition), DEADLINE).await?, wait).await
             }
             Self::Merge(ChangeCommand { partition, wait, connect }) => {
                 let client = connect.client().await?;
-                follow(&client, client.merge(PartitionId(partition), DEADLINE).await?, wait).await
+                wait_for_switch(&client, client.merge(PartitionId(partition), DEADLINE).await?, wait).await
             }
             Self::Abort(AbortCommand { partition, connect }) => {
                 abort(&connect.client().await?, PartitionId(partition)).await
@@ -75,7 +75,7 @@ impl PartitionCommand {
 async fn list(client: &Client<QuicTransport>) -> anyhow::Result<u8> {
     let repartitions = client.repartitions().await?;
     let map = client.map();
-    let replicas = survey::by_partition(&survey::ask(client, &map, DEADLINE / 5).await);
+    let replicas = survey::by_partition(&survey::node_statuses(client, &map, DEADLINE / 5).await);
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED).set_header(["pool", "partition", "key space", "rows", "MiB", "nodes"]);
     for set in map.sets.iter().filter(|set| !set.is_aside()) {
@@ -94,27 +94,31 @@ async fn list(client: &Client<QuicTransport>) -> anyhow::Result<u8> {
             ]);
         }
     }
-    say(&table.to_string())?;
-    repartitions.iter().filter(|of| of.stage() < Stage::Ended).try_for_each(|of| say(&describe(of)))?;
+    print_line(&table.to_string())?;
+    repartitions.iter().filter(|of| of.stage() < Stage::Ended).try_for_each(|of| print_line(&describe(of)))?;
     Ok(0)
 }
 
-async fn follow(client: &Client<QuicTransport>, begun: Repartition, wait: Option<u64>) -> anyhow::Result<u8> {
-    say(&describe(&begun))?;
+async fn wait_for_switch(
+    client: &Client<QuicTransport>,
+    started: Repartition,
+    wait: Option<u64>,
+) -> anyhow::Result<u8> {
+    print_line(&describe(&started))?;
     let (Some(limit), start) = (wait.map(Duration::from_secs), RealClock.boot()) else { return Ok(0) };
     loop {
-        let now = find(client, begun.id).await?;
+        let now = find(client, started.id).await?;
         let now = now
             .context("the operation was aborted and nothing changed; see the partition leader's log for the reason")?;
         if now.has_switched() {
-            say("done")?;
+            print_line("done")?;
             return Ok(0);
         }
         if RealClock.boot().since(start) > limit {
-            say(&format!("not done within {limit:?}; the operation continues in the background"))?;
+            print_line(&format!("not done within {limit:?}; the operation continues in the background"))?;
             return Ok(1);
         }
-        stoa_env::sleep(LOOK_PAUSE).await;
+        stoa_env::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -130,7 +134,7 @@ async fn abort(client: &Client<QuicTransport>, partition: PartitionId) -> anyhow
         bail!("partition {partition} is not being split or merged");
     };
     client.abort_repartition(found.id, DEADLINE).await?;
-    say(&format!("aborted: {}", what(found)))?;
+    print_line(&format!("aborted: {}", what(found)))?;
     Ok(0)
 }
 

@@ -16,7 +16,7 @@ use stoa_runtime::operator::{Wait, rejection, stage_name};
 use stoa_runtime::survey::Overview;
 
 use crate::common::options::{connect_waiting, hint_upgrade};
-use crate::common::terminal::say;
+use crate::common::terminal::print_line;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 /// How long a node has to report its status.
@@ -92,13 +92,13 @@ impl ReplaceCommand {
                 }
                 None => rebuild_node(&client, &overview, node, &mut wait).await?,
             };
-            moves.iter().try_for_each(|moved| say(&describe(moved)))?;
+            moves.iter().try_for_each(|moved| print_line(&describe(moved)))?;
             self.wait.is_some() && wait_for_moves(&client, partition, node, version, &mut wait).await?
         };
         let Some(seconds) = self.wait else { return Ok(0) };
         match done {
-            true => say("done")?,
-            false => say(&format!("not done within {seconds}s; the operation continues in the background"))?,
+            true => print_line("done")?,
+            false => print_line(&format!("not done within {seconds}s; the operation continues in the background"))?,
         }
         Ok(u8::from(!done))
     }
@@ -119,7 +119,7 @@ async fn rebuild_node(
     };
     let is_rebuilding = overview.moves().iter().any(|(moved, _)| moved.from.node == node && moved.to.node == node);
     if is_registered && is_rebuilding && !has(Cause::ReplicaFailed) {
-        say(&format!("node {node} is already being rebuilt"))?;
+        print_line(&format!("node {node} is already being rebuilt"))?;
         return Ok(PlacementAnswer { version: overview.map.version, moves: Vec::new() });
     }
     loop {
@@ -134,7 +134,7 @@ async fn rebuild_node(
                         return Err(error.into());
                     }
                 }
-                say(&format!("node {node} is already being rebuilt"))?;
+                print_line(&format!("node {node} is already being rebuilt"))?;
                 return Ok(PlacementAnswer { version: client.map().version, moves: Vec::new() });
             }
             Err(error) => wait.retry(error).await?,
@@ -153,7 +153,7 @@ impl AbortCommand {
             bail!("no move of partition {partition} is in progress");
         };
         client.abort_move(AbortMove { partition, replica: moved.to.id }, DEADLINE).await?;
-        say(&format!("partition {partition}: the move to node {} was aborted", moved.to.node))?;
+        print_line(&format!("partition {partition}: the move to node {} was aborted", moved.to.node))?;
         Ok(0)
     }
 }
@@ -205,7 +205,7 @@ async fn wait_for_moves(
             }
         };
         if !wait.again(progress).await {
-            left.iter().try_for_each(|(moved, _)| say(&describe(moved)))?;
+            left.iter().try_for_each(|(moved, _)| print_line(&describe(moved)))?;
             return Ok(false);
         }
     }

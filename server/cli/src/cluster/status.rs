@@ -22,10 +22,10 @@ use stoa_protocol::placement::NodeState;
 use stoa_protocol::versions::PLACEMENT_VERSION;
 use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::{HydrationProgress, NodeFault, Wait, mib};
-use stoa_runtime::survey::{Overview, by_partition, hydrations, lacks};
+use stoa_runtime::survey::{Overview, by_partition, hydrations, replica_problems};
 
 use crate::cluster::{capacity, placement, quotas};
-use crate::common::terminal::{note, say};
+use crate::common::terminal::{note, print_line};
 use crate::offline::history;
 use crate::recovery::rollback;
 
@@ -39,16 +39,16 @@ Exit status: 0 if every node responds and has no fault, and any one node can sto
 nodes without replicas do not count.";
 
 /// The memory usage of the nodes that report it.
-type Rooms = BTreeMap<NodeId, RoomAnswer>;
+type MemoryUsages = BTreeMap<NodeId, RoomAnswer>;
 
 /// The progress of the nodes that report hydration.
 type Hydrations = BTreeMap<NodeId, Hydration>;
 
 /// The projects without access rules, as each node reports them.
-type Open = BTreeMap<NodeId, OpenAnswer>;
+type OpenProjects = BTreeMap<NodeId, OpenAnswer>;
 
 /// A node that has had no contact with the metadata group for longer than this is reported.
-const HEARD_US_MAX: u64 = 5_000_000;
+const METADATA_AGE_US_MAX: u64 = 5_000_000;
 
 /// Show the status of every node.
 #[derive(Debug, Args)]
@@ -78,7 +78,7 @@ impl StatusCommand {
                 found => break found?,
             }
         };
-        let (overview, rooms, open, memory, hydrations) = loop {
+        let (overview, usages, open, memory, hydrations) = loop {
             let ids: Vec<NodeId> = client.map().nodes.iter().map(|node| node.id).collect();
             let answers = join5(
                 Overview::collect(&client, STATUS_DEADLINE),
@@ -94,7 +94,7 @@ impl StatusCommand {
             }
         };
         // Nodes of earlier releases reject these two requests.
-        let (rooms, open) = (successes(rooms), successes(open));
+        let (usages, open) = (successes(usages), successes(open));
         // Histories do not affect the health of the cluster, and are unknown while the metadata group has no leader.
         let (projects, histories, generations, unserved, federation) = join5(
             client.project_memory(STATUS_DEADLINE),
@@ -108,16 +108,16 @@ impl StatusCommand {
         let unserved = unserved.ok().and_then(Result::ok).unwrap_or_default();
         let (federation, line) = federation.ok().and_then(|of| crate::federation::status::summary(&of.ok()?)).unzip();
         if self.json {
-            let mut json = json(&overview, &rooms, &memory, &open, &hydrations);
+            let mut json = json(&overview, &usages, &memory, &open, &hydrations);
             json["histories"] = histories.iter().map(history::status::json).collect();
             json["generations"] = generations.iter().map(rollback::status::json).collect();
             json["unserved_groups"] = unserved.iter().map(unserved::json).collect();
             json["project_memory"] = quotas::memory::json(&projects);
             json["federation"] = federation.into();
-            say(&json.to_string())?;
+            print_line(&json.to_string())?;
         } else {
-            let usage = if self.memory { format!("\n{}", memory::text(&memory, &rooms)) } else { String::new() };
-            let (tables, quotas) = (text(&overview, &rooms), quotas::text(open.values()));
+            let usage = if self.memory { format!("\n{}", memory::text(&memory, &usages)) } else { String::new() };
+            let (tables, quotas) = (text(&overview, &usages), quotas::text(open.values()));
             let warnings: String = histories
                 .iter()
                 .flat_map(history::status::warnings)
@@ -130,7 +130,11 @@ impl StatusCommand {
                 )
                 .map(|line| line + "\n")
                 .collect();
-            say(&format!("{tables}{quotas}{}{usage}\n{warnings}{}", rights(&overview, &open), summary(&overview)))?;
+            print_line(&format!(
+                "{tables}{quotas}{}{usage}\n{warnings}{}",
+                access_notes(&overview, &open),
+                summary(&overview)
+            ))?;
         }
         let in_service = |node| overview.node(node).is_none_or(|node| node.is_in_service());
         let lacks_memory = memory.iter().any(|(node, answer)| answer.is_err() && in_service(*node));
@@ -170,7 +174,7 @@ fn state(overview: &Overview, node: NodeId) -> String {
     let lifecycle = overview.node(node).map(|node| node.state).filter(|state| *state != NodeState::Active);
     let faults = overview.faults(node);
     let status = overview.nodes[&node].as_ref().ok().filter(|_| !faults.is_empty());
-    let replicas = status.and_then(|status| lacks(&overview.map, node, status));
+    let replicas = status.and_then(|status| replica_problems(&overview.map, node, status));
     let causes = faults.iter().map(|fault| fault.cause).filter(|cause| *cause != Cause::Other || replicas.is_none());
     let mut parts: Vec<&str> = lifecycle.map(NodeState::name).into_iter().chain(causes.map(Cause::name)).collect();
     parts.dedup();
@@ -179,7 +183,7 @@ fn state(overview: &Overview, node: NodeId) -> String {
 }
 
 /// The nodes of each dedicated pool.
-fn pools(open: &Open) -> String {
+fn pools(open: &OpenProjects) -> String {
     let mut pools: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     open.iter().for_each(|(node, answer)| pools.entry(&answer.pool).or_default().push(node.to_string()));
     pools.remove(SHARED_POOL);
@@ -187,7 +191,7 @@ fn pools(open: &Open) -> String {
 }
 
 /// The pools, the open projects, and the nodes that may still apply revoked permissions.
-fn rights(overview: &Overview, open: &Open) -> String {
+fn access_notes(overview: &Overview, open: &OpenProjects) -> String {
     let mut out = pools(open);
     if let Some(answer) = open.values().min_by_key(|answer| answer.heard_us).filter(|answer| answer.total > 0) {
         let OpenAnswer { open, total, projects, .. } = answer;
@@ -199,7 +203,9 @@ fn rights(overview: &Overview, open: &Open) -> String {
     // Nodes of earlier releases do not report stale metadata as a fault.
     let is_upgraded = overview.nodes.values().flatten().any(|status| status.cluster_version >= PLACEMENT_VERSION);
     let may_be_stale = |node| !is_upgraded || overview.node(node).is_none_or(|node| !node.faults.is_empty());
-    for (node, answer) in open.iter().filter(|(node, answer)| answer.heard_us > HEARD_US_MAX && may_be_stale(**node)) {
+    for (node, answer) in
+        open.iter().filter(|(node, answer)| answer.heard_us > METADATA_AGE_US_MAX && may_be_stale(**node))
+    {
         let seconds = answer.heard_us / 1_000_000;
         out += &format!(
             "\nnode {node} has had no contact with the metadata group for {seconds} s and is using cached permissions"
@@ -208,7 +214,7 @@ fn rights(overview: &Overview, open: &Open) -> String {
     out
 }
 
-fn text(overview: &Overview, rooms: &Rooms) -> String {
+fn text(overview: &Overview, usages: &MemoryUsages) -> String {
     let Overview { map, nodes, .. } = overview;
     let title =
         format!("cluster {}, map version {}, {} partitions", map.cluster, map.version, map.partitions_in_use().count());
@@ -225,7 +231,7 @@ fn text(overview: &Overview, rooms: &Rooms) -> String {
                 let bytes: u64 = status.replicas.iter().map(|r| r.bytes).sum();
                 line.extend([status.replicas.len().to_string(), leads.to_string(), rows.to_string()]);
                 line.push(mib(bytes));
-                line.push(rooms.get(&info.id).map_or_else(String::new, memory::fullness));
+                line.push(usages.get(&info.id).map_or_else(String::new, memory::fullness));
             }
             Err(_) => line.extend([const { String::new() }; 5]),
         }
@@ -259,9 +265,9 @@ fn text(overview: &Overview, rooms: &Rooms) -> String {
 
 fn json(
     overview: &Overview,
-    rooms: &Rooms,
+    usages: &MemoryUsages,
     memory: &memory::Answers,
-    open: &Open,
+    open: &OpenProjects,
     hydrations: &Hydrations,
 ) -> serde_json::Value {
     let Overview { map, nodes, .. } = overview;
@@ -285,7 +291,7 @@ fn json(
             Ok(status) => {
                 value["build"] = status.build.clone().into();
                 value["cluster_version"] = status.cluster_version.into();
-                value["lacks"] = lacks(map, info.id, status).into();
+                value["lacks"] = replica_problems(map, info.id, status).into();
                 value["replicas"] = status
                     .replicas
                     .iter()
@@ -300,8 +306,8 @@ fn json(
             }
             Err(error) => value["error"] = error.clone().into(),
         }
-        if let Some(room) = rooms.get(&info.id) {
-            value["process"] = memory::json_of_process(room);
+        if let Some(usage) = usages.get(&info.id) {
+            value["process"] = memory::json_of_process(usage);
         }
         if let Some(answer) = memory.get(&info.id) {
             value["memory"] = memory::json(answer);

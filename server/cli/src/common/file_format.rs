@@ -11,7 +11,7 @@ use stoa_protocol::Unit;
 /// The file format options. They are only needed where detection is ambiguous or wrong.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "File format (detected by default)")]
-pub struct ReadingArgs {
+pub struct FileFormatArgs {
     /// Map a file column to a feature group column: --map "Customer ID=customer_id". Can be repeated.
     #[arg(long, value_name = "COLUMN=NAME")]
     pub map: Vec<ColumnMap>,
@@ -36,7 +36,7 @@ pub struct ReadingArgs {
 }
 
 /// The keyword arguments of `Group.write` in Python.
-impl Serialize for ReadingArgs {
+impl Serialize for FileFormatArgs {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         json!({
             "map": Value::from_iter(self.map.iter().map(|of| (of.column.as_str(), of.name.as_str()))),
@@ -50,7 +50,7 @@ impl Serialize for ReadingArgs {
     }
 }
 
-impl ReadingArgs {
+impl FileFormatArgs {
     /// The options that are set, as command-line arguments.
     pub fn flags(&self) -> Vec<String> {
         let mut flags = Vec::from_iter(self.map.iter().map(|of| format!("--map={}={}", of.column, of.name)));

@@ -47,7 +47,7 @@ pub(crate) async fn cluster_of(client: &Client, name: &str) -> Option<String> {
 }
 
 /// Warns about the clusters that a result lacks.
-pub(crate) fn warn_of_missing(missing: &[(String, String)]) -> Vec<MissingCluster> {
+pub(crate) fn warn_about_missing(missing: &[(String, String)]) -> Vec<MissingCluster> {
     for (cluster, reason) in missing {
         note(&format!("warning: cluster {cluster} is not included: {reason}"));
     }

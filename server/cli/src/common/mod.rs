@@ -12,7 +12,7 @@ pub(crate) mod values;
 use futures_util::future::LocalBoxFuture;
 
 /// Runs an asynchronous command on a new runtime, and returns its exit status.
-pub(crate) fn finish(command: LocalBoxFuture<'_, anyhow::Result<u8>>) -> anyhow::Result<u8> {
+pub(crate) fn block_on(command: LocalBoxFuture<'_, anyhow::Result<u8>>) -> anyhow::Result<u8> {
     /// More threads would outnumber a command's busy connections.
     const THREADS_MAX: usize = 16;
     let threads = std::thread::available_parallelism().map_or(1, usize::from).clamp(2, THREADS_MAX);

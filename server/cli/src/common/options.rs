@@ -11,7 +11,7 @@ use stoa_protocol::ErrorCode;
 use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::{Wait, rejection};
 
-use crate::common::terminal::{note, say};
+use crate::common::terminal::{note, print_line};
 
 #[derive(Debug, Args)]
 pub struct Options {
@@ -24,7 +24,7 @@ pub struct Options {
 
 impl Options {
     pub fn print(&self, json: &impl Serialize, text: &impl Display) -> anyhow::Result<()> {
-        say(&if self.json { serde_json::to_string(json)? } else { text.to_string() })
+        print_line(&if self.json { serde_json::to_string(json)? } else { text.to_string() })
     }
 }
 

@@ -6,16 +6,16 @@ use anyhow::ensure;
 
 /// Prints a line to standard output. A closed pipe, as in `stoa get … | head -1`, is not an error, but any other
 /// failure is.
-pub(crate) fn say(text: &str) -> anyhow::Result<()> {
-    say_to(&mut std::io::stdout().lock(), text)
+pub(crate) fn print_line(text: &str) -> anyhow::Result<()> {
+    write_line(&mut std::io::stdout().lock(), text)
 }
 
 /// Prints progress or a warning to standard error. A failed write does not fail the command.
 pub(crate) fn note(text: &str) {
-    _ = say_to(&mut std::io::stderr().lock(), text);
+    _ = write_line(&mut std::io::stderr().lock(), text);
 }
 
-pub(crate) fn say_to(out: &mut impl std::io::Write, text: &str) -> anyhow::Result<()> {
+pub(crate) fn write_line(out: &mut impl std::io::Write, text: &str) -> anyhow::Result<()> {
     match writeln!(out, "{text}").and_then(|()| out.flush()) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
             Err(anyhow::Error::new(error).context("writing to standard output"))
@@ -25,10 +25,10 @@ pub(crate) fn say_to(out: &mut impl std::io::Write, text: &str) -> anyhow::Resul
 }
 
 /// Fails unless the user types a name in a terminal.
-pub(crate) fn ask_for(name: &str) -> anyhow::Result<()> {
+pub(crate) fn require_confirmation(name: &str) -> anyhow::Result<()> {
     let mut line = String::new();
     if std::io::stdin().is_terminal() && std::io::stdout().is_terminal() {
-        say(&format!("Type \"{name}\" to continue:"))?;
+        print_line(&format!("Type \"{name}\" to continue:"))?;
         std::io::stdin().read_line(&mut line)?;
     }
     ensure!(line.trim() == name, "nothing was changed; to proceed, run the command again with --yes");
@@ -39,9 +39,9 @@ pub(crate) fn ask_for(name: &str) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    struct Refuses(std::io::ErrorKind);
+    struct FailingWriter(std::io::ErrorKind);
 
-    impl std::io::Write for Refuses {
+    impl std::io::Write for FailingWriter {
         fn write(&mut self, _bytes: &[u8]) -> std::io::Result<usize> {
             Err(self.0.into())
         }
@@ -51,8 +51,8 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_has_seen_enough_is_no_fault_and_a_full_disk_is() {
-        assert!(say_to(&mut Refuses(std::io::ErrorKind::BrokenPipe), "text").is_ok());
-        assert!(say_to(&mut Refuses(std::io::ErrorKind::StorageFull), "text").is_err());
+    fn a_closed_pipe_is_not_an_error_but_a_full_disk_is() {
+        assert!(write_line(&mut FailingWriter(std::io::ErrorKind::BrokenPipe), "text").is_ok());
+        assert!(write_line(&mut FailingWriter(std::io::ErrorKind::StorageFull), "text").is_err());
     }
 }

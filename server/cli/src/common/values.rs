@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_is_valid_and_has_the_digits_that_people_wrote() {
+    fn json_is_valid_and_floats_use_their_shortest_form() {
         for (ty, value, wanted) in [
             ("Float32", Value::Float32(1.111), "1.111"),
             ("Float32", Value::Float32(f32::MAX), "3.4028235e+38"),
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn dates_and_times_are_there_as_text_too() {
+    fn dates_and_times_also_have_a_text_form() {
         let text = |ty: &str, value| json_text(FeatureType::parse(ty).unwrap(), &value).map(|json| json.to_string());
         assert_eq!(text("Date", Value::Date(20_811)).unwrap(), "\"2026-12-24\"");
         assert_eq!(
@@ -105,19 +105,19 @@ mod tests {
 
     #[test]
     fn keys_have_their_dates_and_times_as_text_beside_them() {
-        let told = |key: &[(&str, KeyValue)]| {
+        let row_with = |key: &[(&str, KeyValue)]| {
             let mut row = serde_json::json!({"line": 2});
             add_key(&mut row, key.iter().map(|(name, value)| (*name, value)));
             row
         };
         assert_eq!(
-            told(&[("id", KeyValue::Int(1)), ("day", KeyValue::Date(20_811)), ("at", KeyValue::Timestamp(0))]),
+            row_with(&[("id", KeyValue::Int(1)), ("day", KeyValue::Date(20_811)), ("at", KeyValue::Timestamp(0))]),
             serde_json::json!({
                 "line": 2,
                 "keys": {"id": 1, "day": 20_811, "at": 0},
                 "keys_text": {"day": "2026-12-24", "at": "1970-01-01T00:00:00Z"},
             })
         );
-        assert_eq!(told(&[("id", KeyValue::Int(1))]), serde_json::json!({"line": 2, "keys": {"id": 1}}));
+        assert_eq!(row_with(&[("id", KeyValue::Int(1))]), serde_json::json!({"line": 2, "keys": {"id": 1}}));
     }
 }

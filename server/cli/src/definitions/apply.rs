@@ -5,7 +5,7 @@ use stoa_definitions::Applied;
 use stoa_runtime::cli::Connect;
 
 use crate::common::confirm::{confirm, confirm_clusters};
-use crate::common::terminal::{note, say};
+use crate::common::terminal::{note, print_line};
 use crate::definitions::files::Files;
 
 const EXAMPLES: &str = "Examples:
@@ -42,11 +42,11 @@ impl ApplyCommand {
                 "defined": defined, "unchanged": unchanged, "deleted": deleted, "version": version,
                 "unconfirmed_nodes": unconfirmed, "unconfirmed_clusters": clusters, "losses": losses,
             });
-            say(&json.to_string())?;
+            print_line(&json.to_string())?;
             return Ok(0);
         }
         let deleted = if deleted > 0 { format!(", {deleted} deleted") } else { String::new() };
-        say(&format!("{defined} defined, {unchanged} unchanged{deleted}; catalog version {version}"))?;
+        print_line(&format!("{defined} defined, {unchanged} unchanged{deleted}; catalog version {version}"))?;
         Ok(0)
     }
 }

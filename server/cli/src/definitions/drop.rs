@@ -8,7 +8,7 @@ use stoa_definitions::Loss;
 use stoa_runtime::cli::Connect;
 
 use crate::common::confirm::{confirm, confirm_clusters};
-use crate::common::terminal::{note, say};
+use crate::common::terminal::{note, print_line};
 
 /// The deadline of the catalog change.
 const DROP_DEADLINE: Duration = Duration::from_secs(10);
@@ -26,11 +26,11 @@ const EXAMPLES: &str = "Examples:
 #[command(after_help = EXAMPLES)]
 pub struct DropCommand {
     #[command(subcommand)]
-    what: What,
+    what: Target,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Target {
     /// Drop a version of a view and its named training sets. Clients that have it open can continue to read until its name is reused.
     View {
         /// Feature view, as PROJECT/NAME@VERSION.
@@ -80,38 +80,40 @@ enum What {
 
 impl DropCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
-        let dry_run = matches!(self.what, What::Group { dry_run: true, .. } | What::Source { dry_run: true, .. });
-        let (connect, what, told) = match self.what {
-            What::View { name, connect } => (connect, Droppable::View(name.clone()), format!("view {name}")),
-            What::Group { name, connect, .. } => (connect, Droppable::Group(name.clone()), format!("group {name}")),
-            What::Source { name, connect, .. } => (connect, Droppable::Source(name.clone()), format!("source {name}")),
-            What::TrainingSet { name, connect } => {
+        let dry_run = matches!(self.what, Target::Group { dry_run: true, .. } | Target::Source { dry_run: true, .. });
+        let (connect, what, label) = match self.what {
+            Target::View { name, connect } => (connect, Droppable::View(name.clone()), format!("view {name}")),
+            Target::Group { name, connect, .. } => (connect, Droppable::Group(name.clone()), format!("group {name}")),
+            Target::Source { name, connect, .. } => {
+                (connect, Droppable::Source(name.clone()), format!("source {name}"))
+            }
+            Target::TrainingSet { name, connect } => {
                 crate::common::locate::client_for(&connect, &name)
                     .await?
                     .drop_training_set(&name, DROP_DEADLINE)
                     .await?;
-                return say(&format!("training set {name}: dropped")).map(|()| 0);
+                return print_line(&format!("training set {name}: dropped")).map(|()| 0);
             }
-            What::Grant { name, to, connect } => {
-                let told = format!("the grants of {name} to {to}");
-                (connect, Droppable::Grant { group: name, to }, told)
+            Target::Grant { name, to, connect } => {
+                let label = format!("the grants of {name} to {to}");
+                (connect, Droppable::Grant { group: name, to }, label)
             }
         };
         let client = connect.client().await?;
         let loss = Loss::of_drop(&client, &what).await;
         if let Some(loss) = loss.as_ref().filter(|_| dry_run) {
-            say(&format!("{told}: the drop {loss}; dry run, nothing was dropped"))?;
+            print_line(&format!("{label}: the drop {loss}; dry run, nothing was dropped"))?;
             return Ok(loss.count().is_none().into());
         }
         let answer = client.drop(&what, DROP_DEADLINE).await?;
-        loss.iter().for_each(|loss| note(&format!("{told}: the drop {loss}")));
+        loss.iter().for_each(|loss| note(&format!("{label}: the drop {loss}")));
         confirm(&client).await;
         confirm_clusters(&client).await;
         match answer.dropped {
             // A view or feature group existed when it was looked up, so a count of 0 means that an attempt whose
             // response was lost dropped it.
-            0 if matches!(what, Droppable::Grant { .. }) => say(&format!("{told}: nothing to drop"))?,
-            _ => say(&format!("{told}: dropped"))?,
+            0 if matches!(what, Droppable::Grant { .. }) => print_line(&format!("{label}: nothing to drop"))?,
+            _ => print_line(&format!("{label}: dropped"))?,
         }
         Ok(0)
     }

@@ -11,7 +11,7 @@ use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::Extended;
 use stoa_runtime::cli::Connect;
 
-use crate::common::terminal::say;
+use crate::common::terminal::print_line;
 
 /// Export the catalog as files for `stoa apply`, for example to keep in Git: one directory per project and one file per
 /// feature group, view, source and entity.
@@ -42,7 +42,7 @@ impl ExportCommand {
             std::fs::write(&path, documents.join("---\n")).with_context(writing)?;
         }
         let documents: usize = files.values().map(Vec::len).sum();
-        say(&format!("{documents} definitions in {} files in {}", files.len(), self.dir.display()))?;
+        print_line(&format!("{documents} definitions in {} files in {}", files.len(), self.dir.display()))?;
         Ok(0)
     }
 }

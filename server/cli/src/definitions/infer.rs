@@ -9,8 +9,8 @@ use stoa_files::{InferInput, InferOptions, LoadOptions, Table};
 use stoa_protocol::catalog::{Definition, GroupDefinition, ProjectDefinition};
 use stoa_protocol::{FeatureGroup, FeatureType};
 
-use crate::common::file_format::ReadingArgs;
-use crate::common::terminal::{note, say};
+use crate::common::file_format::FileFormatArgs;
+use crate::common::terminal::{note, print_line};
 use crate::rows::load::buckets::Buckets;
 use crate::rows::load::table;
 
@@ -51,7 +51,7 @@ pub struct InferCommand {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    reading: ReadingArgs,
+    reading: FileFormatArgs,
 }
 
 impl InferCommand {
@@ -69,9 +69,9 @@ impl InferCommand {
         let yaml = yaml(inferred.group.clone());
         parse_definitions("the inferred definitions", &yaml)?;
         if self.json {
-            say(&inferred.to_json().to_string())?;
+            print_line(&inferred.to_json().to_string())?;
         } else {
-            say(yaml.trim_end())?;
+            print_line(yaml.trim_end())?;
             inferred.notes.iter().for_each(|text| note(&format!("note: {text}")));
             inferred.problems.iter().for_each(|text| note(&format!("warning: {text}")));
             self.reading.map = inferred.map;

@@ -4,7 +4,7 @@ use clap::Args;
 use stoa_definitions::Planned;
 use stoa_runtime::cli::Connect;
 
-use crate::common::terminal::{note, say};
+use crate::common::terminal::{note, print_line};
 use crate::definitions::files::Files;
 
 /// The exit status of `--check` if something would change.
@@ -37,11 +37,12 @@ impl PlanCommand {
         let Planned { changes, warnings, .. } = stoa_definitions::plan(&client, wanted, self.files.deletes()).await?;
         warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
         match self.json {
-            true => say(&serde_json::json!(changes.list()).to_string())?,
+            true => print_line(&serde_json::json!(changes.list()).to_string())?,
             false => {
-                let [new, differ, go, stay] = changes.counts();
-                let summary = format!("{new} to create, {differ} to change, {go} to delete; {stay} unchanged");
-                say(&format!("{}{summary}", changes.text()))?;
+                let [created, changed, deleted, unchanged] = changes.counts();
+                let summary =
+                    format!("{created} to create, {changed} to change, {deleted} to delete; {unchanged} unchanged");
+                print_line(&format!("{}{summary}", changes.text()))?;
             }
         }
         Ok(if self.check && !changes.is_empty() { WOULD_CHANGE } else { 0 })

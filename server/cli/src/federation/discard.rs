@@ -6,7 +6,7 @@ use stoa_federation::{compare, is_last_copy};
 use stoa_protocol::failover::FailoverCommand;
 
 use crate::common::options::Options;
-use crate::common::terminal::{ask_for, note};
+use crate::common::terminal::{note, require_confirmation};
 
 const MORE: &str = "Run this in the cluster that has the fenced copy, or the mirror of a rolled-back cluster. To keep \
 its rows, first run `stoa backup DEST --project PROJECT --mirror` there.";
@@ -57,7 +57,7 @@ impl DiscardCommand {
             groups.push(serde_json::json!({"group": name, "rows": found.rows, "unique_rows": unique}));
         }
         if !self.yes {
-            ask_for(&cluster)?;
+            require_confirmation(&cluster)?;
         }
         client.failover(&FailoverCommand::Discard(project.clone())).await?;
         for name in &stopped {

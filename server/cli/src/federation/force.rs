@@ -15,7 +15,7 @@ use stoa_protocol::federation::Location;
 use stoa_protocol::federation_status::{DISCONNECTED_AFTER_US, FederationStatus};
 
 use crate::common::confirm::confirm;
-use crate::common::terminal::{ask_for, note};
+use crate::common::terminal::{note, require_confirmation};
 
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 
@@ -121,7 +121,7 @@ impl ForceOptions {
              afterwards, run `stoa federation promote {project} --to {to} --force --accept-incomplete`"
         );
         if !self.yes {
-            ask_for(to)?;
+            require_confirmation(to)?;
         }
         Ok(losses)
     }

@@ -11,7 +11,7 @@ use stoa_protocol::federation::Step;
 use stoa_runtime::cli::Connect;
 
 use crate::common::options::Options;
-use crate::common::terminal::{ask_for, note};
+use crate::common::terminal::{note, require_confirmation};
 
 /// How long the first synchronization may take.
 const SYNC_LIMIT: Duration = Duration::from_secs(30);
@@ -111,7 +111,7 @@ impl JoinCommand {
             return Ok(0);
         }
         if !self.yes {
-            ask_for(&self.name)?;
+            require_confirmation(&self.name)?;
         }
         merge.apply().await?.iter().for_each(|failure| note(&format!("warning: {failure}")));
         join.apply().await?;

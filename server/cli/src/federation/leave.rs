@@ -9,7 +9,7 @@ use stoa_protocol::federation_status::FederationStatus;
 use stoa_runtime::operator::CONFIRM_LIMIT;
 
 use crate::common::options::Options;
-use crate::common::terminal::{ask_for, note};
+use crate::common::terminal::{note, require_confirmation};
 
 const MORE: &str = "Run this in the home cluster, which updates both sides. If one side is lost, run it with --force in \
 the other.";
@@ -57,7 +57,7 @@ impl LeaveCommand {
                 "Cluster {name} keeps these projects, and cluster {home} forgets them: {}",
                 projects.join(", ")
             ));
-            ask_for(name)?;
+            require_confirmation(name)?;
         }
         match (self.force, status.is_home()) {
             (true, true) => _ = client.federate(&FederationCommand::RemoveCluster(name.clone())).await?,

@@ -1,4 +1,4 @@
-//! The commands that talk to Kafka. They run the separate program `stoa-ingest`, so that nodes do not link librdkafka.
+//! The commands that talk to Kafka. They run the separate binary `stoa-ingest`, so that nodes do not link librdkafka.
 
 use std::io::ErrorKind;
 use std::os::unix::process::CommandExt;
@@ -132,7 +132,7 @@ impl KafkaOptions {
     }
 }
 
-/// `STOA_INGEST_PROGRAM`, the program beside this one, or the one on the `PATH`.
+/// `STOA_INGEST_PROGRAM`, the binary beside this one, or the one on the `PATH`.
 pub(crate) fn find_program() -> PathBuf {
     let beside = || Some(std::env::current_exe().ok()?.with_file_name(PROGRAM)).filter(|path| path.is_file());
     std::env::var_os("STOA_INGEST_PROGRAM").map(PathBuf::from).or_else(beside).unwrap_or_else(|| PROGRAM.into())

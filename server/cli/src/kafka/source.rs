@@ -9,10 +9,10 @@ use stoa_protocol::source_status::{SourceAction, SourceControl};
 use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::REQUEST_LIMIT;
 
-use crate::common::finish;
+use crate::common::block_on;
 use crate::common::format::duration;
 use crate::common::options::hint_upgrade;
-use crate::common::terminal::{note, say};
+use crate::common::terminal::{note, print_line};
 use crate::kafka::ingest;
 
 /// For commands that also accept the names of feature groups and views.
@@ -49,10 +49,10 @@ pub enum SourceCommand {
 impl SourceCommand {
     pub fn run(self) -> anyhow::Result<u8> {
         let done = match self {
-            Self::Status(command) => finish(Box::pin(command.run())),
-            Self::Pause(target) => finish(Box::pin(target.control(SourceAction::Pause))),
-            Self::Resume(target) => finish(Box::pin(target.control(SourceAction::Resume))),
-            Self::Rewind { to, target } => finish(Box::pin(target.control(SourceAction::Rewind(to)))),
+            Self::Status(command) => block_on(Box::pin(command.run())),
+            Self::Pause(target) => block_on(Box::pin(target.control(SourceAction::Pause))),
+            Self::Resume(target) => block_on(Box::pin(target.control(SourceAction::Resume))),
+            Self::Rewind { to, target } => block_on(Box::pin(target.control(SourceAction::Rewind(to)))),
             Self::DeadLetters(command) => command.run(),
             Self::Replay(command) => command.run(),
         };
@@ -89,7 +89,7 @@ impl Target {
         }
         client.control_source(&SourceControl { name: name.clone(), action }, REQUEST_LIMIT).await?;
         warning.inspect(|warning| note(&format!("warning: {warning}")));
-        say(&format!("source {name}: {outcome}"))?;
+        print_line(&format!("source {name}: {outcome}"))?;
         Ok(0)
     }
 }

@@ -15,14 +15,14 @@ use stoa_client::Client;
 use stoa_env::{Clock, RealClock};
 use stoa_runtime::config::{Config, HttpConfig};
 use stoa_runtime::dev::{DIR, DataDir, DataDirError, DevNode, Place};
-use stoa_runtime::local_cluster::lack_of_room;
+use stoa_runtime::local_cluster::disk_space_hint;
 
-use crate::common::terminal::say;
+use crate::common::terminal::print_line;
 
 /// How long the cluster may take to start responding.
 const FORM_LIMIT: Duration = Duration::from_secs(60);
 /// The pause between connection attempts.
-const ASK_EVERY: Duration = Duration::from_millis(20);
+const CONNECT_INTERVAL: Duration = Duration::from_millis(20);
 const HTTP_PORT: u16 = 8080;
 /// Appears in the data directory once the cluster responds, and has the console URL. `stoa.local()` waits for it.
 const READY_FILE: &str = "dev-ready.json";
@@ -48,7 +48,7 @@ pub struct DevCommand {
 impl DevCommand {
     /// Runs the cluster until a signal or a fatal error.
     pub async fn run(self) -> anyhow::Result<u8> {
-        let mine = DataDir::take(&self.dir).map_err(|error| match error {
+        let lock = DataDir::lock(&self.dir).map_err(|error| match error {
             DataDirError::InUse { holder, .. } => anyhow::anyhow!(
                 "a cluster is already running in {} (process {holder}); use it from another terminal, or stop it \
                  with Ctrl-C",
@@ -57,7 +57,7 @@ impl DevCommand {
             other => other.into(),
         })?;
         _ = std::fs::remove_file(self.dir.join(READY_FILE));
-        mine.sign();
+        lock.write_pid();
         if self.fresh {
             Place::clear(&self.dir)?;
         }
@@ -69,13 +69,13 @@ impl DevCommand {
             .iter()
             .map(|config| async { self.start(config).await.with_context(|| format!("starting node {}", config.node)) });
         let nodes = try_join_all(starts).await?;
-        let ended = tokio::select! {
+        let outcome = tokio::select! {
             biased;
-            ended = run(&place, &nodes, is_new) => ended,
-            signal = told_to_end() => signal,
+            outcome = run(&place, &nodes, is_new) => outcome,
+            signal = shutdown_signal() => signal,
         };
         join_all(nodes.into_iter().map(DevNode::stop)).await;
-        ended.map(|()| 0)
+        outcome.map(|()| 0)
     }
 
     /// Starts one node. The first node also serves HTTP, unless its configuration already has an `http` section.
@@ -114,9 +114,9 @@ impl DevCommand {
 async fn run(place: &Place, nodes: &[DevNode], is_new: bool) -> anyhow::Result<()> {
     let fatal = async { select_all(nodes.iter().map(DevNode::wait_fatal)).await.0 };
     let ready = async {
-        wait_until_it_answers(place).await?;
+        wait_until_ready(place).await?;
         write_ready_file(&place.dir, nodes[0].url()).with_context(|| format!("writing {READY_FILE}"))?;
-        say(&next_steps(place, nodes[0].url(), is_new))?;
+        print_line(&next_steps(place, nodes[0].url(), is_new))?;
         std::future::pending::<anyhow::Result<()>>().await
     };
     tokio::select! {
@@ -132,17 +132,17 @@ fn write_ready_file(dir: &Path, console: Option<String>) -> io::Result<()> {
     std::fs::rename(partial, dir.join(READY_FILE))
 }
 
-async fn told_to_end() -> anyhow::Result<()> {
+async fn shutdown_signal() -> anyhow::Result<()> {
     let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     tokio::select! {
         biased;
         _ = term.recv() => {}
-        ended = tokio::signal::ctrl_c() => ended?,
+        outcome = tokio::signal::ctrl_c() => outcome?,
     }
     Ok(())
 }
 
-async fn wait_until_it_answers(place: &Place) -> anyhow::Result<()> {
+async fn wait_until_ready(place: &Place) -> anyhow::Result<()> {
     let credentials = stoa_client::credentials(place.certs(), "admin")?;
     let start = RealClock.boot();
     loop {
@@ -150,10 +150,10 @@ async fn wait_until_it_answers(place: &Place) -> anyhow::Result<()> {
             return Ok(());
         };
         if RealClock.boot().since(start) > FORM_LIMIT {
-            let room = lack_of_room(&place.dir, place.nodes.len());
-            return Err(error).with_context(|| format!("the cluster did not respond within {FORM_LIMIT:?}{room}"));
+            let hint = disk_space_hint(&place.dir, place.nodes.len());
+            return Err(error).with_context(|| format!("the cluster did not respond within {FORM_LIMIT:?}{hint}"));
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(CONNECT_INTERVAL).await;
     }
 }
 
@@ -163,7 +163,7 @@ fn next_steps(place: &Place, url: Option<String>, is_new: bool) -> String {
     let addrs: Vec<String> = seeds.iter().map(ToString::to_string).collect();
     let mut text = format!("Three nodes in three zones run here ({}); their data is in {dir}.\n", addrs.join(", "));
     text.extend(url.map(|url| format!("The console is at {url} and the REST API at {url}/docs\n")));
-    let other = if place.dir == Path::new(DIR) { String::new() } else { other_place(place) };
+    let other = if place.dir == Path::new(DIR) { String::new() } else { export_line(place) };
     if is_new {
         text += &format!(
             "\nIn another terminal, in this directory:\n\n{other}  \
@@ -178,7 +178,7 @@ fn next_steps(place: &Place, url: Option<String>, is_new: bool) -> String {
 }
 
 /// Commands only look for a cluster in the default directory, so any other needs environment variables.
-fn other_place(place: &Place) -> String {
+fn export_line(place: &Place) -> String {
     let seeds: Vec<String> = place.seeds().iter().map(ToString::to_string).collect();
     format!("  export STOA_CERTS={} STOA_SEEDS={}\n", place.certs().display(), seeds.join(","))
 }

@@ -6,8 +6,8 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use stoa_runtime::cli::Connect;
 
-use crate::common::file_format::ReadingArgs;
-use crate::common::finish;
+use crate::common::block_on;
+use crate::common::file_format::FileFormatArgs;
 use crate::common::python::{check_installed, execute, job};
 
 #[derive(Debug, Subcommand)]
@@ -30,7 +30,7 @@ pub enum HistoryCommand {
 impl HistoryCommand {
     pub fn run(self) -> anyhow::Result<u8> {
         match self {
-            Self::Status(command) => finish(Box::pin(command.run())),
+            Self::Status(command) => block_on(Box::pin(command.run())),
             Self::Read(command) => {
                 check_installed("offline/_history_read.py")?;
                 execute(&command.connect, job("history_read", &command)?)
@@ -140,7 +140,7 @@ pub struct BackfillCommand {
     connect: Connect,
     #[command(flatten)]
     #[serde(flatten)]
-    reading: ReadingArgs,
+    reading: FileFormatArgs,
 }
 
 #[derive(Debug, Args, Serialize)]

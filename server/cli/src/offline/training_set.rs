@@ -4,7 +4,7 @@ use clap::Args;
 use serde::Serialize;
 use stoa_runtime::cli::Connect;
 
-use crate::common::file_format::ReadingArgs;
+use crate::common::file_format::FileFormatArgs;
 use crate::common::python::{check_installed, execute, job};
 
 const EXAMPLES: &str = "Examples:
@@ -60,7 +60,7 @@ pub struct TrainingSetCommand {
     #[serde(skip)]
     connect: Connect,
     #[command(flatten)]
-    reading: ReadingArgs,
+    reading: FileFormatArgs,
 }
 
 impl TrainingSetCommand {

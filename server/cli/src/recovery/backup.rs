@@ -19,7 +19,7 @@ use stoa_runtime::cli::Connect;
 use self::options::{Access, select_project, take_project};
 use crate::common::format::time;
 use crate::common::options::hint_upgrade;
-use crate::common::terminal::{note, say};
+use crate::common::terminal::{note, print_line};
 
 /// The exit status when the backup is complete, but old ones could not be deleted.
 const NOT_PRUNED: u8 = 3;
@@ -142,10 +142,10 @@ impl BackupCommand {
             if !elsewhere.is_empty() {
                 report["projects_in_other_clusters"] = json!(elsewhere);
             }
-            return say(&report.to_string()).map(|()| status);
+            return print_line(&report.to_string()).map(|()| status);
         }
         let totals = manifest.totals();
-        say(&format!(
+        print_line(&format!(
             "Backup {} in {dest} is complete: {}. It added {} and needs {} in total.",
             manifest.number,
             contents(&manifest),
@@ -153,10 +153,10 @@ impl BackupCommand {
             HumanBytes(totals.bytes)
         ))?;
         for (cluster, projects) in elsewhere {
-            say(&format!("Not included: the rows of {}, which are in cluster {cluster}.", projects.join(", ")))?;
+            print_line(&format!("Not included: the rows of {}, which are in cluster {cluster}.", projects.join(", ")))?;
         }
         if !pruned.backups.is_empty() {
-            say(&pruned_text(&pruned))?;
+            print_line(&pruned_text(&pruned))?;
         }
         Ok(status)
     }
@@ -196,7 +196,7 @@ impl Action {
             }
         };
         drop(repository);
-        say(&if location.access.json { json.to_string() } else { text })?;
+        print_line(&if location.access.json { json.to_string() } else { text })?;
         Ok(is_damaged.into())
     }
 }

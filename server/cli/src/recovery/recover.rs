@@ -15,7 +15,7 @@ use stoa_protocol::{NodeId, ROOT_PARTITION};
 use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::Wait;
 
-use crate::common::terminal::{note, say};
+use crate::common::terminal::{note, print_line};
 
 const EXAMPLES: &str = "Examples:
   stoa recover --lost 2,3
@@ -54,7 +54,7 @@ impl RecoverCommand {
         let client = self.connect.client().await?;
         let mut plan = self.request(&client, None).await?;
         match self.json {
-            false => say(&text(&plan))?,
+            false => print_line(&text(&plan))?,
             true if self.yes => note(&text(&plan)),
             true => {}
         }
@@ -63,7 +63,7 @@ impl RecoverCommand {
         }
         let waits = plan.applied && self.wait > 0;
         let writable = waits && self.wait_for_quorums(&client, plan.epoch).await;
-        say(&match (plan.applied, writable) {
+        print_line(&match (plan.applied, writable) {
             _ if self.json => self.to_json(&plan, writable).to_string(),
             (false, _) => "Nothing was changed. To apply this plan, run the command again with --yes.".into(),
             (true, false) => "The plan is applied, and replicas are being copied. Follow it with `stoa status`.".into(),
@@ -89,7 +89,7 @@ impl RecoverCommand {
         if !is_interactive || !plan.blockers.is_empty() || misses_rows(plan) && !self.accept_missing_rows {
             return Ok(false);
         }
-        say("This cannot be undone. Type \"recover\" to apply the plan:")?;
+        print_line("This cannot be undone. Type \"recover\" to apply the plan:")?;
         let mut line = String::new();
         std::io::stdin().read_line(&mut line)?;
         Ok(line.trim() == "recover")

@@ -12,7 +12,7 @@ use stoa_protocol::text::timestamp;
 use stoa_runtime::cli::Connect;
 
 use crate::common::format::{duration, time};
-use crate::common::terminal::say;
+use crate::common::terminal::print_line;
 use crate::recovery::backup::explain;
 use crate::recovery::backup::options::{Access, select_project, take_project};
 
@@ -143,18 +143,18 @@ impl RestoreCommand {
                 "rows": report.rows,
                 "tombstones": report.tombstones,
             });
-            return say(&json.to_string()).map(|()| 0);
+            return print_line(&json.to_string()).map(|()| 0);
         }
         for (id, action) in &report.actions {
             let reason = if let Action::Skip(why) = action { format!(": {why}") } else { String::new() };
-            say(&format!("{:7} {id}{reason}", verb(action)))?;
+            print_line(&format!("{:7} {id}{reason}", verb(action)))?;
         }
         for (title, changes) in [
             ("Access changes:", &report.access.changes),
             ("Access changes that are skipped without --restore-access:", &report.access.skipped),
         ] {
             if !changes.is_empty() {
-                say(&format!("{title}\n  {}", changes.join("\n  ")))?;
+                print_line(&format!("{title}\n  {}", changes.join("\n  ")))?;
             }
         }
         let done = if self.dry_run { "Would restore" } else { "Restored" };
@@ -164,12 +164,12 @@ impl RestoreCommand {
             rows if rows == report.rows => rows.to_string(),
             rows => format!("{rows} of {}", report.rows),
         };
-        say(&format!("{done} {rows} rows from backup {} of {}.", manifest.number, time(manifest.started_us)))?;
+        print_line(&format!("{done} {rows} rows from backup {} of {}.", manifest.number, time(manifest.started_us)))?;
         for line in report.groups.iter().filter_map(describe_group) {
-            say(&line)?;
+            print_line(&line)?;
         }
         for source in &report.sources {
-            say(&describe_source(source))?;
+            print_line(&describe_source(source))?;
         }
         Ok(0)
     }
@@ -199,7 +199,7 @@ fn group_json(group: &GroupOutcome) -> serde_json::Value {
     })
 }
 
-/// What is deleted, and which rows had no effect. `None` if there is neither.
+/// Describes what is deleted, and which rows had no effect. `None` if there is neither.
 fn describe_group(group: &GroupOutcome) -> Option<String> {
     let (name, counts) = (&group.name, group.counts.unwrap_or_default());
     let replaced = group.replaced.map(|(rows, is_exact)| {

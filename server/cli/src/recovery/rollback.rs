@@ -21,7 +21,7 @@ use stoa_runtime::cli::Connect;
 
 use self::target::Target;
 use crate::common::format::{duration, time};
-use crate::common::terminal::{ask_for, note, say};
+use crate::common::terminal::{note, print_line, require_confirmation};
 use crate::common::{locate, python};
 
 type Client = stoa_client::Client<QuicTransport>;
@@ -123,7 +123,7 @@ impl RollbackCommand {
                     "group": self.group, "dry_run": self.dry_run, "summary": summary,
                     "undoes_writes_since": timestamp(to_us), "replaced_rows": 0, "rows": found.rows,
                 });
-                say(&if self.json { report.to_string() } else { summary })?;
+                print_line(&if self.json { report.to_string() } else { summary })?;
                 return Ok(0);
             }
         }
@@ -162,21 +162,21 @@ impl RollbackCommand {
             }
         };
         if !self.json {
-            say(&text)?;
+            print_line(&text)?;
         }
         if !self.dry_run {
             if !self.yes {
-                ask_for(&name.name)?;
+                require_confirmation(&name.name)?;
             }
             client.holding(vec![name.clone()], self.apply(client, &hidden)).await??;
         }
         (report["group"], report["dry_run"]) = (self.group.as_str().into(), self.dry_run.into());
         report["summary"] = text.into();
         match (self.json, self.dry_run, self.discard) {
-            (true, ..) => say(&report.to_string())?,
-            (_, true, _) => say("Nothing was changed.")?,
-            (.., None) => say(&format!("Rolled back. To undo this, run `stoa rollback {name} --to previous`."))?,
-            (.., Some(_)) => say("Deleted.")?,
+            (true, ..) => print_line(&report.to_string())?,
+            (_, true, _) => print_line("Nothing was changed.")?,
+            (.., None) => print_line(&format!("Rolled back. To undo this, run `stoa rollback {name} --to previous`."))?,
+            (.., Some(_)) => print_line("Deleted.")?,
         }
         Ok(0)
     }

@@ -12,7 +12,7 @@ use stoa_protocol::{KeyType, KeyValue};
 use stoa_runtime::cli::Connect;
 use stoa_runtime::cli::keys::{KEYS_HELP, parse_key, parse_keys};
 
-use crate::common::terminal::say;
+use crate::common::terminal::print_line;
 use crate::common::{python, values};
 
 /// The deadline of each key status lookup and of the delete.
@@ -47,7 +47,7 @@ enum Outcome {
     /// The row was deleted, or it is unknown whether it existed.
     Deleted,
     /// There was no row. The tombstone still blocks older events.
-    WasNotThere,
+    NotFound,
     /// The stored row is newer than the delete.
     Newer,
 }
@@ -55,7 +55,7 @@ enum Outcome {
 struct Row {
     key: Vec<KeyValue>,
     outcome: Outcome,
-    fate: Option<KeyFate>,
+    status: Option<KeyFate>,
 }
 
 impl DeleteCommand {
@@ -82,28 +82,28 @@ impl DeleteCommand {
             None => group.delete_time_us().await,
         };
         if client.is_offline(&self.group).await? {
-            let batches = group.delete_batches(&in_order(&group, &rows), event_time)?;
+            let batches = group.delete_batches(&distinct_keys(&group, &rows), event_time)?;
             let batches = Vec::from_iter(batches.iter().map(|batch| stoa_protocol::text::binary(batch.bytes())));
             let job =
                 serde_json::json!({"command": "delete", "group": self.group, "batches": batches, "json": self.json});
             return python::execute(&self.connect, job);
         }
-        let rows = delete(&group, in_order(&group, &rows), event_time).await?;
+        let rows = delete(&group, distinct_keys(&group, &rows), event_time).await?;
         match self.json {
-            true => say(&json(&group, &rows, event_time).to_string())?,
-            false => say(&rows.iter().map(|row| line(&group, row)).collect::<Vec<_>>().join("\n"))?,
+            true => print_line(&json(&group, &rows, event_time).to_string())?,
+            false => print_line(&rows.iter().map(|row| line(&group, row)).collect::<Vec<_>>().join("\n"))?,
         }
         Ok(u8::from(rows.iter().any(|row| row.outcome == Outcome::Newer)))
     }
 }
 
 /// The distinct keys, with their values in the order of the entity's key columns.
-fn in_order(group: &Group<QuicTransport>, rows: &Rows) -> Vec<Vec<KeyValue>> {
-    let place = |name: &String| rows.columns().iter().position(|column| column == name);
-    let places: Vec<usize> = group.definition().entity.keys.iter().filter_map(|key| place(&key.name)).collect();
+fn distinct_keys(group: &Group<QuicTransport>, rows: &Rows) -> Vec<Vec<KeyValue>> {
+    let position = |name: &String| rows.columns().iter().position(|column| column == name);
+    let positions: Vec<usize> = group.definition().entity.keys.iter().filter_map(|key| position(&key.name)).collect();
     let mut keys: Vec<Vec<KeyValue>> = Vec::with_capacity(rows.len());
     for row in 0..rows.len() {
-        let key = places.iter().map(|at| rows.value(row, *at).clone()).collect();
+        let key = positions.iter().map(|at| rows.value(row, *at).clone()).collect();
         if !keys.contains(&key) {
             keys.push(key);
         }
@@ -126,15 +126,15 @@ async fn delete(group: &Group<QuicTransport>, keys: Vec<Vec<KeyValue>>, event_ti
     }
     let after = group.fates(&canonical, DELETE_DEADLINE).await.ok();
     let rows = keys.into_iter().enumerate().map(|(at, key)| {
-        let was_there = before.as_ref().is_none_or(|before| matches!(before[at], KeyFate::Row(_)));
+        let existed = before.as_ref().is_none_or(|before| matches!(before[at], KeyFate::Row(_)));
         // A delete can be older than some values of a row and newer than others, so check whether the row remains.
-        let stands = after.as_ref().is_some_and(|after| matches!(after[at], KeyFate::Row(_)));
-        let outcome = match was_there {
-            _ if newer[at] || stands => Outcome::Newer,
+        let remains = after.as_ref().is_some_and(|after| matches!(after[at], KeyFate::Row(_)));
+        let outcome = match existed {
+            _ if newer[at] || remains => Outcome::Newer,
             true => Outcome::Deleted,
-            false => Outcome::WasNotThere,
+            false => Outcome::NotFound,
         };
-        Row { key, outcome, fate: after.as_ref().map(|after| after[at]) }
+        Row { key, outcome, status: after.as_ref().map(|after| after[at]) }
     });
     Ok(rows.collect())
 }
@@ -148,15 +148,15 @@ fn line(group: &Group<QuicTransport>, row: &Row) -> String {
     let columns = group.definition().entity.keys.iter();
     let key =
         columns.zip(&row.key).map(|(column, value)| format!("{}={value}", column.name)).collect::<Vec<_>>().join(" ");
-    let until = match row.fate {
+    let until = match row.status {
         Some(KeyFate::Deleted(deletion)) => {
             format!("; {}", describe_block(deletion))
         }
         _ => String::new(),
     };
-    match (row.outcome, row.fate) {
+    match (row.outcome, row.status) {
         (Outcome::Deleted, _) => format!("{key}: deleted{until}"),
-        (Outcome::WasNotThere, _) => format!("{key}: row not found{until}"),
+        (Outcome::NotFound, _) => format!("{key}: row not found{until}"),
         (Outcome::Newer, Some(KeyFate::Row(event_time))) => {
             format!("{key}: not deleted: the row has a newer event time, {}; use a later --at", timestamp(event_time))
         }
@@ -167,13 +167,13 @@ fn line(group: &Group<QuicTransport>, row: &Row) -> String {
 fn json(group: &Group<QuicTransport>, rows: &[Row], event_time: i64) -> serde_json::Value {
     let columns = &group.definition().entity.keys;
     let row = |row: &Row| {
-        let until = match row.fate {
+        let until = match row.status {
             Some(KeyFate::Deleted(deletion)) => Some(deletion.until_us),
             _ => None,
         };
         let outcome = match row.outcome {
             Outcome::Deleted => "deleted",
-            Outcome::WasNotThere => "not_found",
+            Outcome::NotFound => "not_found",
             Outcome::Newer => "newer",
         };
         let mut json = serde_json::json!({

@@ -18,7 +18,7 @@ use stoa_runtime::cli::Connect;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::file::{Destination, DumpFile};
-use crate::common::terminal::{note, say};
+use crate::common::terminal::{note, print_line};
 
 const EXAMPLES: &str = "Example:
   stoa dump shop/product_activity@1 product_activity.parquet";
@@ -60,7 +60,7 @@ impl DumpCommand {
         };
         bar.finish_and_clear();
         let Some(report) = report else { bail!("interrupted; {} was not written", self.file.display()) };
-        say(&report?).map(|()| 0)
+        print_line(&report?).map(|()| 0)
     }
 
     async fn dump(&self, bar: &ProgressBar) -> anyhow::Result<String> {

@@ -15,7 +15,7 @@ use stoa_protocol::text::timestamp;
 use stoa_runtime::cli::Connect;
 use stoa_runtime::cli::keys::{KEYS_HELP, parse_inputs, parse_key, parse_nullable_keys};
 
-use crate::common::terminal::say;
+use crate::common::terminal::print_line;
 use crate::common::values;
 
 /// The timeout for looking up why a key was not found.
@@ -107,13 +107,13 @@ impl GetCommand {
         parse_inputs(&mut rows, view.inputs(), &self.inputs)?;
         let answer = self.read(&view, &rows, level).await?;
         if self.json {
-            say(&json(&rows, &answer).to_string())?;
+            print_line(&json(&rows, &answer).to_string())?;
         } else {
             let mut text = table(&rows, &answer).to_string();
             for reason in reasons(&client, &view, &rows, &answer).await {
                 text += &format!("\n{reason}");
             }
-            say(&text)?;
+            print_line(&text)?;
         }
         Ok(u8::from(!answer.is_complete()))
     }
@@ -197,12 +197,12 @@ async fn reasons(
 ) -> Vec<String> {
     let mut reasons = Vec::new();
     let plan = view.plan();
-    let Ok(places) = plan.match_columns(rows.columns()) else { return reasons };
+    let Ok(positions) = plan.match_columns(rows.columns()) else { return reasons };
     for (at, group) in plan.groups.iter().enumerate() {
         let missing = (0..rows.len()).filter(|row| answer.status(*row, at) == ValueStatus::NotFound);
         let key_of = |row: usize| -> Option<Vec<KeyValue>> {
             let value = |part: &KeyPart| match part {
-                KeyPart::Given(column) => rows.get(row, places[*column]).cloned(),
+                KeyPart::Given(column) => rows.get(row, positions[*column]).cloned(),
                 KeyPart::Link(link) => parse_key(link.ty, &answer.column(&link.name)?.text(row)?).ok(),
                 _ => None,
             };
@@ -214,9 +214,9 @@ async fn reasons(
         }
         let Ok(opened) = client.group(&group.name).await else { continue };
         let Ok(keys) = missing.iter().map(|key| opened.key(key)).collect::<Result<Vec<_>, _>>() else { continue };
-        let Ok(fates) = opened.fates(&keys, REASON_LIMIT).await else { continue };
-        reasons.extend(missing.iter().zip(fates).filter_map(|(key, fate)| {
-            let KeyFate::Deleted(deletion) = fate else { return None };
+        let Ok(statuses) = opened.fates(&keys, REASON_LIMIT).await else { continue };
+        reasons.extend(missing.iter().zip(statuses).filter_map(|(key, status)| {
+            let KeyFate::Deleted(deletion) = status else { return None };
             let key = key.iter().map(ToString::to_string).collect::<Vec<_>>().join(" / ");
             let at = timestamp(deletion.event_time);
             Some(format!(

@@ -27,19 +27,19 @@ use stoa_load::{
 use stoa_runtime::cli::Connect;
 
 use self::bad_rows::BadRowsFile;
-use self::bar::Bar;
+use self::bar::LoadProgress;
 use self::buckets::Buckets;
 use self::error::FailedLoad;
-use self::preview::Previewed;
+use self::preview::FilePreview;
 use self::progress_file::ProgressFile;
-use self::report::Ended;
+use self::report::FileOutcome;
 pub(crate) use self::report::describe_checks;
 use self::table::{TableArgs, Tables};
-use crate::common::file_format::ReadingArgs;
-use crate::common::terminal::say;
+use crate::common::file_format::FileFormatArgs;
+use crate::common::terminal::print_line;
 
 /// The exit status when `--on-bad report` has skipped invalid rows.
-const ROWS_LEFT_OUT: u8 = 3;
+const ROWS_SKIPPED: u8 = 3;
 /// The exit status when the files had rows, but none of them is readable afterward.
 const NOTHING_READABLE: u8 = 4;
 
@@ -133,7 +133,7 @@ pub struct LoadCommand {
     #[command(flatten)]
     connect: Connect,
     #[command(flatten)]
-    reading: ReadingArgs,
+    reading: FileFormatArgs,
     #[command(flatten)]
     table: TableArgs,
 }
@@ -165,7 +165,7 @@ impl LoadCommand {
             .map(|path| BadRowsFile::create(path, self.bad_rows_max, &self.files))
             .transpose()?;
         let progress = self.progress_file.as_deref().map(|path| ProgressFile::create(path, &self.files)).transpose()?;
-        let bar = Arc::new(Bar::new(bad_rows, progress));
+        let bar = Arc::new(LoadProgress::new(bad_rows, progress));
         let status = match self.dry_run {
             _ if self.convert => self.convert(&client, &buckets, &bar).await,
             true => self.preview_all(&client, &buckets, &bar).await,
@@ -175,7 +175,12 @@ impl LoadCommand {
         status
     }
 
-    async fn convert(&self, client: &Client<QuicTransport>, buckets: &Buckets, bar: &Bar) -> anyhow::Result<u8> {
+    async fn convert(
+        &self,
+        client: &Client<QuicTransport>,
+        buckets: &Buckets,
+        bar: &LoadProgress,
+    ) -> anyhow::Result<u8> {
         let (group, file) = (client.group(&self.group).await?, &self.files[0]);
         bar.begin(file);
         let (tables, request) = (self.tables(client, buckets).await?, self.request(file));
@@ -195,17 +200,17 @@ impl LoadCommand {
         &self,
         client: &Client<QuicTransport>,
         buckets: &Buckets,
-        bar: &Arc<Bar>,
+        bar: &Arc<LoadProgress>,
     ) -> anyhow::Result<u8> {
         let tables = self.tables(client, buckets).await?;
-        let (mut ended, mut job) = self.load_all(client, buckets, &tables, bar).await;
-        if let Some(version) = tables.interrupted.filter(|_| ended[0].failure.is_none()) {
+        let (mut outcome, mut job) = self.load_all(client, buckets, &tables, bar).await;
+        if let Some(version) = tables.interrupted.filter(|_| outcome[0].failure.is_none()) {
             let later = self.tables(client, buckets).await?;
             if later.inputs.iter().flatten().any(|input| input.table.version != version) {
-                let LoadReport { rows_read, rows_bad, .. } = ended[0].report;
-                (ended, job) = self.load_all(client, buckets, &later, bar).await;
+                let LoadReport { rows_read, rows_bad, .. } = outcome[0].report;
+                (outcome, job) = self.load_all(client, buckets, &later, bar).await;
                 let counts = format!("{rows_read} rows, {rows_bad} of them rejected");
-                ended[0]
+                outcome[0]
                     .report
                     .notes
                     .push(format!("first completed the interrupted load of version {version}: {counts}"));
@@ -214,17 +219,18 @@ impl LoadCommand {
         bar.clear();
         let checks = bar.checks().all;
         match self.json {
-            _ if !ended.iter().any(Ended::has_report) => {}
-            true => {
-                say(&report::with_replaced(report::with_checks(report::json(&ended), &checks), job.replaced)
-                    .to_string())?
-            }
-            false => say(&(report::text(&ended, self.verbose)
-                + &describe_checks(&checks)
-                + &report::replaced(job.replaced, "replaced")))?,
+            _ if !outcome.iter().any(FileOutcome::has_report) => {}
+            true => print_line(
+                &report::with_replaced(report::with_checks(report::json(&outcome), &checks), job.replaced).to_string(),
+            )?,
+            false => print_line(
+                &(report::text(&outcome, self.verbose)
+                    + &describe_checks(&checks)
+                    + &report::replaced(job.replaced, "replaced")),
+            )?,
         }
-        let status = self.status(&ended.iter().map(|load| &load.report).collect::<Vec<_>>());
-        match ended.into_iter().find_map(|load| load.failure) {
+        let status = self.status(&outcome.iter().map(|load| &load.report).collect::<Vec<_>>());
+        match outcome.into_iter().find_map(|load| load.failure) {
             Some(failure) => Err(FailedLoad { failure, code: bar.error_code() }.into()),
             None => Ok(status),
         }
@@ -236,41 +242,41 @@ impl LoadCommand {
         client: &Client<QuicTransport>,
         buckets: &Buckets,
         tables: &Tables,
-        bar: &Arc<Bar>,
-    ) -> (Vec<Ended>, JobReport) {
+        bar: &Arc<LoadProgress>,
+    ) -> (Vec<FileOutcome>, JobReport) {
         let (start, mut inputs) = (RealClock.boot(), Vec::with_capacity(self.files.len()));
         let elapsed_s = || RealClock.boot().since(start).as_secs_f64();
         for (file, table) in self.files.iter().zip(&tables.inputs) {
             match self.open(client, buckets, file, table.as_ref()).await {
                 Ok(input) => inputs.push(input),
-                Err(failure) => return (vec![Ended::failed(file, failure, elapsed_s())], JobReport::default()),
+                Err(failure) => return (vec![FileOutcome::failed(file, failure, elapsed_s())], JobReport::default()),
             }
         }
         let reads = Vec::from_iter(inputs.iter().map(|input| input.source().table()));
         let JobOutcome { written, result, .. } = load::run_job(inputs, &self.job_options(), bar.clone()).await;
         let other_s = elapsed_s() - written.iter().map(|(_, time)| time.as_secs_f64()).sum::<f64>();
         let has_history = result.as_ref().is_ok_and(|job| job.has_history);
-        let mut ended =
+        let mut outcome =
             Vec::from_iter(self.files.iter().zip(reads).zip(written).map(|((file, table), (report, time))| {
                 let seconds = time.as_secs_f64() + other_s / self.files.len() as f64;
-                Ended { file: file.clone(), report, seconds, has_history, table, failure: None }
+                FileOutcome { file: file.clone(), report, seconds, has_history, table, failure: None }
             }));
         let job = result.unwrap_or_else(|(at, failure)| {
             // The rows of a failed replacement are not served.
-            ended.retain(|_| !self.replace);
-            ended.push(Ended::failed(&self.files[at.unwrap_or(0)], failure, other_s));
+            outcome.retain(|_| !self.replace);
+            outcome.push(FileOutcome::failed(&self.files[at.unwrap_or(0)], failure, other_s));
             JobReport::default()
         });
-        (ended, job)
+        (outcome, job)
     }
 
     /// The exit status when nothing has failed.
     fn status(&self, reports: &[&LoadReport]) -> u8 {
-        if report::is_in_vain(reports) {
+        if report::is_nothing_readable(reports) {
             return NOTHING_READABLE;
         }
         match reports.iter().any(|report| report.rows_bad > 0) && self.on_bad == OnBadArg::Report {
-            true => ROWS_LEFT_OUT,
+            true => ROWS_SKIPPED,
             false => 0,
         }
     }
@@ -331,7 +337,7 @@ impl LoadCommand {
         &self,
         client: &Client<QuicTransport>,
         buckets: &Buckets,
-        bar: &Arc<Bar>,
+        bar: &Arc<LoadProgress>,
     ) -> anyhow::Result<u8> {
         let group = client.group(&self.group).await?;
         let (checker, group) = (load::load_checker(&group, self.replace), group.definition());
@@ -348,19 +354,19 @@ impl LoadCommand {
             let found = load::preview_checked(input, group, checker.clone(), &request, bar.clone()).await;
             let seconds = RealClock.boot().since(start).as_secs_f64();
             let read = found.as_ref().ok().and_then(|(_, read)| *read);
-            let mut previewed = Previewed::new(file, found.map(|(preview, _)| preview), request.on_bad, seconds);
-            previewed.ended.table = read;
-            files.push(previewed);
+            let mut file_preview = FilePreview::new(file, found.map(|(preview, _)| preview), request.on_bad, seconds);
+            file_preview.outcome.table = read;
+            files.push(file_preview);
         }
         bar.clear();
         let checks = bar.checks();
-        let first = files.iter().position(|file| file.ended.failure.is_some()).unwrap_or(0);
-        if let Some(refusal) = LoadFailure::of_checks(&checks, self.replace, &files[first].ended.report)
-            .filter(|_| files[first].ended.has_report())
+        let first = files.iter().position(|file| file.outcome.failure.is_some()).unwrap_or(0);
+        if let Some(refusal) = LoadFailure::of_checks(&checks, self.replace, &files[first].outcome.report)
+            .filter(|_| files[first].outcome.has_report())
         {
-            files[first].ended.failure = Some(refusal);
+            files[first].outcome.failure = Some(refusal);
         }
-        let failed = files.iter().filter(|file| file.ended.failure.is_some()).count();
+        let failed = files.iter().filter(|file| file.outcome.failure.is_some()).count();
         if self.table.changes && failed == 0 {
             self.open(client, buckets, &self.files[0], tables.inputs[0].as_ref()).await?.check_changes().await?;
         }
@@ -376,23 +382,23 @@ impl LoadCommand {
         let missing = if self.replace { "cleared" } else { "left unchanged" };
         // A single file whose columns do not match has nothing to show but the error.
         match self.json {
-            _ if files.len() == 1 && !files[0].ended.has_report() => {}
+            _ if files.len() == 1 && !files[0].outcome.has_report() => {}
             true => {
                 let mut json =
                     report::with_replaced(report::with_checks(preview::json(group, &files), &checks.all), replaced);
                 json["memory"] = serde_json::json!(memory);
-                say(&json.to_string())?;
+                print_line(&json.to_string())?;
             }
             false => {
                 let mut text = preview::text(group, &files, missing)
                     + &describe_checks(&checks.all)
                     + &report::replaced(replaced, "would replace");
                 text.extend(memory.map(|memory| format!("\n{memory}")));
-                say(&text)?;
+                print_line(&text)?;
             }
         }
-        let status = self.status(&files.iter().map(|file| &file.ended.report).collect::<Vec<_>>());
-        match files.into_iter().find_map(|file| file.ended.failure) {
+        let status = self.status(&files.iter().map(|file| &file.outcome.report).collect::<Vec<_>>());
+        match files.into_iter().find_map(|file| file.outcome.failure) {
             Some(failure) if failed == 1 => Err(failure.into()),
             Some(_) => bail!("{failed} of {} files cannot be loaded; see the errors above", self.files.len()),
             None => Ok(status),

@@ -14,12 +14,12 @@ use stoa_protocol::access::KEY_MARK;
 use crate::dev;
 
 /// The default seed node.
-const SEED: &str = "127.0.0.1:7001";
+const SEED_DEFAULT: &str = "127.0.0.1:7001";
 /// The default certificate directory.
-const CERTS: &str = "certs";
+const CERTS_DEFAULT: &str = "certs";
 /// How long a command waits for `stoa dev` to start listening.
-const DEV_STARTS: Duration = Duration::from_secs(2);
-const DEV_LOOKS: Duration = Duration::from_millis(50);
+const DEV_START_LIMIT: Duration = Duration::from_secs(2);
+const DEV_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How to find the cluster, and as whom.
 #[derive(Debug, Clone, Args)]
@@ -97,30 +97,30 @@ impl Connect {
         if seeds.is_empty() {
             match &place {
                 Some(place) => seeds = place.seeds().into_iter().map(Address::from).collect(),
-                None => seeds.push(SEED.parse().context("parsing the default seed address")?),
+                None => seeds.push(SEED_DEFAULT.parse().context("parsing the default seed address")?),
             }
         }
         if let (Some(place), true) = (&place, zone.is_empty()) {
             place.zone().clone_into(&mut zone);
         }
-        Ok(Found { seeds, zone, certs: certs.unwrap_or_else(|| CERTS.into()), is_dev: place.is_some() })
+        Ok(Found { seeds, zone, certs: certs.unwrap_or_else(|| CERTS_DEFAULT.into()), is_dev: place.is_some() })
     }
 }
 
 /// Waits for `stoa dev` to listen, because it may have just been started.
 async fn wait_for_dev(seeds: &[Address]) -> anyhow::Result<()> {
     let start = RealClock.boot();
-    while seeds.iter().filter_map(Address::socket).all(nobody_listens) {
-        if RealClock.boot().since(start) > DEV_STARTS {
+    while seeds.iter().filter_map(Address::socket).all(is_port_closed) {
+        if RealClock.boot().since(start) > DEV_START_LIMIT {
             bail!("the cluster in {} is not running; start it with `stoa dev` in another terminal", dev::DIR);
         }
-        tokio::time::sleep(DEV_LOOKS).await;
+        tokio::time::sleep(DEV_POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Whether a local UDP port is closed. On loopback, the kernel reports that immediately.
-fn nobody_listens(addr: SocketAddr) -> bool {
+fn is_port_closed(addr: SocketAddr) -> bool {
     let ask = || {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
         socket.connect(addr)?;
@@ -165,7 +165,7 @@ mod tests {
     fn the_cluster_of_this_directory_is_found_unless_another_is_named() {
         let dir = tempfile::tempdir().unwrap();
         let usual = |certs: &str| Found {
-            seeds: vec![SEED.parse().unwrap()],
+            seeds: vec![SEED_DEFAULT.parse().unwrap()],
             zone: String::new(),
             certs: certs.into(),
             is_dev: false,
@@ -182,13 +182,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cluster_that_does_not_run_is_no_reason_to_wait() {
+    async fn a_stopped_dev_cluster_is_reported() {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let addr = socket.local_addr().unwrap();
-        assert!(!nobody_listens(addr));
+        assert!(!is_port_closed(addr));
         drop(socket);
-        assert!(nobody_listens(addr));
-        let refusal = wait_for_dev(&[addr.into()]).await.unwrap_err().to_string();
-        assert!(refusal.contains("start it with `stoa dev`"), "{refusal}");
+        assert!(is_port_closed(addr));
+        let error = wait_for_dev(&[addr.into()]).await.unwrap_err().to_string();
+        assert!(error.contains("start it with `stoa dev`"), "{error}");
     }
 }

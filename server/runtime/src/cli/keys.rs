@@ -19,7 +19,7 @@ pub const KEYS_HELP: &str = "Entity keys, as NAME=VALUE. Comma-separated values 
 const LAST_DAY: i64 = 2_932_896;
 /// The smallest number that is read as a compact date (1900-01-01) instead of microseconds since 1970. As microseconds,
 /// it would be only 19 seconds.
-const FIRST_DIGITS: i64 = 19_000_101;
+const FIRST_COMPACT_DATE: i64 = 19_000_101;
 
 /// Parses one argument per key column into rows. Columns keep the order of the arguments, and `of` names the view or
 /// feature group in errors.
@@ -146,15 +146,15 @@ fn quoted(text: &str) -> Option<(String, Option<&str>)> {
     let mut value = String::new();
     let mut rest = inside;
     loop {
-        let (part, behind) = rest.split_once('"')?;
+        let (part, after) = rest.split_once('"')?;
         value.push_str(part);
-        match behind.strip_prefix('"') {
+        match after.strip_prefix('"') {
             Some(more) => {
                 value.push('"');
                 rest = more;
             }
-            None if behind.is_empty() => return Some((value, None)),
-            None => return behind.strip_prefix(',').map(|left| (value, Some(left))),
+            None if after.is_empty() => return Some((value, None)),
+            None => return after.strip_prefix(',').map(|left| (value, Some(left))),
         }
     }
 }
@@ -186,7 +186,7 @@ pub fn parse_key(ty: KeyType, text: &str) -> anyhow::Result<KeyValue> {
                 .with_context(|| format!("{text} is not a valid date; expected a date such as 20261224"));
         }
         (KeyType::Timestamp, Ok(number)) => {
-            let digits = stoa_files::digits_us(number).filter(|_| number >= FIRST_DIGITS);
+            let digits = stoa_files::digits_us(number).filter(|_| number >= FIRST_COMPACT_DATE);
             return Ok(KeyValue::Timestamp(digits.unwrap_or(number)));
         }
         _ => {}
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_column_with_one_value_has_it_in_all_rows_and_one_that_is_named_again_goes_on() {
+    fn a_single_value_fills_all_rows_and_a_repeated_column_appends() {
         let rows = parse(&[r#"name="Smith, John""#, "name=Ann,Eve", "day=2026-12-24"]).unwrap();
         assert_eq!(rows, [["Smith, John", "2026-12-24"], ["Ann", "2026-12-24"], ["Eve", "2026-12-24"]]);
         assert_eq!(parse(&["day=20811,-1", "name=a"]).unwrap(), [["2026-12-24", "a"], ["1969-12-31", "a"]]);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_what_would_be_right() {
+    fn key_errors_show_the_expected_form() {
         for (arguments, wanted) in [
             (&["name"][..], "\"name\" is not NAME=VALUE; the key columns of the view are name String, day Date"),
             (&["user=1"], "the view has no key column user; its key columns are name String, day Date"),

@@ -29,28 +29,28 @@ pub struct NodeCommand {
 impl NodeCommand {
     /// Runs the node.
     pub fn run(self) -> anyhow::Result<u8> {
-        self.run_over(|_, transport| Ok(transport))
+        self.run_with_transport(|_, transport| Ok(transport))
     }
 
     /// Runs the node with its outgoing transport wrapped by `wrap`. Benchmarks use this to inject network delays.
-    pub fn run_over<T: Transport>(
+    pub fn run_with_transport<T: Transport>(
         self,
-        over: impl FnOnce(&Config, QuicTransport) -> anyhow::Result<T>,
+        wrap: impl FnOnce(&Config, QuicTransport) -> anyhow::Result<T>,
     ) -> anyhow::Result<u8> {
-        self.run_by(Arc::new(RealClock), over)
+        self.run_with_clock(Arc::new(RealClock), wrap)
     }
 
-    /// Like [`run_over`](Self::run_over), with a custom clock. Tests use this to inject clock skew.
-    pub fn run_by<T: Transport>(
+    /// Like [`run_with_transport`](Self::run_with_transport), with a custom clock. Tests use this to inject clock skew.
+    pub fn run_with_clock<T: Transport>(
         self,
         clock: Arc<dyn Clock>,
-        over: impl FnOnce(&Config, QuicTransport) -> anyhow::Result<T>,
+        wrap: impl FnOnce(&Config, QuicTransport) -> anyhow::Result<T>,
     ) -> anyhow::Result<u8> {
-        self.run_boxed(clock, Box::new(|config, transport| over(config, transport).map(stoa_env::BoxedTransport::new)))
+        self.run_boxed(clock, Box::new(|config, transport| wrap(config, transport).map(stoa_env::BoxedTransport::new)))
     }
 
     #[inline(never)]
-    fn run_boxed(self, clock: Arc<dyn Clock>, over: WrapTransport<'_>) -> anyhow::Result<u8> {
+    fn run_boxed(self, clock: Arc<dyn Clock>, wrap: WrapTransport<'_>) -> anyhow::Result<u8> {
         let (config, added) = Config::load_with_added(&self.config)?;
         if self.end_with_stdin {
             std::thread::spawn(|| {
@@ -70,13 +70,13 @@ impl NodeCommand {
         Priority::reserve_for_reads();
         builder.on_thread_start(|| Priority::Runtime.apply());
         let runtime = builder.enable_all().build()?;
-        let outcome = runtime.block_on(run(config, added, clock, over));
+        let outcome = runtime.block_on(run(config, added, clock, wrap));
         runtime.shutdown_timeout(RUNTIME_SHUTDOWN_LIMIT);
         outcome
     }
 }
 
-async fn run(config: Config, added: AddedConfig, clock: Arc<dyn Clock>, over: WrapTransport<'_>) -> anyhow::Result<u8> {
+async fn run(config: Config, added: AddedConfig, clock: Arc<dyn Clock>, wrap: WrapTransport<'_>) -> anyhow::Result<u8> {
     // Handlers come first: the kernel discards a signal to PID 1 that has none.
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let mut stop_requested = async || {
@@ -86,7 +86,7 @@ async fn run(config: Config, added: AddedConfig, clock: Arc<dyn Clock>, over: Wr
             _ = interrupt.recv() => {}
         }
     };
-    let mut startup = Box::pin(RealNode::start(&config, &added, clock, over));
+    let mut startup = Box::pin(RealNode::start(&config, &added, clock, wrap));
     let node = tokio::select! {
         biased;
         () = stop_requested() => {
@@ -105,7 +105,7 @@ async fn run(config: Config, added: AddedConfig, clock: Arc<dyn Clock>, over: Wr
         () = stop_requested() => None,
     };
     if fatal.is_none() {
-        node.hand_over().await;
+        node.drain().await;
     }
     node.stop().await;
     match fatal {

@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_cross_no_network_in_the_clear() {
+    fn remote_key_urls_require_https() {
         let is_taken = |text: &str| KeySource::try_from(text.to_owned()).is_ok();
         assert_eq!(
             ["keys.json", "https://id.example/keys", "http://127.0.0.1:8/k", "http://[::1]/k"].map(is_taken),

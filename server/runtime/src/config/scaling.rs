@@ -5,7 +5,7 @@ use serde::Deserialize;
 use stoa_node::{KEYS_PER_CORE_PER_S, Scaling};
 use stoa_protocol::versions::PACKING_VERSION;
 
-use super::{BootstrapConfig, CapacityConfig, ConfigFile, PartitionsConfig, ROOT_MEMBERS, ScheduleEntry};
+use super::{BootstrapConfig, CapacityConfig, ConfigFile, INITIAL_MEMBERS, PartitionsConfig, ScheduleEntry};
 
 /// For a cluster that is created below version 20, and so will not split as it gains nodes.
 const PARTITIONS_BEFORE_PACKING: usize = 64;
@@ -20,7 +20,7 @@ pub(super) struct BootstrapFile {
 
 impl Default for BootstrapFile {
     fn default() -> Self {
-        Self { partitions: None, nodes: ROOT_MEMBERS }
+        Self { partitions: None, nodes: INITIAL_MEMBERS }
     }
 }
 

@@ -35,7 +35,7 @@ fn a_short_file_has_every_default_and_paths_beside_it() {
 }
 
 #[test]
-fn a_full_file_keeps_what_it_says() {
+fn explicit_settings_override_the_defaults() {
     let text = GOOD.replace("tls: {dir: certs, create: true}", "tls: {ca: ca.pem, cert: /x/n.pem, key: n.key}")
         + "advertise: 127.0.0.1:7001\nbootstrap: {partitions: 8, nodes: 6}\nraft: {heartbeat_ms: 200, election_ms_min: \
            900, election_ms_max: 1500, zone_delay_ms_max: 2, fsync_ms_max: 20, clock_drift_ppm_max: 500}\nlog: {segment_mib: 8, live_mib_max: 64}\nthreads: 2\n";
@@ -85,7 +85,7 @@ fn only_omitted_settings_follow_the_size_of_the_node() {
 }
 
 #[test]
-fn nodes_may_be_called_by_their_names() {
+fn addresses_may_be_host_names() {
     let text = GOOD.replace("addr: 127.0.0.1:", "addr: stoa.example:") + "advertise: 10.1.2.3:7001\n";
     let text = text.replace("stoa.example:7002", "stoa-2.example:7002");
     let config = parse(&text).unwrap();
@@ -94,13 +94,13 @@ fn nodes_may_be_called_by_their_names() {
 }
 
 #[test]
-fn a_node_outside_the_root_group_is_fine() {
+fn a_node_need_not_be_an_initial_member() {
     let text = GOOD.replace("node: 1\nzone: a\nlisten: 127.0.0.1:7001", "node: 4\nzone: a\nlisten: 127.0.0.1:7004");
     assert!(!parse(&text).unwrap().is_root_member());
 }
 
 #[test]
-fn each_refusal_names_the_values_and_what_would_be_right() {
+fn each_error_names_the_values_and_the_valid_range() {
     let more = |text: &str| format!("{GOOD}{text}\n");
     let cases = [
         (GOOD.replace("name: demo", "name: Demo"), "cluster.name is \"Demo\"; expected 1 to 64"),
@@ -185,7 +185,7 @@ fn each_refusal_names_the_values_and_what_would_be_right() {
 }
 
 #[test]
-fn times_at_the_edge_of_every_relation_are_taken() {
+fn timing_at_the_edge_of_every_constraint_is_accepted() {
     for raft in [
         "{heartbeat_ms: 133}",
         "{heartbeat_ms: 61}",
@@ -203,11 +203,14 @@ fn times_at_the_edge_of_every_relation_are_taken() {
 }
 
 #[test]
-fn the_defaults_leave_room_for_a_follower_that_syncs_and_times_that_do_not_are_told() {
-    let doubt = |raft: &str| parse(&format!("{GOOD}{raft}\n")).unwrap().raft.doubt();
-    assert_eq!(doubt(""), None);
-    let told = doubt("raft: {fsync_ms_max: 50}").unwrap();
-    assert!(told.starts_with("raft.heartbeat_ms is 100; a heartbeat that waits for a sync may take 110 ms"), "{told}");
+fn timing_too_tight_for_a_syncing_follower_warns_and_the_defaults_do_not() {
+    let warning = |raft: &str| parse(&format!("{GOOD}{raft}\n")).unwrap().raft.timing_warning();
+    assert_eq!(warning(""), None);
+    let message = warning("raft: {fsync_ms_max: 50}").unwrap();
+    assert!(
+        message.starts_with("raft.heartbeat_ms is 100; a heartbeat that waits for a sync may take 110 ms"),
+        "{message}"
+    );
 }
 
 #[test]

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_program_has_all_that_the_demo_loads() {
+    fn the_binary_embeds_all_demo_files() {
         let data = ShopData::open(None).unwrap();
         load_definitions(&data.path().join("shop.yaml")).unwrap();
         for (_, file) in GROUPS {

@@ -24,7 +24,7 @@ use crate::local::port::Port;
 /// The default directory.
 pub const DIR: &str = "stoa-data";
 
-const MARK: &str = "made-by-stoa-dev";
+const MARKER_FILE: &str = "made-by-stoa-dev";
 
 /// Enough partitions that an application's keys span several, and few enough for a laptop.
 const PARTITIONS: usize = 8;
@@ -48,7 +48,7 @@ impl Place {
     /// The cluster in `dir`, if there is one.
     pub fn open(dir: &Path) -> anyhow::Result<Option<Self>> {
         // Without the marker, creation was interrupted or the files are not ours.
-        if !dir.join(MARK).is_file() {
+        if !dir.join(MARKER_FILE).is_file() {
             return Ok(None);
         }
         let nodes = (1..=ZONES.len()).map(|node| Config::load(config_file(dir, node))).collect::<Result<_, _>>();
@@ -89,21 +89,21 @@ impl Place {
             );
             write(dir, &[(&format!("node-{node}.yaml"), &text)])?;
         }
-        write(dir, &[(MARK, "")])?;
+        write(dir, &[(MARKER_FILE, "")])?;
         Self::open(dir)?.context("cannot find the newly written node configurations")
     }
 
     /// Removes the cluster that `stoa dev` created in `dir`, and leaves other files alone.
     pub fn clear(dir: &Path) -> anyhow::Result<()> {
-        if !dir.join(MARK).is_file() {
+        if !dir.join(MARKER_FILE).is_file() {
             return Ok(());
         }
         let nodes = 1..=ZONES.len();
         // Delete the marker last, so that an interrupted call can be repeated.
-        let files = nodes.clone().map(|node| config_file(dir, node)).chain([dir.join(MARK)]);
+        let files = nodes.clone().map(|node| config_file(dir, node)).chain([dir.join(MARKER_FILE)]);
         let dirs = nodes.map(|node| dir.join(format!("node-{node}"))).chain([certs(dir)]);
-        for gone in dirs.map(std::fs::remove_dir_all).chain(files.map(std::fs::remove_file)) {
-            match gone {
+        for removal in dirs.map(std::fs::remove_dir_all).chain(files.map(std::fs::remove_file)) {
+            match removal {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                     return Err(error).with_context(|| format!("clearing {}", dir.display()));
                 }
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_made_once_found_again_and_cleared_of_its_own_files_alone() {
+    fn a_dev_cluster_is_created_reopened_and_cleared_without_other_files() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join(DIR);
         assert!(Place::open(&dir).unwrap().is_none());
@@ -179,13 +179,13 @@ mod tests {
     }
 
     #[test]
-    fn what_others_have_made_is_neither_run_nor_cleared() {
+    fn a_foreign_directory_is_neither_used_nor_cleared() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("certs")).unwrap();
         std::fs::write(dir.path().join("certs/ca.key"), "a secret").unwrap();
         Place::clear(dir.path()).unwrap();
-        let refusal = Place::create(dir.path()).unwrap_err().to_string();
-        assert!(refusal.contains("was not created by `stoa dev`"), "{refusal}");
+        let error = Place::create(dir.path()).unwrap_err().to_string();
+        assert!(error.contains("was not created by `stoa dev`"), "{error}");
         assert_eq!(std::fs::read(dir.path().join("certs/ca.key")).unwrap(), b"a secret");
     }
 

@@ -15,45 +15,45 @@ use stoa_protocol::access::{KEY_MARK, TOKEN_MARK};
 use stoa_protocol::message::Caller;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion};
 
-use super::api::OpenViews;
+use super::api::ViewCache;
 use super::extract::text;
-use super::middleware::Call;
-use super::node_handle::{Inside, Way};
+use super::middleware::RequestContext;
+use super::node_handle::{NodeHandle, ProxyTransport};
 use super::problem::Problem;
-use super::{Door, digest};
+use super::{ServerState, digest};
 
 /// The principal of callers without credentials, if `http.guests` admits them.
 pub(super) const GUEST: &str = "guest";
 /// The cache is cleared when it reaches this size.
-const VISITORS_MAX: usize = 16_384;
+const IDENTITIES_MAX: usize = 16_384;
 /// How long an authentication is cached. An expired key or token can browse the catalog for this long, but nodes
 /// authorize every read, write and change.
-const PROOF_LASTS: Duration = Duration::from_secs(1);
+const AUTHENTICATION_TTL: Duration = Duration::from_secs(1);
 /// A caller's cached views are dropped after this long without a request.
-const KEPT: Duration = Duration::from_secs(60);
+const IDLE_TTL: Duration = Duration::from_secs(60);
 /// Covers the pause between two fetches of the issuer's keys, and one fetch.
 const KEY_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The identities by digest, each with the expiry of its authentication, and the time of the next sweep for idle
 /// entries.
 #[derive(Default)]
-pub(super) struct Visitors(RwLock<(BTreeMap<[u8; 32], Proven>, BootTime)>);
+pub(super) struct IdentityCache(RwLock<(BTreeMap<[u8; 32], Entry>, BootTime)>);
 
-type Proven = (Arc<Visitor>, BootTime);
+type Entry = (Arc<Identity>, BootTime);
 
 /// An authenticated caller, valid for one catalog version.
-pub(super) struct Visitor {
+pub(super) struct Identity {
     pub who: Who,
     pub caller: Caller,
-    pub client: Client<Way>,
-    pub views: OpenViews,
+    pub client: Client<ProxyTransport>,
+    pub views: ViewCache,
     version: MapVersion,
 }
 
-impl Visitors {
+impl IdentityCache {
     /// Returns the cached identity, or authenticates. `principal` has the format of [`Caller`]'s field.
-    pub async fn find(&self, inside: &Inside, principal: String) -> Result<Arc<Visitor>, Problem> {
-        let (key, now, version) = (digest(&principal), RealClock.boot(), inside.host().map_version());
+    pub async fn find(&self, node: &NodeHandle, principal: String) -> Result<Arc<Identity>, Problem> {
+        let (key, now, version) = (digest(&principal), RealClock.boot(), node.host().map_version());
         let known = self
             .0
             .read()
@@ -67,36 +67,36 @@ impl Visitors {
             other => other.map(|(known, _)| known),
         };
         let caller = Caller { project: String::new(), principal };
-        let who = authenticate(inside, &caller).await.map_err(|error| match error.code {
-            ErrorCode::Forbidden => Problem::unknown_caller(error.message),
+        let who = authenticate(node, &caller).await.map_err(|error| match error.code {
+            ErrorCode::Forbidden => Problem::unauthenticated(error.message),
             _ => error.into(),
         })?;
-        let visitor = match known {
+        let identity = match known {
             Some(known) => known,
-            None => Arc::new(Visitor {
+            None => Arc::new(Identity {
                 who,
-                client: Box::pin(inside.client(caller.clone())).await?,
+                client: Box::pin(node.client(caller.clone())).await?,
                 caller,
-                views: OpenViews::default(),
+                views: ViewCache::default(),
                 version,
             }),
         };
         let (all, sweep_at) = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
-        let has_room = all.len() < VISITORS_MAX;
-        if !has_room || now >= *sweep_at {
-            *sweep_at = now.plus(PROOF_LASTS);
-            all.retain(|_, (_, until)| has_room && now < until.plus(KEPT));
+        let has_capacity = all.len() < IDENTITIES_MAX;
+        if !has_capacity || now >= *sweep_at {
+            *sweep_at = now.plus(AUTHENTICATION_TTL);
+            all.retain(|_, (_, until)| has_capacity && now < until.plus(IDLE_TTL));
         }
-        all.insert(key, (visitor.clone(), now.plus(PROOF_LASTS)));
-        Ok(visitor)
+        all.insert(key, (identity.clone(), now.plus(AUTHENTICATION_TTL)));
+        Ok(identity)
     }
 }
 
 /// Waits briefly if the node is fetching a token's signing key: browsers and many HTTP clients do not retry.
-async fn authenticate(inside: &Inside, caller: &Caller) -> Result<Who, ErrorBody> {
+async fn authenticate(node: &NodeHandle, caller: &Caller) -> Result<Who, ErrorBody> {
     let until = RealClock.boot().plus(KEY_WAIT_MAX);
     loop {
-        match inside.host().who(caller) {
+        match node.host().who(caller) {
             Err(error) if error.retry_after_ms > 0 && RealClock.boot() < until => {
                 tokio::time::sleep(Duration::from_millis(error.retry_after_ms.into())).await;
             }
@@ -106,89 +106,94 @@ async fn authenticate(inside: &Inside, caller: &Caller) -> Result<Who, ErrorBody
 }
 
 /// The extractor that authenticates a request.
-pub(super) struct Asker {
-    door: Arc<Door>,
-    visitor: Arc<Visitor>,
-    pub call: Arc<Call>,
+pub(super) struct ApiCaller {
+    server: Arc<ServerState>,
+    identity: Arc<Identity>,
+    pub context: Arc<RequestContext>,
 }
 
-impl Asker {
-    pub fn inside(&self) -> &Inside {
-        self.door.inside.get().expect("the node has said who asks")
+impl ApiCaller {
+    pub fn node(&self) -> &NodeHandle {
+        self.server.node.get().expect("the node has said who asks")
     }
 
     /// Reads a view. If a node knows that it was replaced, waits until this node does too.
-    pub async fn get(&self, view: &View<Way>, rows: &Rows, options: &ReadOptions) -> Result<ViewAnswer, Problem> {
+    pub async fn get(
+        &self,
+        view: &View<ProxyTransport>,
+        rows: &Rows,
+        options: &ReadOptions,
+    ) -> Result<ViewAnswer, Problem> {
         let result = view.get(rows, options).await;
         if let Err(ReadError::Rejected { error, .. }) = &result
             && error.code == ErrorCode::NotFound
         {
-            Box::pin(self.inside().wait_until(|state| state.map.version >= error.map_version)).await;
+            Box::pin(self.node().wait_until(|state| state.map.version >= error.map_version)).await;
         }
         Ok(result?)
     }
 
     /// Closes the open views if the catalog has changed, and returns whether it has.
     pub fn refresh(&mut self) -> bool {
-        let version = self.inside().state().map.version;
+        let version = self.node().state().map.version;
         let has_changed = version != self.version;
         if has_changed {
             let (who, caller, client) = (self.who.clone(), self.caller.clone(), self.client.clone());
-            self.visitor = Arc::new(Visitor { who, caller, client, views: OpenViews::default(), version });
+            self.identity = Arc::new(Identity { who, caller, client, views: ViewCache::default(), version });
         }
         has_changed
     }
 }
 
 /// Awaits a read, and repeats it if it failed while the catalog changed: a feature group may have switched generations.
-macro_rules! across_switches {
-    ($asker:expr, $read:expr) => {{
+macro_rules! retry_on_catalog_change {
+    ($caller:expr, $read:expr) => {{
         let mut retries = 0..2;
         loop {
             let result = $read.await;
-            if result.is_ok() || retries.next().is_none() || !$asker.refresh() {
+            if result.is_ok() || retries.next().is_none() || !$caller.refresh() {
                 break result;
             }
         }
     }};
 }
-pub(super) use across_switches;
+pub(super) use retry_on_catalog_change;
 
-impl std::ops::Deref for Asker {
-    type Target = Visitor;
+impl std::ops::Deref for ApiCaller {
+    type Target = Identity;
 
-    fn deref(&self) -> &Visitor {
-        &self.visitor
+    fn deref(&self) -> &Identity {
+        &self.identity
     }
 }
 
-impl FromRequestParts<Arc<Door>> for Asker {
+impl FromRequestParts<Arc<ServerState>> for ApiCaller {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, door: &Arc<Door>) -> Result<Self, Problem> {
-        let call: Arc<Call> = parts.extensions.get().cloned().expect("every request has passed the front");
+    async fn from_request_parts(parts: &mut Parts, server: &Arc<ServerState>) -> Result<Self, Problem> {
+        let context: Arc<RequestContext> = parts.extensions.get().cloned().expect("every request has passed the front");
         let secret = match bearer(&parts.headers)? {
-            None => door.session_principal(&parts.headers).await?,
+            None => server.session_principal(&parts.headers).await?,
             given => given,
         };
         let principal = secret
-            .or_else(|| call.principal.as_deref().filter(|name| !name.is_empty()).map(str::to_owned))
-            .or_else(|| (door.http.guests && names_this_machine(&parts.headers)).then(|| GUEST.to_owned()))
+            .or_else(|| context.principal.as_deref().filter(|name| !name.is_empty()).map(str::to_owned))
+            .or_else(|| (server.http.guests && is_local_host(&parts.headers)).then(|| GUEST.to_owned()))
             .ok_or_else(|| {
-                Problem::unknown_caller(
+                Problem::unauthenticated(
                     "authentication required: send `Authorization: Bearer KEY`; create an API key with `stoa key \
                      create`",
                 )
             })?;
-        let visitor = door.visitors.find(door.inside()?, principal).await?;
+        let identity = server.identities.find(server.node()?, principal).await?;
         // Monitoring must go on at the connection limit.
-        if !door.connections.prove(&call.connection) && parts.uri.path() != "/metrics" {
-            return Err(door.connections.refuse(&call.connection));
+        if !server.connections.mark_authenticated(&context.connection) && parts.uri.path() != "/metrics" {
+            return Err(server.connections.refuse(&context.connection));
         }
         if let Some(route) = parts.extensions.get::<MatchedPath>() {
-            call.route.get_or_init(|| route.clone());
+            context.route.get_or_init(|| route.clone());
         }
-        Ok(Self { door: door.clone(), visitor, call })
+        Ok(Self { server: server.clone(), identity, context })
     }
 }
 
@@ -200,7 +205,7 @@ pub(super) fn bearer(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     match parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, secret)| secret.trim()) {
         Some(key) if key.starts_with(KEY_MARK) => Ok(Some(key.to_owned())),
         Some(token) if token.contains('.') => Ok(Some(format!("{TOKEN_MARK}{token}"))),
-        _ => Err(Problem::unknown_caller(format!(
+        _ => Err(Problem::unauthenticated(format!(
             "Authorization must be `Bearer` followed by an API key (starting with {KEY_MARK}) or a token"
         ))),
     }
@@ -208,6 +213,6 @@ pub(super) fn bearer(headers: &HeaderMap) -> Result<Option<String>, Problem> {
 
 /// Whether the `Host` header names this machine. This prevents DNS rebinding, in which another site points its name at
 /// loopback to become same-origin.
-pub(super) fn names_this_machine(headers: &HeaderMap) -> bool {
+pub(super) fn is_local_host(headers: &HeaderMap) -> bool {
     text(headers, header::HOST).and_then(|host| host.parse().ok()).is_some_and(|host| crate::web::is_local(&host))
 }

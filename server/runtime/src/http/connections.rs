@@ -25,7 +25,7 @@ const IDLE_S: u32 = 75;
 /// The timeout for the TLS handshake, and from the first byte of a request to the end of its headers.
 const HEAD_S: u32 = 5;
 /// The timeout for a client that reads nothing of its response.
-const STUCK_S: u32 = 10;
+const BLOCKED_S: u32 = 10;
 /// Spare slots. They come out of the reserved descriptors, so there is at most one per 32 open files.
 const SPARES_MAX: usize = 256;
 
@@ -34,8 +34,8 @@ pub(super) enum Phase {
     Idle,
     Head,
     /// Bounded by the request's deadline.
-    Answering,
-    Stuck,
+    Responding,
+    Blocked,
 }
 
 /// A connection permit and, except for a spare slot, a file descriptor permit.
@@ -44,15 +44,15 @@ type Slot = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
     Spare,
-    Unproven,
-    Proven,
+    Unauthenticated,
+    Authenticated,
 }
 
-type Open = BTreeMap<(Class, u64), Arc<Connection>>;
+type OpenConnections = BTreeMap<(Class, u64), Arc<Connection>>;
 
 pub(super) struct Connection {
     number: u64,
-    is_proven: AtomicBool,
+    is_authenticated: AtomicBool,
     is_refused: AtomicBool,
     /// Held until the socket is closed.
     slot: Mutex<Option<Slot>>,
@@ -85,8 +85,8 @@ impl Connection {
         match phase {
             Phase::Idle => *seconds > IDLE_S,
             Phase::Head => *seconds > HEAD_S,
-            Phase::Stuck => *seconds > STUCK_S,
-            Phase::Answering => false,
+            Phase::Blocked => *seconds > BLOCKED_S,
+            Phase::Responding => false,
         }
     }
 }
@@ -98,7 +98,7 @@ pub(super) struct Connections {
     slots: Arc<Semaphore>,
     spares: Arc<Semaphore>,
     next: AtomicU64,
-    open: Mutex<Open>,
+    open: Mutex<OpenConnections>,
     pub refused_at_limit: AtomicU64,
     pub refused_for_files: AtomicU64,
     /// Notified when the listener must stop accepting.
@@ -106,7 +106,7 @@ pub(super) struct Connections {
 }
 
 /// Closes the oldest connection of a class.
-fn evict(open: &mut Open, class: Class) -> Option<Arc<Connection>> {
+fn evict(open: &mut OpenConnections, class: Class) -> Option<Arc<Connection>> {
     let oldest = *open.range((class, 0)..=(class, u64::MAX)).next()?.0;
     open.remove(&oldest).inspect(|oldest| oldest.end.notify_one())
 }
@@ -133,7 +133,7 @@ impl Connections {
     /// Adds a connection, and returns whether it is beyond the limit. Waits only for an evicted one to close.
     pub async fn add(&self) -> (Arc<Connection>, bool) {
         let (class, slot) = match self.take_slot() {
-            Some(slot) => (Class::Unproven, slot),
+            Some(slot) => (Class::Unauthenticated, slot),
             None => {
                 if self.spares.available_permits() == 0 {
                     evict(&mut lock(&self.open), Class::Spare);
@@ -143,7 +143,7 @@ impl Connections {
         };
         let new = Arc::new(Connection {
             number: self.next.fetch_add(1, Ordering::Relaxed),
-            is_proven: AtomicBool::new(false),
+            is_authenticated: AtomicBool::new(false),
             is_refused: AtomicBool::new(false),
             slot: Mutex::new(Some(slot)),
             phase: Mutex::new((Phase::Idle, 0)),
@@ -154,8 +154,8 @@ impl Connections {
     }
 
     /// Notes that a connection's caller has authenticated. False if there is no room for it.
-    pub fn prove(&self, connection: &Arc<Connection>) -> bool {
-        if connection.is_proven.load(Ordering::Relaxed) {
+    pub fn mark_authenticated(&self, connection: &Arc<Connection>) -> bool {
+        if connection.is_authenticated.load(Ordering::Relaxed) {
             return true;
         }
         let (mut open, spare) = (lock(&self.open), (Class::Spare, connection.number));
@@ -163,34 +163,34 @@ impl Connections {
             let own = &mut *lock(&connection.slot);
             if let Some(slot) = self.take_slot() {
                 *own = Some(slot);
-            } else if let Some(evicted) = evict(&mut open, Class::Unproven) {
+            } else if let Some(evicted) = evict(&mut open, Class::Unauthenticated) {
                 std::mem::swap(own, &mut *lock(&evicted.slot));
             } else {
                 return false;
             }
             open.remove(&spare);
-        } else if open.remove(&(Class::Unproven, connection.number)).is_none() {
+        } else if open.remove(&(Class::Unauthenticated, connection.number)).is_none() {
             // It has just been evicted.
             return false;
         }
-        connection.is_proven.store(true, Ordering::Relaxed);
-        open.insert((Class::Proven, connection.number), connection.clone());
+        connection.is_authenticated.store(true, Ordering::Relaxed);
+        open.insert((Class::Authenticated, connection.number), connection.clone());
         true
     }
 
     /// The last response on a connection for which there is no room.
     pub fn refuse(&self, connection: &Connection) -> Problem {
         connection.is_refused.store(true, Ordering::Relaxed);
-        let count = if self.lacks_files() { &self.refused_for_files } else { &self.refused_at_limit };
+        let count = if self.is_out_of_files() { &self.refused_for_files } else { &self.refused_at_limit };
         count.fetch_add(1, Ordering::Relaxed);
-        let mut problem = Problem::new(ErrorCode::Overloaded, self.why_full());
+        let mut problem = Problem::new(ErrorCode::Overloaded, self.limit_message());
         problem.may_have_written = Some(false);
         problem
     }
 
     /// The limit that is reached, and how to raise it.
-    pub fn why_full(&self) -> String {
-        match self.lacks_files() {
+    pub fn limit_message(&self) -> String {
+        match self.is_out_of_files() {
             true => format!(
                 "this node accepts no more HTTP connections because of the limit on open files, {}; raise it \
                  (LimitNOFILE, ulimit -n)",
@@ -205,7 +205,7 @@ impl Connections {
 
     pub fn remove(&self, connection: &Connection) {
         let mut open = lock(&self.open);
-        for class in [Class::Spare, Class::Unproven, Class::Proven] {
+        for class in [Class::Spare, Class::Unauthenticated, Class::Authenticated] {
             open.remove(&(class, connection.number));
         }
         *lock(&connection.slot) = None;
@@ -215,7 +215,7 @@ impl Connections {
         Some((self.slots.clone().try_acquire_owned().ok()?, Some(self.descriptors.take()?)))
     }
 
-    fn lacks_files(&self) -> bool {
+    fn is_out_of_files(&self) -> bool {
         self.max > self.descriptors.listener_max() || self.descriptors.take().is_none()
     }
 
@@ -237,9 +237,9 @@ impl Connections {
 }
 
 /// A stream that updates its connection's phase when a request starts or a response is blocked.
-pub(super) struct Watched<'a, S>(pub &'a mut S, pub &'a Connection);
+pub(super) struct TrackedStream<'a, S>(pub &'a mut S, pub &'a Connection);
 
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<'_, S> {
+impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<'_, S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let read = ready!(Pin::new(&mut *self.0).poll_read(cx, into));
         self.1.change(Phase::Idle, Phase::Head);
@@ -247,7 +247,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<'_, S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<'_, S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<'_, S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
@@ -259,8 +259,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<'_, S> {
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut *self.0).poll_write_vectored(cx, pieces);
         match written {
-            Poll::Pending => self.1.change(Phase::Idle, Phase::Stuck),
-            Poll::Ready(_) => self.1.change(Phase::Stuck, Phase::Idle),
+            Poll::Pending => self.1.change(Phase::Idle, Phase::Blocked),
+            Poll::Ready(_) => self.1.change(Phase::Blocked, Phase::Idle),
         }
         written
     }
@@ -284,7 +284,7 @@ mod tests {
 
     use super::*;
 
-    fn has_ended(connection: &Arc<Connection>) -> bool {
+    fn is_closing(connection: &Arc<Connection>) -> bool {
         connection.end.notified().now_or_never().is_some()
     }
 
@@ -298,16 +298,16 @@ mod tests {
     }
 
     #[test]
-    fn strangers_make_room_and_proven_callers_stay() {
+    fn unauthenticated_connections_are_evicted_and_authenticated_ones_stay() {
         let all = connections();
-        let (proven, stranger, late) = (add(&all), add(&all), add(&all));
-        assert!(all.prove(&proven) && all.prove(&late));
-        assert_eq!([&proven, &stranger, &late].map(has_ended), [false, true, false]);
-        all.remove(&stranger);
+        let (authenticated, anonymous, late) = (add(&all), add(&all), add(&all));
+        assert!(all.mark_authenticated(&authenticated) && all.mark_authenticated(&late));
+        assert_eq!([&authenticated, &anonymous, &late].map(is_closing), [false, true, false]);
+        all.remove(&anonymous);
         let spare = add(&all);
-        assert!(!all.prove(&spare));
+        assert!(!all.mark_authenticated(&spare));
         assert!(all.add().now_or_never().is_none(), "the descriptor is not free yet");
-        assert_eq!([&proven, &late, &spare].map(has_ended), [false, false, true]);
+        assert_eq!([&authenticated, &late, &spare].map(is_closing), [false, false, true]);
     }
 
     #[test]
@@ -315,10 +315,10 @@ mod tests {
         let all = connections();
         let (slow, idle) = (add(&all), add(&all));
         for _ in 0..=HEAD_S {
-            assert!(!has_ended(&slow));
+            assert!(!is_closing(&slow));
             slow.change(Phase::Idle, Phase::Head);
             all.tick();
         }
-        assert!(has_ended(&slow) && !has_ended(&idle));
+        assert!(is_closing(&slow) && !is_closing(&idle));
     }
 }

@@ -7,8 +7,8 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, IntoResponseParts, Response};
 use axum::routing::get;
 
-use super::Door;
-use super::extract::tag;
+use super::ServerState;
+use super::extract::format_etag;
 use super::middleware::forwarded_prefix;
 
 /// The content security policy: no other origins, no inline code, and no strings parsed as markup.
@@ -63,7 +63,7 @@ const FILES: &[(&str, &str)] = files![
     "yaml.js",
 ];
 
-pub(super) fn routes() -> Router<Arc<Door>> {
+pub(super) fn routes() -> Router<Arc<ServerState>> {
     let pages = Router::new().route("/", get(page)).route("/docs", get(page));
     FILES.iter().fold(pages, |router, &(name, content)| {
         let media = match name.rsplit('.').next() {
@@ -90,5 +90,5 @@ fn file_headers(media: &'static str, content: &str) -> impl IntoResponseParts + 
         (header::CACHE_CONTROL, "no-cache"),
         (header::REFERRER_POLICY, "same-origin"),
     ];
-    (fixed, [(header::ETAG, tag(xxhash_rust::xxh3::xxh3_64(content.as_bytes())))])
+    (fixed, [(header::ETAG, format_etag(xxhash_rust::xxh3::xxh3_64(content.as_bytes())))])
 }

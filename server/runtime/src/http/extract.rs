@@ -18,7 +18,7 @@ use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_protocol::{ErrorCode, Wire};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::Door;
+use super::ServerState;
 use super::problem::Problem;
 
 /// The size limit of a body, both before and after decompression. It equals that of a protocol frame.
@@ -32,43 +32,44 @@ const ITEMS_MAX: usize = 128 << 10;
 const BODY_LIMIT: Duration = Duration::from_secs(10);
 
 /// The body of a request.
-pub(super) struct Sent {
+pub(super) struct RequestBody {
     bytes: Vec<u8>,
-    room: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 }
 
-impl FromRequest<Arc<Door>> for Sent {
+impl FromRequest<Arc<ServerState>> for RequestBody {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, door: &Arc<Door>) -> Result<Self, Problem> {
-        let is_packed = match text(request.headers(), header::CONTENT_ENCODING).map(str::to_ascii_lowercase).as_deref()
-        {
-            None | Some("identity") => false,
-            Some("gzip") => true,
-            Some(_) => {
-                return Err(Problem::malformed("unsupported Content-Encoding; use gzip or no compression")
-                    .with(StatusCode::UNSUPPORTED_MEDIA_TYPE));
-            }
-        };
-        let room = door.body_bytes.clone().try_acquire_many_owned(0).expect("it is never closed");
-        let mut sent = Self { bytes: Vec::new(), room };
+    async fn from_request(request: Request, server: &Arc<ServerState>) -> Result<Self, Problem> {
+        let is_compressed =
+            match text(request.headers(), header::CONTENT_ENCODING).map(str::to_ascii_lowercase).as_deref() {
+                None | Some("identity") => false,
+                Some("gzip") => true,
+                Some(_) => {
+                    return Err(Problem::malformed("unsupported Content-Encoding; use gzip or no compression")
+                        .with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE));
+                }
+            };
+        let permit = server.body_bytes.clone().try_acquire_many_owned(0).expect("it is never closed");
+        let mut body = Self { bytes: Vec::new(), permit };
         let slow = |_| {
             Problem::malformed(format!("the request body was not received within {BODY_LIMIT:?}"))
-                .with(StatusCode::REQUEST_TIMEOUT)
+                .with_status(StatusCode::REQUEST_TIMEOUT)
         };
-        tokio::time::timeout(BODY_LIMIT, sent.receive(request.into_body())).await.map_err(slow)??;
-        if is_packed {
-            let (packed, mut plain) = (std::mem::take(&mut sent.bytes), Vec::new());
-            let read =
-                flate2::read::MultiGzDecoder::new(&packed[..]).take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut plain);
+        tokio::time::timeout(BODY_LIMIT, body.receive(request.into_body())).await.map_err(slow)??;
+        if is_compressed {
+            let (compressed, mut plain) = (std::mem::take(&mut body.bytes), Vec::new());
+            let read = flate2::read::MultiGzDecoder::new(&compressed[..])
+                .take(BODY_BYTES_MAX as u64 + 1)
+                .read_to_end(&mut plain);
             read.map_err(|error| Problem::malformed(format!("failed to decompress the request body: {error}")))?;
-            sent.add(&plain)?;
+            body.add(&plain)?;
         }
-        Ok(sent)
+        Ok(body)
     }
 }
 
-impl Sent {
+impl RequestBody {
     pub fn text(&self) -> Result<&str, Problem> {
         let text = std::str::from_utf8(&self.bytes)
             .map_err(|error| Problem::malformed(format!("the request body is not valid UTF-8: {error}")))?;
@@ -77,12 +78,12 @@ impl Sent {
 
     pub fn json<'a, V: Deserialize<'a>>(&'a self) -> Result<V, Problem> {
         check_items(self.text()?)?;
-        self.json_in_pieces()
+        self.json_with_raw_parts()
     }
 
     /// Parses a type that keeps its parts as raw JSON. The caller must pass each part to [`check_items`] before parsing
     /// it.
-    pub fn json_in_pieces<'a, V: Deserialize<'a>>(&'a self) -> Result<V, Problem> {
+    pub fn json_with_raw_parts<'a, V: Deserialize<'a>>(&'a self) -> Result<V, Problem> {
         let text = self.text()?;
         // serde would also accept an array as the fields in order.
         if !text.trim_start().starts_with('{') {
@@ -103,8 +104,8 @@ impl Sent {
 
     fn add(&mut self, more: &[u8]) -> Result<(), Problem> {
         check_size((self.bytes.len() + more.len()) as u64)?;
-        let room = self.room.semaphore().clone().try_acquire_many_owned(more.len() as u32);
-        self.room.merge(room.map_err(|_| {
+        let permit = self.permit.semaphore().clone().try_acquire_many_owned(more.len() as u32);
+        self.permit.merge(permit.map_err(|_| {
             Problem::new(ErrorCode::Overloaded, "this node has reached its memory limit for buffered requests")
         })?);
         self.bytes.extend_from_slice(more);
@@ -138,9 +139,9 @@ fn check_size(bytes: u64) -> Result<(), Problem> {
 }
 
 /// The path parameters.
-pub(super) struct At<V>(pub V);
+pub(super) struct UrlPath<V>(pub V);
 
-impl<V: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for At<V> {
+impl<V: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for UrlPath<V> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
@@ -152,9 +153,9 @@ impl<V: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for At<V> {
 }
 
 /// The query parameters.
-pub(super) struct With<V>(pub V);
+pub(super) struct UrlQuery<V>(pub V);
 
-impl<V: DeserializeOwned, S: Sync> FromRequestParts<S> for With<V> {
+impl<V: DeserializeOwned, S: Sync> FromRequestParts<S> for UrlQuery<V> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
@@ -178,27 +179,27 @@ pub(super) fn accepts(headers: &HeaderMap, name: impl AsHeaderName, wanted: &str
 }
 
 /// Formats a hash as an `ETag`.
-pub(super) fn tag(hash: u64) -> String {
+pub(super) fn format_etag(hash: u64) -> String {
     format!("\"{hash:016x}\"")
 }
 
 /// Whether `If-Match` or `If-None-Match` lists a tag. Weak tags match too, because proxies weaken the tag when they
 /// compress a response.
-pub(super) fn has_tag(list: &HeaderValue, tag: &str) -> bool {
+pub(super) fn matches_etag(list: &HeaderValue, tag: &str) -> bool {
     let mut all = list.to_str().unwrap_or_default().split(',').map(|one| one.trim().trim_start_matches("W/"));
     all.any(|one| one == "*" || one.trim_matches('"') == tag.trim_matches('"'))
 }
 
 /// Encodes a cursor or position as an opaque string for callers.
-pub(super) fn seal(value: &impl Wire) -> String {
+pub(super) fn encode_token(value: &impl Wire) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(value.to_bytes())
 }
 
-pub(super) fn unseal<V: Wire>(name: &str, text: Option<&str>) -> Result<Option<V>, Problem> {
+pub(super) fn decode_token<V: Wire>(name: &str, text: Option<&str>) -> Result<Option<V>, Problem> {
     let value = |text| BASE64_URL_SAFE_NO_PAD.decode(text).ok().and_then(|bytes| V::from_bytes(&bytes).ok());
     text.map(|text| {
         value(text).ok_or_else(|| {
-            Problem::unfit(format!("{name} is invalid; pass the value from an earlier response unchanged"))
+            Problem::invalid(format!("{name} is invalid; pass the value from an earlier response unchanged"))
         })
     })
     .transpose()

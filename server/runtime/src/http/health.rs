@@ -19,35 +19,35 @@ use stoa_node::metrics::register;
 use stoa_protocol::traffic::DURATIONS_S;
 use stoa_protocol::{ClusterId, ErrorCode, NodeId};
 
-use super::auth::{Asker, names_this_machine};
+use super::auth::{ApiCaller, is_local_host};
 use super::metrics_filter::{hide_closed_projects, sees_all};
 use super::problem::Problem;
-use super::{Door, lock};
+use super::{ServerState, lock};
 
 /// The node counts as hung if its runtime does not run a new task within this time.
-const STIR_LIMIT: Duration = Duration::from_secs(5);
-const WELL: &str = "ok\n";
+const LIVENESS_LIMIT: Duration = Duration::from_secs(5);
+const OK_BODY: &str = "ok\n";
 
-pub(super) fn routes() -> Router<Arc<Door>> {
+pub(super) fn routes() -> Router<Arc<ServerState>> {
     Router::new()
         .route("/livez", get(live))
-        .route("/startupz", get(async |door: State<Arc<Door>>| door.inside().map(|_| WELL)))
+        .route("/startupz", get(async |server: State<Arc<ServerState>>| server.node().map(|_| OK_BODY)))
         .route("/readyz", get(readiness))
         .route("/metrics", get(metrics))
 }
 
-async fn live(State(door): State<Arc<Door>>) -> Result<&'static str, Problem> {
-    match door.inside.get() {
-        Some(inside) if !inside.stirs(STIR_LIMIT).await => {
+async fn live(State(server): State<Arc<ServerState>>) -> Result<&'static str, Problem> {
+    match server.node.get() {
+        Some(node) if !node.is_responsive(LIVENESS_LIMIT).await => {
             Err(Problem::new(ErrorCode::Halted, "the node's threads are unresponsive"))
         }
-        _ => Ok(WELL),
+        _ => Ok(OK_BODY),
     }
 }
 
-async fn readiness(State(door): State<Arc<Door>>) -> Result<Response, Problem> {
-    let body = ready(&door)?;
-    let own = instance(door.inside()?.state().map.cluster, door.config.node);
+async fn readiness(State(server): State<Arc<ServerState>>) -> Result<Response, Problem> {
+    let body = ready(&server)?;
+    let own = instance(server.node()?.state().map.cluster, server.config.node);
     Ok(([("stoa-instance", own)], body).into_response())
 }
 
@@ -57,38 +57,42 @@ pub(super) fn instance(cluster: ClusterId, node: NodeId) -> String {
     format!("{:016x}", u64::from_be_bytes(std::array::from_fn(|at| hash[at])))
 }
 
-pub(super) fn ready(door: &Door) -> Result<&'static str, Problem> {
-    let lack = if door.is_draining() { Some("it is shutting down".into()) } else { door.inside()?.host().lack() };
-    lack.map_or(Ok(WELL), |why| Err(Problem::new(ErrorCode::NotReady, format!("the node is not ready: {why}"))))
+pub(super) fn ready(server: &ServerState) -> Result<&'static str, Problem> {
+    let reason = if server.is_draining() {
+        Some("it is shutting down".into())
+    } else {
+        server.node()?.host().not_ready_reason()
+    };
+    reason.map_or(Ok(OK_BODY), |why| Err(Problem::new(ErrorCode::NotReady, format!("the node is not ready: {why}"))))
 }
 
 async fn metrics(
-    State(door): State<Arc<Door>>,
-    asker: Result<Asker, Problem>,
+    State(server): State<Arc<ServerState>>,
+    caller: Result<ApiCaller, Problem>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let is_open = door.http.open_metrics.unwrap_or(door.http.listen.ip().is_loopback() && names_this_machine(&headers));
-    let asker = if is_open { None } else { Some(asker?) };
-    let own = &door.metrics;
-    own.ready.set(ready(&door).is_ok().into());
-    own.connections.set(door.connections.count() as i64);
-    own.certificate_end.set(door.credentials.borrow().validity().1.0 / 1_000_000);
-    let mut all = match door.inside.get() {
-        Some(inside) => inside.metrics().await,
+    let is_open = server.http.open_metrics.unwrap_or(server.http.listen.ip().is_loopback() && is_local_host(&headers));
+    let caller = if is_open { None } else { Some(caller?) };
+    let own = &server.metrics;
+    own.ready.set(ready(&server).is_ok().into());
+    own.connections.set(server.connections.count() as i64);
+    own.certificate_expiry.set(server.credentials.borrow().validity().1.0 / 1_000_000);
+    let mut all = match server.node.get() {
+        Some(node) => node.metrics().await,
         None => Vec::new(),
     };
     all.extend(own.gather());
-    all.extend(connection_metrics(&door));
-    if let Some(asker) = asker.filter(|asker| !sees_all(&door.http, &asker.who)) {
-        hide_closed_projects(&mut all, &asker.inside().state().catalog, &asker.who);
+    all.extend(connection_metrics(&server));
+    if let Some(caller) = caller.filter(|caller| !sees_all(&server.http, &caller.who)) {
+        hide_closed_projects(&mut all, &caller.node().state().catalog, &caller.who);
     }
     let text = TextEncoder.encode_to_string(&all).expect("a registry gives no empty family");
     Ok(([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response())
 }
 
-fn connection_metrics(door: &Door) -> Vec<MetricFamily> {
-    let (registry, http) = (Registry::new(), &door.connections);
-    let native = door.inside.get().map(|inside| inside.native.connection_stats()).unwrap_or_default();
+fn connection_metrics(server: &ServerState) -> Vec<MetricFamily> {
+    let (registry, http) = (Registry::new(), &server.connections);
+    let native = server.node.get().map(|node| node.native.connection_stats()).unwrap_or_default();
     let gauge = |name: &str, help: &str| register(&registry, IntGauge::new(name, help));
     gauge("stoa_native_connections", "Number of open client connections on the native port.").set(native.open as i64);
     let limits = Opts::new(
@@ -114,7 +118,7 @@ fn connection_metrics(door: &Door) -> Vec<MetricFamily> {
     registry.gather()
 }
 
-/// What one thread has counted since the last scrape, by status and route.
+/// The requests that one thread has counted since the last scrape, by status and route.
 type Pending = BTreeMap<StatusCode, BTreeMap<String, (LocalIntCounter, LocalHistogram)>>;
 
 pub(super) struct HttpMetrics {
@@ -124,7 +128,7 @@ pub(super) struct HttpMetrics {
     durations: HistogramVec,
     ready: IntGauge,
     connections: IntGauge,
-    certificate_end: IntGauge,
+    certificate_expiry: IntGauge,
 }
 
 impl Default for HttpMetrics {
@@ -141,7 +145,7 @@ impl Default for HttpMetrics {
             durations: register(&registry, HistogramVec::new(durations.buckets(DURATIONS_S.into()), &["route"])),
             ready: now("stoa_ready", "1 if the node is ready to serve requests, otherwise 0."),
             connections: now("stoa_http_connections", "Number of open HTTP connections."),
-            certificate_end: now(
+            certificate_expiry: now(
                 "stoa_certificate_expiry_timestamp_seconds",
                 "Earliest expiry time in the node's certificate chain, including its CA.",
             ),

@@ -16,10 +16,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-use super::Door;
-use super::connections::{Connection, Phase, Watched};
+use super::ServerState;
+use super::connections::{Connection, Phase, TrackedStream};
 use super::extract::BODY_BYTES_MAX;
-use super::middleware::Front;
+use super::middleware::Middleware;
 
 /// The size limit of a request line and its headers: twice the longest token.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -41,11 +41,11 @@ pub(super) fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-pub(super) async fn listen(listener: TcpListener, door: Arc<Door>) {
-    let (front, clock): (_, Arc<dyn Clock>) = (Arc::new(Front::new(door.clone())), Arc::new(RealClock));
+pub(super) async fn listen(listener: TcpListener, server: Arc<ServerState>) {
+    let (middleware, clock): (_, Arc<dyn Clock>) = (Arc::new(Middleware::new(server.clone())), Arc::new(RealClock));
     let accepting =
-        |of: &Credentials| door.http.has_tls().then(|| TlsAcceptor::from(Arc::new(https_config(of, &clock))));
-    let mut credentials = door.credentials.clone();
+        |of: &Credentials| server.http.has_tls().then(|| TlsAcceptor::from(Arc::new(https_config(of, &clock))));
+    let mut credentials = server.credentials.clone();
     let mut tls = accepting(&credentials.borrow_and_update());
     let mut seconds = tokio::time::interval(Duration::from_secs(1));
     seconds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -53,17 +53,17 @@ pub(super) async fn listen(listener: TcpListener, door: Arc<Door>) {
     loop {
         tokio::select! {
             biased;
-            () = door.connections.closed.notified() => return,
-            _ = seconds.tick() => door.connections.tick(),
+            () = server.connections.closed.notified() => return,
+            _ = seconds.tick() => server.connections.tick(),
             Ok(()) = credentials.changed() => tls = accepting(&credentials.borrow_and_update()),
             accepted = listener.accept() => match accepted {
                 Ok((socket, _)) => {
-                    let (connection, is_full) = door.connections.add().await;
+                    let (connection, is_full) = server.connections.add().await;
                     if is_full && warned_at.is_none_or(|at| clock.boot().since(at) >= WARNING_INTERVAL) {
                         warned_at = Some(clock.boot());
-                        tracing::warn!(target: "stoa::http::listen", "{}", door.connections.why_full());
+                        tracing::warn!(target: "stoa::http::listen", "{}", server.connections.limit_message());
                     }
-                    stoa_env::task::spawn_unwatched(serve(socket, tls.clone(), connection, front.clone()));
+                    stoa_env::task::spawn_unwatched(serve(socket, tls.clone(), connection, middleware.clone()));
                 }
                 Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
             },
@@ -71,27 +71,27 @@ pub(super) async fn listen(listener: TcpListener, door: Arc<Door>) {
     }
 }
 
-async fn serve(socket: TcpStream, tls: Option<TlsAcceptor>, connection: Arc<Connection>, front: Arc<Front>) {
+async fn serve(socket: TcpStream, tls: Option<TlsAcceptor>, connection: Arc<Connection>, middleware: Arc<Middleware>) {
     let work = async {
         socket.readable().await?;
-        Box::pin(begin(socket, tls, &connection, &front)).await
+        Box::pin(handshake(socket, tls, &connection, &middleware)).await
     };
     tokio::select! {
         biased;
         () = connection.end.notified() => {}
         _ended_or_logged = AssertUnwindSafe(work).catch_unwind() => {}
     }
-    front.door.connections.remove(&connection);
+    middleware.server.connections.remove(&connection);
 }
 
-async fn begin(
+async fn handshake(
     mut socket: TcpStream,
     tls: Option<TlsAcceptor>,
     connection: &Arc<Connection>,
-    front: &Front,
+    middleware: &Middleware,
 ) -> io::Result<()> {
     socket.set_nodelay(true)?;
-    let Some(tls) = tls else { return converse(socket, None, connection, front).await };
+    let Some(tls) = tls else { return serve_http(socket, None, connection, middleware).await };
     connection.enter(Phase::Head);
     let mut first = [0];
     socket.peek(&mut first).await?;
@@ -105,27 +105,27 @@ async fn begin(
         Some(PeerIdentity::Client(principal)) => Some(principal.into()),
         Some(PeerIdentity::Node(_)) | None => None,
     };
-    converse(stream, principal, connection, front).await
+    serve_http(stream, principal, connection, middleware).await
 }
 
-async fn converse(
+async fn serve_http(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     principal: Option<Arc<str>>,
     connection: &Arc<Connection>,
-    front: &Front,
+    middleware: &Middleware,
 ) -> io::Result<()> {
-    let answer = hyper::service::service_fn(|request| {
-        connection.enter(Phase::Answering);
-        front.answer(request, connection.clone(), principal.clone()).map(|answer| {
+    let service = hyper::service::service_fn(|request| {
+        connection.enter(Phase::Responding);
+        middleware.handle(request, connection.clone(), principal.clone()).map(|response| {
             connection.enter(Phase::Idle);
-            Ok::<_, Infallible>(answer)
+            Ok::<_, Infallible>(response)
         })
     });
-    let watched = TokioIo::new(Watched(&mut stream, connection));
-    let _callers_affair = http1::Builder::new()
+    let watched = TokioIo::new(TrackedStream(&mut stream, connection));
+    let _client_error = http1::Builder::new()
         .max_buf_size(HEAD_BYTES_MAX)
         .header_read_timeout(None)
-        .serve_connection(watched, answer)
+        .serve_connection(watched, service)
         .await;
     linger(stream).await
 }

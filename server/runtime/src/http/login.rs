@@ -18,34 +18,34 @@ use serde::Deserialize;
 use stoa_protocol::ErrorCode;
 use stoa_protocol::access::TOKEN_MARK;
 
-use super::extract::With;
+use super::extract::UrlQuery;
 use super::oidc_client::{OidcClient, Rejected};
 use super::problem::Problem;
-use super::sessions::{SECRET_LETTERS, cookie};
-use super::{Door, digest};
-use crate::blocking::apart;
+use super::sessions::{SECRET_LENGTH, cookie};
+use super::{ServerState, digest};
+use crate::blocking::run_on_thread;
 use crate::config::LoginConfig;
 
 /// The number of concurrent requests to the issuer. Each uses a thread.
-pub(super) const AT_ONCE_MAX: usize = 8;
+pub(super) const ISSUER_REQUESTS_MAX: usize = 8;
 const COOKIE: &str = "stoa_login";
 /// The lifetime of a login attempt, enough to enter a password and a second factor.
-const LASTS: Duration = Duration::from_mins(10);
+const LOGIN_TTL: Duration = Duration::from_mins(10);
 
-pub(super) fn routes() -> Router<Arc<Door>> {
-    Router::new().route("/login", get(begin)).route("/login/done", get(end))
+pub(super) fn routes() -> Router<Arc<ServerState>> {
+    Router::new().route("/login", get(start_login)).route("/login/done", get(finish_login))
 }
 
-async fn begin(State(door): State<Arc<Door>>, headers: HeaderMap) -> Result<Response, Problem> {
-    let secret = crate::api_key::letters(SECRET_LETTERS);
+async fn start_login(State(server): State<Arc<ServerState>>, headers: HeaderMap) -> Result<Response, Problem> {
+    let secret = crate::api_key::letters(SECRET_LENGTH);
     let challenge = challenge_of(&secret);
-    let url = at_issuer(&door, move |client| {
+    let url = call_issuer(&server, move |client| {
         let url = client.endpoint("authorization_endpoint")?;
         let query = form_urlencoded::Serializer::new(String::new())
             .extend_pairs([
                 ("response_type", "code"),
                 ("client_id", client.id()),
-                ("redirect_uri", &way_back(&client.login)),
+                ("redirect_uri", &redirect_uri(&client.login)),
                 ("scope", client.login.scope.as_deref().unwrap_or("openid email profile")),
                 ("state", &challenge),
                 ("code_challenge", &challenge),
@@ -54,13 +54,14 @@ async fn begin(State(door): State<Arc<Door>>, headers: HeaderMap) -> Result<Resp
             .finish();
         Ok(format!("{url}{}{query}", if url.query().is_some() { '&' } else { '?' }))
     });
-    let prefix = configured_prefix(&door);
-    let cookie = door.set_cookie(&format!("{COOKIE}={secret}; Path={prefix}/login; SameSite=Lax"), LASTS, &headers);
+    let prefix = configured_prefix(&server);
+    let cookie =
+        server.set_cookie(&format!("{COOKIE}={secret}; Path={prefix}/login; SameSite=Lax"), LOGIN_TTL, &headers);
     Ok(([(header::SET_COOKIE, cookie)], Redirect::to(&url.await?)).into_response())
 }
 
 #[derive(Deserialize)]
-struct Back {
+struct CallbackQuery {
     state: String,
     code: Option<String>,
     #[serde(default)]
@@ -68,34 +69,38 @@ struct Back {
     error_description: Option<String>,
 }
 
-async fn end(State(door): State<Arc<Door>>, With(back): With<Back>, headers: HeaderMap) -> Result<Response, Problem> {
-    let prefix = configured_prefix(&door);
-    let secret = cookie(&headers, COOKIE).filter(|secret| challenge_of(secret) == back.state).map(str::to_owned);
+async fn finish_login(
+    State(server): State<Arc<ServerState>>,
+    UrlQuery(callback): UrlQuery<CallbackQuery>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let prefix = configured_prefix(&server);
+    let secret = cookie(&headers, COOKIE).filter(|secret| challenge_of(secret) == callback.state).map(str::to_owned);
     let secret = secret.ok_or_else(|| {
-        Problem::unknown_caller(format!(
+        Problem::unauthenticated(format!(
             "this sign-in has expired or was not started here; start again at {prefix}/login"
         ))
     })?;
-    let code = back
-        .code
-        .ok_or_else(|| Problem::unknown_caller(Rejected::new(&back.error, back.error_description.as_deref())))?;
+    let code = callback.code.ok_or_else(|| {
+        Problem::unauthenticated(Rejected::new(&callback.error, callback.error_description.as_deref()))
+    })?;
     let exchange = move |client: &OidcClient| {
         client.tokens(&[
             ("grant_type", "authorization_code"),
             ("code", &code),
-            ("redirect_uri", &way_back(&client.login)),
+            ("redirect_uri", &redirect_uri(&client.login)),
             ("code_verifier", &secret),
         ])
     };
-    let tokens = at_issuer(&door, exchange).await?;
-    let session = door.sign_in(format!("{TOKEN_MARK}{}", tokens.id), tokens.refresh, &headers).await?;
-    let used = door.set_cookie(&format!("{COOKIE}=; Path={prefix}/login"), Duration::ZERO, &headers);
+    let tokens = call_issuer(&server, exchange).await?;
+    let session = server.sign_in(format!("{TOKEN_MARK}{}", tokens.id), tokens.refresh, &headers).await?;
+    let used = server.set_cookie(&format!("{COOKIE}=; Path={prefix}/login"), Duration::ZERO, &headers);
     let home = Redirect::to(&format!("{prefix}/"));
     Ok((AppendHeaders([(header::SET_COOKIE, session), (header::SET_COOKIE, used)]), home).into_response())
 }
 
-pub(super) async fn at_issuer<V: Send + 'static>(
-    door: &Door,
+pub(super) async fn call_issuer<V: Send + 'static>(
+    server: &ServerState,
     ask: impl FnOnce(&OidcClient) -> anyhow::Result<V> + Send + 'static,
 ) -> Result<V, Problem> {
     let none = || {
@@ -104,13 +109,14 @@ pub(super) async fn at_issuer<V: Send + 'static>(
             "`http.login` is not configured on this node; sign in with an API key or a token",
         )
     };
-    let (oidc, login) = door.config.oidc.clone().zip(door.http.login.clone()).ok_or_else(none)?;
-    let turn = door.logins.clone().acquire_owned().await;
-    let answer = apart("login", move || (OidcClient::discover(oidc, login).and_then(|client| ask(&client)), turn).0)
-        .await
-        .unwrap_or_else(|error| Err(error.into()));
+    let (oidc, login) = server.config.oidc.clone().zip(server.http.login.clone()).ok_or_else(none)?;
+    let permit = server.logins.clone().acquire_owned().await;
+    let answer =
+        run_on_thread("login", move || (OidcClient::discover(oidc, login).and_then(|client| ask(&client)), permit).0)
+            .await
+            .unwrap_or_else(|error| Err(error.into()));
     answer.map_err(|error| match error.is::<Rejected>() {
-        true => Problem::unknown_caller(error),
+        true => Problem::unauthenticated(error),
         false => Problem::new(ErrorCode::NotReady, format!("request to the issuer failed: {error:#}")),
     })
 }
@@ -120,11 +126,11 @@ fn challenge_of(secret: &str) -> String {
 }
 
 /// The path of `http.login.url`, without a trailing slash. The issuer redirects there, whatever a request header says.
-fn configured_prefix(door: &Door) -> String {
-    let url = door.http.login.as_ref().and_then(|login| login.url.0.parse::<Uri>().ok());
+fn configured_prefix(server: &ServerState) -> String {
+    let url = server.http.login.as_ref().and_then(|login| login.url.0.parse::<Uri>().ok());
     url.map(|url| url.path().trim_end_matches('/').to_owned()).unwrap_or_default()
 }
 
-fn way_back(login: &LoginConfig) -> String {
+fn redirect_uri(login: &LoginConfig) -> String {
     format!("{}/login/done", login.url.0)
 }

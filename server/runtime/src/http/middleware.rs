@@ -19,10 +19,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tower_service::Service;
 
 use super::connections::Connection;
-use super::extract::{accepts, has_tag, text};
+use super::extract::{accepts, matches_etag, text};
 use super::problem::Problem;
 use super::shedding::{self, Shedding};
-use super::{Door, api, console, health, login, openapi, rondb};
+use super::{ServerState, api, console, health, login, openapi, rondb};
 
 pub(super) const DEADLINE: &str = "stoa-deadline-ms";
 /// The default deadline, which outlasts an election and the change that waits for it.
@@ -30,7 +30,7 @@ const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
 /// Extra time after the deadline, so that a handler that enforces the deadline itself can return partial results.
 const GRACE: Duration = Duration::from_millis(20);
 /// Smaller responses fit in one packet, and are not compressed.
-const PACKED_BYTES_MIN: u64 = 1_400;
+const COMPRESSED_BYTES_MIN: u64 = 1_400;
 /// Smaller responses fit in the socket buffer, and do not count against the memory limit.
 const COUNTED_BYTES_MIN: u64 = 64 << 10;
 /// The memory limit for large responses that clients have not read yet: four of the largest size.
@@ -39,128 +39,137 @@ const ANSWERS_BYTES_MAX: usize = 128 << 20;
 const PREFIX_BYTES_MAX: usize = 256;
 
 /// The connection, timing and route of a request.
-pub(super) struct Call {
+pub(super) struct RequestContext {
     pub connection: Arc<Connection>,
     /// The principal in the connection's client certificate.
     pub principal: Option<Arc<str>>,
     /// The route pattern. It is set once an authenticated request reaches an API handler.
     pub route: OnceLock<MatchedPath>,
-    came: BootTime,
+    received_at: BootTime,
     deadline: Option<Duration>,
 }
 
-impl Call {
+impl RequestContext {
     /// The time until the caller's deadline, or `default` if the caller set none.
-    pub fn left(&self, default: Duration) -> Result<Duration, Problem> {
-        let left = self.deadline.map_or(default, |deadline| self.came.plus(deadline).since(RealClock.boot()));
-        if left.is_zero() { Err(late()) } else { Ok(left) }
+    pub fn time_left(&self, default: Duration) -> Result<Duration, Problem> {
+        let left = self.deadline.map_or(default, |deadline| self.received_at.plus(deadline).since(RealClock.boot()));
+        if left.is_zero() { Err(deadline_exceeded()) } else { Ok(left) }
     }
 }
 
-struct Counted {
+struct CountedBytes {
     bytes: Bytes,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for CountedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-pub(super) struct Front {
+pub(super) struct Middleware {
     answer_bytes: Arc<Semaphore>,
-    pub door: Arc<Door>,
+    pub server: Arc<ServerState>,
     router: Router,
     shedding: Shedding,
 }
 
-impl Front {
-    pub fn new(door: Arc<Door>) -> Self {
+impl Middleware {
+    pub fn new(server: Arc<ServerState>) -> Self {
         let (api, described) = api::routes().split_for_parts();
         let router = api
             .merge(openapi::routes(&described))
             .merge(health::routes())
             .merge(login::routes())
-            .merge(if door.http.rondb { rondb::routes() } else { Router::new() })
+            .merge(if server.http.rondb { rondb::routes() } else { Router::new() })
             .merge(console::routes());
         let wrong =
-            async || Problem::malformed("method not allowed for this path").with(StatusCode::METHOD_NOT_ALLOWED);
+            async || Problem::malformed("method not allowed for this path").with_status(StatusCode::METHOD_NOT_ALLOWED);
         let none = async |headers: HeaderMap| {
             let prefix = forwarded_prefix(&headers).unwrap_or_default();
             Problem::new(ErrorCode::NotFound, format!("path not found; see {prefix}/docs for the available endpoints"))
         };
         Self {
             answer_bytes: Arc::new(Semaphore::new(ANSWERS_BYTES_MAX)),
-            router: router.method_not_allowed_fallback(wrong).fallback(none).with_state(door.clone()),
-            door,
+            router: router.method_not_allowed_fallback(wrong).fallback(none).with_state(server.clone()),
+            server,
             shedding: Shedding::default(),
         }
     }
 
-    pub async fn answer(
+    pub async fn handle(
         &self,
         mut request: Request<Incoming>,
         connection: Arc<Connection>,
         principal: Option<Arc<str>>,
     ) -> Response {
         let (method, headers) = (request.method().clone(), request.headers());
-        let takes_gzip = accepts(headers, header::ACCEPT_ENCODING, "gzip");
+        let accepts_gzip = accepts(headers, header::ACCEPT_ENCODING, "gzip");
         let known = headers.get(header::IF_NONE_MATCH).filter(|_| method.is_safe()).cloned();
         let checked = if method.is_safe() { Ok(()) } else { check_site(headers) }.and_then(|()| deadline(headers));
         let deadline = *checked.as_ref().unwrap_or(&None);
-        let call = Arc::new(Call { connection, principal, route: OnceLock::new(), came: RealClock.boot(), deadline });
+        let context = Arc::new(RequestContext {
+            connection,
+            principal,
+            route: OnceLock::new(),
+            received_at: RealClock.boot(),
+            deadline,
+        });
         let span = self.span(&request);
-        request.extensions_mut().insert(call.clone());
+        request.extensions_mut().insert(context.clone());
         let handled = async {
             checked?;
-            let on_wait = |waited| self.door.inside.get().into_iter().for_each(|of| of.host().note_read_delay(waited));
+            let on_wait = |waited| self.server.node.get().into_iter().for_each(|of| of.host().note_read_delay(waited));
             if shedding::is_read(request.uri().path())
-                && !self.shedding.admit(deadline.unwrap_or(api::read::DEADLINE_DEFAULT), call.came, on_wait).await
+                && !self
+                    .shedding
+                    .admit(deadline.unwrap_or(api::read::DEADLINE_DEFAULT), context.received_at, on_wait)
+                    .await
             {
-                self.door.inside()?.host().count_shed_read();
+                self.server.node()?.host().count_shed_read();
                 return Ok(Box::pin(shedding::refuse(request)).await);
             }
-            let Ok(answer) =
+            let Ok(response) =
                 tokio::time::timeout(deadline.unwrap_or(DEADLINE_DEFAULT) + GRACE, self.router.clone().call(request))
                     .await
-                    .map_err(|_| late())?;
-            Ok::<_, Problem>(answer)
+                    .map_err(|_| deadline_exceeded())?;
+            Ok::<_, Problem>(response)
         };
-        let mut answer = match &span {
+        let mut response = match &span {
             Some(span) => Box::pin(span.within().over(handled)).await.into_response(),
             None => handled.await.into_response(),
         };
-        if known.zip(text(answer.headers(), header::ETAG)).is_some_and(|(known, tag)| has_tag(&known, tag)) {
-            (*answer.status_mut(), *answer.body_mut()) = (StatusCode::NOT_MODIFIED, Body::empty());
-            answer.headers_mut().remove(header::CONTENT_LENGTH);
+        if known.zip(text(response.headers(), header::ETAG)).is_some_and(|(known, tag)| matches_etag(&known, tag)) {
+            (*response.status_mut(), *response.body_mut()) = (StatusCode::NOT_MODIFIED, Body::empty());
+            response.headers_mut().remove(header::CONTENT_LENGTH);
         }
-        if answer.body().size_hint().lower() >= PACKED_BYTES_MIN
-            && text(answer.headers(), header::CONTENT_TYPE) != Some(api::ARROW)
+        if response.body().size_hint().lower() >= COMPRESSED_BYTES_MIN
+            && text(response.headers(), header::CONTENT_TYPE) != Some(api::ARROW)
         {
-            set(answer.headers_mut(), header::VARY, "accept-encoding");
-            answer = if takes_gzip { Box::pin(pack(answer)).await } else { answer };
+            set(response.headers_mut(), header::VARY, "accept-encoding");
+            response = if accepts_gzip { Box::pin(compress(response)).await } else { response };
         }
-        if answer.body().size_hint().lower() > COUNTED_BYTES_MIN {
-            answer = Box::pin(self.count(answer)).await.into_response();
+        if response.body().size_hint().lower() > COUNTED_BYTES_MIN {
+            response = Box::pin(self.count(response)).await.into_response();
         }
-        self.guard(answer.headers_mut());
-        if call.connection.is_refused() {
-            set(answer.headers_mut(), header::CONNECTION, "close");
+        self.set_default_headers(response.headers_mut());
+        if context.connection.is_refused() {
+            set(response.headers_mut(), header::CONNECTION, "close");
         }
-        let (route, status) = (call.route.get().map_or("other", MatchedPath::as_str), answer.status());
-        self.door.metrics.count(route, status, RealClock.boot().since(call.came));
+        let (route, status) = (context.route.get().map_or("other", MatchedPath::as_str), response.status());
+        self.server.metrics.count(route, status, RealClock.boot().since(context.received_at));
         if let Some(mut span) = span {
-            span.name = call.route.get().map_or_else(|| "HTTP".into(), |_| format!("{method} {route}"));
+            span.name = context.route.get().map_or_else(|| "HTTP".into(), |_| format!("{method} {route}"));
             span.attributes = vec![("http.route", route.into()), ("http.response.status_code", status.as_str().into())];
             span.error = status.is_server_error().then(|| status.to_string());
         }
-        answer
+        response
     }
 
     fn span(&self, request: &Request<Incoming>) -> Option<Box<Span>> {
-        let one_in = self.door.config.traces.as_ref().filter(|_| is_traced(request.uri().path()))?.one_in;
-        let sink = self.door.inside.get()?.host().spans()?.clone();
+        let one_in = self.server.config.traces.as_ref().filter(|_| is_traced(request.uri().path()))?.one_in;
+        let sink = self.server.node.get()?.host().spans()?.clone();
         let trace = match text(request.headers(), "traceparent") {
             Some(header) => Trace::of_header(header, sink)?,
             None if one_in > 0 && OsEntropy.next_u64().is_multiple_of(one_in) => {
@@ -172,21 +181,21 @@ impl Front {
     }
 
     /// Counts a response against the memory limit until its last byte is sent.
-    async fn count(&self, answer: Response) -> Result<Response, Problem> {
-        let (parts, body) = answer.into_parts();
+    async fn count(&self, response: Response) -> Result<Response, Problem> {
+        let (parts, body) = response.into_parts();
         let bytes = axum::body::to_bytes(body, usize::MAX).await.expect("answers are whole in memory");
-        let room = self.answer_bytes.clone().try_acquire_many_owned(bytes.len().min(ANSWERS_BYTES_MAX) as u32);
-        let room = room.map_err(|_| {
+        let permit = self.answer_bytes.clone().try_acquire_many_owned(bytes.len().min(ANSWERS_BYTES_MAX) as u32);
+        let permit = permit.map_err(|_| {
             Problem::new(ErrorCode::Overloaded, "this node has reached its memory limit for buffered responses")
         })?;
-        Ok(Response::from_parts(parts, Bytes::from_owner(Counted { bytes, _room: room }).into()))
+        Ok(Response::from_parts(parts, Bytes::from_owner(CountedBytes { bytes, _permit: permit }).into()))
     }
 
-    fn guard(&self, headers: &mut HeaderMap) {
+    fn set_default_headers(&self, headers: &mut HeaderMap) {
         set(headers, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
         set(headers, header::CACHE_CONTROL, "no-store");
         set(headers, header::CONTENT_SECURITY_POLICY, "default-src 'none'; frame-ancestors 'none'");
-        if self.door.is_draining() {
+        if self.server.is_draining() {
             set(headers, header::CONNECTION, "close");
         }
     }
@@ -202,7 +211,7 @@ fn set(headers: &mut HeaderMap, name: HeaderName, value: &'static str) {
     headers.entry(name).or_insert(HeaderValue::from_static(value));
 }
 
-fn late() -> Problem {
+fn deadline_exceeded() -> Problem {
     Problem::new(
         ErrorCode::DeadlineExceeded,
         "deadline exceeded; any requested change may or may not have been applied",
@@ -248,14 +257,14 @@ fn check_site(headers: &HeaderMap) -> Result<(), Problem> {
     if is_own { Ok(()) } else { Err(Problem::new(ErrorCode::Forbidden, "cross-site requests are not allowed")) }
 }
 
-async fn pack(answer: Response) -> Response {
-    let (mut parts, body) = answer.into_parts();
-    let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+async fn compress(response: Response) -> Response {
+    let (mut parts, body) = response.into_parts();
+    let mut compressed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     for piece in axum::body::to_bytes(body, usize::MAX).await.expect("answers are whole in memory").chunks(128 << 10) {
-        packed.write_all(piece).expect("it goes into memory");
+        compressed.write_all(piece).expect("it goes into memory");
         tokio::task::yield_now().await;
     }
     parts.headers.remove(header::CONTENT_LENGTH);
     set(&mut parts.headers, header::CONTENT_ENCODING, "gzip");
-    Response::from_parts(parts, packed.finish().expect("it goes into memory").into())
+    Response::from_parts(parts, compressed.finish().expect("it goes into memory").into())
 }

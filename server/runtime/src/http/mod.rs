@@ -50,36 +50,36 @@ use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, watch};
 
 use crate::config::{Config, HttpConfig};
-use node_handle::Inside;
+use node_handle::NodeHandle;
 use problem::Problem;
 
 /// How long shutdown waits for requests in progress.
 const FINISH_LIMIT: Duration = Duration::from_secs(2);
 
 /// A running HTTP server. Dropping it closes the port.
-pub struct Port {
-    door: Arc<Door>,
+pub struct HttpServer {
+    state: Arc<ServerState>,
     addr: SocketAddr,
     runtime: Option<Runtime>,
 }
 
 /// The state that all requests share.
-struct Door {
+struct ServerState {
     config: Config,
     http: HttpConfig,
     credentials: watch::Receiver<Credentials>,
     /// Set once the node has started.
-    inside: OnceLock<Inside>,
+    node: OnceLock<NodeHandle>,
     is_draining: AtomicBool,
     connections: connections::Connections,
-    visitors: auth::Visitors,
+    identities: auth::IdentityCache,
     sessions: sessions::Sessions,
     logins: Arc<Semaphore>,
     body_bytes: Arc<Semaphore>,
     metrics: health::HttpMetrics,
 }
 
-impl Port {
+impl HttpServer {
     /// Opens the port. Call this before starting the node, which can be slow, so that probes get a response meanwhile.
     pub fn open(
         config: &Config,
@@ -87,16 +87,16 @@ impl Port {
         connections_max: usize,
         credentials: watch::Receiver<Credentials>,
     ) -> anyhow::Result<Self> {
-        let door = Arc::new(Door {
+        let state = Arc::new(ServerState {
             config: config.clone(),
             http: http.clone(),
             credentials,
-            inside: OnceLock::new(),
+            node: OnceLock::new(),
             is_draining: AtomicBool::new(false),
             connections: connections::Connections::new(connections_max, Descriptors::of_process()),
-            visitors: Default::default(),
+            identities: Default::default(),
             sessions: Default::default(),
-            logins: Arc::new(Semaphore::new(login::AT_ONCE_MAX)),
+            logins: Arc::new(Semaphore::new(login::ISSUER_REQUESTS_MAX)),
             body_bytes: Arc::new(Semaphore::new(extract::BODIES_BYTES_MAX)),
             metrics: Default::default(),
         });
@@ -110,48 +110,48 @@ impl Port {
             .enable_all()
             .build()?;
         let handle = runtime.handle().clone();
-        let mut port = Self { door: door.clone(), addr: http.listen, runtime: Some(runtime) };
-        let _inside = handle.enter();
+        let mut server = Self { state: state.clone(), addr: http.listen, runtime: Some(runtime) };
+        let _runtime_guard = handle.enter();
         let listener =
             listen::bind(http.listen).with_context(|| format!("http.listen: cannot listen on {}", http.listen))?;
-        port.addr = listener.local_addr()?;
-        stoa_env::spawn("listen for HTTP", listen::listen(listener, door));
-        tracing::info!(target: "stoa::http", "the HTTP port is open at {}", port.url());
-        Ok(port)
+        server.addr = listener.local_addr()?;
+        stoa_env::spawn("listen for HTTP", listen::listen(listener, state));
+        tracing::info!(target: "stoa::http", "the HTTP port is open at {}", server.url());
+        Ok(server)
     }
 
     /// The server's base URL.
     pub fn url(&self) -> String {
-        format!("{}://{}", if self.door.http.has_tls() { "https" } else { "http" }, self.addr)
+        format!("{}://{}", if self.state.http.has_tls() { "https" } else { "http" }, self.addr)
     }
 
     /// Starts serving requests for `node`. Must be called on the node's runtime.
     pub fn serve<T: Transport>(&self, node: Arc<Node<RealDisk, T>>, native: RealTransport) -> anyhow::Result<()> {
-        let of_node = tokio::runtime::Handle::current();
-        let _inside = self.runtime.as_ref().map(Runtime::enter);
-        let inside = Inside::new(node, native, of_node, self.door.credentials.clone())?;
-        assert!(self.door.inside.set(inside).is_ok(), "a port has one node");
+        let node_runtime = tokio::runtime::Handle::current();
+        let _runtime_guard = self.runtime.as_ref().map(Runtime::enter);
+        let node = NodeHandle::new(node, native, node_runtime, self.state.credentials.clone())?;
+        assert!(self.state.node.set(node).is_ok(), "a port has one node");
         Ok(())
     }
 
     /// Reports that the node is not ready, keeps serving until load balancers have noticed, and then finishes the
     /// requests in progress.
     pub async fn drain(&self) {
-        self.door.is_draining.store(true, Ordering::Relaxed);
-        tokio::time::sleep(Duration::from_secs(self.door.http.drain_s.into())).await;
-        let _cut_off = tokio::time::timeout(FINISH_LIMIT, self.door.connections.finish()).await;
+        self.state.is_draining.store(true, Ordering::Relaxed);
+        tokio::time::sleep(Duration::from_secs(self.state.http.drain_s.into())).await;
+        let _cut_off = tokio::time::timeout(FINISH_LIMIT, self.state.connections.finish()).await;
     }
 }
 
-impl Drop for Port {
+impl Drop for HttpServer {
     fn drop(&mut self) {
         self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
     }
 }
 
-impl Door {
-    fn inside(&self) -> Result<&Inside, Problem> {
-        self.inside.get().ok_or_else(|| Problem::new(ErrorCode::NotReady, "the node is starting"))
+impl ServerState {
+    fn node(&self) -> Result<&NodeHandle, Problem> {
+        self.node.get().ok_or_else(|| Problem::new(ErrorCode::NotReady, "the node is starting"))
     }
 
     fn is_draining(&self) -> bool {

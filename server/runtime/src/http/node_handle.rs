@@ -39,10 +39,10 @@ pub(super) trait Host: Send + Sync {
     fn subscribe(&self) -> watch::Receiver<Arc<RootState>>;
     /// Authenticates a caller, and audits a rejection.
     fn who(&self, caller: &Caller) -> Result<Who, ErrorBody>;
-    fn at_once(&self, request: &Bytes) -> Option<Bytes>;
+    fn try_fast_path(&self, request: &Bytes) -> Option<Bytes>;
     fn answer(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Bytes>;
     fn data_health(self: Arc<Self>) -> BoxFuture<'static, Vec<MetricFamily>>;
-    fn lack(&self) -> Option<String>;
+    fn not_ready_reason(&self) -> Option<String>;
     fn wait_for_time(&self, limit: Duration) -> BoxFuture<'_, Result<i64, ErrorBody>>;
     fn metrics(&self) -> BoxFuture<'_, Vec<MetricFamily>>;
     fn spans(&self) -> Option<&SpanSink>;
@@ -71,7 +71,7 @@ impl<T: Transport> Host for Node<RealDisk, T> {
         })
     }
 
-    fn at_once(&self, request: &Bytes) -> Option<Bytes> {
+    fn try_fast_path(&self, request: &Bytes) -> Option<Bytes> {
         self.answer_now(&PeerIdentity::Node(Node::info(self).id.0), request, Duration::ZERO)
     }
 
@@ -103,7 +103,7 @@ impl<T: Transport> Host for Node<RealDisk, T> {
         self.zone_aliases.get()
     }
 
-    fn lack(&self) -> Option<String> {
+    fn not_ready_reason(&self) -> Option<String> {
         Node::lack(self)
     }
 
@@ -123,30 +123,30 @@ impl<T: Transport> Host for Node<RealDisk, T> {
 
 /// Calls this node in-process, and other nodes over connections that replication does not share.
 #[derive(Clone)]
-pub(super) struct Way {
+pub(super) struct ProxyTransport {
     host: Arc<dyn Host>,
-    of_node: Handle,
+    node_runtime: Handle,
     others: RealTransport,
     /// Whether it leads to another cluster, whose node IDs have nothing to do with this node's.
     is_foreign: bool,
 }
 
-impl Way {
+impl ProxyTransport {
     fn is_this_node(&self, to: Peer) -> bool {
         !self.is_foreign && to.node.is_none_or(|node| node == self.host.info().id.0)
     }
 }
 
-impl Transport for Way {
+impl Transport for ProxyTransport {
     async fn call(&self, to: Peer, channel: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
         if !self.is_this_node(to) {
             return Box::pin(self.others.call(to, channel, request, limit)).await;
         }
-        if let Some(answer) = self.host.at_once(&request) {
+        if let Some(answer) = self.host.try_fast_path(&request) {
             return Ok(answer);
         }
         // The task continues if the caller disconnects, because it may be partway through a side effect.
-        let answer = tokio::time::timeout(limit, self.of_node.spawn(self.host.clone().answer(request))).await;
+        let answer = tokio::time::timeout(limit, self.node_runtime.spawn(self.host.clone().answer(request))).await;
         let answer = answer.map_err(|_| TransportError::TimedOut { addr: to.addr, limit })?;
         answer.map_err(|error| TransportError::Broken { addr: to.addr, reason: error.to_string() })
     }
@@ -179,21 +179,21 @@ impl Transport for Way {
     }
 }
 
-pub(super) struct Inside {
-    way: Way,
+pub(super) struct NodeHandle {
+    transport: ProxyTransport,
     /// Has a node's permissions, so it must never leave this file.
-    client: OnceCell<Client<Way>>,
+    client: OnceCell<Client<ProxyTransport>>,
     /// One fork of the client per thread, for reading views.
-    readers: Sharded<Client<Way>>,
+    readers: Sharded<Client<ProxyTransport>>,
     /// The transport that serves the native protocol.
     pub native: RealTransport,
 }
 
-impl Inside {
+impl NodeHandle {
     pub fn new(
         host: Arc<dyn Host>,
         native: RealTransport,
-        of_node: Handle,
+        node_runtime: Handle,
         mut credentials: watch::Receiver<Credentials>,
     ) -> anyhow::Result<Self> {
         let others = RealTransport::client_only(credentials.borrow_and_update().clone(), QuicOptions::default())?;
@@ -204,7 +204,7 @@ impl Inside {
             }
         });
         Ok(Self {
-            way: Way { host, of_node, others, is_foreign: false },
+            transport: ProxyTransport { host, node_runtime, others, is_foreign: false },
             client: OnceCell::new(),
             readers: Sharded::default(),
             native,
@@ -212,7 +212,7 @@ impl Inside {
     }
 
     pub fn host(&self) -> &dyn Host {
-        &*self.way.host
+        &*self.transport.host
     }
 
     pub fn state(&self) -> Arc<RootState> {
@@ -221,16 +221,20 @@ impl Inside {
 
     /// All metrics of the node. Data health calls other nodes, so it runs on the node's own threads.
     pub async fn metrics(&self) -> Vec<MetricFamily> {
-        let health = tokio::time::timeout(HEALTH_LIMIT, self.way.of_node.spawn(self.way.host.clone().data_health()));
+        let health = tokio::time::timeout(
+            HEALTH_LIMIT,
+            self.transport.node_runtime.spawn(self.transport.host.clone().data_health()),
+        );
         let (mut all, health) = futures_util::future::join(self.host().metrics(), health).await;
         all.extend(health.into_iter().flatten().flatten());
         all
     }
 
     /// Waits briefly until this node's copy of the metadata satisfies `condition`.
-    pub async fn wait_until(&self, is_so: impl Fn(&RootState) -> bool) {
-        let _behind =
-            tokio::time::timeout(CATCH_UP_LIMIT, self.host().subscribe().wait_for(|state| is_so(state))).await.is_err();
+    pub async fn wait_until(&self, condition: impl Fn(&RootState) -> bool) {
+        let _behind = tokio::time::timeout(CATCH_UP_LIMIT, self.host().subscribe().wait_for(|state| condition(state)))
+            .await
+            .is_err();
     }
 
     /// Waits briefly for a metadata version, so that a caller sees its own change on this node.
@@ -239,12 +243,12 @@ impl Inside {
     }
 
     /// Whether the node's runtime runs a new task within `limit`.
-    pub async fn stirs(&self, limit: Duration) -> bool {
-        matches!(tokio::time::timeout(limit, self.way.of_node.spawn(async {})).await, Ok(Ok(())))
+    pub async fn is_responsive(&self, limit: Duration) -> bool {
+        matches!(tokio::time::timeout(limit, self.transport.node_runtime.spawn(async {})).await, Ok(Ok(())))
     }
 
     /// A client with the permissions of `caller` and this node's cluster map.
-    pub async fn client(&self, caller: Caller) -> Result<Client<Way>, Problem> {
+    pub async fn client(&self, caller: Caller) -> Result<Client<ProxyTransport>, Problem> {
         assert!(!caller.principal.is_empty(), "who names nobody has the rights of a node");
         let (me, state) = (self.host().info(), self.state());
         if state.map.sets.is_empty() {
@@ -252,7 +256,7 @@ impl Inside {
         }
         let connect = || {
             Client::with(
-                self.way.clone(),
+                self.transport.clone(),
                 vec![me.addr],
                 &me.zone,
                 Caller::default(),
@@ -269,7 +273,7 @@ impl Inside {
     }
 
     /// As [`client`](Self::client), which must have succeeded, but with this thread's own routing state.
-    pub fn reader(&self, caller: Caller) -> Client<Way> {
+    pub fn reader(&self, caller: Caller) -> Client<ProxyTransport> {
         assert!(!caller.principal.is_empty(), "who names nobody has the rights of a node");
         let reader = self.readers.local_or(|| self.client.get().expect("the caller has a client").fork());
         let state = self.state();

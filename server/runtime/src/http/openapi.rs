@@ -11,9 +11,9 @@ use stoa_protocol::limits::DEADLINE_US_MAX;
 use utoipa::PartialSchema;
 use utoipa::openapi::OpenApi;
 
-use super::Door;
+use super::ServerState;
 use super::middleware::forwarded_prefix;
-use super::problem::{PROBLEM_JSON, Told};
+use super::problem::{PROBLEM_JSON, ProblemDetails};
 
 const PROBLEMS: [(&str, &str); 13] = [
     ("400", "Malformed request"),
@@ -31,7 +31,7 @@ const PROBLEMS: [(&str, &str); 13] = [
     ("504", "Deadline exceeded"),
 ];
 
-pub(super) fn routes(api: &OpenApi) -> Router<Arc<Door>> {
+pub(super) fn routes(api: &OpenApi) -> Router<Arc<ServerState>> {
     let document = Bytes::from(describe(api).to_string());
     let serve = move |headers: HeaderMap| async move {
         // `servers` defaults to `/`. It is spliced in after the opening brace to avoid serializing per request.
@@ -57,7 +57,7 @@ fn describe(api: &OpenApi) -> Value {
     let bearer =
         json!({"type": "http", "scheme": "bearer", "description": "A project API key or an OpenID Connect token."});
     all["components"]["securitySchemes"]["bearer"] = bearer;
-    all["components"]["schemas"]["Problem"] = json!(Told::schema());
+    all["components"]["schemas"]["Problem"] = json!(ProblemDetails::schema());
     flatten(&mut all["components"]["schemas"]["SourceSummary"]);
     flatten(&mut all["components"]["schemas"]["FeatureStatistics"]);
     let deadline = json!({

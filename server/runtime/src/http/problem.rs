@@ -19,7 +19,7 @@ pub(super) struct Problem {
 /// Problem details (RFC 9457).
 #[derive(Serialize, ToSchema)]
 #[schema(as = Problem)]
-pub(super) struct Told {
+pub(super) struct ProblemDetails {
     /// `urn:stoa:error:` followed by the error code.
     r#type: String,
     title: &'static str,
@@ -46,18 +46,18 @@ impl Problem {
     /// Status 400, for a request that violates the OpenAPI schema. A well-formed request that does not match the
     /// catalog gets 422.
     pub fn malformed(message: impl ToString) -> Self {
-        Self::unfit(message).with(StatusCode::BAD_REQUEST)
+        Self::invalid(message).with_status(StatusCode::BAD_REQUEST)
     }
 
-    pub fn unfit(message: impl ToString) -> Self {
+    pub fn invalid(message: impl ToString) -> Self {
         Self::new(ErrorCode::BadRequest, message)
     }
 
-    pub fn unknown_caller(message: impl ToString) -> Self {
-        Self::new(ErrorCode::Forbidden, message).with(StatusCode::UNAUTHORIZED)
+    pub fn unauthenticated(message: impl ToString) -> Self {
+        Self::new(ErrorCode::Forbidden, message).with_status(StatusCode::UNAUTHORIZED)
     }
 
-    pub fn with(self, status: StatusCode) -> Self {
+    pub fn with_status(self, status: StatusCode) -> Self {
         Self { status, ..self }
     }
 }
@@ -65,7 +65,7 @@ impl Problem {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let Self { status, error: ErrorBody { code, message, retry_after_ms, .. }, may_have_written } = self;
-        let told = Told {
+        let details = ProblemDetails {
             r#type: format!("urn:stoa:error:{code:?}"),
             title: status.canonical_reason().unwrap_or_default(),
             status: status.as_u16(),
@@ -75,14 +75,14 @@ impl IntoResponse for Problem {
             retry_after_ms,
             may_have_written,
         };
-        let mut answer = (status, [(header::CONTENT_TYPE, PROBLEM_JSON)], axum::Json(told)).into_response();
-        answer.headers_mut().extend(match status.as_u16() {
+        let mut response = (status, [(header::CONTENT_TYPE, PROBLEM_JSON)], axum::Json(details)).into_response();
+        response.headers_mut().extend(match status.as_u16() {
             401 => Some((header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))),
             408 | 413 => Some((header::CONNECTION, HeaderValue::from_static("close"))),
             429 | 503 => Some((header::RETRY_AFTER, retry_after_ms.div_ceil(1_000).max(1).into())),
             _ => None,
         });
-        answer
+        response
     }
 }
 
@@ -106,7 +106,7 @@ impl From<ErrorBody> for Problem {
 
 impl From<DecodeError> for Problem {
     fn from(error: DecodeError) -> Self {
-        Self::unfit(error)
+        Self::invalid(error)
     }
 }
 
@@ -129,7 +129,7 @@ impl From<ReadError> for Problem {
             ReadError::Rejected { error, .. } => error.into(),
             ReadError::Unreachable { last, .. } => last.to_body().into(),
             ReadError::Overloaded { .. } => Self::new(ErrorCode::Overloaded, error),
-            _ => Self::unfit(error),
+            _ => Self::invalid(error),
         }
     }
 }
@@ -142,7 +142,7 @@ impl From<WriteError> for Problem {
             WriteError::Rejected(last) | WriteError::NotTaken { last, .. } => last.to_body().into(),
             WriteError::OutcomeUnknown { .. } => Self::new(ErrorCode::OutcomeUnknown, error),
             WriteError::Overloaded { .. } => Self::new(ErrorCode::Overloaded, error),
-            _ if error.class() == ErrorClass::Reject => Self::unfit(error),
+            _ if error.class() == ErrorClass::Reject => Self::invalid(error),
             _ => Self::new(ErrorCode::NotReady, error),
         }
     }
@@ -153,7 +153,7 @@ impl From<AdminError> for Problem {
         match error {
             AdminError::Rejected { error: last, .. } | AdminError::NotDone { last, .. } => last.to_body().into(),
             AdminError::NoNode { .. } => Self::new(ErrorCode::NotFound, error),
-            _ => Self::unfit(error),
+            _ => Self::invalid(error),
         }
     }
 }

@@ -8,8 +8,8 @@ use stoa_protocol::ErrorCode;
 use stoa_protocol::access::TOKEN_MARK;
 use tokio::sync::{Mutex, oneshot};
 
-use super::Door;
-use super::login::at_issuer;
+use super::ServerState;
+use super::login::call_issuer;
 use super::problem::Problem;
 
 /// Concurrent requests share one renewal, because many issuers accept a refresh token only once.
@@ -28,31 +28,32 @@ impl SessionToken {
     }
 
     /// The current key or token. Nodes accept a token for 30 s after it expires, which covers the request.
-    pub async fn principal(self, door: &Arc<Door>) -> Result<String, Problem> {
+    pub async fn principal(self, server: &Arc<ServerState>) -> Result<String, Problem> {
         let mut state = self.0.lock_owned().await;
         let Some(refresh_token) = state.refresh_token.clone().filter(|_| has_expired(&state.principal)) else {
             return Ok(state.principal.clone());
         };
         // In its own task, so that a cancelled request does not lose the next refresh token.
-        let (door, (send, receive)) = (door.clone(), oneshot::channel());
+        let (server, (send, receive)) = (server.clone(), oneshot::channel());
         stoa_env::spawn("renew a session", async move {
-            let _cancelled = send.send(state.renew(&door, refresh_token).await);
+            let _cancelled = send.send(state.renew(&server, refresh_token).await);
         });
         receive.await.map_err(|_| Problem::new(ErrorCode::NotReady, "the node is shutting down"))?
     }
 }
 
 impl State {
-    async fn renew(&mut self, door: &Door, token: String) -> Result<String, Problem> {
-        let tokens =
-            at_issuer(door, move |client| client.tokens(&[("grant_type", "refresh_token"), ("refresh_token", &token)]))
-                .await?;
+    async fn renew(&mut self, server: &ServerState, token: String) -> Result<String, Problem> {
+        let tokens = call_issuer(server, move |client| {
+            client.tokens(&[("grant_type", "refresh_token"), ("refresh_token", &token)])
+        })
+        .await?;
         if tokens.refresh.is_some() {
             self.refresh_token = tokens.refresh;
         }
         let principal = format!("{TOKEN_MARK}{}", tokens.id);
-        if door.visitors.find(door.inside()?, principal.clone()).await?.who.to_string() != self.user {
-            return Err(Problem::unknown_caller("the renewed token names another user; sign in again"));
+        if server.identities.find(server.node()?, principal.clone()).await?.who.to_string() != self.user {
+            return Err(Problem::unauthenticated("the renewed token names another user; sign in again"));
         }
         self.principal.clone_from(&principal);
         Ok(principal)

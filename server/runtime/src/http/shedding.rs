@@ -25,10 +25,10 @@ use super::{lock, rondb};
 
 /// The reads that a thread serves after waking up, before it counts as busy.
 const DIRECT_READS_MAX: u32 = 16;
-/// The reads of each [`Patient`] queue that may be ahead of any other request of their thread.
-const PATIENT_TURNS: usize = 16;
+/// The reads of each [`BoundedQueue`] queue that may be ahead of any other request of their thread.
+const QUEUE_PERMITS: usize = 16;
 /// Under overload, such reads may wait for one part in this many of their deadline.
-const PATIENT_SHARE: u32 = 4;
+const DEADLINE_DIVISOR: u32 = 4;
 /// The time to discard the body of a refused read. Otherwise the connection would close, and cost a new handshake.
 const DISCARD_LIMIT: Duration = Duration::from_millis(100);
 
@@ -67,19 +67,19 @@ pub(super) struct Shedding(Sharded<Queues>);
 #[derive(Default)]
 struct Queues {
     urgent: Mutex<Queue<()>>,
-    normal: Patient,
+    normal: BoundedQueue,
     /// Reads with more than the default deadline. Their backlog may be long enough to get all normal reads refused.
-    batch: Patient,
+    batch: BoundedQueue,
 }
 
-struct Patient {
+struct BoundedQueue {
     queue: Mutex<Queue<()>>,
-    turns: Semaphore,
+    permits: Semaphore,
 }
 
-impl Default for Patient {
+impl Default for BoundedQueue {
     fn default() -> Self {
-        Self { queue: Mutex::default(), turns: Semaphore::new(PATIENT_TURNS) }
+        Self { queue: Mutex::default(), permits: Semaphore::new(QUEUE_PERMITS) }
     }
 }
 
@@ -89,8 +89,8 @@ struct Queued<'a>(&'a Mutex<Queue<()>>);
 impl Drop for Queued<'_> {
     fn drop(&mut self) {
         let mut queue = lock(self.0);
-        if let Some(((), came)) = queue.pop() {
-            queue.done(came, RealClock.boot());
+        if let Some(((), queued_at)) = queue.pop() {
+            queue.done(queued_at, RealClock.boot());
         }
     }
 }
@@ -102,14 +102,14 @@ impl Shedding {
             DIRECT_READS.set(DIRECT_READS.get() + 1);
             return true;
         }
-        let (queues, is_patient) = (self.0.local(), deadline > DEADLINE_URGENT_MAX);
-        let patient = if deadline > DEADLINE_DEFAULT { &queues.batch } else { &queues.normal };
-        let queue = if is_patient { &patient.queue } else { &queues.urgent };
+        let (queues, can_wait) = (self.0.local(), deadline > DEADLINE_URGENT_MAX);
+        let bounded = if deadline > DEADLINE_DEFAULT { &queues.batch } else { &queues.normal };
+        let queue = if can_wait { &bounded.queue } else { &queues.urgent };
         if !enter(&mut lock(queue), deadline, now) {
             return false;
         }
         let _queued = Queued(queue);
-        let _turn = if is_patient { patient.turns.acquire().await.ok() } else { None };
+        let _permit = if can_wait { bounded.permits.acquire().await.ok() } else { None };
         // hyper may poll a handler again without a wakeup, which would end a bare yield early.
         FuturesUnordered::from_iter([tokio::task::yield_now()]).next().await;
         on_wait(RealClock.boot().since(now));
@@ -120,7 +120,7 @@ impl Shedding {
 fn enter(queue: &mut Queue<()>, deadline: Duration, now: BootTime) -> bool {
     let haste = Haste::Urgent(deadline);
     let fits =
-        queue.lets_in(haste, now) || (deadline > DEADLINE_URGENT_MAX && queue.wait() <= deadline / PATIENT_SHARE);
+        queue.lets_in(haste, now) || (deadline > DEADLINE_URGENT_MAX && queue.wait() <= deadline / DEADLINE_DIVISOR);
     if fits {
         queue.push((), haste, now);
     }
@@ -143,9 +143,9 @@ mod tests {
             waiting += (waiting..callers).take_while(|_| enter(&mut queue, deadline, now)).count();
             refused += callers - waiting;
             now = now.plus(cost);
-            let ((), came) = queue.pop().unwrap();
-            queue.done(came, now);
-            (waiting, wait) = (waiting - 1, now.since(came));
+            let ((), queued_at) = queue.pop().unwrap();
+            queue.done(queued_at, now);
+            (waiting, wait) = (waiting - 1, now.since(queued_at));
         }
         (refused, wait)
     }
@@ -163,14 +163,14 @@ mod tests {
         let (shedding, now) = (Shedding::default(), RealClock.boot());
         DIRECT_READS.set(DIRECT_READS_MAX);
         let mut batch =
-            Vec::from_iter((0..2 * PATIENT_TURNS).map(|_| Box::pin(shedding.admit(MS * 30_000, now, |_| {}))));
+            Vec::from_iter((0..2 * QUEUE_PERMITS).map(|_| Box::pin(shedding.admit(MS * 30_000, now, |_| {}))));
         assert!(batch.iter_mut().all(|read| read.now_or_never().is_none()));
         let normal = tokio::time::timeout(MS * 10_000, shedding.admit(DEADLINE_DEFAULT, now, |_| {})).await;
         assert_eq!(normal.ok(), Some(true));
     }
 
     #[test]
-    fn neither_few_callers_of_a_slow_machine_nor_patient_ones_are_refused() {
+    fn few_callers_on_a_slow_machine_and_long_deadlines_are_not_shed() {
         assert_eq!(run(40, MS * 500, MS * 50).0, 0);
         assert_eq!(run(1_000, MS, MS * 30_000).0, 0);
     }

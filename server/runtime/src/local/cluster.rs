@@ -21,7 +21,7 @@ use crate::local::port::Port;
 /// The default zones. A cluster needs three.
 pub const ZONES: [&str; 3] = ["a", "b", "c"];
 /// The number of initial members of the metadata group, one per zone.
-const ROOT_MEMBERS: usize = 3;
+const INITIAL_MEMBERS: usize = 3;
 /// The number of lines of each node's log that [`LocalCluster::log_tails`] returns.
 const LAST_LINES: usize = 5;
 
@@ -45,12 +45,12 @@ pub struct LocalClusterOptions {
     /// Whether the files are kept afterward.
     pub files: Files,
     /// Where each zone's nodes run. Default: on loopback in this process's network namespace.
-    pub places: BTreeMap<String, Place>,
+    pub places: BTreeMap<String, ZoneHost>,
 }
 
 /// The address of a zone's nodes, and the command that launches them.
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct ZoneHost {
     /// The address on which they listen.
     pub ip: IpAddr,
     /// A command prefix such as `ip netns exec NAME`. It must `exec` the node instead of forking it, so that signals
@@ -58,7 +58,7 @@ pub struct Place {
     pub launch: Vec<String>,
 }
 
-impl Default for Place {
+impl Default for ZoneHost {
     fn default() -> Self {
         Self { ip: Ipv4Addr::LOCALHOST.into(), launch: Vec::new() }
     }
@@ -80,7 +80,7 @@ impl LocalClusterOptions {
         }
     }
 
-    fn place(&self, zone: &str) -> Place {
+    fn host(&self, zone: &str) -> ZoneHost {
         self.places.get(zone).cloned().unwrap_or_default()
     }
 }
@@ -104,7 +104,7 @@ struct Member {
     process: Option<Child>,
     /// The write end of the node's standard input; the node exits when it closes. It is stored separately because
     /// waiting for a `Child` closes its input.
-    lifeline: Option<ChildStdin>,
+    parent_pipe: Option<ChildStdin>,
 }
 
 /// The processes and their directory.
@@ -167,8 +167,8 @@ impl LocalCluster {
                 let context = format!("the cluster was not formed within {limit:?}");
                 return Err(error.context(format!(
                     "{context}{}\n{}",
-                    lack_of_room(self.dir.path(), self.members.len()),
-                    self.last_words()
+                    disk_space_hint(self.dir.path(), self.members.len()),
+                    self.log_tails()
                 )));
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -180,13 +180,13 @@ impl LocalCluster {
         for at in 0..self.members.len() {
             let Some(process) = &mut self.members[at].process else { continue };
             if let Some(status) = process.try_wait()? {
-                bail!("node {} exited with {status}\n{}", self.members[at].node, self.last_words());
+                bail!("node {} exited with {status}\n{}", self.members[at].node, self.log_tails());
             }
         }
         Ok(())
     }
 
-    fn write_config(&self, member: &Member, root: [u64; ROOT_MEMBERS]) -> anyhow::Result<()> {
+    fn write_config(&self, member: &Member, root: [u64; INITIAL_MEMBERS]) -> anyhow::Result<()> {
         let LocalClusterOptions { name, partitions, config, zones, nodes_per_zone, .. } = &self.options;
         let root = self.retired.iter().chain(&self.members).filter(|member| root.contains(&member.node));
         let root: String =
@@ -202,7 +202,7 @@ impl LocalCluster {
     }
 
     /// Starts a new node and returns its ID. Its configuration lists the given nodes, which may be retired, as `root`.
-    pub fn add_node(&mut self, zone: &str, root: [u64; ROOT_MEMBERS]) -> anyhow::Result<u64> {
+    pub fn add_node(&mut self, zone: &str, root: [u64; INITIAL_MEMBERS]) -> anyhow::Result<u64> {
         let node = (self.members.len() + self.retired.len()) as u64 + 1;
         let member = member(self.dir(), &self.options, node, zone)?;
         self.write_config(&member, root)?;
@@ -224,7 +224,7 @@ impl LocalCluster {
         let member = &mut self.members[at];
         let log = std::fs::File::options().create(true).append(true).open(&member.log)?;
         // Standard input is an unused pipe. It closes when this process exits, which stops the node.
-        let mut line = self.options.place(&member.zone).launch;
+        let mut line = self.options.host(&member.zone).launch;
         line.push(self.options.program.to_str().context("the path of the binary is not valid UTF-8")?.to_owned());
         let mut process = Command::new(&line[0])
             .args(&line[1..])
@@ -237,7 +237,7 @@ impl LocalCluster {
             .kill_on_drop(true)
             .spawn()
             .with_context(|| format!("starting node {}", member.node))?;
-        member.lifeline = process.stdin.take();
+        member.parent_pipe = process.stdin.take();
         member.process = Some(process);
         Ok(())
     }
@@ -347,7 +347,7 @@ impl LocalCluster {
     /// Sends SIGTERM to a node and waits for it to exit.
     pub async fn terminate(&mut self, node: u64, limit: Duration) -> anyhow::Result<ExitStatus> {
         self.signal(node, Signal::TERM)?;
-        self.ended(node, limit).await
+        self.wait_for_exit(node, limit).await
     }
 
     /// Freezes a node with SIGSTOP. Its sockets keep receiving data.
@@ -372,14 +372,14 @@ impl LocalCluster {
     }
 
     /// Whether a node's process is running.
-    pub fn runs(&mut self, node: u64) -> anyhow::Result<bool> {
+    pub fn is_running(&mut self, node: u64) -> anyhow::Result<bool> {
         let at = self.at(node)?;
         let Some(process) = &mut self.members[at].process else { return Ok(false) };
         Ok(process.try_wait()?.is_none())
     }
 
     /// Waits for a node to exit, without signaling it.
-    pub async fn ended(&mut self, node: u64, limit: Duration) -> anyhow::Result<ExitStatus> {
+    pub async fn wait_for_exit(&mut self, node: u64, limit: Duration) -> anyhow::Result<ExitStatus> {
         let at = self.at(node)?;
         let Some(process) = &mut self.members[at].process else { bail!("node {node} is not running") };
         let status = tokio::time::timeout(limit, process.wait()).await;
@@ -403,7 +403,7 @@ impl LocalCluster {
     }
 
     /// The last lines of each node's log.
-    pub fn last_words(&self) -> String {
+    pub fn log_tails(&self) -> String {
         let mut out = String::new();
         for member in &self.members {
             let text = std::fs::read_to_string(&member.log).unwrap_or_default();
@@ -427,7 +427,7 @@ impl LocalCluster {
 
 /// A suffix for an error message if the disk of `dir` cannot hold the nodes' reserved space, or else an empty string.
 /// Without its reserve a node accepts no writes, so the cluster cannot form.
-pub fn lack_of_room(dir: &Path, nodes: usize) -> String {
+pub fn disk_space_hint(dir: &Path, nodes: usize) -> String {
     let free = rustix::fs::statvfs(dir).map_or(u64::MAX, |found| found.f_bavail * found.f_frsize);
     let reserve = WalOptions::default().reserve_bytes * nodes as u64;
     match free < reserve {
@@ -447,11 +447,11 @@ fn member(dir: &Path, options: &LocalClusterOptions, node: u64, zone: &str) -> a
     Ok(Member {
         node,
         zone: zone.to_owned(),
-        addr: SocketAddr::new(options.place(zone).ip, port.number()),
+        addr: SocketAddr::new(options.host(zone).ip, port.number()),
         _port: port,
         config: dir.join(format!("node-{node}.yaml")),
         log: dir.join(format!("node-{node}.log")),
         process: None,
-        lifeline: None,
+        parent_pipe: None,
     })
 }

@@ -16,7 +16,7 @@ use utoipa::ToSchema;
 
 use super::rejection;
 use super::sources::seconds;
-use crate::operator::survey::{Overview, ask};
+use crate::operator::survey::{Overview, node_statuses};
 
 /// How long a node, a cluster's health check, and a whole cluster get to respond.
 const NODE_LIMIT: Duration = Duration::from_secs(2);
@@ -101,7 +101,7 @@ pub struct Mirror {
     pub problem: Option<String>,
 }
 
-/// What a cluster says about itself.
+/// A cluster's own report.
 struct Reply {
     /// `None` while it has no metadata leader.
     status: Option<FederationStatus>,
@@ -129,7 +129,7 @@ impl Reply {
     async fn of<T: Transport>(client: Client<T>) -> Result<Self, AdminError> {
         let map = client.map();
         let (status, nodes, health) =
-            join3(client.federation(), ask(&client, &map, NODE_LIMIT), client.health(HEALTH_LIMIT)).await;
+            join3(client.federation(), node_statuses(&client, &map, NODE_LIMIT), client.health(HEALTH_LIMIT)).await;
         let status = match status {
             Err(error) if rejection(&error).is_some() || nodes.values().all(Result::is_err) => return Err(error),
             status => status,

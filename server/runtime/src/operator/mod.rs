@@ -131,9 +131,9 @@ pub async fn remove(
     node: NodeId,
     wait: &mut Wait,
 ) -> Result<NodeProgress, AdminError> {
-    while let Err(refusal) = submit(client, LifecycleRequest::Remove(node), wait).await {
-        if rejection(&refusal) != Some(ErrorCode::MoveUnderWay) || wait.is_over() {
-            return Err(refusal);
+    while let Err(error) = submit(client, LifecycleRequest::Remove(node), wait).await {
+        if rejection(&error) != Some(ErrorCode::MoveUnderWay) || wait.is_over() {
+            return Err(error);
         }
         // Each request is audited, so poll the health until the answer can differ.
         loop {

@@ -32,13 +32,13 @@ impl Overview {
     /// Sends all requests concurrently. Each node has `limit` to respond.
     pub async fn collect(client: &Client<impl Transport>, limit: Duration) -> Self {
         let mut map = client.map();
-        let (mut nodes, health) = join(ask(client, &map, limit), client.health(HEALTH_LIMIT)).await;
+        let (mut nodes, health) = join(node_statuses(client, &map, limit), client.health(HEALTH_LIMIT)).await;
         let newest = nodes.values().flatten().map(|status| (status.map_version, status.node.id)).max();
         if let Some((_, node)) = newest.filter(|(version, _)| *version > map.version)
             && let Ok(newer) = client.fetch_map(node, limit).await
         {
             if newer.nodes != map.nodes {
-                nodes = ask(client, &newer, limit).await;
+                nodes = node_statuses(client, &newer, limit).await;
             }
             map = Arc::new(newer);
         }
@@ -83,7 +83,7 @@ impl Overview {
         let mut faults = self.node(node).map(|health| health.faults.clone()).unwrap_or_default();
         match self.nodes.get(&node) {
             Some(Ok(status)) if self.health.is_err() => {
-                faults.extend(lacks(&self.map, node, status).map(|detail| Fault::new(Cause::Other, detail)));
+                faults.extend(replica_problems(&self.map, node, status).map(|detail| Fault::new(Cause::Other, detail)));
             }
             Some(Err(why)) if faults.iter().all(|fault| fault.cause != Cause::Unreachable) => {
                 faults.insert(0, Fault::new(Cause::Unreachable, format!("unreachable from here: {why}")));
@@ -117,7 +117,7 @@ impl Overview {
 pub type Nodes = BTreeMap<NodeId, Result<NodeStatus, String>>;
 
 /// Requests the status of all nodes concurrently.
-pub async fn ask(client: &Client<impl Transport>, map: &ClusterMap, limit: Duration) -> Nodes {
+pub async fn node_statuses(client: &Client<impl Transport>, map: &ClusterMap, limit: Duration) -> Nodes {
     let ask = |node| async move { (node, client.status(node, limit).await.map_err(|error| error.to_string())) };
     let nodes: Vec<NodeId> = map.nodes.iter().map(|node| node.id).collect();
     join_all(nodes.into_iter().map(ask)).await.into_iter().collect()
@@ -132,22 +132,22 @@ pub async fn hydrations(client: &Client<impl Transport>, limit: Duration) -> BTr
 
 /// Describes a node's missing and unhealthy replicas, or returns `None` if all are serving. A node that has just
 /// started does not report the replicas that it has yet to open, so they are compared with the map.
-pub fn lacks(map: &ClusterMap, node: NodeId, status: &NodeStatus) -> Option<String> {
-    let of_root = map.root.iter().filter(|replica| replica.node == node).map(|_| ROOT_PARTITION);
-    let of_sets =
+pub fn replica_problems(map: &ClusterMap, node: NodeId, status: &NodeStatus) -> Option<String> {
+    let metadata = map.root.iter().filter(|replica| replica.node == node).map(|_| ROOT_PARTITION);
+    let data =
         map.partitions_in_use().filter(|partition| partition.replicas.iter().any(|replica| replica.node == node));
-    let wanted: Vec<PartitionId> = of_root.chain(of_sets.map(|partition| partition.id)).collect();
-    let is_there = |id: &PartitionId| status.replicas.iter().any(|replica| replica.partition == *id);
-    let missing = wanted.iter().filter(|id| !is_there(id)).count();
+    let wanted: Vec<PartitionId> = metadata.chain(data.map(|partition| partition.id)).collect();
+    let is_open = |id: &PartitionId| status.replicas.iter().any(|replica| replica.partition == *id);
+    let missing = wanted.iter().filter(|id| !is_open(id)).count();
     let trouble = status.replicas.iter().filter(|replica| !replica.trouble.is_empty()).count();
-    let mut lacks = Vec::new();
+    let mut problems = Vec::new();
     if missing > 0 {
-        lacks.push(format!("{missing} of {} replicas have not started", wanted.len()));
+        problems.push(format!("{missing} of {} replicas have not started", wanted.len()));
     }
     if trouble > 0 {
-        lacks.push(format!("{trouble} replicas unhealthy"));
+        problems.push(format!("{trouble} replicas unhealthy"));
     }
-    (!lacks.is_empty()).then(|| lacks.join(", "))
+    (!problems.is_empty()).then(|| problems.join(", "))
 }
 
 /// The moves in progress, according to the node with the newest map.
@@ -168,8 +168,10 @@ pub fn by_partition(nodes: &Nodes) -> BTreeMap<PartitionId, Vec<(NodeId, Replica
 }
 
 /// Whether every node has responded, and every replica in the map is running and healthy.
-pub fn serves(map: &ClusterMap, nodes: &Nodes) -> bool {
-    nodes.iter().all(|(node, status)| status.as_ref().is_ok_and(|status| lacks(map, *node, status).is_none()))
+pub fn all_serving(map: &ClusterMap, nodes: &Nodes) -> bool {
+    nodes
+        .iter()
+        .all(|(node, status)| status.as_ref().is_ok_and(|status| replica_problems(map, *node, status).is_none()))
 }
 
 #[cfg(test)]
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_serves_when_all_replicas_of_the_map_are_there_and_none_is_in_trouble() {
+    fn a_node_serves_when_all_its_replicas_are_running_and_healthy() {
         let replicas = vec![ReplicaInfo { id: ReplicaId(1), node: NODE }];
         let partition = |id| PartitionInfo { id: PartitionId(id), first_hash: 0, replicas: replicas.clone() };
         let set = PartitionSet {
@@ -223,13 +225,20 @@ mod tests {
             root: replicas.clone(),
             sets: vec![set],
         };
-        let lacks = |replicas: &[(u64, &str)]| lacks(&map, NODE, &status(replicas)).unwrap_or_default();
-        assert_eq!(lacks(&[(1, ""), (2, ""), (3, "")]), "");
-        assert_eq!(lacks(&[(1, "")]), "2 of 3 replicas have not started");
-        assert_eq!(lacks(&[(1, ""), (2, "catching up")]), "1 of 3 replicas have not started, 1 replicas unhealthy");
+        let replica_problems =
+            |replicas: &[(u64, &str)]| replica_problems(&map, NODE, &status(replicas)).unwrap_or_default();
+        assert_eq!(replica_problems(&[(1, ""), (2, ""), (3, "")]), "");
+        assert_eq!(replica_problems(&[(1, "")]), "2 of 3 replicas have not started");
+        assert_eq!(
+            replica_problems(&[(1, ""), (2, "catching up")]),
+            "1 of 3 replicas have not started, 1 replicas unhealthy"
+        );
         let nodes = |replicas| Nodes::from([(NODE, Ok(status(replicas)))]);
-        assert!(super::serves(&map, &nodes(&[(1, ""), (2, ""), (3, "")])) && !super::serves(&map, &nodes(&[(1, "")])));
-        assert!(!super::serves(&map, &Nodes::from([(NODE, Err("no answer".into()))])));
+        assert!(
+            super::all_serving(&map, &nodes(&[(1, ""), (2, ""), (3, "")]))
+                && !super::all_serving(&map, &nodes(&[(1, "")]))
+        );
+        assert!(!super::all_serving(&map, &Nodes::from([(NODE, Err("no answer".into()))])));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use stoa_env::{BootTime, Clock, Credentials, PeerIdentity, QuicTransport, RealCl
 use stoa_protocol::NodeId;
 use tokio::sync::watch;
 
-use crate::blocking::apart;
+use crate::blocking::run_on_thread;
 use crate::certs::ensure_local;
 use crate::config::{Config, TlsConfig};
 
@@ -20,7 +20,7 @@ use crate::config::{Config, TlsConfig};
 const LOCAL_PRINCIPALS: [&str; 2] = ["admin", "app"];
 
 /// How often the files are reread. An operator who has just replaced them soon sees the result in the log.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long before expiry the warnings start.
 const WARN_BEFORE: Duration = Duration::from_hours(30 * 24);
@@ -36,7 +36,7 @@ pub(super) struct Certificates {
     /// The file contents that the current credentials came from.
     contents: Vec<Vec<u8>>,
     /// The last unusable contents, remembered so that they are logged only once.
-    refused: Vec<Vec<u8>>,
+    rejected: Vec<Vec<u8>>,
 }
 
 #[derive(Clone)]
@@ -66,8 +66,8 @@ impl Files {
         [&self.ca, &self.cert, &self.key].into_iter().map(std::fs::read).collect()
     }
 
-    async fn contents_apart(self) -> std::io::Result<Vec<Vec<u8>>> {
-        apart("certificates", move || self.contents()).await?
+    async fn read_in_background(self) -> std::io::Result<Vec<Vec<u8>>> {
+        run_on_thread("certificates", move || self.contents()).await?
     }
 
     /// Loads the credentials, and checks that they belong to `node`.
@@ -95,7 +95,7 @@ impl Certificates {
         // Read the contents before loading, so that a replacement in between is detected at the next reload.
         let contents = files.contents().unwrap_or_default();
         let credentials = watch::Sender::new(files.credentials(config.node)?);
-        Ok(Self { node: config.node, files, credentials, contents, refused: Vec::new() })
+        Ok(Self { node: config.node, files, credentials, contents, rejected: Vec::new() })
     }
 
     pub(super) fn credentials(&self) -> Credentials {
@@ -113,25 +113,25 @@ impl Certificates {
         loop {
             let now = RealClock.boot();
             let (from, until) = self.credentials.borrow().validity();
-            let (left_us, whole_us) = (until.0 - RealClock.wall().0, until.0 - from.0);
+            let (left_us, lifetime_us) = (until.0 - RealClock.wall().0, until.0 - from.0);
             // For a short-lived certificate, warn only in the last third of its lifetime.
-            if left_us < (WARN_BEFORE.as_micros() as i64).min(whole_us / 3)
+            if left_us < (WARN_BEFORE.as_micros() as i64).min(lifetime_us / 3)
                 && warned.is_none_or(|at| now.since(at) >= WARN_EVERY)
             {
                 warned = Some(now);
                 let (cert, days) = (self.files.cert.display(), left_us / 86_400_000_000);
                 tracing::warn!(target: "stoa::machine::certificates", %cert, days, "the node certificate or a CA in its chain expires soon; replace it");
             }
-            tokio::time::sleep(LOOK_EVERY).await;
-            let contents = self.files.clone().contents_apart().await;
-            if self.take(contents, &transport) {
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            let contents = self.files.clone().read_in_background().await;
+            if self.reload(contents, &transport) {
                 warned = None;
             }
         }
     }
 
     /// Switches to the files' credentials if they have changed and are valid. Returns whether it did.
-    fn take(&mut self, contents: std::io::Result<Vec<Vec<u8>>>, transport: &QuicTransport) -> bool {
+    fn reload(&mut self, contents: std::io::Result<Vec<Vec<u8>>>, transport: &QuicTransport) -> bool {
         // A missing file is probably being replaced.
         let Ok(contents) = contents else { return false };
         if contents == self.contents {
@@ -146,8 +146,8 @@ impl Certificates {
                 true
             }
             // Rejected files are retried at each reload, because a certificate may not be valid yet.
-            Err(error) if self.refused != contents => {
-                self.refused = contents;
+            Err(error) if self.rejected != contents => {
+                self.rejected = contents;
                 let why = format!("{error:#}");
                 tracing::warn!(target: "stoa::machine::certificates", why, "the new certificates cannot be used; keeping the current ones");
                 false
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_that_are_not_there_or_anothers_are_named_with_what_would_be_right() {
+    fn errors_name_a_missing_certificate_or_one_with_the_wrong_identity() {
         let dir = tempfile::tempdir().unwrap();
         let fault = |tls: &str| format!("{:#}", Certificates::of(&config(dir.path(), tls)).err().unwrap());
         let missing = fault("{dir: certs}");
@@ -192,25 +192,25 @@ mod tests {
         assert!(clients.contains("of client app, but this node is configured as node 1"), "{clients}");
     }
     #[tokio::test]
-    async fn certificates_that_are_replaced_are_used_and_those_that_are_no_good_are_not() {
+    async fn valid_replacements_are_loaded_and_invalid_ones_are_not() {
         let dir = tempfile::tempdir().unwrap();
         let mut config = config(dir.path(), "{dir: certs, create: true}");
         config.listen = "127.0.0.1:0".parse().unwrap();
         let mut certificates = Certificates::of(&config).unwrap();
         let transport = QuicTransport::bind(config.listen, certificates.credentials(), QuicOptions::default()).unwrap();
-        assert!(!certificates.take(certificates.files.contents(), &transport), "nothing has changed");
+        assert!(!certificates.reload(certificates.files.contents(), &transport), "nothing has changed");
         let certs = dir.path().join("certs");
         let cert = certs.join("node-1.pem");
-        let sound = std::fs::read(&cert).unwrap();
-        std::fs::write(&cert, &sound[..100]).unwrap();
-        assert!(!certificates.take(certificates.files.contents(), &transport), "half a file is not used");
+        let valid = std::fs::read(&cert).unwrap();
+        std::fs::write(&cert, &valid[..100]).unwrap();
+        assert!(!certificates.reload(certificates.files.contents(), &transport), "half a file is not used");
         std::fs::remove_file(&cert).unwrap();
         assert!(
-            !certificates.take(certificates.files.contents(), &transport),
+            !certificates.reload(certificates.files.contents(), &transport),
             "a file that is being replaced is waited for"
         );
         ensure_local(&certs, Some(1), &[], RealClock.wall()).unwrap();
-        assert!(certificates.take(certificates.files.contents(), &transport));
-        assert!(!certificates.take(certificates.files.contents(), &transport));
+        assert!(certificates.reload(certificates.files.contents(), &transport));
+        assert!(!certificates.reload(certificates.files.contents(), &transport));
     }
 }

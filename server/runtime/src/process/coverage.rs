@@ -9,13 +9,13 @@ use stoa_env::RealDisk;
 use stoa_node::Node;
 use stoa_protocol::traffic::INTERVAL_US;
 
-use crate::blocking::apart;
+use crate::blocking::run_on_thread;
 
 const FILE: &str = "read-baselines";
 
 pub(super) async fn watch(node: Weak<Node<RealDisk>>, data_dir: PathBuf) {
     let path = data_dir.join(FILE);
-    if let Ok(Ok(saved)) = apart("baselines", move || std::fs::read(path)).await
+    if let Ok(Ok(saved)) = run_on_thread("baselines", move || std::fs::read(path)).await
         && node.upgrade().is_some_and(|node| node.restore_coverage(&saved).is_none())
     {
         tracing::warn!(target: "stoa::machine::coverage", "{FILE} is damaged; learning the baselines again");
@@ -26,7 +26,7 @@ pub(super) async fn watch(node: Weak<Node<RealDisk>>, data_dir: PathBuf) {
         let Some(bytes) = unsaved else { continue };
         let (path, temporary) = (data_dir.join(FILE), data_dir.join(FILE).with_extension("new"));
         let save = move || std::fs::write(&temporary, bytes).and_then(|()| std::fs::rename(temporary, path));
-        if let Err(error) = apart("baselines", save).await.flatten() {
+        if let Err(error) = run_on_thread("baselines", save).await.flatten() {
             tracing::warn!(target: "stoa::machine::coverage", %error, "cannot save {FILE}");
         }
     }

@@ -40,7 +40,7 @@ pub enum DataDirError {
 
 impl DataDir {
     /// Locks `dir`, creating it if necessary.
-    pub fn take(dir: &Path) -> Result<Self, DataDirError> {
+    pub fn lock(dir: &Path) -> Result<Self, DataDirError> {
         let io = |source| DataDirError::Io { path: dir.to_owned(), source };
         std::fs::create_dir_all(dir).map_err(io)?;
         let path = dir.join(FILE);
@@ -64,10 +64,10 @@ impl DataDir {
 
     /// Writes this process's ID to the lock file. A node does this only after it has started, so that a failed start
     /// changes nothing.
-    pub fn sign(&self) {
+    pub fn write_pid(&self) {
         let mut file = &self.locked;
         // The ID is only informational, so a full disk must not prevent startup.
-        let _not_told = file.set_len(0).and_then(|()| write!(file, "{}", std::process::id()));
+        let _best_effort = file.set_len(0).and_then(|()| write!(file, "{}", std::process::id()));
     }
 }
 
@@ -79,11 +79,11 @@ mod tests {
     fn a_directory_has_one_process_at_a_time() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("new/data");
-        let first = DataDir::take(&data).unwrap();
-        first.sign();
-        let refusal = DataDir::take(&data).unwrap_err().to_string();
-        assert!(refusal.contains(&format!("in use by process {};", std::process::id())), "{refusal}");
+        let first = DataDir::lock(&data).unwrap();
+        first.write_pid();
+        let error = DataDir::lock(&data).unwrap_err().to_string();
+        assert!(error.contains(&format!("in use by process {};", std::process::id())), "{error}");
         drop(first);
-        DataDir::take(&data).unwrap();
+        DataDir::lock(&data).unwrap();
     }
 }

@@ -18,12 +18,12 @@ use crate::config::Config;
 const NAME_LIMIT: Duration = Duration::from_secs(60);
 
 /// The interval between lookups.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Resolves this node's advertised address, retrying for up to [`NAME_LIMIT`].
-pub(super) async fn own(config: &Config) -> anyhow::Result<SocketAddr> {
+pub(super) async fn resolve_own(config: &Config) -> anyhow::Result<SocketAddr> {
     let start = RealClock.boot();
-    let mut is_told = false;
+    let mut has_warned = false;
     loop {
         let found = config.advertise.look_up().await;
         match found.and_then(|found| reachable(&found, config)) {
@@ -33,9 +33,9 @@ pub(super) async fn own(config: &Config) -> anyhow::Result<SocketAddr> {
                     format!("resolving {}, this node's advertised address (advertise)", config.advertise)
                 });
             }
-            Err(error) if !is_told => {
+            Err(error) if !has_warned => {
                 tracing::warn!(target: "stoa::machine::names", name = %config.advertise, %error, "cannot resolve this node's host name yet");
-                is_told = true;
+                has_warned = true;
             }
             Err(_) => {}
         }
@@ -46,7 +46,7 @@ pub(super) async fn own(config: &Config) -> anyhow::Result<SocketAddr> {
 /// Resolves the advertised name periodically and passes changes to the node, which registers them with the cluster.
 pub(super) async fn watch_own(node: Weak<Node<RealDisk>>, config: Config) {
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(RESOLVE_INTERVAL).await;
         // During a DNS outage the last address stays in use.
         let Ok(mut found) = config.advertise.look_up().await else { continue };
         let Some(node) = node.upgrade() else { return };
@@ -71,23 +71,23 @@ fn reachable(found: &[SocketAddr], config: &Config) -> io::Result<SocketAddr> {
         );
         return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, why));
     }
-    Ok(if others.contains(&config.listen) { config.listen } else { best(&others, config) })
+    Ok(if others.contains(&config.listen) { config.listen } else { preferred(&others, config) })
 }
 
 /// The initial members of the metadata group, with the addresses of those whose names resolve.
-pub(super) async fn members(config: &Config) -> Vec<RootMember> {
+pub(super) async fn resolve_members(config: &Config) -> Vec<RootMember> {
     let members = config.root.iter().map(|member| async {
         let found = member.addr.look_up().await.inspect_err(|error| {
             tracing::warn!(target: "stoa::machine::names", node = member.node.0, name = %member.addr, %error, "cannot resolve a node's host name yet");
         });
-        let addr = found.ok().map(|found| best(&found, config));
+        let addr = found.ok().map(|found| preferred(&found, config));
         RootMember { node: member.node, zone: member.zone.clone(), addr }
     });
     join_all(members).await
 }
 
 /// Prefers an address in the IP family that this node listens on.
-fn best(found: &[SocketAddr], config: &Config) -> SocketAddr {
+fn preferred(found: &[SocketAddr], config: &Config) -> SocketAddr {
     let same = found.iter().find(|addr| addr.is_ipv4() == config.listen.is_ipv4());
     *same.unwrap_or(&found[0])
 }
@@ -101,12 +101,12 @@ pub(super) async fn watch(node: Weak<Node<RealDisk>>, config: Config) {
         .map(|member| (member.node, &member.addr))
         .collect();
     while !named.is_empty() {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(RESOLVE_INTERVAL).await;
         for (member, name) in &named {
             // A name that does not resolve belongs to a node that is down for now.
             let Ok(found) = name.look_up().await else { continue };
             let Some(node) = node.upgrade() else { return };
-            node.learn_named(*member, best(&found, &config));
+            node.learn_named(*member, preferred(&found, &config));
         }
     }
 }
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_loopback_address_is_no_answer_for_others() {
+    fn a_loopback_address_is_not_advertised_to_other_machines() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.yaml");
         let config = |listen: &str, advertise: &str| {
@@ -136,8 +136,8 @@ mod tests {
         assert_eq!(reachable(&[own, real], &named).unwrap(), real);
         let stale = addr("10.9.9.9:7001");
         assert_eq!(reachable(&[stale, real], &config("10.1.2.3:7001", "n1:7001")).unwrap(), real);
-        let refusal = reachable(&[own], &named).unwrap_err().to_string();
-        assert!(refusal.contains("127.0.1.1") && refusal.contains("/etc/hosts"), "{refusal}");
+        let error = reachable(&[own], &named).unwrap_err().to_string();
+        assert!(error.contains("127.0.1.1") && error.contains("/etc/hosts"), "{error}");
         assert_eq!(reachable(&[own], &config("127.0.0.1:7001", "n1:7001")).unwrap(), own);
     }
 }

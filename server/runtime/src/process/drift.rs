@@ -14,7 +14,7 @@ use stoa_protocol::message::{Caller, ViewAnswer};
 use stoa_protocol::training::TrainingSet;
 use tokio::sync::watch;
 
-use crate::blocking::apart;
+use crate::blocking::run_on_thread;
 use crate::statistics::{DriftLevel, FeatureReport, Report, Target, report};
 
 /// A comparison is followed by a pause this many times as long, which limits monitoring to a tenth of a core.
@@ -37,7 +37,7 @@ pub(super) async fn watch(node: Weak<Node<RealDisk>>, credentials: watch::Receiv
         if !due.is_empty() {
             let (node, credentials) = (node.clone(), credentials.borrow().clone());
             // On its own thread, the arithmetic never delays a read.
-            let round = apart("drift", move || {
+            let round = run_on_thread("drift", move || {
                 stoa_env::priority::Priority::Background.apply();
                 let runtime = tokio::runtime::Builder::new_current_thread()
                     .enable_all()
@@ -76,7 +76,7 @@ async fn compare(client: &Client<RealTransport>, set: &TrainingSet) -> anyhow::R
     let view = client.view_of(&definition)?;
     let found = report(client, Target::View(view.plan_with_hidden()), &[], Some(&set.name)).await?;
     ensure!(found.complete, "some partitions are unavailable");
-    Ok((problems(set, &definition, &found), unjudged(&found)))
+    Ok((problems(set, &definition, &found), not_compared(&found)))
 }
 
 fn problems(set: &TrainingSet, definition: &ViewAnswer, found: &Report) -> Vec<Problem> {
@@ -101,8 +101,8 @@ fn problems(set: &TrainingSet, definition: &ViewAnswer, found: &Report) -> Vec<P
     found.features.iter().filter_map(problem).take(PROBLEMS_MAX).collect()
 }
 
-/// The features that were not fully compared, if somebody can change that, and why the first one was not.
-fn unjudged(found: &Report) -> Option<String> {
+/// The features that were not fully compared, if the user can fix that, and why the first one was not.
+fn not_compared(found: &Report) -> Option<String> {
     let (mut names, mut first) = (Vec::new(), None);
     for feature in found.features.iter().filter(|feature| !feature.is_ignored) {
         let why = match &feature.drift_cause {

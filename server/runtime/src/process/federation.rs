@@ -20,7 +20,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// Mirrors use one thread for every two cores, up to this many.
 const THREADS_MAX: usize = 8;
 
-/// What the agent needs from its node.
+/// The agent's handles to its node.
 #[derive(Clone)]
 struct Inputs {
     background: Background,

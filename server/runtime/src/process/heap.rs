@@ -23,29 +23,28 @@ const BUDGET_BYTES_MIN: u64 = 1 << 30;
 const TIGHT_PERCENT: u64 = 90;
 
 /// The heap's first mapping (1 GiB), for as long as it uses small pages.
-static BEGINNING: Mutex<Option<Mapping>> = Mutex::new(None);
+static INITIAL_MAPPING: Mutex<Option<Mapping>> = Mutex::new(None);
 
 /// Disables huge pages for the initial heap. Call it first in `main`. mimalloc's own option would disable them for the
 /// whole process, including the store.
 pub fn begin_in_small_pages() {
     let all = Mapping::all().unwrap_or_default();
     let in_heap = all.as_ptr().addr();
-    let beginning = all.into_iter().find(|mapping| mapping.addresses.contains(&in_heap));
-    *BEGINNING.lock().unwrap_or_else(PoisonError::into_inner) = beginning.inspect(Mapping::keep_pages_small);
+    let initial = all.into_iter().find(|mapping| mapping.addresses.contains(&in_heap));
+    *INITIAL_MAPPING.lock().unwrap_or_else(PoisonError::into_inner) = initial.inspect(Mapping::keep_pages_small);
 }
 
 /// Tunes the heap for a process that uses `own` bytes and is limited to `max`, where 0 means no limit.
-pub(super) fn fit(own: u64, max: u64) {
+pub(super) fn tune(own: u64, max: u64) {
     if max > 0 && own >= max / 100 * TIGHT_PERCENT {
         // On its own, mimalloc returns memory only after several seconds, and only during allocator calls.
         mimalloc::collect(true);
     }
     if own >= LARGE_BYTES
         && (max == 0 || max >= BUDGET_BYTES_MIN)
-        && let Some(beginning) = BEGINNING.lock().unwrap_or_else(PoisonError::into_inner).take()
+        && let Some(initial) = INITIAL_MAPPING.lock().unwrap_or_else(PoisonError::into_inner).take()
     {
         // This copies the pages, which must not block a runtime thread.
-        let _small_pages_do =
-            std::thread::Builder::new().name("heap".into()).spawn(move || beginning.make_pages_huge());
+        let _best_effort = std::thread::Builder::new().name("heap".into()).spawn(move || initial.make_pages_huge());
     }
 }

@@ -12,11 +12,11 @@ use stoa_node::Node;
 use stoa_node::gate::Issuer;
 use ureq::http::Uri;
 
-use crate::blocking::apart;
+use crate::blocking::run_on_thread;
 use crate::config::{KeySource, OidcConfig};
 
 /// How often a key file is reread, and a server is retried after a failure or a token with an unknown key.
-const LOOK_EVERY: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The shortest pause between fetches: anyone can send a token with an unknown key ID.
 const FETCH_PAUSE: Duration = Duration::from_secs(1);
 /// The normal refresh interval for a URL. A key that the issuer has revoked stays valid for this long.
@@ -30,27 +30,28 @@ pub(super) fn watch(
     config: OidcConfig,
     data_dir: &Path,
 ) -> impl Future<Output = ()> + use<> {
-    let copy = match &config.keys {
+    let cache = match &config.keys {
         KeySource::File(_) => None,
         // The cache file is named after the URL, so that the keys of a previously configured issuer are never used.
         KeySource::Url(url) => {
             Some(data_dir.join(format!("issuer-{:016x}.json", xxhash_rust::xxh3::xxh3_64(url.to_string().as_bytes()))))
         }
     };
-    let kept = copy.as_deref().and_then(|copy| read(copy).ok()).unwrap_or_default();
-    let issuer = parse(&config, &kept).map_err(|_| "the node has just started".to_owned());
-    let known = issuer.is_ok().then_some(kept);
+    let cached = cache.as_deref().and_then(|cache| read(cache).ok()).unwrap_or_default();
+    let issuer = parse(&config, &cached).map_err(|_| "the node has just started".to_owned());
+    let known = issuer.is_ok().then_some(cached);
     node.gate.trust(issuer);
-    follow(Arc::downgrade(node), config, copy, known)
+    refresh(Arc::downgrade(node), config, cache, known)
 }
 
-async fn follow(node: Weak<Node<RealDisk>>, config: OidcConfig, copy: Option<PathBuf>, mut known: Option<Vec<u8>>) {
+async fn refresh(node: Weak<Node<RealDisk>>, config: OidcConfig, cache: Option<PathBuf>, mut known: Option<Vec<u8>>) {
     let Some(fetches) = node.upgrade().map(|node| node.gate.key_fetches.clone()) else { return };
     let mut failed = false;
     loop {
         fetches.start();
-        let (of, to) = (config.clone(), copy.clone());
-        let found = apart("issuer", move || load(of, to.as_deref())).await.unwrap_or_else(|error| Err(error.into()));
+        let (of, to) = (config.clone(), cache.clone());
+        let found =
+            run_on_thread("issuer", move || load(of, to.as_deref())).await.unwrap_or_else(|error| Err(error.into()));
         let Some(strong) = node.upgrade() else { return };
         let failed_before = std::mem::replace(&mut failed, found.is_err());
         match found {
@@ -75,9 +76,9 @@ async fn follow(node: Weak<Node<RealDisk>>, config: OidcConfig, copy: Option<Pat
             fetches.succeed();
         }
         let earliest = RealClock.boot().plus(FETCH_PAUSE);
-        let due = RealClock.boot().plus(if failed || copy.is_none() { Duration::ZERO } else { FETCH_EVERY });
+        let due = RealClock.boot().plus(if failed || cache.is_none() { Duration::ZERO } else { FETCH_EVERY });
         loop {
-            let is_wanted = tokio::time::timeout(LOOK_EVERY, fetches.wanted()).await.is_ok();
+            let is_wanted = tokio::time::timeout(POLL_INTERVAL, fetches.wanted()).await.is_ok();
             if is_wanted || node.upgrade().is_none_or(|node| node.gate.take_lacks_key()) || RealClock.boot() >= due {
                 break;
             }
@@ -90,7 +91,7 @@ fn parse(config: &OidcConfig, key_set: &[u8]) -> serde_json::Result<Issuer> {
     Ok(Issuer::new(config.clone(), key_set)?.with_rules(config.claim_rules()))
 }
 
-fn load(config: OidcConfig, copy: Option<&Path>) -> anyhow::Result<(Issuer, Vec<u8>)> {
+fn load(config: OidcConfig, cache: Option<&Path>) -> anyhow::Result<(Issuer, Vec<u8>)> {
     let bytes = match &config.keys {
         KeySource::File(path) => read(path)?,
         KeySource::Url(url) => {
@@ -98,12 +99,12 @@ fn load(config: OidcConfig, copy: Option<&Path>) -> anyhow::Result<(Issuer, Vec<
         }
     };
     let issuer = parse(&config, &bytes).context("oidc.keys is not a JSON Web Key Set; use the issuer's jwks_uri")?;
-    if let Some(copy) = copy.filter(|copy| read(copy).ok().as_ref() != Some(&bytes)) {
+    if let Some(cache) = cache.filter(|cache| read(cache).ok().as_ref() != Some(&bytes)) {
         // Overwrite in place. A partial file counts as no cache, which is safer than an old file with revoked keys.
         let written =
-            std::fs::File::create(copy).and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_all()));
-        let named = || copy.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all());
-        if let Err(error) = written.and_then(|()| named()) {
+            std::fs::File::create(cache).and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_all()));
+        let sync_directory = || cache.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all());
+        if let Err(error) = written.and_then(|()| sync_directory()) {
             tracing::warn!(target: "stoa::machine::issuer", %error, "failed to cache the issuer's keys for the next start");
         }
     }

@@ -10,7 +10,7 @@ use stoa_node::Node;
 use stoa_protocol::health::Load;
 use stoa_protocol::traffic::{DURATIONS_S, quantile};
 
-use crate::blocking::apart;
+use crate::blocking::run_on_thread;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
 
@@ -18,7 +18,7 @@ pub(super) async fn watch(node: Weak<Node<RealDisk>>, data_dir: PathBuf, threads
     let mut previous = None;
     loop {
         let dir = data_dir.clone();
-        let space = apart("disk space", move || rustix::fs::statvfs(dir).ok()).await.ok().flatten();
+        let space = run_on_thread("disk space", move || rustix::fs::statvfs(dir).ok()).await.ok().flatten();
         // Some file systems report no size. Only root may use the reserved blocks.
         let disk_free_bytes = space.filter(|space| space.f_blocks > 0).map(|space| {
             let blocks = if rustix::process::geteuid().is_root() { space.f_bfree } else { space.f_bavail };

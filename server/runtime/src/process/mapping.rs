@@ -19,7 +19,7 @@ pub(super) struct Mapping {
 
 impl Mapping {
     pub fn all() -> io::Result<Vec<Self>> {
-        Ok(String::from_utf8_lossy(&std::fs::read("/proc/self/maps")?).lines().filter_map(Self::of_line).collect())
+        Ok(String::from_utf8_lossy(&std::fs::read("/proc/self/maps")?).lines().filter_map(Self::parse).collect())
     }
 
     /// Locks each page in memory once it has been touched.
@@ -46,17 +46,17 @@ impl Mapping {
         }
     }
 
-    fn of_line(line: &str) -> Option<Self> {
+    fn parse(line: &str) -> Option<Self> {
         let mut fields = line.split_ascii_whitespace();
-        let ((start, end), rights, inode) = (fields.next()?.split_once('-')?, fields.next()?, fields.nth(2)?);
+        let ((start, end), permissions, inode) = (fields.next()?.split_once('-')?, fields.next()?, fields.nth(2)?);
         let addresses = usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?;
-        rights.starts_with('r').then_some(Self { addresses, is_file: inode != "0" })
+        permissions.starts_with('r').then_some(Self { addresses, is_file: inode != "0" })
     }
 }
 
-fn advise(addresses: Range<usize>, about_size: libc::c_int) {
+fn advise(addresses: Range<usize>, advice: libc::c_int) {
     // SAFETY: see the top of the file. All three callers only give advice on page size.
-    unsafe { libc::madvise(ptr::without_provenance_mut(addresses.start), addresses.len(), about_size) };
+    unsafe { libc::madvise(ptr::without_provenance_mut(addresses.start), addresses.len(), advice) };
 }
 
 #[cfg(test)]
@@ -64,12 +64,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn code_lies_in_a_file_and_the_heap_in_none() {
+    fn code_is_file_backed_and_the_heap_is_anonymous() {
         let boxed = Box::new(0_u8);
         let all = Mapping::all().unwrap();
         let is_file = |at: usize| all.iter().find(|of| of.addresses.contains(&at)).map(|of| of.is_file);
         assert_eq!(is_file((advise as *const ()).addr()), Some(true));
         assert_eq!(is_file(ptr::from_ref(&*boxed).addr()), Some(false));
-        assert_eq!(Mapping::of_line("1000-2000 ---p 0 fe:00 7 /a gap of/libc.so"), None);
+        assert_eq!(Mapping::parse("1000-2000 ---p 0 fe:00 7 /a gap of/libc.so"), None);
     }
 }

@@ -13,18 +13,18 @@ use stoa_env::{Clock, RealClock, RealDisk};
 use stoa_node::{Node, ProcessMemory};
 
 /// The budget as a percentage of available memory. The rest covers growth between two samples, and mapped files.
-const SHARE: u64 = 80;
+const BUDGET_PERCENT: u64 = 80;
 
 /// The sampling interval, unless the node is quiescent. At disk speed, the process can grow by about 100 MiB in this
 /// time.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often the limits are read: a container can be resized while it runs.
 const LIMITS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The budget in bytes, or 0 if the available memory is unknown.
 fn budget(max_mib: Option<u64>) -> io::Result<u64> {
-    max_mib.map_or_else(|| Ok(available(Path::new("/"))? / 100 * SHARE), |mib| Ok(mib << 20))
+    max_mib.map_or_else(|| Ok(available(Path::new("/"))? / 100 * BUDGET_PERCENT), |mib| Ok(mib << 20))
 }
 
 /// Reports the process's memory usage and budget to the node until the node is dropped.
@@ -49,11 +49,11 @@ pub(super) async fn watch(node: Weak<Node<RealDisk>>, max_mib: Option<u64>) {
             }
             Err(_) => {}
         }
-        super::heap::fit(strong.room().own, max);
+        super::heap::tune(strong.room().own, max);
         // Rejected writes do not wake a quiescent group, so there is no idle backoff while memory is tight.
-        let (is_tight, lull) = (strong.is_tight(), strong.lull(LOOK_EVERY));
+        let (is_tight, backoff) = (strong.is_tight(), strong.lull(SAMPLE_INTERVAL));
         drop(strong);
-        if is_tight { tokio::time::sleep(LOOK_EVERY).await } else { lull.await }
+        if is_tight { tokio::time::sleep(SAMPLE_INTERVAL).await } else { backoff.await }
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_of_machine_and_control_groups_counts() {
+    fn the_lowest_machine_or_cgroup_limit_applies() {
         let machine = ("proc/meminfo", "MemTotal:       16 kB\nMemFree: 1 kB\n");
         assert_eq!(with(&[machine]), 16 << 10);
         let group = ("proc/self/cgroup", "0::/kube/pod/node\n");
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_and_this_process_say_what_they_have() {
+    fn the_real_usage_and_budget_can_be_read() {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();
         let now = of_process(&status, budget(None).unwrap());
         assert!(now.own > 0 && now.mapped > 0 && now.max > now.own, "{now:?}");

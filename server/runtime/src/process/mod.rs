@@ -42,7 +42,7 @@ use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_raft::wal::WalOptions;
 
 use crate::config::{AddedConfig, Config};
-use crate::http::Port;
+use crate::http::HttpServer;
 use certificates::Certificates;
 pub use data_dir::{DataDir, DataDirError};
 pub use heap::{Heap, begin_in_small_pages};
@@ -56,7 +56,7 @@ pub type WrapTransport<'a> = Box<dyn FnOnce(&Config, RealTransport) -> anyhow::R
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
 
 /// How long a stopping node spends on leadership transfers. They take a few round trips per hundred groups.
-const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
+const LEADERSHIP_TRANSFER_LIMIT: Duration = Duration::from_secs(3);
 /// How long it then waits for open requests. It leads no group by then, so none waits for a commit.
 const REQUESTS_LIMIT: Duration = Duration::from_millis(500);
 
@@ -75,8 +75,8 @@ const PEER_CONNECTIONS: usize = 4_096;
 pub struct RealNode {
     pub(crate) node: Arc<Node<RealDisk>>,
     transport: QuicTransport,
-    port: Option<Port>,
-    _upkeep: TaskGroup,
+    http_server: Option<HttpServer>,
+    _tasks: TaskGroup,
     // This field is last, so that the lock is released after everything that uses the directory has been dropped.
     _data_dir: DataDir,
 }
@@ -90,20 +90,20 @@ impl RealNode {
         config: &Config,
         added: &AddedConfig,
         clock: Arc<dyn Clock>,
-        over: WrapTransport<'_>,
+        wrap: WrapTransport<'_>,
     ) -> anyhow::Result<Self> {
-        if let Some(doubt) = config.raft.doubt() {
-            tracing::warn!(target: "stoa::machine", "{doubt}");
+        if let Some(warning) = config.raft.timing_warning() {
+            tracing::warn!(target: "stoa::machine", "{warning}");
         }
         // This raises the limit on open files, so it precedes recovery.
         stoa_env::transport::Descriptors::of_process();
         // The read threads and the HTTP threads.
         stoa_node::reserve_readers(2 * tokio::runtime::Handle::current().metrics().num_workers());
         let certificates = Certificates::of(config)?;
-        let port = config
+        let http_server = config
             .http
             .as_ref()
-            .map(|http| Port::open(config, http, added.connections.http_max, certificates.watch()))
+            .map(|http| HttpServer::open(config, http, added.connections.http_max, certificates.watch()))
             .transpose()?;
         let bounds = Bounds::default();
         let transport_options = QuicOptions {
@@ -114,46 +114,46 @@ impl RealNode {
         };
         let transport =
             QuicTransport::bind(config.listen, certificates.credentials(), transport_options).context("listen")?;
-        let data_dir = DataDir::take(&config.data_dir)?;
+        let data_dir = DataDir::lock(&config.data_dir)?;
         let disk = RealDisk::counted(&config.data_dir, bounds.clone())
             .with_context(|| format!("opening the data directory {}", config.data_dir.display()))?;
         let spans =
             config.traces.as_ref().map(|traces| telemetry::export(traces, config)).transpose().context("traces")?;
-        let sends = over(config, transport.clone())?;
-        let world = World { disk, transport: sends, clock, entropy: Arc::new(OsEntropy), bounds };
+        let outgoing = wrap(config, transport.clone())?;
+        let world = World { disk, transport: outgoing, clock, entropy: Arc::new(OsEntropy), bounds };
         let node = Node::start(options(config).await?, world).await?;
         node.background().start_threads().context("starting background threads")?;
         let mut scaling = stoa_node::Scaling::default();
         scaling.default_split_size = config.partitions.is_none();
         node.set_scaling(scaling);
         node.start_placement(config.placement_options());
-        data_dir.sign();
-        let upkeep = TaskGroup::new();
+        data_dir.write_pid();
+        let tasks = TaskGroup::new();
         if let Some(mut oidc) = config.oidc.clone() {
             oidc.extra_audiences.extend(config.http.as_ref().and_then(|http| http.login.as_ref()?.client_id.clone()));
-            upkeep.spawn("follow the issuer", issuer::watch(&node, oidc, &config.data_dir));
+            tasks.spawn("follow the issuer", issuer::watch(&node, oidc, &config.data_dir));
         }
         if let Some(spans) = spans {
             node.spans.get_or_init(|| spans);
         }
         node.zone_aliases.get_or_init(|| added.zone_aliases.clone());
         transport.serve_with(node.clone(), config.client_certificates);
-        port.iter().try_for_each(|port| port.serve(node.clone(), transport.clone()))?;
-        upkeep.spawn("watch missing rows", coverage::watch(Arc::downgrade(&node), config.data_dir.clone()));
-        upkeep.spawn("sample load", load::watch(Arc::downgrade(&node), config.data_dir.clone(), config.threads));
-        upkeep.spawn("keep the last hour", telemetry::turn(Arc::downgrade(&node)));
-        upkeep.spawn("finish erasures", erasures::watch(Arc::downgrade(&node), certificates.watch()));
-        upkeep.spawn("federation", federation::watch(Arc::downgrade(&node), transport.clone(), certificates.watch()));
-        upkeep.spawn("monitor drift", drift::watch(Arc::downgrade(&node), certificates.watch()));
-        upkeep.spawn("detect blocked UDP", udp::watch(Arc::downgrade(&node), config.cluster, certificates.watch()));
-        upkeep.spawn("renew certificates", certificates.renew(transport.clone()));
-        upkeep.spawn("watch memory", memory::watch(Arc::downgrade(&node), config.memory.max_mib));
-        upkeep.spawn("look up names", dns::watch(Arc::downgrade(&node), config.clone()));
+        http_server.iter().try_for_each(|http_server| http_server.serve(node.clone(), transport.clone()))?;
+        tasks.spawn("watch missing rows", coverage::watch(Arc::downgrade(&node), config.data_dir.clone()));
+        tasks.spawn("sample load", load::watch(Arc::downgrade(&node), config.data_dir.clone(), config.threads));
+        tasks.spawn("keep the last hour", telemetry::rotate_intervals(Arc::downgrade(&node)));
+        tasks.spawn("finish erasures", erasures::watch(Arc::downgrade(&node), certificates.watch()));
+        tasks.spawn("federation", federation::watch(Arc::downgrade(&node), transport.clone(), certificates.watch()));
+        tasks.spawn("monitor drift", drift::watch(Arc::downgrade(&node), certificates.watch()));
+        tasks.spawn("detect blocked UDP", udp::watch(Arc::downgrade(&node), config.cluster, certificates.watch()));
+        tasks.spawn("renew certificates", certificates.renew(transport.clone()));
+        tasks.spawn("watch memory", memory::watch(Arc::downgrade(&node), config.memory.max_mib));
+        tasks.spawn("look up names", dns::watch(Arc::downgrade(&node), config.clone()));
         if config.advertise.socket().is_none() {
             node.set_resolved_addr(node.info().addr);
-            upkeep.spawn("resolve the advertised name", dns::watch_own(Arc::downgrade(&node), config.clone()));
+            tasks.spawn("resolve the advertised name", dns::watch_own(Arc::downgrade(&node), config.clone()));
         }
-        Ok(Self { node, transport, port, _upkeep: upkeep, _data_dir: data_dir })
+        Ok(Self { node, transport, http_server, _tasks: tasks, _data_dir: data_dir })
     }
 
     /// Applies the settings that [`Config`] does not have. Call it right after the start.
@@ -166,7 +166,7 @@ impl RealNode {
 
     /// The URL of the HTTP server, if there is one.
     pub fn url(&self) -> Option<String> {
-        self.port.as_ref().map(Port::url)
+        self.http_server.as_ref().map(HttpServer::url)
     }
 
     /// Waits for a fatal error and returns its description.
@@ -176,18 +176,18 @@ impl RealNode {
 
     /// Prepares for shutdown: drains the HTTP server, transfers leadership where another node can take it soon, and
     /// finishes open requests.
-    pub async fn hand_over(&self) {
+    pub async fn drain(&self) {
         self.node.note_stopping();
-        if let Some(port) = &self.port {
-            port.drain().await;
+        if let Some(http_server) = &self.http_server {
+            http_server.drain().await;
         }
-        self.node.hand_over_all(HAND_OVER_LIMIT).await;
+        self.node.hand_over_all(LEADERSHIP_TRANSFER_LIMIT).await;
         self.node.finish_requests(REQUESTS_LIMIT).await;
     }
 
     /// Shuts the node down gracefully, waiting at most [`SHUTDOWN_LIMIT`].
     pub async fn stop(self) {
-        drop(self.port);
+        drop(self.http_server);
         if tokio::time::timeout(SHUTDOWN_LIMIT, self.node.shutdown()).await.is_err() {
             tracing::warn!(target: "stoa::machine", "the node did not shut down gracefully within {SHUTDOWN_LIMIT:?}");
         }
@@ -201,8 +201,8 @@ async fn options(config: &Config) -> anyhow::Result<NodeOptions> {
         node: config.node,
         zone: config.zone.clone(),
         pool: config.pool.clone(),
-        advertise: dns::own(config).await?,
-        root: dns::members(config).await,
+        advertise: dns::resolve_own(config).await?,
+        root: dns::resolve_members(config).await,
         partitions: config.bootstrap.partitions as u32,
         nodes_expected: config.bootstrap.nodes as u32,
         versions: (SPOKEN_VERSIONS.0, config.version_max),

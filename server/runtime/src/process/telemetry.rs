@@ -15,12 +15,12 @@ use super::collector::Collector;
 use crate::config::{Config, TracesConfig};
 
 /// The length of the span queue. Further spans are dropped, so that no request waits for the collector.
-const WAITING_MAX: usize = 2_048;
+const QUEUED_SPANS_MAX: usize = 2_048;
 /// How long a span waits for others to form a batch.
-const GATHER: Duration = Duration::from_millis(200);
+const BATCH_DELAY: Duration = Duration::from_millis(200);
 
 /// Ends each interval on a wall clock boundary, so that the intervals of all nodes can be summed.
-pub(super) async fn turn(node: Weak<Node<RealDisk>>) {
+pub(super) async fn rotate_intervals(node: Weak<Node<RealDisk>>) {
     loop {
         let now_us = RealClock.wall().0;
         let left_us = INTERVAL_US - now_us.rem_euclid(INTERVAL_US);
@@ -39,14 +39,14 @@ pub(super) fn export(traces: &TracesConfig, of: &Config) -> anyhow::Result<SpanS
         ("service.instance.id", of.node.to_string()),
         ("cloud.availability_zone", of.zone.clone()),
     ]);
-    let (put, waiting) = sync_channel(WAITING_MAX);
+    let (sender, queue) = sync_channel(QUEUED_SPANS_MAX);
     let overflow = Arc::new(AtomicU64::new(0));
     let dropped = overflow.clone();
     std::thread::Builder::new().name("traces".into()).spawn(move || {
         let mut was_full = false;
-        while let Ok(first) = waiting.recv() {
-            std::thread::sleep(GATHER);
-            let spans: Vec<Value> = std::iter::once(first).chain(waiting.try_iter().take(WAITING_MAX)).collect();
+        while let Ok(first) = queue.recv() {
+            std::thread::sleep(BATCH_DELAY);
+            let spans: Vec<Value> = std::iter::once(first).chain(queue.try_iter().take(QUEUED_SPANS_MAX)).collect();
             let scope = json!({"scope": {"name": "stoa"}, "spans": spans});
             let body = json!({"resourceSpans": [{"resource": {"attributes": resource}, "scopeSpans": [scope]}]});
             collector.export(&body.to_string());
@@ -57,7 +57,7 @@ pub(super) fn export(traces: &TracesConfig, of: &Config) -> anyhow::Result<SpanS
         }
     })?;
     Ok(Arc::new(move |span| {
-        if put.try_send(otlp(span)).is_err() {
+        if sender.try_send(otlp(span)).is_err() {
             overflow.fetch_add(1, Ordering::Relaxed);
         }
     }))

@@ -10,7 +10,7 @@ use stoa_protocol::erasure_status::{ErasureId, ErasureQuery, ErasureUpdate, Tabl
 
 use super::{ForgetCommand, INCOMPLETE};
 use crate::common::python;
-use crate::common::terminal::{note, say};
+use crate::common::terminal::{note, print_line};
 
 type Client = stoa_client::Client<stoa_env::RealTransport>;
 
@@ -39,10 +39,12 @@ impl ForgetCommand {
             }
         };
         match &statuses[..] {
-            [status] if self.access.json && self.id.is_some() => say(&serde_json::to_string(status)?)?,
-            _ if self.access.json => say(&json!({"erasures": statuses}).to_string())?,
-            [] => say(if self.purge || self.pending { "found no pending erasures" } else { "found no erasures" })?,
-            _ => statuses.iter().try_for_each(|status| say(&status.to_string()))?,
+            [status] if self.access.json && self.id.is_some() => print_line(&serde_json::to_string(status)?)?,
+            _ if self.access.json => print_line(&json!({"erasures": statuses}).to_string())?,
+            [] => {
+                print_line(if self.purge || self.pending { "found no pending erasures" } else { "found no erasures" })?
+            }
+            _ => statuses.iter().try_for_each(|status| print_line(&status.to_string()))?,
         }
         let is_listing = self.status && self.id.is_none();
         Ok(if is_listing || statuses.iter().all(Status::is_complete) { 0 } else { INCOMPLETE })

@@ -4,7 +4,7 @@ use serde_json::json;
 use stoa_erasure::Search;
 
 use super::{ForgetCommand, INCOMPLETE};
-use crate::common::terminal::{ask_for, note, say};
+use crate::common::terminal::{note, print_line, require_confirmation};
 
 impl ForgetCommand {
     pub(super) async fn reapply(&self) -> anyhow::Result<u8> {
@@ -15,11 +15,11 @@ impl ForgetCommand {
         let lost = recorded.lost(&client, |_| true).await?;
         let applies = !(lost.is_empty() || self.dry_run);
         if !self.access.json {
-            say(&if lost.is_empty() { "found no lost erasures".to_owned() } else { lost.to_string() })?;
+            print_line(&if lost.is_empty() { "found no lost erasures".to_owned() } else { lost.to_string() })?;
         }
         if applies {
             if !self.yes {
-                ask_for("reapply")?;
+                require_confirmation("reapply")?;
             }
             lost.reapply(&client).await?;
             note("they have been applied again");
@@ -29,7 +29,7 @@ impl ForgetCommand {
                 "erased": lost.erased, "lifted": lost.lifted, "groups": lost.groups(), "dry_run": self.dry_run,
                 "searched": searched, "problems": problems,
             });
-            say(&report.to_string())?;
+            print_line(&report.to_string())?;
         }
         Ok(if problems.is_empty() { 0 } else { INCOMPLETE })
     }

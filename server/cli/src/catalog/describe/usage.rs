@@ -28,7 +28,8 @@ pub(super) fn about(facts: &Facts, group: Option<&FeatureGroup>) -> String {
 
 /// The row statistics of a feature group. Each line starts with a line break.
 pub(super) fn rows(facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) -> String {
-    let moment = |us: i64| format!("{}, {}", timestamp(us - us.rem_euclid(1_000_000)), ago(now_us.saturating_sub(us)));
+    let format_time =
+        |us: i64| format!("{}, {}", timestamp(us - us.rem_euclid(1_000_000)), ago(now_us.saturating_sub(us)));
     let mut out = line("rows", &facts.rows.rows.to_string());
     if !facts.partitions_missing.is_empty() {
         out += &format!(", excluding {} unavailable partitions", facts.partitions_missing.len());
@@ -36,13 +37,14 @@ pub(super) fn rows(facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) ->
     if u64::from(facts.rows.sampled) < facts.rows.rows {
         out += &format!("; nulls estimated from {} sampled rows", facts.rows.sampled);
     }
-    out += &line("last write", &facts.rows.written_us.map_or_else(|| "none since the nodes started".into(), moment));
-    out += &line("newest event", &facts.rows.newest_event_us.map_or_else(|| "none".into(), moment));
+    out +=
+        &line("last write", &facts.rows.written_us.map_or_else(|| "none since the nodes started".into(), format_time));
+    out += &line("newest event", &facts.rows.newest_event_us.map_or_else(|| "none".into(), format_time));
     let verdict = |target_us, is_met: Option<bool>| {
         let verdict = is_met.map_or("unknown", |is_met| if is_met { "met" } else { "not met" });
         format!("target {}, {verdict}", duration(target_us))
     };
-    if let Some((target_us, is_met)) = promise(facts, targets, now_us) {
+    if let Some((target_us, is_met)) = freshness_target(facts, targets, now_us) {
         out += &line("freshness", &verdict(target_us, is_met));
     }
     for target in targets.unwrap_or_default() {
@@ -61,8 +63,8 @@ pub(super) fn readers(facts: &Facts) -> String {
     }
     for reader in facts.readers.iter().filter(|reader| !reader.who.is_empty()) {
         let view = if reader.view.is_empty() { String::new() } else { format!(" through {}", reader.view) };
-        let (pace, last) = (reader.per_minute as f64 / 60.0, ago(reader.idle_us as i64));
-        out += &line("read by", &format!("{}{view}: {pace:.1} per second, last {last}", reader.who));
+        let (rate, last) = (reader.per_minute as f64 / 60.0, ago(reader.idle_us as i64));
+        out += &line("read by", &format!("{}{view}: {rate:.1} per second, last {last}", reader.who));
     }
     out
 }
@@ -86,13 +88,13 @@ pub(super) fn add_json(to: &mut Value, facts: &Facts) {
 /// Adds the row statistics to the JSON of a feature group.
 pub(super) fn add_rows_json(to: &mut Value, facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) {
     // `fresh` depends only on the newest event.
-    let (promised, is_kept) = promise(facts, None, now_us).unzip();
+    let (target_us, is_met) = freshness_target(facts, None, now_us).unzip();
     to["rows"] = facts.rows.rows.into();
     to["rows_sampled"] = facts.rows.sampled.into();
     to["last_write_us"] = facts.rows.written_us.into();
     to["newest_event_us"] = facts.rows.newest_event_us.into();
-    to["freshness_us"] = promised.into();
-    to["fresh"] = is_kept.flatten().into();
+    to["freshness_us"] = target_us.into();
+    to["fresh"] = is_met.flatten().into();
     to["freshness"] = json!(Vec::from_iter(targets.unwrap_or_default().iter().map(FreshnessStatus::from)));
     to["partitions_missing"] = facts.partitions_missing.iter().map(|partition| partition.0).collect();
     for (at, feature) in to["features"].as_array_mut().into_iter().flatten().enumerate() {
@@ -101,7 +103,7 @@ pub(super) fn add_rows_json(to: &mut Value, facts: &Facts, targets: Option<&[Fre
 }
 
 /// The feature group's own target, and whether it is met. An older cluster evaluates no targets, and only has the newest event.
-fn promise(facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) -> Option<(i64, Option<bool>)> {
+fn freshness_target(facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) -> Option<(i64, Option<bool>)> {
     let target_us = facts.about.as_ref()?.fresh_us?;
     let is_met = match targets {
         Some(targets) => targets.iter().find(|target| target.feature.is_none()).map(|target| target.is_met),

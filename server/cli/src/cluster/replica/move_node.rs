@@ -10,7 +10,7 @@ use stoa_protocol::{ErrorCode, NodeId, ROOT_PARTITION};
 use stoa_runtime::operator::{self, NodeProgress, REQUEST_LIMIT, Wait, find_node, mib, rejection};
 
 use super::describe;
-use crate::common::terminal::{note, say};
+use crate::common::terminal::{note, print_line};
 
 /// Returns whether the node became empty before the wait ended.
 pub(super) async fn run(
@@ -35,7 +35,7 @@ pub(super) async fn run(
             start_moves(client, &health, (from, to), wait).await?;
         }
         if progress.done || !wait.again(progress.to_string()).await {
-            say(&progress.to_string())?;
+            print_line(&progress.to_string())?;
             return Ok(progress.done);
         }
     }
@@ -79,7 +79,7 @@ async fn start_moves(
             continue;
         }
         match client.replace_replica(ReplaceReplica { partition, replica: replica.id, to }, REQUEST_LIMIT).await {
-            Ok(answer) => answer.moves.iter().try_for_each(|moved| say(&describe(moved)))?,
+            Ok(answer) => answer.moves.iter().try_for_each(|moved| print_line(&describe(moved)))?,
             Err(error) if is_outdated(&error) => {}
             Err(error) => wait.retry(error).await?,
         }

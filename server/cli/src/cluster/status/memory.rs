@@ -15,16 +15,16 @@ const SHARED: &str = "shared by feature groups";
 const ALL: &str = "all";
 
 /// How much of its memory a node uses.
-pub(super) fn fullness(room: &RoomAnswer) -> String {
-    let (used, max) = (room.used >> 20, room.max >> 20);
-    match room.max {
+pub(super) fn fullness(usage: &RoomAnswer) -> String {
+    let (used, max) = (usage.used >> 20, usage.max >> 20);
+    match usage.max {
         0 => format!("{used} MiB"),
-        all if room.used >= all => format!("full: {used} of {max} MiB"),
-        all => format!("{} % of {max} MiB", room.used * 100 / all),
+        all if usage.used >= all => format!("full: {used} of {max} MiB"),
+        all => format!("{} % of {max} MiB", usage.used * 100 / all),
     }
 }
 
-pub(super) fn text(answers: &Answers, rooms: &BTreeMap<NodeId, RoomAnswer>) -> String {
+pub(super) fn text(answers: &Answers, usages: &BTreeMap<NodeId, RoomAnswer>) -> String {
     let mut used = table(&[
         "node",
         "feature group",
@@ -66,10 +66,10 @@ pub(super) fn text(answers: &Answers, rooms: &BTreeMap<NodeId, RoomAnswer>) -> S
         limits.add_row(limit);
     }
     let mut processes = table(&["node", "rows", "log", "free for rows", "other", "total", "limit", "mapped files"]);
-    for (node, room) in rooms {
-        let RoomAnswer { max, own, mapped, rows, log, .. } = *room;
+    for (node, usage) in usages {
+        let RoomAnswer { max, own, mapped, rows, log, .. } = *usage;
         let most = if max == 0 { "no limit".to_owned() } else { mib(max) };
-        let parts = [rows, log, free(room), rest(room), own].map(mib);
+        let parts = [rows, log, free(usage), other(usage), own].map(mib);
         processes.add_row([node.to_string()].into_iter().chain(parts).chain([most, mib(mapped)]));
     }
     format!(
@@ -79,20 +79,20 @@ pub(super) fn text(answers: &Answers, rooms: &BTreeMap<NodeId, RoomAnswer>) -> S
 }
 
 /// Memory that rows have released, and that new rows can reuse.
-fn free(room: &RoomAnswer) -> u64 {
-    room.own.saturating_sub(room.used)
+fn free(usage: &RoomAnswer) -> u64 {
+    usage.own.saturating_sub(usage.used)
 }
 
 /// Memory other than rows and log: the binary, connections, the catalog and fragmentation.
-fn rest(room: &RoomAnswer) -> u64 {
-    room.used.saturating_sub(room.rows + room.log)
+fn other(usage: &RoomAnswer) -> u64 {
+    usage.used.saturating_sub(usage.rows + usage.log)
 }
 
-pub(super) fn json_of_process(room: &RoomAnswer) -> Value {
-    let RoomAnswer { max, used, own, mapped, rows, log } = room;
+pub(super) fn json_of_process(usage: &RoomAnswer) -> Value {
+    let RoomAnswer { max, used, own, mapped, rows, log } = usage;
     json!({
-        "max": (*max > 0).then_some(max), "used": used, "own": own, "mapped": mapped, "rows": rows, "log": log, "free": free(room),
-        "rest": rest(room),
+        "max": (*max > 0).then_some(max), "used": used, "own": own, "mapped": mapped, "rows": rows, "log": log, "free": free(usage),
+        "rest": other(usage),
     })
 }
 
@@ -130,7 +130,7 @@ fn line(node: NodeId, name: &str, used: &MemoryUse) -> Vec<String> {
     let mut line = vec![node.to_string(), name.to_owned(), used.rows.to_string(), used.tombstones.to_string()];
     let parts = [used.keys, used.index, used.lanes, used.arena, used.dictionaries, used.dead, used.overhead];
     line.extend(parts.into_iter().chain([used.total]).map(mib));
-    line.push(bytes_a_row(used).map_or_else(String::new, |bytes| format!("{bytes:.0}")));
+    line.push(bytes_per_row(used).map_or_else(String::new, |bytes| format!("{bytes:.0}")));
     line
 }
 
@@ -140,7 +140,7 @@ fn of(used: &MemoryUse) -> Value {
     json!({
         "rows": rows, "tombstones": tombstones, "keys": keys, "index": index, "lanes": lanes, "arena": arena,
         "dictionaries": dictionaries, "dead": dead, "overhead": overhead, "total": total,
-        "logical_bytes": logical_bytes, "bytes_a_row": bytes_a_row(used),
+        "logical_bytes": logical_bytes, "bytes_a_row": bytes_per_row(used),
     })
 }
 
@@ -161,7 +161,7 @@ fn all(memory: &NodeMemory) -> MemoryUse {
     })
 }
 
-fn bytes_a_row(used: &MemoryUse) -> Option<f64> {
+fn bytes_per_row(used: &MemoryUse) -> Option<f64> {
     (used.rows > 0).then(|| used.total as f64 / used.rows as f64)
 }
 
@@ -210,9 +210,9 @@ mod tests {
 
     #[test]
     fn every_group_has_a_line_and_the_fullest_partition_its_share_of_the_limit() {
-        let room =
+        let usage =
             RoomAnswer { max: 100 << 20, used: 40 << 20, own: 50 << 20, mapped: 3 << 20, rows: 20 << 20, log: 5 << 20 };
-        let text = text(&answers(), &BTreeMap::from([(NodeId(9), room)]));
+        let text = text(&answers(), &BTreeMap::from([(NodeId(9), usage)]));
         let columns = |of: &str| -> Vec<String> {
             let line = text.lines().find(|line| line.contains(of)).unwrap_or_else(|| panic!("{of}: {text}"));
             line.split(['│', '┆', '|']).map(|cell| cell.trim().to_owned()).filter(|cell| !cell.is_empty()).collect()

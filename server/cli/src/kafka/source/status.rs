@@ -10,7 +10,7 @@ use stoa_runtime::operator::source_counts::{CountedSource, CountedSources};
 use stoa_runtime::operator::sources::SourceSummary;
 
 use crate::common::format::delay;
-use crate::common::locate::{route, warn_of_missing};
+use crate::common::locate::{route, warn_about_missing};
 use crate::common::options::WaitOptions;
 
 /// `--wait` ignores reports received sooner than this after it started, because their end offsets may be older.
@@ -59,7 +59,7 @@ impl StatusCommand {
                 break (details, missing, false);
             }
         };
-        let list = CountedSources::new(&details, warn_of_missing(&missing));
+        let list = CountedSources::new(&details, warn_about_missing(&missing));
         let named = list.sources.iter().filter(|_| self.name.is_some());
         let tables = named.map(|source| partition_table(&source.summary) + &counts(source));
         self.options.output.print(&list, &(overview(&list) + &tables.collect::<String>()))?;

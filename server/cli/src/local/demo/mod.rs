@@ -24,7 +24,7 @@ use stoa_runtime::local_cluster::{Files, LocalCluster, LocalClusterOptions, ZONE
 use self::report::Report;
 use self::workload::{Phases, Workload};
 use self::writers::Writers;
-use crate::common::terminal::say;
+use crate::common::terminal::print_line;
 
 /// The zone that is killed.
 const LOST_ZONE: &str = "a";
@@ -63,15 +63,15 @@ impl DemoCommand {
         let mut cluster = LocalCluster::start(self.cluster()?, FORM_LIMIT).await?;
         let result = self.run_on(&mut cluster, data.path()).await;
         if result.is_err() {
-            progress(&cluster.last_words());
+            progress(&cluster.log_tails());
         }
         cluster.stop().await;
         let report = result?;
         match self.json {
-            true => say(&report.json().to_string())?,
-            false => say(&report.table().to_string())?,
+            true => print_line(&report.json().to_string())?,
+            false => print_line(&report.table().to_string())?,
         }
-        Ok(u8::from(!report.holds()))
+        Ok(u8::from(!report.passed()))
     }
 
     fn cluster(&self) -> anyhow::Result<LocalClusterOptions> {
@@ -105,8 +105,8 @@ impl DemoCommand {
         let start = RealClock.boot();
         let half = Duration::from_secs(self.seconds) / 2;
         // The zone stays down for at least the five-second window that the report evaluates separately.
-        let away = (Duration::from_secs(self.seconds) / 4).max(Duration::from_millis(5_500));
-        let phases = Phases { start, loss: start.plus(half), back: start.plus(half + away) };
+        let downtime = (Duration::from_secs(self.seconds) / 4).max(Duration::from_millis(5_500));
+        let phases = Phases { start, loss: start.plus(half), back: start.plus(half + downtime) };
         let writers = Writers::start(&clients, truth.clone()).await?;
         let workload = Workload::start(&clients, truth.clone(), phases, self.rate, self.seconds).await?;
         progress(&format!(
@@ -124,7 +124,7 @@ impl DemoCommand {
         cluster.start_zone(LOST_ZONE)?;
         workload.finish(&mut report).await?;
         let acknowledged = writers.finish(killed, gone, &mut report).await;
-        settle(&admin, &mut report).await;
+        wait_for_equal_digests(&admin, &mut report).await;
         let (checked, wrong) = truth.compare_acknowledged(&clients, &acknowledged).await?;
         report.values_checked += checked;
         report.values_wrong += wrong;
@@ -133,14 +133,14 @@ impl DemoCommand {
 }
 
 /// Waits until all three replicas of every partition have equal digests at equal positions.
-async fn settle(client: &Client<QuicTransport>, report: &mut Report) {
+async fn wait_for_equal_digests(client: &Client<QuicTransport>, report: &mut Report) {
     let start = RealClock.boot();
-    let mut open: Vec<PartitionId> = client.map().partitions_in_use().map(|p| p.id).collect();
-    report.partitions = open.len();
+    let mut pending: Vec<PartitionId> = client.map().partitions_in_use().map(|p| p.id).collect();
+    report.partitions = pending.len();
     let limit = Duration::from_secs(2);
-    while !open.is_empty() && RealClock.boot().since(start) < SETTLE_LIMIT {
-        let mut still = Vec::new();
-        for id in open {
+    while !pending.is_empty() && RealClock.boot().since(start) < SETTLE_LIMIT {
+        let mut unequal = Vec::new();
+        for id in pending {
             // Balancing moves replicas while the demo runs.
             let replicas = client.map().partition(id).map(|p| p.replicas.clone()).unwrap_or_default();
             let mut digests = Vec::new();
@@ -150,15 +150,15 @@ async fn settle(client: &Client<QuicTransport>, report: &mut Report) {
             let equal = !digests.is_empty() && digests.iter().all(|d| d.is_some() && *d == digests[0]);
             match equal {
                 true => report.digests.push((id, digests[0].clone().expect("all of them are there"))),
-                false => still.push(id),
+                false => unequal.push(id),
             }
         }
-        open = still;
-        if !open.is_empty() {
+        pending = unequal;
+        if !pending.is_empty() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
-    report.digests_open = open;
+    report.digests_unequal = pending;
     report.settled_ms = RealClock.boot().since(start).as_millis() as u64;
 }
 

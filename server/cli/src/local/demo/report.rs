@@ -46,7 +46,7 @@ pub struct Report {
     /// Descriptions of the first failures.
     pub failures: Vec<String>,
     /// The latencies of the whole run.
-    pub whole: PhaseReport,
+    pub overall: PhaseReport,
     /// The latencies before, during and after the zone failure.
     pub phases: [PhaseReport; 3],
     /// The share of requests in the 5 s after the failure that completed within 10 ms of their scheduled time.
@@ -68,7 +68,7 @@ pub struct Report {
     /// The partitions whose replicas have equal digests.
     pub digests: Vec<(PartitionId, DigestAnswer)>,
     /// The partitions whose digests differ or are missing.
-    pub digests_open: Vec<PartitionId>,
+    pub digests_unequal: Vec<PartitionId>,
     /// How long the digests took to converge.
     pub settled_ms: u64,
 }
@@ -84,11 +84,11 @@ impl Report {
     }
 
     fn digests_equal(&self) -> bool {
-        self.digests_open.is_empty() && self.digests.len() == self.partitions && self.partitions > 0
+        self.digests_unequal.is_empty() && self.digests.len() == self.partitions && self.partitions > 0
     }
 
     /// Whether all checks passed.
-    pub fn holds(&self) -> bool {
+    pub fn passed(&self) -> bool {
         self.reads_total > 0
             && self.reads_failed == 0
             && self.values_checked > 0
@@ -106,10 +106,10 @@ impl Report {
             "reads_total": self.reads_total,
             "reads_failed": self.reads_failed,
             "failures": self.failures,
-            "p50_us": self.whole.p50,
-            "p99_us": self.whole.p99,
-            "p999_us": self.whole.p999,
-            "max_us": self.whole.max,
+            "p50_us": self.overall.p50,
+            "p99_us": self.overall.p99,
+            "p999_us": self.overall.p999,
+            "max_us": self.overall.max,
             "p99_us_before_zone_loss": self.phases[0].p99,
             "p99_us_during_zone_loss": self.phases[1].p99,
             "p99_us_after_zone_loss": self.phases[2].p99,
@@ -137,7 +137,7 @@ impl Report {
         ]);
         let ms = |us: u64| format!("{:.2}", us as f64 / 1_000.0);
         let names = ["before zone loss", "one zone down", "after recovery"];
-        for (name, phase) in names.iter().zip(&self.phases).chain([(&"whole run", &self.whole)]) {
+        for (name, phase) in names.iter().zip(&self.phases).chain([(&"whole run", &self.overall)]) {
             latencies.add_row([
                 (*name).to_owned(),
                 phase.count.to_string(),
@@ -147,8 +147,8 @@ impl Report {
                 ms(phase.max),
             ]);
         }
-        let mut facts = Table::new();
-        facts.load_style(UTF8_FULL_CONDENSED);
+        let mut summary = Table::new();
+        summary.load_style(UTF8_FULL_CONDENSED);
         let resumed = self.writes_resumed_ms.map_or("never".into(), |ms| format!("{ms} ms after the loss"));
         let rows = self.digests.iter().map(|(_, d)| d.rows).sum::<u64>();
         let digests = match self.digests_equal() {
@@ -158,21 +158,22 @@ impl Report {
             ),
             false => format!(
                 "differ or are missing in partitions {:?}",
-                self.digests_open.iter().map(|p| p.0).collect::<Vec<_>>()
+                self.digests_unequal.iter().map(|p| p.0).collect::<Vec<_>>()
             ),
         };
-        facts.add_row(["rows loaded", &format!("{} at {:.0} rows/s", self.rows_loaded, self.rows_per_s())]);
-        facts.add_row(["requests failed", &format!("{} of {}", self.reads_failed, self.reads_total)]);
-        facts
+        summary.add_row(["rows loaded", &format!("{} at {:.0} rows/s", self.rows_loaded, self.rows_per_s())]);
+        summary.add_row(["requests failed", &format!("{} of {}", self.reads_failed, self.reads_total)]);
+        summary
             .add_row(["complete within 10 ms in the 5 s after the loss", &format!("{:.2} %", self.good_share * 100.0)]);
-        facts.add_row([
+        summary.add_row([
             "values compared with the files",
             &format!("{}, {} wrong", self.values_checked, self.values_wrong),
         ]);
-        facts.add_row(["writes", &format!("{} acknowledged, {} failed", self.writes_acknowledged, self.writes_failed)]);
-        facts.add_row(["writes resumed on all partitions", &resumed]);
-        facts.add_row(["digests", &digests]);
-        let mut out = format!("{latencies}\n{facts}");
+        summary
+            .add_row(["writes", &format!("{} acknowledged, {} failed", self.writes_acknowledged, self.writes_failed)]);
+        summary.add_row(["writes resumed on all partitions", &resumed]);
+        summary.add_row(["digests", &digests]);
+        let mut out = format!("{latencies}\n{summary}");
         self.failures.iter().for_each(|failure| out += &format!("\nfailed {failure}"));
         out
     }

@@ -24,7 +24,7 @@ const CHECK_EVERY: u64 = 10;
 /// The period after the zone failure that is evaluated separately.
 const LOSS_WINDOW: Duration = Duration::from_secs(5);
 /// The latency target in that period.
-const GOOD: Duration = Duration::from_millis(10);
+const LATENCY_TARGET: Duration = Duration::from_millis(10);
 /// The capacity of the request and result queues. If they fill up, sending falls behind, which counts as latency.
 const IN_FLIGHT_MAX: usize = 4_096;
 
@@ -55,23 +55,23 @@ struct Outcome {
 
 /// A running workload.
 pub struct Workload {
-    tally: JoinHandle<Option<Tally>>,
+    results: JoinHandle<Option<Results>>,
     expected: u64,
 }
 
 /// Accumulates the results as requests finish.
-struct Tally {
+struct Results {
     phases: Phases,
-    whole: Histogram<u64>,
+    overall: Histogram<u64>,
     of_phase: [Histogram<u64>; 3],
     window: u64,
     good: u64,
-    report: TallyReport,
+    report: Counts,
 }
 
 /// Counts that are copied to the report unchanged.
 #[derive(Default)]
-struct TallyReport {
+struct Counts {
     ended: u64,
     failed: u64,
     failures: Vec<String>,
@@ -105,31 +105,31 @@ impl Workload {
             }
         });
         let (done, mut outcomes) = mpsc::channel(IN_FLIGHT_MAX);
-        let tally = spawn("demo tally", async move {
-            let mut tally = Tally::new(phases);
+        let results = spawn("demo tally", async move {
+            let mut results = Results::new(phases);
             while let Some(outcome) = outcomes.recv().await {
-                tally.take(outcome);
+                results.record(outcome);
             }
-            tally
+            results
         });
         spawn("demo workload", async move {
             while let Some((number, due)) = ticks.recv().await {
                 let view = views[number as usize % views.len()].clone();
                 let (truth, done) = (truth.clone(), done.clone());
                 spawn("demo request", async move {
-                    let outcome = one(&view, &truth, number, due).await;
+                    let outcome = send_request(&view, &truth, number, due).await;
                     // The receiver is gone only if the demo is being aborted.
                     let _ = done.send(outcome).await;
                 });
             }
         });
-        Ok(Self { tally, expected: rate * seconds })
+        Ok(Self { results, expected: rate * seconds })
     }
 
     /// Waits for the last response and fills in the report. A request without an outcome counts as failed.
     pub async fn finish(self, report: &mut Report) -> anyhow::Result<()> {
-        let tally = self.tally.await?.context("failed to collect the demo's request results")?;
-        let TallyReport { ended, failed, failures, checked, wrong, hedges } = tally.report;
+        let results = self.results.await?.context("failed to collect the demo's request results")?;
+        let Counts { ended, failed, failures, checked, wrong, hedges } = results.report;
         let missing = self.expected.saturating_sub(ended);
         report.reads_total = self.expected;
         report.reads_failed = failed + missing;
@@ -140,24 +140,24 @@ impl Workload {
         report.values_checked += checked;
         report.values_wrong += wrong;
         report.hedges = hedges;
-        report.whole = PhaseReport::of(&tally.whole);
-        report.phases = tally.of_phase.each_ref().map(PhaseReport::of);
-        report.good_share = if tally.window == 0 { 0.0 } else { tally.good as f64 / tally.window as f64 };
+        report.overall = PhaseReport::of(&results.overall);
+        report.phases = results.of_phase.each_ref().map(PhaseReport::of);
+        report.good_share = if results.window == 0 { 0.0 } else { results.good as f64 / results.window as f64 };
         Ok(())
     }
 }
 
-impl Tally {
+impl Results {
     fn new(phases: Phases) -> Self {
         let of_phase = [histogram(), histogram(), histogram()];
-        Self { phases, whole: histogram(), of_phase, window: 0, good: 0, report: TallyReport::default() }
+        Self { phases, overall: histogram(), of_phase, window: 0, good: 0, report: Counts::default() }
     }
 
-    fn take(&mut self, outcome: Outcome) {
+    fn record(&mut self, outcome: Outcome) {
         let micros = outcome.latency.as_micros().clamp(1, LATENCY_US_MAX.into()) as u64;
         let at =
             usize::from(outcome.scheduled >= self.phases.loss) + usize::from(outcome.scheduled >= self.phases.back);
-        self.whole.saturating_record(micros);
+        self.overall.saturating_record(micros);
         self.of_phase[at].saturating_record(micros);
         self.report.ended += 1;
         self.report.checked += outcome.checked;
@@ -165,7 +165,7 @@ impl Tally {
         self.report.hedges += u64::from(outcome.hedges);
         if at > 0 && outcome.scheduled.since(self.phases.loss) < LOSS_WINDOW {
             self.window += 1;
-            self.good += u64::from(outcome.failure.is_none() && outcome.latency <= GOOD);
+            self.good += u64::from(outcome.failure.is_none() && outcome.latency <= LATENCY_TARGET);
         }
         if let Some(why) = outcome.failure {
             self.report.failed += 1;
@@ -181,7 +181,7 @@ fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_US_MAX.into(), 3).expect("the bounds are constants that fit")
 }
 
-async fn one(view: &View<QuicTransport>, truth: &Truth, number: u64, scheduled: BootTime) -> Outcome {
+async fn send_request(view: &View<QuicTransport>, truth: &Truth, number: u64, scheduled: BootTime) -> Outcome {
     let request = truth.request(|| OsEntropy.next_u64(), CANDIDATES);
     let mut outcome = Outcome { scheduled, latency: Duration::ZERO, failure: None, checked: 0, wrong: 0, hedges: 0 };
     let rows = match request.rows() {

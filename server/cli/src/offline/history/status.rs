@@ -10,7 +10,7 @@ use stoa_protocol::history::{HistoryState, HistoryStatus};
 use stoa_runtime::operator::REQUEST_LIMIT;
 
 use crate::common::format::{ago, duration};
-use crate::common::locate::{route, warn_of_missing};
+use crate::common::locate::{route, warn_about_missing};
 use crate::common::options::Options;
 
 #[derive(Debug, Args)]
@@ -41,14 +41,14 @@ impl StatusCommand {
         };
         let mut listed = json!({"histories": Value::from_iter(histories.iter().map(json))});
         if !missing.is_empty() {
-            listed["unreachable_clusters"] = json!(warn_of_missing(&missing));
+            listed["unreachable_clusters"] = json!(warn_about_missing(&missing));
         }
         self.options.print(&listed, &text(&histories))?;
         Ok((!missing.is_empty() || histories.iter().any(|history| !warnings(history).is_empty())).into())
     }
 }
 
-/// What needs a user's attention, one line each.
+/// The problems that need attention, one line each.
 pub fn warnings(history: &HistoryStatus) -> Vec<String> {
     let (group, report) = (&history.group, &history.report);
     let state = match history.state() {

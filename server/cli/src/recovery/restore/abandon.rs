@@ -8,7 +8,7 @@ use stoa_protocol::backup::{BackupCommand, FinishRestore};
 use stoa_runtime::cli::Connect;
 
 use crate::common::locate;
-use crate::common::terminal::say;
+use crate::common::terminal::print_line;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
@@ -22,10 +22,13 @@ pub(super) async fn run(connect: &Connect, group: &str) -> anyhow::Result<u8> {
     };
     client.holding(vec![name.clone()], finish).await??;
     crate::common::confirm::confirm(&client).await;
-    say(&format!("{name} serves its rows. Keys that were not restored read as not_found."))?;
+    print_line(&format!("{name} serves its rows. Keys that were not restored read as not_found."))?;
     let sources = client.sources(None, DEADLINE).await?.sources;
     for source in sources.iter().filter(|of| of.paused && of.definition.group == name) {
-        say(&format!("Source {} is paused; rewind it if necessary, and resume it.", source.definition.full_name()))?;
+        print_line(&format!(
+            "Source {} is paused; rewind it if necessary, and resume it.",
+            source.definition.full_name()
+        ))?;
     }
     Ok(0)
 }

@@ -17,7 +17,7 @@ struct State {
     /// The input that is being read.
     input: String,
     /// How many more rows are wanted.
-    room: usize,
+    remaining: usize,
     /// The first error replaces the writer.
     writer: io::Result<BufWriter<File>>,
 }
@@ -28,7 +28,7 @@ impl BadRowsFile {
         let writer = Ok(BufWriter::new(super::output::create("--bad-rows", path, inputs)?));
         Ok(Self {
             path: path.to_owned(),
-            state: Mutex::new(State { input: String::new(), room: rows_max.unwrap_or(usize::MAX), writer }),
+            state: Mutex::new(State { input: String::new(), remaining: rows_max.unwrap_or(usize::MAX), writer }),
         })
     }
 
@@ -38,9 +38,9 @@ impl BadRowsFile {
     }
 
     pub fn add(&self, rows: &[BadRow]) {
-        let State { input, room, writer } = &mut *self.state();
-        let rows = &rows[..rows.len().min(*room)];
-        *room -= rows.len();
+        let State { input, remaining, writer } = &mut *self.state();
+        let rows = &rows[..rows.len().min(*remaining)];
+        *remaining -= rows.len();
         let Ok(out) = writer else { return };
         let line = |bad: &BadRow| json!({"file": input, "line": bad.line, "reason": bad.reason});
         if let Err(error) = rows.iter().try_for_each(|bad| writeln!(out, "{}", line(bad))).and_then(|()| out.flush()) {

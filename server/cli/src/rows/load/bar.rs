@@ -13,7 +13,7 @@ use stoa_protocol::checks::CheckResults;
 use super::bad_rows::BadRowsFile;
 use super::progress_file::{CHECKING, LOADING, ProgressFile, WAITING};
 
-pub(super) struct Bar {
+pub(super) struct LoadProgress {
     bar: ProgressBar,
     bad_rows: Option<BadRowsFile>,
     progress: Option<Mutex<ProgressFile>>,
@@ -21,7 +21,7 @@ pub(super) struct Bar {
     checks: Mutex<CheckResults>,
 }
 
-impl Bar {
+impl LoadProgress {
     pub fn new(bad_rows: Option<BadRowsFile>, progress: Option<ProgressFile>) -> Self {
         let bar = match std::io::stderr().is_terminal() {
             true => ProgressBar::new(0),
@@ -77,7 +77,7 @@ impl Bar {
     }
 }
 
-impl Progress for Bar {
+impl Progress for LoadProgress {
     fn begin_input(&self, file: &Path) {
         self.begin(file);
     }

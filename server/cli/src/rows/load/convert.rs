@@ -1,4 +1,5 @@
-//! `stoa load --convert`: reads a file for the Python package's backfill, which so gets the loader's formats and rules.
+//! `stoa load --convert`: reads a file for the Python package's backfill, so that it uses the loader's formats and
+//! rules.
 //!
 //! Standard output has JSON lines: the fingerprint and row count, then `{"bytes": N}` followed by N raw bytes for each
 //! row batch, then the report.
@@ -10,15 +11,15 @@ use serde_json::json;
 use stoa_files::TableRead;
 use stoa_load::Conversion;
 
-use super::bar::Bar;
-use super::report::{Ended, json_of, with_checks};
+use super::bar::LoadProgress;
+use super::report::{FileOutcome, json_of, with_checks};
 
 /// `interrupted` is the version of an earlier load that this one repeats.
 pub(super) fn run(
     conversion: &Conversion<'_>,
     file: &Path,
     interrupted: Option<u64>,
-    progress: &Bar,
+    progress: &LoadProgress,
 ) -> anyhow::Result<()> {
     let table = conversion.table().map(|TableRead { version, reading, rows_removed, warning, .. }| {
         json!({
@@ -38,8 +39,8 @@ pub(super) fn run(
         written.is_ok()
     });
     written?;
-    let ended = match result {
-        Ok(report) => Ended {
+    let outcome = match result {
+        Ok(report) => FileOutcome {
             file: file.to_owned(),
             report,
             seconds: 0.0,
@@ -47,8 +48,8 @@ pub(super) fn run(
             table: conversion.table(),
             failure: None,
         },
-        Err(failure) => Ended::failed(file, failure, 0.0),
+        Err(failure) => FileOutcome::failed(file, failure, 0.0),
     };
-    writeln!(out, "{}", with_checks(json_of(&ended), &progress.checks().all))?;
-    ended.failure.map_or(Ok(()), |failure| Err(failure.into()))
+    writeln!(out, "{}", with_checks(json_of(&outcome), &progress.checks().all))?;
+    outcome.failure.map_or(Ok(()), |failure| Err(failure.into()))
 }

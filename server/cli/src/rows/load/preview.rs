@@ -12,21 +12,21 @@ use stoa_protocol::key::decode_key;
 use stoa_protocol::text::{self, timestamp};
 use stoa_protocol::{FeatureGroup, KeyValue, Value};
 
-use super::report::{self, Ended};
+use super::report::{self, FileOutcome};
 use crate::common::values;
 
 /// The number of characters of a value that the table shows.
-const LETTERS_MAX: usize = 60;
+const CHARS_MAX: usize = 60;
 
 /// The preview of one file. An unreadable file has no columns or rows.
-pub(super) struct Previewed {
+pub(super) struct FilePreview {
     /// The outcome that a real load would have.
-    pub ended: Ended,
+    pub outcome: FileOutcome,
     pub columns: Vec<SourceColumn>,
     pub rows: Vec<LoadRow>,
 }
 
-impl Previewed {
+impl FilePreview {
     /// Records a failure wherever a real load would fail.
     pub fn new(file: &Path, found: Result<Preview, LoadError>, on_bad: OnBad, seconds: f64) -> Self {
         match found {
@@ -34,25 +34,32 @@ impl Previewed {
                 let fails = on_bad == OnBad::Abort && report.rows_bad > 0;
                 let failure = fails.then(|| LoadFailure::BadRows(Box::new(report.clone())));
                 Self {
-                    ended: Ended { file: file.to_owned(), report, seconds, has_history: false, table: None, failure },
+                    outcome: FileOutcome {
+                        file: file.to_owned(),
+                        report,
+                        seconds,
+                        has_history: false,
+                        table: None,
+                        failure,
+                    },
                     columns,
                     rows,
                 }
             }
             Err(error) => {
-                let ended = Ended::failed(file, error.into(), seconds);
-                Self { ended, columns: Vec::new(), rows: Vec::new() }
+                let outcome = FileOutcome::failed(file, error.into(), seconds);
+                Self { outcome, columns: Vec::new(), rows: Vec::new() }
             }
         }
     }
 }
 
 /// The text output. `if_missing` says what happens to the features that a file lacks.
-pub(super) fn text(group: &FeatureGroup, files: &[Previewed], if_missing: &str) -> String {
+pub(super) fn text(group: &FeatureGroup, files: &[FilePreview], if_missing: &str) -> String {
     let mut lines = Vec::new();
     for file in files {
-        if files.len() > 1 && file.ended.has_report() {
-            lines.push(format!("{}:", file.ended.file.display()));
+        if files.len() > 1 && file.outcome.has_report() {
+            lines.push(format!("{}:", file.outcome.file.display()));
         }
         if !file.columns.is_empty() {
             lines.push(table(group, file).to_string());
@@ -61,13 +68,13 @@ pub(super) fn text(group: &FeatureGroup, files: &[Previewed], if_missing: &str) 
                 lines.push(format!("not in the file, {if_missing}: {}", missing.join(", ")));
             }
         }
-        report::tell_dry(&file.ended, &mut lines);
+        report::add_dry_run_lines(&file.outcome, &mut lines);
     }
     lines.join("\n")
 }
 
 /// A table with one row per file column: what it maps to, how it was parsed, and its first values.
-fn table(group: &FeatureGroup, file: &Previewed) -> Table {
+fn table(group: &FeatureGroup, file: &FilePreview) -> Table {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED).set_content_arrangement(ContentArrangement::Dynamic);
     let mut header = vec!["file column".to_owned(), "maps to".into(), "type".into(), "read with".into()];
@@ -85,14 +92,14 @@ fn table(group: &FeatureGroup, file: &Previewed) -> Table {
         };
         let mut line = vec![column.name.clone(), name.clone(), ty, column.spelling.clone()];
         match column.role {
-            Role::Key(at) => line.extend(keys.iter().map(|key| short(key[at].to_string()))),
+            Role::Key(at) => line.extend(keys.iter().map(|key| truncate(key[at].to_string()))),
             Role::EventTime => line.extend(file.rows.iter().map(|row| timestamp(row.event_time))),
             Role::Feature(at) => {
                 let nth = nth_feature.next().expect("the range has no end");
                 let ty = group.features[usize::from(at)].ty;
                 line.extend(file.rows.iter().map(|row| match &row.values[nth] {
                     Value::Null => "(Null)".to_owned(),
-                    value => short(text::value(ty, value)),
+                    value => truncate(text::value(ty, value)),
                 }));
             }
         }
@@ -102,8 +109,8 @@ fn table(group: &FeatureGroup, file: &Previewed) -> Table {
 }
 
 /// Truncates a value for display. An empty string is shown as `""`, as in `stoa get`.
-fn short(text: String) -> String {
-    match text.char_indices().nth(LETTERS_MAX) {
+fn truncate(text: String) -> String {
+    match text.char_indices().nth(CHARS_MAX) {
         Some((at, _)) => format!("{}…", &text[..at]),
         None if text.is_empty() => "\"\"".to_owned(),
         None => text,
@@ -119,16 +126,16 @@ fn event_time_of(group: &FeatureGroup) -> &String {
 }
 
 /// The group's features that the file lacks.
-fn missing<'a>(group: &'a FeatureGroup, file: &Previewed) -> Vec<&'a str> {
-    let there: BTreeSet<Role> = file.columns.iter().map(|column| column.role).collect();
-    let missing = group.writable_features().filter(|(at, _)| !there.contains(&Role::Feature(*at)));
+fn missing<'a>(group: &'a FeatureGroup, file: &FilePreview) -> Vec<&'a str> {
+    let present: BTreeSet<Role> = file.columns.iter().map(|column| column.role).collect();
+    let missing = group.writable_features().filter(|(at, _)| !present.contains(&Role::Feature(*at)));
     missing.map(|(_, feature)| feature.name.as_str()).collect()
 }
 
 /// The JSON output: the report of a load, plus columns and rows.
-pub(super) fn json(group: &FeatureGroup, files: &[Previewed]) -> Json {
+pub(super) fn json(group: &FeatureGroup, files: &[FilePreview]) -> Json {
     let each = files.iter().map(|file| {
-        let mut json = report::json_of(&file.ended);
+        let mut json = report::json_of(&file.outcome);
         json["dry_run"] = true.into();
         json["columns"] = file.columns.iter().map(|column| column_json(group, column)).collect();
         json["missing"] = if file.columns.is_empty() { Json::Array(Vec::new()) } else { missing(group, file).into() };
@@ -150,7 +157,7 @@ fn column_json(group: &FeatureGroup, column: &SourceColumn) -> Json {
     json!({"column": column.name, "is": is, "name": name, "type": ty, "read_with": column.spelling})
 }
 
-fn row_json(group: &FeatureGroup, file: &Previewed, row: &LoadRow) -> Json {
+fn row_json(group: &FeatureGroup, file: &FilePreview, row: &LoadRow) -> Json {
     let features = file.columns.iter().filter_map(|column| match column.role {
         Role::Feature(at) => Some(&group.features[usize::from(at)]),
         _ => None,

@@ -9,7 +9,7 @@ use stoa_protocol::Value as Stamp;
 use stoa_protocol::checks::{CheckOutcome, CheckResult};
 
 /// The outcome of loading one file.
-pub(super) struct Ended {
+pub(super) struct FileOutcome {
     pub file: PathBuf,
     pub report: LoadReport,
     /// The time since the file was opened.
@@ -20,7 +20,7 @@ pub(super) struct Ended {
     pub failure: Option<LoadFailure>,
 }
 
-impl Ended {
+impl FileOutcome {
     /// The outcome of a failed load.
     pub fn failed(file: &Path, failure: LoadFailure, seconds: f64) -> Self {
         let report = failure.report().cloned().unwrap_or_default();
@@ -51,19 +51,19 @@ impl Ended {
 }
 
 /// Whether the files had rows, but none of them is readable.
-pub(super) fn is_in_vain(reports: &[&LoadReport]) -> bool {
+pub(super) fn is_nothing_readable(reports: &[&LoadReport]) -> bool {
     let sum = |of: fn(&LoadReport) -> u64| reports.iter().map(|report| of(report)).sum::<u64>();
     sum(|report| report.rows_read) > 0 && sum(|report| report.fates.readable()) == 0
 }
 
 /// The text report.
-pub(super) fn text(ended: &[Ended], verbose: bool) -> String {
+pub(super) fn text(outcome: &[FileOutcome], verbose: bool) -> String {
     let mut lines = Vec::new();
-    for load in ended.iter().filter(|load| load.has_report()) {
-        if ended.len() > 1 {
+    for load in outcome.iter().filter(|load| load.has_report()) {
+        if outcome.len() > 1 {
             lines.push(format!("{}:", load.file.display()));
         }
-        tell(load, verbose, &mut lines);
+        add_lines(load, verbose, &mut lines);
     }
     lines.join("\n")
 }
@@ -93,10 +93,10 @@ pub(super) fn with_checks(mut report: Value, results: &[CheckResult]) -> Value {
     report
 }
 
-fn tell(load: &Ended, verbose: bool, lines: &mut Vec<String>) {
+fn add_lines(load: &FileOutcome, verbose: bool, lines: &mut Vec<String>) {
     let report = &load.report;
-    tell_file(load, lines);
-    lines.push(format!("{}; {:.1} s, {:.0} rows/s", became(load), load.seconds, load.rows_per_s()));
+    add_file_lines(load, lines);
+    lines.push(format!("{}; {:.1} s, {:.0} rows/s", summary_line(load), load.seconds, load.rows_per_s()));
     if load.failure.is_none() {
         lines.extend(remarks(report));
         lines.extend(load.warning().map(|why| format!("warning: {why}")));
@@ -118,7 +118,7 @@ fn tell(load: &Ended, verbose: bool, lines: &mut Vec<String>) {
 }
 
 /// Appends the lines about the file itself: table version, notes, invalid rows and ignored columns.
-fn tell_file(Ended { report, table, .. }: &Ended, lines: &mut Vec<String>) {
+fn add_file_lines(FileOutcome { report, table, .. }: &FileOutcome, lines: &mut Vec<String>) {
     if let Some(TableRead { version, since, rows_removed, .. }) = table {
         let keys = stoa_erasure::count(*rows_removed, "key");
         let changes = since.map(|since| format!(": the changes since version {since} remove {keys}"));
@@ -138,13 +138,13 @@ fn tell_file(Ended { report, table, .. }: &Ended, lines: &mut Vec<String>) {
 }
 
 /// Appends the report of a dry run, or the error if the file cannot be read.
-pub(super) fn tell_dry(load: &Ended, lines: &mut Vec<String>) {
+pub(super) fn add_dry_run_lines(load: &FileOutcome, lines: &mut Vec<String>) {
     let LoadReport { rows_read, rows_bad, fates, .. } = &load.report;
     if let (false, Some(failure)) = (load.has_report(), &load.failure) {
         lines.push(failure.to_string());
         return;
     }
-    tell_file(load, lines);
+    add_file_lines(load, lines);
     let parts = [(fates.expired, "expired"), (*rows_bad, "rejected")];
     let others = parts.iter().filter(|(rows, _)| *rows > 0).map(|(rows, what)| format!(", {rows} {what}"));
     let others: String = others.collect();
@@ -154,7 +154,7 @@ pub(super) fn tell_dry(load: &Ended, lines: &mut Vec<String>) {
 }
 
 /// The summary line, which counts every row in exactly one category.
-fn became(Ended { report, failure, .. }: &Ended) -> String {
+fn summary_line(FileOutcome { report, failure, .. }: &FileOutcome) -> String {
     let rest = match failure {
         Some(LoadFailure::Write { .. }) => "unconfirmed (some may be written)",
         _ => "not written",
@@ -175,19 +175,19 @@ fn became(Ended { report, failure, .. }: &Ended) -> String {
 
 /// Explanations of the counts, with advice.
 fn remarks(report: &LoadReport) -> Vec<String> {
-    let (fates, mut said) = (&report.fates, Vec::new());
+    let (fates, mut lines) = (&report.fates, Vec::new());
     if report.was_loaded_before() {
         let when = report.began_us.map_or(String::new(), |began_us| format!(", on {}", time_text(began_us)));
-        said.push(format!(
+        lines.push(format!(
             "this file was loaded before{when}, and was not written again. Use a new --name NAME to load it again \
              (aggregates would count its rows twice)"
         ));
     } else if report.rows_before > 0 {
         let when =
             report.began_us.map_or(String::new(), |began_us| format!(", which began on {}", time_text(began_us)));
-        said.push(format!("{} rows were written by an earlier run of this load{when}", report.rows_before));
+        lines.push(format!("{} rows were written by an earlier run of this load{when}", report.rows_before));
     } else if fates.unchanged > 0 {
-        said.push(
+        lines.push(
             "older: these keys already have rows with newer event times, or were erased by `stoa forget`. With an \
              `event_id`, this includes duplicates"
                 .to_owned(),
@@ -195,23 +195,23 @@ fn remarks(report: &LoadReport) -> Vec<String> {
     }
     if let Some(until_us) = fates.deleted_until_us {
         let until = time_text(until_us);
-        said.push(format!(
+        lines.push(format!(
             "superseded by a delete: until {until}, only events newer than the delete can restore these rows. \
              Erased events stay blocked permanently"
         ));
     }
     if fates.expired > 0 {
-        said.push(
+        lines.push(
             "expired: these event times are older than the feature group's ttl, so reads do not return the values"
                 .to_owned(),
         );
     }
-    said
+    lines
 }
 
 /// The JSON report: one object for a single file, or the totals and a list for several.
-pub(super) fn json(ended: &[Ended]) -> Value {
-    json_of_all(ended.iter().map(json_of).collect())
+pub(super) fn json(outcome: &[FileOutcome]) -> Value {
+    json_of_all(outcome.iter().map(json_of).collect())
 }
 
 /// Combines the JSON reports of all files.
@@ -242,8 +242,8 @@ const COUNTS: [&str; 10] = [
 ];
 
 /// The JSON report of one file.
-pub(super) fn json_of(load: &Ended) -> Value {
-    let Ended { file, report, seconds, failure, .. } = load;
+pub(super) fn json_of(load: &FileOutcome) -> Value {
+    let FileOutcome { file, report, seconds, failure, .. } = load;
     let bad = report.bad.iter().map(|bad| json!({"line": bad.line, "reason": bad.reason}));
     let acknowledged = report.acknowledged.iter().map(|(partition, done)| (partition.to_string(), json!(done)));
     json!({

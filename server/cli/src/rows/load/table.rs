@@ -18,7 +18,7 @@ use stoa_protocol::loads::{Loads, TablePosition, public_location};
 use super::LoadCommand;
 use super::buckets::Buckets;
 use crate::common::python;
-use crate::common::terminal::{note, say};
+use crate::common::terminal::{note, print_line};
 
 /// Long enough for a large load, but scheduled runs must not pile up behind one that hangs.
 const LEASE_WAIT_MAX: Duration = Duration::from_secs(3_600);
@@ -242,10 +242,10 @@ fn run_listing(command: anyhow::Result<Command>, location: &str) -> anyhow::Resu
 }
 
 async fn wait_for_caller() -> anyhow::Result<()> {
-    say("held")?;
-    let (end, ended) = tokio::sync::oneshot::channel();
+    print_line("held")?;
+    let (end, outcome) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || end.send(std::io::stdin().read_line(&mut String::new())));
-    ended.await??;
+    outcome.await??;
     Ok(())
 }
 

@@ -15,10 +15,10 @@ use stoa_protocol::{ErrorCode, NodeId, text};
 use utoipa::{IntoParams, ToSchema};
 
 use super::confirm::{Unconfirmed, confirm, confirm_clusters};
-use super::{Answer, parse};
-use crate::http::Door;
-use crate::http::auth::{Asker, bearer};
-use crate::http::extract::{At, Sent, With};
+use super::{ApiResult, parse};
+use crate::http::ServerState;
+use crate::http::auth::{ApiCaller, bearer};
+use crate::http::extract::{RequestBody, UrlPath, UrlQuery};
 use crate::http::problem::Problem;
 
 /// The timeout for reading one page of a node's audit log.
@@ -61,17 +61,17 @@ pub struct Session {
 /// Get the current session
 #[utoipa::path(get, path = "/v1/session", tag = "access", security((), ("bearer" = [])), responses((status = 200, description = "The caller", body = Session)))]
 pub(super) async fn get_session(
-    State(door): State<Arc<Door>>,
-    asker: Result<Asker, Problem>,
+    State(server): State<Arc<ServerState>>,
+    caller: Result<ApiCaller, Problem>,
     headers: HeaderMap,
-) -> Answer<Session> {
-    let who = match asker {
+) -> ApiResult<Session> {
+    let who = match caller {
         Err(problem) if problem.error.code == ErrorCode::Forbidden && !headers.contains_key(header::AUTHORIZATION) => {
             None
         }
-        asker => Some(asker?.who.clone()),
+        caller => Some(caller?.who.clone()),
     };
-    let catalog = &door.inside()?.state().catalog;
+    let catalog = &server.node()?.state().catalog;
     let roles = catalog
         .projects()
         .filter_map(|project| Some((project.name.clone(), catalog.role(who.as_ref()?, &project.name)?.into())));
@@ -79,8 +79,8 @@ pub(super) async fn get_session(
         roles: roles.collect(),
         cluster: who.as_ref().and(catalog.federation()).map(|federation| federation.name.clone()),
         who: who.map(|who| who.to_string()),
-        signed_in: door.sessions.token(&headers).is_some(),
-        has_login: door.http.login.is_some(),
+        signed_in: server.sessions.token(&headers).is_some(),
+        has_login: server.http.login.is_some(),
     }))
 }
 
@@ -88,16 +88,17 @@ pub(super) async fn get_session(
 ///
 /// Exchanges the API key or token in `Authorization` for an HttpOnly session cookie, valid on this node for 12 hours.
 #[utoipa::path(post, path = "/v1/session", tag = "access", responses((status = 204, description = "Signed in")))]
-pub(super) async fn sign_in(State(door): State<Arc<Door>>, headers: HeaderMap) -> Result<Response, Problem> {
+pub(super) async fn sign_in(State(server): State<Arc<ServerState>>, headers: HeaderMap) -> Result<Response, Problem> {
     let principal =
-        bearer(&headers)?.ok_or_else(|| Problem::unknown_caller("sign in with `Authorization: Bearer KEY`"))?;
-    Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, door.sign_in(principal, None, &headers).await?)]).into_response())
+        bearer(&headers)?.ok_or_else(|| Problem::unauthenticated("sign in with `Authorization: Bearer KEY`"))?;
+    Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, server.sign_in(principal, None, &headers).await?)])
+        .into_response())
 }
 
 /// Sign out
 #[utoipa::path(delete, path = "/v1/session", tag = "access", security(()), responses((status = 204, description = "Signed out")))]
-pub(super) async fn sign_out(State(door): State<Arc<Door>>, headers: HeaderMap) -> Response {
-    (StatusCode::NO_CONTENT, [(header::SET_COOKIE, door.sign_out(&headers))]).into_response()
+pub(super) async fn sign_out(State(server): State<Arc<ServerState>>, headers: HeaderMap) -> Response {
+    (StatusCode::NO_CONTENT, [(header::SET_COOKIE, server.sign_out(&headers))]).into_response()
 }
 
 #[derive(Serialize, ToSchema)]
@@ -144,8 +145,8 @@ pub struct KeyRequest {
 /// List a project's API keys
 #[utoipa::path(get, path = "/v1/projects/{project}/keys", tag = "access", params(("project" = String, Path, example = "shop")),
     responses((status = 200, description = "The project's API keys", body = ApiKeys)))]
-pub(super) async fn list_keys(asker: Asker, At(project): At<String>) -> Answer<ApiKeys> {
-    let keys = asker.client.keys(&KeysRequest::List(project)).await?.keys;
+pub(super) async fn list_keys(caller: ApiCaller, UrlPath(project): UrlPath<String>) -> ApiResult<ApiKeys> {
+    let keys = caller.client.keys(&KeysRequest::List(project)).await?.keys;
     Ok(Json(ApiKeys { keys: keys.into_iter().map(ApiKey::from).collect() }))
 }
 
@@ -153,8 +154,12 @@ pub(super) async fn list_keys(asker: Asker, At(project): At<String>) -> Answer<A
 #[utoipa::path(post, path = "/v1/projects/{project}/keys", tag = "access", params(("project" = String, Path, example = "shop")),
     request_body = KeyRequest, responses((status = 201, description = "The API key, including its secret", body = ApiKey,
         headers(("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
-pub(super) async fn create_key(asker: Asker, At(project): At<String>, sent: Sent) -> Result<Response, Problem> {
-    let KeyRequest { name, role, days } = sent.json()?;
+pub(super) async fn create_key(
+    caller: ApiCaller,
+    UrlPath(project): UrlPath<String>,
+    payload: RequestBody,
+) -> Result<Response, Problem> {
+    let KeyRequest { name, role, days } = payload.json()?;
     let role = match role {
         Role::Reader => access::Role::Reader,
         Role::Writer => access::Role::Writer,
@@ -162,9 +167,9 @@ pub(super) async fn create_key(asker: Asker, At(project): At<String>, sent: Sent
     };
     let (secret, key) = crate::api_key::make(project, name, role, days.map(|days| days.get().into()));
     key.check()?;
-    asker.client.keys(&KeysRequest::Add(key.clone())).await?;
-    asker.inside().wait_until(|state| state.catalog.key(&key.prefix).is_some()).await;
-    Ok((StatusCode::CREATED, confirm_clusters(&asker).await, Json(ApiKey { secret: Some(secret), ..key.into() }))
+    caller.client.keys(&KeysRequest::Add(key.clone())).await?;
+    caller.node().wait_until(|state| state.catalog.key(&key.prefix).is_some()).await;
+    Ok((StatusCode::CREATED, confirm_clusters(&caller).await, Json(ApiKey { secret: Some(secret), ..key.into() }))
         .into_response())
 }
 
@@ -175,23 +180,24 @@ pub(super) async fn create_key(asker: Asker, At(project): At<String>, sent: Sent
         headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
             ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
 pub(super) async fn delete_key(
-    asker: Asker,
-    At((project, name)): At<(String, String)>,
+    caller: ApiCaller,
+    UrlPath((project, name)): UrlPath<(String, String)>,
 ) -> Result<(Unconfirmed, StatusCode), Problem> {
-    let gone = asker
+    let removed = caller
         .client
         .keys(&KeysRequest::Remove(KeyName { project, name: crate::api_key::without_secret(name) }))
         .await?
         .keys;
-    let first = gone.first().ok_or_else(|| Problem::new(ErrorCode::NotFound, "API key not found in this project"))?;
-    asker.inside().wait_until(|state| state.catalog.key(&first.prefix).is_none()).await;
-    Ok((confirm(&asker).await, StatusCode::NO_CONTENT))
+    let first =
+        removed.first().ok_or_else(|| Problem::new(ErrorCode::NotFound, "API key not found in this project"))?;
+    caller.node().wait_until(|state| state.catalog.key(&first.prefix).is_none()).await;
+    Ok((confirm(&caller).await, StatusCode::NO_CONTENT))
 }
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct Trail {
+pub struct AuditQuery {
     /// The node whose audit log to read. Default: the node that receives the request.
     node: Option<u64>,
     /// With `node`: its cluster in the federation. Default: this cluster.
@@ -212,17 +218,17 @@ pub struct Records {
 }
 
 /// Read a node's audit log
-#[utoipa::path(get, path = "/v1/audit", tag = "access", params(Trail), responses((status = 200, description = "A page of audit records", body = Records)))]
-pub(super) async fn get_audit(asker: Asker, With(trail): With<Trail>) -> Answer<Records> {
-    let node = trail.node.map_or(asker.inside().host().info().id, NodeId);
-    let chain = if trail.reads == Some(true) { AuditChain::Reads } else { AuditChain::Changes };
-    let request = &AuditRequest { chain, from: trail.cursor.unwrap_or(0) };
-    let answer = match (trail.cluster, trail.node) {
-        (None, _) => asker.client.audit(node, request, AUDIT_LIMIT).await?,
-        (Some(_), None) => return Err(Problem::unfit("the parameter `cluster` requires `node`")),
+#[utoipa::path(get, path = "/v1/audit", tag = "access", params(AuditQuery), responses((status = 200, description = "A page of audit records", body = Records)))]
+pub(super) async fn get_audit(caller: ApiCaller, UrlQuery(query): UrlQuery<AuditQuery>) -> ApiResult<Records> {
+    let node = query.node.map_or(caller.node().host().info().id, NodeId);
+    let chain = if query.reads == Some(true) { AuditChain::Reads } else { AuditChain::Changes };
+    let request = &AuditRequest { chain, from: query.cursor.unwrap_or(0) };
+    let answer = match (query.cluster, query.node) {
+        (None, _) => caller.client.audit(node, request, AUDIT_LIMIT).await?,
+        (Some(_), None) => return Err(Problem::invalid("the parameter `cluster` requires `node`")),
         (Some(cluster), Some(_)) => {
-            asker.inside().state().catalog.may_operate(&asker.who)?;
-            asker
+            caller.node().state().catalog.may_operate(&caller.who)?;
+            caller
                 .in_cluster(&cluster, |client| async move { Ok(client.audit(node, request, AUDIT_LIMIT).await?) })
                 .await?
         }

@@ -24,9 +24,9 @@ pub const ARROW: &str = "application/vnd.apache.arrow.stream";
 const CONTINUATION: [u8; 4] = [0xff; 4];
 
 /// `cached` holds the encoded schema for responses whose column types match the plan.
-pub(super) fn stream(plan: &ViewPlan, kept: &OnceLock<Vec<u8>>, answer: &ViewAnswer) -> Vec<u8> {
+pub(super) fn stream(plan: &ViewPlan, cached: &OnceLock<Vec<u8>>, answer: &ViewAnswer) -> Vec<u8> {
     let schema = match answer.columns().zip(&plan.columns).all(|(found, planned)| found.ty() == planned.ty) {
-        true => Cow::Borrowed(kept.get_or_init(|| schema(answer))),
+        true => Cow::Borrowed(cached.get_or_init(|| schema(answer))),
         false => Cow::Owned(schema(answer)),
     };
     let (rows, fields) = (answer.rows(), plan.columns.len() + 3 * plan.groups.len());
@@ -36,18 +36,18 @@ pub(super) fn stream(plan: &ViewPlan, kept: &OnceLock<Vec<u8>>, answer: &ViewAns
         buffers: Vec::with_capacity(2 * fields),
         body: Vec::with_capacity(rows * row_bytes + fields * (rows / 8 + 16)),
     };
-    let whole = Columnar::new(answer);
-    answer.columns().for_each(|column| batch.feature(&whole, column, rows));
+    let columnar = Columnar::new(answer);
+    answer.columns().for_each(|column| batch.feature(&columnar, column, rows));
     for group in 0..answer.groups().len() {
         batch.field(rows, |_| 0);
-        batch.buffer(|out| out.extend((0..rows).map(|row| number_of(answer.status(row, group)))));
+        batch.buffer(|out| out.extend((0..rows).map(|row| status_code(answer.status(row, group)))));
         batch.numbers((0..rows).map(|row| answer.event_time(row, group)).collect());
         batch.numbers((0..rows).map(|row| answer.age(row, group).map(|age| age.as_micros() as i64)).collect());
     }
     batch.finish(&schema, rows)
 }
 
-fn number_of(status: ValueStatus) -> u8 {
+fn status_code(status: ValueStatus) -> u8 {
     match status {
         ValueStatus::Present | ValueStatus::Null => 0,
         ValueStatus::NotFound => 1,
@@ -79,8 +79,8 @@ struct Batch {
 }
 
 impl Batch {
-    fn feature(&mut self, whole: &Columnar<'_>, column: Column<'_>, rows: usize) {
-        self.field(rows, |out| whole.put_validity(column, out));
+    fn feature(&mut self, columnar: &Columnar<'_>, column: Column<'_>, rows: usize) {
+        self.field(rows, |out| columnar.put_validity(column, out));
         let values = (0..rows).map(|row| column.value(row).unwrap_or_default());
         match column.ty() {
             FeatureType::Array(item) => {
@@ -91,10 +91,10 @@ impl Batch {
             }
             FeatureType::FixedArray { items } => {
                 self.field(rows * usize::from(items), |_| 0);
-                self.buffer(|out| whole.put_values(column, out));
+                self.buffer(|out| columnar.put_values(column, out));
             }
             ty if ty == FeatureType::Bool || ty.width() == Width::Variable => self.values(ty, || values.clone()),
-            _ => self.buffer(|out| whole.put_values(column, out)),
+            _ => self.buffer(|out| columnar.put_values(column, out)),
         }
     }
 
@@ -133,10 +133,10 @@ impl Batch {
     }
 
     fn buffer<V>(&mut self, fill: impl FnOnce(&mut Vec<u8>) -> V) -> V {
-        let (start, said) = (self.body.len(), fill(&mut self.body));
+        let (start, result) = (self.body.len(), fill(&mut self.body));
         self.buffers.push(Buffer(pair(start, self.body.len() - start)));
         self.body.resize(self.body.len().next_multiple_of(8), 0);
-        said
+        result
     }
 
     fn finish(self, schema: &[u8], rows: usize) -> Vec<u8> {

@@ -16,9 +16,9 @@ use stoa_protocol::traffic::{AGES_S, DURATIONS_S, INTERVAL_US, Interval, quantil
 use stoa_protocol::{ClusterMap, NodeId, PartitionId, ROOT_PARTITION};
 use utoipa::ToSchema;
 
-use super::Answer;
-use crate::http::Door;
-use crate::http::auth::Asker;
+use super::ApiResult;
+use crate::http::ServerState;
+use crate::http::auth::ApiCaller;
 use crate::operator::survey::{self, Overview};
 use crate::operator::{Capacity, HydrationProgress, Move, NodeFault, Placement};
 
@@ -104,26 +104,26 @@ struct Finding {
 
 /// Get zones, nodes and partitions
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster", responses((status = 200, description = "The current cluster status", body = Cluster)))]
-pub(super) async fn get_cluster(door: State<Arc<Door>>, asker: Asker) -> Answer<Cluster> {
-    let (state, client) = (asker.inside().state(), &asker.client);
-    let rooms = join_all(ids(&state.map).map(|node| client.room(node, NODE_LIMIT)));
-    let (overview, rooms, hydrations) =
-        join3(Overview::collect(client, NODE_LIMIT), rooms, survey::hydrations(client, NODE_LIMIT)).await;
-    let mut rooms: BTreeMap<_, _> = ids(&state.map).zip(rooms).collect();
+pub(super) async fn get_cluster(server: State<Arc<ServerState>>, caller: ApiCaller) -> ApiResult<Cluster> {
+    let (state, client) = (caller.node().state(), &caller.client);
+    let memory_usages = join_all(ids(&state.map).map(|node| client.room(node, NODE_LIMIT)));
+    let (overview, memory_usages, hydrations) =
+        join3(Overview::collect(client, NODE_LIMIT), memory_usages, survey::hydrations(client, NODE_LIMIT)).await;
+    let mut memory_usages: BTreeMap<_, _> = ids(&state.map).zip(memory_usages).collect();
     let map = &overview.map;
     let nodes: Vec<_> = map
         .nodes
         .iter()
         .map(|info| {
-            let room = rooms.remove(&info.id).and_then(Result::ok);
-            node(&overview, info, state.pool_of(info.id), room, hydrations.get(&info.id))
+            let memory = memory_usages.remove(&info.id).and_then(Result::ok);
+            node(&overview, info, state.pool_of(info.id), memory, hydrations.get(&info.id))
         })
         .collect();
     let of_sets = map.partitions_in_use().map(|partition| (partition.id, &partition.replicas));
     let replicas = survey::by_partition(&overview.nodes);
     let all = std::iter::once((ROOT_PARTITION, &map.root)).chain(of_sets);
     let partitions: Vec<_> =
-        all.map(|(id, placed)| partition(id, placed, replicas.get(&id).map_or(&[], |told| told))).collect();
+        all.map(|(id, placed)| partition(id, placed, replicas.get(&id).map_or(&[], |statuses| statuses))).collect();
     let in_service = nodes.iter().filter(|of| of.in_service);
     let of_nodes = in_service.filter_map(|of| finding(of, overview.faults(NodeId(of.node)).first()));
     let mut findings: Vec<_> = without_leader(&partitions).chain(of_nodes).collect();
@@ -141,8 +141,8 @@ pub(super) async fn get_cluster(door: State<Arc<Door>>, asker: Asker) -> Answer<
     }));
     findings.sort_by_key(|finding| !finding.critical);
     Ok(Json(Cluster {
-        name: door.config.cluster_name.clone(),
-        asked: door.config.node.0,
+        name: server.config.cluster_name.clone(),
+        asked: server.config.node.0,
         nodes,
         partitions,
         healthy: overview.is_healthy(),
@@ -161,7 +161,7 @@ fn node(
     overview: &Overview,
     info: &NodeInfo,
     pool: &str,
-    room: Option<RoomAnswer>,
+    memory: Option<RoomAnswer>,
     hydration: Option<&Hydration>,
 ) -> Node {
     let (status, faults) = (overview.nodes[&info.id].as_ref(), overview.faults(info.id));
@@ -182,16 +182,16 @@ fn node(
         faults: faults.iter().map(NodeFault::from).collect(),
         version: status.ok().map(|status| status.build.clone()),
         rows: status.ok().map(|status| status.replicas.iter().map(|replica| replica.rows).sum()),
-        memory_used_bytes: room.as_ref().map(|room| room.used),
-        memory_limit_bytes: room.map(|room| room.max).filter(|max| *max > 0),
+        memory_used_bytes: memory.as_ref().map(|memory| memory.used),
+        memory_limit_bytes: memory.map(|memory| memory.max).filter(|max| *max > 0),
         hydration: hydration.map(HydrationProgress::from),
     }
 }
 
-fn partition(id: PartitionId, placed: &[ReplicaInfo], told: &[(NodeId, ReplicaStatus)]) -> Partition {
-    let committed = told.iter().map(|(_, status)| status.committed.0).max().unwrap_or(0);
+fn partition(id: PartitionId, placed: &[ReplicaInfo], statuses: &[(NodeId, ReplicaStatus)]) -> Partition {
+    let committed = statuses.iter().map(|(_, status)| status.committed.0).max().unwrap_or(0);
     let replica = |placed: &ReplicaInfo| {
-        let status = told.iter().find(|(node, _)| *node == placed.node).map(|(_, status)| status);
+        let status = statuses.iter().find(|(node, _)| *node == placed.node).map(|(_, status)| status);
         let trouble = status.map(|status| status.trouble.clone()).filter(|trouble| !trouble.is_empty());
         Replica {
             node: placed.node.0,
@@ -202,15 +202,16 @@ fn partition(id: PartitionId, placed: &[ReplicaInfo], told: &[(NodeId, ReplicaSt
         }
     };
     // A deposed leader may still believe that it leads, so at least two replicas must name the leader.
-    let is_followed = |node: &NodeId| told.iter().filter(|(_, status)| status.leader == Some(*node)).count() > 1;
-    let leader = told.iter().map(|(node, _)| *node).find(is_followed).map(|node| node.0);
+    let is_followed = |node: &NodeId| statuses.iter().filter(|(_, status)| status.leader == Some(*node)).count() > 1;
+    let leader = statuses.iter().map(|(node, _)| *node).find(is_followed).map(|node| node.0);
     Partition { partition: id.0, leader, replicas: placed.iter().map(replica).collect() }
 }
 
 fn without_leader(partitions: &[Partition]) -> impl Iterator<Item = Finding> {
     let mut lost: BTreeSet<u64> = partitions.iter().filter(|of| of.leader.is_none()).map(|of| of.partition).collect();
-    let of_root = lost.remove(&ROOT_PARTITION.0).then(|| "The catalog has no leader and cannot be changed.".to_owned());
-    let of_rows = (!lost.is_empty()).then(|| {
+    let metadata_problem =
+        lost.remove(&ROOT_PARTITION.0).then(|| "The catalog has no leader and cannot be changed.".to_owned());
+    let data_problem = (!lost.is_empty()).then(|| {
         format!(
             "No leader for {} of {} partitions: writes to them are blocked, and reads may be stale.",
             lost.len(),
@@ -219,7 +220,11 @@ fn without_leader(partitions: &[Partition]) -> impl Iterator<Item = Finding> {
     });
     let advice =
         "An election takes about two seconds. If this persists, restore nodes until two zones can reach each other.";
-    of_rows.into_iter().chain(of_root).map(move |what| Finding { critical: true, what, advice: advice.into() })
+    data_problem.into_iter().chain(metadata_problem).map(move |what| Finding {
+        critical: true,
+        what,
+        advice: advice.into(),
+    })
 }
 
 fn finding(of: &Node, fault: Option<&Fault>) -> Option<Finding> {
@@ -299,9 +304,9 @@ struct Point {
 
 /// Get request rates, latency, errors and staleness
 #[utoipa::path(get, path = "/v1/cluster/traffic", tag = "cluster", responses((status = 200, description = "Metrics for the last hour", body = Traffic)))]
-pub(super) async fn get_traffic(asker: Asker) -> Answer<Traffic> {
-    let nodes = ids(&asker.client.map());
-    let answers = join_all(nodes.clone().map(|node| asker.client.traffic(node, NODE_LIMIT))).await;
+pub(super) async fn get_traffic(caller: ApiCaller) -> ApiResult<Traffic> {
+    let nodes = ids(&caller.client.map());
+    let answers = join_all(nodes.clone().map(|node| caller.client.traffic(node, NODE_LIMIT))).await;
     let mut sums: BTreeMap<i64, Interval> = BTreeMap::new();
     for interval in answers.iter().flatten().flat_map(|answer| &answer.intervals) {
         sums.entry(interval.end_us).or_default().combine(interval, u64::saturating_add);

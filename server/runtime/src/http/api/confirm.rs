@@ -7,8 +7,8 @@ use futures_util::future::join;
 use stoa_client::Client;
 use stoa_protocol::message::Caller;
 
-use crate::http::auth::Asker;
-use crate::http::node_handle::Way;
+use crate::http::auth::ApiCaller;
+use crate::http::node_handle::ProxyTransport;
 use crate::operator::{CONFIRM_LIMIT, unconfirmed_nodes};
 
 /// Reserved for the response, so that a committed change is not reported as a timeout.
@@ -17,32 +17,33 @@ const RESPONSE_TIME: Duration = Duration::from_millis(100);
 /// The `Stoa-Unconfirmed-Nodes` and `Stoa-Unconfirmed-Clusters` headers, unless all have confirmed.
 pub(super) type Unconfirmed = AppendHeaders<Vec<(&'static str, String)>>;
 
-pub(super) async fn confirm(asker: &Asker) -> Unconfirmed {
-    let (nodes, mut headers) = join(unconfirmed_nodes(&as_guest(asker), limit(asker)), confirm_clusters(asker)).await;
+pub(super) async fn confirm(caller: &ApiCaller) -> Unconfirmed {
+    let (nodes, mut headers) =
+        join(unconfirmed_nodes(&as_guest(caller), limit(caller)), confirm_clusters(caller)).await;
     let ids: Vec<String> = nodes.iter().map(|node| node.node.to_string()).collect();
     headers.0.extend((!ids.is_empty()).then(|| ("stoa-unconfirmed-nodes", ids.join(", "))));
     headers
 }
 
 /// Waits for the members of a home cluster. The change stands either way, so a failed check lists all of them.
-pub(super) async fn confirm_clusters(asker: &Asker) -> Unconfirmed {
-    let (state, limit) = (asker.inside().state(), limit(asker));
+pub(super) async fn confirm_clusters(caller: &ApiCaller) -> Unconfirmed {
+    let (state, limit) = (caller.node().state(), limit(caller));
     let Some(federation) = state.catalog.federation().filter(|of| of.is_home()) else {
         return AppendHeaders(Vec::new());
     };
     let wait = limit.saturating_sub(RESPONSE_TIME).min(CONFIRM_LIMIT);
-    let names: Vec<String> = match tokio::time::timeout(limit, as_guest(asker).unconfirmed_clusters(wait)).await {
+    let names: Vec<String> = match tokio::time::timeout(limit, as_guest(caller).unconfirmed_clusters(wait)).await {
         Ok(Ok(unconfirmed)) => unconfirmed.into_iter().map(|(name, _)| name).collect(),
         _ => federation.clusters.iter().map(|of| of.name.clone()).filter(|name| *name != federation.home).collect(),
     };
     AppendHeaders(Vec::from_iter((!names.is_empty()).then(|| ("stoa-unconfirmed-clusters", names.join(", ")))))
 }
 
-fn limit(asker: &Asker) -> Duration {
-    asker.call.left(CONFIRM_LIMIT).unwrap_or_default().saturating_sub(RESPONSE_TIME)
+fn limit(caller: &ApiCaller) -> Duration {
+    caller.context.time_left(CONFIRM_LIMIT).unwrap_or_default().saturating_sub(RESPONSE_TIME)
 }
 
 /// The checks need no permissions, and the caller may have just revoked its own key.
-fn as_guest(asker: &Asker) -> Client<Way> {
-    asker.client.on_behalf(Caller { project: String::new(), principal: "guest".into() })
+fn as_guest(caller: &ApiCaller) -> Client<ProxyTransport> {
+    caller.client.on_behalf(Caller { project: String::new(), principal: "guest".into() })
 }

@@ -5,9 +5,9 @@ use serde::Deserialize;
 use stoa_protocol::about::{FullName, Subject};
 use utoipa::IntoParams;
 
-use super::Answer;
-use crate::http::auth::Asker;
-use crate::http::extract::With;
+use super::ApiResult;
+use crate::http::auth::ApiCaller;
+use crate::http::extract::UrlQuery;
 use crate::http::problem::Problem;
 use crate::operator::data_health::DataHealthReport;
 
@@ -29,13 +29,16 @@ pub struct Scope {
 /// parameter. A home cluster includes its members.
 #[utoipa::path(get, path = "/v1/data-health", tag = "statistics", params(Scope),
     responses((status = 200, description = "The report, whether or not it has problems", body = DataHealthReport)))]
-pub(super) async fn get_data_health(asker: Asker, With(scope): With<Scope>) -> Answer<DataHealthReport> {
-    let parse = |what, name: String| FullName::parse(what, &name).map_err(|error| Problem::unfit(error.to_string()));
+pub(super) async fn get_data_health(
+    caller: ApiCaller,
+    UrlQuery(scope): UrlQuery<Scope>,
+) -> ApiResult<DataHealthReport> {
+    let parse = |what, name: String| FullName::parse(what, &name).map_err(|error| Problem::invalid(error.to_string()));
     let subject = match (scope.project, scope.group, scope.view) {
         (project, None, None) => project.map(Subject::Project),
         (None, Some(group), None) => Some(Subject::Group(parse("the name of a feature group", group)?)),
         (None, None, Some(view)) => Some(Subject::View(parse("the name of a view", view)?)),
-        _ => return Err(Problem::unfit("give at most one of project, group and view")),
+        _ => return Err(Problem::invalid("give at most one of project, group and view")),
     };
-    Ok(Json(DataHealthReport::fetch(&asker.client, subject.as_ref()).await?))
+    Ok(Json(DataHealthReport::fetch(&caller.client, subject.as_ref()).await?))
 }

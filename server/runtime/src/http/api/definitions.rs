@@ -18,12 +18,12 @@ use stoa_protocol::extension::Extended;
 use utoipa::{IntoParams, ToSchema};
 
 use super::confirm::{Unconfirmed, confirm};
-use super::lookup::Named;
+use super::lookup::NamePath;
 use super::search::Kind;
 use super::sources::SourcePath;
-use crate::http::auth::Asker;
-use crate::http::extract::{At, Sent, With, has_tag, tag};
-use crate::http::problem::{Problem, Told};
+use crate::http::auth::ApiCaller;
+use crate::http::extract::{RequestBody, UrlPath, UrlQuery, format_etag, matches_etag};
+use crate::http::problem::{Problem, ProblemDetails};
 
 /// Shorter than the default timeout of the whole request.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(20);
@@ -31,7 +31,7 @@ const DEADLINE_DEFAULT: Duration = Duration::from_secs(20);
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct Which {
+pub struct ExportQuery {
     /// Export only this project's definitions.
     project: Option<String>,
     /// Use with `name` to export a single definition.
@@ -42,11 +42,14 @@ pub struct Which {
 }
 
 /// Export definitions
-#[utoipa::path(get, path = "/v1/definitions", tag = "changes", params(Which), responses(
+#[utoipa::path(get, path = "/v1/definitions", tag = "changes", params(ExportQuery), responses(
     (status = 200, description = "YAML documents", content_type = "text/plain", body = String, headers(("ETag" = String))),
     (status = 304, description = "Not modified (`If-None-Match` matches)")))]
-pub(super) async fn get_definitions(asker: Asker, With(which): With<Which>) -> Result<Response, Problem> {
-    let subject = match (which.kind, which.name) {
+pub(super) async fn get_definitions(
+    caller: ApiCaller,
+    UrlQuery(query): UrlQuery<ExportQuery>,
+) -> Result<Response, Problem> {
+    let subject = match (query.kind, query.name) {
         (None, None) => None,
         (Some(Kind::Project), Some(name)) => Some(Subject::Project(name)),
         (Some(Kind::Entity), Some(name)) => Some(Subject::Entity(name)),
@@ -54,7 +57,7 @@ pub(super) async fn get_definitions(asker: Asker, With(which): With<Which>) -> R
         (Some(Kind::View), Some(name)) => Some(Subject::View(FullName::parse("the name", &name)?)),
         (Some(Kind::Source), Some(name)) => Some(Subject::Source(name)),
         _ => {
-            return Err(Problem::unfit(
+            return Err(Problem::invalid(
                 "specify both kind (project, entity, group, view or source) and name, or neither",
             ));
         }
@@ -62,21 +65,21 @@ pub(super) async fn get_definitions(asker: Asker, With(which): With<Which>) -> R
     let only: Vec<_> =
         subject.iter().flat_map(|of| [DefinitionId::Of(of.clone()), DefinitionId::About(of.clone())]).collect();
     let (mut all, wants_some) =
-        (asker.client.definitions_extended(&only).await?, subject.is_some() || which.project.is_some());
+        (caller.client.definitions_extended(&only).await?, subject.is_some() || query.project.is_some());
     if let Some(Subject::Project(name)) = &subject {
-        all.base.extend(asker.client.locations(&[name]).await?);
+        all.base.extend(caller.client.locations(&[name]).await?);
     }
     if let Some(Subject::Group(name)) = subject {
-        all.base.extend(asker.client.history_settings(&[name]).await?.into_iter().map(Definition::History));
+        all.base.extend(caller.client.history_settings(&[name]).await?.into_iter().map(Definition::History));
     }
-    let documents = apart(move || documents(&all, which.project.as_deref())).await?;
+    let documents = run_blocking(move || documents(&all, query.project.as_deref())).await?;
     if documents.is_empty() && wants_some {
         return Err(Problem::new(
             ErrorCode::NotFound,
-            format!("definition not found, or not visible to {}", asker.who),
+            format!("definition not found, or not visible to {}", caller.who),
         ));
     }
-    Ok(([(header::ETAG, tag_of(&documents))], documents.join("---\n")).into_response())
+    Ok(([(header::ETAG, etag_of(&documents))], documents.join("---\n")).into_response())
 }
 
 fn documents(all: &Extended<Vec<Definition>>, project: Option<&str>) -> Vec<String> {
@@ -89,17 +92,19 @@ fn documents(all: &Extended<Vec<Definition>>, project: Option<&str>) -> Vec<Stri
     write_extended(all).into_iter().filter(|(id, _)| is_wanted(id)).map(|(_, text)| text).collect()
 }
 
-fn tag_of(documents: impl IntoIterator<Item: AsRef<str>>) -> String {
-    tag(documents
-        .into_iter()
-        .map(|text| xxhash_rust::xxh3::xxh3_64(text.as_ref().as_bytes()))
-        .fold(0, u64::wrapping_add))
+fn etag_of(documents: impl IntoIterator<Item: AsRef<str>>) -> String {
+    format_etag(
+        documents
+            .into_iter()
+            .map(|text| xxhash_rust::xxh3::xxh3_64(text.as_ref().as_bytes()))
+            .fold(0, u64::wrapping_add),
+    )
 }
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct Deleting {
+pub struct DeleteQuery {
     /// In the projects that the body defines, delete the feature groups, grants, views and sources that it omits.
     delete: Option<bool>,
     /// Like `delete`, even if a project with several feature groups would lose all of them.
@@ -122,64 +127,70 @@ impl From<&Changes> for Plan {
 }
 
 /// Preview definition changes
-#[utoipa::path(post, path = "/v1/definitions/plan", tag = "changes", params(Deleting),
+#[utoipa::path(post, path = "/v1/definitions/plan", tag = "changes", params(DeleteQuery),
     request_body(content = String, content_type = "text/plain", description = "YAML documents", example = "kind: project\nname: shop\n"),
     responses((status = 200, description = "The planned changes; nothing was applied", body = Plan, headers(("ETag" = String, description = "The value to send in `If-Match`")))))]
-pub(super) async fn plan(asker: Asker, With(deleting): With<Deleting>, sent: Sent) -> Result<Response, Problem> {
-    let changes = changes(&asker, deleting, sent).await?;
+pub(super) async fn plan(
+    caller: ApiCaller,
+    UrlQuery(query): UrlQuery<DeleteQuery>,
+    payload: RequestBody,
+) -> Result<Response, Problem> {
+    let changes = changes(&caller, query, payload).await?;
     if !changes.is_empty() {
-        asker.client.plan_extended(&changes.request_extended()).await?;
+        caller.client.plan_extended(&changes.request_extended()).await?;
     }
-    Ok(([(header::ETAG, tag_of(changes.before()))], Json(Plan::from(&changes))).into_response())
+    Ok(([(header::ETAG, etag_of(changes.before()))], Json(Plan::from(&changes))).into_response())
 }
 
 /// Apply definitions
 ///
 /// All definitions are applied atomically.
 #[utoipa::path(post, path = "/v1/definitions/apply", tag = "changes",
-    params(Deleting, ("If-Match" = Option<String>, Header, nullable = false, description = "The `ETag` of a plan or export of the same documents.")),
+    params(DeleteQuery, ("If-Match" = Option<String>, Header, nullable = false, description = "The `ETag` of a plan or export of the same documents.")),
     request_body(content = String, content_type = "text/plain", description = "YAML documents", example = "kind: project\nname: shop\n"),
     responses((status = 200, description = "The applied changes", body = Plan,
         headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
             ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change"))),
-        (status = 412, description = "The definitions have changed since the `ETag` was issued", body = Told, content_type = "application/problem+json")))]
+        (status = 412, description = "The definitions have changed since the `ETag` was issued", body = ProblemDetails, content_type = "application/problem+json")))]
 pub(super) async fn apply(
-    asker: Asker,
-    With(deleting): With<Deleting>,
+    caller: ApiCaller,
+    UrlQuery(query): UrlQuery<DeleteQuery>,
     headers: HeaderMap,
-    sent: Sent,
+    payload: RequestBody,
 ) -> Result<(Unconfirmed, Json<Plan>), Problem> {
-    let changes = changes(&asker, deleting, sent).await?;
-    if headers.get(header::IF_MATCH).is_some_and(|seen| !has_tag(seen, &tag_of(changes.before()))) {
+    let changes = changes(&caller, query, payload).await?;
+    if headers.get(header::IF_MATCH).is_some_and(|seen| !matches_etag(seen, &etag_of(changes.before()))) {
         let problem = Problem::new(
             ErrorCode::Conflict,
             "the definitions have changed since the ETag in If-Match was issued; review them again",
         );
-        return Err(problem.with(StatusCode::PRECONDITION_FAILED));
+        return Err(problem.with_status(StatusCode::PRECONDITION_FAILED));
     }
     if !changes.is_empty() {
-        let done =
-            asker.client.change_extended(&changes.request_extended(), asker.call.left(DEADLINE_DEFAULT)?).await?;
-        asker.inside().catch_up(done.version).await;
+        let done = caller
+            .client
+            .change_extended(&changes.request_extended(), caller.context.time_left(DEADLINE_DEFAULT)?)
+            .await?;
+        caller.node().catch_up(done.version).await;
     }
-    Ok((confirm(&asker).await, Json(Plan::from(&changes))))
+    Ok((confirm(&caller).await, Json(Plan::from(&changes))))
 }
 
-async fn changes(asker: &Asker, deleting: Deleting, sent: Sent) -> Result<Changes, Problem> {
-    let delete = match (deleting.delete, deleting.delete_all) {
+async fn changes(caller: &ApiCaller, query: DeleteQuery, payload: RequestBody) -> Result<Changes, Problem> {
+    let delete = match (query.delete, query.delete_all) {
         (_, Some(true)) => Delete::All,
         (Some(true), _) => Delete::Some,
         _ => Delete::Nothing,
     };
-    let wanted = apart(move || parse_extended("body", sent.text()?).map_err(Problem::unfit)).await??;
-    let changes = Changes::find_extended(&asker.client, wanted.map(in_order), delete).await;
+    let wanted = run_blocking(move || parse_extended("body", payload.text()?).map_err(Problem::invalid)).await??;
+    let changes = Changes::find_extended(&caller.client, wanted.map(in_order), delete).await;
     changes.map_err(|error| {
         error.downcast::<AdminError>().map_or_else(|why| Problem::new(ErrorCode::Conflict, why), Problem::from)
     })
 }
 
 /// Runs slow work, such as parsing megabytes of YAML, on a blocking thread so that it does not delay reads.
-pub(super) async fn apart<V: Send + 'static>(work: impl FnOnce() -> V + Send + 'static) -> Result<V, Problem> {
+pub(super) async fn run_blocking<V: Send + 'static>(work: impl FnOnce() -> V + Send + 'static) -> Result<V, Problem> {
     let work = || {
         stoa_env::priority::Priority::Runtime.apply();
         work()
@@ -189,29 +200,29 @@ pub(super) async fn apart<V: Send + 'static>(work: impl FnOnce() -> V + Send + '
 }
 
 /// Drop a view
-#[utoipa::path(delete, path = "/v1/views/{project}/{name}", tag = "changes", params(Named), responses((status = 204, description = "Dropped",
+#[utoipa::path(delete, path = "/v1/views/{project}/{name}", tag = "changes", params(NamePath), responses((status = 204, description = "Dropped",
         headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
             ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
 pub(super) async fn drop_view(
-    asker: Asker,
+    caller: ApiCaller,
     headers: HeaderMap,
-    At(named): At<Named>,
+    UrlPath(path): UrlPath<NamePath>,
 ) -> Result<(Unconfirmed, StatusCode), Problem> {
-    drop(&asker, &headers, Droppable::View(named.full()?.to_string())).await
+    drop(&caller, &headers, Droppable::View(path.full()?.to_string())).await
 }
 
 /// Drop a feature group and its rows
 ///
 /// Fails while a view reads the feature group, a source writes it, or a project has a grant on it.
-#[utoipa::path(delete, path = "/v1/groups/{project}/{name}", tag = "changes", params(Named), responses((status = 204, description = "Dropped",
+#[utoipa::path(delete, path = "/v1/groups/{project}/{name}", tag = "changes", params(NamePath), responses((status = 204, description = "Dropped",
         headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
             ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
 pub(super) async fn drop_group(
-    asker: Asker,
+    caller: ApiCaller,
     headers: HeaderMap,
-    At(named): At<Named>,
+    UrlPath(path): UrlPath<NamePath>,
 ) -> Result<(Unconfirmed, StatusCode), Problem> {
-    drop(&asker, &headers, Droppable::Group(named.full()?.to_string())).await
+    drop(&caller, &headers, Droppable::Group(path.full()?.to_string())).await
 }
 
 /// Drop a source and its checkpoints
@@ -219,33 +230,33 @@ pub(super) async fn drop_group(
         headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
             ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
 pub(super) async fn drop_source(
-    asker: Asker,
+    caller: ApiCaller,
     headers: HeaderMap,
-    At(path): At<SourcePath>,
+    UrlPath(path): UrlPath<SourcePath>,
 ) -> Result<(Unconfirmed, StatusCode), Problem> {
-    drop(&asker, &headers, Droppable::Source(path.full())).await
+    drop(&caller, &headers, Droppable::Source(path.full())).await
 }
 
 /// Revoke a project's grant on a feature group
 #[utoipa::path(delete, path = "/v1/groups/{project}/{name}/grants/{to}", tag = "changes",
-    params(Named, ("to" = String, Path, description = "The project that holds the grant.")), responses((status = 204, description = "Revoked",
+    params(NamePath, ("to" = String, Path, description = "The project that holds the grant.")), responses((status = 204, description = "Revoked",
         headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
             ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
 pub(super) async fn drop_grant(
-    asker: Asker,
+    caller: ApiCaller,
     headers: HeaderMap,
-    At((project, name, to)): At<(String, String, String)>,
+    UrlPath((project, name, to)): UrlPath<(String, String, String)>,
 ) -> Result<(Unconfirmed, StatusCode), Problem> {
-    drop(&asker, &headers, Droppable::Grant { group: Named { project, name }.full()?.to_string(), to }).await
+    drop(&caller, &headers, Droppable::Grant { group: NamePath { project, name }.full()?.to_string(), to }).await
 }
 
-async fn drop(asker: &Asker, headers: &HeaderMap, what: Droppable) -> Result<(Unconfirmed, StatusCode), Problem> {
+async fn drop(caller: &ApiCaller, headers: &HeaderMap, what: Droppable) -> Result<(Unconfirmed, StatusCode), Problem> {
     if headers.contains_key(header::IF_MATCH) {
         return Err(Problem::malformed(
             "If-Match is not supported for a drop; use /v1/definitions/apply?delete=true instead",
         ));
     }
-    let done = asker.client.drop(&what, asker.call.left(DEADLINE_DEFAULT)?).await?;
-    asker.inside().catch_up(done.version).await;
-    Ok((confirm(asker).await, StatusCode::NO_CONTENT))
+    let done = caller.client.drop(&what, caller.context.time_left(DEADLINE_DEFAULT)?).await?;
+    caller.node().catch_up(done.version).await;
+    Ok((confirm(caller).await, StatusCode::NO_CONTENT))
 }

@@ -11,12 +11,12 @@ use stoa_protocol::expression::Program;
 use stoa_protocol::{FeatureGroup, FeatureView, KeyColumn};
 use utoipa::ToSchema;
 
-use super::Answer;
+use super::ApiResult;
 use super::aggregates::{Aggregate, EventId};
-use super::lookup::Named;
+use super::lookup::NamePath;
 use super::remote::cluster_of;
-use crate::http::auth::Asker;
-use crate::http::extract::At;
+use crate::http::auth::ApiCaller;
+use crate::http::extract::UrlPath;
 use crate::operator::checks::CheckDefinition;
 
 /// A feature group or view. Unset fields are empty.
@@ -141,20 +141,21 @@ impl OnDemandFeature {
 }
 
 /// Describe a feature group
-#[utoipa::path(get, path = "/v1/groups/{project}/{name}", tag = "catalog", params(Named),
+#[utoipa::path(get, path = "/v1/groups/{project}/{name}", tag = "catalog", params(NamePath),
     responses((status = 200, description = "The feature group", body = Description)))]
-pub(super) async fn get_group(asker: Asker, At(named): At<Named>) -> Answer<Description> {
-    let (group, state) = (asker.group(&named).await?, asker.inside().state());
-    let (seen, sight) = (Seen::new(&state.catalog, &asker.who, &group), state.catalog.sight(&asker.who, &group));
+pub(super) async fn get_group(caller: ApiCaller, UrlPath(path): UrlPath<NamePath>) -> ApiResult<Description> {
+    let (group, state) = (caller.group(&path).await?, caller.node().state());
+    let (describer, sight) =
+        (FeatureDescriber::new(&state.catalog, &caller.who, &group), state.catalog.sight(&caller.who, &group));
     let shown = group
         .live_features()
         .filter(|(at, _)| sight == Sight::All || matches!(&sight, Sight::Some(some) if some.contains(at)));
     Ok(Json(Description {
         name: group.full_name(),
-        features: shown.map(|(at, feature)| seen.feature(&feature.name, at)).collect(),
+        features: shown.map(|(at, feature)| describer.feature(&feature.name, at)).collect(),
         event_id: EventId::of(&group),
         keys: Key::all(&group.entity.keys),
-        checks: CheckDefinition::all(&state.catalog.visible_checks(&asker.who, &group)),
+        checks: CheckDefinition::all(&state.catalog.visible_checks(&caller.who, &group)),
         description: group.description,
         unserved: state.check_served(group.id).err().map(|error| error.message),
         entity: Some(group.entity.name),
@@ -162,19 +163,22 @@ pub(super) async fn get_group(asker: Asker, At(named): At<Named>) -> Answer<Desc
         ttl_us: group.ttl.map(|ttl| ttl.after_us),
         history: state.catalog.history(group.id).is_some(),
         history_retention_us: state.catalog.history(group.id).and_then(|of| of.definition.setting.retention_us()),
-        may_write: state.catalog.may_write(&asker.who, group.id).is_ok(),
-        ..said(&state.catalog, &asker.who, Subject::Group(named.full()?))
+        may_write: state.catalog.may_write(&caller.who, group.id).is_ok(),
+        ..annotations(&state.catalog, &caller.who, Subject::Group(path.full()?))
     }))
 }
 
 /// Describe a view
-#[utoipa::path(get, path = "/v1/views/{project}/{name}", tag = "catalog", params(Named),
+#[utoipa::path(get, path = "/v1/views/{project}/{name}", tag = "catalog", params(NamePath),
     responses((status = 200, description = "The view", body = Description)))]
-pub(super) async fn get_view(asker: Asker, At(named): At<Named>) -> Answer<Description> {
-    let (found, state) = (asker.view(&named).await?, asker.inside().state());
-    let (view, found) = (asker.client.view_from(&found)?, found.message);
-    let groups: BTreeMap<_, _> =
-        found.groups.iter().map(|group| (group.id, Seen::new(&state.catalog, &asker.who, group))).collect();
+pub(super) async fn get_view(caller: ApiCaller, UrlPath(path): UrlPath<NamePath>) -> ApiResult<Description> {
+    let (found, state) = (caller.view(&path).await?, caller.node().state());
+    let (view, found) = (caller.client.view_from(&found)?, found.message);
+    let groups: BTreeMap<_, _> = found
+        .groups
+        .iter()
+        .map(|group| (group.id, FeatureDescriber::new(&state.catalog, &caller.who, group)))
+        .collect();
     let returned = BTreeSet::from_iter(view.plan().columns.iter().map(|column| &column.name));
     let stored = found.view.features.iter().map(|of| groups[&of.group].feature(&of.name, of.feature));
     let (features, hidden) = stored.partition(|feature| returned.contains(&feature.name));
@@ -188,11 +192,11 @@ pub(super) async fn get_view(asker: Asker, At(named): At<Named>) -> Answer<Descr
         on_demand: view.on_demand().map(OnDemandFeature::all).unwrap_or_default(),
         keys: Key::all(&found.view.keys),
         description: found.view.description,
-        ..said(&state.catalog, &asker.who, Subject::View(named.full()?))
+        ..annotations(&state.catalog, &caller.who, Subject::View(path.full()?))
     }))
 }
 
-fn said(catalog: &Catalog, who: &Who, of: Subject) -> Description {
+fn annotations(catalog: &Catalog, who: &Who, of: Subject) -> Description {
     let may_change = of.project().is_some_and(|project| catalog.may_define(who, project).is_ok());
     let cluster = of.project().and_then(|project| cluster_of(catalog, project));
     // A grant does not reveal the names of other features.
@@ -212,27 +216,27 @@ fn said(catalog: &Catalog, who: &Who, of: Subject) -> Description {
 }
 
 /// A feature group's features and their metadata, as one caller sees them.
-struct Seen<'a> {
+struct FeatureDescriber<'a> {
     group: &'a FeatureGroup,
     owner: &'a str,
-    said: BTreeMap<u16, &'a AboutFeature>,
+    annotated: BTreeMap<u16, &'a AboutFeature>,
     personal: BTreeSet<u16>,
     readable: BTreeSet<u16>,
     aggregates: BTreeMap<u16, Aggregate>,
 }
 
-impl<'a> Seen<'a> {
+impl<'a> FeatureDescriber<'a> {
     fn new(catalog: &'a Catalog, who: &Who, group: &'a FeatureGroup) -> Self {
         let name = FullName { project: group.project.clone(), name: group.name.clone(), version: group.version };
         let (about, places) = (catalog.about(&Subject::Group(name)), group.places());
-        let said = about
+        let annotated = about
             .into_iter()
             .flat_map(|about| &about.features)
-            .filter_map(|said| Some((*places.get(said.name.as_str())?, said)));
+            .filter_map(|annotated| Some((*places.get(annotated.name.as_str())?, annotated)));
         Self {
             group,
             owner: about.map_or("", |about| &about.owner),
-            said: said.collect(),
+            annotated: annotated.collect(),
             personal: about.map(|about| about.personal_features(group)).unwrap_or_default(),
             readable: catalog.readable(who, group.id),
             aggregates: Aggregate::all(group),
@@ -240,15 +244,18 @@ impl<'a> Seen<'a> {
     }
 
     fn feature(&self, name: &str, at: u16) -> Feature {
-        let (feature, said) = (&self.group.features[usize::from(at)], self.said.get(&at));
+        let (feature, annotated) = (&self.group.features[usize::from(at)], self.annotated.get(&at));
         Feature {
             name: name.into(),
             r#type: feature.ty.to_string(),
             description: feature.description.clone(),
             group: self.group.full_name(),
             feature: feature.name.clone(),
-            owner: said.filter(|said| !said.owner.is_empty()).map_or(self.owner, |said| &said.owner).into(),
-            tags: said.map(|said| said.tags.clone()).unwrap_or_default(),
+            owner: annotated
+                .filter(|annotated| !annotated.owner.is_empty())
+                .map_or(self.owner, |annotated| &annotated.owner)
+                .into(),
+            tags: annotated.map(|annotated| annotated.tags.clone()).unwrap_or_default(),
             personal: self.personal.contains(&at),
             aggregate: self.aggregates.get(&at).cloned(),
             may_read: self.readable.contains(&at),

@@ -9,9 +9,9 @@ use axum::extract::State;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::Answer;
-use crate::http::Door;
-use crate::http::auth::Asker;
+use super::ApiResult;
+use crate::http::ServerState;
+use crate::http::auth::ApiCaller;
 use crate::http::health::{instance, ready};
 
 #[derive(Serialize, ToSchema)]
@@ -40,11 +40,11 @@ struct Endpoint {
 /// For client-side load balancing. Fails with 503 if this node is not ready, because its list may be outdated.
 #[utoipa::path(get, path = "/v1/cluster/endpoints", tag = "cluster",
     responses((status = 200, description = "The addresses of the active nodes", body = Endpoints)))]
-pub(super) async fn list_endpoints(State(door): State<Arc<Door>>, asker: Asker) -> Answer<Endpoints> {
-    ready(&door)?;
-    let state = asker.inside().state();
+pub(super) async fn list_endpoints(State(server): State<Arc<ServerState>>, caller: ApiCaller) -> ApiResult<Endpoints> {
+    ready(&server)?;
+    let state = caller.node().state();
     let placement = state.placement();
-    let (scheme, port) = (if door.http.has_tls() { "https" } else { "http" }, door.http.listen.port());
+    let (scheme, port) = (if server.http.has_tls() { "https" } else { "http" }, server.http.listen.port());
     let active = state.map.nodes.iter().filter(|node| port != 0 && placement.is_active(node.id));
     let nodes = active
         .map(|node| Endpoint {
@@ -55,7 +55,7 @@ pub(super) async fn list_endpoints(State(door): State<Arc<Door>>, asker: Asker) 
             instance: instance(state.map.cluster, node.id),
         })
         .collect();
-    let aliases = asker.inside().host().zone_aliases();
+    let aliases = caller.node().host().zone_aliases();
     let zone_aliases = aliases.map(|aliases| aliases.pairs.iter().cloned().collect()).unwrap_or_default();
-    Ok(Json(Endpoints { caller: asker.who.to_string(), nodes, zone_aliases }))
+    Ok(Json(Endpoints { caller: caller.who.to_string(), nodes, zone_aliases }))
 }

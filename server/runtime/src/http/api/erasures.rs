@@ -14,10 +14,10 @@ use stoa_protocol::key::encode_key;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use utoipa::{IntoParams, ToSchema};
 
-use super::Answer;
+use super::ApiResult;
 use super::parse::{self, Keys};
-use crate::http::auth::Asker;
-use crate::http::extract::{At, Sent, With};
+use crate::http::auth::ApiCaller;
+use crate::http::extract::{RequestBody, UrlPath, UrlQuery};
 use crate::http::problem::Problem;
 
 /// Erasures that a process runs at a time. Each holds its keys in memory, and can outlive its request.
@@ -94,22 +94,23 @@ pub struct Erasures {
 #[utoipa::path(post, path = "/v1/erasures", tag = "erasures", request_body = ErasureRequest,
     responses((status = 202, description = "The erasure is durable, and finishes without another request", body = Status),
         (status = 200, description = "The result of a dry run", body = ErasurePlan)))]
-pub(super) async fn request_erasure(asker: Asker, sent: Sent) -> Result<Response, Problem> {
-    let ErasureRequest { entity, keys, rows, include, exclude, exclude_history, purge, dry_run } = sent.json()?;
+pub(super) async fn request_erasure(caller: ApiCaller, payload: RequestBody) -> Result<Response, Problem> {
+    let ErasureRequest { entity, keys, rows, include, exclude, exclude_history, purge, dry_run } = payload.json()?;
     let mut request = Request::new(&entity);
     (request.include, request.exclude, request.exclude_history) = (include, exclude, exclude_history);
     request.is_urgent = purge;
-    let erasure = Erasure::prepare(asker.client.clone(), request).await?;
+    let erasure = Erasure::prepare(caller.client.clone(), request).await?;
     let (plan, mut distinct) = (erasure.plan().clone(), BTreeSet::new());
     if !dry_run || keys.is_some() || rows.is_some() {
         let types = Vec::from_iter(plan.scope.columns.iter().map(|column| column.ty));
         let rows = parse::rows(&format!("entity {entity}"), &plan.scope.columns, keys.as_ref(), rows.as_deref())?;
         if !(1..=KEYS_MAX).contains(&rows.len()) {
-            return Err(Problem::unfit(format!("the request has {} keys; expected 1 to {KEYS_MAX}", rows.len())));
+            return Err(Problem::invalid(format!("the request has {} keys; expected 1 to {KEYS_MAX}", rows.len())));
         }
         for row in 0..rows.len() {
             let key = Vec::from_iter((0..types.len()).map(|column| rows.value(row, column).clone()));
-            encode_key(&types, &key, &mut Vec::new()).map_err(|error| Problem::unfit(format!("row {row}: {error}")))?;
+            encode_key(&types, &key, &mut Vec::new())
+                .map_err(|error| Problem::invalid(format!("row {row}: {error}")))?;
             distinct.insert(key);
         }
     }
@@ -120,8 +121,8 @@ pub(super) async fn request_erasure(asker: Asker, sent: Sent) -> Result<Response
     }
     let id = stoa_erasure::new_id();
     // This fails in a cluster that is too old to finish the erasure.
-    asker.client.erasure_statuses(&by_ids(vec![id])).await?;
-    let permit = admit(&RUNNING, asker.call.left(Duration::MAX)?).await?;
+    caller.client.erasure_statuses(&by_ids(vec![id])).await?;
+    let permit = admit(&RUNNING, caller.context.time_left(Duration::MAX)?).await?;
     let mut task = stoa_env::spawn("erasure", async move {
         let (_permit, keys) = (permit, Vec::from_iter(distinct));
         erasure.submit(id, &keys).await
@@ -133,11 +134,11 @@ pub(super) async fn request_erasure(asker: Asker, sent: Sent) -> Result<Response
                 .ok_or_else(|| Problem::new(ErrorCode::NotReady, "the erasure stopped; repeat it"))??;
             break;
         }
-        if asker.client.erasure_statuses(&by_ids(vec![id])).await?.iter().any(|status| status.revision.is_some()) {
+        if caller.client.erasure_statuses(&by_ids(vec![id])).await?.iter().any(|status| status.revision.is_some()) {
             break;
         }
     }
-    Ok((StatusCode::ACCEPTED, Json(Status::get(&asker.client, id).await?)).into_response())
+    Ok((StatusCode::ACCEPTED, Json(Status::get(&caller.client, id).await?)).into_response())
 }
 
 /// Leaves at least half of the caller's time for the erasure, or for a retry on another node.
@@ -155,20 +156,20 @@ async fn admit(running: &Semaphore, left: Duration) -> Result<SemaphorePermit<'_
 /// List erasures
 #[utoipa::path(get, path = "/v1/erasures", tag = "erasures", params(ErasureFilter),
     responses((status = 200, description = "The erasures that the caller requested or could have requested", body = Erasures)))]
-pub(super) async fn list_erasures(asker: Asker, With(filter): With<ErasureFilter>) -> Answer<Erasures> {
+pub(super) async fn list_erasures(caller: ApiCaller, UrlQuery(filter): UrlQuery<ErasureFilter>) -> ApiResult<Erasures> {
     let mut query = ErasureQuery::default();
     query.pending_only = filter.pending.unwrap_or(false);
-    query.before = filter.before.map(|id| id.parse()).transpose().map_err(Problem::unfit)?;
-    let erasures = Status::list(&asker.client, &query).await?;
+    query.before = filter.before.map(|id| id.parse()).transpose().map_err(Problem::invalid)?;
+    let erasures = Status::list(&caller.client, &query).await?;
     Ok(Json(Erasures { next: erasures.get(STATUS_PAGE_MAX - 1).map(|last| last.id.clone()), erasures }))
 }
 
 /// Get the state of an erasure
 #[utoipa::path(get, path = "/v1/erasures/{id}", tag = "erasures", params(("id" = String, Path, example = "5f0c2a9be1d47c36")),
     responses((status = 200, description = "Its state", body = Status)))]
-pub(super) async fn get_erasure(asker: Asker, At(id): At<String>) -> Answer<Status> {
+pub(super) async fn get_erasure(caller: ApiCaller, UrlPath(id): UrlPath<String>) -> ApiResult<Status> {
     let id = id.parse().map_err(|error| Problem::new(ErrorCode::NotFound, error))?;
-    Ok(Json(Status::get(&asker.client, id).await?))
+    Ok(Json(Status::get(&caller.client, id).await?))
 }
 
 impl From<ErasureError> for Problem {
@@ -177,7 +178,7 @@ impl From<ErasureError> for Problem {
             ErasureError::Cluster(error) | ErasureError::Interrupted(error) => error.into(),
             ErasureError::Group(error) => error.into(),
             ErasureError::Unknown(_) => Self::new(ErrorCode::NotFound, error),
-            _ => Self::unfit(
+            _ => Self::invalid(
                 error.to_string().replace("--include", "`include` with").replace("--exclude", "`exclude` with"),
             ),
         }
@@ -192,8 +193,8 @@ mod tests {
     async fn an_erasure_without_a_permit_is_refused_and_can_be_retried() {
         let (running, left) = (Semaphore::new(1), Duration::from_millis(2));
         let first = admit(&running, left).await;
-        let Err(refusal) = admit(&running, left).await else { panic!("both were admitted") };
-        assert_eq!((refusal.error.code, refusal.may_have_written), (ErrorCode::Overloaded, Some(false)));
+        let Err(problem) = admit(&running, left).await else { panic!("both were admitted") };
+        assert_eq!((problem.error.code, problem.may_have_written), (ErrorCode::Overloaded, Some(false)));
         drop(first);
         assert!(admit(&running, left).await.is_ok());
     }

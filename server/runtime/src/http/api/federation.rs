@@ -10,9 +10,9 @@ use stoa_protocol::NodeId;
 use stoa_protocol::access::{AuditChain, AuditRequest};
 use utoipa::ToSchema;
 
-use super::Answer;
-use crate::http::auth::Asker;
-use crate::http::node_handle::Way;
+use super::ApiResult;
+use crate::http::auth::ApiCaller;
+use crate::http::node_handle::ProxyTransport;
 use crate::operator::federation::{Federation, MissingCluster};
 
 const RECORDS_MAX: usize = 30;
@@ -26,8 +26,8 @@ const CLUSTER_LIMIT: Duration = Duration::from_secs(8);
 /// Asks all clusters, and also lists those that do not respond. A standalone cluster returns an empty list.
 #[utoipa::path(get, path = "/v1/federation", tag = "cluster",
     responses((status = 200, description = "The clusters", body = Federation)))]
-pub(super) async fn get_federation(asker: Asker) -> Answer<Federation> {
-    Ok(Json(Box::pin(Federation::collect(&asker.client)).await?))
+pub(super) async fn get_federation(caller: ApiCaller) -> ApiResult<Federation> {
+    Ok(Json(Box::pin(Federation::collect(&caller.client)).await?))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -58,10 +58,10 @@ struct RecentChange {
 /// Only operators may call this. A standalone cluster returns an empty list.
 #[utoipa::path(get, path = "/v1/federation/audit", tag = "access",
     responses((status = 200, description = "The newest changes", body = RecentChanges)))]
-pub(super) async fn get_federation_audit(asker: Asker) -> Answer<RecentChanges> {
-    asker.inside().state().catalog.may_operate(&asker.who)?;
-    let (federation, mut records, mut missing) = (asker.client.federation().await?, Vec::new(), Vec::new());
-    for (cluster, nodes) in asker.client.ask_clusters(&federation, |_| true, CLUSTER_LIMIT, of_cluster).await {
+pub(super) async fn get_federation_audit(caller: ApiCaller) -> ApiResult<RecentChanges> {
+    caller.node().state().catalog.may_operate(&caller.who)?;
+    let (federation, mut records, mut missing) = (caller.client.federation().await?, Vec::new(), Vec::new());
+    for (cluster, nodes) in caller.client.ask_clusters(&federation, |_| true, CLUSTER_LIMIT, of_cluster).await {
         for answer in nodes.unwrap_or_else(|error| vec![Err(error.message)]) {
             match answer {
                 Ok(found) => {
@@ -77,13 +77,13 @@ pub(super) async fn get_federation_audit(asker: Asker) -> Answer<RecentChanges> 
     Ok(Json(RecentChanges { records, unreachable_clusters: missing }))
 }
 
-async fn of_cluster(client: Client<Way>) -> Result<Vec<Result<Vec<RecentChange>, String>>, AdminError> {
+async fn of_cluster(client: Client<ProxyTransport>) -> Result<Vec<Result<Vec<RecentChange>, String>>, AdminError> {
     let (client, nodes) = (&client, Vec::from_iter(client.map().nodes.iter().map(|node| node.id)));
     let ask = |node| async move { of_node(client, node).await.map_err(|error| format!("node {node}: {error}")) };
     Ok(join_all(nodes.into_iter().map(ask)).await)
 }
 
-async fn of_node(client: &Client<Way>, node: NodeId) -> Result<Vec<RecentChange>, AdminError> {
+async fn of_node(client: &Client<ProxyTransport>, node: NodeId) -> Result<Vec<RecentChange>, AdminError> {
     let page =
         |from| async move { client.audit(node, &AuditRequest { chain: AuditChain::Changes, from }, NODE_LIMIT).await };
     // A page past the end has only the number of the next record.

@@ -27,7 +27,7 @@ pub(super) fn set_inputs(rows: &mut Rows, wanted: &[RequestInput], given: &Input
         };
         let items = serde_json::from_str(json.get()).ok().filter(is_list_of_values).unwrap_or_else(|| vec![&**json]);
         if items.len() > rows.len().max(1) {
-            return Err(Problem::unfit(format!("input {name} has {} values for {} rows", items.len(), rows.len())));
+            return Err(Problem::invalid(format!("input {name} has {} values for {} rows", items.len(), rows.len())));
         }
         let values = items.iter().enumerate().map(|(row, item)| parse::value(row, name, (ty, None), item));
         rows.set_input(name, values.collect::<Result<Vec<_>, _>>()?);

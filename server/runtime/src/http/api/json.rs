@@ -34,9 +34,9 @@ pub struct ReadAnswer<'a> {
 struct AnswerRow<'a> {
     /// Values by feature name.
     #[schema(value_type = BTreeMap<String, Value>)]
-    values: Line<'a, Cell>,
+    values: Slice<'a, Cell>,
     #[schema(value_type = BTreeMap<String, Status>)]
-    status: Line<'a, Status>,
+    status: Slice<'a, Status>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -46,9 +46,9 @@ struct AnswerColumn<'a> {
     /// Index into `groups`.
     group: usize,
     #[schema(value_type = Vec<Value>)]
-    values: Line<'a, Cell>,
+    values: Slice<'a, Cell>,
     #[schema(value_type = Vec<Status>)]
-    status: Line<'a, Status>,
+    status: Slice<'a, Status>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -75,13 +75,13 @@ enum Status {
 impl<'a> ReadAnswer<'a> {
     pub fn new(answer: &'a ViewAnswer, layout: Layout) -> Self {
         let count = answer.rows();
-        let row = |row| AnswerRow { values: Line::Row(answer, row, cell), status: Line::Row(answer, row, status) };
+        let row = |row| AnswerRow { values: Slice::Row(answer, row, cell), status: Slice::Row(answer, row, status) };
         let column = |of: Column<'a>| AnswerColumn {
             name: of.name(),
             r#type: of.ty().to_string(),
             group: of.group(),
-            values: Line::Column(of, count, cell),
-            status: Line::Column(of, count, status),
+            values: Slice::Column(of, count, cell),
+            status: Slice::Column(of, count, status),
         };
         let group = |(at, name)| AnswerGroup {
             name,
@@ -98,12 +98,12 @@ impl<'a> ReadAnswer<'a> {
 }
 
 /// Serializes the result of a function for each value of one row, or of one column with the given number of rows.
-enum Line<'a, V> {
+enum Slice<'a, V> {
     Row(&'a ViewAnswer, usize, fn(Column<'_>, usize) -> V),
     Column(Column<'a>, usize, fn(Column<'_>, usize) -> V),
 }
 
-impl<V: Serialize> Serialize for Line<'_, V> {
+impl<V: Serialize> Serialize for Slice<'_, V> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         match *self {
             Self::Row(answer, row, of) => {

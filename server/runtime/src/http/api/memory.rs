@@ -7,9 +7,9 @@ use serde::Serialize;
 use stoa_protocol::ErrorCode;
 use utoipa::ToSchema;
 
-use super::Answer;
-use crate::http::auth::Asker;
-use crate::http::extract::At;
+use super::ApiResult;
+use crate::http::auth::ApiCaller;
+use crate::http::extract::UrlPath;
 use crate::http::problem::Problem;
 
 const NODE_LIMIT: Duration = Duration::from_secs(2);
@@ -44,12 +44,15 @@ struct GroupMemoryUsage {
 #[utoipa::path(get, path = "/v1/projects/{project}/memory", tag = "catalog",
     params(("project" = String, Path, example = "shop")),
     responses((status = 200, description = "The usage on the project's fullest node", body = ProjectMemory)))]
-pub(super) async fn get_project_memory(asker: Asker, At(project): At<String>) -> Answer<ProjectMemory> {
-    let catalog = &asker.inside().state().catalog;
-    if catalog.project(&project).is_none() || !catalog.uses_project(&asker.who, &project) {
-        return Err(Problem::new(ErrorCode::NotFound, format!("project not found, or not visible to {}", asker.who)));
+pub(super) async fn get_project_memory(
+    caller: ApiCaller,
+    UrlPath(project): UrlPath<String>,
+) -> ApiResult<ProjectMemory> {
+    let catalog = &caller.node().state().catalog;
+    if catalog.project(&project).is_none() || !catalog.uses_project(&caller.who, &project) {
+        return Err(Problem::new(ErrorCode::NotFound, format!("project not found, or not visible to {}", caller.who)));
     }
-    let all = asker.in_project(&project, |client| async move { Ok(client.project_memory(NODE_LIMIT).await) }).await?;
+    let all = caller.in_project(&project, |client| async move { Ok(client.project_memory(NODE_LIMIT).await) }).await?;
     let found = all.projects.into_iter().find(|of| of.project == project);
     let (node, usage) = (found.as_ref().map(|of| of.node.0), found.unwrap_or_default());
     let groups = usage.groups.into_iter().map(|of| GroupMemoryUsage {

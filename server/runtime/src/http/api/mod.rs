@@ -52,14 +52,14 @@ use std::sync::Arc;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::Door;
+use super::ServerState;
 use super::problem::Problem;
 pub(super) use arrow::ARROW;
-pub(super) use lookup::OpenViews;
+pub(super) use lookup::ViewCache;
 
-type Answer<V> = Result<axum::Json<V>, Problem>;
+type ApiResult<V> = Result<axum::Json<V>, Problem>;
 
-pub(super) fn routes() -> OpenApiRouter<Arc<Door>> {
+pub(super) fn routes() -> OpenApiRouter<Arc<ServerState>> {
     let all = [
         routes!(read::read_view),
         routes!(read::read_row),

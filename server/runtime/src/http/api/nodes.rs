@@ -9,9 +9,9 @@ use serde::Deserialize;
 use stoa_protocol::{ErrorCode, NodeId};
 use utoipa::IntoParams;
 
-use super::Answer;
-use crate::http::auth::Asker;
-use crate::http::extract::{At, With};
+use super::ApiResult;
+use crate::http::auth::ApiCaller;
+use crate::http::extract::{UrlPath, UrlQuery};
 use crate::http::problem::Problem;
 use crate::operator::{self, Capacity, NodeList, NodeProgress, Placement, PlacementState, StopCheck, Wait};
 
@@ -38,13 +38,13 @@ pub struct WaitQuery {
 }
 
 impl WaitQuery {
-    fn start(&self, asker: &Asker) -> Result<Wait, Problem> {
-        within_deadline(asker, Duration::from_secs(self.wait.unwrap_or(0).into()))
+    fn start(&self, caller: &ApiCaller) -> Result<Wait, Problem> {
+        within_deadline(caller, Duration::from_secs(self.wait.unwrap_or(0).into()))
     }
 }
 
-fn within_deadline(asker: &Asker, limit: Duration) -> Result<Wait, Problem> {
-    let left = asker.call.left(DEADLINE_DEFAULT)?;
+fn within_deadline(caller: &ApiCaller, limit: Duration) -> Result<Wait, Problem> {
+    let left = caller.context.time_left(DEADLINE_DEFAULT)?;
     Ok(Wait::silent(limit.min(left - LAST_CHECK.min(left / 2))))
 }
 
@@ -59,9 +59,9 @@ fn accepted(progress: NodeProgress) -> Accepted {
 /// With `wait`, responds once the cluster is healthy and no replica is left to move; check `settled`.
 #[utoipa::path(get, path = "/v1/cluster/nodes", tag = "cluster", params(WaitQuery),
     responses((status = 200, description = "The state and health of every node", body = NodeList)))]
-pub(super) async fn list_nodes(asker: Asker, With(query): With<WaitQuery>) -> Answer<NodeList> {
-    let mut wait = query.start(&asker)?;
-    Ok(Json(NodeList::from(&operator::settle(&asker.client, &mut wait).await?)))
+pub(super) async fn list_nodes(caller: ApiCaller, UrlQuery(query): UrlQuery<WaitQuery>) -> ApiResult<NodeList> {
+    let mut wait = query.start(&caller)?;
+    Ok(Json(NodeList::from(&operator::settle(&caller.client, &mut wait).await?)))
 }
 
 /// Drain a node
@@ -70,9 +70,13 @@ pub(super) async fn list_nodes(asker: Asker, With(query): With<WaitQuery>) -> An
 #[utoipa::path(post, path = "/v1/cluster/nodes/{node}/drain", tag = "cluster", params(NodePath, WaitQuery), responses(
     (status = 200, description = "The node has no replicas", body = NodeProgress),
     (status = 202, description = "The drain has not finished", body = NodeProgress)))]
-pub(super) async fn drain_node(asker: Asker, At(path): At<NodePath>, With(query): With<WaitQuery>) -> Accepted {
-    let mut wait = query.start(&asker)?;
-    accepted(operator::drain(&asker.client, NodeId(path.node), &mut wait).await?)
+pub(super) async fn drain_node(
+    caller: ApiCaller,
+    UrlPath(path): UrlPath<NodePath>,
+    UrlQuery(query): UrlQuery<WaitQuery>,
+) -> Accepted {
+    let mut wait = query.start(&caller)?;
+    accepted(operator::drain(&caller.client, NodeId(path.node), &mut wait).await?)
 }
 
 /// Undrain a node
@@ -81,9 +85,13 @@ pub(super) async fn drain_node(asker: Asker, At(path): At<NodePath>, With(query)
 #[utoipa::path(post, path = "/v1/cluster/nodes/{node}/undrain", tag = "cluster", params(NodePath, WaitQuery), responses(
     (status = 200, description = "The node is active and healthy", body = NodeProgress),
     (status = 202, description = "The drain is cancelled, but the node is not healthy yet", body = NodeProgress)))]
-pub(super) async fn undrain_node(asker: Asker, At(path): At<NodePath>, With(query): With<WaitQuery>) -> Accepted {
-    let mut wait = query.start(&asker)?;
-    accepted(operator::undrain(&asker.client, NodeId(path.node), &mut wait).await?)
+pub(super) async fn undrain_node(
+    caller: ApiCaller,
+    UrlPath(path): UrlPath<NodePath>,
+    UrlQuery(query): UrlQuery<WaitQuery>,
+) -> Accepted {
+    let mut wait = query.start(&caller)?;
+    accepted(operator::undrain(&caller.client, NodeId(path.node), &mut wait).await?)
 }
 
 /// Remove a node
@@ -93,13 +101,13 @@ pub(super) async fn undrain_node(asker: Asker, At(path): At<NodePath>, With(quer
 #[utoipa::path(delete, path = "/v1/cluster/nodes/{node}", tag = "cluster", params(NodePath, WaitQuery),
     responses((status = 200, description = "Removed", body = NodeProgress)))]
 pub(super) async fn remove_node(
-    asker: Asker,
-    At(path): At<NodePath>,
-    With(query): With<WaitQuery>,
-) -> Answer<NodeProgress> {
-    let mut wait = query.start(&asker)?;
-    match operator::remove(&asker.client, NodeId(path.node), &mut wait).await.map_err(Problem::from) {
-        Err(problem) if problem.error.code == ErrorCode::MoveUnderWay => Err(problem.with(StatusCode::CONFLICT)),
+    caller: ApiCaller,
+    UrlPath(path): UrlPath<NodePath>,
+    UrlQuery(query): UrlQuery<WaitQuery>,
+) -> ApiResult<NodeProgress> {
+    let mut wait = query.start(&caller)?;
+    match operator::remove(&caller.client, NodeId(path.node), &mut wait).await.map_err(Problem::from) {
+        Err(problem) if problem.error.code == ErrorCode::MoveUnderWay => Err(problem.with_status(StatusCode::CONFLICT)),
         result => result.map(Json),
     }
 }
@@ -110,19 +118,19 @@ pub(super) async fn remove_node(
 #[utoipa::path(get, path = "/v1/cluster/nodes/{node}/can-stop", tag = "cluster", params(NodePath, WaitQuery),
     responses((status = 200, description = "The result of the check", body = StopCheck)))]
 pub(super) async fn can_stop_node(
-    asker: Asker,
-    At(path): At<NodePath>,
-    With(query): With<WaitQuery>,
-) -> Answer<StopCheck> {
-    let mut wait = query.start(&asker)?;
-    Ok(Json(operator::can_stop(&asker.client, NodeId(path.node), &mut wait).await?))
+    caller: ApiCaller,
+    UrlPath(path): UrlPath<NodePath>,
+    UrlQuery(query): UrlQuery<WaitQuery>,
+) -> ApiResult<StopCheck> {
+    let mut wait = query.start(&caller)?;
+    Ok(Json(operator::can_stop(&caller.client, NodeId(path.node), &mut wait).await?))
 }
 
 /// Get replica moves
 #[utoipa::path(get, path = "/v1/cluster/placement", tag = "cluster",
     responses((status = 200, description = "What moves, why, and the time left", body = Placement)))]
-pub(super) async fn get_placement(asker: Asker) -> Answer<Placement> {
-    Ok(Json(Placement::from(&asker.client.health(operator::REQUEST_LIMIT).await?)))
+pub(super) async fn get_placement(caller: ApiCaller) -> ApiResult<Placement> {
+    Ok(Json(Placement::from(&caller.client.health(operator::REQUEST_LIMIT).await?)))
 }
 
 /// Pause automatic placement
@@ -130,8 +138,8 @@ pub(super) async fn get_placement(asker: Asker) -> Answer<Placement> {
 /// Stops repairs, drains and balancing. Moves in progress finish. Requires the cluster administrator.
 #[utoipa::path(post, path = "/v1/cluster/placement/pause", tag = "cluster",
     responses((status = 200, description = "Paused", body = PlacementState)))]
-pub(super) async fn pause_placement(asker: Asker) -> Answer<PlacementState> {
-    Ok(Json(operator::set_paused(&asker.client, true).await?))
+pub(super) async fn pause_placement(caller: ApiCaller) -> ApiResult<PlacementState> {
+    Ok(Json(operator::set_paused(&caller.client, true).await?))
 }
 
 /// Resume automatic placement
@@ -139,14 +147,14 @@ pub(super) async fn pause_placement(asker: Asker) -> Answer<PlacementState> {
 /// Requires the cluster administrator.
 #[utoipa::path(post, path = "/v1/cluster/placement/resume", tag = "cluster",
     responses((status = 200, description = "Resumed", body = PlacementState)))]
-pub(super) async fn resume_placement(asker: Asker) -> Answer<PlacementState> {
-    Ok(Json(operator::set_paused(&asker.client, false).await?))
+pub(super) async fn resume_placement(caller: ApiCaller) -> ApiResult<PlacementState> {
+    Ok(Json(operator::set_paused(&caller.client, false).await?))
 }
 
 /// Get the recommended number of nodes
 #[utoipa::path(get, path = "/v1/cluster/capacity", tag = "cluster",
     responses((status = 200, description = "The recommendation for each pool and zone", body = Capacity)))]
-pub(super) async fn get_capacity(asker: Asker) -> Answer<Capacity> {
-    let mut wait = within_deadline(&asker, operator::PLANNER_LIMIT)?;
-    Ok(Json(operator::capacity(&asker.client, &mut wait).await??))
+pub(super) async fn get_capacity(caller: ApiCaller) -> ApiResult<Capacity> {
+    let mut wait = within_deadline(&caller, operator::PLANNER_LIMIT)?;
+    Ok(Json(operator::capacity(&caller.client, &mut wait).await??))
 }

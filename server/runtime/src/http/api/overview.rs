@@ -14,12 +14,12 @@ use stoa_protocol::training::TrainingSet;
 use stoa_protocol::{FeatureGroup, FeatureView};
 use utoipa::{IntoParams, ToSchema};
 
-use super::Answer;
-use super::definitions::apart;
+use super::ApiResult;
+use super::definitions::run_blocking;
 use super::records::History;
 use super::remote::cluster_of;
-use crate::http::auth::Asker;
-use crate::http::extract::With;
+use crate::http::auth::ApiCaller;
+use crate::http::extract::UrlQuery;
 use crate::operator::federation::MissingCluster;
 
 const PROJECTS_MAX: usize = 10;
@@ -32,7 +32,7 @@ const RECORDS_LIMIT: Duration = Duration::from_secs(3);
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct After {
+pub struct OverviewQuery {
     /// The `next` value of the previous page.
     after: Option<String>,
 }
@@ -98,18 +98,24 @@ struct GroupOverview {
 }
 
 /// Get an overview of projects and views
-#[utoipa::path(get, path = "/v1/overview", tag = "catalog", params(After),
+#[utoipa::path(get, path = "/v1/overview", tag = "catalog", params(OverviewQuery),
     responses((status = 200, description = "A page of the overview", body = Overview)))]
-pub(super) async fn get_overview(asker: Asker, With(After { after }): With<After>) -> Answer<Overview> {
-    let (histories, sets) =
-        join(asker.client.all_histories(&[], RECORDS_LIMIT), asker.client.all_training_sets(None, &[], RECORDS_LIMIT))
-            .await;
+pub(super) async fn get_overview(
+    caller: ApiCaller,
+    UrlQuery(OverviewQuery { after }): UrlQuery<OverviewQuery>,
+) -> ApiResult<Overview> {
+    let (histories, sets) = join(
+        caller.client.all_histories(&[], RECORDS_LIMIT),
+        caller.client.all_training_sets(None, &[], RECORDS_LIMIT),
+    )
+    .await;
     let complete = histories.is_ok() && sets.is_ok();
     let (histories, sets) = (histories.unwrap_or_default(), sets.unwrap_or_default());
     let missing = BTreeMap::from_iter(histories.missing.into_iter().chain(sets.missing));
     let (histories, sets) = (histories.found, sets.found);
-    let (state, who) = (asker.inside().state(), asker.who.clone());
-    let page = apart(move || overview(&state.catalog, &who, (&histories, &sets), &after.unwrap_or_default())).await?;
+    let (state, who) = (caller.node().state(), caller.who.clone());
+    let page =
+        run_blocking(move || overview(&state.catalog, &who, (&histories, &sets), &after.unwrap_or_default())).await?;
     Ok(Json(Overview { complete, unreachable_clusters: MissingCluster::list(missing.into_iter().collect()), ..page }))
 }
 

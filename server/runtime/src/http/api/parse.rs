@@ -17,7 +17,7 @@ use crate::http::problem::Problem;
 pub type Keys = BTreeMap<String, Json>;
 
 /// From this magnitude on, a float no longer identifies a unique integer.
-const WHOLE_FLOAT_MAX: f64 = (1_u64 << 53) as f64;
+const EXACT_FLOAT_MAX: f64 = (1_u64 << 53) as f64;
 const TIME_AS_TEXT: &str = "specify a date or time as a string, such as \"2026-12-24\" or \"2026-12-24T17:05:00Z\"";
 
 /// Builds rows from keys given either by column or by row. Values are in the order of `columns`.
@@ -66,7 +66,7 @@ fn rows_with<K>(
             if let Some((column, other)) = columns.iter().zip(&given).find(|(_, all)| ![1, count].contains(&all.len()))
             {
                 let (name, other) = (&column.name, other.len());
-                return Err(Problem::unfit(format!(
+                return Err(Problem::invalid(format!(
                     "key column {name} has {other} values, but another has {count}; specify one value for all rows or \
                      one per row"
                 )));
@@ -77,7 +77,7 @@ fn rows_with<K>(
             all.iter().try_for_each(|keys| push(&in_order(of, columns, keys, std::slice::from_ref)?, 0))?
         }
         _ => {
-            return Err(Problem::unfit(format!(
+            return Err(Problem::invalid(format!(
                 "specify either `keys` or `rows`, such as {{\"keys\": {{{:?}: […]}}}}",
                 columns[0].name
             )));
@@ -106,7 +106,7 @@ pub fn key(row: usize, column: &KeyColumn, json: &Json) -> Result<KeyValue, Rows
     use KeyType as T;
     let value = match (column.ty, json) {
         (T::Int8 | T::Int16 | T::Int32 | T::Int64, Json::Number(number)) => {
-            let exact = number.as_i64().or_else(|| whole(number.as_f64()?));
+            let exact = number.as_i64().or_else(|| exact_integer(number.as_f64()?));
             exact.map(KeyValue::Int).ok_or_else(|| format!("{number} is not an exact 64-bit integer"))
         }
         // Check the length before the string is copied for each row. A binary key has two hex digits per byte.
@@ -158,7 +158,7 @@ fn parse(ty: FeatureType, unit: Option<Unit>, json: &str) -> Result<Value, Strin
             Ok(Value::FixedArray(items(T::Float32)?.into_iter().filter_map(float).collect()))
         }
         T::Int8 | T::Int16 | T::Int32 | T::Int64 => {
-            text.parse().ok().or_else(|| whole(text.parse().ok()?)).map(Value::Int).ok_or_else(wrong)
+            text.parse().ok().or_else(|| exact_integer(text.parse().ok()?)).map(Value::Int).ok_or_else(wrong)
         }
         T::Date | T::Timestamp if text.parse::<f64>().is_ok() => {
             let unit =
@@ -188,13 +188,13 @@ fn parse(ty: FeatureType, unit: Option<Unit>, json: &str) -> Result<Value, Strin
 /// Deserializes an integer field. JSON Schema accepts `5.0` as an integer, but serde does not.
 pub(super) fn integer<'de, D: Deserializer<'de>, V: DeserializeOwned>(input: D) -> Result<V, D::Error> {
     let json = Json::deserialize(input)?;
-    let exact = json.as_f64().and_then(whole);
+    let exact = json.as_f64().and_then(exact_integer);
     serde_json::from_value(exact.map_or(json, Json::from)).map_err(D::Error::custom)
 }
 
 /// Converts an integral float. Data frames turn integer columns with missing values into floats.
-fn whole(number: f64) -> Option<i64> {
-    (number.fract() == 0.0 && number.abs() < WHOLE_FLOAT_MAX).then_some(number as i64)
+fn exact_integer(number: f64) -> Option<i64> {
+    (number.fract() == 0.0 && number.abs() < EXACT_FLOAT_MAX).then_some(number as i64)
 }
 
 #[cfg(test)]
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn ordinary_spellings_give_the_very_value() {
+    fn common_formats_parse_exactly() {
         assert_eq!(of("Int64", "9007199254740993"), Ok(Value::Int(9_007_199_254_740_993)));
         assert_eq!(of("Int32", "5.0"), of("Int32", "\"5\""));
         assert_eq!(
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_have_to_be_guessed_or_rounded_is_refused() {
+    fn ambiguous_or_inexact_values_are_rejected() {
         for (ty, json) in [
             ("Int32", "5.5"),
             ("Int64", "9007199254740993.0"),

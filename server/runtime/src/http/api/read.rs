@@ -17,10 +17,10 @@ use utoipa::ToSchema;
 use super::arrow::{self, ARROW};
 use super::inputs::{Inputs, set_inputs};
 use super::json::{Layout, ReadAnswer};
-use super::lookup::{Named, Open};
+use super::lookup::{NamePath, OpenView};
 use super::parse::{self, Keys};
-use crate::http::auth::{Asker, across_switches};
-use crate::http::extract::{At, Sent, With, accepts, unseal};
+use crate::http::auth::{ApiCaller, retry_on_catalog_change};
+use crate::http::extract::{RequestBody, UrlPath, UrlQuery, accepts, decode_token};
 use crate::http::problem::Problem;
 
 /// The default deadline. It is generous because callers that set none are usually interactive.
@@ -66,12 +66,12 @@ pub struct ReadRequest {
 
 /// The response format, selected by the `Accept` header.
 #[derive(Clone, Copy)]
-pub enum Wanted {
+pub enum ResponseFormat {
     Json,
     Arrow,
 }
 
-impl<S: Sync> FromRequestParts<S> for Wanted {
+impl<S: Sync> FromRequestParts<S> for ResponseFormat {
     type Rejection = std::convert::Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Self::Rejection> {
@@ -83,15 +83,17 @@ impl<S: Sync> FromRequestParts<S> for Wanted {
 ///
 /// Values not received by the deadline have the status `unavailable`. Send `Accept:
 /// application/vnd.apache.arrow.stream` for an Arrow response.
-#[utoipa::path(post, path = "/v1/views/{project}/{name}/read", tag = "rows", params(Named), request_body = ReadRequest,
+#[utoipa::path(post, path = "/v1/views/{project}/{name}/read", tag = "rows", params(NamePath), request_body = ReadRequest,
     responses((status = 200, description = "The values", content((ReadAnswer = "application/json"), ("application/vnd.apache.arrow.stream")))))]
 pub(super) async fn read_view(
-    mut asker: Asker,
-    At(named): At<Named>,
-    wanted: Wanted,
-    sent: Sent,
+    mut caller: ApiCaller,
+    UrlPath(path): UrlPath<NamePath>,
+    response_format: ResponseFormat,
+    payload: RequestBody,
 ) -> Result<Response, Problem> {
-    across_switches!(asker, async { read(&asker, &*asker.open_view(&named).await?, sent.json()?, wanted).await })
+    retry_on_catalog_change!(caller, async {
+        read(&caller, &*caller.open_view(&path).await?, payload.json()?, response_format).await
+    })
 }
 
 /// Read one row of a view
@@ -100,21 +102,23 @@ pub(super) async fn read_view(
 /// keys that identify people in a request body instead. `_null` sets the text that stands for a null key, as in
 /// `?product_id=1&customer_id=-&_null=-`.
 #[utoipa::path(get, path = "/v1/views/{project}/{name}/row", tag = "rows",
-    params(Named, ("keys" = BTreeMap<String, String>, Query, style = Form, explode, description = "A value for each key column.")),
+    params(NamePath, ("keys" = BTreeMap<String, String>, Query, style = Form, explode, description = "A value for each key column.")),
     responses((status = 200, description = "The values", body = ReadAnswer)))]
 pub(super) async fn read_row(
-    mut asker: Asker,
-    At(named): At<Named>,
-    With(given): With<Vec<(String, String)>>,
+    mut caller: ApiCaller,
+    UrlPath(path): UrlPath<NamePath>,
+    UrlQuery(given): UrlQuery<Vec<(String, String)>>,
 ) -> Result<Response, Problem> {
-    across_switches!(asker, row(&asker, &named, &given))
+    retry_on_catalog_change!(caller, row(&caller, &path, &given))
 }
 
-async fn row(asker: &Asker, named: &Named, given: &[(String, String)]) -> Result<Response, Problem> {
-    let (open, mut keys) = (asker.open_view(named).await?, Keys::new());
+async fn row(caller: &ApiCaller, path: &NamePath, given: &[(String, String)]) -> Result<Response, Problem> {
+    let (open, mut keys) = (caller.open_view(path).await?, Keys::new());
     for (column, value) in given {
         if keys.insert(column.clone(), value.as_str().into()).is_some() {
-            return Err(Problem::unfit(format!("{column} is specified twice; to read multiple rows, POST to …/read")));
+            return Err(Problem::invalid(format!(
+                "{column} is specified twice; to read multiple rows, POST to …/read"
+            )));
         }
     }
     let inputs = open.view.inputs().iter().filter_map(|input| keys.remove_entry(&input.name));
@@ -124,51 +128,59 @@ async fn row(asker: &Asker, named: &Named, given: &[(String, String)]) -> Result
     if let Some(marker) = keys.remove("_null") {
         keys.values_mut().filter(|key| **key == marker).for_each(|key| *key = serde_json::Value::Null);
     }
-    read(asker, &open, ReadRequest { keys: Some(keys), inputs, ..Default::default() }, Wanted::Json).await
+    read(caller, &open, ReadRequest { keys: Some(keys), inputs, ..Default::default() }, ResponseFormat::Json).await
 }
 
 /// Read rows of a feature group
 ///
 /// Returns all features that the caller may read, for inspection. Models should read views, whose columns never change.
-#[utoipa::path(post, path = "/v1/groups/{project}/{name}/read", tag = "rows", params(Named), request_body = ReadRequest,
+#[utoipa::path(post, path = "/v1/groups/{project}/{name}/read", tag = "rows", params(NamePath), request_body = ReadRequest,
     responses((status = 200, description = "The values", content((ReadAnswer = "application/json"), ("application/vnd.apache.arrow.stream")))))]
 pub(super) async fn read_group(
-    mut asker: Asker,
-    At(named): At<Named>,
-    wanted: Wanted,
-    sent: Sent,
+    mut caller: ApiCaller,
+    UrlPath(path): UrlPath<NamePath>,
+    response_format: ResponseFormat,
+    payload: RequestBody,
 ) -> Result<Response, Problem> {
-    across_switches!(asker, async { read(&asker, &asker.open_group(&named).await?, sent.json()?, wanted).await })
+    retry_on_catalog_change!(caller, async {
+        read(&caller, &caller.open_group(&path).await?, payload.json()?, response_format).await
+    })
 }
 
-async fn read(asker: &Asker, open: &Open, asked: ReadRequest, wanted: Wanted) -> Result<Response, Problem> {
+async fn read(
+    caller: &ApiCaller,
+    open: &OpenView,
+    request: ReadRequest,
+    response_format: ResponseFormat,
+) -> Result<Response, Problem> {
     let plan = open.view.plan();
-    let mut rows = parse::nullable_rows(&plan.name, &plan.keys, asked.keys.as_ref(), asked.rows.as_deref())?;
-    if let Some(inputs) = &asked.inputs {
+    let mut rows = parse::nullable_rows(&plan.name, &plan.keys, request.keys.as_ref(), request.rows.as_deref())?;
+    if let Some(inputs) = &request.inputs {
         set_inputs(&mut rows, open.view.inputs(), inputs)?;
     }
     let items = |ty| if let FeatureType::FixedArray { items } = ty { usize::from(items) } else { 1 };
     check_size("values", rows.len() * open.view.columns().map(|column| items(column.ty)).sum::<usize>(), VALUES_MAX)?;
     let fetched = plan.groups.iter().flat_map(|group| &group.types).map(|ty| items(*ty)).sum::<usize>();
     check_size("values, counting hidden features", rows.len() * fetched, FETCHED_VALUES_MAX)?;
-    let level = match asked.linearizable {
+    let level = match request.linearizable {
         true => ReadLevel::Linearizable { by: ConfirmBy::ReadIndex },
         false => ReadLevel::Local {
-            max_staleness: asked.max_staleness_ms.map(|ms| Duration::from_millis(ms.into())),
-            on_stale: if asked.refuse_stale { OnStale::Refuse } else { OnStale::Serve },
+            max_staleness: request.max_staleness_ms.map(|ms| Duration::from_millis(ms.into())),
+            on_stale: if request.refuse_stale { OnStale::Refuse } else { OnStale::Serve },
         },
     };
-    let (deadline, at_least) = (asker.call.left(DEADLINE_DEFAULT)?, unseal("at_least", asked.at_least.as_deref())?);
+    let (deadline, at_least) =
+        (caller.context.time_left(DEADLINE_DEFAULT)?, decode_token("at_least", request.at_least.as_deref())?);
     let answer =
-        asker.get(&open.view, &rows, &ReadOptions { deadline, at_least, level, ..ReadOptions::default() }).await?;
-    check_refusal(&answer, plan, &rows)?;
+        caller.get(&open.view, &rows, &ReadOptions { deadline, at_least, level, ..ReadOptions::default() }).await?;
+    check_throttled(&answer, plan, &rows)?;
     let variable = answer.columns().filter(|column| column.ty().width() == stoa_protocol::Width::Variable);
     let bytes =
         variable.flat_map(|column| (0..rows.len()).filter_map(move |row| column.value(row))).map(<[u8]>::len).sum();
     check_size("bytes of strings and lists", bytes, VARIABLE_BYTES_MAX)?;
-    Ok(match wanted {
-        Wanted::Json => Json(ReadAnswer::new(&answer, asked.layout)).into_response(),
-        Wanted::Arrow => {
+    Ok(match response_format {
+        ResponseFormat::Json => Json(ReadAnswer::new(&answer, request.layout)).into_response(),
+        ResponseFormat::Arrow => {
             ([(header::CONTENT_TYPE, HeaderValue::from_static(ARROW))], arrow::stream(plan, &open.schema, &answer))
                 .into_response()
         }
@@ -177,7 +189,7 @@ async fn read(asker: &Asker, open: &Open, asked: ReadRequest, wanted: Wanted) ->
 
 /// Turns a quota or overload failure into an error response so that the caller backs off, unless there are values to
 /// return.
-fn check_refusal(answer: &ViewAnswer, plan: &ViewPlan, rows: &Rows) -> Result<(), Problem> {
+fn check_throttled(answer: &ViewAnswer, plan: &ViewPlan, rows: &Rows) -> Result<(), Problem> {
     let lacks = |(at, group): (usize, &GroupPlan)| {
         let has_key =
             |row: &usize| plan.entities[group.entity].columns.iter().all(|key| rows.get(*row, *key).is_some());

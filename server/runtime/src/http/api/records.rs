@@ -11,10 +11,10 @@ use stoa_protocol::history::HistoryStatus;
 use stoa_protocol::message::GroupRequest;
 use utoipa::{IntoParams, ToSchema};
 
-use super::Answer;
-use super::lookup::Named;
-use crate::http::auth::Asker;
-use crate::http::extract::{At, With};
+use super::ApiResult;
+use super::lookup::NamePath;
+use crate::http::auth::ApiCaller;
+use crate::http::extract::{UrlPath, UrlQuery};
 use crate::http::problem::Problem;
 use crate::operator::REQUEST_LIMIT;
 use crate::operator::federation::MissingCluster;
@@ -59,20 +59,25 @@ struct TrainingSet {
 /// List named training sets
 #[utoipa::path(get, path = "/v1/training-sets", tag = "statistics", params(TrainingSetFilter),
     responses((status = 200, description = "The training sets that the caller may see", body = TrainingSets)))]
-pub(super) async fn list_training_sets(asker: Asker, With(filter): With<TrainingSetFilter>) -> Answer<TrainingSets> {
+pub(super) async fn list_training_sets(
+    caller: ApiCaller,
+    UrlQuery(filter): UrlQuery<TrainingSetFilter>,
+) -> ApiResult<TrainingSets> {
     let view = filter.view.map(|name| FullName::parse("the view", &name)).transpose()?;
     let group = filter.group.map(|name| FullName::parse("the feature group", &name)).transpose()?;
     if filter.feature.is_some() && group.is_none() {
-        return Err(Problem::unfit("the parameter `feature` requires `group`"));
+        return Err(Problem::invalid("the parameter `feature` requires `group`"));
     }
     let project = view.as_ref().map(|view| view.project.as_str());
-    let Gathered { found: mut sets, missing } =
-        asker.client.all_training_sets(view.as_ref(), project.as_slice(), asker.call.left(REQUEST_LIMIT)?).await?;
+    let Gathered { found: mut sets, missing } = caller
+        .client
+        .all_training_sets(view.as_ref(), project.as_slice(), caller.context.time_left(REQUEST_LIMIT)?)
+        .await?;
     sets.sort_by_key(|set| Reverse(set.created_us));
 
-    let catalog = &asker.inside().state().catalog;
+    let catalog = &caller.node().state().catalog;
     let open =
-        |FullName { project, name, version }| catalog.open_group(&asker.who, &GroupRequest { project, name, version });
+        |FullName { project, name, version }| catalog.open_group(&caller.who, &GroupRequest { project, name, version });
     let group = group.map(open).transpose()?;
     // `None` if the filter excludes the view.
     let may_read = |name: &FullName| {
@@ -82,7 +87,7 @@ pub(super) async fn list_training_sets(asker: Asker, With(filter): With<Training
             let mut names = read.filter_map(|feature| group.features.get(usize::from(feature.feature)));
             names.any(|feature| filter.feature.as_ref().is_none_or(|wanted| *wanted == feature.name))
         });
-        is_wanted.then(|| catalog.may_read_view(&asker.who, view).is_ok())
+        is_wanted.then(|| catalog.may_read_view(&caller.who, view).is_ok())
     };
     let mut views = BTreeMap::new();
     let training_sets = sets.into_iter().filter_map(|set| {
@@ -159,11 +164,14 @@ impl From<&HistoryStatus> for History {
 /// List the status of histories
 #[utoipa::path(get, path = "/v1/histories", tag = "statistics", params(HistoryFilter),
     responses((status = 200, description = "The feature groups with history that the caller may see", body = Histories)))]
-pub(super) async fn list_histories(asker: Asker, With(filter): With<HistoryFilter>) -> Answer<Histories> {
+pub(super) async fn list_histories(
+    caller: ApiCaller,
+    UrlQuery(filter): UrlQuery<HistoryFilter>,
+) -> ApiResult<Histories> {
     let group = filter.group.map(|name| FullName::parse("the feature group", &name)).transpose()?;
     let project = group.as_ref().map(|group| group.project.as_str());
     let Gathered { found: all, missing } =
-        asker.client.all_histories(project.as_slice(), asker.call.left(REQUEST_LIMIT)?).await?;
+        caller.client.all_histories(project.as_slice(), caller.context.time_left(REQUEST_LIMIT)?).await?;
     let wanted = all.iter().filter(|status| group.as_ref().is_none_or(|group| *group == status.group));
     Ok(Json(Histories {
         histories: wanted.map(History::from).collect(),
@@ -172,9 +180,9 @@ pub(super) async fn list_histories(asker: Asker, With(filter): With<HistoryFilte
 }
 
 /// List the recent loads of a feature group
-#[utoipa::path(get, path = "/v1/groups/{project}/{name}/loads", tag = "catalog", params(Named),
+#[utoipa::path(get, path = "/v1/groups/{project}/{name}/loads", tag = "catalog", params(NamePath),
     responses((status = 200, description = "Up to 50 loads", body = LoadList)))]
-pub(super) async fn list_loads(asker: Asker, At(named): At<Named>) -> Answer<LoadList> {
-    let (client, group) = asker.locate_group(&named).await?;
+pub(super) async fn list_loads(caller: ApiCaller, UrlPath(path): UrlPath<NamePath>) -> ApiResult<LoadList> {
+    let (client, group) = caller.locate_group(&path).await?;
     Ok(Json(LoadList::from(&client.loads(&group.full_name()).await?)))
 }

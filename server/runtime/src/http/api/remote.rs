@@ -9,9 +9,9 @@ use stoa_protocol::message::ViewAnswer;
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorCode, FeatureGroup};
 
-use super::lookup::Named;
-use crate::http::auth::Asker;
-use crate::http::node_handle::Way;
+use super::lookup::NamePath;
+use crate::http::auth::ApiCaller;
+use crate::http::node_handle::ProxyTransport;
 use crate::http::problem::Problem;
 
 /// How long a member gets to accept a connection and return a definition.
@@ -22,11 +22,11 @@ pub(super) fn cluster_of(catalog: &Catalog, project: &str) -> Option<String> {
     catalog.federation().map(|_| catalog.primary(project).to_owned())
 }
 
-impl Asker {
+impl ApiCaller {
     /// The member to forward a project's requests to. If the caller's secret must not go there, this cluster serves
     /// them from a mirror or rejects them.
     pub(super) fn member_for(&self, project: &str) -> Option<String> {
-        let catalog = &self.inside().state().catalog;
+        let catalog = &self.node().state().catalog;
         let federation =
             catalog.federation().filter(|federation| federation.is_home() && !catalog.is_primary(project))?;
         let member = &federation.cluster(catalog.primary(project))?.name;
@@ -37,9 +37,9 @@ impl Asker {
     pub(super) async fn in_cluster<V, F: Future<Output = Result<V, Problem>>>(
         &self,
         name: &str,
-        ask: impl FnOnce(Client<Way>) -> F,
+        ask: impl FnOnce(Client<ProxyTransport>) -> F,
     ) -> Result<V, Problem> {
-        let cluster = self.inside().state().catalog.federation().and_then(|of| of.cluster(name)).cloned();
+        let cluster = self.node().state().catalog.federation().and_then(|of| of.cluster(name)).cloned();
         let cluster =
             cluster.ok_or_else(|| Problem::new(ErrorCode::NotFound, format!("there is no cluster {name}")))?;
         let answer = Box::pin(async { ask(self.client.for_cluster(&cluster).await?).await });
@@ -54,7 +54,7 @@ impl Asker {
     pub(super) async fn in_project<V, F: Future<Output = Result<V, Problem>>>(
         &self,
         project: &str,
-        ask: impl FnOnce(Client<Way>) -> F,
+        ask: impl FnOnce(Client<ProxyTransport>) -> F,
     ) -> Result<V, Problem> {
         match self.member_for(project) {
             Some(member) => self.in_cluster(&member, ask).await,
@@ -63,13 +63,16 @@ impl Asker {
     }
 
     /// A feature group in the cluster that has its rows.
-    pub(super) async fn locate_group(&self, named: &Named) -> Result<(Client<Way>, FeatureGroup), Problem> {
-        let group = self.group(named).await?;
-        let Some(member) = self.member_for(&named.project) else {
-            self.inside().state().catalog.check_readable(group.id, &[])?;
+    pub(super) async fn locate_group(
+        &self,
+        path: &NamePath,
+    ) -> Result<(Client<ProxyTransport>, FeatureGroup), Problem> {
+        let group = self.group(path).await?;
+        let Some(member) = self.member_for(&path.project) else {
+            self.node().state().catalog.check_readable(group.id, &[])?;
             return Ok((self.client.clone(), group));
         };
-        let open = |client: Client<Way>| async move {
+        let open = |client: Client<ProxyTransport>| async move {
             let group = client.group(&group.full_name()).await?.definition().clone();
             Ok((client, group))
         };
@@ -77,10 +80,13 @@ impl Asker {
     }
 
     /// A view in the cluster of its project.
-    pub(super) async fn locate_view(&self, named: &Named) -> Result<(Client<Way>, Tagged<ViewAnswer>), Problem> {
-        let found = self.view(named).await?;
-        let Some(member) = self.member_for(&named.project) else { return Ok((self.client.clone(), found)) };
-        let open = |client: Client<Way>| async move {
+    pub(super) async fn locate_view(
+        &self,
+        path: &NamePath,
+    ) -> Result<(Client<ProxyTransport>, Tagged<ViewAnswer>), Problem> {
+        let found = self.view(path).await?;
+        let Some(member) = self.member_for(&path.project) else { return Ok((self.client.clone(), found)) };
+        let open = |client: Client<ProxyTransport>| async move {
             let found = client.view_definition(&found.message.view.full_name()).await?;
             Ok((client, found))
         };

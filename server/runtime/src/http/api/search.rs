@@ -12,13 +12,13 @@ use stoa_protocol::listing::{CatalogItem, ItemKind, ListAnswer, ListRequest};
 use stoa_protocol::search::{self, FOUND_MAX, FoundKind, LineageRequest, SearchRequest};
 use utoipa::{IntoParams, ToSchema};
 
-use super::Answer;
+use super::ApiResult;
 use super::describe::Key;
-use super::lookup::Named;
+use super::lookup::NamePath;
 use super::remote::cluster_of;
 use super::sources::SourcePath;
-use crate::http::auth::Asker;
-use crate::http::extract::{At, With, seal, tag, unseal};
+use crate::http::auth::ApiCaller;
+use crate::http::extract::{UrlPath, UrlQuery, decode_token, encode_token, format_etag};
 use crate::http::problem::Problem;
 use crate::operator::federation::MissingCluster;
 
@@ -47,7 +47,7 @@ const KINDS: [(Kind, FoundKind); 6] = [
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct Page {
+pub struct PageQuery {
     /// The `next` value of the previous page.
     cursor: Option<String>,
     /// Page size. Default: 100.
@@ -76,16 +76,16 @@ struct Item {
 /// List the catalog
 ///
 /// Returns the projects, entities, feature groups, views and sources visible to the caller, in that order and sorted by name.
-#[utoipa::path(get, path = "/v1/catalog", tag = "catalog", params(Page),
+#[utoipa::path(get, path = "/v1/catalog", tag = "catalog", params(PageQuery),
     responses((status = 200, description = "A page of catalog entries", body = Items, headers(("ETag" = String))), (status = 304, description = "Not modified (`If-None-Match` matches)")))]
-pub(super) async fn list_catalog(asker: Asker, With(page): With<Page>) -> Result<Response, Problem> {
-    let (limit, after) = (limit_of(page.limit)? as usize, unseal("the cursor", page.cursor.as_deref())?);
-    let mut found = stoa_node::listing::list(&asker.inside().state(), &ListRequest { after }, &asker.who);
+pub(super) async fn list_catalog(caller: ApiCaller, UrlQuery(page): UrlQuery<PageQuery>) -> Result<Response, Problem> {
+    let (limit, after) = (limit_of(page.limit)? as usize, decode_token("the cursor", page.cursor.as_deref())?);
+    let mut found = stoa_node::listing::list(&caller.node().state(), &ListRequest { after }, &caller.who);
     found.more |= found.items.len() > limit;
     found.items.truncate(limit);
-    let tag = tag(xxhash_rust::xxh3::xxh3_64(&stoa_protocol::Wire::to_bytes(&found)));
+    let tag = format_etag(xxhash_rust::xxh3::xxh3_64(&stoa_protocol::Wire::to_bytes(&found)));
     let ListAnswer { items, more } = found;
-    let next = items.last().filter(|_| more).map(|last| seal(&(last.kind, last.name.clone())));
+    let next = items.last().filter(|_| more).map(|last| encode_token(&(last.kind, last.name.clone())));
     let item = |CatalogItem { kind, name, keys, of, features, description }| {
         let kind = match kind {
             ItemKind::Project => Kind::Project,
@@ -107,7 +107,7 @@ fn limit_of(given: Option<u32>) -> Result<u32, Problem> {
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct Sought {
+pub struct SearchQuery {
     /// Search terms, in any order. Prefixes and typos of one or two letters also match.
     q: Option<String>,
     #[param(inline)]
@@ -152,9 +152,9 @@ struct Found {
 }
 
 /// Search the catalog
-#[utoipa::path(get, path = "/v1/search", tag = "catalog", params(Sought), responses((status = 200, description = "Search results", body = Finds)))]
-pub(super) async fn search(asker: Asker, With(sought): With<Sought>) -> Answer<Finds> {
-    let Sought { q, kind, project, owner, tag, entity, r#type, limit } = sought;
+#[utoipa::path(get, path = "/v1/search", tag = "catalog", params(SearchQuery), responses((status = 200, description = "Search results", body = Finds)))]
+pub(super) async fn search(caller: ApiCaller, UrlQuery(query): UrlQuery<SearchQuery>) -> ApiResult<Finds> {
+    let SearchQuery { q, kind, project, owner, tag, entity, r#type, limit } = query;
     let kind = KINDS.iter().find(|(ours, _)| Some(*ours) == kind).map(|(_, theirs)| *theirs);
     let request = SearchRequest {
         text: q.unwrap_or_default(),
@@ -166,8 +166,8 @@ pub(super) async fn search(asker: Asker, With(sought): With<Sought>) -> Answer<F
         ty: r#type,
         limit: limit_of(limit)?,
     };
-    let answer = asker.client.search(&request).await?;
-    let catalog = &asker.inside().state().catalog;
+    let answer = caller.client.search(&request).await?;
+    let catalog = &caller.node().state().catalog;
     let found = |search::Found { kind, name, ty, description, owner, tags, entity, readers, deprecated }| {
         let kind = KINDS.iter().find(|(_, theirs)| *theirs == kind).expect("the table has every kind").0;
         let cluster = name.split('/').next().filter(|_| kind != Kind::Entity).and_then(|of| cluster_of(catalog, of));
@@ -179,7 +179,7 @@ pub(super) async fn search(asker: Asker, With(sought): With<Sought>) -> Answer<F
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct OfFeature {
+pub struct LineageQuery {
     /// Return only this feature's lineage.
     feature: Option<String>,
 }
@@ -208,29 +208,37 @@ struct Link {
 }
 
 /// Get a feature group's lineage
-#[utoipa::path(get, path = "/v1/groups/{project}/{name}/lineage", tag = "catalog", params(Named, OfFeature),
+#[utoipa::path(get, path = "/v1/groups/{project}/{name}/lineage", tag = "catalog", params(NamePath, LineageQuery),
     responses((status = 200, description = "Lineage links", body = Lineage)))]
-pub(super) async fn group_lineage(asker: Asker, At(named): At<Named>, With(of): With<OfFeature>) -> Answer<Lineage> {
-    lineage(&asker, Subject::Group(named.full()?), of).await
+pub(super) async fn group_lineage(
+    caller: ApiCaller,
+    UrlPath(path): UrlPath<NamePath>,
+    UrlQuery(of): UrlQuery<LineageQuery>,
+) -> ApiResult<Lineage> {
+    lineage(&caller, Subject::Group(path.full()?), of).await
 }
 
 /// Get a view's lineage
-#[utoipa::path(get, path = "/v1/views/{project}/{name}/lineage", tag = "catalog", params(Named, OfFeature),
+#[utoipa::path(get, path = "/v1/views/{project}/{name}/lineage", tag = "catalog", params(NamePath, LineageQuery),
     responses((status = 200, description = "Lineage links", body = Lineage)))]
-pub(super) async fn view_lineage(asker: Asker, At(named): At<Named>, With(of): With<OfFeature>) -> Answer<Lineage> {
-    lineage(&asker, Subject::View(named.full()?), of).await
+pub(super) async fn view_lineage(
+    caller: ApiCaller,
+    UrlPath(path): UrlPath<NamePath>,
+    UrlQuery(of): UrlQuery<LineageQuery>,
+) -> ApiResult<Lineage> {
+    lineage(&caller, Subject::View(path.full()?), of).await
 }
 
 /// Get a source's lineage
 #[utoipa::path(get, path = "/v1/sources/{project}/{source}/lineage", tag = "catalog", params(SourcePath),
     responses((status = 200, description = "Lineage links", body = Lineage)))]
-pub(super) async fn source_lineage(asker: Asker, At(path): At<SourcePath>) -> Answer<Lineage> {
-    lineage(&asker, Subject::Source(path.full()), OfFeature { feature: None }).await
+pub(super) async fn source_lineage(caller: ApiCaller, UrlPath(path): UrlPath<SourcePath>) -> ApiResult<Lineage> {
+    lineage(&caller, Subject::Source(path.full()), LineageQuery { feature: None }).await
 }
 
-async fn lineage(asker: &Asker, of: Subject, OfFeature { feature }: OfFeature) -> Answer<Lineage> {
-    let Gathered { found: answer, missing } = asker.client.gather_lineage(&LineageRequest { of, feature }).await?;
-    let catalog = &asker.inside().state().catalog;
+async fn lineage(caller: &ApiCaller, of: Subject, LineageQuery { feature }: LineageQuery) -> ApiResult<Lineage> {
+    let Gathered { found: answer, missing } = caller.client.gather_lineage(&LineageRequest { of, feature }).await?;
+    let catalog = &caller.node().state().catalog;
     let clusters = answer.projects().into_iter().filter_map(|of| Some((of.into(), cluster_of(catalog, of)?))).collect();
     let links = |all: Vec<search::Link>| all.into_iter().map(|link| Link { from: link.from, to: link.to }).collect();
     Ok(Json(Lineage {

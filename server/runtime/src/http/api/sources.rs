@@ -8,9 +8,9 @@ use stoa_protocol::ErrorCode;
 use stoa_protocol::source_status::{SourceAction, SourceControl};
 use utoipa::{IntoParams, ToSchema};
 
-use super::Answer;
-use crate::http::auth::Asker;
-use crate::http::extract::{At, Sent};
+use super::ApiResult;
+use crate::http::auth::ApiCaller;
+use crate::http::extract::{RequestBody, UrlPath};
 use crate::http::problem::Problem;
 use crate::operator::REQUEST_LIMIT;
 use crate::operator::federation::MissingCluster;
@@ -44,16 +44,16 @@ pub struct RewindRequest {
 /// List sources
 #[utoipa::path(get, path = "/v1/sources", tag = "sources",
     responses((status = 200, description = "The status of each source that the caller may see", body = CountedSources)))]
-pub(super) async fn list_sources(asker: Asker) -> Answer<CountedSources> {
-    let all = asker.client.all_source_details(asker.call.left(REQUEST_LIMIT)?).await?;
+pub(super) async fn list_sources(caller: ApiCaller) -> ApiResult<CountedSources> {
+    let all = caller.client.all_source_details(caller.context.time_left(REQUEST_LIMIT)?).await?;
     Ok(Json(CountedSources::new(&all.found, MissingCluster::list(all.missing))))
 }
 
 /// Get a source's status
 #[utoipa::path(get, path = "/v1/sources/{project}/{source}", tag = "sources", params(SourcePath),
     responses((status = 200, description = "The source's status", body = CountedSource)))]
-pub(super) async fn get_source(asker: Asker, At(path): At<SourcePath>) -> Answer<CountedSource> {
-    status(&asker, &path).await
+pub(super) async fn get_source(caller: ApiCaller, UrlPath(path): UrlPath<SourcePath>) -> ApiResult<CountedSource> {
+    status(&caller, &path).await
 }
 
 /// Pause a source
@@ -61,8 +61,8 @@ pub(super) async fn get_source(asker: Asker, At(path): At<SourcePath>) -> Answer
 /// Requires permission to write its feature group.
 #[utoipa::path(post, path = "/v1/sources/{project}/{source}/pause", tag = "sources", params(SourcePath),
     responses((status = 200, description = "The source's new status", body = CountedSource)))]
-pub(super) async fn pause_source(asker: Asker, At(path): At<SourcePath>) -> Answer<CountedSource> {
-    control(&asker, &path, SourceAction::Pause).await
+pub(super) async fn pause_source(caller: ApiCaller, UrlPath(path): UrlPath<SourcePath>) -> ApiResult<CountedSource> {
+    control(&caller, &path, SourceAction::Pause).await
 }
 
 /// Resume a source
@@ -70,8 +70,8 @@ pub(super) async fn pause_source(asker: Asker, At(path): At<SourcePath>) -> Answ
 /// Continues a paused or stopped source at its checkpoints. Requires permission to write its feature group.
 #[utoipa::path(post, path = "/v1/sources/{project}/{source}/resume", tag = "sources", params(SourcePath),
     responses((status = 200, description = "The source's new status", body = CountedSource)))]
-pub(super) async fn resume_source(asker: Asker, At(path): At<SourcePath>) -> Answer<CountedSource> {
-    control(&asker, &path, SourceAction::Resume).await
+pub(super) async fn resume_source(caller: ApiCaller, UrlPath(path): UrlPath<SourcePath>) -> ApiResult<CountedSource> {
+    control(&caller, &path, SourceAction::Resume).await
 }
 
 /// Rewind a source
@@ -82,21 +82,25 @@ pub(super) async fn resume_source(asker: Asker, At(path): At<SourcePath>) -> Ans
 #[utoipa::path(post, path = "/v1/sources/{project}/{source}/rewind", tag = "sources", params(SourcePath),
     request_body = RewindRequest,
     responses((status = 200, description = "The source's new status", body = CountedSource)))]
-pub(super) async fn rewind_source(asker: Asker, At(path): At<SourcePath>, sent: Sent) -> Answer<CountedSource> {
-    let RewindRequest { to } = sent.json()?;
-    control(&asker, &path, SourceAction::Rewind(parse_start(&to)?)).await
+pub(super) async fn rewind_source(
+    caller: ApiCaller,
+    UrlPath(path): UrlPath<SourcePath>,
+    payload: RequestBody,
+) -> ApiResult<CountedSource> {
+    let RewindRequest { to } = payload.json()?;
+    control(&caller, &path, SourceAction::Rewind(parse_start(&to)?)).await
 }
 
-async fn control(asker: &Asker, path: &SourcePath, action: SourceAction) -> Answer<CountedSource> {
+async fn control(caller: &ApiCaller, path: &SourcePath, action: SourceAction) -> ApiResult<CountedSource> {
     let control = SourceControl { name: path.full(), action };
-    let limit = asker.call.left(REQUEST_LIMIT)?;
-    asker.in_project(&path.project, |client| async move { Ok(client.control_source(&control, limit).await?) }).await?;
-    status(asker, path).await
+    let limit = caller.context.time_left(REQUEST_LIMIT)?;
+    caller.in_project(&path.project, |client| async move { Ok(client.control_source(&control, limit).await?) }).await?;
+    status(caller, path).await
 }
 
-async fn status(asker: &Asker, path: &SourcePath) -> Answer<CountedSource> {
-    let (name, limit) = (&path.full(), asker.call.left(REQUEST_LIMIT)?);
-    let details = asker
+async fn status(caller: &ApiCaller, path: &SourcePath) -> ApiResult<CountedSource> {
+    let (name, limit) = (&path.full(), caller.context.time_left(REQUEST_LIMIT)?);
+    let details = caller
         .in_project(&path.project, |client| async move { Ok(client.source_details(Some(name), limit).await?) })
         .await?;
     let source = details.answer.sources.first().map(|source| Json(CountedSource::new(&details, source)));

@@ -5,11 +5,11 @@ use serde::Deserialize;
 use stoa_client::Client;
 use utoipa::IntoParams;
 
-use super::Answer;
-use super::lookup::Named;
-use crate::http::auth::Asker;
-use crate::http::extract::{At, With};
-use crate::http::node_handle::Way;
+use super::ApiResult;
+use super::lookup::NamePath;
+use crate::http::auth::ApiCaller;
+use crate::http::extract::{UrlPath, UrlQuery};
+use crate::http::node_handle::ProxyTransport;
 use crate::http::problem::Problem;
 use crate::statistics::{Report, StatisticsError, Target, report};
 
@@ -26,36 +26,36 @@ pub struct Selection {
 /// Get statistics of a feature group's features
 ///
 /// They come from a random sample of up to 4,096 online rows, and cover the features that the caller may read.
-#[utoipa::path(get, path = "/v1/groups/{project}/{name}/statistics", tag = "statistics", params(Named, Selection),
+#[utoipa::path(get, path = "/v1/groups/{project}/{name}/statistics", tag = "statistics", params(NamePath, Selection),
     responses((status = 200, description = "Statistics per feature", body = Report)))]
 pub(super) async fn group_statistics(
-    asker: Asker,
-    At(named): At<Named>,
-    With(selection): With<Selection>,
-) -> Answer<Report> {
-    let (client, group) = asker.locate_group(&named).await?;
+    caller: ApiCaller,
+    UrlPath(path): UrlPath<NamePath>,
+    UrlQuery(selection): UrlQuery<Selection>,
+) -> ApiResult<Report> {
+    let (client, group) = caller.locate_group(&path).await?;
     compute(&client, Target::Group(&group), selection).await
 }
 
 /// Get statistics of a view's features
 ///
 /// Each feature group is sampled separately, with up to 4,096 online rows.
-#[utoipa::path(get, path = "/v1/views/{project}/{name}/statistics", tag = "statistics", params(Named, Selection),
+#[utoipa::path(get, path = "/v1/views/{project}/{name}/statistics", tag = "statistics", params(NamePath, Selection),
     responses((status = 200, description = "Statistics per feature", body = Report)))]
 pub(super) async fn view_statistics(
-    asker: Asker,
-    At(named): At<Named>,
-    With(selection): With<Selection>,
-) -> Answer<Report> {
-    let (client, view) = asker.locate_view(&named).await?;
+    caller: ApiCaller,
+    UrlPath(path): UrlPath<NamePath>,
+    UrlQuery(selection): UrlQuery<Selection>,
+) -> ApiResult<Report> {
+    let (client, view) = caller.locate_view(&path).await?;
     compute(&client, Target::View(client.view_from(&view)?.plan()), selection).await
 }
 
 async fn compute(
-    client: &Client<Way>,
+    client: &Client<ProxyTransport>,
     target: Target<'_>,
     Selection { features, against }: Selection,
-) -> Answer<Report> {
+) -> ApiResult<Report> {
     let names: Vec<String> = features.iter().flat_map(|names| names.split_terminator(',')).map(Into::into).collect();
     let against = against.filter(|name| !name.is_empty());
     match Box::pin(report(client, target, &names, against.as_deref())).await {
@@ -63,6 +63,6 @@ async fn compute(
         Err(StatisticsError::Request(error)) => Err(error.into()),
         Err(StatisticsError::Group(error)) => Err(error.into()),
         Err(StatisticsError::View(error)) => Err(error.into()),
-        Err(StatisticsError::Invalid(message)) => Err(Problem::unfit(message)),
+        Err(StatisticsError::Invalid(message)) => Err(Problem::invalid(message)),
     }
 }

@@ -13,11 +13,11 @@ use stoa_protocol::freshness::FeatureFreshness;
 use stoa_protocol::{ErrorCode, KeyValue};
 use utoipa::ToSchema;
 
-use super::Answer;
-use super::lookup::Named;
+use super::ApiResult;
+use super::lookup::NamePath;
 use super::parse::Keys;
-use crate::http::auth::Asker;
-use crate::http::extract::At;
+use crate::http::auth::ApiCaller;
+use crate::http::extract::UrlPath;
 use crate::http::problem::Problem;
 use crate::operator::data_health::{FreshnessStatus, freshness};
 
@@ -55,7 +55,7 @@ struct Reader {
 
 impl From<stoa_client::Facts> for Facts {
     fn from(facts: stoa_client::Facts) -> Self {
-        let (promised, newest) = (facts.about.and_then(|about| about.fresh_us), facts.rows.newest_event_us);
+        let (target_us, newest) = (facts.about.and_then(|about| about.fresh_us), facts.rows.newest_event_us);
         let reads_per_s = facts.readers.iter().fold(0.0, |sum, reader| sum + reader.per_minute as f64 / 60.0);
         let named = facts.readers.into_iter().filter(|reader| !reader.who.is_empty());
         Self {
@@ -63,9 +63,9 @@ impl From<stoa_client::Facts> for Facts {
             rows: None,
             last_write_us: facts.rows.written_us,
             newest_event_us: newest,
-            freshness_us: promised,
-            fresh: promised
-                .map(|promised| newest.is_some_and(|newest| RealClock.wall().0.saturating_sub(newest) <= promised)),
+            freshness_us: target_us,
+            fresh: target_us
+                .map(|target_us| newest.is_some_and(|newest| RealClock.wall().0.saturating_sub(newest) <= target_us)),
             freshness: Vec::new(),
             null_shares: BTreeMap::new(),
             reads_per_s,
@@ -82,12 +82,12 @@ impl From<stoa_client::Facts> for Facts {
 }
 
 /// Get a feature group's row and reader statistics
-#[utoipa::path(get, path = "/v1/groups/{project}/{name}/facts", tag = "catalog", params(Named),
+#[utoipa::path(get, path = "/v1/groups/{project}/{name}/facts", tag = "catalog", params(NamePath),
     responses((status = 200, description = "Current statistics", body = Facts)))]
-pub(super) async fn group_facts(asker: Asker, At(named): At<Named>) -> Answer<Facts> {
-    let (client, group) = asker.locate_group(&named).await?;
-    let subject = Subject::Group(named.full()?);
-    let state = asker.inside().state();
+pub(super) async fn group_facts(caller: ApiCaller, UrlPath(path): UrlPath<NamePath>) -> ApiResult<Facts> {
+    let (client, group) = caller.locate_group(&path).await?;
+    let subject = Subject::Group(path.full()?);
+    let state = caller.node().state();
     let has_targets = state.catalog.about(&subject).is_some_and(|about| about.fresh_us.is_some())
         || state.catalog.extensions(&subject).is_some_and(Extensions::has::<FeatureFreshness>);
     let targets = async { if has_targets { freshness(&client, &group).await } else { None } };
@@ -101,11 +101,11 @@ pub(super) async fn group_facts(asker: Asker, At(named): At<Named>) -> Answer<Fa
 }
 
 /// Get a view's reader statistics
-#[utoipa::path(get, path = "/v1/views/{project}/{name}/facts", tag = "catalog", params(Named),
+#[utoipa::path(get, path = "/v1/views/{project}/{name}/facts", tag = "catalog", params(NamePath),
     responses((status = 200, description = "Current statistics", body = Facts)))]
-pub(super) async fn view_facts(asker: Asker, At(named): At<Named>) -> Answer<Facts> {
-    let (client, _) = asker.locate_view(&named).await?;
-    Ok(Json(client.view_facts(named.full()?).await?.into()))
+pub(super) async fn view_facts(caller: ApiCaller, UrlPath(path): UrlPath<NamePath>) -> ApiResult<Facts> {
+    let (client, _) = caller.locate_view(&path).await?;
+    Ok(Json(client.view_facts(path.full()?).await?.into()))
 }
 
 /// Sample keys, usable as the body of a read request.
@@ -119,10 +119,10 @@ pub struct Examples {
 /// Get sample keys of a feature group
 ///
 /// The caller must belong to the feature group's project and have permission to read all of its features.
-#[utoipa::path(get, path = "/v1/groups/{project}/{name}/examples", tag = "rows", params(Named),
+#[utoipa::path(get, path = "/v1/groups/{project}/{name}/examples", tag = "rows", params(NamePath),
     responses((status = 200, description = "Sample keys", body = Examples)))]
-pub(super) async fn group_examples(asker: Asker, At(named): At<Named>) -> Answer<Examples> {
-    let (client, group) = asker.locate_group(&named).await?;
+pub(super) async fn group_examples(caller: ApiCaller, UrlPath(path): UrlPath<NamePath>) -> ApiResult<Examples> {
+    let (client, group) = caller.locate_group(&path).await?;
     let row = |key: &Vec<KeyValue>| {
         group.entity.keys.iter().map(|column| column.name.clone()).zip(key.iter().map(json)).collect()
     };
@@ -133,10 +133,10 @@ pub(super) async fn group_examples(asker: Asker, At(named): At<Named>) -> Answer
 ///
 /// Keys come from the view's feature groups whose keys the caller may see. The result is empty unless those feature
 /// groups cover every key column.
-#[utoipa::path(get, path = "/v1/views/{project}/{name}/examples", tag = "rows", params(Named),
+#[utoipa::path(get, path = "/v1/views/{project}/{name}/examples", tag = "rows", params(NamePath),
     responses((status = 200, description = "Sample keys", body = Examples)))]
-pub(super) async fn view_examples(asker: Asker, At(named): At<Named>) -> Answer<Examples> {
-    let (client, found) = asker.locate_view(&named).await?;
+pub(super) async fn view_examples(caller: ApiCaller, UrlPath(path): UrlPath<NamePath>) -> ApiResult<Examples> {
+    let (client, found) = caller.locate_view(&path).await?;
     let view = client.view_from(&found)?;
     let plan = view.plan();
     let mut sources: Vec<_> =

@@ -15,19 +15,19 @@ use stoa_protocol::position::PartitionPosition;
 use stoa_protocol::{ErrorCode, Feature, FeatureGroup, FeatureType, KeyColumn, Position, Value};
 use utoipa::ToSchema;
 
-use super::Answer;
-use super::lookup::Named;
+use super::ApiResult;
+use super::lookup::NamePath;
 use super::parse::{self, Keys};
-use crate::http::Door;
-use crate::http::auth::Asker;
-use crate::http::extract::{At, Sent, check_items, seal};
+use crate::http::ServerState;
+use crate::http::auth::ApiCaller;
+use crate::http::extract::{RequestBody, UrlPath, check_items, encode_token};
 use crate::http::problem::Problem;
 use crate::operator::checks::CheckResult;
 
 /// The default deadline, which outlasts an election.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
 /// The number of rows parsed before yielding to reads.
-const ROWS_AT_ONCE: usize = 64;
+const ROWS_PER_YIELD: usize = 64;
 
 type Row<'a> = BTreeMap<String, &'a RawValue>;
 
@@ -72,17 +72,18 @@ pub struct Written {
 }
 
 /// The extractors of a write or delete, with errors that let a client try another node.
-pub(super) struct Input(Asker, Named, Sent);
+pub(super) struct Input(ApiCaller, NamePath, RequestBody);
 
-impl FromRequest<Arc<Door>> for Input {
+impl FromRequest<Arc<ServerState>> for Input {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, door: &Arc<Door>) -> Result<Self, Problem> {
+    async fn from_request(request: Request, server: &Arc<ServerState>) -> Result<Self, Problem> {
         let (mut parts, body) = request.into_parts();
-        let asker = Asker::from_request_parts(&mut parts, door).await.map_err(with_outcome)?;
-        let At(named) = At::<Named>::from_request_parts(&mut parts, door).await.map_err(with_outcome)?;
-        let sent = Sent::from_request(Request::from_parts(parts, body), door).await.map_err(with_outcome)?;
-        Ok(Self(asker, named, sent))
+        let caller = ApiCaller::from_request_parts(&mut parts, server).await.map_err(with_outcome)?;
+        let UrlPath(path) = UrlPath::<NamePath>::from_request_parts(&mut parts, server).await.map_err(with_outcome)?;
+        let payload =
+            RequestBody::from_request(Request::from_parts(parts, body), server).await.map_err(with_outcome)?;
+        Ok(Self(caller, path, payload))
     }
 }
 
@@ -97,72 +98,72 @@ fn with_outcome(mut problem: Problem) -> Problem {
 /// The newest event time wins. Omitted features are unchanged. If any row is invalid, no rows are written. After a
 /// cluster error, some rows may have been written; resend all of them. Aggregates count a resent row again,
 /// unless the feature group has an `event_id`.
-#[utoipa::path(post, path = "/v1/groups/{project}/{name}/write", tag = "rows", params(Named), request_body = WriteRequest,
+#[utoipa::path(post, path = "/v1/groups/{project}/{name}/write", tag = "rows", params(NamePath), request_body = WriteRequest,
     responses((status = 200, description = "Written", body = Written)))]
-pub(super) async fn write_rows(input: Input) -> Answer<Written> {
+pub(super) async fn write_rows(input: Input) -> ApiResult<Written> {
     write(input).await.map_err(with_outcome)
 }
 
-async fn write(Input(asker, named, sent): Input) -> Answer<Written> {
-    let (group, asked): (_, WriteRequest) = (asker.group(&named).await?, sent.json_in_pieces()?);
-    if asked.rows.len() > BATCH_ROWS_MAX {
+async fn write(Input(caller, path, payload): Input) -> ApiResult<Written> {
+    let (group, request): (_, WriteRequest) = (caller.group(&path).await?, payload.json_with_raw_parts()?);
+    if request.rows.len() > BATCH_ROWS_MAX {
         return Err(Problem::new(
             ErrorCode::TooLarge,
-            format!("the request has {} rows; the limit is {BATCH_ROWS_MAX}", asked.rows.len()),
+            format!("the request has {} rows; the limit is {BATCH_ROWS_MAX}", request.rows.len()),
         ));
     }
-    asked.rows.iter().try_for_each(|row| check_items(row.get()))?;
+    request.rows.iter().try_for_each(|row| check_items(row.get()))?;
     let parse = |at: usize| {
-        serde_json::from_str::<Row>(asked.rows[at].get())
+        serde_json::from_str::<Row>(request.rows[at].get())
             .map_err(|_| Problem::malformed(format!("row {at} is not an object")))
     };
-    let first = if asked.rows.is_empty() { Row::new() } else { parse(0)? };
-    let (features, now_us) = (features_of(&group, &first)?, cluster_time_us(&asker).await?);
-    let mut rows = Vec::with_capacity(asked.rows.len());
-    for at in 0..asked.rows.len() {
+    let first = if request.rows.is_empty() { Row::new() } else { parse(0)? };
+    let (features, now_us) = (features_of(&group, &first)?, cluster_time_us(&caller).await?);
+    let mut rows = Vec::with_capacity(request.rows.len());
+    for at in 0..request.rows.len() {
         let row = parse(at)?;
         if !row.keys().eq(first.keys())
             && let Some(name) =
                 row.keys().chain(first.keys()).find(|name| row.contains_key(*name) != first.contains_key(*name))
         {
-            return Err(Problem::unfit(format!(
+            return Err(Problem::invalid(format!(
                 "only one of rows 0 and {at} has {name}; use null for a missing value, or send the rows in separate \
                  requests"
             )));
         }
         rows.push(row_of(&group, &features, (at, &row), now_us)?);
-        if rows.len().is_multiple_of(ROWS_AT_ONCE) {
+        if rows.len().is_multiple_of(ROWS_PER_YIELD) {
             tokio::task::yield_now().await;
         }
     }
     let names: Vec<&str> = features.iter().map(|(name, _)| *name).collect();
-    send(&asker, &group, &names, &rows).await
+    send(&caller, &group, &names, &rows).await
 }
 
 /// Delete rows
-#[utoipa::path(post, path = "/v1/groups/{project}/{name}/delete", tag = "rows", params(Named), request_body = DeleteRequest,
+#[utoipa::path(post, path = "/v1/groups/{project}/{name}/delete", tag = "rows", params(NamePath), request_body = DeleteRequest,
     responses((status = 200, description = "Deleted", body = Written)))]
-pub(super) async fn delete_rows(input: Input) -> Answer<Written> {
+pub(super) async fn delete_rows(input: Input) -> ApiResult<Written> {
     delete(input).await.map_err(with_outcome)
 }
 
-async fn delete(Input(asker, named, sent): Input) -> Answer<Written> {
-    let (group, asked): (_, DeleteRequest) = (asker.group(&named).await?, sent.json()?);
-    let keys = parse::rows(&group.full_name(), &group.entity.keys, asked.keys.as_ref(), asked.rows.as_deref())?;
-    let now_us = cluster_time_us(&asker).await?;
+async fn delete(Input(caller, path, payload): Input) -> ApiResult<Written> {
+    let (group, request): (_, DeleteRequest) = (caller.group(&path).await?, payload.json()?);
+    let keys = parse::rows(&group.full_name(), &group.entity.keys, request.keys.as_ref(), request.rows.as_deref())?;
+    let now_us = cluster_time_us(&caller).await?;
     // Writers date their events by wall clocks, which can be ahead of cluster time.
     let wall_us =
         Some(RealClock.wall().0).filter(|us| group.event_time.is_some() && *us < now_us + EVENT_FUTURE_US_MAX);
     let event_time =
-        asked.at.map_or(Ok(wall_us.unwrap_or(now_us).max(now_us)), |at| event_time(&group, 0, "at", at, now_us))?;
+        request.at.map_or(Ok(wall_us.unwrap_or(now_us).max(now_us)), |at| event_time(&group, 0, "at", at, now_us))?;
     let key = |row| (0..keys.columns().len()).map(|column| keys.value(row, column).clone()).collect();
     let rows: Vec<_> =
         (0..keys.len()).map(|row| WriteRow { key: key(row), event_time, sequence: 0, values: None }).collect();
-    send(&asker, &group, &[], &rows).await
+    send(&caller, &group, &[], &rows).await
 }
 
-async fn cluster_time_us(asker: &Asker) -> Result<i64, Problem> {
-    Ok(asker.inside().host().wait_for_time(asker.call.left(DEADLINE_DEFAULT)? / 2).await?)
+async fn cluster_time_us(caller: &ApiCaller) -> Result<i64, Problem> {
+    Ok(caller.node().host().wait_for_time(caller.context.time_left(DEADLINE_DEFAULT)? / 2).await?)
 }
 
 /// The features that a row contains. An unknown column is an error.
@@ -174,7 +175,7 @@ fn features_of<'a>(group: &'a FeatureGroup, row: &'a Row) -> Result<Vec<(&'a str
             features.push((name.as_str(), &group.features[usize::from(*place)]));
         } else if !others().any(|other| other == name) {
             let known: Vec<&str> = others().map(String::as_str).chain(places.into_keys()).collect();
-            return Err(Problem::unfit(format!(
+            return Err(Problem::invalid(format!(
                 "{} has no column {name}; its columns are {}",
                 group.full_name(),
                 known.join(", ")
@@ -191,11 +192,12 @@ fn row_of(
     now_us: i64,
 ) -> Result<WriteRow, Problem> {
     let needed = |name: &str| {
-        row.get(name)
-            .ok_or_else(|| Problem::unfit(format!("row {at} is missing {name}, which {} requires", group.full_name())))
+        row.get(name).ok_or_else(|| {
+            Problem::invalid(format!("row {at} is missing {name}, which {} requires", group.full_name()))
+        })
     };
     let key = |column: &KeyColumn| {
-        Ok(parse::key(at, column, &serde_json::from_str(needed(&column.name)?.get()).map_err(Problem::unfit)?)?)
+        Ok(parse::key(at, column, &serde_json::from_str(needed(&column.name)?.get()).map_err(Problem::invalid)?)?)
     };
     let values =
         features.iter().map(|(name, feature)| parse::value(at, name, (feature.ty, feature.unit), needed(name)?));
@@ -221,20 +223,20 @@ fn event_time(group: &FeatureGroup, row: usize, name: &str, json: &RawValue, now
     }
 }
 
-async fn send(asker: &Asker, group: &FeatureGroup, features: &[&str], rows: &[WriteRow]) -> Answer<Written> {
-    let options = WriterOptions { deadline: asker.call.left(DEADLINE_DEFAULT)?, ..WriterOptions::default() };
-    let checks = asker.inside().state().catalog.visible_checks(&asker.who, group);
-    let writer = asker.client.group_of(group.clone()).with_checks(&checks).writer(features, options)?;
+async fn send(caller: &ApiCaller, group: &FeatureGroup, features: &[&str], rows: &[WriteRow]) -> ApiResult<Written> {
+    let options = WriterOptions { deadline: caller.context.time_left(DEADLINE_DEFAULT)?, ..WriterOptions::default() };
+    let checks = caller.node().state().catalog.visible_checks(&caller.who, group);
+    let writer = caller.client.group_of(group.clone()).with_checks(&checks).writer(features, options)?;
     let mut failed = writer.check_rows(rows).await?.all;
     failed.retain(|result| result.failed > 0);
     let batches = writer.write_rows(rows).await?;
-    let taken: usize = batches.iter().filter(|batch| batch.result.is_ok()).map(|batch| batch.rows.len()).sum();
+    let written: usize = batches.iter().filter(|batch| batch.result.is_ok()).map(|batch| batch.rows.len()).sum();
     let is_unknown = batches.iter().any(|batch| batch.result.as_ref().is_err_and(WriteError::may_have_happened));
     let (mut applied, mut older, mut position) = (0, Vec::new(), Position::new());
     for batch in batches {
         let answer = batch.result.map_err(Problem::from).map_err(|mut problem| {
-            problem.error.message.extend((taken > 0).then(|| format!("; {taken} other rows were written")));
-            problem.may_have_written = Some(taken > 0 || is_unknown);
+            problem.error.message.extend((written > 0).then(|| format!("; {written} other rows were written")));
+            problem.may_have_written = Some(written > 0 || is_unknown);
             problem
         })?;
         applied += answer.applied;
@@ -250,7 +252,7 @@ async fn send(asker: &Asker, group: &FeatureGroup, features: &[&str], rows: &[Wr
     Ok(Json(Written {
         applied,
         older,
-        position: seal(&position),
+        position: encode_token(&position),
         warnings: (!failed.is_empty()).then(|| CheckResult::all(&failed)),
     }))
 }

@@ -5,11 +5,11 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use stoa_protocol::ErrorCode;
 
-use crate::http::api::lookup::Named;
-use crate::http::auth::Asker;
+use crate::http::api::lookup::NamePath;
+use crate::http::auth::ApiCaller;
 use crate::http::problem::Problem;
 
-pub(super) enum Refusal {
+pub(super) enum RondbError {
     /// A malformed request, reported as plain text.
     Form(String),
     Coded(Reason, String),
@@ -37,17 +37,17 @@ pub(super) enum Reason {
 }
 
 impl Reason {
-    pub fn of(self, message: impl ToString) -> Refusal {
-        Refusal::Coded(self, message.to_string())
+    pub fn of(self, message: impl ToString) -> RondbError {
+        RondbError::Coded(self, message.to_string())
     }
 
     /// Converts the error from opening a view or feature group. `self` is the reason if the project exists but the
     /// object does not.
-    pub fn unopened(self, asker: &Asker, named: &Named, mut problem: Problem) -> Refusal {
-        let (Named { project, name }, message) = (named, &mut problem.error.message);
+    pub fn open_error(self, caller: &ApiCaller, path: &NamePath, mut problem: Problem) -> RondbError {
+        let (NamePath { project, name }, message) = (path, &mut problem.error.message);
         match problem.error.code {
             ErrorCode::NotFound | ErrorCode::BadRequest => {
-                return asker.inside().state().catalog.project(project).map_or(Self::NoStore, |_| self).of(message);
+                return caller.node().state().catalog.project(project).map_or(Self::NoStore, |_| self).of(message);
             }
             ErrorCode::Forbidden => {
                 *message = format!("not authorized to access {project}/{}: {message}", name.replace('@', "_"))
@@ -57,7 +57,7 @@ impl Reason {
         problem.into()
     }
 
-    fn answer(self, message: &str) -> Response {
+    fn to_response(self, message: &str) -> Response {
         let (status, code, reason) = match self {
             Self::NoView => (400, 1, "Feature view does not exist."),
             Self::NoStore => (400, 2, "Feature store does not exist."),
@@ -80,17 +80,17 @@ impl Reason {
     }
 }
 
-impl From<Problem> for Refusal {
+impl From<Problem> for RondbError {
     fn from(problem: Problem) -> Self {
         Self::Problem(problem)
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for RondbError {
     fn into_response(self) -> Response {
         let (message, own) = match self {
             Self::Form(message) => return (StatusCode::BAD_REQUEST, message).into_response(),
-            Self::Coded(reason, message) => return reason.answer(&message),
+            Self::Coded(reason, message) => return reason.to_response(&message),
             Self::Problem(problem) => (problem.error.message.clone(), problem.into_response()),
         };
         let reason = match own.status().as_u16() {
@@ -100,10 +100,10 @@ impl IntoResponse for Refusal {
             500.. => Reason::Read,
             _ => Reason::Input,
         };
-        let mut answer = reason.answer(&message);
+        let mut response = reason.to_response(&message);
         for name in [header::RETRY_AFTER, header::CONNECTION] {
-            answer.headers_mut().extend(own.headers().get(&name).map(|value| (name, value.clone())));
+            response.headers_mut().extend(own.headers().get(&name).map(|value| (name, value.clone())));
         }
-        answer
+        response
     }
 }

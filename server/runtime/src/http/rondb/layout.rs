@@ -10,7 +10,7 @@ use stoa_client::plan::{KeyPart, ViewPlan};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::{FeatureGroup, FeatureType};
 
-use super::error::{Reason, Refusal};
+use super::error::{Reason, RondbError};
 use crate::http::api::parse::Keys;
 
 pub(super) struct Layout<'a> {
@@ -38,7 +38,7 @@ pub(super) enum Source {
 }
 
 impl<'a> Layout<'a> {
-    pub fn new(catalog: &'a Catalog, view: FullName, plan: &'a ViewPlan) -> Result<Self, Refusal> {
+    pub fn new(catalog: &'a Catalog, view: FullName, plan: &'a ViewPlan) -> Result<Self, RondbError> {
         if catalog.view_named(&view.project, &view.name, view.version).is_none() {
             return Err(Reason::NoView.of(format!("view {view} was dropped")));
         }
@@ -46,23 +46,25 @@ impl<'a> Layout<'a> {
         let slots =
             slots.map(|(at, of)| Slot { name: &of.name, ty: Some(of.ty), source: Source::Column(at) }).collect();
         let keys = plan.keys.iter().map(|key| vec![key.name.as_str()]).collect();
-        let (mut layout, mut places) = (Self { plan, slots, group_ids: Vec::new(), keys }, BTreeMap::new());
+        let (mut layout, mut positions) = (Self { plan, slots, group_ids: Vec::new(), keys }, BTreeMap::new());
         let wrong =
-            |place, why| Reason::Layout.of(format!("invalid tags on view {}: position {place} {why}", plan.name));
+            |position, why| Reason::Layout.of(format!("invalid tags on view {}: position {position} {why}", plan.name));
         for (left, right) in tags(catalog, &Subject::View(view)) {
             match left.parse::<usize>() {
-                Ok(place) if places.insert(place, right).is_some() => return Err(wrong(place, "is used twice")),
+                Ok(position) if positions.insert(position, right).is_some() => {
+                    return Err(wrong(position, "is used twice"));
+                }
                 Ok(_) => {}
                 Err(_) => layout.add_name(left, right),
             }
         }
-        for (place, name) in places {
-            let key = layout.key_named(name).ok_or_else(|| wrong(place, "does not refer to a key"))?;
-            if place > layout.slots.len() {
-                return Err(wrong(place, "is past the end of the vector"));
+        for (position, name) in positions {
+            let key = layout.key_named(name).ok_or_else(|| wrong(position, "does not refer to a key"))?;
+            if position > layout.slots.len() {
+                return Err(wrong(position, "is past the end of the vector"));
             }
             let ty = plan.keys.get(key).and_then(|key| FeatureType::parse(&key.ty.to_string()).ok());
-            layout.slots.insert(place, Slot { name, ty, source: Source::Key(key) });
+            layout.slots.insert(position, Slot { name, ty, source: Source::Key(key) });
         }
         for read in &plan.groups {
             let known =
@@ -78,7 +80,7 @@ impl<'a> Layout<'a> {
     }
 
     /// An entry's value for each key.
-    pub fn keys_of<'e>(&self, entry: &'e Keys) -> Result<Vec<Option<&'e Json>>, Refusal> {
+    pub fn keys_of<'e>(&self, entry: &'e Keys) -> Result<Vec<Option<&'e Json>>, RondbError> {
         let right = || {
             format!(
                 "the serving keys of {} are {}",
@@ -109,11 +111,12 @@ impl<'a> Layout<'a> {
     }
 }
 
-fn group_id(catalog: &Catalog, group: &FeatureGroup) -> Result<u64, Refusal> {
+fn group_id(catalog: &Catalog, group: &FeatureGroup) -> Result<u64, RondbError> {
     let name = FullName { project: group.project.clone(), name: group.name.clone(), version: group.version };
     let subject = Subject::Group(name);
-    let said = tags(catalog, &subject).find(|(left, _)| *left == "id");
-    said.map_or(Ok(group.id.0), |(_, id)| id.parse())
+    let tagged = tags(catalog, &subject).find(|(left, _)| *left == "id");
+    tagged
+        .map_or(Ok(group.id.0), |(_, id)| id.parse())
         .map_err(|_| Reason::Layout.of(format!("the tag rondb:id of {subject} is not a number")))
 }
 

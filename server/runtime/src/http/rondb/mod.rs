@@ -28,45 +28,50 @@ use stoa_client::{ReadOptions, Rows, ValueStatus, ViewAnswer};
 use stoa_protocol::access::KEY_MARK;
 use stoa_protocol::{ErrorCode, FeatureType};
 
-use super::api::lookup::Open;
+use super::api::lookup::OpenView;
 use super::api::read::{DEADLINE_DEFAULT, VALUES_MAX, check_size};
-use super::auth::{Asker, across_switches};
-use super::extract::{At, Sent};
+use super::auth::{ApiCaller, retry_on_catalog_change};
+use super::extract::{RequestBody, UrlPath};
 use super::problem::Problem;
-use super::{Door, health};
-use error::{Reason, Refusal};
+use super::{ServerState, health};
+use error::{Reason, RondbError};
 
 /// The size limit of a response. A repeated key is fetched once, but its row is sent every time.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
 
-pub(super) fn routes() -> Router<Arc<Door>> {
+pub(super) fn routes() -> Router<Arc<ServerState>> {
     Router::new()
         .route("/0.1.0/ping", get(async || ()))
         .route("/0.1.0/health", get(health))
         .route(
             "/0.1.0/feature_store",
-            post(async |mut asked: Asked| across_switches!(asked.asker, vectors::one(&asked))),
+            post(async |mut incoming: RondbRequest| retry_on_catalog_change!(incoming.caller, vectors::one(&incoming))),
         )
         .route(
             "/0.1.0/batch_feature_store",
-            post(async |mut asked: Asked| across_switches!(asked.asker, vectors::many(&asked))),
+            post(async |mut incoming: RondbRequest| {
+                retry_on_catalog_change!(incoming.caller, vectors::many(&incoming))
+            }),
         )
         .route(
             "/0.1.0/{database}/{table}/pk-read",
-            post(async |At((database, table)): At<(String, String)>, mut asked: Asked| {
-                across_switches!(asked.asker, tables::one(&database, &table, &asked))
+            post(async |UrlPath((database, table)): UrlPath<(String, String)>, mut incoming: RondbRequest| {
+                retry_on_catalog_change!(incoming.caller, tables::one(&database, &table, &incoming))
             }),
         )
-        .route("/0.1.0/batch", post(async |mut asked: Asked| across_switches!(asked.asker, tables::many(&asked))))
+        .route(
+            "/0.1.0/batch",
+            post(async |mut incoming: RondbRequest| retry_on_catalog_change!(incoming.caller, tables::many(&incoming))),
+        )
 }
 
 /// An error in the format of these routes.
 pub(super) fn refuse(problem: Problem) -> Response {
-    Refusal::from(problem).into_response()
+    RondbError::from(problem).into_response()
 }
 
-async fn health(State(door): State<Arc<Door>>, body: Body) -> (StatusCode, &'static str) {
-    match health::ready(&door) {
+async fn health(State(server): State<Arc<ServerState>>, body: Body) -> (StatusCode, &'static str) {
+    match health::ready(&server) {
         _ if !body.is_end_stream() => (StatusCode::BAD_REQUEST, "this request takes no body"),
         Ok(_) => (StatusCode::OK, "1"),
         Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "0"),
@@ -74,40 +79,44 @@ async fn health(State(door): State<Arc<Door>>, body: Body) -> (StatusCode, &'sta
 }
 
 /// An authenticated request and its body.
-struct Asked {
-    asker: Asker,
-    sent: Sent,
+struct RondbRequest {
+    caller: ApiCaller,
+    payload: RequestBody,
 }
 
-impl FromRequest<Arc<Door>> for Asked {
-    type Rejection = Refusal;
+impl FromRequest<Arc<ServerState>> for RondbRequest {
+    type Rejection = RondbError;
 
-    async fn from_request(request: Request, door: &Arc<Door>) -> Result<Self, Refusal> {
+    async fn from_request(request: Request, server: &Arc<ServerState>) -> Result<Self, RondbError> {
         let (mut parts, body) = request.into_parts();
         if let Some(key) = parts.headers.remove("x-api-key") {
             parts.headers.insert(header::AUTHORIZATION, as_bearer(key.to_str().unwrap_or_default())?);
         }
         let has_key = parts.headers.contains_key(header::AUTHORIZATION);
-        let asker = Asker::from_request_parts(&mut parts, door).await.map_err(|problem| match problem.error.code {
-            ErrorCode::Forbidden if !has_key => {
-                Refusal::Form("missing X-API-KEY; create an API key with `stoa key create`".into())
-            }
-            _ => problem.into(),
-        })?;
-        Ok(Self { asker, sent: Sent::from_request(Request::from_parts(parts, body), door).await? })
+        let caller =
+            ApiCaller::from_request_parts(&mut parts, server).await.map_err(|problem| match problem.error.code {
+                ErrorCode::Forbidden if !has_key => {
+                    RondbError::Form("missing X-API-KEY; create an API key with `stoa key create`".into())
+                }
+                _ => problem.into(),
+            })?;
+        Ok(Self { caller, payload: RequestBody::from_request(Request::from_parts(parts, body), server).await? })
     }
 }
 
-impl Asked {
-    fn json<'a, V: Deserialize<'a>>(&'a self) -> Result<V, Refusal> {
-        self.sent.json().map_err(|problem| Refusal::Form(format!("Error:Field validation: {}", problem.error.message)))
+impl RondbRequest {
+    fn json<'a, V: Deserialize<'a>>(&'a self) -> Result<V, RondbError> {
+        self.payload
+            .json()
+            .map_err(|problem| RondbError::Form(format!("Error:Field validation: {}", problem.error.message)))
     }
 
     /// Fails unless the read is complete. These clients would mistake the nulls of an unavailable partition for missing
     /// rows.
-    async fn read(&self, open: &Open, rows: &Rows) -> Result<ViewAnswer, Refusal> {
-        let options = ReadOptions { deadline: self.asker.call.left(DEADLINE_DEFAULT)?, ..ReadOptions::default() };
-        let answer = self.asker.get(&open.view, rows, &options).await?;
+    async fn read(&self, open: &OpenView, rows: &Rows) -> Result<ViewAnswer, RondbError> {
+        let options =
+            ReadOptions { deadline: self.caller.context.time_left(DEADLINE_DEFAULT)?, ..ReadOptions::default() };
+        let answer = self.caller.get(&open.view, rows, &options).await?;
         match answer.failure() {
             _ if answer.is_complete() => Ok(answer),
             Some(error) => Err(Problem::from(error.clone()).into()),
@@ -116,11 +125,11 @@ impl Asked {
     }
 }
 
-fn as_bearer(key: &str) -> Result<HeaderValue, Refusal> {
+fn as_bearer(key: &str) -> Result<HeaderValue, RondbError> {
     let ours = || (key.starts_with(KEY_MARK) && !key.contains('.')).then(|| key.to_owned());
     match crate::api_key::of_hopsworks(key).or_else(ours) {
         Some(key) => Ok(format!("Bearer {key}").try_into().expect("it came in a header")),
-        None => Err(Refusal::Form(
+        None => Err(RondbError::Form(
             "X-API-KEY is not a valid API key; use one from `stoa key create` or `stoa key adopt`".into(),
         )),
     }
@@ -146,7 +155,7 @@ fn is_found(answer: &ViewAnswer, row: usize, group: usize) -> bool {
     }
 }
 
-fn respond(status: StatusCode, body: &impl Serialize) -> Result<Response, Refusal> {
+fn respond(status: StatusCode, body: &impl Serialize) -> Result<Response, RondbError> {
     let mut out = Bounded(Vec::new());
     serde_json::to_writer(&mut out, body).map_err(|error| match error.is_io() {
         true => Problem::new(ErrorCode::TooLarge, error).into(),

@@ -11,12 +11,12 @@ use stoa_client::{Rows, ViewAnswer};
 use stoa_protocol::FeatureGroup;
 use stoa_protocol::limits::READ_ROWS_MAX;
 
-use super::error::{Reason, Refusal};
+use super::error::{Reason, RondbError};
 use super::values::{self, Stored};
-use super::{Asked, check_values, is_found, no_rows, respond};
-use crate::http::api::lookup::{Named, Open};
+use super::{RondbRequest, check_values, is_found, no_rows, respond};
+use crate::http::api::lookup::{NamePath, OpenView};
 use crate::http::api::read::check_size;
-use crate::http::auth::Asker;
+use crate::http::auth::ApiCaller;
 use crate::http::problem::Problem;
 
 /// As in RonDB.
@@ -24,36 +24,36 @@ const OPERATION_ID_BYTES_MAX: usize = 256;
 /// The number of tables in one batch. Each holds a copy of its definition.
 const TABLES_MAX: usize = 128;
 
-pub(super) async fn one(database: &str, table: &str, asked: &Asked) -> Result<Response, Refusal> {
-    let read: KeyRead = asked.json()?;
-    let mut table = Table::open(&asked.asker, database, table).await?;
-    let wanted = table.add(&read)?;
-    let answer = asked.read(&table.open, &table.rows).await?;
-    let (status, body) = wanted.of(&answer);
+pub(super) async fn one(database: &str, table: &str, incoming: &RondbRequest) -> Result<Response, RondbError> {
+    let read: KeyRead = incoming.json()?;
+    let mut table = Table::open(&incoming.caller, database, table).await?;
+    let selection = table.add(&read)?;
+    let answer = incoming.read(&table.open, &table.rows).await?;
+    let (status, body) = selection.of(&answer);
     respond(status, &body)
 }
 
 /// Reads each table once, and all tables concurrently.
-pub(super) async fn many(asked: &Asked) -> Result<Response, Refusal> {
-    let Batch { operations } = asked.json()?;
+pub(super) async fn many(incoming: &RondbRequest) -> Result<Response, RondbError> {
+    let Batch { operations } = incoming.json()?;
     if operations.is_empty() {
-        return Err(Refusal::Form("Error:Field validation: operations is empty".into()));
+        return Err(RondbError::Form("Error:Field validation: operations is empty".into()));
     }
     check_size("rows", operations.len(), READ_ROWS_MAX)?;
-    let (mut places, mut tables, mut all) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let (mut table_indexes, mut tables, mut all) = (BTreeMap::new(), Vec::new(), Vec::new());
     for operation in &operations {
         let (database, table) = operation.table()?;
-        let at = *places.entry((database, table)).or_insert(tables.len());
+        let at = *table_indexes.entry((database, table)).or_insert(tables.len());
         if at == tables.len() {
             check_size("tables", at + 1, TABLES_MAX)?;
-            tables.push(Table::open(&asked.asker, database, table).await?);
+            tables.push(Table::open(&incoming.caller, database, table).await?);
         }
         all.push((at, tables[at].add(&operation.body)?));
     }
     check_values(tables.iter().map(|table| (table.open.view.plan(), table.rows.len())))?;
-    let reads: Vec<_> = tables.iter().map(|table| asked.read(&table.open, &table.rows)).collect();
+    let reads: Vec<_> = tables.iter().map(|table| incoming.read(&table.open, &table.rows)).collect();
     let answers = try_join_all(reads).await?;
-    let result = all.iter().map(|(at, wanted)| wanted.of(&answers[*at]));
+    let result = all.iter().map(|(at, selection)| selection.of(&answers[*at]));
     let result: Vec<_> = result.map(|(status, body)| Outcome { code: status.as_u16(), body }).collect();
     respond(StatusCode::OK, &BTreeMap::from([("result", result)]))
 }
@@ -72,7 +72,7 @@ struct Operation {
 }
 
 impl Operation {
-    fn table(&self) -> Result<(&str, &str), Refusal> {
+    fn table(&self) -> Result<(&str, &str), RondbError> {
         match self.relative_url.trim_matches('/').splitn(3, '/').collect::<Vec<_>>()[..] {
             [database, table, "pk-read"] if self.method == "POST" => Ok((database, table)),
             _ => {
@@ -107,24 +107,24 @@ struct ReadColumn {
 /// A feature group and the keys to read from it.
 struct Table {
     group: FeatureGroup,
-    open: Open,
+    open: OpenView,
     rows: Rows,
 }
 
 impl Table {
-    async fn open(asker: &Asker, database: &str, table: &str) -> Result<Self, Refusal> {
+    async fn open(caller: &ApiCaller, database: &str, table: &str) -> Result<Self, RondbError> {
         let parts = table.rsplit_once('_').filter(|(_, version)| version.parse::<u32>().is_ok());
         let (name, version) = parts.ok_or_else(|| {
             Reason::NoGroup.of(format!("invalid table name {table:.64}; expected GROUP_VERSION, such as products_1"))
         })?;
-        let named = Named { project: database.into(), name: format!("{name}@{version}") };
-        let unopened = |problem| Reason::NoGroup.unopened(asker, &named, problem);
-        let group = asker.group(&named).await.map_err(unopened)?;
-        let open = asker.open_group(&named).await.map_err(unopened)?;
+        let path = NamePath { project: database.into(), name: format!("{name}@{version}") };
+        let open_error = |problem| Reason::NoGroup.open_error(caller, &path, problem);
+        let group = caller.group(&path).await.map_err(open_error)?;
+        let open = caller.open_group(&path).await.map_err(open_error)?;
         Ok(Self { group, rows: no_rows(open.view.plan()), open })
     }
 
-    fn add<'a>(&mut self, read: &'a KeyRead) -> Result<Wanted<'a>, Refusal> {
+    fn add<'a>(&mut self, read: &'a KeyRead) -> Result<Selection<'a>, RondbError> {
         let (plan, row, id) = (self.open.view.plan(), self.rows.len(), read.operation_id.as_deref());
         if id.is_some_and(|id| id.len() > OPERATION_ID_BYTES_MAX) {
             return Err(Reason::Input.of(format!("operationId must not exceed {OPERATION_ID_BYTES_MAX} bytes")));
@@ -145,18 +145,18 @@ impl Table {
         });
         let keys: Vec<_> = keys.collect::<Result<_, _>>()?;
         let mut columns: Vec<_> =
-            read.read_columns.iter().flatten().map(|column| self.place(column)).collect::<Result<_, _>>()?;
+            read.read_columns.iter().flatten().map(|column| self.column_position(column)).collect::<Result<_, _>>()?;
         columns.sort_unstable();
         if let Some(twice) = columns.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(Reason::Input.of(format!("readColumns lists {} twice", plan.columns[twice[0]].name)));
         }
         self.rows.push(&keys).map_err(Problem::from)?;
-        Ok(Wanted { id, row, columns })
+        Ok(Selection { id, row, columns })
     }
 
-    fn place(&self, wanted: &ReadColumn) -> Result<usize, Refusal> {
-        let (plan, name) = (self.open.view.plan(), &wanted.column);
-        if wanted.data_return_type.as_ref().is_some_and(|ty| ty != "default") {
+    fn column_position(&self, selection: &ReadColumn) -> Result<usize, RondbError> {
+        let (plan, name) = (self.open.view.plan(), &selection.column);
+        if selection.data_return_type.as_ref().is_some_and(|ty| ty != "default") {
             return Err(Reason::Input.of("the only supported dataReturnType is `default`"));
         }
         plan.columns.iter().position(|column| column.name == *name).ok_or_else(|| {
@@ -171,14 +171,14 @@ impl Table {
     }
 }
 
-struct Wanted<'a> {
+struct Selection<'a> {
     id: Option<&'a str>,
     row: usize,
     /// The column positions in ascending order. Empty means all columns.
     columns: Vec<usize>,
 }
 
-impl Wanted<'_> {
+impl Selection<'_> {
     fn of<'a>(&'a self, answer: &'a ViewAnswer) -> (StatusCode, Row<'a>) {
         let found = is_found(answer, self.row, 0).then_some(answer);
         let status = if found.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
@@ -200,13 +200,13 @@ struct Row<'a> {
     data: Data<'a>,
 }
 
-struct Data<'a>(&'a Wanted<'a>, Option<&'a ViewAnswer>);
+struct Data<'a>(&'a Selection<'a>, Option<&'a ViewAnswer>);
 
 impl Serialize for Data<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        let Wanted { row, columns, .. } = self.0;
+        let Selection { row, columns, .. } = self.0;
         let all = self.1.into_iter().flat_map(ViewAnswer::columns).enumerate();
-        let wanted = all.filter(|(at, _)| columns.is_empty() || columns.binary_search(at).is_ok());
-        out.collect_map(wanted.map(|(_, column)| (column.name(), Stored(column, *row))))
+        let selection = all.filter(|(at, _)| columns.is_empty() || columns.binary_search(at).is_ok());
+        out.collect_map(selection.map(|(_, column)| (column.name(), Stored(column, *row))))
     }
 }

@@ -69,13 +69,13 @@ pub(super) struct Stored<'a>(pub Column<'a>, pub usize);
 
 impl Serialize for Stored<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        Spelled(self.0.ty(), &self.0.to_value(self.1)).serialize(out)
+        RondbValue(self.0.ty(), &self.0.to_value(self.1)).serialize(out)
     }
 }
 
-struct Spelled<'a>(FeatureType, &'a Value);
+struct RondbValue<'a>(FeatureType, &'a Value);
 
-impl Serialize for Spelled<'_> {
+impl Serialize for RondbValue<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         let Self(ty, value) = *self;
         let bare = || RawValue::from_string(text::value(ty, value)).map_err(S::Error::custom);

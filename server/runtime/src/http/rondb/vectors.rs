@@ -14,11 +14,11 @@ use stoa_client::{Column, Rows, ViewAnswer};
 use stoa_protocol::about::FullName;
 use stoa_protocol::limits::READ_ROWS_MAX;
 
-use super::error::{Reason, Refusal};
+use super::error::{Reason, RondbError};
 use super::layout::{Layout, Slot, Source};
 use super::values::{self, Stored};
-use super::{Asked, check_values, is_found, no_rows, respond};
-use crate::http::api::lookup::{Named, Open};
+use super::{RondbRequest, check_values, is_found, no_rows, respond};
+use crate::http::api::lookup::{NamePath, OpenView};
 use crate::http::api::parse::Keys;
 use crate::http::api::read::check_size;
 use crate::http::problem::Problem;
@@ -26,23 +26,23 @@ use crate::http::problem::Problem;
 /// Values that the caller supplies in place of stored ones. They are returned verbatim.
 type Passed = BTreeMap<String, Box<RawValue>>;
 
-pub(super) async fn one(asked: &Asked) -> Result<Response, Refusal> {
-    let request: Request<Keys, Passed> = asked.json()?;
-    let (name, open) = request.open(asked).await?;
-    let state = asked.asker.inside().state();
+pub(super) async fn one(incoming: &RondbRequest) -> Result<Response, RondbError> {
+    let request: Request<Keys, Passed> = incoming.json()?;
+    let (name, open) = request.open(incoming).await?;
+    let state = incoming.caller.node().state();
     let layout = Layout::new(&state.catalog, name, open.view.plan())?;
     let mut rows = no_rows(layout.plan);
     let entry = request.enter(&layout, &request.entries, request.passed_features.as_ref(), &mut rows)?;
-    let answer = asked.read(&open, &rows).await?;
+    let answer = incoming.read(&open, &rows).await?;
     let columns: Vec<_> = answer.columns().collect();
     let vector = Vector::new(&layout, &answer, &columns, entry);
     respond(StatusCode::OK, &request.answer(&layout, &vector, vector.status(), &vector.reads))
 }
 
-pub(super) async fn many(asked: &Asked) -> Result<Response, Refusal> {
-    let request: Request<Vec<Option<Keys>>, Vec<Option<Passed>>> = asked.json()?;
+pub(super) async fn many(incoming: &RondbRequest) -> Result<Response, RondbError> {
+    let request: Request<Vec<Option<Keys>>, Vec<Option<Passed>>> = incoming.json()?;
     let (count, passed) = (request.entries.len(), request.passed_features.as_deref().unwrap_or_default());
-    let (name, open) = request.open(asked).await?;
+    let (name, open) = request.open(incoming).await?;
     if count == 0 {
         return Err(Reason::NoKey.of("entries is empty"));
     }
@@ -51,14 +51,14 @@ pub(super) async fn many(asked: &Asked) -> Result<Response, Refusal> {
     }
     check_size("rows", count, READ_ROWS_MAX)?;
     check_values([(open.view.plan(), count)])?;
-    let state = asked.asker.inside().state();
+    let state = incoming.caller.node().state();
     let layout = Layout::new(&state.catalog, name, open.view.plan())?;
     let mut rows = no_rows(layout.plan);
     let enter = |at: usize| {
         request.enter(&layout, request.entries[at].as_ref()?, passed.get(at).and_then(Option::as_ref), &mut rows).ok()
     };
     let entries: Vec<_> = (0..count).map(enter).collect();
-    let answer = asked.read(&open, &rows).await?;
+    let answer = incoming.read(&open, &rows).await?;
     let columns: Vec<_> = answer.columns().collect();
     let vectors: Vec<_> =
         entries.into_iter().map(|entry| Some(Vector::new(&layout, &answer, &columns, entry?))).collect();
@@ -103,19 +103,19 @@ struct Answer<F, S, D> {
 }
 
 impl<E, P> Request<E, P> {
-    async fn open(&self, asked: &Asked) -> Result<(FullName, Arc<Open>), Refusal> {
+    async fn open(&self, incoming: &RondbRequest) -> Result<(FullName, Arc<OpenView>), RondbError> {
         // Hopsworks names are case-insensitive.
-        let named = || Named {
+        let path = || NamePath {
             project: self.feature_store_name.to_ascii_lowercase(),
             name: format!("{}@{}", self.feature_view_name.to_ascii_lowercase(), self.feature_view_version),
         };
-        let open = asked.asker.open_local_view(named()).await;
-        let open = open.map_err(|problem| Reason::NoView.unopened(&asked.asker, &named(), problem))?;
+        let open = incoming.caller.open_local_view(path()).await;
+        let open = open.map_err(|problem| Reason::NoView.open_error(&incoming.caller, &path(), problem))?;
         if open.view.on_demand().is_some() {
             let name = &open.view.plan().name;
             return Err(Reason::Input.of(format!("view {name} has on-demand features; use /v1/views/{name}/read")));
         }
-        Ok((named().full()?, open))
+        Ok((path().full()?, open))
     }
 
     /// Checks an entry, and adds its row to those that will be read.
@@ -125,7 +125,7 @@ impl<E, P> Request<E, P> {
         entry: &'a Keys,
         passed: Option<&'a Passed>,
         rows: &mut Rows,
-    ) -> Result<Entry<'a>, Refusal> {
+    ) -> Result<Entry<'a>, RondbError> {
         let (keys, row) = (layout.keys_of(entry)?, rows.len());
         let typed = layout.plan.keys.iter().zip(&keys).map(|(column, given)| {
             given.map(|json| values::key(row, column, json).map_err(|why| Reason::KeyType.of(why))).transpose()
@@ -154,7 +154,7 @@ impl<E, P> Request<E, P> {
     }
 }
 
-fn check_passed(layout: &Layout<'_>, name: &str, json: &RawValue) -> Result<(), Refusal> {
+fn check_passed(layout: &Layout<'_>, name: &str, json: &RawValue) -> Result<(), RondbError> {
     match layout.slots.iter().find(|slot| slot.name == name).map(|slot| slot.ty) {
         None => Err(Reason::NoFeature.of(format!("view {} has no feature {name:.64}", layout.plan.name))),
         Some(Some(ty)) if !values::is_of_kind(ty, json) => {
@@ -165,7 +165,7 @@ fn check_passed(layout: &Layout<'_>, name: &str, json: &RawValue) -> Result<(), 
 }
 
 /// The lookup follows the stored link, so the vector would pair a passed link with another row's features.
-fn check_no_link(plan: &ViewPlan, passed: &Passed) -> Result<(), Refusal> {
+fn check_no_link(plan: &ViewPlan, passed: &Passed) -> Result<(), RondbError> {
     let mut links = plan.groups.iter().flat_map(|group| group.key()).filter_map(KeyPart::link);
     match links.find(|link| passed.contains_key(&link.name)) {
         Some(link) => Err(Reason::Passed.of(format!("{} is the key of a lookup and cannot be passed", link.name))),
