@@ -2,13 +2,12 @@
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand, ValueEnum};
-use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa_protocol::access::{ApiKey, KeyName, KeysRequest, Role};
 use stoa_protocol::text;
 use stoa_runtime::cli::Connect;
 
 use crate::common::confirm::{confirm, confirm_clusters};
+use crate::common::format::new_table;
 use crate::common::terminal::print_line;
 
 const EXAMPLES: &str = "Examples:
@@ -143,8 +142,7 @@ impl ListCommand {
             print_line(&serde_json::Value::from_iter(keys.iter().map(json)).to_string())?;
             return Ok(0);
         }
-        let mut table = Table::new();
-        table.load_style(UTF8_FULL_CONDENSED).set_header(["name", "prefix", "role", "expires"]);
+        let mut table = new_table(["name", "prefix", "role", "expires"]);
         for key in keys {
             let expires = key.expires_us.map_or_else(|| "never".to_owned(), text::timestamp);
             table.add_row([key.name, key.prefix, key.role.to_string(), expires]);

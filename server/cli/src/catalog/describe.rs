@@ -23,7 +23,7 @@ use stoa_runtime::operator::REQUEST_LIMIT;
 use stoa_runtime::operator::checks::CheckDefinition;
 use stoa_runtime::operator::source_counts::CountedSource;
 
-use crate::common::format::duration;
+use crate::common::format::{duration, new_table};
 use crate::common::terminal::print_line;
 use crate::common::{locate, values};
 use crate::kafka::source::{NOT_A_SOURCE, is_source_name};
@@ -222,8 +222,7 @@ fn add_on_demand(program: &Program, as_text: &mut String, as_json: &mut serde_js
 
     let features = program.definition().features.iter().cloned().zip(program.outputs());
     let rows = features.map(|(of, output)| [of.name, output.ty.to_string(), of.expression, of.description]);
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header(["on-demand feature", "type", "expression", "description"]);
+    let mut table = new_table(["on-demand feature", "type", "expression", "description"]);
     *as_text += &format!("\n{}", table.add_rows(rows.clone()));
     let fields = ["name", "type", "expression", "description"];
     as_json["on_demand"] = rows.map(|row| serde_json::Value::from_iter(fields.into_iter().zip(row))).collect();
@@ -241,8 +240,7 @@ fn text(group: &FeatureGroup, rows: &RowFacts) -> String {
         None => "none".to_owned(),
         Some(ttl) => format!("{} after the event time, then {}", duration(ttl.after_us), on_expired(ttl.on_expired)),
     };
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header(["feature", "type", "default", "storage", "description", "nulls"]);
+    let mut table = new_table(["feature", "type", "default", "storage", "description", "nulls"]);
     for (at, feature) in group.features.iter().enumerate().filter(|(_, feature)| !feature.is_aggregate_state()) {
         let nulls = rows.null_share(at).map_or_else(String::new, |share| format!("{:.1} %", share * 100.0));
         let storage = feature.storage.map_or_else(String::new, |storage| storage.to_string());

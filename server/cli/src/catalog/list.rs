@@ -2,13 +2,13 @@
 
 use clap::{Args, ValueEnum};
 use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa_protocol::listing::{CatalogItem, ItemKind};
 use stoa_protocol::text::timestamp;
 use stoa_protocol::training::TrainingSet;
 use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::REQUEST_LIMIT;
 
+use crate::common::format::new_table;
 use crate::common::terminal::print_line;
 
 const EXAMPLES: &str = "Examples:
@@ -81,8 +81,7 @@ impl ListCommand {
 }
 
 fn training_set_table(sets: &[TrainingSet]) -> Table {
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header(["training set", "view", "rows", "mode", "created", "by"]);
+    let mut table = new_table(["training set", "view", "rows", "mode", "created", "by"]);
     for set in sets {
         table.add_row([
             set.name.clone(),
@@ -126,8 +125,7 @@ fn kind_name(kind: ItemKind) -> &'static str {
 }
 
 fn table(items: &[CatalogItem]) -> Table {
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header(["kind", "name", "keys", "features", "based on", "description"]);
+    let mut table = new_table(["kind", "name", "keys", "features", "based on", "description"]);
     for item in items {
         let keys: Vec<String> = item.keys.iter().map(|key| format!("{} {}", key.name, key.ty)).collect();
         let features = match item.kind {

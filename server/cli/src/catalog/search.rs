@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use serde::Deserialize;
 use stoa_protocol::search::{FOUND_MAX, Found, FoundKind, SearchRequest};
 use stoa_runtime::cli::Connect;
 
+use crate::common::format::new_table;
 use crate::common::terminal::print_line;
 
 const EXAMPLES: &str = "Examples:
@@ -185,8 +185,7 @@ fn project_of(found: &Found) -> Option<&str> {
 fn table(found: &[Found], clusters: &BTreeMap<String, String>) -> Table {
     let cluster_header = (!clusters.is_empty()).then_some("cluster");
     let header = ["kind", "name", "type", "owner", "readers", "description"];
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header(header.into_iter().chain(cluster_header));
+    let mut table = new_table(header.into_iter().chain(cluster_header));
     for one in found {
         let (readers, owner) = (one.readers.to_string(), one.owner.clone());
         let description = match one.deprecated.is_empty() {

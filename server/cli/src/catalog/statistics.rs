@@ -2,12 +2,11 @@
 
 use anyhow::bail;
 use clap::Args;
-use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa_client::WriteError;
 use stoa_protocol::{ErrorCode, text};
 use stoa_runtime::statistics::{Drift, DriftLevel, FeatureReport, FeatureStatistics, Measure, Report, Target};
 
+use crate::common::format::new_table;
 use crate::common::options::Options;
 
 const EXAMPLES: &str = "Examples:
@@ -68,8 +67,7 @@ fn is_not_found(error: &WriteError) -> bool {
 fn report(found: &Report) -> String {
     let drift_header = found.training_set.as_ref().map(|_| "drift (PSI)");
     let header = ["feature", "sample", "nulls", "min", "median", "mean", "max", "distribution"];
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header(header.into_iter().chain(drift_header));
+    let mut table = new_table(header.into_iter().chain(drift_header));
     for reported in &found.features {
         let feature = &reported.statistics;
         let live = &feature.live;

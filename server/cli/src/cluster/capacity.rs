@@ -1,17 +1,15 @@
 //! `stoa capacity`: the recommended number of nodes.
 
-use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa_protocol::placement::PlannerStatus;
 use stoa_runtime::operator::{self, PLANNER_LIMIT, Wait};
 
+use crate::common::format::new_table;
 use crate::common::options::Options;
 
 pub async fn run(options: Options) -> anyhow::Result<u8> {
     let client = options.connect.client().await?;
     let capacity = operator::capacity(&client, &mut Wait::silent(PLANNER_LIMIT)).await??;
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header(["pool", "zone", "nodes", "wanted", "reasons"]);
+    let mut table = new_table(["pool", "zone", "nodes", "wanted", "reasons"]);
     for of in &capacity.zones {
         let reasons = of.reasons.iter().map(|why| format!("{} needs {}: {}", why.signal, why.nodes, why.detail));
         let reasons = reasons.collect::<Vec<_>>().join("\n");

@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
-use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa_client::Client;
 use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_protocol::repartition::{Part, Repartition, Stage};
@@ -13,6 +11,7 @@ use stoa_protocol::{PartitionId, PartitionSetId};
 use stoa_runtime::cli::Connect;
 use stoa_runtime::survey;
 
+use crate::common::format::new_table;
 use crate::common::terminal::print_line;
 
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -76,8 +75,7 @@ async fn list(client: &Client<QuicTransport>) -> anyhow::Result<u8> {
     let repartitions = client.repartitions().await?;
     let map = client.map();
     let replicas = survey::by_partition(&survey::node_statuses(client, &map, DEADLINE / 5).await);
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header(["pool", "partition", "key space", "rows", "MiB", "nodes"]);
+    let mut table = new_table(["pool", "partition", "key space", "rows", "MiB", "nodes"]);
     for set in map.sets.iter().filter(|set| !set.is_aside()) {
         for (at, partition) in set.partitions.iter().enumerate() {
             let share = (set.last_hash(at) - partition.first_hash) as f64 / u64::MAX as f64;

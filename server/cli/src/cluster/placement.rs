@@ -1,11 +1,10 @@
 //! `stoa placement`: shows, pauses and resumes automatic replica moves.
 
 use clap::Subcommand;
-use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa_protocol::message::MoveInfo;
 use stoa_runtime::operator::{self, Move, Placement, mib};
 
+use crate::common::format::new_table;
 use crate::common::options::{Options, WaitOptions};
 
 #[derive(Debug, Subcommand)]
@@ -42,9 +41,7 @@ impl PlacementCommand {
 
 /// A table that starts on a new line; empty if nothing moves.
 pub fn moves_text(moves: &[(MoveInfo, Move)]) -> String {
-    let mut table = Table::new();
-    let header = ["moving partition", "replica", "from node", "to node", "stage", "reason"];
-    table.load_style(UTF8_FULL_CONDENSED).set_header(header);
+    let mut table = new_table(["moving partition", "replica", "from node", "to node", "stage", "reason"]);
     for (info, moved) in moves {
         let reason = moved.reason.zip(moved.bytes).map(|(reason, bytes)| format!("{reason} ({} MiB)", mib(bytes)));
         table.add_row(crate::cluster::replica::row_of(info).into_iter().chain([reason.unwrap_or_default()]));

@@ -5,12 +5,11 @@ pub(super) mod memory;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use futures_util::future::{join, join_all};
 use stoa_protocol::access::OpenAnswer;
 use stoa_protocol::quota::QuotaUse;
 
+use crate::common::format::new_table;
 use crate::common::options::Options;
 
 const DEADLINE: Duration = Duration::from_secs(3);
@@ -47,15 +46,7 @@ pub(super) fn text<'a>(answers: impl Iterator<Item = &'a OpenAnswer>) -> String 
     if all.is_empty() {
         return String::new();
     }
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header([
-        "project with a quota",
-        "requests/s",
-        "rows/s",
-        "MiB/s",
-        "concurrent",
-        "rejected",
-    ]);
+    let mut table = new_table(["project with a quota", "requests/s", "rows/s", "MiB/s", "concurrent", "rejected"]);
     for QuotaUse { project, quota, requests_per_s, rows_per_s, kib_per_s, at_once, refused } in all {
         let of = |used: u32, quota: u32| if quota == 0 { used.to_string() } else { format!("{used} of {quota}") };
         table.add_row([

@@ -7,8 +7,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use futures_util::future::{join_all, join5};
 use stoa_client::AdminError;
 use stoa_protocol::NodeId;
@@ -25,6 +23,7 @@ use stoa_runtime::operator::{HydrationProgress, NodeFault, Wait, mib};
 use stoa_runtime::survey::{Overview, by_partition, hydrations, replica_problems};
 
 use crate::cluster::{capacity, placement, quotas};
+use crate::common::format::new_table;
 use crate::common::terminal::{note, print_line};
 use crate::offline::history;
 use crate::recovery::rollback;
@@ -218,10 +217,7 @@ fn text(overview: &Overview, usages: &MemoryUsages) -> String {
     let Overview { map, nodes, .. } = overview;
     let title =
         format!("cluster {}, map version {}, {} partitions", map.cluster, map.version, map.partitions_in_use().count());
-    let mut table = Table::new();
-    table
-        .load_style(UTF8_FULL_CONDENSED)
-        .set_header(["node", "zone", "address", "replicas", "leaders", "rows", "MiB", "memory", "state"]);
+    let mut table = new_table(["node", "zone", "address", "replicas", "leaders", "rows", "MiB", "memory", "state"]);
     for info in &map.nodes {
         let mut line = vec![info.id.to_string(), info.zone.clone(), info.addr.to_string()];
         match &nodes[&info.id] {
@@ -239,14 +235,7 @@ fn text(overview: &Overview, usages: &MemoryUsages) -> String {
         table.add_row(line);
     }
     let of_nodes = table.to_string();
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header([
-        "partition",
-        "leader",
-        "term",
-        "committed",
-        "replicas: node, lag, problem",
-    ]);
+    let mut table = new_table(["partition", "leader", "term", "committed", "replicas: node, lag, problem"]);
     for (partition, replicas) in by_partition(nodes) {
         let committed = replicas.iter().map(|(_, r)| r.committed).max().unwrap_or_default();
         let newest = replicas.iter().max_by_key(|(_, r)| r.term);

@@ -1,6 +1,15 @@
-//! Formats times and durations for command output.
+//! Formats tables, times and durations for command output.
 
+use comfy_table::presets::UTF8_FULL_CONDENSED;
+use comfy_table::{Row, Table};
 use stoa_protocol::text::timestamp;
+
+/// A table with this header, in the style that all commands use.
+pub(crate) fn new_table(header: impl Into<Row>) -> Table {
+    let mut table = Table::new();
+    table.load_style(UTF8_FULL_CONDENSED).set_header(header);
+    table
+}
 
 /// A time without fractions of a second.
 pub(crate) fn time(us: i64) -> String {

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use clap::Args;
 use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use serde_json::{Value, json};
 use stoa_client::Client;
 use stoa_env::QuicTransport;
@@ -15,6 +14,7 @@ use stoa_protocol::{NodeId, ROOT_PARTITION};
 use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::Wait;
 
+use crate::common::format::new_table;
 use crate::common::terminal::{note, print_line};
 
 const EXAMPLES: &str = "Examples:
@@ -192,9 +192,7 @@ fn warnings(plan: &RecoveryPlan) -> Vec<String> {
 }
 
 fn table(plan: &RecoveryPlan) -> Table {
-    let mut table = Table::new();
-    let header = ["partition", "action", "survivor", "rows", "log index", "last write", "complete until"];
-    table.load_style(UTF8_FULL_CONDENSED).set_header(header);
+    let mut table = new_table(["partition", "action", "survivor", "rows", "log index", "last write", "complete until"]);
     let time = |us: Option<i64>| us.map_or_else(|| "unknown".into(), |us| timestamp(us - us.rem_euclid(1_000_000)));
     for group in partitions(plan) {
         let mut row = vec![group.partition.to_string(), action(group.remedy).into()];

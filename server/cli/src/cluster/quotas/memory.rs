@@ -1,18 +1,16 @@
 //! The memory usage of projects, for `stoa quotas` and `stoa status`.
 
-use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use serde_json::{Value, json};
 use stoa_client::ClusterMemory;
 use stoa_protocol::memory_quota::{GroupUsage, ProjectMemory, mib};
+
+use crate::common::format::new_table;
 
 /// The feature groups that the table lists for each project.
 const GROUPS_SHOWN: usize = 5;
 
 pub fn text(all: &ClusterMemory) -> String {
-    let mut table = Table::new();
-    let header = ["project", "memory", "limit", "fullest node", "largest feature groups"];
-    table.load_style(UTF8_FULL_CONDENSED).set_header(header);
+    let mut table = new_table(["project", "memory", "limit", "fullest node", "largest feature groups"]);
     for of in &all.projects {
         let limit = of.limit.map_or_else(|| "none".into(), mib) + if of.is_mirror_limit() { " (mirrors)" } else { "" };
         let groups = Vec::from_iter(of.groups.iter().take(GROUPS_SHOWN).map(group_line));

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use serde_json::{Value, json};
 use stoa_protocol::NodeId;
 use stoa_protocol::message::{MemoryUse, NodeMemory, PartitionMemory, RoomAnswer};
+use stoa_runtime::operator::mib;
+
+use crate::common::format::new_table;
 
 /// Each node's response or error.
 pub(super) type Answers = BTreeMap<NodeId, Result<NodeMemory, String>>;
@@ -25,7 +26,7 @@ pub(super) fn fullness(usage: &RoomAnswer) -> String {
 }
 
 pub(super) fn text(answers: &Answers, usages: &BTreeMap<NodeId, RoomAnswer>) -> String {
-    let mut used = table(&[
+    let mut used = new_table([
         "node",
         "feature group",
         "rows",
@@ -40,7 +41,7 @@ pub(super) fn text(answers: &Answers, usages: &BTreeMap<NodeId, RoomAnswer>) -> 
         "MiB",
         "bytes per row",
     ]);
-    let mut limits = table(&["node", "logical MiB", "fullest partition", "partition MiB", "limit MiB", "used"]);
+    let mut limits = new_table(["node", "logical MiB", "fullest partition", "partition MiB", "limit MiB", "used"]);
     for (node, answer) in answers {
         let memory = match answer {
             Ok(memory) => memory,
@@ -65,7 +66,7 @@ pub(super) fn text(answers: &Answers, usages: &BTreeMap<NodeId, RoomAnswer>) -> 
         }
         limits.add_row(limit);
     }
-    let mut processes = table(&["node", "rows", "log", "free for rows", "other", "total", "limit", "mapped files"]);
+    let mut processes = new_table(["node", "rows", "log", "free for rows", "other", "total", "limit", "mapped files"]);
     for (node, usage) in usages {
         let RoomAnswer { max, own, mapped, rows, log, .. } = *usage;
         let most = if max == 0 { "no limit".to_owned() } else { mib(max) };
@@ -120,12 +121,6 @@ pub(super) fn json(answer: &Result<NodeMemory, String>) -> Value {
     })
 }
 
-fn table(header: &[&str]) -> Table {
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header(header.iter().copied());
-    table
-}
-
 fn line(node: NodeId, name: &str, used: &MemoryUse) -> Vec<String> {
     let mut line = vec![node.to_string(), name.to_owned(), used.rows.to_string(), used.tombstones.to_string()];
     let parts = [used.keys, used.index, used.lanes, used.arena, used.dictionaries, used.dead, used.overhead];
@@ -172,10 +167,6 @@ fn fullest(memory: &NodeMemory) -> Option<&PartitionMemory> {
 
 fn share(partition: &PartitionMemory) -> f64 {
     partition.logical_bytes_max.map_or(0.0, |max| partition.logical_bytes as f64 / max.max(1) as f64)
-}
-
-fn mib(bytes: u64) -> String {
-    format!("{:.1}", bytes as f64 / f64::from(1 << 20))
 }
 
 #[cfg(test)]

@@ -1,15 +1,13 @@
 //! `stoa source status`.
 
 use clap::Args;
-use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa_client::Gathered;
 use stoa_protocol::source_status::{SourceState, SourceStatus};
 use stoa_runtime::operator::REQUEST_LIMIT;
 use stoa_runtime::operator::source_counts::{CountedSource, CountedSources};
 use stoa_runtime::operator::sources::SourceSummary;
 
-use crate::common::format::delay;
+use crate::common::format::{delay, new_table};
 use crate::common::locate::{route, warn_about_missing};
 use crate::common::options::WaitOptions;
 
@@ -88,9 +86,7 @@ fn overview(list: &CountedSources) -> String {
     if list.sources.is_empty() {
         return "no sources; define one with `kind: source` and `stoa apply`".to_owned();
     }
-    let mut table = Table::new();
-    let header = ["source", "state", "lag", "delay", "records", "dead letters", "workers", "filtered"];
-    table.load_style(UTF8_FULL_CONDENSED).set_header(header);
+    let mut table = new_table(["source", "state", "lag", "delay", "records", "dead letters", "workers", "filtered"]);
     let mut notes = String::new();
     for CountedSource { summary: source, filtered, warnings, .. } in &list.sources {
         let if_started = |text: String| if source.partitions.is_empty() { "-".to_owned() } else { text };
@@ -115,8 +111,7 @@ fn overview(list: &CountedSources) -> String {
 
 /// A table that starts on a new line; empty if the source has not started.
 fn partition_table(source: &SourceSummary) -> String {
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header(["partition", "offset", "end offset", "lag", "delay", "worker"]);
+    let mut table = new_table(["partition", "offset", "end offset", "lag", "delay", "worker"]);
     for partition in &source.partitions {
         table.add_row([
             partition.partition.to_string(),
@@ -132,8 +127,7 @@ fn partition_table(source: &SourceSummary) -> String {
 
 /// The match rates and the counters that are not zero, starting on a new line.
 fn counts(source: &CountedSource) -> String {
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header(["column", "path", "match rate", "matched", "rows since match"]);
+    let mut table = new_table(["column", "path", "match rate", "matched", "rows since match"]);
     for field in &source.fields {
         table.add_row([
             field.column.clone(),

@@ -6,6 +6,8 @@ use hdrhistogram::Histogram;
 use stoa_protocol::PartitionId;
 use stoa_protocol::message::DigestAnswer;
 
+use crate::common::format::new_table;
+
 /// The latencies of one phase, in microseconds from the scheduled send time to the response.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PhaseReport {
@@ -126,15 +128,7 @@ impl Report {
     }
 
     pub fn table(&self) -> String {
-        let mut latencies = Table::new();
-        latencies.load_style(UTF8_FULL_CONDENSED).set_header([
-            "ranking requests",
-            "count",
-            "p50 ms",
-            "p99 ms",
-            "p99.9 ms",
-            "max ms",
-        ]);
+        let mut latencies = new_table(["ranking requests", "count", "p50 ms", "p99 ms", "p99.9 ms", "max ms"]);
         let ms = |us: u64| format!("{:.2}", us as f64 / 1_000.0);
         let names = ["before zone loss", "one zone down", "after recovery"];
         for (name, phase) in names.iter().zip(&self.phases).chain([(&"whole run", &self.overall)]) {

@@ -2,14 +2,12 @@
 
 use anyhow::bail;
 use clap::Args;
-use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use serde_json::{Value, json};
 use stoa_client::Gathered;
 use stoa_protocol::history::{HistoryState, HistoryStatus};
 use stoa_runtime::operator::REQUEST_LIMIT;
 
-use crate::common::format::{ago, duration};
+use crate::common::format::{ago, duration, new_table};
 use crate::common::locate::{route, warn_about_missing};
 use crate::common::options::Options;
 
@@ -93,9 +91,7 @@ fn text(histories: &[HistoryStatus]) -> String {
     if histories.is_empty() {
         return "no feature group has history; set `history: true` on one and `stoa apply`".to_owned();
     }
-    let mut table = Table::new();
-    let header = ["feature group", "state", "rows", "open gaps", "archiver", "last report", "location"];
-    table.load_style(UTF8_FULL_CONDENSED).set_header(header);
+    let mut table = new_table(["feature group", "state", "rows", "open gaps", "archiver", "last report", "location"]);
     for history in histories {
         let report = &history.report;
         table.add_row([
