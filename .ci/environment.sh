@@ -33,6 +33,15 @@ lint_thin_client() {
     step cargo clippy --quiet --locked --package stoa-client --no-default-features "$@" -- -D warnings
 }
 
+# `python_tests [OPTION]...` runs both suites that use the installed wheel, even if the first one fails.
+python_tests() {
+  local status=0
+  STOA_STAGES=test python/check "$@" || status=$?
+  tests/platform/check "$@" || status=$?
+  return "$status"
+}
+
+# `http_tests PATH... [OPTION]...` runs HTTP and Java tests. The paths are relative to tests/http.
 http_tests() {
   (cd tests/http && step "$STOA_TEST_PYTHON" -m pytest -q -ra -p no:cacheprovider --durations 10 "$@")
 }

@@ -7,8 +7,8 @@
 release=$PWD/target/release
 # These Kafka tests run in `nightly streams`, and all others in `release kafka`.
 stream_tests=(test_debezium.py test_failover.py)
-# A pytest expression for the Python tests that run in `nightly recovery`. `release wheel` runs its complement.
-recovery_tests='recovery and not test_older_releases and not test_platform_model'
+# These platform tests run in `release wheel`, and all others in `nightly recovery`.
+release_platform_tests=(test_older_releases.py test_platform_model.py)
 
 # The build of `.ci/run`. After that has run, this compiles nothing.
 test_build() {
@@ -37,8 +37,11 @@ use_stand_ins() {
   export STOA_STAND_INS=1
 }
 
-slow_python_tests() {
-  STOA_STAGES='install test' FEAST_SEEDS=20 python/check --full "$@"
+# The wheel of `release_build`, with the packages that the slow Python tests need.
+slow_python_build() {
+  release_build
+  STOA_STAGES=install python/check --full
+  export FEAST_SEEDS=20
 }
 
 # The commit that is checked out. Prints nothing if there are uncommitted changes, or no Git repository.

@@ -11,7 +11,7 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-sys.path.extend(str(Path(__file__).resolve().parents[2] / "tests" / name) for name in ("harness", "http", "http/java"))
+sys.path.extend(str(Path(__file__).resolve().parents[2] / "tests" / name) for name in ("harness", "http", "java"))
 
 from cluster import Cluster
 from java_program import compile_program, java

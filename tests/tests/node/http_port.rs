@@ -1,4 +1,4 @@
-//! The HTTP API: a basic test that needs only Cargo, and a runner for the suite in `tests/http`.
+//! The HTTP API: a basic test that needs only Cargo, and a runner for the suites in `tests/http` and `tests/java`.
 
 use std::process::Command;
 
@@ -52,7 +52,8 @@ fn python_java_prometheus_and_a_browser_use_the_port() -> anyhow::Result<()> {
         return skip("STOA_TEST_PYTHON names no Python with tests/http/requirements.txt");
     };
     let mut pytest = Command::new(python);
-    pytest.args(["-m", "pytest", "-q", "-ra", "-p", "no:cacheprovider"]).current_dir(repository("tests/http"));
+    pytest.args(["-m", "pytest", "-q", "-ra", "-p", "no:cacheprovider", ".", "../java"]);
+    pytest.current_dir(repository("tests/http"));
     ensure!(pytest.env("STOA_PROGRAM", PROGRAM).status()?.success(), "see pytest's output above");
     Ok(())
 }

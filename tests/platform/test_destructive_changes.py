@@ -1,0 +1,76 @@
+"""Plans count what they delete, and a shortened TTL can be undone."""
+
+import json
+import urllib.request
+
+import pytest
+
+from documents import CUSTOMER, group, project, table
+from recovery_cluster import Cluster
+from testbed import Testbed
+
+DAY = 86400
+ROWS = {key: key for key in range(100)}
+
+
+def test_plans_count_the_rows_that_they_delete(cluster: Cluster) -> None:
+    cluster.apply(project("shop"), CUSTOMER, group("shop/scores", ttl="30d"))
+    cluster.write("shop/scores", ROWS, 10 * DAY)
+    cluster.write("shop/scores", {200: 1, 201: 1})
+    cluster.write("shop/scores", {300: 1}, 31 * DAY)
+    cluster.must("delete", "shop/scores@1", "customer_id=0")
+    assert "!" not in cluster.must("plan", cluster.definitions(group("shop/scores", ttl="31d")))
+
+    typo = cluster.definitions(group("shop/scores", ttl="30m"))
+    message = "the shorter TTL expires 99 rows"
+    loss = {"kind": "expired_rows", "count": 99, "message": message}
+    assert f"    ! {message}\n" in cluster.must("plan", typo)
+    assert json.loads(cluster.must("plan", typo, "--json"))[0]["loss"] == loss
+    owner = {"Authorization": f"Bearer {cluster.key('ci', 'shop', 'owner')}"}
+    request = urllib.request.Request(f"http://{cluster.http_addr(1)}/v1/definitions/plan", typo.read_bytes(), owner)
+    with urllib.request.urlopen(request) as response:
+        assert json.load(response)["changes"][0]["loss"] == loss
+    with cluster.client() as client:
+        assert message in repr(client.plan(typo))
+        assert vars(client.apply(typo).losses["group shop/scores@1"]) == loss
+
+    empty = cluster.definitions(project("shop"))
+    assert "deletes 102 rows" in cluster.must("drop", "group", "shop/scores@1", "--dry-run")
+    assert "deletes 102 rows" in cluster.must("plan", empty, "--delete")
+    assert "deletes 102 rows" in cluster.must("apply", empty, "--delete")
+    missing = cluster.run("drop", "group", "shop/scores@1", "--dry-run")
+    assert (missing.code, "an unknown number of rows" in missing.output) == (1, True)
+
+
+@pytest.mark.full
+def test_rows_survive_a_shortened_ttl_for_an_hour(testbed: Testbed) -> None:
+    cluster = testbed.cluster(clocks=True)
+    ttls = {"shop/scores": {"ttl": "30d"}, "shop/forever": {}, "shop/shortened": {"ttl": "30d"}}
+    cluster.apply(project("shop"), CUSTOMER)
+    for name, ttl in (ttls | {"shop/brief": {"ttl": "1s"}}).items():
+        cluster.apply(*table(name, late_horizon="1s", **ttl))
+        cluster.write(name, ROWS, 10 * DAY)
+    cluster.apply(*(group(name, ttl="1s", late_horizon="1s") for name in ttls))
+    cluster.must("partition", "split", cluster.first_partition(), "--wait", 120)
+    cluster.kill()
+    cluster.up()
+    # Sweeps reach the newest feature group last.
+    cluster.write("shop/brief", ROWS, DAY)
+    cluster.reads("shop/brief", dict.fromkeys(ROWS, "not_found"))
+    for name in ("shop/scores", "shop/forever"):
+        cluster.reads(name, dict.fromkeys(ROWS, "expired"))
+        cluster.apply(group(name, late_horizon="1s", **ttls[name]))
+        cluster.reads(name, ROWS)
+
+    cluster.shift(3601, 1, 2, 3)
+    cluster.until_ok("clock", "accept", "--force")
+    cluster.reads("shop/shortened", dict.fromkeys(ROWS, "not_found"))
+    cluster.reads("shop/scores", ROWS)
+
+
+@pytest.mark.full
+def test_a_plan_at_home_counts_the_rows_in_a_member(federation: tuple[Cluster, Cluster]) -> None:
+    home, member = federation
+    home.apply(project("shop", cluster=member.name), CUSTOMER, group("shop/scores"))
+    member.write("shop/scores", ROWS)
+    assert "deletes 100 rows" in home.must("drop", "group", "shop/scores@1")

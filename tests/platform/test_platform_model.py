@@ -1,0 +1,154 @@
+"""Seeds of the platform model, and an injected bug for each of its invariants."""
+
+import pytest
+
+from platform_model import quality, usage
+from platform_model.model import KEYS, PURCHASES, encode, now
+from platform_model.registry import ACTIONS, Action, parse
+from platform_model.runner import Run, Runner, coverage, themes_of
+from platform_model.violation import Invariant, Violation
+
+GROUP = "crm/scores"
+REGRESSIONS = {
+    "open_buffered_writers_after_a_restore_a_drop_and_a_rebuild": (
+        "buffers drops rebuilds restore schema",
+        f"restore:{GROUP}:0 add_features:{GROUP}:visits write_buffered:{GROUP}:all drop:{GROUP} create:{GROUP} "
+        f"write_buffered:{GROUP}:low rebuild:home:reapply write_buffered:{GROUP}:even delete_buffered:{GROUP}:2",
+    ),
+    "chained_reads_after_a_restore_and_an_erasure": (
+        "chains erasure history mirrors restore",
+        f"write:{GROUP}:all restore:{GROUP}:0 forget:2 read_chained:{GROUP} read_chained:shop/carts",
+    ),
+    "history_after_an_abandoned_restore": ("history restore", f"abandon_restore:{GROUP}"),
+    "history_after_restoring_into_a_group_that_was_defined_again": (
+        "drops history restore",
+        f"drop:{GROUP} create:{GROUP} write_late:{GROUP} restore:{GROUP}:0 train:{GROUP} "
+        f"interrupt_restore:{GROUP}:800 train:{GROUP}",
+    ),
+    "member_reverted_to_a_former_federation": ("rebuilds volumes", "rebuild:home:restore revert_volumes:ranking"),
+    "erasure_after_a_members_volumes_were_reverted": ("erasure volumes", "forget:4 revert_volumes:ranking"),
+    "erasure_after_homes_volumes_were_reverted": ("erasure volumes", "forget:4 revert_volumes:home"),
+    "rollback_in_a_member_after_a_shortened_ttl": (
+        "loads ttl",
+        "replace:shop/carts:all:new:1 shorten_ttl:shop/carts rollback:shop/carts",
+    ),
+    "mirror_after_features_were_reordered": (
+        "mirrors restore schema",
+        f"add_features:{GROUP}:visits+salary restore:{GROUP}:0 add_features:{GROUP}:salary+visits",
+    ),
+    "merge_with_a_dropped_personal_feature": (
+        "rebuilds schema",
+        f"add_features:{GROUP}:salary drop_feature:{GROUP}:salary backup:home rebuild:home:reapply",
+    ),
+    "revoked_key_after_homes_volumes_were_reverted": ("access volumes", "rotate_key:shop revert_volumes:home"),
+    "member_reverted_to_before_a_forced_promotion": (
+        "mirrors moves volumes",
+        "force_promote:crm unmirror:crm revert_volumes:ranking",
+    ),
+    "purge_after_a_forced_promotion_stalled_an_archiver": (
+        "erasure history mirrors moves quality restore",
+        "train:shop/carts promote:shop train:shop/carts promote:shop restore:shop/carts:0 train:shop/carts "
+        "restore:shop/carts:0 force_promote:shop purge:0",
+    ),
+    "sources_after_a_forced_promotion": (
+        "events history kafka mirrors moves",
+        "force_promote:shop produce:all force_promote:crm purchase:kafka:all",
+    ),
+    "open_client_after_a_rebuild": ("rebuilds", "rebuild:home:reapply churn_catalog"),
+    "history_after_reverted_volumes": (
+        "history volumes",
+        f"write:{GROUP}:all write:{GROUP}:all train:{GROUP} revert_volumes:home write:{GROUP}:all",
+    ),
+}
+
+
+@pytest.mark.parametrize("seed", [47, pytest.param(30, marks=pytest.mark.full)])
+def test_seed(seed):
+    run = Runner().generate(seed, 12, themes_of(seed))
+    if run.failure:
+        raise AssertionError(f"python -m platform_model {run}") from run.failure
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("themes", "actions"), REGRESSIONS.values(), ids=REGRESSIONS)
+def test_regression(themes, actions):
+    run = Runner().replay(themes.split(), parse(actions))
+    if run.failure:
+        raise run.failure
+    assert run.steps == parse(actions) and not run.refused
+
+
+def acknowledge_and_lose_a_write(world):
+    world.model.add(GROUP, world.model.new_events(GROUP, KEYS, ["n"], now()))
+
+
+def count_an_order_twice(world):
+    world.home.write(PURCHASES, {0: {"n": 1, "order_id": "another"}}, key=world.owner_keys["crm"])
+
+
+def add_a_row_to_history(world):
+    usage.train(world, GROUP)
+    row = {"customer_id": 5, "at": now(), "n": encode(999, GROUP, "n", 5)}
+    world.client.group(f"{GROUP}@1").history.backfill([row])
+
+
+def skip_an_erasure(world):
+    world.model.erased[0] = now()
+
+
+def skip_a_purge(world):
+    usage.forget(world, 0)
+    quality.check_files(world)
+
+
+def skip_a_revocation(world):
+    world.revoked_keys.append(("crm", *world.reader_keys["crm"]))
+    world.patience = 10
+
+
+def delete_before_refusing(world):
+    world.group(f"{GROUP}@1").delete([0])
+    world.attempt(world.home, "drop", "group", f"{GROUP}@1")
+
+
+def stay_unhealthy(world):
+    world.member.kill(3)
+    world.patience = 0
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("bug", "themes", "invariant"),
+    [
+        (acknowledge_and_lose_a_write, [], Invariant.SERVED),
+        (count_an_order_twice, ["events", "history"], Invariant.SERVED),
+        (add_a_row_to_history, ["history"], Invariant.COPIES),
+        (skip_an_erasure, [], Invariant.FORWARD),
+        (skip_a_purge, [], Invariant.FORWARD),
+        (skip_a_revocation, [], Invariant.FORWARD),
+        (delete_before_refusing, [], Invariant.REFUSAL),
+        (stay_unhealthy, [], Invariant.HEALTH),
+    ],
+)
+def test_an_injected_bug_violates_its_invariant(monkeypatch, bug, themes, invariant):
+    monkeypatch.setitem(ACTIONS, "bug", Action(bug, (), None, 1, lambda _: True))
+    run = Runner().replay(themes, parse("bug"))
+    assert (run.steps, run.symptom) == (parse("bug"), invariant), run.failure
+
+
+def test_shrinking_keeps_only_the_steps_that_cause_the_same_violation():
+    cause = parse("backup:home forget:3")
+
+    class Scripted(Runner):
+        def replay(self, themes, steps):
+            invariant = Invariant.FORWARD if set(cause) <= set(steps) else Invariant.HEALTH
+            return Run(themes, steps, failure=Violation(invariant, ""))
+
+    steps = parse("forget:0 backup:home mirror:crm forget:1 forget:2 forget:3 backup:ranking")
+    shrunk = Scripted().shrink(Scripted().replay(["erasure"], steps))
+    assert str(shrunk) == "--themes 'erasure' --replay 'backup:home forget:3'"
+
+
+def test_a_refused_action_does_not_count_as_covered():
+    run = Run([], parse(f"backup:home restore:{GROUP}:0 forget:1"), refused={1})
+    assert coverage([run]).splitlines()[-1].startswith("1 of ")
