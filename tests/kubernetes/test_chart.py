@@ -148,8 +148,8 @@ def test_the_schema_has_every_documented_configuration_key():
 
 
 def test_versions_match_the_source():
-    source = (REPOSITORY / "protocol/src/versions.rs").read_text()
-    highest = re.search(r"SPOKEN_VERSIONS.* = \(\w+, (\w+)\)", source)[1]
+    source = (REPOSITORY / "protocol/src/wire/versions.rs").read_text()
+    highest = re.search(r"const SUPPORTED_VERSIONS.* = \(\w+, (\w+)\)", source)[1]
     assert f" {highest}: u32 = {yaml.safe_load(VARIANTS['default'].read_text())['clusterVersion']};" in source
     package = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]
     assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == package["version"]
