@@ -1,4 +1,4 @@
-"""The manual refers only to headings and flags that exist. tests/tests/readme.rs checks links to files."""
+"""The manual refers only to headings and flags that exist. tests/tests/cli/quickstart.rs checks file links."""
 
 import re
 from functools import cache

@@ -1,4 +1,4 @@
-"""`stoa rebuild` from history. connectors/kafka/tests/test_rebuild.py has the tests with sources."""
+"""`stoa rebuild` from history. tests/kafka/test_rebuild.py has the tests with sources."""
 
 import json
 import subprocess

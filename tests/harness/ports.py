@@ -1,4 +1,4 @@
-"""Ports for test servers. They are claimed as in `server/runtime/src/port.rs`, so suites can run at the same time."""
+"""Ports for test servers. They are claimed as in `server/runtime/src/local/port.rs`, so suites can run in parallel."""
 
 import random
 import socket

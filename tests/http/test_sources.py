@@ -1,4 +1,4 @@
-"""The routes of Kafka sources, without a worker. tests/tests/source_monitoring.rs checks reported progress."""
+"""The routes of Kafka sources, without a worker. tests/tests/node/source_monitoring.rs checks progress reports."""
 
 import pytest
 

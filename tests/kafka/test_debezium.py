@@ -1,4 +1,4 @@
-"""Real Debezium on PostgreSQL. Run by `.ci/full streams`."""
+"""Real Debezium on PostgreSQL. Run by `.ci/nightly streams`."""
 
 import itertools
 import json

@@ -1,4 +1,4 @@
-"""Each of three brokers crashes in turn while records flow. Run by `.ci/full streams`."""
+"""Each of three brokers crashes in turn while records flow. Run by `.ci/nightly streams`."""
 
 from harness.brokers import three_brokers
 from harness.pipeline import Pipeline

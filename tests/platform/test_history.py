@@ -1,4 +1,4 @@
-"""History across restores, rollbacks and losses. tests/test_history_switches.py checks the joins in more detail."""
+"""History across restores, rollbacks and losses. python/tests/test_history_switches.py checks the joins in detail."""
 
 import json
 import signal

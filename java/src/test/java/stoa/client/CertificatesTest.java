@@ -22,7 +22,7 @@ import org.junit.jupiter.params.provider.ValueSource;
 @EnabledIfEnvironmentVariable(
         named = "STOA_TEST_URLS",
         matches = ".+",
-        disabledReason = "tests/http/test_java.py runs it")
+        disabledReason = "tests/java/test_java.py runs it")
 class CertificatesTest {
     @TempDir
     Path directory;

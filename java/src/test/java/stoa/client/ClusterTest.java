@@ -52,7 +52,7 @@ import org.junit.jupiter.params.provider.ValueSource;
 @EnabledIfEnvironmentVariable(
         named = "STOA_TEST_URLS",
         matches = ".+",
-        disabledReason = "tests/http/test_java.py runs it")
+        disabledReason = "tests/java/test_java.py runs it")
 @TestMethodOrder(MethodOrderer.OrderAnnotation.class)
 class ClusterTest {
     private static final Duration LONG = Duration.ofSeconds(60);

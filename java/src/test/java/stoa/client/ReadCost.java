@@ -14,8 +14,8 @@ import java.util.function.Function;
 import java.util.stream.LongStream;
 
 /**
- * The client side of tests/http/bench_java.py. For each count on its input, it makes that many reads and prints the CPU
- * microseconds and allocated bytes per read, over all Java threads. It uses only API that every release has.
+ * The client side of benches/python/java_reads.py. For each count on its input, it makes that many reads and prints the
+ * CPU microseconds and allocated bytes per read, over all Java threads. It uses only API that every release has.
  * Arguments: URL, CA file and API key.
  */
 final class ReadCost {

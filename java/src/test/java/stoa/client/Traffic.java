@@ -12,7 +12,7 @@ import java.util.concurrent.locks.LockSupport;
 import java.util.stream.LongStream;
 
 /**
- * Reads and writes from one address, for tests/http/test_java_scaling.py. It reports its counts for each line of input,
+ * Reads and writes from one address, for tests/java/test_java_scaling.py. It reports its counts for each line of input,
  * and exits at the first failed read. Arguments: URL, CA file, a reader's key and a writer's key.
  */
 final class Traffic {
