@@ -15,7 +15,7 @@ use crate::context::identity::Identity;
 use crate::context::options::{NodeOptions, RootMember, World};
 use crate::metadata::{preflight, state_file};
 use crate::replicas::damage::Damage;
-use crate::replicas::rollback_check::Witness;
+use crate::replicas::rollback_check::RollbackCheck;
 
 /// What a node found in its data directory at startup.
 pub(crate) struct DataDirectory {
@@ -23,7 +23,7 @@ pub(crate) struct DataDirectory {
     /// The log of each Raft group.
     pub recovered: BTreeMap<u64, RecoveredGroup>,
     pub damage: Damage,
-    pub witness: Witness,
+    pub rollback_check: RollbackCheck,
 }
 
 impl DataDirectory {
@@ -53,7 +53,7 @@ impl DataDirectory {
             return Err(NodeError::LogGone { node: options.node });
         }
         // Before the log is: each start raises it.
-        Witness::check(&disk).await?;
+        RollbackCheck::check(&disk).await?;
         let (wal, recovered) =
             Wal::open(disk.clone(), wal_dir, wal_identity, options.wal.clone(), clock.clone()).await?;
         // The identity is written after the log exists: a crash in between leaves a log that the next start adopts.
@@ -64,7 +64,7 @@ impl DataDirectory {
             identity.write(&disk).await?;
         }
         let damage = Damage::find(&disk, &recovered).await?;
-        let witness = Witness::load(&disk, &bounds).await?;
+        let rollback_check = RollbackCheck::load(&disk, &bounds).await?;
         let env = ReplicaEnvironment {
             disk,
             snapshot_dir: PathBuf::from("snapshots"),
@@ -80,7 +80,7 @@ impl DataDirectory {
             thawing: Arc::new(Semaphore::new(0)),
         };
         let ctx = NodeContext::new(options, identity.incarnation, env, cached);
-        Ok(Self { ctx, recovered: recovered.groups, damage, witness })
+        Ok(Self { ctx, recovered: recovered.groups, damage, rollback_check })
     }
 }
 

@@ -4,6 +4,7 @@
 //! It has no sockets, files or configuration of its own. Start at [`Node::start`] and [`requests`].
 
 mod access;
+mod compat;
 mod context;
 mod data_directory;
 mod maintenance;

@@ -111,8 +111,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Hands over what this node leads before it ends, within the limit, so that nobody has to wait for an election. It gives up when
     /// nobody takes anything twice in a row.
-    pub async fn hand_over_all(&self, limit: Duration) {
-        compiled_here!(self, |services, limit: Duration| -> () { services.placement.hand_over_all(limit).await })
+    pub async fn transfer_all_leadership(&self, limit: Duration) {
+        compiled_here!(self, |services, limit: Duration| -> () { services.placement.transfer_all_leadership(limit).await })
     }
 
     /// Reports this node as shutting down, so that no other is told it can stop.
@@ -139,8 +139,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
 /// Settings that the process gives after the start.
 impl<D: Disk, T: Transport> Node<D, T> {
     /// Learns where a node is by what the configuration calls it.
-    pub fn learn_named(&self, node: NodeId, addr: SocketAddr) {
-        self.services.ctx.learn_named(node, addr)
+    pub fn set_configured_addr(&self, node: NodeId, addr: SocketAddr) {
+        self.services.ctx.set_configured_addr(node, addr)
     }
 
     /// Records what this node's advertised host name resolves to. The node registers again if the address has changed.
@@ -202,8 +202,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// The root group's replica on this node, if it hosts one.
-    pub fn root_replica(&self) -> Option<Arc<Replica>> {
-        self.services.replicas.table.root_replica()
+    pub fn metadata_replica(&self) -> Option<Arc<Replica>> {
+        self.services.replicas.table.metadata_replica()
     }
 
     /// Cluster time in microseconds since 1970.
@@ -222,8 +222,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// The pause of a loop that has nothing to do while all groups rest: `usual`, or longer for as long as they do.
-    pub fn lull(&self, usual: Duration) -> impl Future<Output = ()> + use<D, T> {
-        self.services.ctx.lull(usual)
+    pub fn idle_sleep(&self, usual: Duration) -> impl Future<Output = ()> + use<D, T> {
+        self.services.ctx.idle_sleep(usual)
     }
 }
 
@@ -238,8 +238,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ///
     /// A node that is behind stays ready unless it knows of a healthy peer. A fault that affects every node must not
     /// empty the load balancer, and an isolated zone keeps serving reads with their staleness.
-    pub fn lack(&self) -> Option<String> {
-        self.services.maintenance.health.lack()
+    pub fn unready_reason(&self) -> Option<String> {
+        self.services.maintenance.health.unready_reason()
     }
 
     /// This node's health, replicas and load.
@@ -281,13 +281,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
 /// Memory.
 impl<D: Disk, T: Transport> Node<D, T> {
     /// How full this node's memory is.
-    pub fn room(&self) -> RoomAnswer {
-        self.services.writes.memory.room()
+    pub fn memory_usage(&self) -> RoomAnswer {
+        self.services.writes.memory.memory_usage()
     }
 
     /// Whether this node is full, or one that it knows of.
-    pub fn is_tight(&self) -> bool {
-        self.services.writes.memory.is_tight()
+    pub fn is_any_node_full(&self) -> bool {
+        self.services.writes.memory.is_any_node_full()
     }
 
     /// Takes note of what the process has, and asks other nodes if that matters.
@@ -366,8 +366,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Ends an interval of reads. Returns the encoded baselines if they should be saved.
-    pub fn turn_coverage(&self) -> Option<Vec<u8>> {
-        self.services.ctx.turn_coverage()
+    pub fn end_coverage_interval(&self) -> Option<Vec<u8>> {
+        self.services.ctx.end_coverage_interval()
     }
 
     /// Continues with saved baselines. Returns `None` if they are damaged.

@@ -43,7 +43,7 @@ impl Services {
     ) -> BoxFuture<'static, Result<Self, NodeError>> {
         Box::pin(async move {
             let services = Self::new(DataDirectory::open(options, world).await?);
-            if let Some(why) = services.ctx.cannot_speak(&services.ctx.state()) {
+            if let Some(why) = services.ctx.version_mismatch(&services.ctx.state()) {
                 return Err(NodeError::Version { why });
             }
             services.replicas.start_checks();
@@ -59,11 +59,11 @@ impl Services {
         })
     }
 
-    fn new(DataDirectory { ctx, recovered, damage, witness }: DataDirectory) -> Self {
+    fn new(DataDirectory { ctx, recovered, damage, rollback_check }: DataDirectory) -> Self {
         let access = Access::new(&ctx);
         let table = ReplicaTable::new(&ctx, recovered, damage);
         let clock = ClusterTime::new(&access, &table);
-        let replicas = Replicas::new(&clock, witness);
+        let replicas = Replicas::new(&clock, rollback_check);
         let metadata = Metadata::new(&access, &replicas);
         let catalog = CatalogRequests::new(&access, &clock, &metadata);
         let memory = MemoryAdmission::new(&table);
@@ -82,8 +82,8 @@ impl Services {
         for hosted in self.replicas.table.all_hosted() {
             hosted.replica.shutdown().await;
         }
-        if let Some(root) = self.replicas.table.root_replica() {
-            root.shutdown().await;
+        if let Some(replica) = self.replicas.table.metadata_replica() {
+            replica.shutdown().await;
         }
         if let Err(error) = self.ctx.env.wal.close().await {
             tracing::warn!(%error, "the write-ahead log did not close cleanly");

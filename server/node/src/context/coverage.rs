@@ -108,7 +108,7 @@ impl Table {
 
 impl Watch {
     /// Ends an interval.
-    fn turn(&mut self) {
+    fn end_interval(&mut self) {
         let before = std::mem::replace(&mut self.seen, self.counters.get());
         self.idle_us = if self.seen == before { self.idle_us + INTERVAL_US } else { 0 };
         self.open.0 += std::array::from_fn(|at| self.seen[at] - before[at]).into();
@@ -175,15 +175,15 @@ impl CoverageTable {
 
 impl NodeContext {
     /// Ends an interval of reads. Returns the encoded baselines if they should be saved.
-    pub(crate) fn turn_coverage(&self) -> Option<Vec<u8>> {
+    pub(crate) fn end_coverage_interval(&self) -> Option<Vec<u8>> {
         let table = &mut *lock(&self.coverage.0);
         table.remove_dropped(&self.state().catalog);
-        let verdict = |baseline: Baseline| (baseline.usual().is_some(), baseline.has_risen());
+        let status = |baseline: Baseline| (baseline.usual().is_some(), baseline.has_risen());
         for watch in table.watched.values_mut() {
             let before = watch.baseline;
-            watch.turn();
+            watch.end_interval();
             if watch.baseline != before {
-                let due_us = if verdict(watch.baseline) == verdict(before) { 0 } else { SAVE_EVERY_US };
+                let due_us = if status(watch.baseline) == status(before) { 0 } else { SAVE_EVERY_US };
                 table.unsaved_us = table.unsaved_us.max(Some(due_us));
             }
         }
@@ -219,8 +219,8 @@ pub(crate) fn evaluate(mut all: Vec<Coverage>, findings: &mut Findings) {
         let first = nodes.iter().filter(|node| node.has_risen).max_by_key(rise_us);
         for node in nodes {
             // A node that got its first reads during the rise has learned the wrong baseline.
-            let witness = first.filter(|first| !node.has_risen && node.observed_us <= rise_us(first));
-            let Some(own) = witness.unwrap_or(node).usual_share else { continue };
+            let reference = first.filter(|first| !node.has_risen && node.observed_us <= rise_us(first));
+            let Some(own) = reference.unwrap_or(node).usual_share else { continue };
             let weight = node.recent.total() as f64 / node.age_us.max(1) as f64;
             (rate, usual, share) = (rate + weight, usual + weight * own, share + weight * node.recent.miss_share());
         }

@@ -8,12 +8,12 @@ use stoa_env::{Disk, DiskFile};
 /// 1. under another name, synced;
 /// 2. renamed;
 /// 3. the directory synced.
-pub(crate) async fn write_whole<D: Disk>(disk: &D, name: &str, bytes: Vec<u8>) -> std::io::Result<()> {
-    write_pieces(disk, name, std::iter::once(bytes)).await
+pub(crate) async fn write_atomic<D: Disk>(disk: &D, name: &str, bytes: Vec<u8>) -> std::io::Result<()> {
+    write_chunks_atomic(disk, name, std::iter::once(bytes)).await
 }
 
 /// The same of what is made bit by bit.
-pub(crate) async fn write_pieces<D: Disk>(
+pub(crate) async fn write_chunks_atomic<D: Disk>(
     disk: &D,
     name: &str,
     pieces: impl Iterator<Item = Vec<u8>>,

@@ -11,7 +11,7 @@ use stoa_env::{Disk, Entropy};
 use stoa_protocol::codec::{Reader, Wire};
 use stoa_protocol::{ClusterId, NodeId};
 
-use super::files::write_whole;
+use super::files::write_atomic;
 
 const MAGIC: &[u8; 8] = b"STOAID01";
 const FILE: &str = "identity";
@@ -105,7 +105,7 @@ impl Identity {
 
     /// Writes the identity durably: whole or not at all.
     pub async fn write<D: Disk>(&self, disk: &D) -> Result<(), IdentityError> {
-        write_whole(disk, FILE, self.encode()).await?;
+        write_atomic(disk, FILE, self.encode()).await?;
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! How long the node's loops pause. They are to take a small part of a core with any number of replicas, and never much of it at once.
 //!
-//! - While the node is calm, they look once in [`CALM_PULSES`]. All at once: to wake costs more than they do.
+//! - While the node is calm, they look once in [`IDLE_POLL_HEARTBEATS`]. All at once: to wake costs more than they do.
 //! - A replica that rests is not in the processor's caches, so a look at a thousand takes milliseconds. Loops that look at all of them then
 //!   take turns, or a write would wait for a dozen such looks; and while the node is calm they leave some out.
 
@@ -13,53 +13,53 @@ use tokio::sync::{Mutex, watch};
 use super::NodeContext;
 
 /// Pulses between two looks of a calm node.
-const CALM_PULSES: u64 = 8;
+const IDLE_POLL_HEARTBEATS: u64 = 8;
 /// What a loop that looks at every replica adds to its pause for each of them.
-pub(crate) const PAUSE_EACH: Duration = Duration::from_micros(200);
+pub(crate) const SCAN_INTERVAL_PER_REPLICA: Duration = Duration::from_micros(200);
 /// What lies between two turns for each replica that rests, and at the most: a loop has its turn within half a second.
-const TURN_EACH: Duration = Duration::from_micros(50);
-const TURN_MAX: Duration = Duration::from_millis(50);
+const STAGGER_PER_REPLICA: Duration = Duration::from_micros(50);
+const STAGGER_MAX: Duration = Duration::from_millis(50);
 /// With fewer replicas at rest there are no turns, and no look is left out.
-const MANY: u32 = 256;
-/// Looks in a row that are left out at the most; one for each [`MANY`].
-const LEFT_OUT_MAX: u32 = 4;
+const MANY_REPLICAS: u32 = 256;
+/// Looks in a row that are left out at the most; one for each [`MANY_REPLICAS`].
+const SKIPPED_POLLS_MAX: u32 = 4;
 
 /// What the last pulse has found.
 #[derive(Debug, Default)]
-pub(crate) struct Lulls {
+pub(crate) struct IdleBackoff {
     /// Whether all replicas rest, and neither the log nor the root state has moved.
-    calm: watch::Sender<bool>,
+    idle: watch::Sender<bool>,
     /// Replicas that serve and rest.
-    resting: AtomicU32,
+    quiescent: AtomicU32,
     turn: Arc<Mutex<()>>,
 }
 
-impl Lulls {
+impl IdleBackoff {
     /// Takes what the pulse of this number has found.
-    pub fn note(&self, pulse: u64, calm: bool, resting: u32) {
-        self.resting.store(resting, Ordering::Relaxed);
-        self.calm.send_if_modified(|was| std::mem::replace(was, calm) != calm || pulse.is_multiple_of(CALM_PULSES));
+    pub fn update(&self, heartbeat: u64, idle: bool, quiescent: u32) {
+        self.quiescent.store(quiescent, Ordering::Relaxed);
+        self.idle.send_if_modified(|was| std::mem::replace(was, idle) != idle || heartbeat.is_multiple_of(IDLE_POLL_HEARTBEATS));
     }
 
-    pub fn is_calm(&self) -> bool {
-        *self.calm.borrow()
+    pub fn is_idle(&self) -> bool {
+        *self.idle.borrow()
     }
 
     /// `usual`, or while the node is calm until a look is due after so many that are left out, or until `state` changes.
     fn pause<S>(
         &self,
-        usual: Duration,
-        left_out: u32,
+        interval: Duration,
+        skipped: u32,
         mut state: watch::Receiver<S>,
     ) -> impl Future<Output = ()> + use<S> {
-        let mut calm = self.calm.subscribe();
+        let mut idle = self.idle.subscribe();
         async move {
-            if !*calm.borrow_and_update() {
-                return stoa_env::sleep(usual).await;
+            if !*idle.borrow_and_update() {
+                return stoa_env::sleep(interval).await;
             }
             let due = async {
-                for _ in 0..=left_out {
-                    if calm.changed().await.is_err() || !*calm.borrow_and_update() {
+                for _ in 0..=skipped {
+                    if idle.changed().await.is_err() || !*idle.borrow_and_update() {
                         break;
                     }
                 }
@@ -72,14 +72,14 @@ impl Lulls {
         }
     }
 
-    fn pause_of_scan<S>(&self, usual: Duration, state: watch::Receiver<S>) -> impl Future<Output = ()> + use<S> {
-        let (resting, calm, turn) = (self.resting.load(Ordering::Relaxed), self.calm.subscribe(), self.turn.clone());
-        let pause = self.pause(usual, (resting / MANY).min(LEFT_OUT_MAX), state);
+    fn scan_sleep<S>(&self, interval: Duration, state: watch::Receiver<S>) -> impl Future<Output = ()> + use<S> {
+        let (quiescent, idle, turn) = (self.quiescent.load(Ordering::Relaxed), self.idle.subscribe(), self.turn.clone());
+        let pause = self.pause(interval, (quiescent / MANY_REPLICAS).min(SKIPPED_POLLS_MAX), state);
         async move {
             pause.await;
-            if resting >= MANY && !*calm.borrow() {
+            if quiescent >= MANY_REPLICAS && !*idle.borrow() {
                 let _turn = turn.lock().await;
-                stoa_env::sleep((TURN_EACH * resting).min(TURN_MAX)).await;
+                stoa_env::sleep((STAGGER_PER_REPLICA * quiescent).min(STAGGER_MAX)).await;
             }
         }
     }
@@ -87,18 +87,18 @@ impl Lulls {
 
 impl NodeContext {
     /// The pause of a loop that has nothing to do while all groups rest: `usual`, or longer for as long as they do.
-    pub(crate) fn lull(&self, usual: Duration) -> impl Future<Output = ()> + use<> {
-        self.lulls.pause(usual, 0, self.state.subscribe())
+    pub(crate) fn idle_sleep(&self, interval: Duration) -> impl Future<Output = ()> + use<> {
+        self.idle_backoff.pause(interval, 0, self.state.subscribe())
     }
 
     /// The longest that a [`lull`](Self::lull) takes.
-    pub(crate) fn lull_max(&self) -> Duration {
-        self.options.timing.pulse() * CALM_PULSES as u32
+    pub(crate) fn idle_sleep_max(&self) -> Duration {
+        self.options.timing.pulse() * IDLE_POLL_HEARTBEATS as u32
     }
 
     /// The [`lull`](Self::lull) of a loop that looks at every replica, and can wait where many rest.
-    pub(crate) fn lull_of_scan(&self, usual: Duration) -> impl Future<Output = ()> + use<> {
-        self.lulls.pause_of_scan(usual, self.state.subscribe())
+    pub(crate) fn scan_sleep(&self, interval: Duration) -> impl Future<Output = ()> + use<> {
+        self.idle_backoff.scan_sleep(interval, self.state.subscribe())
     }
 }
 
@@ -109,40 +109,40 @@ mod tests {
     use super::*;
 
     /// After how many milliseconds three loops look, on a node that is calm until a pulse, and whose root state changes at one.
-    async fn looks(resting: u32, calm_until: u64, changes_at: u64) -> Vec<u64> {
+    async fn polls(quiescent: u32, idle_until: u64, changes_at: u64) -> Vec<u64> {
         #[allow(clippy::disallowed_methods)] // paused time
         let start = tokio::time::Instant::now();
-        let (lulls, state) = (Lulls::default(), watch::Sender::new(()));
-        lulls.note(0, calm_until > 0, resting);
-        let pulses = async {
-            for pulse in 1..100 {
+        let (idle_backoff, state) = (IdleBackoff::default(), watch::Sender::new(()));
+        idle_backoff.update(0, idle_until > 0, quiescent);
+        let heartbeats = async {
+            for heartbeat in 1..100 {
                 stoa_env::sleep(Duration::from_millis(200)).await;
-                lulls.note(pulse, pulse < calm_until, resting);
-                state.send_if_modified(|()| pulse == changes_at);
+                idle_backoff.update(heartbeat, heartbeat < idle_until, quiescent);
+                state.send_if_modified(|()| heartbeat == changes_at);
             }
         };
-        let look = async |_| {
-            lulls.pause_of_scan(Duration::from_millis(100), state.subscribe()).await;
+        let poll = async |_| {
+            idle_backoff.scan_sleep(Duration::from_millis(100), state.subscribe()).await;
             start.elapsed().as_millis() as u64
         };
-        let (mut looks, ()) = tokio::join!(join_all((0..3).map(look)), pulses);
-        looks.sort_unstable();
-        looks
+        let (mut polls, ()) = tokio::join!(join_all((0..3).map(poll)), heartbeats);
+        polls.sort_unstable();
+        polls
     }
 
     #[tokio::test(start_paused = true)]
     async fn loops_take_turns_where_many_rest_and_some_do_not() {
-        assert_eq!(looks(64, 0, 0).await, [100; 3]);
-        assert_eq!(looks(400, 0, 0).await, [120, 140, 160]);
-        assert_eq!(looks(8_000, 0, 0).await, [150, 200, 250]);
-        assert_eq!(looks(1_000, 10, 0).await, [2_050, 2_100, 2_150], "also when a calm ends");
+        assert_eq!(polls(64, 0, 0).await, [100; 3]);
+        assert_eq!(polls(400, 0, 0).await, [120, 140, 160]);
+        assert_eq!(polls(8_000, 0, 0).await, [150, 200, 250]);
+        assert_eq!(polls(1_000, 10, 0).await, [2_050, 2_100, 2_150], "also when a calm ends");
     }
 
     #[tokio::test(start_paused = true)]
     async fn loops_of_a_calm_node_look_together_more_seldom_where_many_rest_and_at_once_when_the_root_state_changes() {
-        assert_eq!(looks(64, 100, 0).await, [1_600; 3]);
-        assert_eq!(looks(1_000, 100, 0).await, [6_400; 3]);
-        assert_eq!(looks(8_000, 100, 0).await, [8_000; 3]);
-        assert_eq!(looks(1_000, 100, 10).await, [2_000; 3]);
+        assert_eq!(polls(64, 100, 0).await, [1_600; 3]);
+        assert_eq!(polls(1_000, 100, 0).await, [6_400; 3]);
+        assert_eq!(polls(8_000, 100, 0).await, [8_000; 3]);
+        assert_eq!(polls(1_000, 100, 10).await, [2_000; 3]);
     }
 }

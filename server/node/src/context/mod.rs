@@ -31,7 +31,7 @@ use tokio::sync::watch;
 
 use self::coverage::CoverageTable;
 use self::gauges::NodeGauges;
-use self::idle_backoff::Lulls;
+use self::idle_backoff::IdleBackoff;
 use self::metadata_cache::Fetch;
 use self::metrics::Metrics;
 use self::options::NodeOptions;
@@ -50,7 +50,7 @@ pub(crate) struct NodeContext {
     /// The map version of `state`, which reads load without its lock.
     pub state_version: AtomicU64,
     pub fetch: Fetch,
-    pub lulls: Lulls,
+    pub idle_backoff: IdleBackoff,
     pub requests: ClientRequests,
     pub gauges: NodeGauges,
     pub metrics: Metrics,
@@ -72,7 +72,7 @@ impl NodeContext {
             state_version: AtomicU64::new(state.map.version.0),
             state: watch::Sender::new(Arc::new(state)),
             fetch: Fetch::default(),
-            lulls: Lulls::default(),
+            idle_backoff: IdleBackoff::default(),
             requests: ClientRequests::new(bounds),
             gauges: NodeGauges::new(bounds),
             env,
@@ -84,7 +84,7 @@ impl NodeContext {
     }
 
     /// For how long a follower may be without a leader before that is worth a word: twice the time that an election takes.
-    pub(crate) fn alone_max(&self) -> Duration {
+    pub(crate) fn leaderless_max(&self) -> Duration {
         (self.options.timing.lease() + self.options.timing.election_max) * 2
     }
 
@@ -94,7 +94,7 @@ impl NodeContext {
     }
 
     /// Learns where a node is by what the configuration calls it.
-    pub(crate) fn learn_named(&self, node: NodeId, addr: SocketAddr) {
+    pub(crate) fn set_configured_addr(&self, node: NodeId, addr: SocketAddr) {
         self.env.peers.learn_configured(node, addr);
     }
 
@@ -153,17 +153,17 @@ impl NodeContext {
 }
 
 /// How long anything between nodes may take unless a caller's deadline is shorter.
-pub(crate) const NODE_CALL_LIMIT: Duration = Duration::from_secs(2);
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What another node may hold before it answers (watches, barriers, joins) goes by a channel on which no vote waits.
-pub(crate) const HELD_CALLS: Channel = Channel::Client;
+pub(crate) const BLOCKING_CHANNEL: Channel = Channel::Client;
 
 /// How often loops look again when nothing told them to.
-pub(crate) const LOOP_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const LOOP_INTERVAL: Duration = Duration::from_millis(50);
 
 impl NodeContext {
     /// Why this node can be no part of a cluster with that state, if so.
-    pub(crate) fn cannot_speak(&self, state: &RootState) -> Option<String> {
+    pub(crate) fn version_mismatch(&self, state: &RootState) -> Option<String> {
         let (low, high) = self.options.versions;
         let formed = !state.map.root.is_empty();
         (formed && !(low..=high).contains(&state.cluster_version)).then(|| {
@@ -177,14 +177,14 @@ impl NodeContext {
 
     /// Refuses a way to confirm that no program knows which speaks no later version than this node says it does. One that is
     /// held back is so to others what it says it is.
-    pub(crate) fn check_known(&self, by: ConfirmBy) -> Result<(), ErrorBody> {
-        let speaks = self.options.versions.1;
-        if by != ConfirmBy::Heartbeat || speaks >= HEARTBEAT_VERSION {
+    pub(crate) fn check_confirm_supported(&self, by: ConfirmBy) -> Result<(), ErrorBody> {
+        let supported = self.options.versions.1;
+        if by != ConfirmBy::Heartbeat || supported >= HEARTBEAT_VERSION {
             return Ok(());
         }
         let message = format!(
             "confirmation by heartbeat requires cluster version {HEARTBEAT_VERSION}, but node {} only supports up to \
-             {speaks}; use confirmation by read index",
+             {supported}; use confirmation by read index",
             self.info.id
         );
         Err(ErrorBody::new(ErrorCode::BadRequest, message))

@@ -12,10 +12,10 @@ use stoa_protocol::message::{Caller, encode_request};
 use stoa_protocol::tagged::Tagged;
 use stoa_raft::CallError;
 
-use super::{HELD_CALLS, NodeContext};
+use super::{BLOCKING_CHANNEL, NodeContext};
 
 impl NodeContext {
-    pub(crate) fn ask_others_within<A: Wire + Send + 'static>(
+    pub(crate) fn broadcast<A: Wire + Send + 'static>(
         &self,
         nodes: &[NodeId],
         kind: impl Into<AnyKind>,
@@ -27,8 +27,8 @@ impl NodeContext {
         let ask = |&node: &NodeId| {
             let body = body.clone();
             async move {
-                let answer = self.env.peers.call(node, HELD_CALLS, kind, &body, limit).await;
-                let decoded = answer.and_then(|bytes| {
+                let response = self.env.peers.call(node, BLOCKING_CHANNEL, kind, &body, limit).await;
+                let decoded = response.and_then(|bytes| {
                     Tagged::from_bytes(&bytes).map_err(|error| CallError::BadAnswer { node, why: error.to_string() })
                 });
                 (node, decoded.map(|tagged| tagged.message))

@@ -10,7 +10,7 @@ pub(crate) fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
 }
 
 /// Works on a thread where nobody waits for reads: a large catalog takes its time.
-pub(crate) async fn apart<V: Send + 'static>(
+pub(crate) async fn run_blocking<V: Send + 'static>(
     work: impl FnOnce() -> Result<V, ErrorBody> + Send + 'static,
 ) -> Result<V, ErrorBody> {
     // Only a simulated node runs in a `Process`, and a second thread would make its run irreproducible.
@@ -23,7 +23,7 @@ pub(crate) async fn apart<V: Send + 'static>(
 }
 
 /// Waits for all tasks of a set; a panic in one is one here.
-pub(crate) async fn each<V: Send + 'static>(mut tasks: JoinSet<V>, mut done: impl FnMut(V)) {
+pub(crate) async fn join_each<V: Send + 'static>(mut tasks: JoinSet<V>, mut done: impl FnMut(V)) {
     while let Some(ended) = tasks.join_next().await {
         match ended {
             Ok(value) => done(value),

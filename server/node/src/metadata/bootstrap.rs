@@ -28,11 +28,11 @@ use stoa_raft::root::{RootCommand, RootState};
 
 use super::Metadata;
 use crate::context::options::RootMember;
-use crate::context::tasks::each;
-use crate::context::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT};
+use crate::context::tasks::join_each;
+use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL, PEER_TIMEOUT};
 
 /// How long a node that was refused waits before it asks again: each time costs the root group an entry.
-const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+const REJECTED_RETRY: Duration = Duration::from_secs(1);
 
 /// The name of the set that projects share unless they have one of their own.
 pub const DEFAULT_SET: &str = SHARED_POOL;
@@ -43,7 +43,7 @@ impl Metadata {
         let state = self.ctx.state();
         let mut formed = state.map.root.clone();
         if formed.is_empty() {
-            let Some(root) = self.table.root_replica() else {
+            let Some(replica) = self.table.metadata_replica() else {
                 let message = format!(
                     "node {} has no metadata group replica and no copy of the cluster metadata",
                     self.ctx.info.id
@@ -51,20 +51,20 @@ impl Metadata {
                 return Err(ErrorBody::new(ErrorCode::NotReady, message));
             };
             // Formed, but not written down yet.
-            formed = root.voters().into_iter().map(|(id, node)| ReplicaInfo { id, node }).collect();
+            formed = replica.voters().into_iter().map(|(id, node)| ReplicaInfo { id, node }).collect();
         }
         Ok(HelloAnswer { node: self.ctx.current_info(), formed })
     }
 
     /// For who answers a request: what answers may ask, and what asks may be answered here, so that the type must end.
-    fn greet_boxed(&self, node: NodeId) -> Pin<Box<dyn Future<Output = Result<HelloAnswer, CallError>> + Send + '_>> {
-        Box::pin(self.greet(node))
+    fn handshake_boxed(&self, node: NodeId) -> Pin<Box<dyn Future<Output = Result<HelloAnswer, CallError>> + Send + '_>> {
+        Box::pin(self.handshake(node))
     }
 
-    async fn greet(&self, node: NodeId) -> Result<HelloAnswer, CallError> {
+    async fn handshake(&self, node: NodeId) -> Result<HelloAnswer, CallError> {
         let body = encode_request(&Caller::default(), &HelloRequest { node: self.ctx.current_info() });
-        let answer = self.ctx.env.peers.call(node, Channel::Liveness, Kind::Hello, &body, NODE_CALL_LIMIT).await?;
-        HelloAnswer::from_bytes(&answer).map_err(|e| CallError::BadAnswer { node, why: e.to_string() })
+        let response = self.ctx.env.peers.call(node, Channel::Liveness, Kind::Hello, &body, PEER_TIMEOUT).await?;
+        HelloAnswer::from_bytes(&response).map_err(|e| CallError::BadAnswer { node, why: e.to_string() })
     }
 }
 
@@ -77,72 +77,72 @@ pub(crate) async fn form(metadata: Arc<Metadata>) {
         if let Err(why) = form_step(&metadata).await {
             tracing::debug!(why, "the cluster is not formed yet");
         }
-        stoa_env::sleep(LOOP_PAUSE).await;
+        stoa_env::sleep(LOOP_INTERVAL).await;
     }
 }
 
 pub(crate) async fn form_step(metadata: &Arc<Metadata>) -> Result<(), String> {
-    let root = metadata.table.root_replica().ok_or("this node has no metadata group replica")?;
+    let replica = metadata.table.metadata_replica().ok_or("this node has no metadata group replica")?;
     let first = metadata.ctx.options.root.iter().map(|m| m.node).min() == Some(metadata.ctx.info.id);
     let state = metadata.ctx.state();
     if state.map.root.is_empty() {
         // Every member asks, whatever its part: the one whose data is gone must hear of the cluster that it was in.
-        let infos = metadata.greet_members().await?;
-        if root.leads() {
-            return metadata.write_down(infos, &root.voters()).await;
+        let infos = metadata.handshake_with_members().await?;
+        if replica.leads() {
+            return metadata.record_members(infos, &replica.voters()).await;
         }
-        if !first || metadata.ctx.options.nodes_expected == 0 || root.is_formed().await {
+        if !first || metadata.ctx.options.nodes_expected == 0 || replica.is_formed().await {
             return Ok(());
         }
         let members: Vec<(ReplicaId, NodeId)> = infos.iter().map(|i| (ReplicaId(i.incarnation), i.id)).collect();
-        return root.form(&members).await.map_err(|e| e.to_string());
+        return replica.form(&members).await.map_err(|e| e.to_string());
     }
-    if !root.leads() {
+    if !replica.leads() {
         return Ok(());
     }
     let enough = state.map.nodes.len() >= metadata.ctx.options.nodes_expected as usize && state.zones().len() >= 3;
     if enough {
         let seed = metadata.ctx.env.context.entropy.next_u64();
         let create = CreateSet { name: DEFAULT_SET.into(), partitions: metadata.ctx.options.partitions, seed };
-        metadata.propose_to_root(RootCommand::CreateSet(create), NODE_CALL_LIMIT).await.map_err(|e| e.to_string())?;
+        metadata.propose(RootCommand::CreateSet(create), PEER_TIMEOUT).await.map_err(|e| e.to_string())?;
     }
     Ok(())
 }
 
 impl Metadata {
     /// Whoever was elected first writes down who the members are: those of the group, and no others.
-    async fn write_down(&self, infos: Vec<NodeInfo>, voters: &[(ReplicaId, NodeId)]) -> Result<(), String> {
+    async fn record_members(&self, infos: Vec<NodeInfo>, voters: &[(ReplicaId, NodeId)]) -> Result<(), String> {
         let replicas: Vec<ReplicaInfo> =
             infos.iter().map(|info| ReplicaInfo { id: ReplicaId(info.incarnation), node: info.id }).collect();
         if !replicas.iter().all(|replica| voters.contains(&(replica.id, replica.node))) {
             return Err("a metadata group member differs from the initial member".into());
         }
         let form = RootCommand::Form(Form { replicas, nodes: infos });
-        self.propose_to_root(form, NODE_CALL_LIMIT).await.map(drop).map_err(|e| e.to_string())
+        self.propose(form, PEER_TIMEOUT).await.map(drop).map_err(|e| e.to_string())
     }
 
     /// Asks all first members who they are, all at once: any of them may be the one that knows that this node must not go
     /// on, and the others may be silent. Gives them all, or says who is missing.
-    async fn greet_members(self: &Arc<Self>) -> Result<Vec<NodeInfo>, String> {
+    async fn handshake_with_members(self: &Arc<Self>) -> Result<Vec<NodeInfo>, String> {
         let others: Vec<_> = self.ctx.options.root.iter().filter(|m| m.node != self.ctx.info.id).cloned().collect();
-        let mut asked = JoinSet::new();
+        let mut calls = JoinSet::new();
         for member in others.clone() {
             let metadata = self.clone();
-            asked.spawn(async move { (member.node, metadata.greet(member.node).await) });
+            calls.spawn(async move { (member.node, metadata.handshake(member.node).await) });
         }
-        let mut answers = BTreeMap::new();
-        each(asked, |(member, answer)| drop(answers.insert(member, answer))).await;
+        let mut responses = BTreeMap::new();
+        join_each(calls, |(member, response)| drop(responses.insert(member, response))).await;
         let mut infos = vec![self.ctx.current_info()];
         let mut missing = None;
         for member in &others {
-            match answers.remove(&member.node).ok_or("no handshake was sent to a member")? {
-                Ok(answer) => {
-                    self.check_greeting(member, &answer)?;
-                    self.neighbours.know(member.node);
-                    infos.push(answer.node);
+            match responses.remove(&member.node).ok_or("no handshake was sent to a member")? {
+                Ok(response) => {
+                    self.check_handshake(member, &response)?;
+                    self.identity_check.record_match(member.node);
+                    infos.push(response.node);
                 }
                 Err(error) => {
-                    self.neighbours.failed(member.node, &error, self.ctx.env.context.clock.boot());
+                    self.identity_check.record_failure(member.node, &error, self.ctx.env.context.clock.boot());
                     missing = Some(error.to_string());
                 }
             }
@@ -151,22 +151,22 @@ impl Metadata {
     }
 
     /// Fails if a member knows a cluster that was formed without this node. Stops the node if a member is not who it should be.
-    fn check_greeting(&self, member: &RootMember, answer: &HelloAnswer) -> Result<(), String> {
+    fn check_handshake(&self, member: &RootMember, response: &HelloAnswer) -> Result<(), String> {
         let (me, mine) = (self.ctx.info.id, ReplicaId(self.ctx.info.incarnation));
-        if !answer.formed.is_empty() && answer.formed.iter().all(|replica| replica.id != mine) {
+        if !response.formed.is_empty() && response.formed.iter().all(|replica| replica.id != mine) {
             // It forms nothing, and joins once it has fetched the metadata.
             let why = format!("node {} belongs to a cluster that was formed without this data directory", member.node);
-            if answer.formed.iter().any(|replica| replica.node == me) {
-                self.table.refuse_data(why.clone());
+            if response.formed.iter().any(|replica| replica.node == me) {
+                self.table.reject_data_directory(why.clone());
             }
             return Err(why);
         }
-        let why = if answer.node.zone != member.zone || answer.node.id != member.node {
+        let why = if response.node.zone != member.zone || response.node.id != member.node {
             format!(
                 "{} identifies as node {} in zone {}, but the local configuration expects node {} in zone {}",
                 self.ctx.env.peers.addr(member.node).map_or_else(|| "a node".to_owned(), |addr| addr.to_string()),
-                answer.node.id,
-                answer.node.zone,
+                response.node.id,
+                response.node.zone,
                 member.node,
                 member.zone
             )
@@ -212,7 +212,7 @@ pub(crate) async fn join(metadata: Arc<Metadata>) {
             join_step(&metadata).await;
         }
         let refused = metadata.table.refused.lock().unwrap_or_else(|e| e.into_inner()).is_some();
-        let pause = metadata.ctx.lull(if refused { REFUSED_PAUSE } else { LOOP_PAUSE });
+        let pause = metadata.ctx.idle_sleep(if refused { REJECTED_RETRY } else { LOOP_INTERVAL });
         drop(state);
         pause.await;
     }
@@ -229,39 +229,39 @@ async fn join_step(metadata: &Arc<Metadata>) {
         true => (Kind::Join, encode_request(&Caller::default(), &request)),
         false => (Kind::JoinPool, encode_request(&Caller::default(), &(request.clone(), pool.clone()))),
     };
-    let mut ask = metadata.table.root_nodes();
+    let mut targets = metadata.table.metadata_nodes();
     let mut at = 0;
     // Each root node may point at one more; a bound against pointing in circles.
-    while at < ask.len() && at < 8 {
-        let to = ask[at];
+    while at < targets.len() && at < 8 {
+        let to = targets[at];
         at += 1;
-        let answer = match to == metadata.ctx.info.id {
-            true => metadata.take_join(&request, None, NODE_CALL_LIMIT).await.map(drop),
-            false => match metadata.ctx.env.peers.call(to, HELD_CALLS, kind, &body, NODE_CALL_LIMIT).await {
+        let response = match to == metadata.ctx.info.id {
+            true => metadata.handle_join(&request, None, PEER_TIMEOUT).await.map(drop),
+            false => match metadata.ctx.env.peers.call(to, BLOCKING_CHANNEL, kind, &body, PEER_TIMEOUT).await {
                 Ok(_) => Ok(()),
                 Err(CallError::Refused(error)) if error.code != ErrorCode::WrongCluster => Err(error),
                 Err(error) => {
-                    metadata.neighbours.failed(to, &error, metadata.ctx.env.context.clock.boot());
+                    metadata.identity_check.record_failure(to, &error, metadata.ctx.env.context.clock.boot());
                     Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string()))
                 }
             },
         };
-        match answer {
-            Ok(()) => return metadata.neighbours.know(to),
+        match response {
+            Ok(()) => return metadata.identity_check.record_match(to),
             Err(error) => match error.code {
-                ErrorCode::WrongIdentity => return metadata.table.refuse_data(error.message),
+                ErrorCode::WrongIdentity => return metadata.table.reject_data_directory(error.message),
                 // A stale DNS record can hold an address that another node has taken over.
                 ErrorCode::Conflict
                     if metadata.ctx.resolved_addr().is_some()
                         && error.message.starts_with(&request.node.addr.to_string()) =>
                 {
                     tracing::warn!(%error, "this node's host name resolves to another node; waiting for DNS to change");
-                    return stoa_env::sleep(REFUSED_PAUSE).await;
+                    return stoa_env::sleep(REJECTED_RETRY).await;
                 }
                 ErrorCode::WrongVersion | ErrorCode::Conflict => {
                     return metadata.ctx.fail(format!("the cluster rejected this node: {}", error.message));
                 }
-                ErrorCode::NotLeader => ask.extend(error.leader),
+                ErrorCode::NotLeader => targets.extend(error.leader),
                 _ => tracing::debug!(to = to.0, %error, "join request failed"),
             },
         }
@@ -271,7 +271,7 @@ async fn join_step(metadata: &Arc<Metadata>) {
 impl Metadata {
     /// Takes a node into the cluster; only the root leader can. Its address counts once the root group has committed it,
     /// and not before: whoever is refused must not have changed the address of the node that it says it is.
-    pub(crate) async fn take_join(
+    pub(crate) async fn handle_join(
         &self,
         request: &JoinRequest,
         pool: Option<String>,
@@ -293,8 +293,8 @@ impl Metadata {
         if state.has_other_data(&request.node)
             && state.spoken_by(request.node.id) != Some(request.versions)
             && let Some(known) = state.map.node(request.node.id)
-            && let Ok(Ok(answer)) = stoa_env::timeout(limit, self.greet_boxed(known.id)).await
-            && answer.node.incarnation == known.incarnation
+            && let Ok(Ok(response)) = stoa_env::timeout(limit, self.handshake_boxed(known.id)).await
+            && response.node.incarnation == known.incarnation
         {
             let message = format!(
                 "node {} is already running at {} with its registered data directory {:016x}; this one is {:016x}",
@@ -307,13 +307,13 @@ impl Metadata {
             Some(pool) => RootCommand::JoinPool((join, pool)),
             None => RootCommand::Join(join),
         };
-        self.propose_to_root(command, limit).await
+        self.propose(command, limit).await
     }
 
     /// Addresses are given again: one that comes back may have that of another node, which is gone from there and has not come back
     /// yet. Its address is then one where nobody is, until it says where it is.
     async fn free_address(&self, node: &NodeInfo, limit: Duration) -> Result<(), ErrorBody> {
-        // As of `greet_boxed`.
+        // As of `handshake_boxed`.
         let is_at = |node: NodeId, addr| -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
             Box::pin(self.ctx.env.peers.is_at(Some(node), addr, limit / 2))
         };
@@ -328,6 +328,6 @@ impl Metadata {
         }
         let node = NodeInfo { addr: nowhere(gone.id), ..gone.clone() };
         let join = stoa_raft::root::command::Join { node, version_min, version_max };
-        self.propose_to_root(RootCommand::Join(join), limit / 2).await.map(drop)
+        self.propose(RootCommand::Join(join), limit / 2).await.map(drop)
     }
 }

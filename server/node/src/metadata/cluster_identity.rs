@@ -6,7 +6,7 @@
 //! 1. As soon as one neighbour is known to be of this cluster, this node is not the one that is wrong.
 //! 2. Until then a node that has met a stranger says so, in its log, in its status, and to whoever asks for the map.
 //! 3. It ends when all neighbours are strangers, and when there is a stranger and no neighbour of this cluster has been
-//!    found for [`ALONE_MAX`]: whoever is silent for so long cannot speak for this node.
+//!    found for [`MISMATCH_WAIT_MAX`]: whoever is silent for so long cannot speak for this node.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,105 +17,105 @@ use stoa_protocol::NodeId;
 use stoa_raft::CallError;
 
 use super::Metadata;
-use super::preflight::{greet, stranger};
+use super::preflight::{ping, mismatch};
 use crate::context::error::NodeError;
-use crate::context::tasks::each;
+use crate::context::tasks::join_each;
 
 /// How long a node that has met a stranger may look for a neighbour of its own cluster. Nodes that are started together
 /// meet within a second or two; a supervisor that starts the node again gives it as long once more.
-pub(crate) const ALONE_MAX: Duration = Duration::from_secs(15);
+pub(crate) const MISMATCH_WAIT_MAX: Duration = Duration::from_secs(15);
 /// Between two rounds of asking.
-const ROUND_PAUSE: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a neighbour may take to answer a ping.
 const PING_LIMIT: Duration = Duration::from_secs(1);
 
 /// What this node has learnt of its neighbours since it started.
 #[derive(Default)]
-pub(crate) struct Neighbours(Mutex<Known>);
+pub(crate) struct IdentityCheck(Mutex<Results>);
 
 #[derive(Default)]
-struct Known {
+struct Results {
     /// One of them is of this cluster.
-    acquainted: bool,
+    has_match: bool,
     /// Those that are not, as it seems from here, and why.
-    strangers: BTreeMap<NodeId, String>,
+    mismatches: BTreeMap<NodeId, String>,
     /// When the first of them was met.
     since: Option<BootTime>,
 }
 
-impl Neighbours {
-    fn lock(&self) -> MutexGuard<'_, Known> {
+impl IdentityCheck {
+    fn lock(&self) -> MutexGuard<'_, Results> {
         self.0.lock().unwrap_or_else(|e| e.into_inner())
     }
 
     /// A neighbour is of this cluster.
-    pub(crate) fn know(&self, node: NodeId) {
+    pub(crate) fn record_match(&self, node: NodeId) {
         let mut known = self.lock();
-        known.acquainted = true;
-        known.strangers.remove(&node);
+        known.has_match = true;
+        known.mismatches.remove(&node);
     }
 
     /// A call to a neighbour failed: if that means that it is not of this cluster, it is noted, and said once.
-    pub(crate) fn failed(&self, node: NodeId, error: &CallError, now: BootTime) {
-        let Some(why) = stranger(error) else { return tracing::debug!(to = node.0, %error, "no response") };
+    pub(crate) fn record_failure(&self, node: NodeId, error: &CallError, now: BootTime) {
+        let Some(why) = mismatch(error) else { return tracing::debug!(to = node.0, %error, "no response") };
         let mut known = self.lock();
         known.since.get_or_insert(now);
-        if known.strangers.insert(node, why).is_none() {
+        if known.mismatches.insert(node, why).is_none() {
             tracing::error!(to = node.0, %error, "cluster identity mismatch between this node and a peer");
         }
     }
 
     /// What is wrong, if this node has met strangers alone.
-    pub(crate) fn trouble(&self) -> Option<String> {
+    pub(crate) fn problem(&self) -> Option<String> {
         let known = self.lock();
-        if known.acquainted || known.strangers.is_empty() {
+        if known.has_match || known.mismatches.is_empty() {
             return None;
         }
-        Some(NodeError::Strangers { each: known.each() }.to_string())
+        Some(NodeError::Strangers { each: known.describe() }.to_string())
     }
 
-    fn acquainted(&self) -> bool {
-        self.lock().acquainted
+    fn has_match(&self) -> bool {
+        self.lock().has_match
     }
 
     /// Why this node must end, if it must, out of so many neighbours.
-    fn verdict(&self, neighbours: usize, now: BootTime) -> Option<NodeError> {
+    fn fatal_error(&self, peers: usize, now: BootTime) -> Option<NodeError> {
         let known = self.lock();
-        let alone = known.since.is_some_and(|since| now.since(since) >= ALONE_MAX);
-        let all = known.strangers.len() >= neighbours.max(2);
-        (!known.acquainted && (all || alone)).then(|| NodeError::Strangers { each: known.each() })
+        let alone = known.since.is_some_and(|since| now.since(since) >= MISMATCH_WAIT_MAX);
+        let all = known.mismatches.len() >= peers.max(2);
+        (!known.has_match && (all || alone)).then(|| NodeError::Strangers { each: known.describe() })
     }
 }
 
-impl Known {
-    fn each(&self) -> String {
-        self.strangers.values().cloned().collect::<Vec<_>>().join("; ")
+impl Results {
+    fn describe(&self) -> String {
+        self.mismatches.values().cloned().collect::<Vec<_>>().join("; ")
     }
 }
 
 /// Asks the neighbours until one is of this cluster, or the node has to end. What was found out before the start, and what
 /// others find out meanwhile, counts too.
-pub(crate) async fn look_around(metadata: Arc<Metadata>) {
+pub(crate) async fn check_peers(metadata: Arc<Metadata>) {
     loop {
-        let neighbours: Vec<NodeId> =
-            metadata.table.root_nodes().into_iter().filter(|id| *id != metadata.ctx.info.id).collect();
-        let mut asked = JoinSet::new();
-        for to in neighbours.iter().copied() {
+        let peer_ids: Vec<NodeId> =
+            metadata.table.metadata_nodes().into_iter().filter(|id| *id != metadata.ctx.info.id).collect();
+        let mut pings = JoinSet::new();
+        for to in peer_ids.iter().copied() {
             let peers = metadata.ctx.env.peers.clone();
-            asked.spawn(async move { (to, greet(&peers, to, PING_LIMIT).await) });
+            pings.spawn(async move { (to, ping(&peers, to, PING_LIMIT).await) });
         }
-        each(asked, |(to, answer)| match answer {
-            Ok(()) => metadata.neighbours.know(to),
-            Err(error) => metadata.neighbours.failed(to, &error, metadata.ctx.env.context.clock.boot()),
+        join_each(pings, |(to, response)| match response {
+            Ok(()) => metadata.identity_check.record_match(to),
+            Err(error) => metadata.identity_check.record_failure(to, &error, metadata.ctx.env.context.clock.boot()),
         })
         .await;
-        if metadata.neighbours.acquainted() {
+        if metadata.identity_check.has_match() {
             return;
         }
-        if let Some(why) = metadata.neighbours.verdict(neighbours.len(), metadata.ctx.env.context.clock.boot()) {
+        if let Some(why) = metadata.identity_check.fatal_error(peer_ids.len(), metadata.ctx.env.context.clock.boot()) {
             return metadata.ctx.fail(why.to_string());
         }
-        stoa_env::sleep(ROUND_PAUSE).await;
+        stoa_env::sleep(CHECK_INTERVAL).await;
     }
 }
 
@@ -131,22 +131,22 @@ mod tests {
 
     #[test]
     fn one_stranger_is_borne_for_a_while_and_two_are_not() {
-        let (start, end) = (BootTime(5), BootTime(5).plus(ALONE_MAX));
-        let neighbours = Neighbours::default();
-        assert!(neighbours.verdict(2, end).is_none() && neighbours.trouble().is_none(), "nobody has answered yet");
-        neighbours.failed(NodeId(2), &untrusted(), start);
-        assert!(neighbours.verdict(2, start).is_none());
-        assert!(neighbours.trouble().unwrap().contains("another authority's"));
-        assert!(neighbours.verdict(2, end).is_some(), "the other one is silent for too long");
-        neighbours.failed(NodeId(3), &untrusted(), start);
-        assert!(neighbours.verdict(2, start).is_some());
+        let (start, end) = (BootTime(5), BootTime(5).plus(MISMATCH_WAIT_MAX));
+        let identity_check = IdentityCheck::default();
+        assert!(identity_check.fatal_error(2, end).is_none() && identity_check.problem().is_none(), "nobody has answered yet");
+        identity_check.record_failure(NodeId(2), &untrusted(), start);
+        assert!(identity_check.fatal_error(2, start).is_none());
+        assert!(identity_check.problem().unwrap().contains("another authority's"));
+        assert!(identity_check.fatal_error(2, end).is_some(), "the other one is silent for too long");
+        identity_check.record_failure(NodeId(3), &untrusted(), start);
+        assert!(identity_check.fatal_error(2, start).is_some());
     }
 
     #[test]
     fn a_neighbour_of_this_cluster_ends_all_doubt() {
-        let neighbours = Neighbours::default();
-        neighbours.failed(NodeId(2), &untrusted(), BootTime(0));
-        neighbours.know(NodeId(3));
-        assert!(neighbours.verdict(2, BootTime(0).plus(ALONE_MAX)).is_none() && neighbours.trouble().is_none());
+        let identity_check = IdentityCheck::default();
+        identity_check.record_failure(NodeId(2), &untrusted(), BootTime(0));
+        identity_check.record_match(NodeId(3));
+        assert!(identity_check.fatal_error(2, BootTime(0).plus(MISMATCH_WAIT_MAX)).is_none() && identity_check.problem().is_none());
     }
 }

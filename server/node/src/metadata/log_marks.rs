@@ -45,10 +45,10 @@ impl Metadata {
         let partitions = sets.clone().flat_map(|set| &set.partitions).map(|partition| partition.id).collect();
         let request = ProbeRequest { sender: self.ctx.current_info().addr, partitions };
         let nodes: Vec<_> = state.map.nodes.iter().map(|node| node.id).collect();
-        let answers = self.ctx.ask_others_within::<ProbeAnswer>(&nodes, Kind::Probe, &request, limit).await;
+        let responses = self.ctx.broadcast::<ProbeAnswer>(&nodes, Kind::Probe, &request, limit).await;
         let highest = |at: usize, partition| {
             let own = self.table.hosted(partition).map(|hosted| hosted.view.reader().applied());
-            let others = answers.values().flatten().filter_map(|answer| answer.applied.get(at));
+            let others = responses.values().flatten().filter_map(|response| response.applied.get(at));
             others.map(|index| LogIndex(*index)).chain(own).max().unwrap_or_default()
         };
         AppliedIndexes {

@@ -24,15 +24,15 @@ use stoa_env::BootTime;
 use stoa_protocol::federation::MemberReport;
 
 use self::bootstrap::join;
-use self::cluster_identity::{Neighbours, look_around};
+use self::cluster_identity::{IdentityCheck, check_peers};
 use self::holds::Holds;
 use self::replica::host;
-use self::state_file::{Written, keep};
-use self::sync_client::follow;
-use self::sync_server::Told;
+use self::state_file::{StateFiles, persist_changes};
+use self::sync_client::sync_from_peers;
+use self::sync_server::SyncServer;
 use self::timeline::{NodeTimeline, run};
 use self::ttl_grace::advance;
-use self::versions::raise;
+use self::versions::upgrade_version;
 use crate::access::Access;
 use crate::context::NodeContext;
 use crate::context::tasks::lock;
@@ -47,11 +47,11 @@ pub(crate) struct Metadata {
     pub(crate) table: Arc<ReplicaTable>,
     pub(crate) clock: Arc<ClusterTime>,
     pub(crate) replicas: Arc<Replicas>,
-    pub(crate) told: Told,
+    pub(crate) sync_server: SyncServer,
     /// The copy of the metadata on disk.
-    written_state: tokio::sync::Mutex<Written>,
+    state_files: tokio::sync::Mutex<StateFiles>,
     pub(crate) timeline: NodeTimeline,
-    pub(crate) neighbours: Neighbours,
+    pub(crate) identity_check: IdentityCheck,
     /// When a member of the metadata group last responded, in boot time. Permissions can be that old.
     pub(crate) last_contact: AtomicU64,
     pub(crate) holds: Holds,
@@ -61,18 +61,18 @@ pub(crate) struct Metadata {
 
 impl Metadata {
     pub(crate) fn new(access: &Arc<Access>, replicas: &Arc<Replicas>) -> Arc<Self> {
-        let (state, told) = (replicas.ctx.state(), Told::new(replicas.ctx.options.cluster));
-        told.history().note(&state);
+        let (state, sync_server) = (replicas.ctx.state(), SyncServer::new(replicas.ctx.options.cluster));
+        sync_server.history().note(&state);
         Arc::new(Self {
             ctx: replicas.ctx.clone(),
             access: access.clone(),
             table: replicas.table.clone(),
             clock: replicas.clock.clone(),
             replicas: replicas.clone(),
-            told,
-            written_state: tokio::sync::Mutex::new(Written::of(state.map.version)),
+            sync_server,
+            state_files: tokio::sync::Mutex::new(StateFiles::of(state.map.version)),
             timeline: NodeTimeline::new(&state, &lock(&replicas.table.recovered)),
-            neighbours: Neighbours::default(),
+            identity_check: IdentityCheck::default(),
             last_contact: AtomicU64::new(replicas.ctx.now().0),
             holds: Holds::default(),
             member_reports: Mutex::default(),
@@ -84,11 +84,11 @@ impl Metadata {
         Box::pin(self.host_metadata_replica()).await;
         self.ctx.spawn_vital("host the metadata replica", host(self.clone()));
         self.ctx.spawn_vital("advance TTL grace periods", advance(self.clone()));
-        self.ctx.spawn_vital("look around", look_around(self.clone()));
-        self.ctx.spawn_vital("raise the version", raise(self.clone()));
+        self.ctx.spawn_vital("check the cluster identity", check_peers(self.clone()));
+        self.ctx.spawn_vital("upgrade the cluster version", upgrade_version(self.clone()));
         self.ctx.spawn_vital("confirm the timeline", run(self.clone()));
         self.ctx.spawn_vital("join", join(self.clone()));
-        self.ctx.spawn_vital("write the root state down", keep(self.clone()));
-        self.ctx.spawn_vital("follow the root state", follow(self.clone()));
+        self.ctx.spawn_vital("persist the metadata", persist_changes(self.clone()));
+        self.ctx.spawn_vital("sync the metadata from peers", sync_from_peers(self.clone()));
     }
 }

@@ -16,23 +16,23 @@ const OPEN_NAMED_MAX: usize = 20;
 
 impl Metadata {
     /// Notes that a node of the root group has answered.
-    pub(crate) fn note_heard(&self) {
+    pub(crate) fn record_contact(&self) {
         self.last_contact.store(self.ctx.now().0, Ordering::Relaxed);
     }
 
     /// Which projects are open to everybody, and how old that is.
-    pub(crate) fn tell_open(&self, who: &Who, state: &RootState) -> OpenAnswer {
-        let root = self.table.root_replica().filter(|_| self.table.has_root());
+    pub(crate) fn open_projects(&self, who: &Who, state: &RootState) -> OpenAnswer {
+        let replica = self.table.metadata_replica().filter(|_| self.table.has_working_metadata_replica());
         // A leader that hears no quorum is cut off, and does not know of others.
-        let of_root = root.map(|root| if root.leads() { root.quorum_acked() } else { Some(self.ctx.now()) });
-        let heard = of_root.unwrap_or_else(|| Some(BootTime(self.last_contact.load(Ordering::Relaxed))));
-        let silent = heard.map_or(Duration::ZERO, |heard| self.ctx.now().since(heard));
+        let of_root = replica.map(|replica| if replica.leads() { replica.quorum_acked() } else { Some(self.ctx.now()) });
+        let seen = of_root.unwrap_or_else(|| Some(BootTime(self.last_contact.load(Ordering::Relaxed))));
+        let silent = seen.map_or(Duration::ZERO, |seen| self.ctx.now().since(seen));
         OpenAnswer {
             open: state.catalog.open_projects().take(OPEN_NAMED_MAX).map(ToOwned::to_owned).collect(),
             total: state.catalog.open_projects().count() as u32,
             projects: state.catalog.projects().count() as u32,
             heard_us: u64::try_from(silent.as_micros()).unwrap_or(u64::MAX),
-            quotas: self.access.gate.quotas.told(who, state, self.ctx.now()),
+            quotas: self.access.gate.quotas.usage(who, state, self.ctx.now()),
             pool: state.pool_of(self.ctx.info.id).to_owned(),
         }
     }

@@ -20,7 +20,7 @@ use crate::context::options::RootMember;
 const PREFLIGHT_LIMIT: Duration = Duration::from_millis(500);
 
 /// Why a node is not of this cluster, if that is what the error says.
-pub(crate) fn stranger(error: &CallError) -> Option<String> {
+pub(crate) fn mismatch(error: &CallError) -> Option<String> {
     match error {
         CallError::Transport(TransportError::Untrusted { .. }) => Some(error.to_string()),
         CallError::Refused(refusal) if refusal.code == ErrorCode::WrongCluster => Some(refusal.message.clone()),
@@ -29,11 +29,11 @@ pub(crate) fn stranger(error: &CallError) -> Option<String> {
 }
 
 /// Whether a neighbour is of this cluster. Another node of it may have the neighbour's address by now, which is as good a sign.
-pub(crate) async fn greet(peers: &Peers, node: NodeId, limit: Duration) -> Result<(), CallError> {
+pub(crate) async fn ping(peers: &Peers, node: NodeId, limit: Duration) -> Result<(), CallError> {
     let ask = async || peers.call(node, Channel::Liveness, Kind::Ping, &[], limit).await.map(drop);
     let Some(addr) = peers.addr(node) else { return ask().await };
     match ask().await {
-        Err(error) if stranger(&error).is_some() => match peers.is_at(None, addr, limit).await {
+        Err(error) if mismatch(&error).is_some() => match peers.is_at(None, addr, limit).await {
             true => Ok(()),
             // It may be known by another address as well.
             false if peers.addr(node) != Some(addr) => ask().await,
@@ -48,21 +48,21 @@ pub(crate) async fn greet(peers: &Peers, node: NodeId, limit: Duration) -> Resul
 /// # Errors
 /// [`NodeError::Strangers`] if two of them answered that they are not of this cluster, and none that it is.
 pub(crate) async fn check(peers: &Peers, root: &[RootMember], me: NodeId) -> Result<(), NodeError> {
-    let mut asked = JoinSet::new();
+    let mut pings = JoinSet::new();
     for node in root.iter().map(|member| member.node).filter(|node| *node != me) {
         let peers = peers.clone();
-        asked.spawn(async move { greet(&peers, node, PREFLIGHT_LIMIT).await });
+        pings.spawn(async move { ping(&peers, node, PREFLIGHT_LIMIT).await });
     }
-    let mut strangers = Vec::new();
-    while let Some(ended) = asked.join_next().await {
+    let mut mismatches = Vec::new();
+    while let Some(ended) = pings.join_next().await {
         match ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic())) {
             Ok(_) => return Ok(()),
-            Err(error) => strangers.extend(stranger(&error)),
+            Err(error) => mismatches.extend(mismatch(&error)),
         }
     }
-    strangers.iter().for_each(|why| tracing::error!(why, "a peer does not belong to this cluster"));
-    match strangers.len() {
+    mismatches.iter().for_each(|why| tracing::error!(why, "a peer does not belong to this cluster"));
+    match mismatches.len() {
         0 | 1 => Ok(()),
-        _ => Err(NodeError::Strangers { each: strangers.join("; ") }),
+        _ => Err(NodeError::Strangers { each: mismatches.join("; ") }),
     }
 }

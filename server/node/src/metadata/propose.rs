@@ -15,10 +15,10 @@ use stoa_raft::CallError;
 use stoa_raft::root::{RootCommand, RootMachine, RootState};
 
 use super::Metadata;
-use crate::context::{HELD_CALLS, NODE_CALL_LIMIT};
+use crate::context::{BLOCKING_CHANNEL, PEER_TIMEOUT};
 
 /// How long a change of the catalog waits for the cluster to be raised to a version that all its nodes speak.
-const RAISE_LIMIT: Duration = Duration::from_secs(5);
+const UPGRADE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// One attempt of a client's request.
 #[derive(Debug, Clone, Copy)]
@@ -30,7 +30,7 @@ pub(crate) struct Attempt {
 
 impl Metadata {
     /// Waits until the cluster speaks of a command, if it may come to that soon.
-    pub(crate) async fn wait_raised(&self, command: &RootCommand, limit: Duration) {
+    pub(crate) async fn wait_for_upgrade(&self, command: &RootCommand, limit: Duration) {
         // A cluster that has just formed, or whose last node has just been upgraded, is raised within a second or two.
         // Before a node has joined, it counts as one that speaks the first version alone.
         let joins = |state: &RootState, node| state.spoken_by(node).is_some_and(|(_, high)| high == FIRST_VERSION);
@@ -39,7 +39,7 @@ impl Metadata {
         };
         let is_ready = |state: &RootState| state.check_version(command).is_ok() || is_final(state);
         let mut state = self.ctx.state.subscribe();
-        let _ = stoa_env::timeout(limit.min(RAISE_LIMIT), state.wait_for(|state| is_ready(state))).await;
+        let _ = stoa_env::timeout(limit.min(UPGRADE_WAIT_MAX), state.wait_for(|state| is_ready(state))).await;
     }
 
     pub(crate) async fn change_catalog(
@@ -50,7 +50,7 @@ impl Metadata {
         let end = self.ctx.now().plus(limit);
         self.check_holds(&command)?;
         self.await_first_timeline(limit).await;
-        self.wait_raised(&command, end.since(self.ctx.now())).await;
+        self.wait_for_upgrade(&command, end.since(self.ctx.now())).await;
         Box::pin(self.mark_logs_before(&command, end.since(self.ctx.now()))).await?;
         self.propose_once(command, Attempt { limit: end.since(self.ctx.now()), id }).await
     }
@@ -65,8 +65,8 @@ impl Metadata {
             Some(id) => RootCommand::Once(Once { id, command: Box::new(command) }),
             None => command,
         };
-        let answer = Box::pin(self.propose_to_root(command, limit)).await;
-        answer.map(|bytes| bytes.to_vec()).map_err(|error| self.hint_root(error))
+        let answer = Box::pin(self.propose(command, limit)).await;
+        answer.map(|bytes| bytes.to_vec()).map_err(|error| self.with_leader_hint(error))
     }
 
     /// Replaces a rejection by the response to an earlier attempt, if that was applied while this one was being checked.
@@ -80,8 +80,8 @@ impl Metadata {
         let Some(id) = attempt.id.filter(|_| is_rejected) else { return response };
         // Checks read the node's copy or the state machine, and either can be ahead.
         let mut earlier = self.ctx.state().outcome(id);
-        if let (None, Some(root)) = (&earlier, self.table.root_replica()) {
-            let lookup = root.ask_machine(move |machine: &RootMachine| machine.state().outcome(id));
+        if let (None, Some(replica)) = (&earlier, self.table.metadata_replica()) {
+            let lookup = replica.ask_machine(move |machine: &RootMachine| machine.state().outcome(id));
             earlier = stoa_env::timeout(attempt.limit, lookup).await.ok().and_then(Result::ok).flatten();
         }
         earlier.map_or(response, Ok)
@@ -99,13 +99,13 @@ impl Metadata {
         limit: Duration,
         read: fn(&RootMachine) -> V,
     ) -> Result<V, ErrorBody> {
-        let Some(root) = self.table.root_replica() else {
+        let Some(replica) = self.table.metadata_replica() else {
             let message = format!("node {} has no metadata replica", self.ctx.info.id);
-            return Err(self.hint_root(ErrorBody::new(ErrorCode::NotLeader, message)));
+            return Err(self.with_leader_hint(ErrorBody::new(ErrorCode::NotLeader, message)));
         };
-        let index = root.barrier(limit).await.map_err(|error| self.hint_root(error))?;
-        root.wait_applied(index, limit).await?;
-        root.ask_machine(read).await
+        let index = replica.barrier(limit).await.map_err(|error| self.with_leader_hint(error))?;
+        replica.wait_applied(index, limit).await?;
+        replica.ask_machine(read).await
     }
 
     /// Does not use [`RootCommand::Once`], which would raise the version. Every record can be applied twice.
@@ -116,40 +116,40 @@ impl Metadata {
 
     /// Brings this node's copy of the metadata up to date; fails unless it leads the metadata group.
     pub(crate) async fn catch_up_as_leader(&self) -> Result<(), ErrorBody> {
-        self.ctx.wait_version(self.newest_version(NODE_CALL_LIMIT).await?.version, NODE_CALL_LIMIT).await
+        self.ctx.wait_version(self.newest_version(PEER_TIMEOUT).await?.version, PEER_TIMEOUT).await
     }
 }
 
 /// Nodes that are asked for the leader of the root group before the next look: each may point at one more.
-const ROOT_ATTEMPTS: usize = 8;
+const SUBMIT_ATTEMPTS_MAX: usize = 8;
 
 impl Metadata {
     /// Has the root group take a command, here if this node leads it, else by a request to its nodes.
-    pub(crate) async fn ask_root(
+    pub(crate) async fn submit(
         &self,
         kind: impl Into<AnyKind>,
         body: &[u8],
         command: &RootCommand,
     ) -> Result<(), ErrorBody> {
         let kind: AnyKind = kind.into();
-        let mut ask = self.table.root_nodes();
+        let mut targets = self.table.metadata_nodes();
         let mut last = ErrorBody::new(ErrorCode::NoQuorum, "no metadata group member is known");
         let mut at = 0;
-        while at < ask.len() && at < ROOT_ATTEMPTS {
-            let to = ask[at];
+        while at < targets.len() && at < SUBMIT_ATTEMPTS_MAX {
+            let to = targets[at];
             at += 1;
-            let answer = match to == self.ctx.info.id {
-                true => self.propose_to_root(command.clone(), NODE_CALL_LIMIT).await.map(drop),
-                false => match self.ctx.env.peers.call(to, HELD_CALLS, kind, body, NODE_CALL_LIMIT).await {
+            let response = match to == self.ctx.info.id {
+                true => self.propose(command.clone(), PEER_TIMEOUT).await.map(drop),
+                false => match self.ctx.env.peers.call(to, BLOCKING_CHANNEL, kind, body, PEER_TIMEOUT).await {
                     Ok(_) => Ok(()),
                     Err(CallError::Refused(error)) => Err(error),
                     Err(error) => Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string())),
                 },
             };
-            last = match answer {
+            last = match response {
                 Ok(()) => return Ok(()),
                 Err(error) if error.code == ErrorCode::NotLeader => {
-                    ask.extend(error.leader);
+                    targets.extend(error.leader);
                     error
                 }
                 Err(error) if error.code == ErrorCode::NoQuorum => error,
@@ -160,10 +160,10 @@ impl Metadata {
     }
 
     /// A node without a root replica knows at least who has one.
-    pub(crate) fn hint_root(&self, error: ErrorBody) -> ErrorBody {
+    pub(crate) fn with_leader_hint(&self, error: ErrorBody) -> ErrorBody {
         match error.leader {
             None if error.code == ErrorCode::NotLeader => ErrorBody {
-                leader: self.table.root_nodes().first().copied().filter(|id| *id != self.ctx.info.id),
+                leader: self.table.metadata_nodes().first().copied().filter(|id| *id != self.ctx.info.id),
                 ..error
             },
             _ => error,
@@ -171,22 +171,22 @@ impl Metadata {
     }
 
     /// Puts a command to the root group: here if this node leads it, else at the node that does.
-    pub(crate) async fn propose_to_root(&self, command: RootCommand, limit: Duration) -> Result<Bytes, ErrorBody> {
-        let Some(root) = self.table.root_replica() else {
+    pub(crate) async fn propose(&self, command: RootCommand, limit: Duration) -> Result<Bytes, ErrorBody> {
+        let Some(replica) = self.table.metadata_replica() else {
             return Err(ErrorBody::new(ErrorCode::NotLeader, "this node has no metadata group replica"));
         };
         if self.ctx.state().check_version(&command).is_err() && !planted!(ProposeUngated) {
             // This node's copy may be old, or not the leader's: what the group has committed decides.
-            let applied = root.barrier(limit).await?;
-            root.wait_applied(applied, limit).await?;
-            let asked = command.clone();
-            root.ask_machine(move |machine: &RootMachine| machine.state().check_version(&asked)).await??;
+            let applied = replica.barrier(limit).await?;
+            replica.wait_applied(applied, limit).await?;
+            let checked = command.clone();
+            replica.ask_machine(move |machine: &RootMachine| machine.state().check_version(&checked)).await??;
         }
         Box::pin(self.ensure_timeline(limit)).await?;
         let command = command.to_bytes();
         // A committed command that cannot be read halts every replica: what goes beyond a limit of its form stops here.
         RootCommand::from_bytes(&command)?;
-        let reply = root.propose(command.into(), limit).await?;
+        let reply = replica.propose(command.into(), limit).await?;
         reply.outcome.unwrap_or(Ok(Bytes::new()))
     }
 }

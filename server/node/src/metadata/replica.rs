@@ -22,7 +22,7 @@ pub(crate) async fn host(metadata: Arc<Metadata>) {
     loop {
         let state = states.borrow_and_update().clone();
         let assignment = (state.cluster_version, state.map.root.clone(), state.move_of(ROOT_PARTITION).copied());
-        if settled.as_ref() != Some(&assignment) || metadata.table.root_replica().is_some() {
+        if settled.as_ref() != Some(&assignment) || metadata.table.metadata_replica().is_some() {
             settled = metadata.host_metadata_replica().await.then_some(assignment);
         }
         drop(state);
@@ -43,13 +43,13 @@ impl Metadata {
             );
             self.table.fail_replica(ROOT_PARTITION, failure);
         }
-        !self.table.failure(ROOT_PARTITION).is_some_and(|failure| failure.may_pass_later())
+        !self.table.failure(ROOT_PARTITION).is_some_and(|failure| failure.is_transient())
     }
 
     async fn reconcile_metadata_replica(self: &Arc<Self>) -> Result<(), Failure> {
         let (state, initial) = (self.ctx.state(), ReplicaId(self.ctx.info.incarnation));
         let is_obsolete = |id| state.is_obsolete_metadata_replica(&self.ctx.info, id);
-        match self.table.root_replica() {
+        match self.table.metadata_replica() {
             Some(running) if is_obsolete(running.id()) => self.stop_metadata_replica(&running).await,
             Some(_) => return Ok(()),
             None => {}
@@ -60,29 +60,29 @@ impl Metadata {
         let failed = |error| Failure::of_start(assigned.unwrap_or_default(), &error, self.ctx.now());
         // Issued IDs rise, and all of them come after the initial one.
         let order = |id: ReplicaId| if id == initial { 0 } else { id.0 };
-        let follows = |life: Life, id| life == Life::Begins(id) || order(life.id()) < order(id);
+        let follows = |marker: Life, id| marker == Life::Begins(id) || order(marker.id()) < order(id);
         match (self.ctx.env.life_of(ROOT_PARTITION).await.map_err(failed)?, assigned) {
             // The files may be newer than this node's copy of the metadata.
             (Some(Life::Lives(id)), _) if !is_obsolete(id) => self.start_metadata_replica(id, false).await,
             (None, Some(id)) => self.start_metadata_replica(id, false).await,
-            (Some(life), Some(id)) if follows(life, id) => {
+            (Some(marker), Some(id)) if follows(marker, id) => {
                 self.ctx.env.begin_life(ROOT_PARTITION, id).await.map_err(failed)?;
                 self.table.forget_recovered(ROOT_PARTITION);
                 self.start_metadata_replica(id, true).await
             }
-            (life, _) => {
-                if let Some(id) = life.map(Life::id).filter(|id| is_obsolete(*id)) {
+            (marker, _) => {
+                if let Some(id) = marker.map(Life::id).filter(|id| is_obsolete(*id)) {
                     self.ctx.env.end_life(ROOT_PARTITION, id).await.map_err(failed)?;
                     self.table.forget_recovered(ROOT_PARTITION);
                 }
-                lock(&self.table.failures).retain(|id, of| *id != ROOT_PARTITION || !of.may_pass_later());
+                lock(&self.table.failures).retain(|id, of| *id != ROOT_PARTITION || !of.is_transient());
                 Ok(())
             }
         }
     }
 
     async fn start_metadata_replica(self: &Arc<Self>, id: ReplicaId, erased: bool) -> Result<(), Failure> {
-        if self.table.failure(ROOT_PARTITION).is_some_and(|failure| !failure.may_pass(id, self.ctx.now())) {
+        if self.table.failure(ROOT_PARTITION).is_some_and(|failure| !failure.allows_start(id, self.ctx.now())) {
             return Ok(());
         }
         if let Some(why) = self.table.damaged(ROOT_PARTITION, erased) {
@@ -98,13 +98,13 @@ impl Metadata {
         })?;
         self.table.forget_recovered(ROOT_PARTITION);
         *self.table.root.write().unwrap_or_else(|e| e.into_inner()) = Some(replica);
-        self.ctx.spawn_vital("copy the root state", super::sync_client::copy(self.clone(), watch));
+        self.ctx.spawn_vital("sync the metadata from the replica", super::sync_client::sync_from_replica(self.clone(), watch));
         self.ctx.spawn_vital("form the cluster", bootstrap::form(self.clone()));
         Ok(())
     }
 
     async fn stop_metadata_replica(&self, replica: &Replica) {
-        self.table.hand_over_one(replica, 0).await;
+        self.table.transfer_to_any(replica, 0).await;
         *self.table.root.write().unwrap_or_else(|e| e.into_inner()) = None;
         replica.shutdown().await;
         tracing::info!(replica = replica.id().0, "stopped a metadata replica that is not assigned to this node");

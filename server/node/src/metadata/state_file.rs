@@ -15,9 +15,9 @@ use stoa_raft::root::RootState;
 use stoa_raft::root::difference::{apply_difference, difference};
 
 use super::Metadata;
-use crate::context::LOOP_PAUSE;
+use crate::context::LOOP_INTERVAL;
 use crate::context::error::NodeError;
-use crate::context::files::write_pieces;
+use crate::context::files::write_chunks_atomic;
 
 const STATE_FILE: &str = "root-state";
 const STATE_MAGIC: &[u8; 8] = b"STOARS01";
@@ -29,31 +29,31 @@ const CHANGES_SHARE: usize = 16;
 const STATE_BYTES_MAX: usize = 4 << 30;
 
 /// Bytes that are made and written at once.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Writing takes one part in so many of the time: a large catalog that changes all the time is not written all the time.
 const PAUSE_SHARE: u32 = 100;
 
 /// What the files hold.
 #[derive(Debug)]
-pub(crate) struct Written {
+pub(crate) struct StateFiles {
     version: MapVersion,
     /// The state that this process has written whole last, and its bytes.
-    whole: Option<(RootState, usize)>,
+    base: Option<(RootState, usize)>,
 }
 
-impl Written {
+impl StateFiles {
     pub(crate) fn of(version: MapVersion) -> Self {
-        Self { version, whole: None }
+        Self { version, base: None }
     }
 
     async fn write(&mut self, disk: &BoxedDisk, state: &RootState) -> std::io::Result<()> {
         match self.changes(state).await {
-            Some(changes) => write_pieces(disk, CHANGES_FILE, std::iter::once(changes)).await?,
+            Some(changes) => write_chunks_atomic(disk, CHANGES_FILE, std::iter::once(changes)).await?,
             None => {
                 // After a failure nobody knows which of the two is there.
-                self.whole = None;
-                self.whole = Some((state.clone(), write_whole(disk, state).await?));
+                self.base = None;
+                self.base = Some((state.clone(), write_base(disk, state).await?));
                 if state.cluster_version >= CATALOG_VERSION {
                     remove_changes(disk).await?;
                 }
@@ -65,12 +65,12 @@ impl Written {
 
     /// The file of changes, if that will do. Where replicas lie is always in the whole, and so is all that an earlier program may read.
     async fn changes(&self, state: &RootState) -> Option<Vec<u8>> {
-        let (whole, bytes) = self.whole.as_ref()?;
-        if state.cluster_version < CATALOG_VERSION || !state.has_same_cluster(whole) {
+        let (base, bytes) = self.base.as_ref()?;
+        if state.cluster_version < CATALOG_VERSION || !state.has_same_cluster(base) {
             return None;
         }
-        let mut file = changes_head(whole);
-        file.extend(difference(whole, state).await);
+        let mut file = changes_header(base);
+        file.extend(difference(base, state).await);
         crc32fast::hash(&file).put(&mut file);
         (file.len() < bytes / CHANGES_SHARE).then_some(file)
     }
@@ -84,8 +84,8 @@ async fn remove_changes(disk: &BoxedDisk) -> std::io::Result<()> {
     }
 }
 
-fn changes_head(whole: &RootState) -> Vec<u8> {
-    [&CHANGES_MAGIC[..], &(whole.map.cluster, whole.map.version).to_bytes()].concat()
+fn changes_header(base: &RootState) -> Vec<u8> {
+    [&CHANGES_MAGIC[..], &(base.map.cluster, base.map.version).to_bytes()].concat()
 }
 
 /// Reads the copy; a missing one is that of a cluster not formed yet. A damaged one is thrown away: it is a copy.
@@ -93,12 +93,12 @@ pub(crate) async fn load_state(disk: &BoxedDisk, cluster: ClusterId) -> Result<R
     let Some(bytes) = read(disk, STATE_FILE).await? else { return Ok(RootState::new(cluster)) };
     let changes = read(disk, CHANGES_FILE).await?;
     let state = async {
-        let whole = RootState::from_bytes(checked(&bytes)?.strip_prefix(STATE_MAGIC)?).ok()?;
-        let Some(changes) = &changes else { return Some(whole) };
+        let base = RootState::from_bytes(verify_checksum(&bytes)?.strip_prefix(STATE_MAGIC)?).ok()?;
+        let Some(changes) = &changes else { return Some(base) };
         // Without its changes the whole would give back rights that were taken long ago. Those since an earlier whole are in it.
-        match checked(changes)?.strip_prefix(&changes_head(&whole)[..]) {
-            Some(changes) => apply_difference(&whole, changes).await.ok(),
-            None => Some(whole),
+        match verify_checksum(changes)?.strip_prefix(&changes_header(&base)[..]) {
+            Some(changes) => apply_difference(&base, changes).await.ok(),
+            None => Some(base),
         }
     };
     Ok(state.await.filter(|state| state.map.cluster == cluster).unwrap_or_else(|| {
@@ -116,13 +116,13 @@ async fn read(disk: &BoxedDisk, name: &str) -> Result<Option<Bytes>, NodeError> 
 }
 
 /// What a file has before its checksum, if that fits.
-fn checked(file: &[u8]) -> Option<&[u8]> {
+fn verify_checksum(file: &[u8]) -> Option<&[u8]> {
     let (body, crc) = file.split_last_chunk()?;
     (crc32fast::hash(body).to_le_bytes() == *crc).then_some(body)
 }
 
 /// Writes down what the node comes to know of the catalog. What it comes to know of the cluster is written before it goes by that.
-pub(crate) async fn keep(metadata: Arc<Metadata>) {
+pub(crate) async fn persist_changes(metadata: Arc<Metadata>) {
     let mut watch = metadata.ctx.state.subscribe();
     // What came before this task did.
     watch.mark_changed();
@@ -133,18 +133,18 @@ pub(crate) async fn keep(metadata: Arc<Metadata>) {
             watch.mark_changed();
         }
         let pause: Duration = metadata.ctx.now().since(begun) * PAUSE_SHARE;
-        stoa_env::sleep(pause.max(LOOP_PAUSE)).await;
+        stoa_env::sleep(pause.max(LOOP_INTERVAL)).await;
     }
 }
 
 impl Metadata {
     /// Writes a state down, unless one as new is there; whether it is there then.
     pub(crate) async fn write_state(&self, state: &RootState) -> bool {
-        let mut written = self.written_state.lock().await;
-        if state.map.version <= written.version {
+        let mut files = self.state_files.lock().await;
+        if state.map.version <= files.version {
             return true;
         }
-        match written.write(&self.ctx.env.disk, state).await {
+        match files.write(&self.ctx.env.disk, state).await {
             Ok(()) => true,
             Err(error) => {
                 // The copy is a convenience for the next start; the node goes on with what it has in memory.
@@ -156,28 +156,28 @@ impl Metadata {
 }
 
 /// Writes a state in pieces, none of which holds anybody up; gives its bytes.
-async fn write_whole(disk: &BoxedDisk, state: &RootState) -> std::io::Result<usize> {
+async fn write_base(disk: &BoxedDisk, state: &RootState) -> std::io::Result<usize> {
     let mut pieces = state.clone().pieces();
-    let (mut piece, mut crc) = (STATE_MAGIC.to_vec(), crc32fast::Hasher::new());
-    let (mut is_over, mut bytes) = (false, 0);
+    let (mut chunk, mut crc) = (STATE_MAGIC.to_vec(), crc32fast::Hasher::new());
+    let (mut is_done, mut bytes) = (false, 0);
     let next = || {
-        if is_over {
+        if is_done {
             return None;
         }
-        while piece.len() < PIECE_BYTES
+        while chunk.len() < CHUNK_BYTES
             && let Some(more) = pieces.next()
         {
-            piece.extend_from_slice(&more);
+            chunk.extend_from_slice(&more);
         }
-        crc.update(&piece);
-        bytes += piece.len();
-        is_over = piece.len() < PIECE_BYTES;
-        if is_over {
-            crc.clone().finalize().put(&mut piece);
+        crc.update(&chunk);
+        bytes += chunk.len();
+        is_done = chunk.len() < CHUNK_BYTES;
+        if is_done {
+            crc.clone().finalize().put(&mut chunk);
         }
-        Some(std::mem::take(&mut piece))
+        Some(std::mem::take(&mut chunk))
     };
-    write_pieces(disk, STATE_FILE, std::iter::from_fn(next)).await?;
+    write_chunks_atomic(disk, STATE_FILE, std::iter::from_fn(next)).await?;
     Ok(bytes)
 }
 
@@ -202,19 +202,19 @@ mod tests {
     async fn small_changes_leave_the_whole_as_it_is_and_a_start_finds_the_newest_state() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, cluster) = (BoxedDisk::new(RealDisk::new(dir.path()).unwrap()), ClusterId(1));
-        let whole = || std::fs::read(dir.path().join(STATE_FILE)).ok();
+        let base = || std::fs::read(dir.path().join(STATE_FILE)).ok();
         let mut state = RootState { cluster_version: CATALOG_VERSION, ..RootState::new(cluster) };
-        let mut written = Written::of(MapVersion(0));
-        for (projects, is_whole) in [(0..1_000, true), (0..1, false), (1..2, false), (0..500, true), (7..8, false)] {
-            let before = whole();
+        let mut files = StateFiles::of(MapVersion(0));
+        for (projects, writes_base) in [(0..1_000, true), (0..1, false), (1..2, false), (0..500, true), (7..8, false)] {
+            let before = base();
             describe(&mut state, projects);
-            written.write(&disk, &state).await.unwrap();
-            assert_eq!(whole() != before, is_whole, "version {}", state.map.version);
+            files.write(&disk, &state).await.unwrap();
+            assert_eq!(base() != before, writes_base, "version {}", state.map.version);
             assert_eq!(load_state(&disk, cluster).await.unwrap(), state);
         }
         std::fs::write(dir.path().join(CHANGES_FILE), "damaged").unwrap();
         assert_eq!(load_state(&disk, cluster).await.unwrap().map.version, MapVersion(0));
-        Written::of(MapVersion(0)).write(&disk, &state).await.unwrap();
+        StateFiles::of(MapVersion(0)).write(&disk, &state).await.unwrap();
         assert_eq!(load_state(&disk, cluster).await.unwrap(), state, "it was fetched again");
     }
 }

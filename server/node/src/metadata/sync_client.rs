@@ -17,7 +17,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::Metadata;
 use crate::context::tasks::lock;
-use crate::context::{HELD_CALLS, LOOP_PAUSE};
+use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL};
 
 /// How long the asker of a watch waits: the watch's own time, and as much for the way.
 const WATCH_CALL_LIMIT: Duration = Duration::from_secs(2);
@@ -32,7 +32,7 @@ impl Metadata {
     /// A write that takes too long continues in the background. No second one queues behind it.
     async fn save_state(self: &Arc<Self>, state: Arc<RootState>) {
         let saved = async {
-            drop(self.written_state.lock().await);
+            drop(self.state_files.lock().await);
             let (metadata, (done, wait)) = (self.clone(), oneshot::channel());
             self.ctx.tasks.spawn("save the metadata", async move { _ = done.send(metadata.write_state(&state).await) });
             wait.await
@@ -42,14 +42,14 @@ impl Metadata {
 
     /// Takes a newer root state: addresses first, then the copy on disk if the cluster has changed, then everybody who watches. Nothing
     /// else changes the address of a node: what a root state says has been committed.
-    pub(crate) async fn take_state(self: &Arc<Self>, state: Arc<RootState>) {
+    pub(crate) async fn install_state(self: &Arc<Self>, state: Arc<RootState>) {
         if state.map.version <= self.ctx.map_version() {
             return;
         }
         if state.fences(&self.ctx.info, &self.ctx.state()) {
             return self.replicas.fence(state.map.version.epoch()).await;
         }
-        if let Some(why) = self.ctx.cannot_speak(&state) {
+        if let Some(why) = self.ctx.version_mismatch(&state) {
             return self.ctx.fail(why);
         }
         self.learn_addresses(&state);
@@ -60,7 +60,7 @@ impl Metadata {
             let newer = state.map.version > known.map.version;
             if newer {
                 self.ctx.env.peers.epochs().enter(state.map.version.epoch());
-                self.told.history().note(&state);
+                self.sync_server.history().note(&state);
                 self.timeline.note(&state);
                 *known = state;
                 // Last, because the version implies the epoch and the timeline.
@@ -83,10 +83,10 @@ impl Metadata {
 }
 
 /// Copies what this node's replica of the root group applies.
-pub(crate) async fn copy(metadata: Arc<Metadata>, mut applied: watch::Receiver<Arc<RootState>>) {
+pub(crate) async fn sync_from_replica(metadata: Arc<Metadata>, mut applied: watch::Receiver<Arc<RootState>>) {
     loop {
         let state = applied.borrow_and_update().clone();
-        metadata.take_state(state).await;
+        metadata.install_state(state).await;
         if applied.changed().await.is_err() {
             return;
         }
@@ -94,40 +94,40 @@ pub(crate) async fn copy(metadata: Arc<Metadata>, mut applied: watch::Receiver<A
 }
 
 /// What a root node has that is newer, if it has; an error if that cannot be read.
-type Heard = Result<Option<RootState>, DecodeError>;
+type WatchResult = Result<Option<RootState>, DecodeError>;
 
 /// The pause after a root state that cannot be read: it is of a newer version, which an upgrade of this node cures.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Follows the root state at all nodes that host the root group, while this node has no replica of it that works. One
 /// watch is held at each; the first that brings something newer ends the others, which then ask anew.
-pub(crate) async fn follow(metadata: Arc<Metadata>) {
-    let mut watches: JoinSet<(NodeId, Option<Heard>)> = JoinSet::new();
-    let mut asked: BTreeSet<NodeId> = BTreeSet::new();
+pub(crate) async fn sync_from_peers(metadata: Arc<Metadata>) {
+    let mut watches: JoinSet<(NodeId, Option<WatchResult>)> = JoinSet::new();
+    let mut watched: BTreeSet<NodeId> = BTreeSet::new();
     let mut requested = false;
     loop {
         let ahead = metadata.ctx.env.peers.epochs().node_ahead();
         if std::mem::take(&mut requested)
             || ahead.is_some()
-            || !metadata.table.has_root()
+            || !metadata.table.has_working_metadata_replica()
             || metadata.table.disk_fault().is_some()
         {
             let newer = lock(&metadata.ctx.fetch.from).take();
             for to in metadata
                 .table
-                .root_nodes()
+                .metadata_nodes()
                 .into_iter()
                 .chain(newer)
                 .chain(ahead)
                 .filter(|id| *id != metadata.ctx.info.id)
             {
-                if asked.insert(to) {
+                if watched.insert(to) {
                     watches.spawn(watch_one(metadata.ctx.env.peers.clone(), to, metadata.ctx.state()));
                     metadata.ctx.gauges.watches.note_len(watches.len());
                 }
             }
         }
-        let (pause, wake) = (metadata.ctx.lull(LOOP_PAUSE), metadata.ctx.fetch.wake.clone());
+        let (pause, wake) = (metadata.ctx.idle_sleep(LOOP_INTERVAL), metadata.ctx.fetch.wake.clone());
         let ended = tokio::select! {
             biased;
             Some(ended) = watches.join_next(), if !watches.is_empty() => ended,
@@ -137,17 +137,17 @@ pub(crate) async fn follow(metadata: Arc<Metadata>) {
             }
             () = pause => continue,
         };
-        let (from, answer) = ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
-        asked.remove(&from);
-        let Some(answer) = answer else { continue };
-        metadata.note_heard();
-        match answer {
+        let (from, response) = ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+        watched.remove(&from);
+        let Some(response) = response else { continue };
+        metadata.record_contact();
+        match response {
             Ok(None) => continue,
             Ok(Some(state)) => {
                 let pause =
                     if state.moves.is_empty() { Duration::ZERO } else { PAUSE_PER_NODE * state.map.nodes.len() as u32 };
-                metadata.take_state(Arc::new(state)).await;
-                if pause > LOOP_PAUSE {
+                metadata.install_state(Arc::new(state)).await;
+                if pause > LOOP_INTERVAL {
                     stoa_env::sleep(pause).await;
                 }
             }
@@ -159,57 +159,57 @@ pub(crate) async fn follow(metadata: Arc<Metadata>) {
         }
         // Dropping the set ends what is in it, so that no task of it is ever seen to have been cancelled.
         watches = JoinSet::new();
-        asked.clear();
+        watched.clear();
     }
 }
 
 /// What a root node has that is newer than `known`, if it has, after a while at the latest; `None` if it did not answer.
-async fn watch_one(peers: Peers, to: NodeId, known: Arc<RootState>) -> (NodeId, Option<Heard>) {
+async fn watch_one(peers: Peers, to: NodeId, known: Arc<RootState>) -> (NodeId, Option<WatchResult>) {
     match fetch(&peers, to, &known).await {
         Ok(newer) => (to, Some(newer)),
         Err(error) => {
             tracing::debug!(to = to.0, %error, "cluster metadata watch failed");
-            stoa_env::sleep(LOOP_PAUSE).await;
+            stoa_env::sleep(LOOP_INTERVAL).await;
             (to, None)
         }
     }
 }
 
 /// Fetches what is newer, piece by piece.
-async fn fetch(peers: &Peers, to: NodeId, known: &RootState) -> Result<Heard, CallError> {
+async fn fetch(peers: &Peers, to: NodeId, known: &RootState) -> Result<WatchResult, CallError> {
     let version = known.map.version;
     let bad = |error: DecodeError| CallError::BadAnswer { node: to, why: error.to_string() };
-    let (mut piece, mut piece_of, mut got) = (None, None, Vec::new());
+    let (mut piece, mut current_diff, mut received) = (None, None, Vec::new());
     loop {
         let body = encode_request(&Caller::default(), &FollowRequest { known: version, piece });
-        let answer = match peers.call(to, HELD_CALLS, Kind::Follow, &body, WATCH_CALL_LIMIT).await {
+        let response = match peers.call(to, BLOCKING_CHANNEL, Kind::Follow, &body, WATCH_CALL_LIMIT).await {
             // A program of before knows no such question.
             Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => {
                 let body = encode_request(&Caller::default(), &WatchRequest { known: version });
-                let whole = peers.call(to, HELD_CALLS, Kind::Watch, &body, WATCH_CALL_LIMIT).await?;
+                let whole = peers.call(to, BLOCKING_CHANNEL, Kind::Watch, &body, WATCH_CALL_LIMIT).await?;
                 return Ok((!whole.is_empty()).then(|| RootState::from_bytes(&whole)).transpose());
             }
-            answer => answer?,
+            response => response?,
         };
-        if answer.is_empty() {
+        if response.is_empty() {
             return Ok(Ok(None));
         }
-        let FollowAnswer { from, to: newest, total, at, bytes } = FollowAnswer::from_bytes(&answer).map_err(bad)?;
+        let FollowAnswer { from, to: newest, total, at, bytes } = FollowAnswer::from_bytes(&response).map_err(bad)?;
         // One that begins anew, or pieces of another difference than those that have come.
         let of = (from, newest, total);
-        if at == 0 || piece_of != Some(of) {
-            got.clear();
-            piece_of = Some(of);
+        if at == 0 || current_diff != Some(of) {
+            received.clear();
+            current_diff = Some(of);
             if at != 0 {
                 piece = None;
                 continue;
             }
         }
-        if at != got.len() as u64 || bytes.is_empty() {
-            return Err(bad(DecodeError::invalid("the offset of a cluster metadata chunk", at, got.len())));
+        if at != received.len() as u64 || bytes.is_empty() {
+            return Err(bad(DecodeError::invalid("the offset of a cluster metadata chunk", at, received.len())));
         }
-        got.extend_from_slice(&bytes);
-        if got.len() as u64 >= total {
+        received.extend_from_slice(&bytes);
+        if received.len() as u64 >= total {
             let empty;
             let before = match from == version {
                 true => known,
@@ -218,8 +218,8 @@ async fn fetch(peers: &Peers, to: NodeId, known: &RootState) -> Result<Heard, Ca
                     &empty
                 }
             };
-            return Ok(apply_difference(before, &got).await.map(Some));
+            return Ok(apply_difference(before, &received).await.map(Some));
         }
-        piece = Some((newest, got.len() as u64));
+        piece = Some((newest, received.len() as u64));
     }
 }

@@ -19,7 +19,7 @@ use stoa_raft::root::{RootCommand, RootState};
 use stoa_raft::wal::RecoveredGroup;
 
 use super::Metadata;
-use crate::context::{LOOP_PAUSE, NODE_CALL_LIMIT};
+use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 
 /// In an `Epoch` request, and in its response.
 const WANTS_LOG_ENDS: Tag<TimelineId> = Tag::new(24);
@@ -82,7 +82,7 @@ impl Metadata {
 
     /// Refuses a request that its sender may have prepared in a lost history. The response tells it the timeline.
     /// Reads pass: clients check their responses, and lost IDs are not reused.
-    pub(crate) fn check_timeline(&self, kind: AnyKind, heard: MapVersion) -> Result<(), ErrorBody> {
+    pub(crate) fn check_timeline(&self, kind: AnyKind, seen: MapVersion) -> Result<(), ErrorBody> {
         let has_positions =
             matches!(kind, AnyKind::Base(Kind::Changes | Kind::Scan | Kind::CommitIndex | Kind::ReportSources));
         // The survivors of a lost quorum may have missed a timeline.
@@ -90,22 +90,22 @@ impl Metadata {
         if !has_positions && !is_change {
             return Ok(());
         }
-        if self.is_far_behind(heard) || (self.predates_timeline(heard) && self.ctx.state().timelines().skipped(heard)) {
+        if self.is_far_behind(seen) || (self.predates_timeline(seen) && self.ctx.state().timelines().skipped(seen)) {
             let message = format!(
-                "the client has seen catalog version {heard}, which node {} does not know; if the cluster was rebuilt \
+                "the client has seen catalog version {seen}, which node {} does not know; if the cluster was rebuilt \
                  or rolled back and this error persists, restart the client",
                 self.ctx.info.id
             );
             return Err(ErrorBody::new(ErrorCode::NotReady, message));
         }
-        if has_positions { self.check_same_timeline(heard) } else { Ok(()) }
+        if has_positions { self.check_same_timeline(seen) } else { Ok(()) }
     }
 
     /// Refuses a request that continues from a position, unless its sender knows of every possible rollback.
-    pub(crate) fn check_same_timeline(&self, heard: MapVersion) -> Result<(), ErrorBody> {
+    pub(crate) fn check_same_timeline(&self, seen: MapVersion) -> Result<(), ErrorBody> {
         let message = if self.is_unconfirmed() {
             "all nodes have restarted, and the metadata group has not started a new timeline yet"
-        } else if self.predates_timeline(heard) {
+        } else if self.predates_timeline(seen) {
             "the cluster has started a new timeline; retry"
         } else {
             return Ok(());
@@ -117,13 +117,13 @@ impl Metadata {
     pub(crate) async fn await_timeline(
         &self,
         kind: AnyKind,
-        heard: MapVersion,
+        seen: MapVersion,
         limit: Duration,
     ) -> Result<(), ErrorBody> {
-        let _place = self.ctx.requests.take_behind()?;
+        let _place = self.ctx.requests.reserve_catalog_wait()?;
         self.ctx.fetch_metadata(None);
-        self.wait_while(limit, || self.is_unconfirmed() || self.is_far_behind(heard)).await;
-        self.check_timeline(kind, heard)
+        self.wait_while(limit, || self.is_unconfirmed() || self.is_far_behind(seen)).await;
+        self.check_timeline(kind, seen)
     }
 
     /// Keeps a cluster that is just forming from issuing the same first IDs as its predecessor.
@@ -143,7 +143,7 @@ impl Metadata {
 
     /// Starts a timeline unless one is confirmed. It precedes every metadata command, so none reuses an ID or a version.
     pub(crate) async fn ensure_timeline(&self, limit: Duration) -> Result<(), ErrorBody> {
-        let Some(root) = self.table.root_replica().filter(|_| self.needs_timeline()) else { return Ok(()) };
+        let Some(replica) = self.table.metadata_replica().filter(|_| self.needs_timeline()) else { return Ok(()) };
         let begin = async {
             let _proposing = self.timeline.proposing.lock().await;
             // The responses of the quorum also confirm the timeline, if any of its nodes can.
@@ -155,7 +155,7 @@ impl Metadata {
             let (after, id) = (state.timelines().current(), TimelineId::from_bits(entropy.next_u64()));
             self.timeline.proposed.store(id.bits(), Ordering::Release);
             let command = RootCommand::BeginTimeline(BeginTimeline { after, id, random: entropy.next_u64() });
-            root.propose(command.to_bytes().into(), limit).await?.outcome.transpose()?;
+            replica.propose(command.to_bytes().into(), limit).await?.outcome.transpose()?;
             tracing::info!(timeline = id.bits(), "started a timeline");
             self.ctx.wait_version(MapVersion(state.map.version.0 + 1), limit).await
         };
@@ -168,10 +168,10 @@ impl Metadata {
         }
     }
 
-    pub(crate) fn answer_epoch(&self, asked: &TaggedFields) -> Result<Vec<u8>, ErrorBody> {
-        let mut answer = Tagged::from(self.replicas.has_checked_epoch());
-        answer.fields.set(LOG_ENDS, asked.value(WANTS_LOG_ENDS)?.map(|before| self.log_ends(before)).as_ref());
-        Ok(answer.to_bytes())
+    pub(crate) fn handle_epoch(&self, request: &TaggedFields) -> Result<Vec<u8>, ErrorBody> {
+        let mut response = Tagged::from(self.replicas.has_checked_epoch());
+        response.fields.set(LOG_ENDS, request.value(WANTS_LOG_ENDS)?.map(|before| self.log_ends(before)).as_ref());
+        Ok(response.to_bytes())
     }
 
     /// For a replica that is newer than this process, or that ran before the timeline, this is an upper bound.
@@ -189,8 +189,8 @@ impl Metadata {
         let (before, mut request) = (state.timelines().current(), Tagged::from(Empty));
         request.fields.set(WANTS_LOG_ENDS, Some(&before));
         let nodes: Vec<_> = state.map.nodes.iter().map(|node| node.id).collect();
-        let answers = self.ctx.ask_others_within::<Tagged<bool>>(&nodes, Kind::Epoch, &request, WAIT_MAX).await;
-        let others = answers.into_iter().filter_map(|(node, of)| Some((node, of.ok()?.fields.value(LOG_ENDS).ok()??)));
+        let responses = self.ctx.broadcast::<Tagged<bool>>(&nodes, Kind::Epoch, &request, WAIT_MAX).await;
+        let others = responses.into_iter().filter_map(|(node, of)| Some((node, of.ok()?.fields.value(LOG_ENDS).ok()??)));
         let mut reports = BTreeMap::new();
         for (node, report) in others.chain([(self.ctx.info.id, self.log_ends(before))]) {
             reports.extend(report.ends.into_iter().map(|(partition, end)| ((partition, node), end)));
@@ -200,19 +200,19 @@ impl Metadata {
             stoa_env::sleep(WAIT_MAX).await;
             return Ok(());
         }
-        self.propose_to_root(RootCommand::RecordLogEnds(settled), NODE_CALL_LIMIT).await.map(drop)
+        self.propose(RootCommand::RecordLogEnds(settled), PEER_TIMEOUT).await.map(drop)
     }
 
     async fn advance_timeline(&self) -> Result<(), ErrorBody> {
-        if self.table.root_replica().is_some_and(|root| root.leads()) {
-            self.ensure_timeline(NODE_CALL_LIMIT).await?;
+        if self.table.metadata_replica().is_some_and(|replica| replica.leads()) {
+            self.ensure_timeline(PEER_TIMEOUT).await?;
             let state = self.ctx.state();
             if state.timelines().pending().next().is_some() {
                 self.record_log_ends(&state).await?;
             }
         } else if self.is_unconfirmed() {
             // Any response would confirm it, but a follower sends few requests.
-            self.ctx.ask_others_within::<bool>(&self.table.root_nodes(), Kind::Epoch, &Empty, WAIT_MAX).await;
+            self.ctx.broadcast::<bool>(&self.table.metadata_nodes(), Kind::Epoch, &Empty, WAIT_MAX).await;
         }
         Ok(())
     }
@@ -229,13 +229,13 @@ impl Metadata {
         self.confirmed_timeline() != load(&self.timeline.current)
     }
 
-    fn is_far_behind(&self, heard: MapVersion) -> bool {
-        heard.0.saturating_sub(self.ctx.map_version().0) >= SKIPPED_VERSIONS_MIN
+    fn is_far_behind(&self, seen: MapVersion) -> bool {
+        seen.0.saturating_sub(self.ctx.map_version().0) >= SKIPPED_VERSIONS_MIN
     }
 
     /// A sender without a map has cached nothing.
-    fn predates_timeline(&self, heard: MapVersion) -> bool {
-        (1..self.timeline.first_version.load(Ordering::Acquire)).contains(&heard.0)
+    fn predates_timeline(&self, seen: MapVersion) -> bool {
+        (1..self.timeline.first_version.load(Ordering::Acquire)).contains(&seen.0)
     }
 
     async fn wait_while(&self, limit: Duration, holds: impl Fn() -> bool) {
@@ -252,6 +252,6 @@ pub(crate) async fn run(metadata: Arc<Metadata>) {
         if let Err(error) = metadata.advance_timeline().await {
             tracing::debug!(%error, "cannot start or record the timeline");
         }
-        metadata.ctx.lull(LOOP_PAUSE).await;
+        metadata.ctx.idle_sleep(LOOP_INTERVAL).await;
     }
 }

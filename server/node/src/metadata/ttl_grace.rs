@@ -6,7 +6,7 @@ use std::time::Duration;
 use stoa_raft::root::RootCommand;
 
 use super::Metadata;
-use crate::context::NODE_CALL_LIMIT;
+use crate::context::PEER_TIMEOUT;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -14,10 +14,10 @@ pub(crate) async fn advance(metadata: Arc<Metadata>) {
     loop {
         if let Some(now_us) = metadata.clock.settled_time_us().filter(|_| metadata.table.leads_metadata())
             && metadata.ctx.state().ttl_graces().is_due(now_us)
-            && let Err(error) = metadata.propose_to_root(RootCommand::AdvanceGraces(now_us), NODE_CALL_LIMIT).await
+            && let Err(error) = metadata.propose(RootCommand::AdvanceGraces(now_us), PEER_TIMEOUT).await
         {
             tracing::debug!(%error, "cannot advance the grace periods of shortened TTLs");
         }
-        metadata.ctx.lull(CHECK_EVERY).await;
+        metadata.ctx.idle_sleep(CHECK_EVERY).await;
     }
 }

@@ -10,19 +10,19 @@ use std::sync::Arc;
 use stoa_raft::root::RootCommand;
 
 use super::Metadata;
-use crate::context::{LOOP_PAUSE, NODE_CALL_LIMIT};
+use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 
 /// Raises the cluster's version when every node speaks a later one and this node leads the root group.
-pub(crate) async fn raise(metadata: Arc<Metadata>) {
+pub(crate) async fn upgrade_version(metadata: Arc<Metadata>) {
     loop {
         if let Some(version) =
-            metadata.ctx.state().version_ahead().filter(|_| metadata.table.root_replica().is_some_and(|r| r.leads()))
+            metadata.ctx.state().version_ahead().filter(|_| metadata.table.metadata_replica().is_some_and(|r| r.leads()))
         {
-            match metadata.propose_to_root(RootCommand::RaiseVersion(version), NODE_CALL_LIMIT).await {
+            match metadata.propose(RootCommand::RaiseVersion(version), PEER_TIMEOUT).await {
                 Ok(_) => tracing::info!(version, "raised the cluster version; all nodes support it"),
                 Err(error) => tracing::debug!(version, %error, "cannot raise the cluster version"),
             }
         }
-        metadata.ctx.lull(LOOP_PAUSE).await;
+        metadata.ctx.idle_sleep(LOOP_INTERVAL).await;
     }
 }

@@ -15,7 +15,7 @@ use stoa_raft::root::RootCommand;
 
 use super::repartition::fit;
 use super::{Placement, empty_disk};
-use crate::context::NODE_CALL_LIMIT;
+use crate::context::PEER_TIMEOUT;
 use crate::placement::repartition::fit::Fit;
 
 const RUN_EVERY: Duration = Duration::from_secs(1);
@@ -75,7 +75,7 @@ async fn run(placement: Arc<Placement>, options: PlacementOptions) {
         }
         placement
             .ctx
-            .lull_of_scan(if placement.ctx.state().moves.is_empty() { RUN_EVERY } else { BUSY_RUN_EVERY })
+            .scan_sleep(if placement.ctx.state().moves.is_empty() { RUN_EVERY } else { BUSY_RUN_EVERY })
             .await;
     }
 }
@@ -98,7 +98,7 @@ impl Controller {
         if !actions.is_empty() {
             placement
                 .metadata
-                .propose_to_root(RootCommand::Plan(Actions { actions: actions.clone() }), NODE_CALL_LIMIT)
+                .propose(RootCommand::Plan(Actions { actions: actions.clone() }), PEER_TIMEOUT)
                 .await?;
             actions.iter().for_each(log);
             // The next run must see these moves.

@@ -12,11 +12,11 @@ use stoa_raft::root::RootCommand;
 
 use super::Placement;
 use crate::context::tasks::lock;
-use crate::context::{HELD_CALLS, NODE_CALL_LIMIT};
+use crate::context::{BLOCKING_CHANNEL, PEER_TIMEOUT};
 
 /// Before the first request, so that a process that is restarting on the registered directory comes first.
 const GRACE: Duration = Duration::from_secs(5);
-const ASK_EVERY: Duration = Duration::from_secs(2);
+const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Ends once this data directory is registered.
 pub(crate) async fn request_rebuild(placement: Arc<Placement>) {
@@ -32,8 +32,8 @@ pub(crate) async fn request_rebuild(placement: Arc<Placement>) {
         }
         if state.has_other_data(&placement.ctx.info) && placement.table.is_empty() {
             let body = encode_request(&Caller::default(), &placement.ctx.current_info());
-            for to in placement.table.root_nodes().into_iter().filter(|to| *to != placement.ctx.info.id) {
-                match placement.ctx.env.peers.call(to, HELD_CALLS, Kind::Rebuild, &body, NODE_CALL_LIMIT * 2).await {
+            for to in placement.table.metadata_nodes().into_iter().filter(|to| *to != placement.ctx.info.id) {
+                match placement.ctx.env.peers.call(to, BLOCKING_CHANNEL, Kind::Rebuild, &body, PEER_TIMEOUT * 2).await {
                     Ok(_) => break,
                     // A duplicate must not take over when the real node restarts.
                     Err(CallError::Refused(why)) if why.code == ErrorCode::WrongIdentity => {
@@ -52,28 +52,28 @@ pub(crate) async fn request_rebuild(placement: Arc<Placement>) {
             }
         }
         drop(state);
-        stoa_env::sleep(ASK_EVERY).await;
+        stoa_env::sleep(REQUEST_INTERVAL).await;
     }
 }
 
 impl Placement {
     /// Gives up the registered data directory of a node, if every partition has a healthy quorum without it.
-    pub(crate) async fn grant_rebuild(&self, asker: &NodeInfo) -> Result<(), ErrorBody> {
+    pub(crate) async fn handle_rebuild_request(&self, requester: &NodeInfo) -> Result<(), ErrorBody> {
         self.metadata.catch_up_as_leader().await?;
         let (state, reports) = self.health.survey(None).await?;
         let survey = Survey::new(&state, &reports);
         let health = survey.assess();
-        let Some(known) = health.node(asker.id).filter(|_| state.has_other_data(asker)) else { return Ok(()) };
+        let Some(known) = health.node(requester.id).filter(|_| state.has_other_data(requester)) else { return Ok(()) };
         // Twice, because a busy node can miss one survey.
-        if survey.report(asker.id).is_some()
-            || Survey::new(&state, &self.health.survey(None).await?.1).report(asker.id).is_some()
+        if survey.report(requester.id).is_some()
+            || Survey::new(&state, &self.health.survey(None).await?.1).report(requester.id).is_some()
         {
-            let message = format!("node {} is already running at {}", asker.id, known.info.addr);
+            let message = format!("node {} is already running at {}", requester.id, known.info.addr);
             return Err(ErrorBody::new(ErrorCode::WrongIdentity, message));
         }
-        let obstacle = if known.info.zone != asker.zone {
-            Some(format!("node {} is registered in zone {}", asker.id, known.info.zone))
-        } else if survey.placement.was_removed(asker) || state.root_gone.contains(&ReplicaId(asker.incarnation)) {
+        let obstacle = if known.info.zone != requester.zone {
+            Some(format!("node {} is registered in zone {}", requester.id, known.info.zone))
+        } else if survey.placement.was_removed(requester) || state.root_gone.contains(&ReplicaId(requester.incarnation)) {
             Some("its data directory was replaced by another one: empty it first".into())
         } else if survey.placement.paused {
             Some("placement is paused".into())
@@ -83,10 +83,10 @@ impl Placement {
         if let Some(why) = obstacle {
             return Err(ErrorBody::new(ErrorCode::Conflict, why));
         }
-        let request = ReplaceNode { node: asker.id, incarnation: known.info.incarnation };
-        self.metadata.propose_to_root(RootCommand::ReplaceNode(request), NODE_CALL_LIMIT).await?;
+        let request = ReplaceNode { node: requester.id, incarnation: known.info.incarnation };
+        self.metadata.propose(RootCommand::ReplaceNode(request), PEER_TIMEOUT).await?;
         tracing::warn!(
-            rebuilt = asker.id.0,
+            rebuilt = requester.id.0,
             "a node has returned with an empty data directory; rebuilding its replicas"
         );
         Ok(())

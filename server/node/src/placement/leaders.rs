@@ -17,20 +17,20 @@ use stoa_raft::Replica;
 use stoa_raft::root::RootState;
 
 use super::Placement;
-use crate::context::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT};
+use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL, PEER_TIMEOUT};
 
 /// Between two looks at the device and the leaders.
-const LOOK_PAUSE: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Partitions that are asked of a node at a time; a third of a thousand take some seconds.
-const CLAIMS_MAX: usize = 32;
+const REQUESTED_TRANSFERS_MAX: usize = 32;
 /// Between two attempts of a node that is not well: an election may come of one, and needs its time.
-const HAND_OVER_PAUSE: Duration = Duration::from_secs(3);
+const TRANSFER_RETRY: Duration = Duration::from_secs(3);
 /// Groups that are handed over at once: each is awake for a second afterwards.
-const HAND_OVERS_MAX: usize = 128;
+const CONCURRENT_TRANSFERS_MAX: usize = 128;
 
 /// The node that should lead each partition: that of its first replica, unless another has two fewer to lead.
 /// Draining and lost nodes lead nothing that another can.
-fn homes(state: &RootState) -> BTreeMap<PartitionId, NodeId> {
+fn preferred_leaders(state: &RootState) -> BTreeMap<PartitionId, NodeId> {
     let (partitions, placement) =
         (state.map.partitions_in_use().filter(|of| !of.replicas.is_empty()), state.placement());
     let candidates = |partition: &PartitionInfo| {
@@ -39,49 +39,49 @@ fn homes(state: &RootState) -> BTreeMap<PartitionId, NodeId> {
         if active.is_empty() { others } else { active }
     };
     let nodes: Vec<Vec<NodeId>> = partitions.clone().map(candidates).collect();
-    partitions.map(|of| of.id).zip(even_out(&nodes)).collect()
+    partitions.map(|of| of.id).zip(balance(&nodes)).collect()
 }
 
 /// One node of each list. It ends, since each move lowers the sum of the squares of what nodes lead.
-fn even_out(choices: &[Vec<NodeId>]) -> Vec<NodeId> {
-    let mut homes: Vec<NodeId> = choices.iter().map(|nodes| nodes[0]).collect();
+fn balance(choices: &[Vec<NodeId>]) -> Vec<NodeId> {
+    let mut preferred_leaders: Vec<NodeId> = choices.iter().map(|nodes| nodes[0]).collect();
     let mut led: BTreeMap<NodeId, usize> = choices.iter().flatten().map(|node| (*node, 0)).collect();
-    homes.iter().for_each(|home| *led.entry(*home).or_default() += 1);
+    preferred_leaders.iter().for_each(|preferred| *led.entry(*preferred).or_default() += 1);
     let mut has_moved = true;
     while std::mem::take(&mut has_moved) {
-        for (home, nodes) in homes.iter_mut().zip(choices) {
-            if let Some(&idlest) = nodes.iter().min_by_key(|node| led[node]).filter(|node| led[node] + 1 < led[home]) {
-                *led.entry(*home).or_default() -= 1;
+        for (preferred, nodes) in preferred_leaders.iter_mut().zip(choices) {
+            if let Some(&idlest) = nodes.iter().min_by_key(|node| led[node]).filter(|node| led[node] + 1 < led[preferred]) {
+                *led.entry(*preferred).or_default() -= 1;
                 *led.entry(idlest).or_default() += 1;
-                (*home, has_moved) = (idlest, true);
+                (*preferred, has_moved) = (idlest, true);
             }
         }
     }
-    homes
+    preferred_leaders
 }
 
 /// What the loop remembers between two looks.
 #[derive(Default)]
-struct Looks {
+struct LoopState {
     /// The partitions that are at home here, by this map.
-    at_home: (MapVersion, Vec<PartitionId>),
+    preferred_here: (MapVersion, Vec<PartitionId>),
     /// Of those that another node leads: which, and since when.
     followed: BTreeMap<PartitionId, (NodeId, BootTime)>,
 }
 
-impl Looks {
+impl LoopState {
     /// What to ask of whom.
-    fn claims(&mut self, placement: &Placement) -> BTreeMap<NodeId, Vec<PartitionId>> {
+    fn transfer_requests(&mut self, placement: &Placement) -> BTreeMap<NodeId, Vec<PartitionId>> {
         let (state, now) = (placement.ctx.state(), placement.ctx.now());
-        if self.at_home.0 != state.map.version {
-            let here = homes(&state).into_iter().filter(|(_, home)| *home == placement.ctx.info.id);
-            self.at_home = (state.map.version, here.map(|(partition, _)| partition).collect());
+        if self.preferred_here.0 != state.map.version {
+            let here = preferred_leaders(&state).into_iter().filter(|(_, preferred)| *preferred == placement.ctx.info.id);
+            self.preferred_here = (state.map.version, here.map(|(partition, _)| partition).collect());
         }
-        let (before, mut claims) = (std::mem::take(&mut self.followed), BTreeMap::<_, Vec<_>>::new());
+        let (before, mut transfer_requests) = (std::mem::take(&mut self.followed), BTreeMap::<_, Vec<_>>::new());
         let is_settled = |partition: &&PartitionId| {
             state.move_of(**partition).is_none() && state.repartition_from(**partition).is_none()
         };
-        for &partition in self.at_home.1.iter().filter(is_settled) {
+        for &partition in self.preferred_here.1.iter().filter(is_settled) {
             let serves =
                 placement.table.hosted(partition).filter(|of| of.replica.is_caught_up() && !of.replica.is_out());
             let Some(leader) = serves.and_then(|of| of.replica.leader()).filter(|at| *at != placement.ctx.info.id)
@@ -90,71 +90,71 @@ impl Looks {
             };
             let since = before.get(&partition).filter(|(was, _)| *was == leader).map_or(now, |(_, since)| *since);
             if placement.ctx.options.lead_after.is_some_and(|steady| now.since(since) >= steady)
-                && claims.entry(leader).or_default().len() < CLAIMS_MAX
+                && transfer_requests.entry(leader).or_default().len() < REQUESTED_TRANSFERS_MAX
             {
-                claims.entry(leader).or_default().push(partition);
+                transfer_requests.entry(leader).or_default().push(partition);
             } else {
                 self.followed.insert(partition, (leader, since));
             }
         }
-        claims
+        transfer_requests
     }
 }
 
 /// Asks for what is at home here, or hands over all while the device is in trouble.
-pub(crate) async fn place(placement: Arc<Placement>) {
-    let (mut looks, mut attempts) = (Looks::default(), 0);
+pub(crate) async fn balance_leaders(placement: Arc<Placement>) {
+    let (mut loop_state, mut attempts) = (LoopState::default(), 0);
     loop {
         if let Some(trouble) = placement.table.disk_fault() {
             if attempts == 0 {
                 tracing::warn!("{trouble}: moving all leaders off this node");
             }
-            looks.followed.clear();
-            placement.hand_over_once(attempts, &mut BTreeSet::new()).await;
+            loop_state.followed.clear();
+            placement.transfer_once(attempts, &mut BTreeSet::new()).await;
             attempts += 1;
-            stoa_env::sleep(HAND_OVER_PAUSE).await;
+            stoa_env::sleep(TRANSFER_RETRY).await;
             continue;
         }
         attempts = 0;
-        for (leader, partitions) in looks.claims(&placement) {
+        for (leader, partitions) in loop_state.transfer_requests(&placement) {
             let is_leaving = placement.is_leaving.lock().await;
             if *is_leaving {
                 return;
             }
             let body = encode_request(&Caller::default(), &ClaimRequest { partitions });
             if let Err(error) =
-                placement.ctx.env.peers.call(leader, HELD_CALLS, Kind::Claim, &body, NODE_CALL_LIMIT).await
+                placement.ctx.env.peers.call(leader, BLOCKING_CHANNEL, Kind::Claim, &body, PEER_TIMEOUT).await
             {
                 tracing::debug!(leader = leader.0, %error, "leadership transfer request failed");
             }
         }
-        placement.ctx.lull(LOOK_PAUSE).await;
+        placement.ctx.idle_sleep(CHECK_INTERVAL).await;
     }
 }
 
 impl Placement {
     /// Hands partitions to the node that asks for them, as far as this one leads them.
-    pub(crate) async fn grant_claim(&self, to: NodeId, request: &ClaimRequest) {
+    pub(crate) async fn handle_transfer_request(&self, to: NodeId, request: &ClaimRequest) {
         let grant = async |partition: PartitionId| {
             let replica = &self.table.hosted(partition)?.replica;
             let (voter, _) = replica.voters().into_iter().find(|(_, node)| *node == to)?;
             Some(replica.hand_over(voter).await)
         };
-        join_all(request.partitions.iter().take(CLAIMS_MAX).copied().map(grant)).await;
+        join_all(request.partitions.iter().take(REQUESTED_TRANSFERS_MAX).copied().map(grant)).await;
     }
 
     /// Hands over what this node leads before it ends, within the limit, so that nobody has to wait for an election. It gives up when
     /// nobody takes anything twice in a row.
-    pub(crate) async fn hand_over_all(&self, limit: Duration) {
+    pub(crate) async fn transfer_all_leadership(&self, limit: Duration) {
         self.health.note_stopping();
         let attempts = async {
             *self.is_leaving.lock().await = true;
-            let (mut begun, mut in_vain) = (BTreeSet::new(), 0);
-            while !self.led().is_empty() && in_vain < 2 {
+            let (mut begun, mut failed_rounds) = (BTreeSet::new(), 0);
+            while !self.led().is_empty() && failed_rounds < 2 {
                 let before = begun.len();
-                self.hand_over_once(0, &mut begun).await;
-                in_vain = if begun.len() > before { 0 } else { in_vain + 1 };
-                stoa_env::sleep(LOOP_PAUSE).await;
+                self.transfer_once(0, &mut begun).await;
+                failed_rounds = if begun.len() > before { 0 } else { failed_rounds + 1 };
+                stoa_env::sleep(LOOP_INTERVAL).await;
             }
         };
         let _the_rest_is_elected = stoa_env::timeout(limit, attempts).await;
@@ -162,19 +162,19 @@ impl Placement {
 
     fn led(&self) -> Vec<Arc<Replica>> {
         let hosted = self.table.all_hosted().into_iter().map(|hosted| hosted.replica.clone());
-        hosted.chain(self.table.root_replica()).filter(|replica| replica.leads()).collect()
+        hosted.chain(self.table.metadata_replica()).filter(|replica| replica.leads()).collect()
     }
 
     /// Each attempt begins with another voter: one of them may be in no state to lead. A group that was `begun` in its term is left alone: a second
     /// voter would campaign against the first.
-    async fn hand_over_once(&self, attempt: usize, begun: &mut BTreeSet<(PartitionId, u64)>) {
+    async fn transfer_once(&self, attempt: usize, begun: &mut BTreeSet<(PartitionId, u64)>) {
         let to_any = async |replica: Arc<Replica>| {
             let term = replica.standing().term;
-            self.table.hand_over_one(&replica, attempt).await.then_some((replica.partition(), term))
+            self.table.transfer_to_any(&replica, attempt).await.then_some((replica.partition(), term))
         };
         let mut led = self.led();
         led.retain(|replica| !begun.contains(&(replica.partition(), replica.standing().term)));
-        for some in led.chunks(HAND_OVERS_MAX) {
+        for some in led.chunks(CONCURRENT_TRANSFERS_MAX) {
             begun.extend(join_all(some.iter().cloned().map(to_any)).await.into_iter().flatten());
         }
     }
@@ -186,9 +186,9 @@ mod tests {
 
     fn led(choices: impl Fn(u64) -> [u64; 3], nodes: u64) -> Vec<usize> {
         let choices: Vec<Vec<NodeId>> = (0..60).map(|partition| choices(partition).map(NodeId).to_vec()).collect();
-        let homes = even_out(&choices);
-        assert!(homes.iter().zip(&choices).all(|(home, nodes)| nodes.contains(home)));
-        (0..nodes).map(|node| homes.iter().filter(|home| home.0 == node).count()).collect()
+        let preferred_leaders = balance(&choices);
+        assert!(preferred_leaders.iter().zip(&choices).all(|(preferred, nodes)| nodes.contains(preferred)));
+        (0..nodes).map(|node| preferred_leaders.iter().filter(|preferred| preferred.0 == node).count()).collect()
     }
 
     #[test]
@@ -200,6 +200,6 @@ mod tests {
     #[test]
     fn a_map_that_is_even_keeps_its_first_replicas() {
         let choices: Vec<Vec<NodeId>> = (0..64).map(|n| (n..n + 3).map(|at| NodeId(at % 3)).collect()).collect();
-        assert!(even_out(&choices).iter().zip(&choices).all(|(home, nodes)| *home == nodes[0]));
+        assert!(balance(&choices).iter().zip(&choices).all(|(preferred, nodes)| *preferred == nodes[0]));
     }
 }

@@ -11,7 +11,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 use stoa_raft::root::{RootCommand, RootState};
 
 use super::Placement;
-use crate::context::NODE_CALL_LIMIT;
+use crate::context::PEER_TIMEOUT;
 use crate::metadata::propose::Attempt;
 
 impl Placement {
@@ -66,7 +66,7 @@ impl Placement {
         {
             for node in old {
                 let join = Join { node, version_min: state.cluster_version, version_max: PLACEMENT_VERSION };
-                self.metadata.propose_to_root(RootCommand::Join(join), NODE_CALL_LIMIT).await?;
+                self.metadata.propose(RootCommand::Join(join), PEER_TIMEOUT).await?;
             }
         }
         self.metadata.catch_up_as_leader().await

@@ -11,7 +11,7 @@ pub(crate) mod scaling;
 
 use std::sync::{Arc, Mutex};
 
-use self::leaders::place;
+use self::leaders::balance_leaders;
 use self::moves::drive_moves;
 use self::rebuild::rebuild;
 use self::repartition::drive;
@@ -73,14 +73,14 @@ impl Placement {
 
     /// Starts the background loops.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_vital("place leaders", place(self.clone()));
+        self.ctx.spawn_vital("balance leaders", balance_leaders(self.clone()));
         self.ctx.spawn_vital("drive moves", drive_moves(self.clone()));
         self.ctx.spawn_vital("split and merge", drive(self.clone()));
         if let Some(settings) = self.ctx.options.repartition.fit {
             self.ctx.spawn_vital("fit partitions", fit(self.clone(), settings));
         }
         if let Some(after) = self.ctx.options.rebuild_after {
-            self.ctx.spawn_vital("build replicas anew", rebuild(self.clone(), after));
+            self.ctx.spawn_vital("rebuild replicas", rebuild(self.clone(), after));
         }
     }
 }

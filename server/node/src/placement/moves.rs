@@ -11,8 +11,8 @@ use stoa_raft::Replica;
 use stoa_raft::root::{RootCommand, RootMachine, RootState};
 
 use super::Placement;
-use crate::context::NODE_CALL_LIMIT;
-use crate::context::tasks::each;
+use crate::context::PEER_TIMEOUT;
+use crate::context::tasks::join_each;
 use crate::metadata::propose::Attempt;
 
 /// Drives the moves of all groups that this node leads.
@@ -29,11 +29,11 @@ pub(crate) async fn drive_moves(placement: Arc<Placement>) {
                 driven.spawn(async move { remove_learner(&hosted.replica, learner).await });
             }
         }
-        if let Some(root) = placement.table.root_replica().filter(|root| root.leads()) {
-            driven.spawn(async move { tidy_root(&root).await });
+        if let Some(replica) = placement.table.metadata_replica().filter(|replica| replica.leads()) {
+            driven.spawn(async move { remove_metadata_learners(&replica).await });
         }
-        let pause = placement.ctx.lull_of_scan(placement.table.long_pause());
-        each(driven, |()| {}).await;
+        let pause = placement.ctx.scan_sleep(placement.table.scan_interval());
+        join_each(driven, |()| {}).await;
         pause.await;
     }
 }
@@ -46,29 +46,29 @@ fn unknown_learners(replica: &Replica, state: &RootState) -> Vec<ReplicaId> {
 }
 
 async fn remove_learner(replica: &Replica, learner: ReplicaId) {
-    if let Err(error) = replica.remove_learner(learner, NODE_CALL_LIMIT).await {
+    if let Err(error) = replica.remove_learner(learner, PEER_TIMEOUT).await {
         tracing::debug!(partition = replica.partition().0, learner = learner.0, %error, "cannot remove a learner");
     }
 }
 
 /// The same for the root group. Its replicas' numbers are not issued in order, so what counts is the state that its
 /// leader has after a quorum has confirmed it.
-async fn tidy_root(root: &Replica) {
-    if root.members().learners.is_empty() {
+async fn remove_metadata_learners(replica: &Replica) {
+    if replica.members().learners.is_empty() {
         return;
     }
-    let tidied: Result<(), ErrorBody> = async {
-        let index = root.barrier(NODE_CALL_LIMIT).await?;
-        root.wait_applied(index, NODE_CALL_LIMIT).await?;
+    let removed: Result<(), ErrorBody> = async {
+        let index = replica.barrier(PEER_TIMEOUT).await?;
+        replica.wait_applied(index, PEER_TIMEOUT).await?;
         let coming =
-            root.ask_machine(|machine: &RootMachine| machine.state().move_of(ROOT_PARTITION).map(|m| m.to.id)).await?;
-        for (learner, _) in root.members().learners.into_iter().filter(|(id, _)| Some(*id) != coming) {
-            root.remove_learner(learner, NODE_CALL_LIMIT).await?;
+            replica.ask_machine(|machine: &RootMachine| machine.state().move_of(ROOT_PARTITION).map(|m| m.to.id)).await?;
+        for (learner, _) in replica.members().learners.into_iter().filter(|(id, _)| Some(*id) != coming) {
+            replica.remove_learner(learner, PEER_TIMEOUT).await?;
         }
         Ok(())
     }
     .await;
-    if let Err(error) = tidied {
+    if let Err(error) = removed {
         tracing::debug!(%error, "cannot remove learners from the metadata group");
     }
 }
@@ -78,22 +78,22 @@ impl Placement {
     async fn drive(self: Arc<Self>, moved: MoveInfo) {
         let partition = moved.partition;
         let step = match partition {
-            ROOT_PARTITION => match self.table.root_replica() {
+            ROOT_PARTITION => match self.table.metadata_replica() {
                 // A metadata leader that is voted out could not record the end of its own move.
-                Some(root) if root.id() == moved.from.id && self.table.hand_over_one(&root, 0).await => return,
-                Some(root) => root.drive_move(&moved, NODE_CALL_LIMIT).await,
+                Some(root) if root.id() == moved.from.id && self.table.transfer_to_any(&root, 0).await => return,
+                Some(root) => root.drive_move(&moved, PEER_TIMEOUT).await,
                 None => return,
             },
             _ => match self.table.hosted(partition) {
-                Some(hosted) => hosted.replica.drive_move(&moved, NODE_CALL_LIMIT).await,
+                Some(hosted) => hosted.replica.drive_move(&moved, PEER_TIMEOUT).await,
                 None => return,
             },
         };
-        let told = match step {
+        let reported = match step {
             Ok(Some(step)) => self.report_move(&MoveReport { partition, replica: moved.to.id, step }).await,
             other => other.map(drop),
         };
-        if let Err(error) = told {
+        if let Err(error) = reported {
             tracing::debug!(partition = partition.0, %error, "cannot advance a replica move");
         }
     }
@@ -101,12 +101,12 @@ impl Placement {
     /// Tells the root group what is done.
     async fn report_move(&self, report: &MoveReport) -> Result<(), ErrorBody> {
         let body = encode_request(&Caller::default(), report);
-        self.metadata.ask_root(Kind::Move, &body, &RootCommand::ReportMove(*report)).await
+        self.metadata.submit(Kind::Move, &body, &RootCommand::ReportMove(*report)).await
     }
 
     /// Takes a report, if this node leads the root group.
-    pub(crate) async fn take_report(&self, report: &MoveReport) -> Result<Bytes, ErrorBody> {
-        self.metadata.propose_to_root(RootCommand::ReportMove(*report), NODE_CALL_LIMIT).await
+    pub(crate) async fn handle_move_report(&self, report: &MoveReport) -> Result<Bytes, ErrorBody> {
+        self.metadata.propose(RootCommand::ReportMove(*report), PEER_TIMEOUT).await
     }
 
     /// Changes where replicas lie, if this node leads the root group.

@@ -17,10 +17,10 @@ use stoa_raft::root::{RootCommand, RootState};
 use super::Placement;
 
 /// Between two looks, each of which has one partition asked at the most.
-const LOOK_PAUSE: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Between two replicas of one partition that are built anew here: what fails again so soon has a cause that stays, such as the device.
-const AGAIN_AFTER: Duration = Duration::from_secs(1_800);
+const RETRY_AFTER: Duration = Duration::from_secs(1_800);
 
 type Lost = (PartitionId, ReplicaId);
 
@@ -29,11 +29,11 @@ pub(crate) async fn rebuild(placement: Arc<Placement>, after: Duration) {
     let mut since: BTreeMap<Lost, BootTime> = BTreeMap::new();
     let mut begun: BTreeMap<PartitionId, BootTime> = BTreeMap::new();
     loop {
-        placement.ctx.lull_of_scan(LOOK_PAUSE).await;
+        placement.ctx.scan_sleep(CHECK_INTERVAL).await;
         let (state, now) = (placement.ctx.state(), placement.ctx.now());
         let lost = placement.lost_replicas(&state);
         since.retain(|which, _| lost.iter().any(|(_, lost)| lost == which));
-        begun.retain(|_, at| now.since(*at) < AGAIN_AFTER);
+        begun.retain(|_, at| now.since(*at) < RETRY_AFTER);
         let mut due = lost.into_iter().filter(|(_, which)| {
             now.since(*since.entry(*which).or_insert(now)) >= after && !begun.contains_key(&which.0)
         });
@@ -64,20 +64,20 @@ impl Placement {
     fn is_lost(&self, partition: PartitionId, replica: ReplicaId) -> bool {
         match self.table.hosted(partition) {
             Some(hosted) => hosted.replica.id() == replica && hosted.replica.trouble().is_some(),
-            None => self.table.failure(partition).is_some_and(|failure| failure.is_for_good(replica)),
+            None => self.table.failure(partition).is_some_and(|failure| failure.is_permanent(replica)),
         }
     }
 
     /// Has a replica here replaced by a new one in its place, if its group can do without it; whether that has begun.
     async fn replace_here(&self, state: &RootState, partition: &PartitionInfo, replica: ReplicaId) -> bool {
         let id = partition.id;
-        if !self.replicas.ask_to_spare(state, partition, replica).await {
+        if !self.replicas.is_removable_voter(state, partition, replica).await {
             tracing::debug!(partition = id.0, replica = replica.0, "a failed replica cannot be safely discarded yet");
             return false;
         }
-        let asked = ReplaceReplica { partition: id, replica, to: self.ctx.info.id };
-        let body = encode_request(&Caller::default(), &PlacementRequest::Replica(asked));
-        match self.metadata.ask_root(Kind::Placement, &body, &RootCommand::ReplaceReplica(asked)).await {
+        let request = ReplaceReplica { partition: id, replica, to: self.ctx.info.id };
+        let body = encode_request(&Caller::default(), &PlacementRequest::Replica(request));
+        match self.metadata.submit(Kind::Placement, &body, &RootCommand::ReplaceReplica(request)).await {
             Ok(()) => {
                 tracing::warn!(partition = id.0, replica = replica.0, "rebuilding a failed replica");
                 true

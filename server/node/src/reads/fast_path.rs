@@ -9,30 +9,30 @@ use stoa_protocol::read::ReadBody;
 use stoa_protocol::row_block::Form;
 
 use super::Reads;
-use super::multi_partition::{Shelves, declined};
+use super::multi_partition::{ReadCache, declined};
 
 impl Reads {
     /// `None`, and nothing is counted or charged, unless every section can be answered or refused now, or all are mixed.
-    pub(crate) fn read_at_once(
+    pub(crate) fn try_read_fast(
         &self,
-        shelves: &mut Shelves<'_, '_>,
+        cache: &mut ReadCache<'_, '_>,
         from: &PeerIdentity,
         read: &ReadBody<'_>,
         form: Form,
         waited: Duration,
     ) -> Option<Result<FramedBody, ErrorBody>> {
         let request = &read.request;
-        let ready = if request.is_mixed() { None } else { Some(self.all_settled(shelves.table, request)?) };
+        let ready = if request.is_mixed() { None } else { Some(self.prepare_all(cache.table, request)?) };
         // A revocation applies from the next read on, even within a stay.
-        let newer = (self.ctx.map_version() != shelves.state.map.version).then(|| self.ctx.state());
-        let state = newer.as_deref().unwrap_or(shelves.state);
+        let newer = (self.ctx.map_version() != cache.state.map.version).then(|| self.ctx.state());
+        let state = newer.as_deref().unwrap_or(cache.state);
         Some(self.access.gate.admit(from, read, state).map(|admitted| {
             let counters = admitted.row_counters(&self.ctx.coverage, request, &state.catalog);
-            let answer = match ready {
+            let response = match ready {
                 Some(ready) => Some(self.read_all(request, counters, ready, form)),
-                None => self.read_mixed(shelves, request, counters, form),
+                None => self.read_multi_partition(cache, request, counters, form),
             };
-            let Some((answer, answered)) = answer else {
+            let Some((response, answered)) = response else {
                 self.ctx.metrics.declined.inc();
                 admitted.refund(read);
                 return declined(request, form);
@@ -41,8 +41,8 @@ impl Reads {
             let now = self.ctx.now();
             self.ctx.background().note_read(now, waited);
             admitted.count(&self.ctx.metrics, request, answered, now.plus(waited));
-            admitted.answered(answer.len());
-            answer
+            admitted.answered(response.len());
+            response
         }))
     }
 }

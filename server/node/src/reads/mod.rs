@@ -15,11 +15,11 @@ pub(crate) mod unwritten;
 
 use std::sync::Arc;
 
-use self::read_index::Rounds;
-use self::refresh::keep_fresh;
-use self::stopped_mirrors::Stopped;
+use self::read_index::ReadIndexBatcher;
+use self::refresh::refresh_staleness;
+use self::stopped_mirrors::StoppedMirrors;
 use self::streams::ChangeStreams;
-use self::unwritten::Unwritten;
+use self::unwritten::EmptyPartition;
 use crate::access::Access;
 use crate::context::NodeContext;
 use crate::replicas::Replicas;
@@ -34,9 +34,9 @@ pub(crate) struct Reads {
     pub(crate) clock: Arc<ClusterTime>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) streams: Arc<ChangeStreams>,
-    rounds: Rounds,
-    unwritten: Unwritten,
-    pub(crate) stopped_mirrors: Stopped,
+    rounds: ReadIndexBatcher,
+    unwritten: EmptyPartition,
+    pub(crate) stopped_mirrors: StoppedMirrors,
 }
 
 impl Reads {
@@ -49,14 +49,14 @@ impl Reads {
             clock: replicas.clock.clone(),
             replicas: replicas.clone(),
             streams: streams.clone(),
-            rounds: Rounds::new(&ctx.env.context.bounds),
-            unwritten: Unwritten::new(ctx.options.versions.1, ctx.env.context.clock.clone()),
-            stopped_mirrors: Stopped::default(),
+            rounds: ReadIndexBatcher::new(&ctx.env.context.bounds),
+            unwritten: EmptyPartition::new(ctx.options.versions.1, ctx.env.context.clock.clone()),
+            stopped_mirrors: StoppedMirrors::default(),
         })
     }
 
     /// Starts the background loop.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_vital("keep fresh", keep_fresh(self.clone()));
+        self.ctx.spawn_vital("refresh staleness", refresh_staleness(self.clone()));
     }
 }

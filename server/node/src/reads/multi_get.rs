@@ -33,18 +33,18 @@ use crate::replicas::serving::Table;
 
 /// What a local read allows.
 #[derive(Clone, Copy)]
-pub(crate) struct Bound {
+pub(crate) struct StalenessBound {
     pub max_staleness: Option<Duration>,
     pub on_stale: OnStale,
     /// When the request came: staleness is counted from here, so that time spent on the read itself is none.
-    pub came: BootTime,
+    pub received: BootTime,
 }
 
-impl Bound {
+impl StalenessBound {
     /// Whether a replica may be behind further than allowed that has everything up to `reached`.
-    pub fn is_broken(&self, reached: Option<BootTime>) -> bool {
+    pub fn exceeds_bound(&self, reached: Option<BootTime>) -> bool {
         match (self.max_staleness, reached) {
-            (Some(max), Some(reached)) => self.came.since(reached) > max,
+            (Some(max), Some(reached)) => self.received.since(reached) > max,
             (Some(_), None) => true,
             (None, _) => false,
         }
@@ -52,7 +52,7 @@ impl Bound {
 }
 
 /// The sections of a read that need not wait.
-pub(crate) struct Settled<'a> {
+pub(crate) struct ReadyBatch<'a> {
     ready: Vec<Ready<'a>>,
     failed: Vec<(usize, ErrorBody)>,
 }
@@ -65,7 +65,7 @@ pub(crate) struct Ready<'a> {
     /// How old its rows may be; `None` if the replica does not know.
     pub age: Option<Duration>,
     /// Whether that is older than the read allows.
-    pub is_broken: bool,
+    pub exceeds_bound: bool,
     /// Whether the replica lags or has no quorum.
     pub is_behind: bool,
     /// The partition's time, by which its rows expire.
@@ -77,12 +77,12 @@ pub(crate) struct Ready<'a> {
 impl Ready<'_> {
     /// The value of [`SectionHead::stale`].
     pub fn is_stale(&self, level: ReadLevel) -> bool {
-        self.is_broken || (self.is_behind && level == ReadLevel::REPORT_LAG)
+        self.exceeds_bound || (self.is_behind && level == ReadLevel::REPORT_LAG)
     }
 }
 
 /// The answer to a request as it comes about.
-pub(crate) struct Answering<'a> {
+pub(crate) struct ResponseBuilder<'a> {
     pub request: &'a ReadRequest,
     /// By projection.
     counters: &'a [Arc<RowCounters>],
@@ -90,7 +90,7 @@ pub(crate) struct Answering<'a> {
     pub results: Vec<Option<SectionResult>>,
 }
 
-impl<'a> Answering<'a> {
+impl<'a> ResponseBuilder<'a> {
     fn new(request: &'a ReadRequest, counters: &'a [Arc<RowCounters>]) -> Self {
         let results = request.sections.iter().map(|_| None).collect();
         Self { request, counters, writer: AnswerWriter::new(request.sections.len()), results }
@@ -167,38 +167,38 @@ impl Reads {
         counters: &[Arc<RowCounters>],
         limit: Duration,
     ) -> (FramedBody, Answered) {
-        let came = self.ctx.env.context.clock.boot();
-        let end = came.plus(limit / 4 * 3);
-        let mut answering = Answering::new(request, counters);
+        let received = self.ctx.env.context.clock.boot();
+        let end = received.plus(limit / 4 * 3);
+        let mut builder = ResponseBuilder::new(request, counters);
         match request.level {
             ReadLevel::Local { max_staleness, on_stale } => {
-                self.read_local(&mut answering, Bound { max_staleness, on_stale, came }, end).await;
+                self.read_local(&mut builder, StalenessBound { max_staleness, on_stale, received }, end).await;
             }
-            ReadLevel::Linearizable { by } => self.read_strong(&mut answering, by, end).await,
+            ReadLevel::Linearizable { by } => self.read_strong(&mut builder, by, end).await,
         }
-        answering.finish(Form::Full, |error| error.map_version = self.ctx.map_version())
+        builder.finish(Form::Full, |error| error.map_version = self.ctx.map_version())
     }
 
     /// All sections, unless one would have to wait. That a replica does not serve is said at once, too: the node is busiest while its replicas
     /// catch up, and the reader needs its time to ask another.
-    pub(crate) fn all_settled<'t>(&self, table: &'t Table, request: &ReadRequest) -> Option<Settled<'t>> {
+    pub(crate) fn prepare_all<'t>(&self, table: &'t Table, request: &ReadRequest) -> Option<ReadyBatch<'t>> {
         let ReadLevel::Local { max_staleness, on_stale } = request.level else { return None };
-        let bound = Bound { max_staleness, on_stale, came: self.ctx.now() };
-        let mut all = Settled { ready: Vec::with_capacity(request.sections.len()), failed: Vec::new() };
+        let bound = StalenessBound { max_staleness, on_stale, received: self.ctx.now() };
+        let mut all = ReadyBatch { ready: Vec::with_capacity(request.sections.len()), failed: Vec::new() };
         for (at, section) in request.sections.iter().enumerate() {
             let ready = match table.get(section.partition) {
                 Some(served) => {
-                    self.look_by(&served.hosted, Cow::Borrowed(&served.reader), at, Some(bound), bound.came)
+                    self.prepare_with(&served.hosted, Cow::Borrowed(&served.reader), at, Some(bound), bound.received)
                 }
                 None => match self.serving(section) {
-                    Ok(hosted) => self.look(&hosted, at, Some(bound), bound.came),
+                    Ok(hosted) => self.prepare(&hosted, at, Some(bound), bound.received),
                     Err(error) => {
                         all.failed.push((at, error));
                         continue;
                     }
                 },
             };
-            if ready.is_broken || section.at_least > ready.reader.applied() {
+            if ready.exceeds_bound || section.at_least > ready.reader.applied() {
                 return None;
             }
             all.ready.push(ready);
@@ -206,87 +206,87 @@ impl Reads {
         Some(all)
     }
 
-    /// Answers what [`all_settled`](Self::all_settled) has given.
+    /// Answers what [`prepare_all`](Self::prepare_all) has given.
     pub(crate) fn read_all(
         &self,
         request: &ReadRequest,
         counters: &[Arc<RowCounters>],
-        all: Settled<'_>,
+        all: ReadyBatch<'_>,
         form: Form,
     ) -> (FramedBody, Answered) {
-        let mut answering = Answering::new(request, counters);
-        all.failed.into_iter().for_each(|(at, error)| answering.fail(at, error));
-        self.read_ready(&mut answering, all.ready);
-        answering.finish(form, |error| error.map_version = self.ctx.map_version())
+        let mut builder = ResponseBuilder::new(request, counters);
+        all.failed.into_iter().for_each(|(at, error)| builder.fail(at, error));
+        self.read_ready(&mut builder, all.ready);
+        builder.finish(form, |error| error.map_version = self.ctx.map_version())
     }
 
-    fn read_ready(&self, answering: &mut Answering<'_>, mut ready: Vec<Ready>) {
-        let (request, state) = (answering.request, self.ctx.state());
-        for (number, projection) in (0..).zip(&request.projections) {
+    fn read_ready(&self, builder: &mut ResponseBuilder<'_>, mut ready: Vec<Ready>) {
+        let (request, state) = (builder.request, self.ctx.state());
+        for (index, projection) in (0..).zip(&request.projections) {
             if let Err(error) = check_complete(&state, projection.group) {
-                let incomplete = ready.extract_if(.., |ready| request.sections[ready.at].projection == number);
-                incomplete.for_each(|ready| answering.fail(ready.at, error.clone()));
+                let incomplete = ready.extract_if(.., |ready| request.sections[ready.at].projection == index);
+                incomplete.for_each(|ready| builder.fail(ready.at, error.clone()));
             }
         }
         if self.reads_stopped_mirror(request) {
-            self.age_stopped_mirrors(answering, &mut ready);
+            self.age_stopped_mirrors(builder, &mut ready);
         }
         let mut sampler = KeySampler::new(self.ctx.now());
-        for section in ready.iter().map(|ready| &answering.request.sections[ready.at]) {
+        for section in ready.iter().map(|ready| &builder.request.sections[ready.at]) {
             let sampled = sampler.advance(section.keys as usize).filter_map(|_| self.table.hosted(section.partition));
             sampled.for_each(|hosted| KeySampler::record(&hosted.keys_read));
         }
-        let unknown = answering.read(ready);
+        let unknown = builder.read(ready);
         if !unknown.is_empty() {
-            self.read_unwritten(answering, unknown);
+            self.read_unwritten(builder, unknown);
         }
     }
 
-    async fn read_local(self: &Arc<Self>, answering: &mut Answering<'_>, bound: Bound, end: BootTime) {
-        let sections = &answering.request.sections;
+    async fn read_local(self: &Arc<Self>, builder: &mut ResponseBuilder<'_>, bound: StalenessBound, end: BootTime) {
+        let sections = &builder.request.sections;
         let mut ready = Vec::with_capacity(sections.len());
-        let (mut late, mut asked) = (Vec::new(), BTreeSet::new());
+        let (mut waiting, mut partitions) = (Vec::new(), BTreeSet::new());
         for (at, section) in sections.iter().enumerate() {
             let hosted = match self.serving(section) {
                 Ok(hosted) => hosted,
                 Err(error) => {
-                    answering.fail(at, error);
+                    builder.fail(at, error);
                     continue;
                 }
             };
-            let now = self.look(&hosted, at, Some(bound), bound.came);
+            let prepared = self.prepare(&hosted, at, Some(bound), bound.received);
             // A leader that did not answer a moment ago is not waited for by those who would rather have an old answer than
             // none.
-            let better_later = now.is_broken && (bound.on_stale == OnStale::Refuse || !hosted.freshness.is_in_doubt());
-            if section.at_least > now.reader.applied() {
-                late.push(at);
-                asked.extend(bound.max_staleness.map(|_| section.partition));
-            } else if better_later {
-                late.push(at);
-                asked.insert(section.partition);
+            let should_wait = prepared.exceeds_bound && (bound.on_stale == OnStale::Refuse || !hosted.freshness.last_check_failed());
+            if section.at_least > prepared.reader.applied() {
+                waiting.push(at);
+                partitions.extend(bound.max_staleness.map(|_| section.partition));
+            } else if should_wait {
+                waiting.push(at);
+                partitions.insert(section.partition);
             } else {
-                ready.push(now);
+                ready.push(prepared);
             }
         }
-        self.read_ready(answering, ready);
-        if late.is_empty() {
+        self.read_ready(builder, ready);
+        if waiting.is_empty() {
             return;
         }
-        let confirmed = match asked.is_empty() {
+        let confirmed = match partitions.is_empty() {
             true => Confirmed::new(),
-            false => self.confirmed(asked, ConfirmBy::ReadIndex, end).await,
+            false => self.confirmed(partitions, ConfirmBy::ReadIndex, end).await,
         };
-        let mut ready = Vec::with_capacity(late.len());
+        let mut ready = Vec::with_capacity(waiting.len());
         // One after the other is side by side: nothing is done but waiting, and they have one end.
-        for at in late {
-            let section = &answering.request.sections[at];
+        for at in waiting {
+            let section = &builder.request.sections[at];
             let index = confirmed.get(&section.partition).copied().unwrap_or_default();
             match self.wait_local(at, section, index, bound, end).await {
-                Ok(now) => ready.push(now),
-                Err(error) => answering.fail(at, error),
+                Ok(prepared) => ready.push(prepared),
+                Err(error) => builder.fail(at, error),
             }
         }
-        self.read_ready(answering, ready);
+        self.read_ready(builder, ready);
     }
 
     /// A local read that waits: for its position, and for an index that makes the replica young enough. The index may come
@@ -296,7 +296,7 @@ impl Reads {
         at: usize,
         section: &ReadSection,
         index: LogIndex,
-        bound: Bound,
+        bound: StalenessBound,
         end: BootTime,
     ) -> Result<Ready<'static>, ErrorBody> {
         let hosted = self.serving(section)?;
@@ -304,15 +304,15 @@ impl Reads {
         if hosted.view.reader().applied() < section.at_least {
             waited?;
         }
-        let now = self.look(&hosted, at, Some(bound), self.ctx.env.context.clock.boot());
-        if now.is_broken && self.ctx.state().repartition_from(section.partition).is_some_and(Repartition::has_switched)
+        let prepared = self.prepare(&hosted, at, Some(bound), self.ctx.env.context.clock.boot());
+        if prepared.exceeds_bound && self.ctx.state().repartition_from(section.partition).is_some_and(Repartition::has_switched)
         {
-            hosted.check_whole()?;
+            hosted.check_not_retired()?;
         }
-        if !now.is_broken || bound.on_stale == OnStale::Serve {
-            return Ok(now);
+        if !prepared.exceeds_bound || bound.on_stale == OnStale::Serve {
+            return Ok(prepared);
         }
-        let age = now.age.map_or_else(|| "by an unknown amount".into(), |age| format!("by up to {age:?}"));
+        let age = prepared.age.map_or_else(|| "by an unknown amount".into(), |age| format!("by up to {age:?}"));
         let allowed = bound.max_staleness.unwrap_or_default();
         let message =
             format!("the replica on node {} is behind {age}; the maximum staleness is {allowed:?}", self.ctx.info.id);
@@ -321,20 +321,20 @@ impl Reads {
 
     /// Strong reads: the leaders of all partitions are asked, each once; then what they have confirmed is waited for. Where
     /// leaders cannot confirm by a heartbeat, they do by read index: the reader has asked for nothing less.
-    async fn read_strong(self: &Arc<Self>, answering: &mut Answering<'_>, by: ConfirmBy, end: BootTime) {
+    async fn read_strong(self: &Arc<Self>, builder: &mut ResponseBuilder<'_>, by: ConfirmBy, end: BootTime) {
         let by = if by == ConfirmBy::Heartbeat { self.confirms_by() } else { by };
-        let sections = &answering.request.sections;
+        let sections = &builder.request.sections;
         let served = sections.iter().filter(|section| self.serving(section).is_ok());
-        let asked: BTreeSet<_> = served.map(|section| section.partition).collect();
-        let confirmed = self.confirmed(asked, by, end).await;
+        let partitions: BTreeSet<_> = served.map(|section| section.partition).collect();
+        let confirmed = self.confirmed(partitions, by, end).await;
         let mut ready = Vec::with_capacity(sections.len());
         for (at, section) in sections.iter().enumerate() {
             match self.wait_confirmed(at, section, &confirmed, end).await {
-                Ok(now) => ready.push(now),
-                Err(error) => answering.fail(at, error),
+                Ok(prepared) => ready.push(prepared),
+                Err(error) => builder.fail(at, error),
             }
         }
-        self.read_ready(answering, ready);
+        self.read_ready(builder, ready);
     }
 
     async fn wait_confirmed(
@@ -352,10 +352,10 @@ impl Reads {
         };
         let index = index.max(section.at_least);
         self.wait_applied(&hosted, index, end).await?;
-        hosted.check_whole()?;
-        let now = self.look(&hosted, at, None, self.ctx.env.context.clock.boot());
+        hosted.check_not_retired()?;
+        let prepared = self.prepare(&hosted, at, None, self.ctx.env.context.clock.boot());
         // Whatever was acknowledged before the request came is in it.
-        Ok(Ready { age: Some(Duration::ZERO), is_broken: false, confirmed: Some(index), ..now })
+        Ok(Ready { age: Some(Duration::ZERO), exceeds_bound: false, confirmed: Some(index), ..prepared })
     }
 
     async fn wait_applied(&self, hosted: &HostedReplica, index: LogIndex, end: BootTime) -> Result<(), ErrorBody> {
@@ -367,17 +367,17 @@ impl Reads {
     }
 
     /// What a replica can answer a section with, and how old that may be at `now`.
-    fn look(&self, hosted: &HostedReplica, at: usize, bound: Option<Bound>, now: BootTime) -> Ready<'static> {
-        self.look_by(hosted, Cow::Owned(hosted.view.reader()), at, bound, now)
+    fn prepare(&self, hosted: &HostedReplica, at: usize, bound: Option<StalenessBound>, now: BootTime) -> Ready<'static> {
+        self.prepare_with(hosted, Cow::Owned(hosted.view.reader()), at, bound, now)
     }
 
     #[inline(always)]
-    fn look_by<'r>(
+    fn prepare_with<'r>(
         &self,
         hosted: &HostedReplica,
         reader: Cow<'r, PartitionReader>,
         at: usize,
-        bound: Option<Bound>,
+        bound: Option<StalenessBound>,
         now: BootTime,
     ) -> Ready<'r> {
         hosted.freshness.note_read(now);
@@ -387,7 +387,7 @@ impl Reads {
             at,
             reader,
             age: reached.map(|reached| now.since(reached)),
-            is_broken: bound.is_some_and(|bound| bound.is_broken(reached)),
+            exceeds_bound: bound.is_some_and(|bound| bound.exceeds_bound(reached)),
             is_behind: hosted.behind.load(Ordering::Relaxed),
             time_us: self.time_of(hosted, now),
             confirmed: None,
@@ -425,7 +425,7 @@ impl Reads {
         Ok(hosted)
     }
 
-    pub(crate) async fn answer_read(
+    pub(crate) async fn handle_read(
         self: &Arc<Self>,
         from: &PeerIdentity,
         body: &[u8],
@@ -433,21 +433,21 @@ impl Reads {
     ) -> Result<FramedBody, ErrorBody> {
         let (read, state) = (ReadBody::decode(body)?, self.ctx.state());
         let _span = Span::begin(SpanKind::Internal, || "read replicas".into());
-        if let Some(answer) =
-            self.with_shelves(|shelves| self.read_at_once(shelves, from, &read, Form::Full, Duration::ZERO))
+        if let Some(response) =
+            self.with_cache(|cache| self.try_read_fast(cache, from, &read, Form::Full, Duration::ZERO))
         {
-            return answer;
+            return response;
         }
         let admitted = self.access.gate.admit(from, &read, &state)?;
         self.access.audit_read(&admitted, read.request.keys.len());
         if let ReadLevel::Linearizable { by } = read.request.level {
-            self.ctx.check_known(by)?;
+            self.ctx.check_confirm_supported(by)?;
         }
         let counters = admitted.row_counters(&self.ctx.coverage, &read.request, &state.catalog);
         self.ctx.background().note_read(self.ctx.now(), Duration::ZERO);
-        let (answer, answered) = self.read(&read.request, counters, limit).await;
+        let (response, answered) = self.read(&read.request, counters, limit).await;
         admitted.count(&self.ctx.metrics, &read.request, answered, self.ctx.now());
-        admitted.answered(answer.len());
+        admitted.answered(response.len());
         if state.catalog.has_hidden() && matches!(read.request.level, ReadLevel::Linearizable { .. }) {
             Box::pin(self.await_switches(&read.request, limit)).await?;
         }
@@ -455,6 +455,6 @@ impl Reads {
             // It may have waited for long, and a right that it began with may be gone.
             self.access.gate.may_read(from, &read, &self.ctx.state())?;
         }
-        Ok(answer)
+        Ok(response)
     }
 }

@@ -19,7 +19,7 @@ use stoa_raft::root::RootState;
 use stoa_store::{Newcomer, SectionSource, Shelf, Stay, read_sections};
 
 use super::Reads;
-use super::multi_get::Bound;
+use super::multi_get::StalenessBound;
 use super::sampling::KeySampler;
 use crate::context::coverage::RowCounters;
 use crate::context::metrics::Answered;
@@ -29,27 +29,27 @@ use crate::replicas::serving::{Served, Table};
 const KEY_BYTES_MAX: usize = FRAME_BYTES_MAX;
 
 /// How far behind the time may be by which rows expire: the grain of a node's timers.
-const TIME_GRAIN: Duration = Duration::from_millis(1);
+const TIME_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// What the reads of one stay share.
-pub(crate) struct Shelves<'g, 't> {
+pub(crate) struct ReadCache<'g, 't> {
     pub table: &'t Table,
     pub state: &'g RootState,
-    stay: &'g Stay<'t>,
+    guards: &'g Stay<'t>,
     /// Ascending by group.
-    groups: Vec<Stocked<'g>>,
+    groups: Vec<CachedGroup<'g>>,
 }
 
 /// A group on its shelf.
-struct Stocked<'g> {
+struct CachedGroup<'g> {
     group: &'g FeatureGroup,
     key_types: Vec<KeyType>,
     set: &'g PartitionSet,
-    shelf: Shelf<'g>,
+    readers: Shelf<'g>,
     /// For each partition of the set: its number on the shelf, or [`ABSENT`].
     numbers: Vec<u16>,
     /// By these numbers.
-    partitions: Vec<Seen<'g>>,
+    partitions: Vec<CachedPartition<'g>>,
     /// Counts the sections that were looked at.
     sections: u32,
 }
@@ -57,7 +57,7 @@ struct Stocked<'g> {
 const ABSENT: u16 = u16::MAX;
 
 /// What was so of a partition before it came onto a shelf, or was renewed there: its rows may be newer, never older.
-struct Seen<'g> {
+struct CachedPartition<'g> {
     id: PartitionId,
     /// `None` until it is on the shelf.
     served: Option<&'g Served>,
@@ -71,7 +71,7 @@ struct Seen<'g> {
 }
 
 /// Where the keys of a section lie.
-struct Found {
+struct Routing {
     /// For each key the number of its partition on the shelf, and behind these each of the numbers once.
     numbers: Vec<u16>,
     reaches: Vec<Reach>,
@@ -83,26 +83,26 @@ struct Found {
     is_behind: bool,
 }
 
-impl<'g> Shelves<'g, '_> {
-    fn place(&self, group: FeatureGroupId) -> Result<usize, usize> {
-        self.groups.binary_search_by_key(&group, |stocked| stocked.group.id)
+impl<'g> ReadCache<'g, '_> {
+    fn position(&self, group: FeatureGroupId) -> Result<usize, usize> {
+        self.groups.binary_search_by_key(&group, |cached| cached.group.id)
     }
 
     /// The place of a group, which gets a shelf if it has none.
     fn open(&mut self, id: FeatureGroupId) -> Option<usize> {
-        let Err(at) = self.place(id) else { return self.place(id).ok() };
+        let Err(at) = self.position(id) else { return self.position(id).ok() };
         let group = &self.state.catalog.group(id).filter(|_| !self.state.is_restoring(id))?.group;
         let set = self.state.map.set(group.set)?;
         let (key_types, numbers) = (group.entity.key_types(), vec![ABSENT; set.partitions.len()]);
-        let (shelf, partitions) = (Shelf::new(id), Vec::new());
-        self.groups.insert(at, Stocked { group, key_types, set, shelf, numbers, partitions, sections: 0 });
+        let (readers, partitions) = (Shelf::new(id), Vec::new());
+        self.groups.insert(at, CachedGroup { group, key_types, set, readers, numbers, partitions, sections: 0 });
         Some(at)
     }
 }
 
-impl Stocked<'_> {
+impl CachedGroup<'_> {
     /// The number of each key's partition, with room for as many more. Those that are new get the next ones.
-    fn number(&mut self, keys: KeyRange<'_>) -> Option<Vec<u16>> {
+    fn assign_slots(&mut self, keys: KeyRange<'_>) -> Option<Vec<u16>> {
         let mut numbers = Vec::with_capacity(2 * keys.len());
         let partition_by = usize::from(self.group.entity.partition_by);
         let is_by_all = partition_by >= self.key_types.len();
@@ -112,7 +112,7 @@ impl Stocked<'_> {
             if self.numbers[place] == ABSENT {
                 self.numbers[place] = self.partitions.len() as u16;
                 let id = self.set.partitions[place].id;
-                self.partitions.push(Seen {
+                self.partitions.push(CachedPartition {
                     id,
                     served: None,
                     applied: LogIndex(0),
@@ -129,18 +129,18 @@ impl Stocked<'_> {
 
     /// Catches up with what these partitions have applied since they came onto the shelf, and with their time. `None` if one needs a new shelf.
     fn renew(&mut self, touched: &[u16], now: BootTime, time_of: impl Fn(&Served) -> i64) -> Option<()> {
-        let expires = self.shelf.expires();
+        let expires = self.readers.expires();
         for &number in touched {
-            let seen = &mut self.partitions[usize::from(number)];
-            let Some(served) = seen.served else { continue };
+            let partition = &mut self.partitions[usize::from(number)];
+            let Some(served) = partition.served else { continue };
             let applied = served.reader.is_current().then(|| served.reader.applied())?;
-            let has_moved = std::mem::replace(&mut seen.applied, applied) != applied;
-            if has_moved && !self.shelf.renew(number) {
+            let has_moved = std::mem::replace(&mut partition.applied, applied) != applied;
+            if has_moved && !self.readers.renew(number) {
                 return None;
             }
-            if expires && (has_moved || now.since(seen.timed) >= TIME_GRAIN) {
-                self.shelf.set_time(number, time_of(served));
-                seen.timed = now;
+            if expires && (has_moved || now.since(partition.timed) >= TIME_RESOLUTION) {
+                self.readers.set_time(number, time_of(served));
+                partition.timed = now;
             }
         }
         Some(())
@@ -174,19 +174,19 @@ pub(crate) fn declined(request: &ReadRequest, form: Form) -> FramedBody {
 
 impl Reads {
     /// Runs a stay.
-    pub(crate) fn with_shelves<V>(&self, reads: impl FnOnce(&mut Shelves<'_, '_>) -> V) -> V {
+    pub(crate) fn with_cache<V>(&self, reads: impl FnOnce(&mut ReadCache<'_, '_>) -> V) -> V {
         let (table, state) = (self.table.serving.table(), self.ctx.state());
-        let stay = Stay::new(table.len());
-        reads(&mut Shelves { table: &table, state: &state, stay: &stay, groups: Vec::new() })
+        let guards = Stay::new(table.len());
+        reads(&mut ReadCache { table: &table, state: &state, guards: &guards, groups: Vec::new() })
     }
 
     /// Where the keys of all sections lie, if all their partitions serve here, and are as young as the read asks.
     fn find_partitions(
         &self,
-        shelves: &mut Shelves<'_, '_>,
+        cache: &mut ReadCache<'_, '_>,
         request: &ReadRequest,
-        came: BootTime,
-    ) -> Option<Vec<Found>> {
+        received: BootTime,
+    ) -> Option<Vec<Routing>> {
         let ReadLevel::Local { max_staleness, on_stale } = request.level else { return None };
         // Each key counts with its length, as on the wire.
         let key_bytes = request.sections.iter().map(|of| keys_of(request, of).1.bytes() + 2 * of.keys as usize);
@@ -194,54 +194,54 @@ impl Reads {
         if key_bytes.sum::<usize>() > KEY_BYTES_MAX || !request.sections.iter().all(is_fit) {
             return None;
         }
-        let bound = Bound { max_staleness, on_stale, came };
+        let bound = StalenessBound { max_staleness, on_stale, received };
         let find = |section| {
             let (projection, keys) = keys_of(request, section);
-            let at = shelves.open(projection.group)?;
-            let Some(numbers) = self.stock(shelves, at, keys, bound.came) else {
-                shelves.groups.remove(at);
+            let at = cache.open(projection.group)?;
+            let Some(numbers) = self.load_partitions(cache, at, keys, bound.received) else {
+                cache.groups.remove(at);
                 return None;
             };
-            Found::of(&shelves.groups[at], numbers, keys.len(), bound.came)
-                .filter(|found| !bound.is_broken(found.reached))
+            Routing::of(&cache.groups[at], numbers, keys.len(), bound.received)
+                .filter(|found| !bound.exceeds_bound(found.reached))
         };
         request.sections.iter().map(find).collect()
     }
 
-    /// Puts the partitions of keys onto a shelf; gives [`Found::numbers`]. After `None` the shelf is of no use.
-    fn stock(&self, shelves: &mut Shelves<'_, '_>, at: usize, keys: KeyRange<'_>, now: BootTime) -> Option<Vec<u16>> {
-        let stocked = &mut shelves.groups[at];
-        let known = stocked.partitions.len();
-        let mut numbers = stocked.number(keys)?;
-        stocked.append_distinct(&mut numbers);
-        stocked.renew(&numbers[keys.len()..], now, |served| self.time_of(&served.hosted, now))?;
-        if stocked.partitions.len() == known {
+    /// Puts the partitions of keys onto a shelf; gives [`Routing::numbers`]. After `None` the shelf is of no use.
+    fn load_partitions(&self, cache: &mut ReadCache<'_, '_>, at: usize, keys: KeyRange<'_>, now: BootTime) -> Option<Vec<u16>> {
+        let cached = &mut cache.groups[at];
+        let known = cached.partitions.len();
+        let mut numbers = cached.assign_slots(keys)?;
+        cached.append_distinct(&mut numbers);
+        cached.renew(&numbers[keys.len()..], now, |served| self.time_of(&served.hosted, now))?;
+        if cached.partitions.len() == known {
             return Some(numbers);
         }
-        let mut new = Vec::with_capacity(stocked.partitions.len() - known);
-        for seen in &mut stocked.partitions[known..] {
-            let served = shelves.table.get(seen.id)?;
+        let mut new = Vec::with_capacity(cached.partitions.len() - known);
+        for partition in &mut cached.partitions[known..] {
+            let served = cache.table.get(partition.id)?;
             served.hosted.freshness.note_read(now);
-            (seen.served, seen.applied, seen.timed) = (Some(served), served.reader.applied(), now);
-            seen.reached = served.hosted.reached(&served.reader, seen.applied);
-            seen.is_behind = served.hosted.behind.load(Ordering::Relaxed);
+            (partition.served, partition.applied, partition.timed) = (Some(served), served.reader.applied(), now);
+            partition.reached = served.hosted.reached(&served.reader, partition.applied);
+            partition.is_behind = served.hosted.behind.load(Ordering::Relaxed);
             new.push(Newcomer {
                 reader: &served.reader,
                 number: served.number,
                 time_us: self.time_of(&served.hosted, now),
             });
         }
-        let id = stocked.group.id;
-        if shelves.state.catalog.generations(id).is_some() && !new.iter().all(|one| one.reader.has_group(id)) {
+        let id = cached.group.id;
+        if cache.state.catalog.generations(id).is_some() && !new.iter().all(|one| one.reader.has_group(id)) {
             return None;
         }
-        stocked.shelf.add(shelves.stay, &new).map(|()| numbers)
+        cached.readers.add(cache.guards, &new).map(|()| numbers)
     }
 
     /// Answers a request of mixed sections; `None` if it is to be declined.
-    pub(crate) fn read_mixed(
+    pub(crate) fn read_multi_partition(
         &self,
-        shelves: &mut Shelves<'_, '_>,
+        cache: &mut ReadCache<'_, '_>,
         request: &ReadRequest,
         counters: &[Arc<RowCounters>],
         form: Form,
@@ -250,33 +250,33 @@ impl Reads {
             return None;
         }
         // It may fail for no other reason than that the shelves are old.
-        self.read_from(shelves, request, counters, form).or_else(|| {
-            self.with_shelves(|new| self.read_from(new, request, counters, form)).inspect(|_| shelves.groups.clear())
+        self.read_from(cache, request, counters, form).or_else(|| {
+            self.with_cache(|new| self.read_from(new, request, counters, form)).inspect(|_| cache.groups.clear())
         })
     }
 
     fn read_from(
         &self,
-        shelves: &mut Shelves<'_, '_>,
+        cache: &mut ReadCache<'_, '_>,
         request: &ReadRequest,
         counters: &[Arc<RowCounters>],
         form: Form,
     ) -> Option<(FramedBody, Answered)> {
         let now = self.ctx.now();
-        let found = self.find_partitions(shelves, request, now)?;
+        let found = self.find_partitions(cache, request, now)?;
         let mut sampler = KeySampler::new(now);
         let reaches = found.iter().map(|found| found.reaches.len()).sum();
-        let (mut answer, mut answered) = (AnswerWriter::new(found.len()).with_reaches(reaches), Answered::default());
-        let read = |(section, found): (&ReadSection, Found)| {
+        let (mut response, mut answered) = (AnswerWriter::new(found.len()).with_reaches(reaches), Answered::default());
+        let read = |(section, found): (&ReadSection, Routing)| {
             let (projection, keys) = keys_of(request, section);
-            let stocked = &shelves.groups[shelves.place(projection.group).ok()?];
+            let cached = &cache.groups[cache.position(projection.group).ok()?];
             let (of_keys, touched) = found.numbers.split_at(keys.len());
-            let head = match stocked.shelf.has_group() {
-                true => stocked.shelf.read(projection, (keys, of_keys), touched, &mut answer)?,
-                false => self.read_nowhere(shelves.state, stocked, (projection, keys), &mut answer)?,
+            let head = match cached.readers.has_group() {
+                true => cached.readers.read(projection, (keys, of_keys), touched, &mut response)?,
+                false => self.read_unwritten_group(cache.state, cached, (projection, keys), &mut response)?,
             };
             let sampled =
-                sampler.advance(keys.len()).filter_map(|key| stocked.partitions[usize::from(of_keys[key])].served);
+                sampler.advance(keys.len()).filter_map(|key| cached.partitions[usize::from(of_keys[key])].served);
             sampled.for_each(|served| KeySampler::record(&served.hosted.keys_read));
             let stale = found.is_behind && request.level == ReadLevel::REPORT_LAG;
             let head = SectionHead { applied: found.applied, age: found.age, stale, ..head };
@@ -286,35 +286,35 @@ impl Reads {
         };
         let results: Vec<_> = request.sections.iter().zip(found).map(read).collect::<Option<_>>()?;
         // Only now, because a read that fails halfway is repeated. Each section has one block.
-        for (section, counts) in request.sections.iter().zip(std::iter::from_fn(|| answer.count_block())) {
+        for (section, counts) in request.sections.iter().zip(std::iter::from_fn(|| response.count_block())) {
             counters[usize::from(section.projection)].add(counts);
         }
-        Some((answer.finish_as(form, &results), answered))
+        Some((response.finish_as(form, &results), answered))
     }
 
     /// Rows that are all not found, of a group that none of their partitions has learnt.
-    fn read_nowhere(
+    fn read_unwritten_group(
         &self,
         state: &RootState,
-        stocked: &Stocked<'_>,
+        cached: &CachedGroup<'_>,
         (projection, keys): (&Projection, KeyRange<'_>),
-        answer: &mut AnswerWriter,
+        response: &mut AnswerWriter,
     ) -> Option<SectionHead> {
-        let reader = self.unwritten.reader(stocked.group, state.cluster_version).ok()?;
+        let reader = self.unwritten.reader(cached.group, state.cluster_version).ok()?;
         let source = SectionSource { reader: &reader, at_least: LogIndex(0), time_us: i64::MIN, keys };
-        let head = read_sections(projection, &[source], answer).pop()?.ok()?;
-        Some(SectionHead { incarnation: stocked.set.incarnation, ..head })
+        let head = read_sections(projection, &[source], response).pop()?.ok()?;
+        Some(SectionHead { incarnation: cached.set.incarnation, ..head })
     }
 }
 
-impl Found {
-    fn of(stocked: &Stocked<'_>, numbers: Vec<u16>, keys: usize, now: BootTime) -> Option<Self> {
+impl Routing {
+    fn of(cached: &CachedGroup<'_>, numbers: Vec<u16>, keys: usize, now: BootTime) -> Option<Self> {
         let mut reaches = Vec::with_capacity(numbers.len() - keys);
         let (mut applied, mut reached, mut is_behind) = (LogIndex(u64::MAX), Some(now), false);
-        for seen in numbers[keys..].iter().map(|number| &stocked.partitions[usize::from(*number)]) {
-            reaches.push(Reach::new(seen.id, seen.applied, seen.reached.map(|reached| now.since(reached)))?);
-            (applied, reached) = (applied.min(seen.applied), reached.min(seen.reached));
-            is_behind |= seen.is_behind;
+        for partition in numbers[keys..].iter().map(|number| &cached.partitions[usize::from(*number)]) {
+            reaches.push(Reach::new(partition.id, partition.applied, partition.reached.map(|reached| now.since(reached)))?);
+            (applied, reached) = (applied.min(partition.applied), reached.min(partition.reached));
+            is_behind |= partition.is_behind;
         }
         Some(Self { numbers, reaches, applied, reached, is_behind, age: reached.map(|reached| now.since(reached)) })
     }

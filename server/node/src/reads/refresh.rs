@@ -9,19 +9,19 @@ use stoa_protocol::read::ConfirmBy;
 use stoa_protocol::versions::HEARTBEAT_VERSION;
 
 use super::Reads;
-use super::read_index::{Lane, ROUND_LIMIT};
-use crate::replicas::freshness::FRESH_EVERY;
+use super::read_index::{RoundKey, ROUND_LIMIT};
+use crate::replicas::freshness::REFRESH_INTERVAL;
 use crate::replicas::hosted::HostedReplica;
 
 /// Keeps replicas fresh that are read: asks their leaders, one message for all partitions that a node leads.
-pub(crate) async fn keep_fresh(reads: Arc<Reads>) {
+pub(crate) async fn refresh_staleness(reads: Arc<Reads>) {
     loop {
         reads.refresh();
-        let pulses_do = reads.ctx.options.timing.pulse() <= FRESH_EVERY
-            && reads.ctx.lulls.is_calm()
+        let heartbeats_suffice = reads.ctx.options.timing.pulse() <= REFRESH_INTERVAL
+            && reads.ctx.idle_backoff.is_idle()
             && reads.table.hosted_where(|hosted| hosted.view.expires()).is_empty();
-        let lull = reads.ctx.lull(FRESH_EVERY / 2);
-        if pulses_do { lull.await } else { stoa_env::sleep(FRESH_EVERY / 2).await }
+        let idle_sleep = reads.ctx.idle_sleep(REFRESH_INTERVAL / 2);
+        if heartbeats_suffice { idle_sleep.await } else { stoa_env::sleep(REFRESH_INTERVAL / 2).await }
     }
 }
 
@@ -29,16 +29,16 @@ impl Reads {
     fn refresh(self: &Arc<Self>) {
         let (now, by) = (self.ctx.env.context.clock.boot(), self.confirms_by());
         // Pulses keep one fresh that rests, unless they fail.
-        let awaits_pulse = |hosted: &HostedReplica| {
-            let asked = BootTime(hosted.freshness.asked.load(Ordering::Relaxed));
-            now.since(asked) < FRESH_EVERY * 3 / 2 && !hosted.view.expires() && hosted.replica.rests()
+        let awaits_heartbeat = |hosted: &HostedReplica| {
+            let confirmed_at = BootTime(hosted.freshness.confirmed_at.load(Ordering::Relaxed));
+            now.since(confirmed_at) < REFRESH_INTERVAL * 3 / 2 && !hosted.view.expires() && hosted.replica.rests()
         };
         let is_due = |hosted: &HostedReplica| {
-            hosted.freshness.is_due(now) && hosted.replica.is_caught_up() && !awaits_pulse(hosted)
+            hosted.freshness.is_due(now) && hosted.replica.is_caught_up() && !awaits_heartbeat(hosted)
         };
         for hosted in self.table.hosted_where(is_due) {
-            if let Some(lane) = Lane::of(&hosted, by) {
-                self.join_round(lane, [hosted.replica.partition()], None);
+            if let Some(key) = RoundKey::of(&hosted, by) {
+                self.join_round(key, [hosted.replica.partition()], None);
             }
         }
     }
@@ -52,8 +52,8 @@ impl Reads {
 /// By heartbeats, unless these are so rare that a round would end before the next one, or a node of the cluster may not know of
 /// that way. By read index otherwise, which is no weaker, and costs a message to a quorum.
 fn confirms_by(heartbeat: Duration, cluster_version: u32) -> ConfirmBy {
-    let often = heartbeat <= ROUND_LIMIT / 2;
-    match often && cluster_version >= HEARTBEAT_VERSION {
+    let is_frequent = heartbeat <= ROUND_LIMIT / 2;
+    match is_frequent && cluster_version >= HEARTBEAT_VERSION {
         true => ConfirmBy::Heartbeat,
         false => ConfirmBy::ReadIndex,
     }

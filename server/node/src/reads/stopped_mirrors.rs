@@ -11,7 +11,7 @@ use stoa_protocol::tagged::Tag;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
 use super::Reads;
-use super::multi_get::{Answering, Ready};
+use super::multi_get::{ResponseBuilder, Ready};
 use crate::context::tasks::lock;
 
 /// In a `Report` request that has a summary. It is absent if no mirror has stopped.
@@ -26,7 +26,7 @@ pub(crate) struct StoppedList {
 stoa_protocol::wire_struct!(StoppedList { mirrors: list });
 
 #[derive(Default)]
-pub(crate) struct Stopped {
+pub(crate) struct StoppedMirrors {
     /// The [`bit`] of each listed mirror, which spares most reads of other feature groups the lock.
     bits: AtomicU64,
     pub list: Mutex<StoppedList>,
@@ -51,7 +51,7 @@ impl Reads {
 
     #[inline]
     pub(crate) fn reads_stopped_mirror(&self, request: &ReadRequest) -> bool {
-        let Stopped { bits, list } = &self.stopped_mirrors;
+        let StoppedMirrors { bits, list } = &self.stopped_mirrors;
         let bits = bits.load(Relaxed);
         bits != 0
             && request.projections.iter().any(|of| bits & bit(of.group) != 0 && lock(list).find(of.group).is_some())
@@ -59,8 +59,8 @@ impl Reads {
 
     /// Gives the sections of stopped mirrors the age of their rows, and applies the read's staleness bound to it.
     #[cold]
-    pub(crate) fn age_stopped_mirrors(&self, answering: &mut Answering<'_>, ready: &mut Vec<Ready<'_>>) {
-        let (request, now_us) = (answering.request, self.clock.cluster_time_us());
+    pub(crate) fn age_stopped_mirrors(&self, builder: &mut ResponseBuilder<'_>, ready: &mut Vec<Ready<'_>>) {
+        let (request, now_us) = (builder.request, self.clock.cluster_time_us());
         let list = lock(&self.stopped_mirrors.list);
         ready.retain_mut(|ready| {
             let group = request.projections[usize::from(request.sections[ready.at].projection)].group;
@@ -68,11 +68,11 @@ impl Reads {
             let lag = complete_us.map(|us| Duration::from_micros((now_us - us).max(0).unsigned_abs()));
             ready.age = lag.map(|lag| lag.max(ready.age.unwrap_or_default()));
             let ReadLevel::Local { max_staleness: Some(max), on_stale } = request.level else { return true };
-            ready.is_broken |= lag.is_none_or(|lag| lag > max);
-            let is_refused = ready.is_broken && on_stale == OnStale::Refuse;
+            ready.exceeds_bound |= lag.is_none_or(|lag| lag > max);
+            let is_refused = ready.exceeds_bound && on_stale == OnStale::Refuse;
             if is_refused {
                 let message = "the mirror is behind because it reached a memory limit; see `stoa federation status`";
-                answering.fail(ready.at, ErrorBody::new(ErrorCode::Stale, message));
+                builder.fail(ready.at, ErrorBody::new(ErrorCode::Stale, message));
             }
             !is_refused
         });

@@ -11,22 +11,22 @@ use stoa_raft::{Machine, PartitionMachine, PartitionView, partition_entry};
 use stoa_store::{Command, PartitionReader, SectionSource, StoreOptions, read_sections};
 
 use super::Reads;
-use super::multi_get::{Answering, Ready};
+use super::multi_get::{ResponseBuilder, Ready};
 use crate::access::generations::lacks_fill;
 
 /// Groups that it knows before it begins anew: each takes some KiB.
 const GROUPS_MAX: usize = 4_096;
 
 /// The partition without rows.
-pub(crate) struct Unwritten {
-    speaks: u32,
+pub(crate) struct EmptyPartition {
+    supported_version: u32,
     clock: Arc<dyn Clock>,
     partition: Mutex<Option<(PartitionMachine, PartitionView)>>,
 }
 
-impl Unwritten {
-    pub(crate) fn new(speaks: u32, clock: Arc<dyn Clock>) -> Self {
-        Self { speaks, clock, partition: Mutex::default() }
+impl EmptyPartition {
+    pub(crate) fn new(supported_version: u32, clock: Arc<dyn Clock>) -> Self {
+        Self { supported_version, clock, partition: Mutex::default() }
     }
 
     /// A reader of it that finds this group, as it is defined here.
@@ -34,7 +34,7 @@ impl Unwritten {
         let mut partition = self.partition.lock().unwrap_or_else(|e| e.into_inner());
         partition.take_if(|(_, view)| view.definitions().len() >= GROUPS_MAX);
         let (machine, view) = partition
-            .get_or_insert_with(|| PartitionMachine::new(StoreOptions::default(), self.speaks, self.clock.clone()));
+            .get_or_insert_with(|| PartitionMachine::new(StoreOptions::default(), self.supported_version, self.clock.clone()));
         let is_known = |known: &FeatureGroup| (known.id, known.schema_version) == (group.id, group.schema_version);
         if !view.definitions().iter().any(is_known) {
             let next = LogIndex(view.reader().applied().0 + 1);
@@ -48,9 +48,9 @@ impl Unwritten {
 impl Reads {
     /// Answers sections whose partitions do not know the group that is read: there are no rows, if that is still so. Of what the
     /// catalog does not have either nothing can be said.
-    pub(crate) fn read_unwritten(&self, answering: &mut Answering<'_>, mut unknown: Vec<Ready>) {
+    pub(crate) fn read_unwritten(&self, builder: &mut ResponseBuilder<'_>, mut unknown: Vec<Ready>) {
         let state = self.ctx.state();
-        let request = answering.request;
+        let request = builder.request;
         let section = |ready: &Ready| &request.sections[ready.at];
         unknown.sort_by_key(|ready| section(ready).projection);
         for same in unknown.chunk_by(|one, other| section(one).projection == section(other).projection) {
@@ -74,7 +74,7 @@ impl Reads {
             let reader = match self.unwritten.reader(group, state.cluster_version) {
                 Ok(reader) => reader,
                 Err(error) => {
-                    absent.iter().for_each(|(ready, _)| answering.fail(ready.at, error.clone()));
+                    absent.iter().for_each(|(ready, _)| builder.fail(ready.at, error.clone()));
                     continue;
                 }
             };
@@ -86,12 +86,12 @@ impl Reads {
                     SectionSource { reader: &reader, at_least: LogIndex(0), time_us: ready.time_us, keys }
                 })
                 .collect();
-            let heads = read_sections(projection, &sources, &mut answering.writer);
-            answering.count_rows(section(&same[0]).projection, &heads);
+            let heads = read_sections(projection, &sources, &mut builder.writer);
+            builder.count_rows(section(&same[0]).projection, &heads);
             for ((ready, applied), head) in absent.iter().zip(heads) {
                 let (applied, age, stale) = (*applied, ready.age, ready.is_stale(request.level));
                 let head = head.map(|head| SectionHead { applied, incarnation, age, stale, ..head });
-                answering.results[ready.at] = Some(head.map_or_else(SectionResult::Failed, SectionResult::Rows));
+                builder.results[ready.at] = Some(head.map_or_else(SectionResult::Failed, SectionResult::Rows));
             }
         }
     }

@@ -13,7 +13,7 @@ use stoa_protocol::PartitionId;
 use stoa_raft::wal::Recovered;
 
 use crate::context::error::NodeError;
-use crate::context::files::write_whole;
+use crate::context::files::write_atomic;
 
 /// The file that remembers damage without an owner: text, for people as well.
 const FILE: &str = "damage";
@@ -60,6 +60,6 @@ async fn unknown(disk: &BoxedDisk, recovered: &Recovered) -> Result<Option<Strin
         "the log has damage that no group owns ({suspicion}), and this group is not in the log: it may have been in the \
          damaged part; replace this replica, or this node"
     );
-    write_whole(disk, FILE, text.clone().into_bytes()).await.map_err(io("writing"))?;
+    write_atomic(disk, FILE, text.clone().into_bytes()).await.map_err(io("writing"))?;
     Ok(Some(text))
 }

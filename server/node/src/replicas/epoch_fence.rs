@@ -15,7 +15,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 use stoa_raft::{CallError, Epochs};
 
 use super::Replicas;
-use crate::context::LOOP_PAUSE;
+use crate::context::LOOP_INTERVAL;
 
 /// How long nodes that start together wait for the others. It is finite because two zones must be able to start while the
 /// third is down.
@@ -74,10 +74,10 @@ impl Replicas {
         let body = encode_request(&Caller::default(), &Empty);
         loop {
             match self.ctx.env.peers.call(node, Channel::Liveness, Kind::Epoch, &body, ATTEMPT_LIMIT).await {
-                Ok(answer) => return bool::from_bytes(&answer).unwrap_or(false),
+                Ok(response) => return bool::from_bytes(&response).unwrap_or(false),
                 // An earlier release, which has no such check to finish.
                 Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => return true,
-                Err(_) => stoa_env::sleep(LOOP_PAUSE).await,
+                Err(_) => stoa_env::sleep(LOOP_INTERVAL).await,
             }
         }
     }

@@ -39,27 +39,27 @@ impl Failure {
     /// well may do so the next time.
     pub(crate) fn of_start(replica: ReplicaId, error: &std::io::Error, now: BootTime) -> Self {
         use std::io::ErrorKind::{InvalidData, Other};
-        let passes = !matches!(error.kind(), InvalidData | Other);
+        let is_transient = !matches!(error.kind(), InvalidData | Other);
         Self {
             replica: Some(replica),
             why: error.to_string(),
-            retry: passes.then(|| now.plus(RETRY_PAUSE)),
+            retry: is_transient.then(|| now.plus(RETRY_PAUSE)),
             is_damage: error.kind() == InvalidData,
         }
     }
 
     /// Whether this replica never starts by its files.
-    pub(crate) fn is_for_good(&self, replica: ReplicaId) -> bool {
+    pub(crate) fn is_permanent(&self, replica: ReplicaId) -> bool {
         self.replica == Some(replica) && self.is_damage
     }
 
     /// Whether it may pass by itself.
-    pub(crate) fn may_pass_later(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         self.retry.is_some()
     }
 
     /// Whether a replica may be tried in spite of it: it is another one, or it is time to try again.
-    pub(crate) fn may_pass(&self, replica: ReplicaId, now: BootTime) -> bool {
+    pub(crate) fn allows_start(&self, replica: ReplicaId, now: BootTime) -> bool {
         self.replica != Some(replica) || self.retry.is_some_and(|at| now >= at)
     }
 }
@@ -103,7 +103,7 @@ impl ReplicaTable {
     }
 
     /// Notes that the cluster knows this node with another data directory, and says once what to do.
-    pub(crate) fn refuse_data(&self, why: String) {
+    pub(crate) fn reject_data_directory(&self, why: String) {
         let mut refused = self.refused.lock().unwrap_or_else(|e| e.into_inner());
         if refused.is_none() {
             let id = self.ctx.info.id;
@@ -117,7 +117,7 @@ impl ReplicaTable {
     }
 
     /// Notes that the cluster knows this node with this data directory.
-    pub(crate) fn accept_data(&self) {
+    pub(crate) fn accept_data_directory(&self) {
         *self.refused.lock().unwrap_or_else(|e| e.into_inner()) = None;
     }
 }

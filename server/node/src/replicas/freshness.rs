@@ -18,16 +18,16 @@ use stoa_protocol::LogIndex;
 /// How often leaders are asked for replicas that are read: ages stay below half a second in health, with heartbeats of
 /// 100 ms. Each question costs two small messages per pair of nodes; the leaders' next heartbeats, which come anyway, confirm
 /// that they lead.
-pub(crate) const FRESH_EVERY: Duration = Duration::from_millis(200);
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A replica that nobody has read for this long is not kept fresh: its first read after that may have a long age.
-const READ_LATELY: Duration = Duration::from_secs(5);
+const RECENT_READ: Duration = Duration::from_secs(5);
 
 /// Answers that a replica may have yet to apply. The oldest are kept, so that one that lags still learns its age; what is
 /// beyond replaces the last.
 pub(crate) const AWAITED_MAX: usize = 8;
 
-const _: () = assert!(READ_LATELY.as_millis() > FRESH_EVERY.as_millis() * 2);
+const _: () = assert!(RECENT_READ.as_millis() > REFRESH_INTERVAL.as_millis() * 2);
 
 /// What one replica knows of its age.
 #[derive(Debug)]
@@ -40,28 +40,28 @@ pub(crate) struct Freshness {
     /// Indices with the time of their question, both ascending.
     awaited: Mutex<VecDeque<(LogIndex, BootTime)>>,
     /// When the leader was asked last with success.
-    pub asked: AtomicU64,
-    /// When the replica was read last, give or take [`READ_LATELY`]` / 8`.
+    pub confirmed_at: AtomicU64,
+    /// When the replica was read last, give or take [`RECENT_READ`]` / 8`.
     read: AtomicU64,
     /// Whether the last question brought nothing.
-    in_doubt: AtomicBool,
+    check_failed: AtomicBool,
     /// Counts what is awaited.
-    counted: Gauge,
+    gauge: Gauge,
 }
 
 const NEVER: u64 = 0;
 
 impl Freshness {
     /// Of a replica that has yet to learn its age; `counted` counts what it awaits.
-    pub(crate) fn new(counted: Gauge) -> Self {
+    pub(crate) fn new(gauge: Gauge) -> Self {
         Self {
             reached: AtomicU64::new(NEVER),
             next: AtomicU64::new(u64::MAX),
             awaited: Mutex::default(),
-            asked: AtomicU64::new(NEVER),
+            confirmed_at: AtomicU64::new(NEVER),
             read: AtomicU64::new(NEVER),
-            in_doubt: AtomicBool::new(false),
-            counted,
+            check_failed: AtomicBool::new(false),
+            gauge,
         }
     }
 
@@ -79,10 +79,10 @@ impl Freshness {
     }
 
     /// Notes that the leader, asked at `asked`, has confirmed `index`.
-    pub(crate) fn note(&self, asked: BootTime, index: LogIndex) {
-        self.asked.fetch_max(asked.0, Ordering::Relaxed);
+    pub(crate) fn note(&self, sent_at: BootTime, index: LogIndex) {
+        self.confirmed_at.fetch_max(sent_at.0, Ordering::Relaxed);
         let mut awaited = self.lock();
-        if awaited.back().is_some_and(|(_, newest)| *newest >= asked) {
+        if awaited.back().is_some_and(|(_, newest)| *newest >= sent_at) {
             return; // rounds may end out of their order, and the later one says more
         }
         // A lower index to a later question says more than a higher one to an earlier.
@@ -91,26 +91,26 @@ impl Freshness {
         {
             awaited.pop_back();
         }
-        awaited.push_back((index, asked));
-        self.counted.note_len(awaited.len());
+        awaited.push_back((index, sent_at));
+        self.gauge.note_len(awaited.len());
         self.next.store(awaited[0].0.0, Ordering::Release);
     }
 
     /// Notes whether a question brought an answer.
-    pub(crate) fn set_in_doubt(&self, in_doubt: bool) {
-        self.in_doubt.store(in_doubt, Ordering::Relaxed);
+    pub(crate) fn set_check_failed(&self, check_failed: bool) {
+        self.check_failed.store(check_failed, Ordering::Relaxed);
     }
 
     /// Whether the last question brought nothing.
-    pub(crate) fn is_in_doubt(&self) -> bool {
-        self.in_doubt.load(Ordering::Relaxed)
+    pub(crate) fn last_check_failed(&self) -> bool {
+        self.check_failed.load(Ordering::Relaxed)
     }
 
     /// Notes that the replica is read: it is kept fresh for a while.
     #[inline]
     pub(crate) fn note_read(&self, now: BootTime) {
         // Seldom written, as many threads read it.
-        if now.since(BootTime(self.read.load(Ordering::Relaxed))) > READ_LATELY / 8 {
+        if now.since(BootTime(self.read.load(Ordering::Relaxed))) > RECENT_READ / 8 {
             self.read.store(now.0, Ordering::Relaxed);
         }
     }
@@ -119,14 +119,14 @@ impl Freshness {
     pub(crate) fn is_due(&self, now: BootTime) -> bool {
         let since = |at: &AtomicU64| now.since(BootTime(at.load(Ordering::Relaxed)));
         self.read.load(Ordering::Relaxed) != NEVER
-            && since(&self.read) < READ_LATELY
-            && since(&self.asked) >= FRESH_EVERY
+            && since(&self.read) < RECENT_READ
+            && since(&self.confirmed_at) >= REFRESH_INTERVAL
     }
 
     fn reach(&self, applied: LogIndex, awaited: &mut VecDeque<(LogIndex, BootTime)>) {
-        while let Some((_, asked)) = awaited.front().copied().filter(|(index, _)| *index <= applied) {
+        while let Some((_, sent_at)) = awaited.front().copied().filter(|(index, _)| *index <= applied) {
             awaited.pop_front();
-            self.reached.fetch_max(asked.0, Ordering::Release);
+            self.reached.fetch_max(sent_at.0, Ordering::Release);
         }
         self.next.store(awaited.front().map_or(u64::MAX, |(index, _)| index.0), Ordering::Release);
     }
@@ -148,8 +148,8 @@ mod tests {
         fresh.reached(LogIndex(applied)).map(|at| at.0)
     }
 
-    fn note(fresh: &Freshness, asked: u64, index: u64) {
-        fresh.note(BootTime(asked), LogIndex(index));
+    fn note(fresh: &Freshness, sent_at: u64, index: u64) {
+        fresh.note(BootTime(sent_at), LogIndex(index));
     }
 
     #[test]
@@ -171,7 +171,7 @@ mod tests {
             note(&fresh, round * 1_000, round * 10);
             assert!(fresh.lock().len() <= AWAITED_MAX);
         }
-        assert_eq!(fresh.counted.bound_and_high(), (AWAITED_MAX as u64, AWAITED_MAX as u64));
+        assert_eq!(fresh.gauge.bound_and_high(), (AWAITED_MAX as u64, AWAITED_MAX as u64));
         assert_eq!(reached(&fresh, 70), Some(7_000), "the oldest are kept");
         assert_eq!(reached(&fresh, 990), Some(99_000), "and the newest");
     }

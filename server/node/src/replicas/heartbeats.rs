@@ -28,15 +28,15 @@ const PARTS_MAX: usize = 8;
 
 /// The replicas of a node, each at a place; the root group's is behind the others. It is kept from pulse to pulse: to count the references
 /// to a thousand replicas up and down costs a quarter of what the pulse does.
-struct Roll {
+struct ReplicaList {
     hosted: Vec<Arc<HostedReplica>>,
     root: Option<Arc<Replica>>,
 }
 
-impl Roll {
+impl ReplicaList {
     fn of(replicas: &Replicas, last: Option<Arc<Self>>) -> Arc<Self> {
         let (root, all) =
-            (replicas.table.root_replica(), replicas.table.partitions.read().unwrap_or_else(|e| e.into_inner()));
+            (replicas.table.metadata_replica(), replicas.table.partitions.read().unwrap_or_else(|e| e.into_inner()));
         let is_same = |last: &Arc<Self>| {
             last.root.as_ref().map(Arc::as_ptr) == root.as_ref().map(Arc::as_ptr)
                 && last.hosted.iter().map(Arc::as_ptr).eq(all.values().map(Arc::as_ptr))
@@ -52,19 +52,19 @@ impl Roll {
     fn part(&self, part: usize, parts: usize) -> impl Iterator<Item = (usize, &Replica)> {
         let root = self.root.as_deref().filter(|_| part == 0).map(|root| (self.hosted.len(), root));
         let border = |part| self.hosted.len() * part / parts;
-        root.into_iter().chain((border(part)..border(part + 1)).map(|place| (place, &*self.hosted[place].replica)))
+        root.into_iter().chain((border(part)..border(part + 1)).map(|index| (index, &*self.hosted[index].replica)))
     }
 
     /// Takes the answer to the beat of the replica at a place.
-    fn take_echo(&self, place: usize, beat: &Beat, echo: Echo, asked: BootTime) {
-        let Some(hosted) = self.hosted.get(place) else {
-            return self.root.iter().for_each(|root| root.on_echo(beat, echo, asked));
+    fn handle_reply(&self, index: usize, beat: &Beat, echo: Echo, sent_at: BootTime) {
+        let Some(hosted) = self.hosted.get(index) else {
+            return self.root.iter().for_each(|root| root.on_echo(beat, echo, sent_at));
         };
-        hosted.replica.on_echo(beat, echo, asked);
+        hosted.replica.on_echo(beat, echo, sent_at);
         // Where rows expire, readers go on asking the leader, which keeps the time going for them.
         if echo == Echo::Same && !hosted.view.expires() {
-            hosted.freshness.note(asked, beat.index);
-            hosted.freshness.set_in_doubt(false);
+            hosted.freshness.note(sent_at, beat.index);
+            hosted.freshness.set_check_failed(false);
         }
     }
 }
@@ -76,7 +76,7 @@ struct Tally {
     elections: usize,
     awake: usize,
     /// Replicas that rest and serve.
-    resting: usize,
+    quiescent: usize,
     replicas: usize,
 }
 
@@ -85,108 +85,108 @@ type Requests = BTreeMap<NodeId, (Vec<usize>, PulseRequest)>;
 
 impl Tally {
     /// Looks at the replicas of one of so many parts. `last` is of the pulse before.
-    async fn look(&mut self, roll: &Roll, (part, parts): (usize, usize), last: Self) -> Requests {
+    async fn collect(&mut self, list: &ReplicaList, (part, parts): (usize, usize), last: Self) -> Requests {
         // While it is behind with its own turns, so is the other follower's node.
         let is_behind = last.elections > ELECTIONS_MAX;
         let mut requests = Requests::new();
-        for (place, replica) in roll.part(part, parts) {
+        for (index, replica) in list.part(part, parts) {
             let mut may_campaign = |rank| {
                 let is_turn = rank == 0 || !is_behind;
                 self.elections += usize::from(is_turn);
                 is_turn && self.elections <= ELECTIONS_MAX
             };
             replica.campaign_if_first(|| may_campaign(0)).await;
-            let beats = replica.beats(last.is_crowded(), may_campaign);
+            let beats = replica.beats(last.is_overloaded(), may_campaign);
             self.replicas += 1;
             self.awake += usize::from(beats.is_none());
-            self.resting += usize::from(beats.is_some() && (place == roll.hosted.len() || replica.is_caught_up()));
+            self.quiescent += usize::from(beats.is_some() && (index == list.hosted.len() || replica.is_caught_up()));
             for (to, beat) in beats.into_iter().flatten() {
-                let (places, request) = requests.entry(to).or_default();
-                places.push(place);
+                let (indexes, request) = requests.entry(to).or_default();
+                indexes.push(index);
                 request.beats.push(beat);
             }
         }
         requests
     }
 
-    fn is_crowded(self) -> bool {
+    fn is_overloaded(self) -> bool {
         self.awake > AWAKE_MAX
     }
 }
 
 /// Sends pulses. None waits for the one before: a node that is silent must not make this one seem so.
-pub(crate) async fn send(replicas: Arc<Replicas>) {
+pub(crate) async fn send_heartbeats(replicas: Arc<Replicas>) {
     let mut sent = JoinSet::new();
-    let (mut last_roll, mut last, mut seen) = (None, Tally::default(), None);
+    let (mut last_list, mut last, mut seen) = (None, Tally::default(), None);
     for number in 0_u64.. {
         while let Some(ended) = sent.try_join_next() {
             ended.unwrap_or_else(|error: tokio::task::JoinError| std::panic::resume_unwind(error.into_panic()));
         }
         let (clock, timing) = (replicas.ctx.env.context.clock.clone(), replicas.ctx.options.timing);
-        let (began, calendar) = (clock.boot(), clock.wall());
-        let (roll, mut tally) = (Roll::of(&replicas, last_roll.take()), Tally::default());
-        replicas.table.serving.renew(&roll.hosted);
-        let parts = if replicas.ctx.lulls.is_calm() && seen == Some(replicas.standing()) { 1 } else { roll.parts() };
+        let (began, wall) = (clock.boot(), clock.wall());
+        let (list, mut tally) = (ReplicaList::of(&replicas, last_list.take()), Tally::default());
+        replicas.table.serving.renew(&list.hosted);
+        let parts = if replicas.ctx.idle_backoff.is_idle() && seen == Some(replicas.position()) { 1 } else { list.parts() };
         for part in 0..parts {
             let pause = began.plus(timing.pulse() / 3 * part as u32 / parts as u32).since(clock.boot());
             if !pause.is_zero() {
                 stoa_env::sleep(pause).await;
             }
             // Before any log is looked at: ages count from here.
-            let asked = replicas.ctx.now();
-            let requests = tally.look(&roll, (part, parts), last).await;
-            for (to, (places, request)) in requests.into_iter().filter(|(to, _)| replicas.is_vouched_by(*to)) {
-                sent.spawn(pulse(
+            let sent_at = replicas.ctx.now();
+            let requests = tally.collect(&list, (part, parts), last).await;
+            for (to, (indexes, request)) in requests.into_iter().filter(|(to, _)| replicas.passed_rollback_check(*to)) {
+                sent.spawn(send_to_peer(
                     replicas.ctx.env.peers.clone(),
                     (to, timing.lease()),
-                    (roll.clone(), places),
+                    (list.clone(), indexes),
                     request,
-                    asked,
+                    sent_at,
                 ));
             }
-            let is_crowded = last.is_crowded() || tally.is_crowded();
-            replicas.ctx.env.couriers.set_slack(if is_crowded { timing.crowd_slack() } else { Duration::ZERO });
+            let is_overloaded = last.is_overloaded() || tally.is_overloaded();
+            replicas.ctx.env.couriers.set_slack(if is_overloaded { timing.crowd_slack() } else { Duration::ZERO });
         }
-        let calm = replicas.end_pulse(number, tally, &mut seen);
-        (last_roll, last) = (Some(roll), tally);
+        let idle = replicas.end_round(number, tally, &mut seen);
+        (last_list, last) = (Some(list), tally);
         // Calm nodes pulse at the same moment, so each wakes once for its own and for those of the others, and finds its replicas in the cache.
-        let period = if calm { calendar.until_step(timing.pulse(), timing.pulse() / 16) } else { timing.pulse() };
+        let period = if idle { wall.until_step(timing.pulse(), timing.pulse() / 16) } else { timing.pulse() };
         stoa_env::sleep(began.plus(period).since(clock.boot()).max(timing.pulse() / 32)).await;
     }
 }
 
 impl Replicas {
     /// Where the root state and the log stand.
-    fn standing(&self) -> (MapVersion, LogHeight) {
+    fn position(&self) -> (MapVersion, LogHeight) {
         (self.ctx.map_version(), self.ctx.env.wal.height())
     }
 
     /// Says whether the node is calm. `seen` is its standing at the last pulse.
-    fn end_pulse(&self, number: u64, tally: Tally, seen: &mut Option<(MapVersion, LogHeight)>) -> bool {
+    fn end_round(&self, number: u64, tally: Tally, seen: &mut Option<(MapVersion, LogHeight)>) -> bool {
         let state = self.ctx.state();
         if state.cluster_version >= WRITES_VERSION {
             self.ctx.env.couriers.begin_bundles();
         }
         // A group may wake and rest again between two pulses.
-        let found = self.standing();
-        let calm = seen.replace(found) == Some(found)
-            && tally.resting == tally.replicas
+        let found = self.position();
+        let idle = seen.replace(found) == Some(found)
+            && tally.quiescent == tally.replicas
             && tally.replicas > 0
             && state.moves.is_empty()
             && state.unended().all(Repartition::has_switched);
-        self.ctx.lulls.note(number, calm, tally.resting as u32);
-        calm
+        self.ctx.idle_backoff.update(number, idle, tally.quiescent as u32);
+        idle
     }
 
     /// Answers the pulse of another node.
-    pub(crate) fn answer_pulse(&self, from: NodeId, request: &PulseRequest) -> Result<PulseAnswer, ErrorBody> {
-        if !self.is_vouched_by(from) {
+    pub(crate) fn handle_heartbeat(&self, from: NodeId, request: &PulseRequest) -> Result<PulseAnswer, ErrorBody> {
+        if !self.passed_rollback_check(from) {
             return Err(ErrorBody::new(
                 ErrorCode::NotReady,
                 format!("node {from} has not yet confirmed that this data directory is up to date"),
             ));
         }
-        let (now, root) = (self.ctx.now(), self.table.root_replica());
+        let (now, root) = (self.ctx.now(), self.table.metadata_replica());
         let all = self.table.partitions.read().unwrap_or_else(|e| e.into_inner());
         let echo = |beat: &Beat| {
             if beat.partition == ROOT_PARTITION {
@@ -203,22 +203,22 @@ impl Replicas {
     }
 }
 
-async fn pulse(
+async fn send_to_peer(
     peers: Peers,
     (to, limit): (NodeId, Duration),
-    (roll, places): (Arc<Roll>, Vec<usize>),
+    (list, indexes): (Arc<ReplicaList>, Vec<usize>),
     request: PulseRequest,
-    asked: BootTime,
+    sent_at: BootTime,
 ) {
     let body = encode_request(&Caller::default(), &request);
-    let answer = peers.call(to, Channel::Liveness, Kind::Pulse, &body, limit).await;
-    let echoes = match answer.map(|bytes| PulseAnswer::from_bytes(&bytes)) {
-        Ok(Ok(answer)) if answer.echoes.len() == places.len() => answer.echoes,
+    let response = peers.call(to, Channel::Liveness, Kind::Pulse, &body, limit).await;
+    let echoes = match response.map(|bytes| PulseAnswer::from_bytes(&bytes)) {
+        Ok(Ok(response)) if response.echoes.len() == indexes.len() => response.echoes,
         // It lives, and needs heartbeats: its program knows no pulses, or it has just started.
-        Ok(_) | Err(CallError::Refused(_)) => vec![Echo::Differs; places.len()],
+        Ok(_) | Err(CallError::Refused(_)) => vec![Echo::Differs; indexes.len()],
         Err(_) => return,
     };
-    for ((place, beat), echo) in places.into_iter().zip(&request.beats).zip(echoes) {
-        roll.take_echo(place, beat, echo, asked);
+    for ((index, beat), echo) in indexes.into_iter().zip(&request.beats).zip(echoes) {
+        list.handle_reply(index, beat, echo, sent_at);
     }
 }

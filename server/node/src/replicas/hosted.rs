@@ -34,7 +34,7 @@ pub(crate) struct HostedReplica {
     /// How old what it serves may be.
     pub(crate) freshness: Freshness,
     /// Whether it started as a target of a split or merge: to have caught up does not say then that it has its rows.
-    pub(crate) was_coming: bool,
+    pub(crate) is_repartition_target: bool,
     /// The incarnation of its partition set when it started.
     pub(crate) incarnation: u32,
     /// Whether the last health check found it lagging or without a quorum.
@@ -53,7 +53,7 @@ impl HostedReplica {
             barrier: Mutex::default(),
             followed: AtomicU64::new(now.0),
             freshness: Freshness::new(gauges.awaited.clone()),
-            was_coming: false,
+            is_repartition_target: false,
             incarnation: 0,
             behind: AtomicBool::new(false),
             keys_read: AtomicU64::new(0),
@@ -64,11 +64,11 @@ impl HostedReplica {
     /// Whether it has all rows of those whose place it takes.
     #[inline]
     pub(crate) fn is_open(&self, reader: &PartitionReader) -> bool {
-        !self.was_coming || reader.opened().is_some()
+        !self.is_repartition_target || reader.opened().is_some()
     }
 
     /// Refuses what needs all that was acknowledged: once it is retired, that may lie in other partitions.
-    pub(crate) fn check_whole(&self) -> Result<(), ErrorBody> {
+    pub(crate) fn check_not_retired(&self) -> Result<(), ErrorBody> {
         let message = || {
             format!(
                 "partition {} has been split or merged: its keys now belong to other partitions",
@@ -92,7 +92,7 @@ impl HostedReplica {
     }
 
     /// For how long it has followed no leader; zero if it leads.
-    pub(crate) fn alone_for(&self, now: BootTime) -> Duration {
+    pub(crate) fn leaderless_for(&self, now: BootTime) -> Duration {
         if self.replica.leads() { Duration::ZERO } else { now.since(BootTime(self.followed.load(Ordering::Relaxed))) }
     }
 }

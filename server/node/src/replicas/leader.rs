@@ -11,7 +11,7 @@ use stoa_store::Command;
 
 use super::hosted::HostedReplica;
 use super::table::ReplicaTable;
-use super::upkeep::teach;
+use super::upkeep::propose_schema;
 
 impl ReplicaTable {
     /// An index that covers every acknowledged write to the partition's keys.
@@ -19,7 +19,7 @@ impl ReplicaTable {
         let hosted = self.hosted_leader(partition)?;
         let index = hosted.replica.barrier(limit).await?;
         hosted.replica.wait_applied(index, limit).await?;
-        hosted.check_whole().map(|()| index)
+        hosted.check_not_retired().map(|()| index)
     }
 
     pub(crate) async fn commit(
@@ -62,8 +62,8 @@ impl ReplicaTable {
         if is_logged() {
             return Ok(());
         }
-        let taught = teach(hosted, group, self.ctx.state().cluster_version, end.since(self.ctx.now())).await;
-        let why = taught.map_or_else(|error| error.message, |()| "the partition has not logged the schema".to_owned());
+        let proposed = propose_schema(hosted, group, self.ctx.state().cluster_version, end.since(self.ctx.now())).await;
+        let why = proposed.map_or_else(|error| error.message, |()| "the partition has not logged the schema".to_owned());
         if is_logged() { Ok(()) } else { Err(ErrorBody::new(ErrorCode::SchemaNotReady, why)) }
     }
 }
@@ -76,7 +76,7 @@ pub(crate) fn logged_schema(hosted: &HostedReplica, id: FeatureGroupId) -> u32 {
 
 impl ReplicaTable {
     /// Returns whether a transfer to another voter has started.
-    pub(crate) async fn hand_over_one(&self, replica: &Replica, attempt: usize) -> bool {
+    pub(crate) async fn transfer_to_any(&self, replica: &Replica, attempt: usize) -> bool {
         let others = replica.successors(self.ctx.info.id);
         for turn in attempt..attempt + others.len() {
             let to = others[turn % others.len()];

@@ -20,12 +20,12 @@ pub(crate) mod upkeep;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use self::heartbeats::send;
+use self::heartbeats::send_heartbeats;
 use self::hosting::host_partitions;
-use self::rollback_check::{Witness, tell, write_down};
+use self::rollback_check::{RollbackCheck, report_positions, save_positions};
 use self::table::ReplicaTable;
 use self::time::ClusterTime;
-use self::upkeep::{catch_up, teach_schemas};
+use self::upkeep::{catch_up, propagate_schemas};
 use crate::context::NodeContext;
 
 /// Starts and stops the replicas that the metadata assigns to this node, and keeps them connected to their peers.
@@ -33,18 +33,18 @@ pub(crate) struct Replicas {
     pub(crate) ctx: Arc<NodeContext>,
     pub(crate) table: Arc<ReplicaTable>,
     pub(crate) clock: Arc<ClusterTime>,
-    pub(crate) witness: Witness,
+    pub(crate) rollback_check: RollbackCheck,
     /// Whether this node has checked that it did not miss a recovery while it was down.
     pub(crate) epoch_checked: AtomicBool,
 }
 
 impl Replicas {
-    pub(crate) fn new(clock: &Arc<ClusterTime>, witness: Witness) -> Arc<Self> {
+    pub(crate) fn new(clock: &Arc<ClusterTime>, rollback_check: RollbackCheck) -> Arc<Self> {
         Arc::new(Self {
             ctx: clock.ctx.clone(),
             table: clock.table.clone(),
             clock: clock.clone(),
-            witness,
+            rollback_check,
             epoch_checked: AtomicBool::default(),
         })
     }
@@ -52,16 +52,16 @@ impl Replicas {
     /// Starts the background loops.
     pub(crate) fn start(self: &Arc<Self>) {
         self.ctx.spawn_vital("host partitions", host_partitions(self.clone()));
-        self.ctx.spawn_vital("teach schemas", teach_schemas(self.clone()));
+        self.ctx.spawn_vital("propagate schemas", propagate_schemas(self.clone()));
         self.ctx.spawn_vital("catch up", catch_up(self.clone()));
-        self.ctx.spawn_vital("send pulses", send(self.clone()));
+        self.ctx.spawn_vital("send heartbeats", send_heartbeats(self.clone()));
         self.clock.start();
     }
 
     /// Starts the loops that must run before any replica does: the disk rollback check, and the watch on the log.
     pub(crate) fn start_checks(self: &Arc<Self>) {
-        self.ctx.spawn_vital("tell witnesses", tell(self.clone()));
-        self.ctx.spawn_vital("write down sightings", write_down(self.clone()));
+        self.ctx.spawn_vital("report log positions", report_positions(self.clone()));
+        self.ctx.spawn_vital("save log positions", save_positions(self.clone()));
         let ctx = self.ctx.clone();
         // A node whose log has failed could still lead, and would reject every write.
         self.ctx.spawn_vital("watch the log", async move { ctx.fail(ctx.env.wal.ended().await.to_string()) });

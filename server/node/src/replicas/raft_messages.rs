@@ -9,7 +9,7 @@ use stoa_raft::{RaftAnswer, RaftCall, open_envelope, open_message, seal};
 use super::Replicas;
 
 impl Replicas {
-    pub(crate) async fn answer_raft(&self, from: u64, body: Bytes) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) async fn handle_raft(&self, from: u64, body: Bytes) -> Result<Vec<u8>, ErrorBody> {
         let (envelope, message) = open_envelope(&body)?;
         let call: RaftCall = open_message(&message)?;
         let back = stoa_raft::Envelope { to: envelope.from, from: envelope.to, partition: envelope.partition };
@@ -17,26 +17,26 @@ impl Replicas {
             tracing::debug!(from, partition = envelope.partition.0, why, "a Raft message was rejected");
             Ok(seal(&back, &RaftAnswer::Refused(why)))
         };
-        if !self.is_vouched_by(NodeId(from)) {
+        if !self.passed_rollback_check(NodeId(from)) {
             return refused(format!(
                 "node {from} has not verified the data directory of node {} yet",
                 self.ctx.info.id
             ));
         }
         // A message for another life of this replica must change nothing here.
-        let answer = if envelope.partition == ROOT_PARTITION {
-            match self.table.root_replica() {
-                Some(root) if root.id() == envelope.to => root.handle(call).await,
+        let response = if envelope.partition == ROOT_PARTITION {
+            match self.table.metadata_replica() {
+                Some(replica) if replica.id() == envelope.to => replica.handle(call).await,
                 _ => return refused(format!("node {} has no metadata replica {}", self.ctx.info.id, envelope.to)),
             }
         } else {
             match self.table.hosted(envelope.partition) {
                 Some(hosted) if hosted.replica.id() == envelope.to => {
-                    let answer = hosted.replica.handle(call).await;
-                    if answer.is_followed() {
+                    let response = hosted.replica.handle(call).await;
+                    if response.is_followed() {
                         hosted.followed.store(self.ctx.env.context.clock.boot().0, Ordering::Relaxed);
                     }
-                    answer
+                    response
                 }
                 _ => {
                     return refused(format!(
@@ -46,6 +46,6 @@ impl Replicas {
                 }
             }
         };
-        Ok(seal(&back, &answer))
+        Ok(seal(&back, &response))
     }
 }

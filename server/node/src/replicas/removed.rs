@@ -13,7 +13,7 @@ use super::Replicas;
 
 /// What the node remembers between two looks for them.
 #[derive(Debug, Default)]
-pub(crate) struct Gone {
+pub(crate) struct RemovedPartitions {
     /// By this map nothing is left.
     done: MapVersion,
     /// The map under which a failure was last warned of.
@@ -22,7 +22,7 @@ pub(crate) struct Gone {
     on_disk: Option<BTreeSet<PartitionId>>,
 }
 
-impl Gone {
+impl RemovedPartitions {
     /// Stops and erases what a node has of them. What fails is tried again at the next look.
     pub async fn erase(&mut self, replicas: &Replicas, state: &RootState) {
         if self.done == state.map.version || state.cluster_version < REPARTITION_VERSION {

@@ -14,9 +14,9 @@ use super::damage::Damage;
 use super::failures::Failure;
 use super::hosted::HostedReplica;
 use super::serving::Serving;
-use crate::context::idle_backoff::PAUSE_EACH;
+use crate::context::idle_backoff::SCAN_INTERVAL_PER_REPLICA;
 use crate::context::tasks::lock;
-use crate::context::{LOOP_PAUSE, NodeContext};
+use crate::context::{LOOP_INTERVAL, NodeContext};
 
 /// The replicas that run on this node, and the reasons why others do not.
 pub(crate) struct ReplicaTable {
@@ -86,15 +86,15 @@ impl ReplicaTable {
     }
 
     /// The root group's replica on this node, if it hosts one.
-    pub(crate) fn root_replica(&self) -> Option<Arc<Replica>> {
+    pub(crate) fn metadata_replica(&self) -> Option<Arc<Replica>> {
         self.root.read().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
     /// Whether this node gets the root state by its own replica of the root group: one that works, is a member, and knows a
     /// leader. One that was replaced while it was down has none.
-    pub(crate) fn has_root(&self) -> bool {
+    pub(crate) fn has_working_metadata_replica(&self) -> bool {
         let works = |root: &Replica| root.trouble().is_none() && root.is_member();
-        self.root_replica().is_some_and(|root| works(&root) && root.heard_leader().is_some())
+        self.metadata_replica().is_some_and(|root| works(&root) && root.heard_leader().is_some())
     }
 
     /// This node's replica of a partition.
@@ -120,8 +120,8 @@ impl ReplicaTable {
 
     /// Whether this node leads the metadata group and has recently heard from a quorum.
     pub(crate) fn leads_metadata(&self) -> bool {
-        let acked = self.root_replica().filter(|root| root.leads()).and_then(|root| root.quorum_acked());
-        acked.is_some_and(|acked| self.ctx.now().since(acked) < self.ctx.alone_max())
+        let acked = self.metadata_replica().filter(|root| root.leads()).and_then(|root| root.quorum_acked());
+        acked.is_some_and(|acked| self.ctx.now().since(acked) < self.ctx.leaderless_max())
     }
 
     /// A directory that holds replicas may be a volume mounted by mistake, and is left to the operator.
@@ -130,9 +130,9 @@ impl ReplicaTable {
     }
 
     /// The usual pause of a loop that looks at every replica.
-    pub(crate) fn long_pause(&self) -> Duration {
+    pub(crate) fn scan_interval(&self) -> Duration {
         let replicas = self.partitions.read().unwrap_or_else(|e| e.into_inner()).len();
-        LOOP_PAUSE.max(PAUSE_EACH * replicas as u32)
+        LOOP_INTERVAL.max(SCAN_INTERVAL_PER_REPLICA * replicas as u32)
     }
 
     /// Whether a replica that the map gives to this node does not serve yet, and may come to.
@@ -149,7 +149,7 @@ impl ReplicaTable {
     }
 
     /// The nodes to ask about the root group: the known leader first, then this zone's, then the others.
-    pub(crate) fn root_nodes(&self) -> Vec<NodeId> {
+    pub(crate) fn metadata_nodes(&self) -> Vec<NodeId> {
         let state = self.ctx.state();
         let mut nodes: Vec<NodeId> = match state.map.root.is_empty() {
             true => self.ctx.options.root.iter().map(|member| member.node).collect(),
@@ -160,7 +160,7 @@ impl ReplicaTable {
             known.or_else(|| self.ctx.options.root.iter().find(|m| m.node == *id).map(|m| m.zone.clone()))
         };
         nodes.sort_by_key(|id| zone_of(id).as_deref() != Some(self.ctx.info.zone.as_str()));
-        if let Some(leader) = self.root_replica().and_then(|root| root.leader()) {
+        if let Some(leader) = self.metadata_replica().and_then(|root| root.leader()) {
             nodes.sort_by_key(|id| *id != leader);
         }
         nodes

@@ -22,24 +22,24 @@ use stoa_store::Command;
 use super::Replicas;
 use super::hosted::HostedReplica;
 use super::table::ReplicaTable;
-use crate::context::tasks::each;
-use crate::context::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT};
+use crate::context::tasks::join_each;
+use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL, PEER_TIMEOUT};
 
 /// How long one replica may take to reach its barrier before the barrier is asked again.
-const CATCH_UP_STEP: Duration = Duration::from_millis(500);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a replica that has reached its barrier waits to know the time of its partition. Where calendars contradict each other,
 /// or no leader can stamp the log, it serves by the time that the log has.
-const TIME_PATIENCE: Duration = Duration::from_secs(3);
+const TIME_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Partitions that this node leads learn what has become of the groups that they know, as soon as this node has heard of it. Each has
 /// its lesson by itself: one without a quorum keeps no other from learning.
-pub(crate) async fn teach_schemas(replicas: Arc<Replicas>) {
+pub(crate) async fn propagate_schemas(replicas: Arc<Replicas>) {
     let mut catalog = replicas.ctx.state.subscribe();
-    let mut lessons: JoinSet<PartitionId> = JoinSet::new();
-    let mut in_lesson: BTreeSet<PartitionId> = BTreeSet::new();
+    let mut proposals: JoinSet<PartitionId> = JoinSet::new();
+    let mut in_progress: BTreeSet<PartitionId> = BTreeSet::new();
     // What was looked at: the catalog, and what the partition knew then. A first write may teach it a group as it was before.
-    let mut learnt: BTreeMap<PartitionId, (MapVersion, Arc<Vec<FeatureGroup>>)> = BTreeMap::new();
+    let mut up_to_date: BTreeMap<PartitionId, (MapVersion, Arc<Vec<FeatureGroup>>)> = BTreeMap::new();
     loop {
         let state = catalog.borrow_and_update().clone();
         for hosted in replicas.table.hosted_where(|hosted| hosted.replica.leads() && !hosted.replica.is_out()) {
@@ -48,23 +48,23 @@ pub(crate) async fn teach_schemas(replicas: Arc<Replicas>) {
             let is_same = |(version, then): &(MapVersion, Arc<Vec<FeatureGroup>>)| {
                 *version == state.map.version && Arc::ptr_eq(then, &known)
             };
-            if in_lesson.contains(&partition) || learnt.get(&partition).is_some_and(is_same) {
+            if in_progress.contains(&partition) || up_to_date.get(&partition).is_some_and(is_same) {
                 continue;
             }
             let outdated = outdated_groups(&state, partition, &known);
             if outdated.is_empty() {
-                learnt.insert(partition, (state.map.version, known));
+                up_to_date.insert(partition, (state.map.version, known));
             } else {
-                in_lesson.insert(partition);
-                lessons.spawn(teach_all(hosted, outdated, state.cluster_version));
+                in_progress.insert(partition);
+                proposals.spawn(propose_schemas(hosted, outdated, state.cluster_version));
             }
         }
-        let pause = replicas.ctx.lull_of_scan(replicas.table.long_pause());
+        let pause = replicas.ctx.scan_sleep(replicas.table.scan_interval());
         tokio::select! {
             biased;
-            Some(ended) = lessons.join_next(), if !lessons.is_empty() => {
+            Some(ended) = proposals.join_next(), if !proposals.is_empty() => {
                 let partition = ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
-                in_lesson.remove(&partition);
+                in_progress.remove(&partition);
             }
             Ok(()) = catalog.changed() => {}
             () = pause => {}
@@ -72,10 +72,10 @@ pub(crate) async fn teach_schemas(replicas: Arc<Replicas>) {
     }
 }
 
-async fn teach_all(hosted: Arc<HostedReplica>, groups: Vec<FeatureGroup>, cluster_version: u32) -> PartitionId {
+async fn propose_schemas(hosted: Arc<HostedReplica>, groups: Vec<FeatureGroup>, cluster_version: u32) -> PartitionId {
     let partition = hosted.replica.partition();
     for group in &groups {
-        if let Err(error) = teach(&hosted, group, cluster_version, NODE_CALL_LIMIT).await {
+        if let Err(error) = propose_schema(&hosted, group, cluster_version, PEER_TIMEOUT).await {
             match error.code.class() {
                 ErrorClass::Stop => tracing::error!(partition = partition.0, %error, "cannot propagate a schema"),
                 _ => tracing::debug!(partition = partition.0, %error, "cannot propagate a schema"),
@@ -86,20 +86,20 @@ async fn teach_all(hosted: Arc<HostedReplica>, groups: Vec<FeatureGroup>, cluste
     let known = hosted.view.definitions();
     if !groups.iter().all(|group| is_known(&known, group)) {
         // What failed would be tried again at once.
-        stoa_env::sleep(LOOP_PAUSE).await;
+        stoa_env::sleep(LOOP_INTERVAL).await;
     }
     partition
 }
 
 /// Teaches a partition a group; done when its leader, this node, has applied it, or refused it in words of the log. A second time
 /// changes nothing.
-pub(crate) async fn teach(
+pub(crate) async fn propose_schema(
     hosted: &HostedReplica,
     group: &FeatureGroup,
     cluster_version: u32,
     limit: Duration,
 ) -> Result<(), ErrorBody> {
-    let Some(command) = lesson(group, cluster_version) else { return Ok(()) };
+    let Some(command) = schema_entry(group, cluster_version) else { return Ok(()) };
     if let Some(Err(error)) = hosted.replica.propose(command, limit).await?.outcome {
         tracing::error!(group = group.full_name(), %error, "a schema was rejected");
     }
@@ -107,7 +107,7 @@ pub(crate) async fn teach(
 }
 
 /// The entry that teaches a group, unless it could not be read: committed, it would halt every replica.
-pub(crate) fn lesson(group: &FeatureGroup, cluster_version: u32) -> Option<Bytes> {
+pub(crate) fn schema_entry(group: &FeatureGroup, cluster_version: u32) -> Option<Bytes> {
     let command = partition_entry(Command::Define(group.clone()), cluster_version);
     if let Err(error) = Command::decode(&command) {
         tracing::error!(group = group.full_name(), %error, "cannot propose a schema");
@@ -136,19 +136,19 @@ fn is_known(known: &[FeatureGroup], group: &FeatureGroup) -> bool {
 }
 
 /// How long what can wait leaves the processor to replicas of a node that has started and are not caught up.
-pub(crate) const THAW_WAITS_MAX: Duration = Duration::from_secs(30);
+pub(crate) const HYDRATION_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// The time after a start in which replicas catch up: whoever waits for their rows has more use for the processor and the device
 /// than what makes the next start short, or the rows nearer.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct FirstCatchUp {
+pub(crate) struct StartupCatchUp {
     until: Option<BootTime>,
 }
 
-impl FirstCatchUp {
+impl StartupCatchUp {
     /// Of a node that has just started.
     pub(crate) fn of(table: &ReplicaTable) -> Self {
-        Self { until: Some(table.ctx.now().plus(THAW_WAITS_MAX)) }
+        Self { until: Some(table.ctx.now().plus(HYDRATION_DELAY_MAX)) }
     }
 
     /// Whether all replicas that may have caught up for once, or had their time for it.
@@ -161,18 +161,18 @@ impl FirstCatchUp {
 /// Replicas that do not serve yet ask their leaders for a confirmed commit index, one message per node, and serve once
 /// they have applied it. When all do, rows are taken into memory.
 pub(crate) async fn catch_up(replicas: Arc<Replicas>) {
-    let (mut first, mut thaws) = (FirstCatchUp::of(&replicas.table), false);
+    let (mut first, mut hydrates) = (StartupCatchUp::of(&replicas.table), false);
     loop {
-        if !thaws && first.is_over(&replicas.table) {
+        if !hydrates && first.is_over(&replicas.table) {
             replicas.ctx.env.thawing.add_permits(stoa_env::background::parallelism());
-            thaws = true;
+            hydrates = true;
         }
-        let mut asked = JoinSet::new();
+        let mut calls = JoinSet::new();
         for (leader, waiting) in replicas.without_barrier() {
-            asked.spawn(replicas.clone().ask_barriers(leader, waiting));
+            calls.spawn(replicas.clone().fetch_barriers(leader, waiting));
         }
-        let pause = replicas.ctx.lull_of_scan(replicas.table.long_pause());
-        each(asked, |()| {}).await;
+        let pause = replicas.ctx.scan_sleep(replicas.table.scan_interval());
+        join_each(calls, |()| {}).await;
         pause.await;
     }
 }
@@ -185,7 +185,7 @@ impl Replicas {
             let replica: &Replica = &hosted.replica;
             let barrier = hosted.barrier.lock().unwrap_or_else(|e| e.into_inner()).index;
             if barrier.is_some_and(|index| hosted.view.reader().applied() >= index) {
-                if self.clock.knows_time(&hosted) || !self.is_patient(&hosted) {
+                if self.clock.knows_time(&hosted) || !self.waits_for_time(&hosted) {
                     replica.set_caught_up();
                     continue;
                 }
@@ -202,31 +202,31 @@ impl Replicas {
     }
 
     /// Whether a replica that has reached its barrier waits for the time still.
-    fn is_patient(&self, hosted: &HostedReplica) -> bool {
+    fn waits_for_time(&self, hosted: &HostedReplica) -> bool {
         let mut barrier = hosted.barrier.lock().unwrap_or_else(|e| e.into_inner());
         let now = self.ctx.now();
-        now.since(*barrier.timeless.get_or_insert(now)) < TIME_PATIENCE
+        now.since(*barrier.timeless.get_or_insert(now)) < TIME_WAIT_MAX
     }
 
-    async fn ask_barriers(self: Arc<Self>, leader: NodeId, waiting: Vec<Arc<HostedReplica>>) {
+    async fn fetch_barriers(self: Arc<Self>, leader: NodeId, waiting: Vec<Arc<HostedReplica>>) {
         let partitions: Vec<PartitionId> = waiting.iter().map(|hosted| hosted.replica.partition()).collect();
         let request = BarrierRequest { by: ConfirmBy::ReadIndex, partitions };
-        let answer = match leader == self.ctx.info.id {
-            true => Some(self.barriers(&request, CATCH_UP_STEP).await),
+        let response = match leader == self.ctx.info.id {
+            true => Some(self.confirm_read_indexes(&request, READ_INDEX_TIMEOUT).await),
             false => {
                 let body = encode_request(&Caller::default(), &request);
-                let sent = self.ctx.env.peers.call(leader, HELD_CALLS, Kind::Barrier, &body, CATCH_UP_STEP).await;
+                let sent = self.ctx.env.peers.call(leader, BLOCKING_CHANNEL, Kind::Barrier, &body, READ_INDEX_TIMEOUT).await;
                 sent.ok().and_then(|bytes| BarrierAnswer::from_bytes(&bytes).ok())
             }
         };
-        for (hosted, index) in waiting.iter().zip(answer.map(|a| a.committed).unwrap_or_default()) {
+        for (hosted, index) in waiting.iter().zip(response.map(|a| a.committed).unwrap_or_default()) {
             hosted.barrier.lock().unwrap_or_else(|e| e.into_inner()).index = index;
         }
     }
 
     /// Confirmed commit indices of partitions that this node leads. All are asked at once; those that are not confirmed
     /// within three quarters of the caller's time, stamps and all, are left out, so that the others reach it within its time.
-    pub(crate) async fn barriers(&self, request: &BarrierRequest, limit: Duration) -> BarrierAnswer {
+    pub(crate) async fn confirm_read_indexes(&self, request: &BarrierRequest, limit: Duration) -> BarrierAnswer {
         let limit = limit / 4 * 3;
         let end = self.ctx.now().plus(limit);
         // Each once, and none that is not here: the request is foreign.
@@ -236,13 +236,13 @@ impl Replicas {
             .filter_map(|partition| Some((*partition, self.table.hosted(*partition)?)))
             .collect();
         let by = request.by;
-        let asked = wanted.into_iter().map(|(partition, hosted)| async move {
+        let calls = wanted.into_iter().map(|(partition, hosted)| async move {
             // First, so that whoever has applied the index knows the time.
             self.clock.stamp_if_due(&hosted, limit / 2).await;
             Some((partition, hosted.replica.confirm(by, end.since(self.ctx.now())).await.ok()?))
         });
-        let asked: FuturesUnordered<_> = asked.collect();
-        let confirmed: BTreeMap<PartitionId, LogIndex> = asked.filter_map(std::future::ready).collect().await;
+        let calls: FuturesUnordered<_> = calls.collect();
+        let confirmed: BTreeMap<PartitionId, LogIndex> = calls.filter_map(std::future::ready).collect().await;
         let index = |partition| confirmed.get(partition).copied();
         BarrierAnswer { committed: request.partitions.iter().map(index).collect() }
     }

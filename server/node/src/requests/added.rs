@@ -16,7 +16,7 @@ use crate::metadata::propose::Attempt;
 use crate::services::Services;
 
 impl Services {
-    pub(crate) async fn answer_added(
+    pub(crate) async fn handle_added(
         &self,
         from: &PeerIdentity,
         kind: AddedKind,

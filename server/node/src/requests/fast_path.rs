@@ -11,7 +11,7 @@ use stoa_protocol::read::{DEADLINE_URGENT_MAX, ReadBody};
 use stoa_protocol::row_block::Form;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::reads::multi_partition::Shelves;
+use crate::reads::multi_partition::ReadCache;
 use crate::services::Services;
 
 /// When a read that was turned away may come again: one with the usual deadline does not, so overload does not feed itself.
@@ -22,8 +22,8 @@ const VALUES_MAX: usize = 128 << 10;
 
 pub(crate) fn haste(request: &[u8]) -> Option<Haste> {
     let header = glance(request).filter(|header| header.kind == Kind::Read as u16)?;
-    let patience = Duration::from_micros(header.remaining_us);
-    Some(if patience <= DEADLINE_URGENT_MAX { Haste::Urgent(patience) } else { Haste::Patient })
+    let remaining = Duration::from_micros(header.remaining_us);
+    Some(if remaining <= DEADLINE_URGENT_MAX { Haste::Urgent(remaining) } else { Haste::Patient })
 }
 
 pub(crate) fn shares_task(request: &[u8]) -> bool {
@@ -37,12 +37,12 @@ pub(crate) fn is_bulk(request: &[u8]) -> bool {
 
 impl Services {
     pub(crate) fn answer_now(&self, from: &PeerIdentity, request: &Bytes, waited: Duration) -> Option<Bytes> {
-        self.reads.with_shelves(|shelves| self.answer_with(shelves, from, request, waited))
+        self.reads.with_cache(|cache| self.respond_from_cache(cache, from, request, waited))
     }
 
     pub(crate) fn during_stay(&self, stay: impl FnOnce(&mut AnswerNow<'_>)) {
-        self.reads.with_shelves(|shelves| {
-            stay(&mut |from, request, waited| self.answer_with(shelves, from, request, waited))
+        self.reads.with_cache(|cache| {
+            stay(&mut |from, request, waited| self.respond_from_cache(cache, from, request, waited))
         });
     }
 
@@ -63,9 +63,9 @@ pub fn too_many_reads() -> ErrorBody {
 }
 
 impl Services {
-    fn answer_with(
+    fn respond_from_cache(
         &self,
-        shelves: &mut Shelves<'_, '_>,
+        cache: &mut ReadCache<'_, '_>,
         from: &PeerIdentity,
         request: &Bytes,
         waited: Duration,
@@ -74,17 +74,17 @@ impl Services {
         // What is wrong with a request is told on the long way.
         let (header, body) =
             decode_frame(request).ok().filter(|(header, _)| header.cluster == self.ctx.options.cluster)?;
-        let answer = match waited > Duration::from_micros(header.remaining_us) {
+        let response = match waited > Duration::from_micros(header.remaining_us) {
             true => Err(ErrorBody::new(ErrorCode::DeadlineExceeded, "the deadline expired while the read was queued")),
-            false => self.reads.read_at_once(
-                shelves,
+            false => self.reads.try_read_fast(
+                cache,
                 from,
                 &ReadBody::decode(&body).ok().filter(is_small)?,
                 Form::Short,
                 waited,
             )?,
         };
-        Some(self.answer_frame(from, &header, &body, answer))
+        Some(self.response_frame(from, &header, &body, response))
     }
 }
 

@@ -31,11 +31,11 @@ use stoa_raft::root::{RootCommand, RootState};
 use stoa_raft::{Epochs, answer_bundle};
 
 use crate::access::anonymous::AUDIT_NAME;
-use crate::access::audit::differences;
-use crate::access::dropped::refuse_dropped;
+use crate::access::audit::describe_changes;
+use crate::access::dropped::check_not_dropped;
 use crate::access::generations::open_group;
 use crate::access::mirrors;
-use crate::context::request_limits::BEHIND_LIMIT;
+use crate::context::request_limits::CATALOG_WAIT_MAX;
 use crate::maintenance::erasure::{lists, page, plan};
 use crate::maintenance::federation;
 use crate::metadata::catalog::listing::list;
@@ -88,30 +88,30 @@ impl Services {
             }
         };
         if header.kind == Kind::Traced as u16 {
-            return Box::pin(self.answer_traced(late, from, header, body)).await;
+            return Box::pin(self.handle_traced(late, from, header, body)).await;
         }
-        self.answer_frame(from, &header, &body, self.answer(late, from, &header, body.clone()).await)
+        self.response_frame(from, &header, &body, self.dispatch(late, from, &header, body.clone()).await)
     }
 
     /// The frame of an answer to the request of this header and body.
-    pub(crate) fn answer_frame(
+    pub(crate) fn response_frame(
         &self,
         from: &PeerIdentity,
         header: &FrameHeader,
         body: &[u8],
-        answer: Result<FramedBody, ErrorBody>,
+        response: Result<FramedBody, ErrorBody>,
     ) -> Bytes {
-        match answer {
+        match response {
             // Reads on the fast path have not passed `check_epoch`.
             Ok(_) if header.kind == Kind::Read as u16 && self.replicas.is_outdated(header) => {
                 self.error_frame(header.request_id, Epochs::outdated(format_args!("node {}", self.ctx.info.id)))
             }
-            Ok(answer) if answer.len() + FRAME_HEADER_BYTES > FRAME_BYTES_MAX => {
+            Ok(response) if response.len() + FRAME_HEADER_BYTES > FRAME_BYTES_MAX => {
                 let message =
-                    format!("the response of {} bytes exceeds the frame size limit; request less data", answer.len());
+                    format!("the response of {} bytes exceeds the frame size limit; request less data", response.len());
                 self.error_frame(header.request_id, ErrorBody::new(ErrorCode::TooLarge, message))
             }
-            Ok(answer) => self.frame(header.kind | ANSWER, header.request_id, answer),
+            Ok(response) => self.frame(header.kind | ANSWER, header.request_id, response),
             Err(error) => {
                 let kind = AnyKind::from_number(header.kind);
                 // A node asks what clients ask for those who come by HTTP.
@@ -159,7 +159,7 @@ impl Services {
         seal_frame(&header, body)
     }
 
-    pub(crate) async fn answer(
+    pub(crate) async fn dispatch(
         &self,
         late: LateOptions<'_>,
         from: &PeerIdentity,
@@ -190,8 +190,8 @@ impl Services {
             && self.ctx.map_version() < header.map_version
             && self.ctx.state().catalog.has_hidden()
         {
-            let _place = self.ctx.requests.take_behind()?;
-            self.ctx.wait_version(header.map_version, (limit / 2).min(BEHIND_LIMIT)).await?;
+            let _place = self.ctx.requests.reserve_catalog_wait()?;
+            self.ctx.wait_version(header.map_version, (limit / 2).min(CATALOG_WAIT_MAX)).await?;
         }
         if (is_of_catalog || kind == Kind::Health) && self.ctx.map_version() < header.map_version {
             // Those that bring definitions are few, and people wait for them.
@@ -204,18 +204,18 @@ impl Services {
                 );
                 return Err(ErrorBody::new(ErrorCode::TooLarge, message));
             }
-            let _place = counted.then(|| self.ctx.requests.take_behind()).transpose()?;
-            let _bytes = (counted && may_be_large).then(|| self.ctx.requests.take(body.len())).transpose()?;
+            let _place = counted.then(|| self.ctx.requests.reserve_catalog_wait()).transpose()?;
+            let _bytes = (counted && may_be_large).then(|| self.ctx.requests.reserve(body.len())).transpose()?;
             // A refusal that comes within the caller's time is worth more than silence.
-            self.ctx.wait_version(header.map_version, (limit / 4 * 3).min(BEHIND_LIMIT)).await?;
+            self.ctx.wait_version(header.map_version, (limit / 4 * 3).min(CATALOG_WAIT_MAX)).await?;
         }
-        let _place = counted.then(|| self.ctx.requests.take(body.len())).transpose()?;
+        let _place = counted.then(|| self.ctx.requests.reserve(body.len())).transpose()?;
         if self.metadata.check_timeline(kind, header.map_version).is_err() {
             Box::pin(self.metadata.await_timeline(kind, header.map_version, limit)).await?;
         }
         let kind = match kind {
             AnyKind::Base(kind) => kind,
-            AnyKind::Added(kind) => return Ok(Box::pin(self.answer_added(from, kind, &body, limit)).await?[..].into()),
+            AnyKind::Added(kind) => return Ok(Box::pin(self.handle_added(from, kind, &body, limit)).await?[..].into()),
         };
         match kind.route() {
             Route::Node(kind) => {
@@ -225,42 +225,42 @@ impl Services {
                         format!("{kind:?} requests are accepted only from cluster nodes"),
                     ));
                 };
-                Box::pin(self.answer_node(*id, kind, body, limit)).await.map(|body| body[..].into())
+                Box::pin(self.handle_peer(*id, kind, body, limit)).await.map(|body| body[..].into())
             }
-            Route::Data(DataKind::Read) => self.reads.answer_read(from, &body, limit).await,
-            Route::Data(DataKind::Changes) => Box::pin(self.reads.streams.answer_changes(from, &body, limit)).await,
-            Route::Data(DataKind::Scan) => Box::pin(self.reads.streams.answer_scan(from, &body)).await,
-            Route::Data(DataKind::Write) => self.writes.answer_write(from, header, &body).await,
+            Route::Data(DataKind::Read) => self.reads.handle_read(from, &body, limit).await,
+            Route::Data(DataKind::Changes) => Box::pin(self.reads.streams.handle_changes(from, &body, limit)).await,
+            Route::Data(DataKind::Scan) => Box::pin(self.reads.streams.handle_scan(from, &body)).await,
+            Route::Data(DataKind::Write) => self.writes.handle_write(from, header, &body).await,
             Route::Data(DataKind::Traced) => {
                 Err(ErrorBody::new(ErrorCode::Forbidden, "traced requests cannot be nested"))
             }
             // Boxed: every write would have room for the largest of them.
-            Route::Control(kind) => Box::pin(self.answer_client(late, from, header, kind, body)).await,
+            Route::Control(kind) => Box::pin(self.handle_control(late, from, header, kind, body)).await,
         }
     }
 
-    async fn answer_node(&self, from: u64, kind: NodeKind, body: Bytes, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
-        macro_rules! asked {
+    async fn handle_peer(&self, from: u64, kind: NodeKind, body: Bytes, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+        macro_rules! request {
             ($kind:ident) => {
                 decode_control::<of::$kind>(&body)?.1.message
             };
         }
         match kind {
-            NodeKind::Raft => self.replicas.answer_raft(from, body).await,
+            NodeKind::Raft => self.replicas.handle_raft(from, body).await,
             NodeKind::Bundle => {
-                let one = |call| async move { self.replicas.answer_raft(from, call).await.unwrap_or_default() };
+                let one = |call| async move { self.replicas.handle_raft(from, call).await.unwrap_or_default() };
                 Ok(answer_bundle(&body, limit, one).await?)
             }
             NodeKind::Claim => {
-                self.placement.grant_claim(NodeId(from), &asked!(Claim)).await;
+                self.placement.handle_transfer_request(NodeId(from), &request!(Claim)).await;
                 Ok(Vec::new())
             }
-            NodeKind::Pulse => self.replicas.answer_pulse(NodeId(from), &asked!(Pulse)).map(|answer| answer.to_bytes()),
+            NodeKind::Pulse => self.replicas.handle_heartbeat(NodeId(from), &request!(Pulse)).map(|response| response.to_bytes()),
             NodeKind::Join | NodeKind::JoinPool => {
                 let (request, pool) = match kind {
-                    NodeKind::Join => (asked!(Join), None),
+                    NodeKind::Join => (request!(Join), None),
                     _ => {
-                        let (request, pool) = asked!(JoinPool);
+                        let (request, pool) = request!(JoinPool);
                         (request, Some(pool))
                     }
                 };
@@ -268,27 +268,27 @@ impl Services {
                     let message = format!("node {from} cannot join as node {}", request.node.id);
                     return Err(ErrorBody::new(ErrorCode::Forbidden, message));
                 }
-                self.metadata.take_join(&request, pool, limit).await.map(|bytes| bytes.to_vec())
+                self.metadata.handle_join(&request, pool, limit).await.map(|bytes| bytes.to_vec())
             }
-            NodeKind::Watch => Ok(self.metadata.watch_state(asked!(Watch), limit).await.to_vec()),
-            NodeKind::Follow => Ok(self.metadata.tell_state(asked!(Follow), limit).await.to_vec()),
+            NodeKind::Watch => Ok(self.metadata.handle_watch(request!(Watch), limit).await.to_vec()),
+            NodeKind::Follow => Ok(self.metadata.handle_sync(request!(Follow), limit).await.to_vec()),
             NodeKind::Barrier => {
-                let request = asked!(Barrier);
-                self.ctx.check_known(request.by)?;
-                Ok(self.replicas.barriers(&request, limit).await.to_bytes())
+                let request = request!(Barrier);
+                self.ctx.check_confirm_supported(request.by)?;
+                Ok(self.replicas.confirm_read_indexes(&request, limit).await.to_bytes())
             }
-            NodeKind::Move => self.placement.take_report(&asked!(Move)).await.map(|bytes| bytes.to_vec()),
+            NodeKind::Move => self.placement.handle_move_report(&request!(Move)).await.map(|bytes| bytes.to_vec()),
             NodeKind::Transfer => {
-                self.placement.take_transfer(asked!(Transfer), limit).await.map(|answer| answer.to_bytes())
+                self.placement.handle_repartition_command(request!(Transfer), limit).await.map(|response| response.to_bytes())
             }
-            NodeKind::ReportRepartition => self.placement.take_repartition_report(asked!(ReportRepartition)).await,
-            NodeKind::Witness => Ok(self.replicas.bear_witness(NodeId(from), &asked!(Witness)).to_bytes()),
+            NodeKind::ReportRepartition => self.placement.handle_repartition_report(request!(ReportRepartition)).await,
+            NodeKind::Witness => Ok(self.replicas.handle_rollback_check(NodeId(from), &request!(Witness)).to_bytes()),
             NodeKind::Clock => {
-                let Empty = asked!(Clock);
-                Ok(self.replicas.clock.tell_clock().to_bytes())
+                let Empty = request!(Clock);
+                Ok(self.replicas.clock.handle_clock().to_bytes())
             }
             NodeKind::Spare => {
-                let request = asked!(Spare);
+                let request = request!(Spare);
                 let Some(hosted) = self.replicas.table.hosted(request.partition) else {
                     let message =
                         format!("node {} has no replica of partition {}", self.ctx.info.id, request.partition);
@@ -296,7 +296,7 @@ impl Services {
                 };
                 hosted.replica.can_spare(request.replica, limit).await.map(|()| Vec::new())
             }
-            NodeKind::Probe => Ok(self.maintenance.health.answer_probe(NodeId(from), &asked!(Probe)).to_bytes()),
+            NodeKind::Probe => Ok(self.maintenance.health.handle_probe(NodeId(from), &request!(Probe)).to_bytes()),
             NodeKind::Report => {
                 let Tagged { message, fields } = decode_control::<of::Report>(&body)?.1;
                 if let Some(summary) = message {
@@ -306,18 +306,18 @@ impl Services {
                 Ok(self.maintenance.health.with_hydration(self.maintenance.health.report(), &fields)?.to_bytes())
             }
             NodeKind::Rebuild => {
-                let asker = NodeInfo { id: NodeId(from), ..asked!(Rebuild) };
-                Box::pin(self.placement.grant_rebuild(&asker)).await.map(|()| Vec::new())
+                let requester = NodeInfo { id: NodeId(from), ..request!(Rebuild) };
+                Box::pin(self.placement.handle_rebuild_request(&requester)).await.map(|()| Vec::new())
             }
             NodeKind::Inspect => {
-                Ok(self.maintenance.recovery.answer_inspect(NodeId(from), asked!(Inspect)).await.to_bytes())
+                Ok(self.maintenance.recovery.handle_inspect(NodeId(from), request!(Inspect)).await.to_bytes())
             }
-            NodeKind::Epoch => self.metadata.answer_epoch(&decode_control::<of::Epoch>(&body)?.1.fields),
-            NodeKind::Hello => self.metadata.hello(&asked!(Hello)).map(|answer| answer.to_bytes()),
+            NodeKind::Epoch => self.metadata.handle_epoch(&decode_control::<of::Epoch>(&body)?.1.fields),
+            NodeKind::Hello => self.metadata.hello(&request!(Hello)).map(|response| response.to_bytes()),
         }
     }
 
-    async fn answer_client(
+    async fn handle_control(
         &self,
         late: LateOptions<'_>,
         from: &PeerIdentity,
@@ -329,9 +329,9 @@ impl Services {
         let state = self.ctx.state();
         let catalog = &state.catalog;
         let mut attempt = Attempt { limit, id: None };
-        macro_rules! asked {
+        macro_rules! request {
             ($kind:ident) => {{
-                let (_, who, request) = asked!($kind, for);
+                let (_, who, request) = request!($kind, for);
                 (who, request)
             }};
             // With the project that the caller names.
@@ -358,24 +358,24 @@ impl Services {
         let answer = match kind {
             ControlKind::Ping => Ok(Vec::new()),
             ControlKind::Map => {
-                let (_, Empty) = asked!(Map);
-                self.answer_map(&state, late.zone_aliases, &decode_control::<of::Map>(&body)?.1.fields)
+                let (_, Empty) = request!(Map);
+                self.handle_map(&state, late.zone_aliases, &decode_control::<of::Map>(&body)?.1.fields)
             }
             ControlKind::View => {
-                let (who, request) = asked!(View);
+                let (who, request) = request!(View);
                 encode_view(catalog.open_view(&who, &request)?, catalog, client_version!(View))
             }
             ControlKind::Group => {
-                let (project, who, request) = asked!(Group, for);
+                let (project, who, request) = request!(Group, for);
                 let group = open_group(&state, (project, who.clone(), request))?;
                 Ok(encode_group(group, catalog, &who, client_version!(Group)))
             }
             ControlKind::List => {
-                let (who, request) = asked!(List);
+                let (who, request) = request!(List);
                 Ok(list(&state, &request, &who).encode_for(catalog, client_version!(List)))
             }
             ControlKind::Definitions => {
-                let (who, request) = asked!(Definitions);
+                let (who, request) = request!(Definitions);
                 let (page, client_version) =
                     (self.catalog.definitions(&request, &who).await?, client_version!(Definitions));
                 if request.only.is_empty() {
@@ -385,80 +385,80 @@ impl Services {
                 }
                 Ok(page.encode_for(catalog, client_version))
             }
-            ControlKind::Plan => self.catalog.plan(unextended(asked!(Plan)), limit).await,
+            ControlKind::Plan => self.catalog.plan(unextended(request!(Plan)), limit).await,
             ControlKind::Search => {
-                let (who, request) = asked!(Search);
+                let (who, request) = request!(Search);
                 Ok(self.catalog.search(request, who, limit).await?.encode_for(catalog, client_version!(Search)))
             }
             ControlKind::Lineage => {
-                let (who, request) = asked!(Lineage);
+                let (who, request) = request!(Lineage);
                 catalog.lineage(&request, &who).map(|answer| answer.to_bytes())
             }
             ControlKind::Facts => {
-                let (who, request) = asked!(Facts);
-                self.reads.facts(&request, &who, &state).await.map(|answer| answer.to_bytes())
+                let (who, request) = request!(Facts);
+                self.reads.statistics(&request, &who, &state).await.map(|answer| answer.to_bytes())
             }
             ControlKind::Sample => {
                 let (caller, request) = decode_control::<of::Sample>(&body)?;
                 Box::pin(self.reads.sample((from, caller), &request, &state)).await
             }
             ControlKind::Examples => {
-                let (who, request) = asked!(Examples);
-                self.reads.examples(request.group, &who, &state).map(|keys| keys.to_bytes())
+                let (who, request) = request!(Examples);
+                self.reads.example_keys(request.group, &who, &state).map(|keys| keys.to_bytes())
             }
-            ControlKind::Register => Box::pin(self.reads.streams.register(asked!(Register), attempt)).await,
-            ControlKind::Followers => self.reads.streams.tell_followers(asked!(Followers)),
-            ControlKind::HistoryStart => self.reads.streams.history_start(asked!(HistoryStart)),
+            ControlKind::Register => Box::pin(self.reads.streams.register(request!(Register), attempt)).await,
+            ControlKind::Followers => self.reads.streams.list_consumers(request!(Followers)),
+            ControlKind::HistoryStart => self.reads.streams.history_start(request!(HistoryStart)),
             ControlKind::HistoryBacklog => {
-                let (_, Empty) = asked!(HistoryBacklog);
+                let (_, Empty) = request!(HistoryBacklog);
                 Ok(self.reads.streams.history_backlog().to_bytes())
             }
-            ControlKind::Release => self.reads.streams.release(asked!(Release)),
-            ControlKind::Repartition => Box::pin(self.placement.repartition(asked!(Repartition), attempt)).await,
+            ControlKind::Release => self.reads.streams.acknowledge(request!(Release)),
+            ControlKind::Repartition => Box::pin(self.placement.repartition(request!(Repartition), attempt)).await,
             ControlKind::Repartitions => {
-                let (_, Empty) = asked!(Repartitions);
-                Ok(self.placement.tell_repartitions())
+                let (_, Empty) = request!(Repartitions);
+                Ok(self.placement.list_repartitions())
             }
             ControlKind::Traffic => {
-                let (_, Empty) = asked!(Traffic);
+                let (_, Empty) = request!(Traffic);
                 Ok(self.ctx.metrics.traffic().to_bytes())
             }
             ControlKind::Keys => {
-                let (who, request) = asked!(Keys);
+                let (who, request) = request!(Keys);
                 self.catalog.keys(request, &who, attempt).await
             }
             ControlKind::Open => {
-                let (who, Empty) = asked!(Open);
-                Ok(self.metadata.tell_open(&who, &state).to_bytes())
+                let (who, Empty) = request!(Open);
+                Ok(self.metadata.open_projects(&who, &state).to_bytes())
             }
-            ControlKind::Change => self.catalog.change(unextended(asked!(Change)), attempt).await,
+            ControlKind::Change => self.catalog.change(unextended(request!(Change)), attempt).await,
             ControlKind::Fates => {
-                let (project, who, request) = asked!(Fates, for);
-                refuse_dropped(&state, request.group)?;
+                let (project, who, request) = request!(Fates, for);
+                check_not_dropped(&state, request.group)?;
                 catalog.may_read(&who, request.group, &[])?;
                 catalog.check_readable(request.group, &[])?;
                 let _charged = self.access.gate.charge(catalog, &who, &project, request.keys.len(), body.len())?;
-                self.reads.fates(&request, limit).await.map(|answer| answer.to_bytes())
+                self.reads.key_status(&request, limit).await.map(|answer| answer.to_bytes())
             }
             // Numbers that writers have drawn themselves, and how far they have come: nothing of any row.
             ControlKind::Session => {
-                let (_, request) = asked!(Session);
+                let (_, request) = request!(Session);
                 self.writes.session(request, limit).await.map(|answer| answer.to_bytes())
             }
             ControlKind::NewestSession => {
-                let (_, NewestSessionRequest { partition, upper_half }) = asked!(NewestSession);
+                let (_, NewestSessionRequest { partition, upper_half }) = request!(NewestSession);
                 let request = NewestSessionsRequest { partition, upper_halves: vec![upper_half] };
                 self.writes.newest_session(request, limit).await.map(|answer| answer.to_bytes())
             }
             ControlKind::NewestSessions => {
-                let (_, request) = asked!(NewestSessions);
+                let (_, request) = request!(NewestSessions);
                 self.writes.newest_session(request, limit).await.map(|answer| answer.to_bytes())
             }
             ControlKind::Apply => {
-                let (who, request) = asked!(Apply);
+                let (who, request) = request!(Apply);
                 catalog.may_change(&who, &request.definitions, &[])?;
                 self.catalog.check_removed_mirrors(&request.definitions, limit).await?;
-                let changes = differences(catalog, &request.definitions, &ExtensionMap::new(), &[]);
+                let changes = describe_changes(catalog, &request.definitions, &ExtensionMap::new(), &[]);
                 let Some(changes) = changes else {
                     return self.catalog.define(request, attempt).await.map(|body| body[..].into());
                 };
@@ -468,10 +468,10 @@ impl Services {
                 done
             }
             ControlKind::Drop => {
-                let (who, request) = asked!(Drop);
+                let (who, request) = request!(Drop);
                 catalog.may_drop(&who, &request)?;
                 let gone = catalog.ids_of(&request);
-                let changes = differences(catalog, [], &ExtensionMap::new(), &gone);
+                let changes = describe_changes(catalog, [], &ExtensionMap::new(), &gone);
                 let Some(changes) = changes else {
                     return self
                         .metadata
@@ -485,101 +485,101 @@ impl Services {
                 done
             }
             ControlKind::Status => {
-                let (_, Empty) = asked!(Status);
+                let (_, Empty) = request!(Status);
                 Ok(self.maintenance.health.status().to_bytes())
             }
             ControlKind::Health => {
-                let (_, Empty) = asked!(Health);
+                let (_, Empty) = request!(Health);
                 Box::pin(self.maintenance.health.cluster_health()).await.map(|health| health.to_bytes())
             }
             ControlKind::Recover => {
-                self.maintenance.recovery.recover(asked!(Recover)).await.map(|plan| plan.to_bytes())
+                self.maintenance.recovery.recover(request!(Recover)).await.map(|plan| plan.to_bytes())
             }
-            ControlKind::Lifecycle => Box::pin(self.placement.lifecycle(asked!(Lifecycle), attempt)).await,
+            ControlKind::Lifecycle => Box::pin(self.placement.lifecycle(request!(Lifecycle), attempt)).await,
             ControlKind::CommitIndex => {
-                self.replicas.table.commit_index(asked!(CommitIndex).1, limit).await.map(|index| index.to_bytes())
+                self.replicas.table.commit_index(request!(CommitIndex).1, limit).await.map(|index| index.to_bytes())
             }
             ControlKind::ExportCatalog => {
-                let export = Box::pin(self.maintenance.backups.export_catalog(asked!(ExportCatalog))).await?;
+                let export = Box::pin(self.maintenance.backups.export_catalog(request!(ExportCatalog))).await?;
                 check_extensions(&export.extensions, client_version!(ExportCatalog))?;
                 Ok(export.encode_for(catalog, client_version!(ExportCatalog)))
             }
             ControlKind::Sources => {
                 let fields = decode_control::<of::Sources>(&body)?.1.fields;
-                Box::pin(self.catalog.source_status(asked!(Sources), &fields, limit)).await
+                Box::pin(self.catalog.source_status(request!(Sources), &fields, limit)).await
             }
             ControlKind::ReportSources => {
                 let fields = decode_control::<of::ReportSources>(&body)?.1.fields;
-                Box::pin(self.catalog.report_sources(asked!(ReportSources), &fields, limit)).await
+                Box::pin(self.catalog.report_sources(request!(ReportSources), &fields, limit)).await
             }
-            ControlKind::ControlSource => Box::pin(self.catalog.control_source(asked!(ControlSource), attempt)).await,
+            ControlKind::ControlSource => Box::pin(self.catalog.control_source(request!(ControlSource), attempt)).await,
             ControlKind::Histories => {
-                Box::pin(self.catalog.histories(&asked!(Histories).0, client_version!(Histories), limit)).await
+                Box::pin(self.catalog.histories(&request!(Histories).0, client_version!(Histories), limit)).await
             }
-            ControlKind::ReportHistory => Box::pin(self.catalog.report_history(asked!(ReportHistory), attempt)).await,
-            ControlKind::FlushHistory => Box::pin(self.catalog.flush_history(asked!(FlushHistory), attempt)).await,
-            ControlKind::TrainingSets => Box::pin(self.catalog.training_sets(asked!(TrainingSets), limit)).await,
+            ControlKind::ReportHistory => Box::pin(self.catalog.report_history(request!(ReportHistory), attempt)).await,
+            ControlKind::FlushHistory => Box::pin(self.catalog.flush_history(request!(FlushHistory), attempt)).await,
+            ControlKind::TrainingSets => Box::pin(self.catalog.training_sets(request!(TrainingSets), limit)).await,
             ControlKind::TrainingExports => {
-                Box::pin(self.catalog.training_exports(asked!(TrainingExports), limit)).await
+                Box::pin(self.catalog.training_exports(request!(TrainingExports), limit)).await
             }
             ControlKind::ChangeTraining => {
-                Box::pin(self.catalog.change_training(asked!(ChangeTraining), attempt)).await
+                Box::pin(self.catalog.change_training(request!(ChangeTraining), attempt)).await
             }
             ControlKind::Backup => {
                 Box::pin(self.maintenance.backups.backup_command(
-                    unextended(asked!(Backup)),
+                    unextended(request!(Backup)),
                     client_version!(Backup),
                     attempt,
                 ))
                 .await
             }
-            ControlKind::Locate => Ok(federation::locate(catalog, asked!(Locate)).to_bytes()),
+            ControlKind::Locate => Ok(federation::locate(catalog, request!(Locate)).to_bytes()),
             ControlKind::Federation => {
-                Box::pin(self.maintenance.federation.federation_status(&asked!(Federation).0, limit)).await
+                Box::pin(self.maintenance.federation.federation_status(&request!(Federation).0, limit)).await
             }
             ControlKind::Federate => {
-                Box::pin(self.maintenance.federation.federate(unextended(asked!(Federate)), attempt)).await
+                Box::pin(self.maintenance.federation.federate(unextended(request!(Federate)), attempt)).await
             }
             ControlKind::Sync => {
-                Box::pin(self.maintenance.federation.sync(asked!(Sync), client_version!(Sync), limit)).await
+                Box::pin(self.maintenance.federation.sync(request!(Sync), client_version!(Sync), limit)).await
             }
-            ControlKind::Progress => Box::pin(self.maintenance.federation.progress(asked!(Progress), attempt)).await,
+            ControlKind::Progress => Box::pin(self.maintenance.federation.progress(request!(Progress), attempt)).await,
             ControlKind::Fence => {
-                Box::pin(self.writes.fence_writes(asked!(Fence), limit)).await.map(|index| index.to_bytes())
+                Box::pin(self.writes.fence_writes(request!(Fence), limit)).await.map(|index| index.to_bytes())
             }
             ControlKind::Restore | ControlKind::Replace => {
-                let asked = asked!(Restore, for);
+                let requested = request!(Restore, for);
                 // Slows down mirrors, whose threads are charged without waiting.
                 self.ctx.background().pay_cpu(Duration::ZERO).await;
                 // The restore may just have added to the erasure lists.
-                self.ctx.wait_version(header.map_version, (limit / 2).min(BEHIND_LIMIT)).await?;
-                let counts = Box::pin(self.writes.restore_rows(asked, kind, limit)).await?;
+                self.ctx.wait_version(header.map_version, (limit / 2).min(CATALOG_WAIT_MAX)).await?;
+                let counts = Box::pin(self.writes.restore_rows(requested, kind, limit)).await?;
                 let mut response = Tagged::from(Empty);
                 response.fields.set(RESTORE_COUNTS, client_version!(Restore).map(|_| &counts));
                 Ok(response.to_bytes())
             }
-            ControlKind::Erase => Box::pin(self.maintenance.erasure.erase(asked!(Erase), attempt)).await,
-            ControlKind::ErasureLists => Ok(lists(&state, &asked!(ErasureLists).0).to_bytes()),
-            ControlKind::ErasurePage => page(&state, asked!(ErasurePage)).map(|page| page.to_bytes()),
-            ControlKind::ErasurePlan => plan(&state, asked!(ErasurePlan)).map(|plan| plan.to_bytes()),
+            ControlKind::Erase => Box::pin(self.maintenance.erasure.erase(request!(Erase), attempt)).await,
+            ControlKind::ErasureLists => Ok(lists(&state, &request!(ErasureLists).0).to_bytes()),
+            ControlKind::ErasurePage => page(&state, request!(ErasurePage)).map(|page| page.to_bytes()),
+            ControlKind::ErasurePlan => plan(&state, request!(ErasurePlan)).map(|plan| plan.to_bytes()),
             ControlKind::Purge => {
-                let asked = asked!(Purge);
+                let requested = request!(Purge);
                 // The rows to delete are those of the list as the caller knows it.
-                self.ctx.wait_version(header.map_version, (limit / 2).min(BEHIND_LIMIT)).await?;
-                Box::pin(self.maintenance.erasure.purge(asked, Kind::Purge, limit))
+                self.ctx.wait_version(header.map_version, (limit / 2).min(CATALOG_WAIT_MAX)).await?;
+                Box::pin(self.maintenance.erasure.purge(requested, Kind::Purge, limit))
                     .await
                     .map(|purged| purged.to_bytes())
             }
             ControlKind::PurgeMirror => {
-                let asked = asked!(PurgeMirror);
+                let requested = request!(PurgeMirror);
                 // The rows to delete are those of the list as the caller knows it.
-                self.ctx.wait_version(header.map_version, (limit / 2).min(BEHIND_LIMIT)).await?;
-                Box::pin(self.maintenance.erasure.purge(asked, Kind::PurgeMirror, limit))
+                self.ctx.wait_version(header.map_version, (limit / 2).min(CATALOG_WAIT_MAX)).await?;
+                Box::pin(self.maintenance.erasure.purge(requested, Kind::PurgeMirror, limit))
                     .await
                     .map(|purged| purged.to_bytes())
             }
             ControlKind::Memory => {
-                let (who, Empty) = asked!(Memory);
+                let (who, Empty) = request!(Memory);
                 let mut memory = self.writes.memory.memory();
                 for group in &mut memory.groups {
                     let known = catalog.stored_group(group.group).map(|known| &known.group);
@@ -592,31 +592,31 @@ impl Services {
                 Ok(memory.to_bytes())
             }
             ControlKind::Room => {
-                let ((who, Empty), fields) = (asked!(Room), decode_control::<of::Room>(&body)?.1.fields);
-                let mut response = self.maintenance.health.with_hydration(self.writes.memory.room(), &fields)?;
+                let ((who, Empty), fields) = (request!(Room), decode_control::<of::Room>(&body)?.1.fields);
+                let mut response = self.maintenance.health.with_hydration(self.writes.memory.memory_usage(), &fields)?;
                 let wanted = fields.value(memory_quota::WANTS_USAGE)?;
                 let usage = wanted.map(|is_detailed| self.writes.memory.usage_for(&who, is_detailed));
                 response.fields.set(memory_quota::USAGE, usage.as_ref());
                 Ok(response.to_bytes())
             }
             ControlKind::Version => {
-                let (_, Empty) = asked!(Version);
+                let (_, Empty) = request!(Version);
                 self.metadata.newest_version(limit).await.map(|answer| answer.to_bytes())
             }
             ControlKind::Placement => {
-                let (who, request) = asked!(Placement);
-                let asked = serde_json::json!({"asked": format!("{request:?}")});
-                let number = self.access.audit(&who, "placement", asked).await?;
+                let (who, request) = request!(Placement);
+                let requested = serde_json::json!({"asked": format!("{request:?}")});
+                let number = self.access.audit(&who, "placement", requested).await?;
                 let done = self.placement.place(request, attempt).await;
                 self.access.audit_outcome(&who, number, &done).await;
                 done
             }
             ControlKind::Audit => {
-                let (_, request) = asked!(Audit);
-                self.access.tell_audit(&request).await.map(|answer| answer.to_bytes())
+                let (_, request) = request!(Audit);
+                self.access.read_audit(&request).await.map(|answer| answer.to_bytes())
             }
             ControlKind::Digest => {
-                let (_, request) = asked!(Digest);
+                let (_, request) = request!(Digest);
                 let hosted = self.replicas.table.hosted(request.partition).ok_or_else(|| {
                     let message =
                         format!("node {} has no replica of partition {}", self.ctx.info.id, request.partition);
@@ -634,16 +634,16 @@ fn unextended<R>((who, request): (Who, R)) -> (Who, Extended<R>) {
 }
 
 impl Services {
-    pub(crate) fn answer_map(
+    pub(crate) fn handle_map(
         &self,
         state: &RootState,
         aliases: Option<&ZoneAliases>,
-        asked: &TaggedFields,
+        requested: &TaggedFields,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let (mut answer, mut fields) = (self.maintenance.health.formed_map(state)?.to_bytes(), TaggedFields::default());
-        fields.set(TIMELINES, asked.value(WANTS_TIMELINES)?.map(|Empty| state.timelines()).as_ref());
-        fields.set(ZONE_ALIASES, asked.value(WANTS_ZONE_ALIASES)?.and(aliases));
-        fields.put(&mut answer);
-        Ok(answer)
+        let (mut response, mut fields) = (self.maintenance.health.formed_map(state)?.to_bytes(), TaggedFields::default());
+        fields.set(TIMELINES, requested.value(WANTS_TIMELINES)?.map(|Empty| state.timelines()).as_ref());
+        fields.set(ZONE_ALIASES, requested.value(WANTS_ZONE_ALIASES)?.and(aliases));
+        fields.put(&mut response);
+        Ok(response)
     }
 }

@@ -15,7 +15,7 @@ use super::LateOptions;
 use crate::services::Services;
 
 impl Services {
-    pub(crate) async fn answer_traced(
+    pub(crate) async fn handle_traced(
         &self,
         late: LateOptions<'_>,
         from: &PeerIdentity,
@@ -31,8 +31,8 @@ impl Services {
         let sink = late.spans.cloned().unwrap_or_else(|| Arc::new(|_| {}));
         let name = format!("stoa/{:?}", AnyKind::from_number(head.kind).unwrap_or(Kind::Traced.into()));
         let mut span = Trace { id: head.trace, parent: head.span, sink }.span(SpanKind::Server, name);
-        let answer = span.within().over(self.answer(late, from, &header, body.clone())).await;
-        span.error = answer.as_ref().err().map(|error| format!("{:?}", error.code));
-        self.answer_frame(from, &header, &body, answer)
+        let response = span.within().over(self.dispatch(late, from, &header, body.clone())).await;
+        span.error = response.as_ref().err().map(|error| format!("{:?}", error.code));
+        self.response_frame(from, &header, &body, response)
     }
 }

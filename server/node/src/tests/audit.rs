@@ -35,7 +35,7 @@ async fn record(cluster: &Cluster, node: u64, what: &str) {
 async fn copies(cluster: &Cluster, node: u64) -> Vec<String> {
     let (mut request, mut found) = (AuditRequest { chain: AuditChain::Changes, from: COPIES.start }, Vec::new());
     loop {
-        let page = cluster.node(node).services.access.tell_audit(&request).await.unwrap();
+        let page = cluster.node(node).services.access.read_audit(&request).await.unwrap();
         for line in String::from_utf8_lossy(&page.lines).lines() {
             found.push(check_line(line).unwrap().0["what"].as_str().unwrap().to_owned());
         }

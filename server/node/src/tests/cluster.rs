@@ -387,7 +387,7 @@ impl Cluster {
     ) -> Arc<TestNode> {
         let find = || {
             let mut idle =
-                self.nodes.values().filter(|node| node.services.ctx.lulls.is_calm() && node.faults().is_empty());
+                self.nodes.values().filter(|node| node.services.ctx.idle_backoff.is_idle() && node.faults().is_empty());
             idle.find_map(|node| Some((node, replica(node).filter(|replica| replica.rests() && !replica.leads())?)))
         };
         let mut found = None;
@@ -403,7 +403,7 @@ impl Cluster {
 
     /// The running node that leads the root group.
     pub(super) async fn root_leader(&self) -> Arc<TestNode> {
-        let leader = || self.nodes.values().find(|node| node.root_replica().is_some_and(|root| root.leads())).cloned();
+        let leader = || self.nodes.values().find(|node| node.metadata_replica().is_some_and(|root| root.leads())).cloned();
         until("the root group has a leader", || leader().is_some()).await;
         leader().expect("it was there a line ago")
     }

@@ -116,14 +116,14 @@ async fn a_node_that_starts_again_lays_columns_out_by_the_views_that_came_meanwh
         node.state().catalog.views().next().is_some() && hosted.iter().all(|h| h.view.definition(id).is_some())
     };
     until("node 3 knows all", || knows(&cluster.node(3))).await;
-    let apart = answer_bytes(&cluster.node(3), id);
+    let run_blocking = answer_bytes(&cluster.node(3), id);
     cluster.stop(3).await;
     let node = cluster.start(3).await;
     cluster.settle().await;
     until("it knows all again", || knows(&node)).await;
     let together = answer_bytes(&node, id);
-    assert_eq!(apart - together, usize::from(FEATURES / STEP) - 1, "eight validity bits in as many bytes, or in one");
-    assert_eq!(answer_bytes(&cluster.node(2), id), apart, "nothing changes in a node that goes on");
+    assert_eq!(run_blocking - together, usize::from(FEATURES / STEP) - 1, "eight validity bits in as many bytes, or in one");
+    assert_eq!(answer_bytes(&cluster.node(2), id), run_blocking, "nothing changes in a node that goes on");
     check_rows(&view, &position).await;
     let digest = |node: &TestNode| {
         let mut all: Vec<_> = node

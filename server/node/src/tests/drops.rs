@@ -59,7 +59,7 @@ async fn a_node_whose_catalog_lags_learns_of_a_drop_from_the_partition() {
     let (transport, clock, entropy) = (cluster.transport(id), Arc::new(RealClock), Arc::new(OsEntropy));
     let nearby = Client::with(transport, vec![addr(id)], &node.info().zone, Caller::default(), clock, entropy);
     let view = nearby.await.unwrap().view(VIEW).await.unwrap();
-    cluster.net.withhold_entries(node.root_replica().unwrap().id(), ROOT_PARTITION);
+    cluster.net.withhold_entries(node.metadata_replica().unwrap().id(), ROOT_PARTITION);
     cluster.net.lose(id, Kind::Follow);
 
     drop_both(&client).await;

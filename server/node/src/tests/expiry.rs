@@ -29,7 +29,7 @@ async fn define(cluster: &Cluster, lines: &str) -> (FeatureGroup, PartitionId) {
     let text = format!("{}event_time: event_time\n{lines}", shop!());
     let definitions = stoa_definitions::parse_definitions("catalog", &text).unwrap();
     let command = RootCommand::Define(Definitions { definitions });
-    cluster.root_leader().await.services.metadata.propose_to_root(command, LIMIT).await.unwrap();
+    cluster.root_leader().await.services.metadata.propose(command, LIMIT).await.unwrap();
     let known = |node| cluster.node(node).state().catalog.groups().next().map(|known| known.group.clone());
     until("all nodes know the group", || (1..=3).all(|node| known(node).is_some())).await;
     (known(1).unwrap(), cluster.node(1).services.replicas.table.all_hosted()[0].replica.partition())

@@ -240,7 +240,7 @@ async fn every_added_operation_checks_the_callers_permissions() {
         let body = encode_request(&Caller::default(), &Encoded(request));
         let answer = leader
             .services
-            .answer(Default::default(), &PeerIdentity::Client(caller.into()), &header, body.into())
+            .dispatch(Default::default(), &PeerIdentity::Client(caller.into()), &header, body.into())
             .await;
         assert_eq!(answer.unwrap_err().code, ErrorCode::Forbidden, "{kind:?}");
     }
@@ -262,7 +262,7 @@ async fn checks_stop_the_backfill_of_an_older_client() {
         let body = encode_request(&Caller::default(), &Encoded(request));
         leader
             .services
-            .answer(Default::default(), &PeerIdentity::Client(caller.into()), &header, body.into())
+            .dispatch(Default::default(), &PeerIdentity::Client(caller.into()), &header, body.into())
             .await
             .is_ok()
     };

@@ -8,7 +8,7 @@ use stoa_protocol::{ClusterId, ErrorCode, FeatureGroup, Value};
 
 use super::cluster::{CLUSTER, Cluster, until};
 use super::schemas::{CATALOG, LIMIT, apply, client, write};
-use crate::replicas::upkeep::teach;
+use crate::replicas::upkeep::propose_schema;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_catalog_lacks_a_logged_fence_acknowledges_no_write() {
@@ -33,7 +33,7 @@ async fn a_leader_whose_catalog_lacks_a_logged_fence_acknowledges_no_write() {
         .filter_map(|node| Some((node.services.replicas.table.hosted_leader(partition).ok()?, node)));
     let (hosted, leader) = { leaders }.next().unwrap();
     let fenced = FeatureGroup { schema_version: definition.schema_version + 1, ..definition.clone() };
-    teach(&hosted, &fenced, leader.state().cluster_version, LIMIT).await.unwrap();
+    propose_schema(&hosted, &fenced, leader.state().cluster_version, LIMIT).await.unwrap();
     assert!(!is_acknowledged().await);
 
     let id = client.federate(&FederationCommand::Promote(("shop".into(), "other".into()))).await.unwrap().id;

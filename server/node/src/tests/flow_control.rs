@@ -38,7 +38,7 @@ async fn a_writer_that_outruns_a_follower_is_held_until_that_is_gone() {
     let slow = leader.info().id.0 % 3 + 1;
     cluster.net.narrow(slow);
     let until_held = async {
-        while leader.metrics.held.get() < 3 || !leader.services.writes.pace.lags(NodeId(slow)) {
+        while leader.metrics.held.get() < 3 || !leader.services.writes.flow_control.lags(NodeId(slow)) {
             write().await;
         }
     };
@@ -46,7 +46,7 @@ async fn a_writer_that_outruns_a_follower_is_held_until_that_is_gone() {
 
     (1..=3).for_each(|node| cluster.net.cut(node, slow));
     let until_let_go = async {
-        while leader.services.writes.pace.lags(NodeId(slow)) {
+        while leader.services.writes.flow_control.lags(NodeId(slow)) {
             write().await;
         }
     };

@@ -10,7 +10,7 @@ use stoa_protocol::{ClusterId, ErrorCode, NodeId};
 
 use super::cluster::{CLUSTER, Cluster, addr, end_of, until};
 use super::hosting::refusal;
-use crate::context::NODE_CALL_LIMIT;
+use crate::context::PEER_TIMEOUT;
 use crate::context::options::{NodeOptions, RootMember};
 
 #[tokio::test]
@@ -24,7 +24,7 @@ async fn a_first_member_without_its_data_learns_from_any_other_that_it_must_form
         let node = cluster.start(wiped).await;
         until("it says why", || refusal(&node).contains(&format!("stoa replica replace --node {wiped}"))).await;
         // It discards its empty replica once it has the metadata.
-        if let Some(root) = node.root_replica() {
+        if let Some(root) = node.metadata_replica() {
             assert!(!root.is_formed().await);
         }
         until("it follows the existing cluster", || node.state().has_other_data(node.info())).await;
@@ -63,7 +63,7 @@ async fn a_node_that_was_not_among_the_first_members_joins_without_a_metadata_re
     let mut options = cluster.options(6);
     options.root[2] = RootMember { node: NodeId(6), zone: "c".into(), addr: Some(addr(6)) };
     let node = cluster.start_with(options).await.unwrap();
-    until("it has joined", || node.lack().is_none() && node.root_replica().is_none()).await;
+    until("it has joined", || node.unready_reason().is_none() && node.metadata_replica().is_none()).await;
     assert_eq!(node.state().replica_count(NodeId(6)), 0);
 }
 
@@ -76,7 +76,7 @@ async fn a_join_that_is_refused_changes_no_address() {
     let known = leader.state().map.node(other).cloned().unwrap();
     let node = NodeInfo { incarnation: known.incarnation ^ 1, addr: elsewhere, ..known };
     let request = JoinRequest { cluster: CLUSTER, node, versions: SPOKEN_VERSIONS };
-    let error = leader.services.metadata.take_join(&request, None, NODE_CALL_LIMIT).await.unwrap_err();
+    let error = leader.services.metadata.handle_join(&request, None, PEER_TIMEOUT).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::WrongIdentity);
     assert_eq!(leader.services.ctx.env.peers.addr(other), Some(addr(other.0)));
 }
@@ -125,9 +125,9 @@ async fn one_stranger_does_not_keep_the_others_apart() {
     cluster.net.estrange(3);
     cluster.start(3).await;
     let good = cluster.start(1).await;
-    until("it has met the stranger", || good.services.metadata.neighbours.trouble().is_some()).await;
+    until("it has met the stranger", || good.services.metadata.identity_check.problem().is_some()).await;
     cluster.start(2).await;
-    until("it has met the other one", || good.services.metadata.neighbours.trouble().is_none()).await;
+    until("it has met the other one", || good.services.metadata.identity_check.problem().is_none()).await;
     assert!(good.services.ctx.fatal.borrow().is_none());
 }
 

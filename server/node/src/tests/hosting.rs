@@ -17,9 +17,9 @@ use stoa_raft::root::RootState;
 use stoa_raft::root::command::{CreateSet, Form, Join, RootCommand};
 
 use super::cluster::{CLUSTER, Cluster, TestNode, addr, end_of, until};
-use crate::context::{HELD_CALLS, NODE_CALL_LIMIT};
+use crate::context::{BLOCKING_CHANNEL, PEER_TIMEOUT};
 use crate::metadata::propose::Attempt;
-use crate::replicas::hosting::{Looks, host_placed};
+use crate::replicas::hosting::{LoopState, host_placed};
 
 /// A root state with a set of `partitions` on nodes 4, 5 and 6, the first of which is `first`.
 fn placed(first: &NodeInfo, partitions: u32) -> RootState {
@@ -78,7 +78,7 @@ async fn a_node_without_its_data_is_built_anew_by_one_command_the_root_groups_re
     leader
         .services
         .placement
-        .place(PlacementRequest::Node(asked), Attempt { limit: NODE_CALL_LIMIT, id: None })
+        .place(PlacementRequest::Node(asked), Attempt { limit: PEER_TIMEOUT, id: None })
         .await
         .unwrap();
     until("all has come to its end", || {
@@ -88,7 +88,7 @@ async fn a_node_without_its_data_is_built_anew_by_one_command_the_root_groups_re
     .await;
     cluster.settle().await;
     assert!(replicas(&node).iter().zip(&old).all(|(new, old)| new != old), "no number comes back");
-    let root = node.root_replica().unwrap();
+    let root = node.metadata_replica().unwrap();
     assert_eq!(root.members().voters.len(), 1);
     assert!(root.voters().contains(&(node.state().metadata_replica_on(node.info()).unwrap(), NodeId(2))));
     assert!(!root.voters().contains(&(ReplicaId(before), NodeId(2))));
@@ -113,7 +113,7 @@ async fn a_replica_moves_within_its_zone_and_the_old_one_is_erased_for_good() {
     leader
         .services
         .placement
-        .place(PlacementRequest::Replica(asked), Attempt { limit: NODE_CALL_LIMIT, id: None })
+        .place(PlacementRequest::Replica(asked), Attempt { limit: PEER_TIMEOUT, id: None })
         .await
         .unwrap();
     until("it has moved", || {
@@ -124,7 +124,7 @@ async fn a_replica_moves_within_its_zone_and_the_old_one_is_erased_for_good() {
     cluster.settle().await;
     // Whoever holds the old one gets nothing from it.
     until("it has ended", || old.replica.trouble().is_some()).await;
-    assert_eq!(old.replica.propose(Default::default(), NODE_CALL_LIMIT).await.unwrap_err().code, ErrorCode::ReplicaOut);
+    assert_eq!(old.replica.propose(Default::default(), PEER_TIMEOUT).await.unwrap_err().code, ErrorCode::ReplicaOut);
     let node = cluster.node(1);
     until("what it left is erased", || {
         let recovered = node.services.replicas.table.recovered.lock().unwrap();
@@ -142,8 +142,8 @@ async fn a_replica_moves_within_its_zone_and_the_old_one_is_erased_for_good() {
     [2, 3, 4].iter().for_each(|other| cluster.net.cut(1, *other));
     let node = cluster.start(1).await;
     assert_eq!(node.state().map.version, state.map.version);
-    host_placed(&node.services.replicas, &mut Looks::default()).await;
-    host_placed(&node.services.replicas, &mut Looks::default()).await;
+    host_placed(&node.services.replicas, &mut LoopState::default()).await;
+    host_placed(&node.services.replicas, &mut LoopState::default()).await;
     assert!(
         node.services.replicas.table.hosted(id).is_none(),
         "an old copy says that it is placed here, its files say that it is gone"
@@ -156,7 +156,7 @@ async fn a_start_that_fails_for_a_reason_that_passes_is_tried_again_with_what_it
     let node = cluster.start(4).await;
     let state = placed(node.info(), 1);
     let id = state.map.sets[0].partitions[0].id;
-    node.services.metadata.take_state(Arc::new(state)).await;
+    node.services.metadata.install_state(Arc::new(state)).await;
     until("the replica has written", || {
         node.services.replicas.table.hosted(id).is_some_and(|h| h.replica.log_size().entries > 0)
     })
@@ -186,13 +186,13 @@ async fn a_node_that_is_not_in_the_map_starts_nothing_that_is_placed_on_it() {
     let node = cluster.start(4).await;
     let mut state = placed(node.info(), 2);
     state.map.nodes.retain(|known| known.id != node.info().id);
-    node.services.metadata.take_state(Arc::new(state)).await;
-    host_placed(&node.services.replicas, &mut Looks::default()).await;
+    node.services.metadata.install_state(Arc::new(state)).await;
+    host_placed(&node.services.replicas, &mut LoopState::default()).await;
     assert_eq!(ids(&node), Vec::<u64>::new());
     // Once it is there, they start.
     let mut state = placed(node.info(), 2);
     state.map.version.0 = 9;
-    node.services.metadata.take_state(Arc::new(state)).await;
+    node.services.metadata.install_state(Arc::new(state)).await;
     until("the replicas start", || ids(&node).len() == 2).await;
 }
 
@@ -206,7 +206,7 @@ async fn older_metadata_that_arrives_during_a_save_does_not_restore_old_addresse
     let moved = new.map.nodes.iter_mut().find(|other| other.id != node.info().id).unwrap();
     moved.addr = addr(99);
     let moved = moved.id;
-    tokio::join!(node.services.metadata.take_state(Arc::new(new)), node.services.metadata.take_state(Arc::new(old)));
+    tokio::join!(node.services.metadata.install_state(Arc::new(new)), node.services.metadata.install_state(Arc::new(old)));
     assert_eq!(node.services.ctx.env.peers.addr(moved), Some(addr(99)));
 }
 
@@ -223,14 +223,14 @@ async fn damage_that_no_group_owns_keeps_every_group_out_that_the_log_does_not_k
     let mut cluster = Cluster::new(1, 3);
     let node = cluster.start(4).await;
     let info = node.info().clone();
-    node.services.metadata.take_state(Arc::new(placed(&info, 1))).await;
+    node.services.metadata.install_state(Arc::new(placed(&info, 1))).await;
     until("the replica has written", || {
         node.services.replicas.table.all_hosted().iter().any(|h| h.replica.log_size().entries > 0)
     })
     .await;
     let first = ids(&node);
     // By the copy of the root state a second partition was here as well; where the log had it is damaged now.
-    node.services.metadata.take_state(Arc::new(placed(&info, 2))).await;
+    node.services.metadata.install_state(Arc::new(placed(&info, 2))).await;
     drop(node);
     cluster.stop(4).await;
     let dir = cluster.dir(4);
@@ -243,7 +243,7 @@ async fn damage_that_no_group_owns_keeps_every_group_out_that_the_log_does_not_k
     let expected: Vec<PartitionId> = placed(&info, 2).map.sets[0].partitions.iter().map(|p| p.id).collect();
     for start in 0..2 {
         let node = cluster.start(4).await;
-        host_placed(&node.services.replicas, &mut Looks::default()).await;
+        host_placed(&node.services.replicas, &mut LoopState::default()).await;
         assert_eq!(ids(&node), Vec::<u64>::new(), "start {start}, {first:?} was there before");
         let status = node.status();
         for partition in &expected {
@@ -274,7 +274,7 @@ async fn a_log_without_segments_is_gone_whatever_else_lies_beside_it() {
 async fn a_log_without_its_identity_is_nobodys() {
     let mut cluster = Cluster::new(1, 3);
     let node = cluster.start(4).await;
-    node.services.metadata.take_state(Arc::new(placed(node.info(), 1))).await;
+    node.services.metadata.install_state(Arc::new(placed(node.info(), 1))).await;
     until("the replica has written", || {
         node.services.replicas.table.all_hosted().iter().any(|h| h.replica.log_size().entries > 0)
     })
@@ -313,7 +313,7 @@ async fn a_barrier_of_one_partition_waits_for_no_dead_one() {
     let limit = Duration::from_millis(800);
     let to = leader.info().id;
     for _ in 0..20 {
-        let answer = others[0].services.ctx.env.peers.call(to, HELD_CALLS, Kind::Barrier, &body, limit).await;
+        let answer = others[0].services.ctx.env.peers.call(to, BLOCKING_CHANNEL, Kind::Barrier, &body, limit).await;
         let answer = answer.ok().map(|bytes| BarrierAnswer::from_bytes(&bytes).unwrap());
         let committed = answer.map(|answer| answer.committed).unwrap_or_default();
         assert!(committed.iter().take(dead.len()).all(Option::is_none), "{committed:?}");

@@ -1,7 +1,7 @@
 //! When whole nodes cut their logs.
 
 use super::cluster::Cluster;
-use crate::replicas::upkeep::FirstCatchUp;
+use crate::replicas::upkeep::StartupCatchUp;
 
 #[tokio::test]
 async fn there_is_no_budget_while_replicas_catch_up_after_a_start() {
@@ -12,7 +12,7 @@ async fn there_is_no_budget_while_replicas_catch_up_after_a_start() {
     }
     // Alone it finds nobody to catch up with.
     let node = cluster.start(1).await;
-    let mut first = FirstCatchUp::of(&node.services.replicas.table);
+    let mut first = StartupCatchUp::of(&node.services.replicas.table);
     assert_eq!(node.services.maintenance.gc.replay_budget(&mut first), u64::MAX);
     for other in 2..=3 {
         cluster.start(other).await;

@@ -6,7 +6,7 @@ use stoa_raft::root::RootCommand;
 use stoa_raft::root::command::Definitions;
 
 use super::cluster::{Cluster, until};
-use crate::context::{LOOP_PAUSE, NODE_CALL_LIMIT};
+use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 
 /// Defines a project at the root leader, whichever of the running nodes that is.
 async fn define(cluster: &Cluster, nodes: &[u64], name: &str) -> u64 {
@@ -16,9 +16,9 @@ async fn define(cluster: &Cluster, nodes: &[u64], name: &str) -> u64 {
         for node in nodes {
             let command = RootCommand::Define(Definitions { definitions: definitions.clone() });
             let node = cluster.node(*node);
-            match node.services.metadata.propose_to_root(command, NODE_CALL_LIMIT).await {
+            match node.services.metadata.propose(command, PEER_TIMEOUT).await {
                 Ok(_) => {
-                    let root = node.root_replica().unwrap();
+                    let root = node.metadata_replica().unwrap();
                     until("the leader's own copy", || node.state().catalog.projects().any(|p| p.name == name)).await;
                     assert_eq!(root.partition(), ROOT_PARTITION);
                     return node.map_version().0;
@@ -26,7 +26,7 @@ async fn define(cluster: &Cluster, nodes: &[u64], name: &str) -> u64 {
                 Err(error) => assert_ne!(error.code, ErrorCode::Conflict, "{error}"),
             }
         }
-        tokio::time::sleep(LOOP_PAUSE).await;
+        tokio::time::sleep(LOOP_INTERVAL).await;
     }
     panic!("nobody takes a definition");
 }
@@ -53,7 +53,7 @@ async fn a_node_whose_root_replica_is_out_serves_its_partitions_and_follows_the_
     std::fs::write(snapshot.join("manifest"), "damaged").unwrap();
     let node = cluster.start(3).await;
     cluster.settle().await;
-    assert!(node.root_replica().is_none());
+    assert!(node.metadata_replica().is_none());
     let status = node.status();
     let root: Vec<_> = status.replicas.iter().filter(|replica| replica.partition == ROOT_PARTITION).collect();
     assert!(root.len() == 1 && root[0].trouble.contains("damaged"), "{root:?}");

@@ -177,10 +177,10 @@ async fn reads_of_a_turn_find_their_rows_in_partitions_that_all_some_or_none_hav
             let answer = answer.unwrap();
             let wanted: Vec<_> = items.clone().map(|item| (item < written).then_some(item + more)).collect();
             assert_eq!(units(&answer), wanted, "{items:?} of {written}");
-            let apart = Split::new(shop.view.plan(), &rows(items), &shop.client.map(), None).unwrap();
+            let run_blocking = Split::new(shop.view.plan(), &rows(items), &shop.client.map(), None).unwrap();
             let mut told: Vec<_> = answer.reaches().map(|reach| reach.partition()).collect();
             told.sort_unstable();
-            assert!(told.into_iter().eq(apart.sections.iter().map(|section| section.partition)), "each one once");
+            assert!(told.into_iter().eq(run_blocking.sections.iter().map(|section| section.partition)), "each one once");
             for reach in answer.reaches() {
                 let (least, most) = (before[&reach.partition()].max(answer.head.applied), applied(reach.partition()));
                 assert!((least..=most).contains(&reach.applied()), "{reach:?}, not {least} to {most}");
@@ -280,8 +280,8 @@ async fn rights_and_quotas_hold_for_mixed_sections_and_what_is_declined_costs_no
         let (from, body) =
             (PeerIdentity::Client(who.into()), decode_frame(&shop.frame(&rows(0..100), level)).unwrap().1);
         let read = ReadBody::decode(&body).unwrap();
-        let answer = node.services.reads.with_shelves(|shelves| {
-            node.services.reads.read_at_once(shelves, &from, &read, Form::Short, Duration::ZERO)
+        let answer = node.services.reads.with_cache(|cache| {
+            node.services.reads.try_read_fast(cache, &from, &read, Form::Short, Duration::ZERO)
         });
         answer.unwrap().map(|_| node.metrics.declined.get()).map_err(|error| error.code)
     };
@@ -361,9 +361,9 @@ async fn default_reads_leave_an_isolated_replica_while_another_is_reachable() {
     let shop = Shop::open().await;
     shop.write(0..50, 1_000).await;
     let (node, asked) = (shop.cluster.node(1), rows(0..50));
-    let apart = Split::new(shop.view.plan(), &asked, &shop.client.map(), None).unwrap();
+    let run_blocking = Split::new(shop.view.plan(), &asked, &shop.client.map(), None).unwrap();
     let flags = |level| {
-        let answers = shop.turn(&[shop.frame(&asked, level), shop.frame_of(&apart, level)]);
+        let answers = shop.turn(&[shop.frame(&asked, level), shop.frame_of(&run_blocking, level)]);
         Vec::from_iter(answers.into_iter().map(|answer| answer.unwrap().head.stale))
     };
     assert_eq!(flags(ReadLevel::REPORT_LAG), [false; 2]);
@@ -398,22 +398,22 @@ async fn every_read_path_counts_keys_for_the_replica_that_holds_them() {
     // All in one partition, and a multiple of the sampling stride.
     let mut asked = Rows::new(&["item", "store"]);
     (0..512).for_each(|store| asked.push(&[7_i64.into(), store.to_string().as_str().into()]).unwrap());
-    let apart = Split::new(shop.view.plan(), &asked, &shop.client.map(), None).unwrap();
+    let run_blocking = Split::new(shop.view.plan(), &asked, &shop.client.map(), None).unwrap();
     let node = shop.cluster.node(1);
     // Nothing yields between a read and this check, so the health monitor cannot reset the counters.
     let check = || {
         for hosted in node.services.replicas.table.all_hosted() {
-            let expected = if hosted.replica.partition() == apart.sections[0].partition { 512 } else { 0 };
+            let expected = if hosted.replica.partition() == run_blocking.sections[0].partition { 512 } else { 0 };
             assert_eq!(hosted.keys_read.swap(0, Ordering::Relaxed), expected);
         }
     };
-    for frame in [shop.frame(&asked, ReadLevel::default()), shop.frame_of(&apart, ReadLevel::default())] {
+    for frame in [shop.frame(&asked, ReadLevel::default()), shop.frame_of(&run_blocking, ReadLevel::default())] {
         shop.turn(&[frame]).remove(0).unwrap();
         check();
     }
     let bounded = ReadLevel::Local { max_staleness: Some(Duration::ZERO), on_stale: OnStale::Refuse };
     for level in [ReadLevel::default(), bounded, ReadLevel::Linearizable { by: ConfirmBy::ReadIndex }] {
-        let body = decode_frame(&shop.frame_of(&apart, level)).unwrap().1;
+        let body = decode_frame(&shop.frame_of(&run_blocking, level)).unwrap().1;
         let (request, limit) = (ReadBody::decode(&body).unwrap().request, Duration::from_secs(30));
         // A read that no leader confirms in time fails, and counts no keys.
         let served = async {

@@ -34,7 +34,7 @@ async fn apply(client: &Client<MemoryTransport>, text: &str) {
 #[tokio::test]
 async fn a_process_opens_what_another_one_has_defined_though_its_own_node_has_not_heard_of_it() {
     let cluster = Cluster::formed(2, 3).await;
-    let behind = (1..=3).find(|node| cluster.node(*node).root_replica().is_some_and(|root| !root.leads())).unwrap();
+    let behind = (1..=3).find(|node| cluster.node(*node).metadata_replica().is_some_and(|root| !root.leads())).unwrap();
     let others: Vec<u64> = (1..=3).filter(|node| *node != behind).collect();
     others.iter().for_each(|other| cluster.net.cut(behind, *other));
     apply(&process(&cluster, others[0]).await, CATALOG).await;

@@ -27,7 +27,7 @@ async fn an_emptied_node_is_found_and_rebuilt_although_its_seeds_are_gone() {
     options.root.iter_mut().for_each(|seed| (seed.node.0, seed.addr) = (seed.node.0 + 90, None));
     let node = cluster.start_with(options).await.unwrap();
     node.start_placement(PlacementOptions { rebuild_empty_disk: true, ..PlacementOptions::default() });
-    until("it serves again", || node.lack().is_none() && node.services.replicas.table.all_hosted().len() == 3).await;
+    until("it serves again", || node.unready_reason().is_none() && node.services.replicas.table.all_hosted().len() == 3).await;
 }
 
 #[tokio::test]
@@ -37,7 +37,7 @@ async fn initial_nodes_with_bootstrapping_off_form_no_cluster() {
         cluster.start(node).await;
     }
     form_step(&cluster.node(1).services.metadata).await.unwrap();
-    assert!(!cluster.node(1).root_replica().unwrap().is_formed().await);
+    assert!(!cluster.node(1).metadata_replica().unwrap().is_formed().await);
 }
 
 #[tokio::test]
@@ -49,7 +49,7 @@ async fn a_metadata_replica_moves_away_and_back_and_survives_a_restart() {
         client.lifecycle(Drain(NodeId(node)), LIMIT).await.unwrap();
         let drained = cluster.node(node);
         until("the node is empty", || {
-            drained.root_replica().is_none() && drained.services.replicas.table.all_hosted().is_empty()
+            drained.metadata_replica().is_none() && drained.services.replicas.table.all_hosted().is_empty()
         })
         .await;
         client.lifecycle(Undrain(NodeId(node)), LIMIT).await.unwrap();
@@ -66,7 +66,7 @@ async fn a_metadata_replica_moves_away_and_back_and_survives_a_restart() {
 async fn a_node_with_a_stuck_metadata_replica_confirms_changes_and_a_stopped_one_is_named() {
     let mut cluster = Cluster::formed(1, 4).await;
     let client = client(&cluster).await;
-    let stuck = cluster.stall_quiescent_follower(|node| node.root_replica()).await.info().id.0;
+    let stuck = cluster.stall_quiescent_follower(|node| node.metadata_replica()).await.info().id.0;
     cluster.stop(4).await;
     apply(&client, shop!()).await;
 

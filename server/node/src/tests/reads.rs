@@ -13,7 +13,7 @@ use stoa_raft::root::command::Definitions;
 
 use super::cluster::{Cluster, TestNode, until};
 use super::fixture::shop;
-use crate::replicas::upkeep::teach;
+use crate::replicas::upkeep::propose_schema;
 
 #[tokio::test]
 async fn a_section_that_is_late_takes_no_other_one_with_it() {
@@ -57,7 +57,7 @@ async fn cluster_with_group() -> (Cluster, ReadRequest) {
     let definitions = stoa_definitions::parse_definitions("catalog", CATALOG).unwrap();
     let root = cluster.root_leader().await;
     let command = RootCommand::Define(Definitions { definitions });
-    root.services.metadata.propose_to_root(command, Duration::from_secs(10)).await.unwrap();
+    root.services.metadata.propose(command, Duration::from_secs(10)).await.unwrap();
     let known = |node| cluster.node(node).state().catalog.groups().next().map(|known| known.group.id);
     until("all nodes know the group", || (1..=3).all(|node| known(node).is_some())).await;
     let hosted = cluster.node(1).services.replicas.table.all_hosted().remove(0);
@@ -166,7 +166,7 @@ async fn a_node_says_what_its_memory_is_used_for_by_group_and_by_partition() {
     while !known(2) {
         for node in (1..=3).map(|node| cluster.node(node)) {
             let _one_leads =
-                teach(&node.services.replicas.table.all_hosted()[0], &group, SPOKEN_VERSIONS.1, Duration::from_secs(1))
+                propose_schema(&node.services.replicas.table.all_hosted()[0], &group, SPOKEN_VERSIONS.1, Duration::from_secs(1))
                     .await;
         }
     }

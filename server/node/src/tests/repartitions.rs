@@ -17,7 +17,7 @@ use stoa_raft::{Life, Scan};
 
 use super::cluster::{Cluster, MemoryTransport, TestNode, until};
 use super::schemas::{CATALOG, LIMIT, apply, client};
-use crate::context::NODE_CALL_LIMIT;
+use crate::context::PEER_TIMEOUT;
 use crate::reads::streams::may_be_of_set;
 use crate::writes::memory::node_limit::ProcessMemory;
 
@@ -32,7 +32,7 @@ async fn cluster_of_one_partition() -> (Cluster, PartitionId) {
 async fn begin_split(cluster: &Cluster, source: PartitionId) {
     let split =
         RootCommand::Repartition(Repartitioning { asked: RepartitionRequest::Split(source), answering: Vec::new() });
-    while cluster.root_leader().await.services.metadata.propose_to_root(split.clone(), NODE_CALL_LIMIT).await.is_err() {
+    while cluster.root_leader().await.services.metadata.propose(split.clone(), PEER_TIMEOUT).await.is_err() {
     }
 }
 
@@ -44,7 +44,7 @@ async fn refusal(node: &Arc<TestNode>, partition: PartitionId) -> ErrorCode {
         keys: KeyBlock::new(),
         sections: vec![ReadSection { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 0 }],
     };
-    let answer = node.services.reads.read(&request, &[std::sync::Arc::default()], NODE_CALL_LIMIT).await;
+    let answer = node.services.reads.read(&request, &[std::sync::Arc::default()], PEER_TIMEOUT).await;
     parse_answer(answer.0.into_body().into()).unwrap().remove(0).expect_err("there are no rows").code
 }
 

@@ -74,7 +74,7 @@ async fn audit_log(cluster: &Cluster) -> String {
     let mut lines = Vec::new();
     for node in 1..=3 {
         let request = AuditRequest { chain: AuditChain::Changes, from: 0 };
-        lines.extend(cluster.node(node).services.access.tell_audit(&request).await.unwrap().lines);
+        lines.extend(cluster.node(node).services.access.read_audit(&request).await.unwrap().lines);
     }
     String::from_utf8(lines).unwrap()
 }
@@ -187,7 +187,7 @@ async fn checkpoints_survive_a_restart_from_a_snapshot_and_the_log() {
     for kind in [Start, Progress, Progress, Progress, Progress, Progress, Progress, Progress] {
         send(&client, progress(epoch, kind, &[1; SOURCE_PARTITIONS_MAX])).await;
     }
-    let has_snapshot = |node| cluster.node(node).root_replica().unwrap().snapshot_written() > 0;
+    let has_snapshot = |node| cluster.node(node).metadata_replica().unwrap().snapshot_written() > 0;
     until("every replica has a snapshot", || (1..=3).all(has_snapshot)).await;
     send(&client, progress(epoch, Progress, &[2])).await;
     let before = status(&client).await.partitions;

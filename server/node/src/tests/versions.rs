@@ -21,7 +21,7 @@ use super::hosting::refusal;
 use super::schemas::{LIMIT, client};
 use crate::context::error::NodeError;
 use crate::context::options::NodeOptions;
-use crate::context::{HELD_CALLS, NODE_CALL_LIMIT};
+use crate::context::{BLOCKING_CHANNEL, PEER_TIMEOUT};
 use crate::metadata::propose::Attempt;
 
 /// A node as a program starts it that speaks up to this version.
@@ -86,12 +86,12 @@ async fn a_cluster_is_raised_once_every_node_speaks_the_next_version_and_not_low
         let asked = PlacementRequest::Replica(ReplaceReplica { partition, replica: ReplicaId(77), to: NodeId(1) });
         let nodes: Vec<_> = (1..=3).map(|node| cluster.node(node)).collect();
         async move {
-            let leader = nodes.iter().find(|node| node.root_replica().is_some_and(|root| root.leads()));
+            let leader = nodes.iter().find(|node| node.metadata_replica().is_some_and(|root| root.leads()));
             leader
                 .expect("somebody leads")
                 .services
                 .placement
-                .place(asked, Attempt { limit: NODE_CALL_LIMIT, id: None })
+                .place(asked, Attempt { limit: PEER_TIMEOUT, id: None })
                 .await
                 .unwrap_err()
         }
@@ -106,7 +106,7 @@ async fn a_cluster_is_raised_once_every_node_speaks_the_next_version_and_not_low
     assert_eq!(cluster.node(1).state().cluster_version, FIRST_VERSION, "node 1 has gone back");
     restart(&mut cluster, 1, MOVES_VERSION).await;
     until("the cluster is raised", || (1..=3).all(|n| cluster.node(n).state().cluster_version == MOVES_VERSION)).await;
-    until("somebody leads", || (1..=3).any(|n| cluster.node(n).root_replica().is_some_and(|root| root.leads()))).await;
+    until("somebody leads", || (1..=3).any(|n| cluster.node(n).metadata_replica().is_some_and(|root| root.leads()))).await;
     assert_eq!(replace(&cluster).await.code, ErrorCode::NotFound, "it is taken, and there is no such replica");
 
     cluster.stop(2).await;
@@ -147,7 +147,7 @@ async fn a_leader_is_asked_for_what_its_program_knows_as_long_as_the_cluster_has
     })
     .await;
     // No group is defined, so what is confirmed is answered with that.
-    let answer = node.services.reads.read(&by_heartbeat(), &[std::sync::Arc::default()], NODE_CALL_LIMIT).await;
+    let answer = node.services.reads.read(&by_heartbeat(), &[std::sync::Arc::default()], PEER_TIMEOUT).await;
     let error = parse_answer(answer.0.into_body().into()).unwrap().remove(0).expect_err("there are no rows");
     assert_eq!(error.code, ErrorCode::SchemaNotReady, "{error}");
 
@@ -159,7 +159,7 @@ async fn a_leader_is_asked_for_what_its_program_knows_as_long_as_the_cluster_has
     let mut codes = Vec::new();
     for (kind, body) in asked {
         let call =
-            async |to| node.services.ctx.env.peers.call(NodeId(to), HELD_CALLS, kind, &body, NODE_CALL_LIMIT).await;
+            async |to| node.services.ctx.env.peers.call(NodeId(to), BLOCKING_CHANNEL, kind, &body, PEER_TIMEOUT).await;
         codes.push(match call(1).await {
             Err(CallError::Refused(error)) => Some(error.code),
             Err(error) => panic!("{error}"),
@@ -183,7 +183,7 @@ async fn a_node_whose_data_is_gone_speaks_for_itself_so_that_it_can_be_replaced(
     let stray = NodeInfo { incarnation: lost + 1, ..cluster.node(2).info().clone() };
     let stray = JoinRequest { cluster: CLUSTER, node: stray, versions: SPOKEN_VERSIONS };
     let leader = cluster.root_leader().await;
-    let refused = leader.services.metadata.take_join(&stray, None, NODE_CALL_LIMIT).await.unwrap_err();
+    let refused = leader.services.metadata.handle_join(&stray, None, PEER_TIMEOUT).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::WrongIdentity);
     assert!(refused.message.contains("node 2 is already running at"), "{}", refused.message);
     assert_eq!(leader.state().spoken_by(NodeId(2)), Some((FIRST_VERSION, FIRST_VERSION)));
@@ -200,7 +200,7 @@ async fn a_node_whose_data_is_gone_speaks_for_itself_so_that_it_can_be_replaced(
         .await
         .services
         .placement
-        .place(asked(), Attempt { limit: NODE_CALL_LIMIT, id: None })
+        .place(asked(), Attempt { limit: PEER_TIMEOUT, id: None })
         .await
         .unwrap_err();
     assert_eq!(refused.code, ErrorCode::WrongVersion);
@@ -216,7 +216,7 @@ async fn a_node_whose_data_is_gone_speaks_for_itself_so_that_it_can_be_replaced(
         .await
         .services
         .placement
-        .place(asked(), Attempt { limit: NODE_CALL_LIMIT, id: None })
+        .place(asked(), Attempt { limit: PEER_TIMEOUT, id: None })
         .await
         .unwrap();
     until("it is built anew", || {

@@ -24,28 +24,28 @@ use stoa_store::Command;
 use super::Writes;
 use super::erasure_filter::Filter;
 use super::generations::{PendingWrite, check_fill};
-use crate::access::dropped::{dropped, refuse_dropped};
+use crate::access::dropped::{dropped, check_not_dropped};
 use crate::access::mirrors::mirror_epoch;
-use crate::context::request_limits::BEHIND_LIMIT;
+use crate::context::request_limits::CATALOG_WAIT_MAX;
 use crate::replicas::hosted::HostedReplica;
 use crate::replicas::leader::logged_schema;
-use crate::replicas::upkeep::{lesson, teach};
+use crate::replicas::upkeep::{schema_entry, propose_schema};
 use crate::writes::flow_control::rates::Traffic;
 
 /// How long a write waits here for an election, so that its writer need not ask again and again. Not longer: it may be this node that is
 /// cut off.
 const ELECTION_WAIT_MAX: Duration = Duration::from_millis(200);
 /// Or so many pauses of a loop, up to a lease: hundreds of elections take longer, and so many questions would slow them.
-const ELECTION_WAIT_PAUSES: u32 = 3;
+const ELECTION_WAIT_SCANS: u32 = 3;
 
 /// Beginnings of sessions in one question: more than a set has had layouts that are remembered.
-const UPPER_HALVES_MAX: usize = 4_096;
+const SESSION_PREFIXES_MAX: usize = 4_096;
 
 /// How long it waits here for the end of a split or merge, likewise.
 const SEAL_WAIT_MAX: Duration = Duration::from_millis(200);
 
 impl Writes {
-    pub(crate) async fn answer_write(
+    pub(crate) async fn handle_write(
         &self,
         from: &PeerIdentity,
         header: &FrameHeader,
@@ -64,13 +64,13 @@ impl Writes {
         request: WriteRequest<impl Into<Bytes>>,
         who: &Who,
         project: &str,
-        heard: MapVersion,
+        client_version: MapVersion,
         limit: Duration,
     ) -> Result<WriteAnswer, ErrorBody> {
-        let came = self.ctx.now();
-        let end = came.plus(limit);
+        let received = self.ctx.now();
+        let end = received.plus(limit);
         if let Some(hosted) = self.table.hosted(request.partition).filter(|hosted| !hosted.replica.leads()) {
-            let of_many = (self.table.long_pause() * ELECTION_WAIT_PAUSES).min(self.ctx.options.timing.lease());
+            let of_many = (self.table.scan_interval() * ELECTION_WAIT_SCANS).min(self.ctx.options.timing.lease());
             hosted.replica.wait_for_leader(ELECTION_WAIT_MAX.max(of_many).min(limit / 2)).await;
         }
         let hosted = self.table.hosted_leader(request.partition)?;
@@ -78,25 +78,25 @@ impl Writes {
         let (project, mark) = WriteMark::split(project);
         let epoch = mirror_epoch(who, project);
         if epoch.is_some() {
-            Box::pin(self.ctx.wait_version(heard, limit / 2)).await?;
+            Box::pin(self.ctx.wait_version(client_version, limit / 2)).await?;
         }
         check_fill(&self.ctx.state(), &batch)?;
         let mut sent = None;
         if self.ctx.state().catalog.hidden(batch.group()).is_some() {
-            let redirected = Box::pin(self.redirect(&batch, who, heard, end)).await?;
+            let redirected = Box::pin(self.redirect(&batch, who, client_version, end)).await?;
             sent = redirected.map(|redirected| Box::new(std::mem::replace(&mut batch, redirected)));
         }
-        refuse_dropped(&self.ctx.state(), batch.group())?;
+        check_not_dropped(&self.ctx.state(), batch.group())?;
         if self.ctx.state().catalog.may_write(who, batch.group()).is_ok() {
             let traffic = if mark.is_some() { Traffic::Bulk } else { Traffic::Streaming };
-            self.keep_pace(&hosted, traffic, batch.bytes().len(), end.since(self.ctx.now())).await;
+            self.throttle(&hosted, traffic, batch.bytes().len(), end.since(self.ctx.now())).await;
         }
-        let has_left = self.check_seal(&hosted, request.step, end.since(self.ctx.now())).await?;
+        let is_retired = self.check_seal(&hosted, request.step, end.since(self.ctx.now())).await?;
         let definitions = hosted.view.definitions();
-        let (first, lesson) = self.first_lesson(&hosted, &definitions, &batch, who).unzip();
-        let group = match fitting(&definitions, &batch).or(first.as_ref()) {
+        let (first, entry) = self.first_schema_entry(&hosted, &definitions, &batch, who).unzip();
+        let group = match matching_schema(&definitions, &batch).or(first.as_ref()) {
             Some(group) => group,
-            None => &Box::pin(self.learn(&hosted, &batch, who, heard, end)).await?,
+            None => &Box::pin(self.ensure_schema(&hosted, &batch, who, client_version, end)).await?,
         };
         // The partition's log can bring a drop before this node's catalog does.
         if group.has_ended() {
@@ -104,13 +104,13 @@ impl Writes {
         }
         // After a rollback, a later event of a stream would make aggregates skip the replay of the lost ones.
         if request.step.is_none() && group.has_aggregates() {
-            self.metadata.check_same_timeline(heard)?;
+            self.metadata.check_same_timeline(client_version)?;
         }
         // By now this node knows whose the group is.
         self.ctx.state().catalog.may_write(who, batch.group())?;
         if epoch.is_none() && self.ctx.state().catalog.is_offline(group) {
             // The writer may know that the feature group is online again.
-            Box::pin(self.ctx.wait_version(heard, limit / 2)).await?;
+            Box::pin(self.ctx.wait_version(client_version, limit / 2)).await?;
             self.ctx.state().catalog.check_online(group)?;
         }
         let _charged =
@@ -131,20 +131,20 @@ impl Writes {
             let message = format!("{} accepts no events until its restore has finished", group.full_name());
             return Err(ErrorBody::new(ErrorCode::NotReady, message));
         }
-        if !has_left {
+        if !is_retired {
             self.check_range(request.partition, &batch, group)?;
             if epoch.is_none()
                 && let Some(checker) = self.pending_checks(group.id, mark)
             {
-                Box::pin(self.enforce_checks(&checker, &batch, (request.partition, request.step), heard, end)).await?;
+                Box::pin(self.enforce_checks(&checker, &batch, (request.partition, request.step), client_version, end)).await?;
             }
             if first.is_none() {
                 hosted.view.reader().admits(&batch)?;
             }
-            self.memory.check_room(&hosted, &batch)?;
+            self.memory.check_memory(&hosted, &batch)?;
         }
         let _reserved =
-            if has_left { None } else { self.memory.reserve_for_batch(&hosted, group, &batch, end).await? };
+            if is_retired { None } else { self.memory.reserve_for_batch(&hosted, group, &batch, end).await? };
         let mut span = Span::begin(SpanKind::Internal, || "replicate and apply".into());
         span.iter_mut().for_each(|span| span.attributes.push(("stoa.partition", request.partition.to_string())));
         let rows = batch.rows();
@@ -175,7 +175,7 @@ impl Writes {
                 command = Command::rewritten(stamp.us, request.step, sent, Some(kept.clone()), Some(copy));
             }
         }
-        let proposed = hosted.replica.propose_write(lesson, command, &state, limit).await?;
+        let proposed = hosted.replica.propose_write(entry, command, &state, limit).await?;
         self.ctx.metrics.batches_proposed.inc();
         self.ctx.metrics.entries_proposed.inc_by(u64::from(proposed.position == 0));
         match proposed.reply.outcome {
@@ -183,25 +183,25 @@ impl Writes {
                 if let Some(checked) = checked {
                     Box::pin(self.confirm_write(&hosted, checked, epoch, end)).await?;
                 }
-                let answer = WriteAnswer::from_bytes(&bytes)?;
+                let response = WriteAnswer::from_bytes(&bytes)?;
                 if let Some(write) =
-                    pending.filter(|_| !answer.repeated && logged_schema(&hosted, group.id) > schema_version)
+                    pending.filter(|_| !response.repeated && logged_schema(&hosted, group.id) > schema_version)
                 {
                     Box::pin(self.complete_copy(&hosted, write, end)).await?;
                 }
-                self.ctx.metrics.written(rows, self.ctx.now().since(came));
+                self.ctx.metrics.written(rows, self.ctx.now().since(received));
                 let logged = divided.as_ref().map_or(rows, |divided| divided.kept.len());
                 // A rebuild has removed all duplicates before it fills its generation.
                 let staged = || state.catalog.generations(group.id)?.staged.as_ref().filter(|of| of.id == group.id);
-                if (answer.applied as usize) < logged
+                if (response.applied as usize) < logged
                     && group.has_event_id()
                     && !staged().is_some_and(|of| of.is_rebuild())
                 {
-                    self.ctx.metrics.checked_ids(&group.full_name(), answer.older.len(), answer.unchecked(logged));
+                    self.ctx.metrics.checked_ids(&group.full_name(), response.older.len(), response.unchecked(logged));
                 }
                 Ok(match divided {
-                    None => answer,
-                    Some(divided) => divided.complete(answer),
+                    None => response,
+                    Some(divided) => divided.complete(response),
                 })
             }
             // The lesson did not get into the log.
@@ -225,18 +225,18 @@ impl Writes {
             return Ok(false);
         }
         let (partition, mut states) = (hosted.replica.partition(), self.ctx.state.subscribe());
-        let has_left =
+        let is_retired =
             |state: &Arc<RootState>| state.repartition_from(partition).is_some_and(Repartition::has_switched);
-        if stoa_env::timeout(SEAL_WAIT_MAX.min(limit / 2), states.wait_for(has_left)).await.is_err() {
+        if stoa_env::timeout(SEAL_WAIT_MAX.min(limit / 2), states.wait_for(is_retired)).await.is_err() {
             let paused = ErrorBody::new(ErrorCode::NotReady, format!("partition {partition} is being split or merged"));
             return Err(ErrorBody { leader: Some(self.ctx.info.id), ..paused });
         }
-        step.map_or_else(|| hosted.check_whole(), |_| Ok(())).map(|()| true)
+        step.map_or_else(|| hosted.check_not_retired(), |_| Ok(())).map(|()| true)
     }
 
     /// The group of a batch and the entry that teaches it, if they may go into the log together: the partition knows nothing of the group, and
     /// has room for all the rows. All other cases are for [`learn`](Self::learn).
-    fn first_lesson(
+    fn first_schema_entry(
         &self,
         hosted: &HostedReplica,
         known: &[FeatureGroup],
@@ -251,17 +251,17 @@ impl Writes {
         let is_plain = group.schema_version >= batch.schema_version()
             && reader.sealed().is_none()
             && reader.has_room_for_new(group, batch)
-            && self.may_teach(who, group, hosted.replica.partition()).is_ok();
-        is_plain.then(|| Some((group.clone(), lesson(group, state.cluster_version)?)))?
+            && self.check_may_define_schema(who, group, hosted.replica.partition()).is_ok();
+        is_plain.then(|| Some((group.clone(), schema_entry(group, state.cluster_version)?)))?
     }
 
     /// Teaches a partition that this node leads the schema of a batch: rows may come before the catalog's way has brought it.
-    async fn learn(
+    async fn ensure_schema(
         &self,
         hosted: &HostedReplica,
         batch: &RowBatch,
         who: &Who,
-        heard: MapVersion,
+        client_version: MapVersion,
         end: BootTime,
     ) -> Result<FeatureGroup, ErrorBody> {
         let in_catalog = || {
@@ -271,19 +271,19 @@ impl Writes {
         };
         if in_catalog().is_none() {
             // Who writes rows of a group has heard of a catalog that has it, and this node may be behind.
-            let _place = self.ctx.requests.take_behind()?;
-            self.ctx.wait_version(heard, end.since(self.ctx.now()).min(BEHIND_LIMIT)).await?;
+            let _place = self.ctx.requests.reserve_catalog_wait()?;
+            self.ctx.wait_version(client_version, end.since(self.ctx.now()).min(CATALOG_WAIT_MAX)).await?;
         }
         let why = match in_catalog() {
             // Nothing of the batch has been proposed, so that no failure here leaves open what became of it.
             Some(group) => {
-                self.may_teach(who, &group, hosted.replica.partition())?;
-                let taught = teach(hosted, &group, self.ctx.state().cluster_version, end.since(self.ctx.now())).await;
-                taught.err().map(|error| error.message)
+                self.check_may_define_schema(who, &group, hosted.replica.partition())?;
+                let proposed = propose_schema(hosted, &group, self.ctx.state().cluster_version, end.since(self.ctx.now())).await;
+                proposed.err().map(|error| error.message)
             }
             None => Some("it is also missing from this node's copy of the catalog".to_owned()),
         };
-        fitting(&hosted.view.definitions(), batch).cloned().ok_or_else(|| {
+        matching_schema(&hosted.view.definitions(), batch).cloned().ok_or_else(|| {
             let (partition, group, version) = (hosted.replica.partition(), batch.group(), batch.schema_version());
             let why = why.unwrap_or_else(|| "the partition rejected it".to_owned());
             let message =
@@ -293,7 +293,7 @@ impl Writes {
     }
 
     /// A partition keeps what it has learnt, so it learns from writers alone, and no group of another pool.
-    pub(crate) fn may_teach(&self, who: &Who, group: &FeatureGroup, partition: PartitionId) -> Result<(), ErrorBody> {
+    pub(crate) fn check_may_define_schema(&self, who: &Who, group: &FeatureGroup, partition: PartitionId) -> Result<(), ErrorBody> {
         let state = self.ctx.state();
         state.catalog.may_write(who, group.id)?;
         let is_in_set = state.map.set(group.set).is_some_and(|set| set.partitions.iter().any(|of| of.id == partition));
@@ -320,10 +320,10 @@ impl Writes {
         request: NewestSessionsRequest,
         limit: Duration,
     ) -> Result<NewestSessionAnswer, ErrorBody> {
-        if request.upper_halves.len() > UPPER_HALVES_MAX {
+        if request.upper_halves.len() > SESSION_PREFIXES_MAX {
             return Err(ErrorBody::new(
                 ErrorCode::TooLarge,
-                format!("a request can look up at most {UPPER_HALVES_MAX} session ID prefixes"),
+                format!("a request can look up at most {SESSION_PREFIXES_MAX} session ID prefixes"),
             ));
         }
         let hosted = self.table.hosted_leader(request.partition)?;
@@ -378,7 +378,7 @@ fn schema_not_ready(message: String) -> ErrorBody {
 }
 
 /// A group as a partition knows it, if that is enough for a batch.
-fn fitting<'a>(known: &'a [FeatureGroup], batch: &RowBatch) -> Option<&'a FeatureGroup> {
+fn matching_schema<'a>(known: &'a [FeatureGroup], batch: &RowBatch) -> Option<&'a FeatureGroup> {
     known.iter().find(|group| group.id == batch.group() && group.schema_version >= batch.schema_version())
 }
 

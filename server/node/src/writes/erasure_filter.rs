@@ -105,11 +105,11 @@ fn clear_erased_state(row: &mut StoredRow<'_>, layout: &Layout, cutoff_us: i64) 
 
 impl Divided {
     /// Turns the response for the kept rows into that for the whole batch. Dropped rows count as superseded.
-    pub fn complete(self, mut answer: WriteAnswer) -> WriteAnswer {
-        if !answer.repeated {
-            answer.older = answer.older.iter().map(|at| self.kept[*at as usize]).chain(self.dropped).collect();
-            answer.older.sort_unstable();
+    pub fn complete(self, mut response: WriteAnswer) -> WriteAnswer {
+        if !response.repeated {
+            response.older = response.older.iter().map(|at| self.kept[*at as usize]).chain(self.dropped).collect();
+            response.older.sort_unstable();
         }
-        answer
+        response
     }
 }

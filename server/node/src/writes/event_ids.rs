@@ -18,9 +18,9 @@ impl Writes {
         (who, ((partition, id), bytes)): (Who, <CheckEvents as AddedOperation>::Request),
         limit: Duration,
     ) -> Result<Option<i64>, ErrorBody> {
-        let root = self.ctx.state();
-        let group = known_group(&root, id)?;
-        root.catalog.may_write(&who, id)?;
+        let metadata = self.ctx.state();
+        let group = known_group(&metadata, id)?;
+        metadata.catalog.may_write(&who, id)?;
         if !group.has_event_id() {
             return Ok(None);
         }

@@ -24,7 +24,7 @@ impl Writes {
         if !hosted.is_open(&hosted.view.reader()) {
             return Err(ErrorBody::new(ErrorCode::NotReady, "the partition is being split or merged"));
         }
-        hosted.check_whole()
+        hosted.check_not_retired()
     }
 
     /// Such writes are with Raft once they have released the lock, and so before the next entry.
@@ -68,8 +68,8 @@ impl Writes {
         let group = known_group(&state, id)?;
         state.catalog.may_write(&who, id).or_else(|_| state.catalog.may_define(&who, &group.project))?;
         let hosted = self.table.hosted_leader(partition)?;
-        self.may_teach(&Who::Node, group, partition)?;
-        hosted.check_whole()?;
+        self.check_may_define_schema(&Who::Node, group, partition)?;
+        hosted.check_not_retired()?;
         self.table.log_schema(&hosted, group, end).await?;
         self.settle_writes(&hosted, end).await?;
         let (reader, mut fenced) = (hosted.view.reader(), Fenced::default());

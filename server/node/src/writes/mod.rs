@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use self::check_failures::CheckFailures;
 use self::checks::CompiledChecks;
-use self::flow_control::{Pace, watch_followers};
+use self::flow_control::{FlowControl, watch_followers};
 use self::memory::MemoryAdmission;
 use crate::access::Access;
 use crate::context::NodeContext;
@@ -33,7 +33,7 @@ pub(crate) struct Writes {
     pub(crate) clock: Arc<ClusterTime>,
     pub(crate) metadata: Arc<Metadata>,
     pub(crate) memory: Arc<MemoryAdmission>,
-    pub(crate) pace: Pace,
+    pub(crate) flow_control: FlowControl,
     compiled_checks: CompiledChecks,
     check_failures: CheckFailures,
 }
@@ -52,7 +52,7 @@ impl Writes {
             clock: clock.clone(),
             metadata: metadata.clone(),
             memory: memory.clone(),
-            pace: Pace::default(),
+            flow_control: FlowControl::default(),
             compiled_checks: CompiledChecks::default(),
             check_failures: CheckFailures::default(),
         })

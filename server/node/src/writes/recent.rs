@@ -18,7 +18,7 @@ impl Writes {
         self.ctx.state().catalog.may_write(&who, group)?;
         let hosted = self.table.hosted_leader(partition)?;
         hosted.replica.wait_applied(hosted.replica.barrier(limit).await?, limit).await?;
-        hosted.check_whole()?;
+        hosted.check_not_retired()?;
         let ask = move |machine: &PartitionMachine| machine.recent_writes(group, session);
         Ok(hosted.replica.ask_machine(ask).await?.to_bytes())
     }

@@ -20,7 +20,7 @@ use super::erasure_filter::Filter;
 use crate::access::generations::replaced;
 use crate::access::mirrors::mirror_epoch;
 use crate::access::visibility::known_group;
-use crate::replicas::upkeep::teach;
+use crate::replicas::upkeep::propose_schema;
 use crate::writes::flow_control::rates::Traffic;
 use crate::writes::memory::quota::count_unknown;
 
@@ -38,7 +38,7 @@ impl Writes {
             let message = format!("a restore needs cluster version {BACKUP_VERSION}; upgrade every node first");
             return Err(ErrorBody::new(ErrorCode::WrongVersion, message));
         }
-        hosted.check_whole()?;
+        hosted.check_not_retired()?;
         let hashes = state.map.set(group.set).and_then(|set| {
             let at = set.partitions.iter().position(|of| of.id == partition)?;
             Some(HashRange { first: set.partitions[at].first_hash, last: set.last_hash(at) })
@@ -60,14 +60,14 @@ impl Writes {
             && state.catalog.group(group.id).is_some()
             && state.catalog.check_readable(group.id, &[]).is_ok();
         let traffic = if is_stream { Traffic::Streaming } else { Traffic::Bulk };
-        self.keep_pace(&hosted, traffic, rows.bytes().len(), limit).await;
+        self.throttle(&hosted, traffic, rows.bytes().len(), limit).await;
         if !hosted.view.definitions().iter().any(|of| of.id == group.id && of.schema_version >= group.schema_version) {
-            teach(&hosted, group, state.cluster_version, end.since(self.ctx.now())).await?;
+            propose_schema(&hosted, group, state.cluster_version, end.since(self.ctx.now())).await?;
         }
 
         let stamp = self.clock.first_stamp(&hosted, end.since(self.ctx.now())).await;
         check(&rows, group, hashes, stamp.events_until_us)?;
-        self.memory.check_room_for_rows(&hosted)?;
+        self.memory.check_memory_for_rows(&hosted)?;
         // A restore may exceed the quota: the backup of a full project must be usable.
         let mirrored = || {
             let deleted = rows.iter().flat_map(RowHeader::parse).filter(|row| row.deleted_us.is_some());

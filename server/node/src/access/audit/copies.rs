@@ -17,7 +17,7 @@ use stoa_protocol::message::Kind;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 
-use super::{ANSWER_BYTES_MAX, CHAINS, RECORD_BYTES_MAX, check_line};
+use super::{RESPONSE_BYTES_MAX, CHAINS, RECORD_BYTES_MAX, check_line};
 use crate::access::Access;
 
 /// These values of [`AuditRequest::from`] number the pages of the copies. Earlier releases return no records for them.
@@ -26,7 +26,7 @@ pub const COPIES: Range<u64> = (1 << 52)..(1 << 53);
 pub const COPIED: &str = "audit log copied";
 
 const PAGE_LIMIT: Duration = Duration::from_secs(5);
-const PAGE_BYTES_MAX: usize = ANSWER_BYTES_MAX + RECORD_BYTES_MAX;
+const PAGE_BYTES_MAX: usize = RESPONSE_BYTES_MAX + RECORD_BYTES_MAX;
 
 /// Lets a repeated removal request continue where the previous one timed out.
 #[derive(Default)]
@@ -63,28 +63,28 @@ impl Access {
         self.audit(who, COPIED, json!({"from": node.0, "ends": ends})).await.map(drop)
     }
 
-    pub(crate) async fn read_audit_copy(&self, asked: &AuditRequest) -> io::Result<AuditAnswer> {
+    pub(crate) async fn read_audit_copy(&self, request: &AuditRequest) -> io::Result<AuditAnswer> {
         let _files = self.audit.copying.lock().await;
-        let at = usize::try_from(asked.from - COPIES.start).unwrap_or(usize::MAX);
+        let at = usize::try_from(request.from - COPIES.start).unwrap_or(usize::MAX);
         if at == 0 {
-            self.prune_copies(asked.chain).await?;
+            self.prune_copies(request.chain).await?;
         }
-        let pages = pages(&self.ctx.env.disk, asked.chain).await?;
+        let pages = pages(&self.ctx.env.disk, request.chain).await?;
         let Some(page) = pages.get(at) else {
-            return Ok(AuditAnswer { lines: Vec::new(), next: asked.from, more: false });
+            return Ok(AuditAnswer { lines: Vec::new(), next: request.from, more: false });
         };
         let lines = self.ctx.env.disk.read(page, PAGE_BYTES_MAX).await?.to_vec();
-        Ok(AuditAnswer { lines, next: asked.from + 1, more: at + 1 < pages.len() })
+        Ok(AuditAnswer { lines, next: request.from + 1, more: at + 1 < pages.len() })
     }
 
     /// Returns the hash of the last record.
     async fn copy_pages(&self, node: NodeId, stored: &mut AuditRequest) -> io::Result<Option<String>> {
         let (mut request, mut end, nodes) = (*stored, None, [node]);
         loop {
-            let mut answers =
-                self.ctx.ask_others_within::<AuditAnswer>(&nodes, Kind::Audit, &request, PAGE_LIMIT).await;
-            let answer = answers.remove(&node).ok_or_else(|| io::Error::other("it still leads the metadata group"))?;
-            let AuditAnswer { lines, next, more } = answer.map_err(io::Error::other)?;
+            let mut responses =
+                self.ctx.broadcast::<AuditAnswer>(&nodes, Kind::Audit, &request, PAGE_LIMIT).await;
+            let response = responses.remove(&node).ok_or_else(|| io::Error::other("it still leads the metadata group"))?;
+            let AuditAnswer { lines, next, more } = response.map_err(io::Error::other)?;
             if let Some(summary) = Summary::of(&lines) {
                 store(&self.ctx.env.disk, &directory(request.chain), &summary.name, lines).await?;
                 (*stored, end) = (request, Some(summary.last_hash));

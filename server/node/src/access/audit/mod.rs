@@ -42,9 +42,9 @@ const CHAINS: [(AuditChain, &str); 2] = [(AuditChain::Changes, "changes"), (Audi
 
 const FILE_BYTES_MAX: u64 = 4 << 20;
 /// Bytes of one answer.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Records of reads and refusals that wait to be written; beyond, they are counted alone.
-const WAITING_MAX: usize = 10_000;
+const PENDING_MAX: usize = 10_000;
 /// How often they are written.
 const WRITE_EVERY: Duration = Duration::from_millis(500);
 /// Bytes of a definition before or after a change, and of all in a record; what is more is cut, or counted alone.
@@ -53,7 +53,7 @@ const TEXTS_BYTES_MAX: usize = 512 << 10;
 /// Bytes of a record at the most: in JSON a byte may take six.
 const RECORD_BYTES_MAX: usize = 7 * TEXTS_BYTES_MAX;
 /// Refusals that are recorded in a second: one who tries all day must not push out what others have done.
-const REFUSALS_A_SECOND: u64 = 250;
+const DENIALS_PER_SECOND_MAX: u64 = 250;
 
 /// How long records are kept, and how many bytes of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,7 +72,7 @@ impl Default for AuditOptions {
 
 /// A file of records.
 #[derive(Debug, Clone)]
-struct Part {
+struct Segment {
     path: PathBuf,
     first: u64,
     /// When it began, in seconds since 1970.
@@ -80,7 +80,7 @@ struct Part {
     bytes: u64,
 }
 
-impl Part {
+impl Segment {
     fn parse(path: PathBuf) -> Option<Self> {
         let (first, begun) = path.file_stem()?.to_str()?.split_once('-')?;
         Some(Self { first: first.parse().ok()?, begun: begun.parse().ok()?, bytes: 0, path })
@@ -88,9 +88,9 @@ impl Part {
 }
 
 /// The end of a chain.
-struct Trail {
+struct ChainWriter {
     dir: PathBuf,
-    parts: VecDeque<Part>,
+    segments: VecDeque<Segment>,
     file: Option<BoxedFile>,
     next: u64,
     last: String,
@@ -98,10 +98,10 @@ struct Trail {
 
 /// The records of a node.
 pub(crate) struct Audit {
-    trails: [tokio::sync::Mutex<Option<Trail>>; CHAINS.len()],
+    chains: [tokio::sync::Mutex<Option<ChainWriter>>; CHAINS.len()],
     /// Also guards the files of the copies.
     copying: tokio::sync::Mutex<Progress>,
-    waiting: Mutex<Vec<Value>>,
+    pending: Mutex<Vec<Value>>,
     lost: AtomicU64,
     refusals: AtomicU64,
 }
@@ -110,43 +110,43 @@ impl Default for Audit {
     fn default() -> Self {
         let zero = AtomicU64::default;
         Self {
-            trails: Default::default(),
+            chains: Default::default(),
             copying: Default::default(),
-            waiting: Mutex::default(),
+            pending: Mutex::default(),
             lost: zero(),
             refusals: zero(),
         }
     }
 }
 
-impl Trail {
+impl ChainWriter {
     /// Finds the end of a chain. A line that was half written when the node ended is no record, and a file without one is none.
     async fn open(disk: &BoxedDisk, dir: &Path) -> std::io::Result<Self> {
         disk.create_dir(dir).await?;
         let names = disk.list(dir).await?;
         let inside = |name: PathBuf| if name.starts_with(dir) { name } else { dir.join(name) };
-        let mut parts: Vec<Part> = names.into_iter().filter_map(|name| Part::parse(inside(name))).collect();
-        parts.sort_by_key(|part| part.first);
-        for part in &mut parts {
-            part.bytes = disk.open(&part.path).await?.len().await?;
+        let mut segments: Vec<Segment> = names.into_iter().filter_map(|name| Segment::parse(inside(name))).collect();
+        segments.sort_by_key(|segment| segment.first);
+        for segment in &mut segments {
+            segment.bytes = disk.open(&segment.path).await?.len().await?;
         }
         let (mut next, mut last) = (1, String::new());
-        while let Some(part) = parts.last() {
-            let bytes = disk.read(&part.path, usize::try_from(part.bytes).unwrap_or(usize::MAX)).await?;
+        while let Some(segment) = segments.last() {
+            let bytes = disk.read(&segment.path, usize::try_from(segment.bytes).unwrap_or(usize::MAX)).await?;
             let text = String::from_utf8_lossy(&bytes);
-            let whole: Vec<&str> = text.split_inclusive('\n').filter(|line| line.ends_with('\n')).collect();
-            if let Some(line) = whole.last() {
-                next = part.first + whole.len() as u64;
+            let complete: Vec<&str> = text.split_inclusive('\n').filter(|line| line.ends_with('\n')).collect();
+            if let Some(line) = complete.last() {
+                next = segment.first + complete.len() as u64;
                 last = line.get(HASH_AT..HASH_AT + 64).unwrap_or_default().to_owned();
                 break;
             }
-            disk.remove(&part.path).await?;
-            parts.pop();
+            disk.remove(&segment.path).await?;
+            segments.pop();
         }
-        Ok(Self { dir: dir.to_owned(), parts: parts.into(), file: None, next, last })
+        Ok(Self { dir: dir.to_owned(), segments: segments.into(), file: None, next, last })
     }
 
-    async fn put(
+    async fn append_record(
         &mut self,
         disk: &BoxedDisk,
         options: AuditOptions,
@@ -156,7 +156,7 @@ impl Trail {
         record["number"] = self.next.into();
         record["prev"] = self.last.clone().into();
         let (line, hash) = seal(&record.to_string());
-        let is_full = self.parts.back().is_some_and(|part| part.bytes >= FILE_BYTES_MAX);
+        let is_full = self.segments.back().is_some_and(|segment| segment.bytes >= FILE_BYTES_MAX);
         if self.file.is_none() || is_full {
             let begun = now_us.div_euclid(1_000_000);
             if let Some(full) = self.file.as_mut() {
@@ -166,14 +166,14 @@ impl Trail {
             // One of that name has no whole record, or the next one would have another number.
             match disk.remove(&path).await {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-                _ => self.parts.retain(|part| part.path != path),
+                _ => self.segments.retain(|segment| segment.path != path),
             }
             let file = disk.create(&path).await?;
             disk.sync_dir(&self.dir).await?;
             // Together, and after all that may fail: a file is written to only once its name is durable.
             self.file = Some(file);
-            self.parts.push_back(Part { path, first: self.next, begun, bytes: 0 });
-            self.clear(disk, options, begun).await?;
+            self.segments.push_back(Segment { path, first: self.next, begun, bytes: 0 });
+            self.prune(disk, options, begun).await?;
         }
         let file = self.file.as_mut().expect("it was opened above");
         let bytes = line.len() as u64;
@@ -182,21 +182,21 @@ impl Trail {
             self.file = None;
             return Err(error);
         }
-        self.parts.back_mut().expect("it was opened above").bytes += bytes;
+        self.segments.back_mut().expect("it was opened above").bytes += bytes;
         (self.next, self.last) = (self.next + 1, hash);
         Ok(())
     }
 
     /// Removes what is too old or too much, the oldest first.
-    async fn clear(&mut self, disk: &BoxedDisk, options: AuditOptions, now: i64) -> std::io::Result<()> {
+    async fn prune(&mut self, disk: &BoxedDisk, options: AuditOptions, now: i64) -> std::io::Result<()> {
         loop {
-            let bytes: u64 = self.parts.iter().map(|part| part.bytes).sum();
-            let ends = self.parts.get(1).map_or(i64::MAX, |next| next.begun);
+            let bytes: u64 = self.segments.iter().map(|segment| segment.bytes).sum();
+            let ends = self.segments.get(1).map_or(i64::MAX, |next| next.begun);
             let is_old = now.saturating_sub(ends) > i64::try_from(options.keep.as_secs()).unwrap_or(i64::MAX);
-            if self.parts.len() < 2 || !(is_old || bytes > options.bytes_max) {
+            if self.segments.len() < 2 || !(is_old || bytes > options.bytes_max) {
                 return Ok(());
             }
-            let gone = self.parts.pop_front().expect("there are two");
+            let gone = self.segments.pop_front().expect("there are two");
             disk.remove(&gone.path).await?;
         }
     }
@@ -259,8 +259,8 @@ impl Access {
         let before = self.audit.refusals.load(Ordering::Relaxed);
         let count = if before >> 8 == now & (u64::MAX >> 8) { (before & 0xff).min(0xfe) + 1 } else { 1 };
         self.audit.refusals.store(now << 8 | count, Ordering::Relaxed);
-        if count <= REFUSALS_A_SECOND {
-            self.audit_soon(self.record(&who, "refused", json!({"request": what, "why": why})));
+        if count <= DENIALS_PER_SECOND_MAX {
+            self.enqueue_record(self.record(&who, "refused", json!({"request": what, "why": why})));
         } else {
             self.audit.lost.fetch_add(1, Ordering::Relaxed);
         }
@@ -270,14 +270,14 @@ impl Access {
     pub(crate) fn audit_read(&self, admitted: &Admitted, keys: usize) {
         if let Some((who, mut more)) = admitted.record() {
             more["keys"] = keys.into();
-            self.audit_soon(self.record(who, "read", more));
+            self.enqueue_record(self.record(who, "read", more));
         }
     }
 
-    fn audit_soon(&self, record: Value) {
-        let mut waiting = self.audit.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        match waiting.len() < WAITING_MAX {
-            true => waiting.push(record),
+    fn enqueue_record(&self, record: Value) {
+        let mut pending = self.audit.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        match pending.len() < PENDING_MAX {
+            true => pending.push(record),
             false => _ = self.audit.lost.fetch_add(1, Ordering::Relaxed),
         }
     }
@@ -285,27 +285,27 @@ impl Access {
     /// Appends to a chain; gives the number of the last record.
     async fn write_audit(&self, chain: AuditChain, records: Vec<Value>, sync: bool) -> std::io::Result<u64> {
         let (at, name) = (chain as usize, CHAINS[chain as usize].1);
-        let mut trail = self.audit.trails[at].lock().await;
-        if trail.is_none() {
-            *trail = Some(Trail::open(&self.ctx.env.disk, &Path::new("audit").join(name)).await?);
+        let mut writer = self.audit.chains[at].lock().await;
+        if writer.is_none() {
+            *writer = Some(ChainWriter::open(&self.ctx.env.disk, &Path::new("audit").join(name)).await?);
         }
-        let trail = trail.as_mut().expect("it was opened above");
+        let writer = writer.as_mut().expect("it was opened above");
         let now_us = self.ctx.env.context.clock.wall().0;
         let AuditOptions { keep, bytes_max } = self.ctx.options.audit;
         let options = AuditOptions { keep, bytes_max: bytes_max / CHAINS.len() as u64 };
         for mut record in records {
             record["chain"] = name.into();
-            trail.put(&self.ctx.env.disk, options, now_us, record).await?;
+            writer.append_record(&self.ctx.env.disk, options, now_us, record).await?;
         }
-        if let Some(file) = trail.file.as_mut().filter(|_| sync) {
+        if let Some(file) = writer.file.as_mut().filter(|_| sync) {
             file.sync().await?;
         }
-        Ok(trail.next - 1)
+        Ok(writer.next - 1)
     }
 
     /// Writes what waits of reads and refusals.
-    async fn write_waiting(&self) {
-        let mut all = std::mem::take(&mut *self.audit.waiting.lock().unwrap_or_else(PoisonError::into_inner));
+    async fn flush_pending(&self) {
+        let mut all = std::mem::take(&mut *self.audit.pending.lock().unwrap_or_else(PoisonError::into_inner));
         let lost = self.audit.lost.swap(0, Ordering::Relaxed);
         if lost > 0 {
             all.push(self.record(&"the node", "not recorded", json!({"records": lost})));
@@ -319,41 +319,41 @@ impl Access {
     }
 
     /// Records from a number on, as many as an answer takes.
-    pub(crate) async fn tell_audit(&self, asked: &AuditRequest) -> Result<AuditAnswer, ErrorBody> {
-        self.write_waiting().await;
+    pub(crate) async fn read_audit(&self, request: &AuditRequest) -> Result<AuditAnswer, ErrorBody> {
+        self.flush_pending().await;
         let failed =
             |error: std::io::Error| ErrorBody::new(ErrorCode::NotReady, format!("cannot read the audit log: {error}"));
-        if COPIES.contains(&asked.from) {
-            return Box::pin(self.read_audit_copy(asked)).await.map_err(failed);
+        if COPIES.contains(&request.from) {
+            return Box::pin(self.read_audit_copy(request)).await.map_err(failed);
         }
-        self.write_audit(asked.chain, Vec::new(), false).await.map_err(failed)?;
-        let parts = {
-            let trail = self.audit.trails[asked.chain as usize].lock().await;
-            trail.as_ref().map(|trail| trail.parts.clone()).unwrap_or_default()
+        self.write_audit(request.chain, Vec::new(), false).await.map_err(failed)?;
+        let segments = {
+            let writer = self.audit.chains[request.chain as usize].lock().await;
+            writer.as_ref().map(|writer| writer.segments.clone()).unwrap_or_default()
         };
-        let at = parts.iter().rposition(|part| part.first <= asked.from).unwrap_or(0);
-        let Some(part) = parts.get(at) else {
-            return Ok(AuditAnswer { lines: Vec::new(), next: asked.from, more: false });
+        let at = segments.iter().rposition(|segment| segment.first <= request.from).unwrap_or(0);
+        let Some(segment) = segments.get(at) else {
+            return Ok(AuditAnswer { lines: Vec::new(), next: request.from, more: false });
         };
-        let read = self.ctx.env.disk.read(&part.path, FILE_BYTES_MAX as usize + 2 * RECORD_BYTES_MAX);
+        let read = self.ctx.env.disk.read(&segment.path, FILE_BYTES_MAX as usize + 2 * RECORD_BYTES_MAX);
         let bytes = read.await.map_err(failed)?;
-        let (mut lines, mut next) = (Vec::new(), part.first);
+        let (mut lines, mut next) = (Vec::new(), segment.first);
         for line in bytes.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n")) {
-            if next >= asked.from {
-                if !lines.is_empty() && lines.len() + line.len() > ANSWER_BYTES_MAX {
+            if next >= request.from {
+                if !lines.is_empty() && lines.len() + line.len() > RESPONSE_BYTES_MAX {
                     return Ok(AuditAnswer { lines, next, more: true });
                 }
                 lines.extend_from_slice(line);
             }
             next += 1;
         }
-        let next = next.max(parts.get(at + 1).map_or(next, |part| part.first));
-        Ok(AuditAnswer { lines, next, more: at + 1 < parts.len() })
+        let next = next.max(segments.get(at + 1).map_or(next, |segment| segment.first));
+        Ok(AuditAnswer { lines, next, more: at + 1 < segments.len() })
     }
 }
 
 /// What documents were and become, of those that change; `None` if none does.
-pub(crate) fn differences<'a>(
+pub(crate) fn describe_changes<'a>(
     catalog: &Catalog,
     definitions: impl IntoIterator<Item = &'a Definition>,
     extensions: &ExtensionMap,
@@ -364,15 +364,15 @@ pub(crate) fn differences<'a>(
     for definition in definitions {
         match definition {
             Definition::About(about) => {
-                let said = about.over(catalog.about(&about.subject));
-                after.entry(DefinitionId::Of(about.subject.clone())).or_default().1 = Some(said);
+                let about_of = about.over(catalog.about(&about.subject));
+                after.entry(DefinitionId::Of(about.subject.clone())).or_default().1 = Some(about_of);
             }
             Definition::History(history)
                 if history.setting == HistorySetting::Off && catalog.definition(&definition.id()).is_none() => {}
             _ => after.entry(definition.id()).or_default().0 = Some(definition),
         }
     }
-    let said = |id: &DefinitionId| match id {
+    let about_of = |id: &DefinitionId| match id {
         DefinitionId::Of(subject) => catalog.about(subject),
         _ => None,
     };
@@ -381,29 +381,29 @@ pub(crate) fn differences<'a>(
         replaced.get(subject).or(catalog.extensions(subject)).map(write_extensions).unwrap_or_default()
     };
     let before = |id: &DefinitionId| {
-        Some(write_definition(&catalog.definition(id)?, said(id)) + &options(id, &ExtensionMap::new()))
+        Some(write_definition(&catalog.definition(id)?, about_of(id)) + &options(id, &ExtensionMap::new()))
     };
     let changed = after.iter().filter_map(|(id, (definition, about))| {
         let known = catalog.definition(id);
         let definition = definition.cloned().or(known)?;
-        let text = write_definition(&definition, about.as_ref().or(said(id))) + &options(id, extensions);
+        let text = write_definition(&definition, about.as_ref().or(about_of(id))) + &options(id, extensions);
         let before = before(id);
         (before.as_ref() != Some(&text)).then(|| (id.to_string(), before, Some(text)))
     });
     let gone = gone.iter().filter_map(|id| Some((id.to_string(), Some(before(id)?), None)));
-    let (mut told, mut bytes, mut more) = (Vec::new(), 0, 0);
+    let (mut listed, mut bytes, mut more) = (Vec::new(), 0, 0);
     for (name, before, after) in changed.chain(gone) {
-        let [before, after] = [before, after].map(|text| text.map(cut));
+        let [before, after] = [before, after].map(|text| text.map(truncate));
         bytes += name.len() + [&before, &after].into_iter().flatten().map(String::len).sum::<usize>();
         match bytes <= TEXTS_BYTES_MAX {
-            true => told.push(json!({"name": name, "before": before, "after": after})),
+            true => listed.push(json!({"name": name, "before": before, "after": after})),
             false => more += 1,
         }
     }
-    (!told.is_empty() || more > 0).then(|| json!({"definitions": told, "more": more}))
+    (!listed.is_empty() || more > 0).then(|| json!({"definitions": listed, "more": more}))
 }
 
-fn cut(mut text: String) -> String {
+fn truncate(mut text: String) -> String {
     if text.len() > TEXT_BYTES_MAX {
         let end = (0..=TEXT_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
         text.truncate(end);
@@ -416,7 +416,7 @@ fn cut(mut text: String) -> String {
 pub(crate) async fn write(access: Arc<Access>) {
     loop {
         stoa_env::sleep(WRITE_EVERY).await;
-        access.write_waiting().await;
+        access.flush_pending().await;
     }
 }
 
@@ -430,9 +430,9 @@ mod tests {
 
     async fn lines(disk: &BoxedDisk) -> Vec<String> {
         let mut out = Vec::new();
-        let trail: Trail = Trail::open(disk, Path::new("audit")).await.unwrap();
-        for part in &trail.parts {
-            let bytes = disk.read(&part.path, 1 << 30).await.unwrap();
+        let writer: ChainWriter = ChainWriter::open(disk, Path::new("audit")).await.unwrap();
+        for segment in &writer.segments {
+            let bytes = disk.read(&segment.path, 1 << 30).await.unwrap();
             out.extend(String::from_utf8_lossy(&bytes).lines().map(ToOwned::to_owned));
         }
         out
@@ -445,15 +445,15 @@ mod tests {
         for steps in 0.. {
             let dir = tempfile::tempdir().unwrap();
             let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
-            let mut trail: Trail = Trail::open(&disk, Path::new("audit")).await.unwrap();
-            let (mut put, mut waits) = (Box::pin(trail.put(&disk, options, 0, json!({}))), 0..steps);
-            let step = std::future::poll_fn(|context| match put.as_mut().poll(context) {
+            let mut writer: ChainWriter = ChainWriter::open(&disk, Path::new("audit")).await.unwrap();
+            let (mut append_record, mut waits) = (Box::pin(writer.append_record(&disk, options, 0, json!({}))), 0..steps);
+            let step = std::future::poll_fn(|context| match append_record.as_mut().poll(context) {
                 Poll::Pending if waits.next().is_some() => Poll::Pending,
                 polled => Poll::Ready(polled.is_ready()),
             });
             let is_written = step.await;
-            drop(put);
-            assert!(trail.file.is_none() || trail.parts.len() == 1, "after {steps} steps");
+            drop(append_record);
+            assert!(writer.file.is_none() || writer.segments.len() == 1, "after {steps} steps");
             if is_written {
                 break;
             }
@@ -466,37 +466,37 @@ mod tests {
         let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
         let options = AuditOptions { keep: Duration::from_secs(1_000), bytes_max: 3 * FILE_BYTES_MAX };
         for start in 0..3 {
-            let mut trail: Trail = Trail::open(&disk, Path::new("audit")).await.unwrap();
-            assert_eq!(trail.next, 1 + start * 4);
+            let mut writer: ChainWriter = ChainWriter::open(&disk, Path::new("audit")).await.unwrap();
+            assert_eq!(writer.next, 1 + start * 4);
             for at in 0..4 {
-                trail.put(&disk, options, at, json!({"who": format!("anna {at}")})).await.unwrap();
+                writer.append_record(&disk, options, at, json!({"who": format!("anna {at}")})).await.unwrap();
             }
             // The node ends in the middle of a line, and once in that of the first one of a file.
-            trail.file.unwrap().append((&b"{\"hash\":\"00"[..]).into()).await.unwrap();
+            writer.file.unwrap().append((&b"{\"hash\":\"00"[..]).into()).await.unwrap();
             if start == 1 {
-                let torn = Path::new("audit").join(format!("{:016}-9.jsonl", trail.next));
+                let torn = Path::new("audit").join(format!("{:016}-9.jsonl", writer.next));
                 disk.create(&torn).await.unwrap().append((&b"{"[..]).into()).await.unwrap();
             }
         }
-        let whole: Vec<String> = lines(&disk).await.into_iter().filter(|line| line.ends_with('}')).collect();
+        let complete: Vec<String> = lines(&disk).await.into_iter().filter(|line| line.ends_with('}')).collect();
         let mut prev = String::new();
-        for (at, line) in whole.iter().enumerate() {
+        for (at, line) in complete.iter().enumerate() {
             let (record, hash, is_right) = check_line(line).unwrap();
             assert!(is_right && record["number"] == at + 1 && record["prev"] == prev.as_str(), "{line}");
             prev = hash;
         }
-        assert_eq!(whole.len(), 12);
-        assert!(!check_line(&whole[3].replace("anna", "bert")).unwrap().2);
+        assert_eq!(complete.len(), 12);
+        assert!(!check_line(&complete[3].replace("anna", "bert")).unwrap().2);
 
-        let mut trail: Trail = Trail::open(&disk, Path::new("audit")).await.unwrap();
+        let mut writer: ChainWriter = ChainWriter::open(&disk, Path::new("audit")).await.unwrap();
         let long = "x".repeat(1 << 20);
         for at in 0..30 {
-            trail.put(&disk, options, at * 1_000_000, json!({"who": long})).await.unwrap();
+            writer.append_record(&disk, options, at * 1_000_000, json!({"who": long})).await.unwrap();
         }
-        let bytes: u64 = trail.parts.iter().map(|part| part.bytes).sum();
+        let bytes: u64 = writer.segments.iter().map(|segment| segment.bytes).sum();
         assert!(bytes <= options.bytes_max + FILE_BYTES_MAX + (1 << 21), "{bytes}");
-        trail.parts.back_mut().unwrap().bytes = FILE_BYTES_MAX;
-        trail.put(&disk, options, 5_000 * 1_000_000, json!({})).await.unwrap();
-        assert!(trail.parts.len() <= 2, "what is old is gone: {:?}", trail.parts);
+        writer.segments.back_mut().unwrap().bytes = FILE_BYTES_MAX;
+        writer.append_record(&disk, options, 5_000 * 1_000_000, json!({})).await.unwrap();
+        assert!(writer.segments.len() <= 2, "what is old is gone: {:?}", writer.segments);
     }
 }

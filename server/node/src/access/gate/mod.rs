@@ -23,7 +23,7 @@ use stoa_protocol::access::{ApiKey, KEY_MARK, KEY_PREFIX_BYTES, TOKEN_MARK};
 use stoa_protocol::message::Caller;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, Reader, Wire};
 
-use self::cache::Passes;
+use self::cache::AuthorizationCache;
 use self::quotas::{Charged, Quotas};
 use self::readers::Readers;
 use self::tokens::BadToken;
@@ -41,11 +41,11 @@ const KEY_FETCH_RETRY_MS: u32 = 100;
 pub struct Gate {
     node: NodeId,
     clock: Arc<dyn Clock>,
-    passes: Arc<Passes>,
+    cache: Arc<AuthorizationCache>,
     /// Whose tokens are believed, or what those are told who bring one.
     issuer: Arc<RwLock<Result<Issuer, ErrorBody>>>,
     /// How often that has changed.
-    issuers: Arc<AtomicU64>,
+    issuer_version: Arc<AtomicU64>,
     /// Whether a token has come that none of the keys has signed.
     lacks_key: Arc<AtomicBool>,
     /// The progress of fetching the issuer's keys.
@@ -56,7 +56,7 @@ pub struct Gate {
 
 /// Who asks, as it was proven.
 #[derive(Debug)]
-struct Proven {
+struct Authenticated {
     who: Who,
     /// When the proof ends, in microseconds since 1970-01-01T00:00:00Z.
     until_us: Option<i64>,
@@ -88,11 +88,11 @@ impl Gate {
         Self {
             node,
             clock,
-            passes: Arc::default(),
+            cache: Arc::default(),
             issuer: Arc::new(RwLock::new(forbidden(format!(
                 "node {node} does not accept tokens: `oidc` is not configured"
             )))),
-            issuers: Arc::default(),
+            issuer_version: Arc::default(),
             lacks_key: Arc::default(),
             key_fetches: Arc::default(),
             quotas: Arc::default(),
@@ -109,7 +109,7 @@ impl Gate {
             )
         };
         *self.issuer.write().unwrap_or_else(PoisonError::into_inner) = issuer.map_err(unknown);
-        self.issuers.fetch_add(1, Ordering::Release);
+        self.issuer_version.fetch_add(1, Ordering::Release);
     }
 
     /// Whether the issuer may have a new key, by the tokens that have come since this was asked last.
@@ -119,7 +119,7 @@ impl Gate {
 
     /// Who asks: a caller speaks for itself, and nodes for anybody. A key or a token counts for what it stands for, whoever brings it.
     pub fn who(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Who, ErrorBody> {
-        self.prove(from, caller, catalog).map(|proven| proven.who)
+        self.authenticate(from, caller, catalog).map(|caller_identity| caller_identity.who)
     }
 
     /// If a request was denied and its token has no groups, adds the reason to the message.
@@ -127,7 +127,7 @@ impl Gate {
         if error.code == ErrorCode::Forbidden
             && let Ok(caller) = Caller::get(&mut Reader::new(body))
             && let Some(token) = caller.principal.strip_prefix(TOKEN_MARK)
-            && let Ok(Proven { hint: Some(hint), .. }) = self.bearer(token)
+            && let Ok(Authenticated { hint: Some(hint), .. }) = self.authenticate_token(token)
         {
             error.message = format!("{} ({hint})", error.message);
         }
@@ -147,23 +147,23 @@ impl Gate {
         account.map(|account| account.charge(rows, bytes, self.node, self.clock.boot())).transpose()
     }
 
-    fn prove(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Proven, ErrorBody> {
-        let proven = self.identify(from, caller, catalog)?;
-        match catalog.federation().filter(|federation| federation.denies(&proven.who)) {
+    fn authenticate(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Authenticated, ErrorBody> {
+        let caller_identity = self.identify(from, caller, catalog)?;
+        match catalog.federation().filter(|federation| federation.denies(&caller_identity.who)) {
             Some(federation) => {
-                forbidden(format!("an operator has blocked {} in cluster {}", proven.who, federation.name))
+                forbidden(format!("an operator has blocked {} in cluster {}", caller_identity.who, federation.name))
             }
-            None => Ok(proven),
+            None => Ok(caller_identity),
         }
     }
 
-    fn identify(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Proven, ErrorBody> {
+    fn identify(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Authenticated, ErrorBody> {
         let named = caller.principal.as_str();
         if let Some(key) = named.strip_prefix(KEY_MARK) {
-            return self.holder(named, key, catalog);
+            return self.authenticate_key(named, key, catalog);
         }
         if let Some(token) = named.strip_prefix(TOKEN_MARK) {
-            return self.bearer(token);
+            return self.authenticate_token(token);
         }
         let who = match from {
             _ if from.is_anonymous() => {
@@ -181,31 +181,31 @@ impl Gate {
                 ));
             }
         };
-        Ok(Proven { who, until_us: None, hint: None })
+        Ok(Authenticated { who, until_us: None, hint: None })
     }
 
-    fn holder(&self, whole: &str, key: &str, catalog: &Catalog) -> Result<Proven, ErrorBody> {
+    fn authenticate_key(&self, full_key: &str, key: &str, catalog: &Catalog) -> Result<Authenticated, ErrorBody> {
         let known = key.get(..KEY_PREFIX_BYTES).and_then(|prefix| catalog.key(prefix));
-        let hash = digest(&SHA256, whole.as_bytes());
+        let hash = digest(&SHA256, full_key.as_bytes());
         // What is compared is no secret: who knows a hash does not know the key.
         let Some(ApiKey { name, project, role, expires_us, .. }) = known.filter(|known| known.hash == hash.as_ref())
         else {
             return forbidden("unknown API key; it may have been revoked".into());
         };
-        if self.is_over(*expires_us) {
+        if self.is_expired(*expires_us) {
             return forbidden(format!("API key {name} of project {project} has expired"));
         }
-        Ok(Proven {
+        Ok(Authenticated {
             who: Who::Key { name: name.clone(), project: project.clone(), role: *role },
             until_us: *expires_us,
             hint: None,
         })
     }
 
-    fn bearer(&self, token: &str) -> Result<Proven, ErrorBody> {
+    fn authenticate_token(&self, token: &str) -> Result<Authenticated, ErrorBody> {
         let issuer = self.issuer.read().unwrap_or_else(PoisonError::into_inner);
         let issuer = issuer.as_ref().map_err(Clone::clone)?;
-        issuer.holder(token, self.clock.wall().0).or_else(|why| {
+        issuer.verify(token, self.clock.wall().0).or_else(|why| {
             if why == BadToken::Unsigned && issuer.lacks_key_of(token) && self.key_fetches.request(token) {
                 let message = format!("cannot verify the token yet: {why}; node {} is fetching them again", self.node);
                 return Err(ErrorBody {
@@ -218,7 +218,7 @@ impl Gate {
         })
     }
 
-    fn is_over(&self, until_us: Option<i64>) -> bool {
+    fn is_expired(&self, until_us: Option<i64>) -> bool {
         until_us.is_some_and(|end| self.clock.wall().0 >= end)
     }
 }

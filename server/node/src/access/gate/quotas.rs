@@ -16,9 +16,9 @@ const BURST: Duration = Duration::from_secs(1);
 /// Over this time use is told.
 const WINDOW: Duration = Duration::from_secs(5);
 /// How long a request is taken to hold its place: of many, one ends that much sooner.
-const BUSY_PAUSE: Duration = Duration::from_millis(5);
+const REQUEST_DURATION: Duration = Duration::from_millis(5);
 /// Those who are refused are told to come back one after the other, since a refusal costs the node something too; the last of them so late.
-const LINE_MAX: Duration = Duration::from_millis(250);
+const RETRY_STAGGER_MAX: Duration = Duration::from_millis(250);
 
 /// What is limited by time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,11 +47,11 @@ fn time_of(quota: &Quota, unit: Unit, amount: u64) -> Option<Duration> {
 /// Projects that have a quota, and have used something.
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
-    projects: RwLock<FixedMap<String, Arc<Mutex<Used>>>>,
+    projects: RwLock<FixedMap<String, Arc<Mutex<Usage>>>>,
 }
 
 impl Quotas {
-    fn of(&self, project: &str) -> Arc<Mutex<Used>> {
+    fn of(&self, project: &str) -> Arc<Mutex<Usage>> {
         let known = self.projects.read().unwrap_or_else(PoisonError::into_inner).get(project).cloned();
         known.unwrap_or_else(|| {
             let mut projects = self.projects.write().unwrap_or_else(PoisonError::into_inner);
@@ -70,12 +70,12 @@ impl Quotas {
     }
 
     /// What each project uses that has a quota, and that somebody may see.
-    pub(crate) fn told(&self, who: &Who, state: &RootState, now: BootTime) -> Vec<QuotaUse> {
+    pub(crate) fn usage(&self, who: &Who, state: &RootState, now: BootTime) -> Vec<QuotaUse> {
         let seen = |(project, _): &(&str, &Quota)| state.catalog.sees(who, &Subject::Project((*project).to_owned()));
-        let told = state.catalog.quotas().filter(seen).map(|(project, quota)| {
+        let usage = state.catalog.quotas().filter(seen).map(|(project, quota)| {
             let used = self.of(project);
             let mut used = lock(&used);
-            used.turn(now);
+            used.rotate_window(now);
             let [requests, rows, bytes] = used.last.map(|sum| sum / WINDOW.as_secs());
             let small = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
             QuotaUse {
@@ -88,7 +88,7 @@ impl Quotas {
                 refused: used.refused + lock(&self.of(&streams_of(project))).refused,
             }
         });
-        told.collect()
+        usage.collect()
     }
 }
 
@@ -97,39 +97,39 @@ fn streams_of(project: &str) -> String {
     format!("{project} (change streams)")
 }
 
-fn lock(used: &Mutex<Used>) -> MutexGuard<'_, Used> {
+fn lock(used: &Mutex<Usage>) -> MutexGuard<'_, Usage> {
     used.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// What one project has used.
 #[derive(Debug, Default)]
-struct Used {
+struct Usage {
     at_once: u32,
     refused: u64,
     /// Until when what was used of each unit is paid for.
-    paid: [BootTime; 3],
+    paid_until: [BootTime; 3],
     /// The sums of this window, and of the last one.
     sums: [u64; 3],
     last: [u64; 3],
-    began: BootTime,
+    window_start: BootTime,
     /// When the one who was refused last comes back.
-    line_ends: BootTime,
+    last_retry_at: BootTime,
     /// By what it was paid. Another quota begins anew.
     quota: Quota,
 }
 
-impl Used {
+impl Usage {
     /// Takes a request, or says what is used up, and for how long.
-    fn take(&mut self, quota: &Quota, cost: [u64; 3], now: BootTime) -> Result<(), (String, Duration)> {
+    fn try_admit(&mut self, quota: &Quota, cost: [u64; 3], now: BootTime) -> Result<(), (String, Duration)> {
         if self.quota != *quota {
-            (self.quota, self.paid) = (*quota, [now; 3]);
+            (self.quota, self.paid_until) = (*quota, [now; 3]);
         }
         if quota.at_once > 0 && self.at_once >= quota.at_once {
             self.refused += 1;
-            return Err((format!("{} concurrent requests", quota.at_once), BUSY_PAUSE / quota.at_once));
+            return Err((format!("{} concurrent requests", quota.at_once), REQUEST_DURATION / quota.at_once));
         }
         for (unit, name) in UNITS {
-            let ahead = self.paid[unit as usize].since(now);
+            let ahead = self.paid_until[unit as usize].since(now);
             let rate = per_second(quota, unit);
             if rate > 0 && ahead >= BURST {
                 self.refused += 1;
@@ -138,33 +138,33 @@ impl Used {
         }
         self.at_once += 1;
         for ((unit, _), amount) in UNITS.into_iter().zip(cost) {
-            self.bill(quota, unit, amount, now);
+            self.record(quota, unit, amount, now);
         }
         Ok(())
     }
 
     /// How long one is to wait who would wait for `pause` if there were no others.
-    fn line_up(&mut self, pause: Duration, now: BootTime) -> Duration {
-        let pause = (self.line_ends.since(now) + pause).min(LINE_MAX).max(pause);
-        self.line_ends = now.plus(pause.min(LINE_MAX));
+    fn stagger_retry(&mut self, pause: Duration, now: BootTime) -> Duration {
+        let pause = (self.last_retry_at.since(now) + pause).min(RETRY_STAGGER_MAX).max(pause);
+        self.last_retry_at = now.plus(pause.min(RETRY_STAGGER_MAX));
         pause
     }
 
-    fn bill(&mut self, quota: &Quota, unit: Unit, amount: u64, now: BootTime) {
-        self.turn(now);
+    fn record(&mut self, quota: &Quota, unit: Unit, amount: u64, now: BootTime) {
+        self.rotate_window(now);
         self.sums[unit as usize] += amount;
         if let Some(time) = time_of(quota, unit, amount) {
-            let paid = &mut self.paid[unit as usize];
-            *paid = (*paid).max(now).plus(time);
+            let paid_until = &mut self.paid_until[unit as usize];
+            *paid_until = (*paid_until).max(now).plus(time);
         }
     }
 
     /// Begins another window, if this one is over.
-    fn turn(&mut self, now: BootTime) {
-        let since = now.since(self.began);
+    fn rotate_window(&mut self, now: BootTime) {
+        let since = now.since(self.window_start);
         if since >= WINDOW {
             self.last = if since < 2 * WINDOW { self.sums } else { [0; 3] };
-            (self.sums, self.began) = ([0; 3], now);
+            (self.sums, self.window_start) = ([0; 3], now);
         }
     }
 }
@@ -172,7 +172,7 @@ impl Used {
 /// A request that counts for a project with a quota, as long as it is being answered.
 #[derive(Debug)]
 pub(crate) struct Charged {
-    used: Arc<Mutex<Used>>,
+    used: Arc<Mutex<Usage>>,
     quota: Quota,
 }
 
@@ -181,15 +181,15 @@ impl Charged {
     pub fn refund(self, rows: usize, bytes: usize) {
         let used = &mut *lock(&self.used);
         for ((unit, _), amount) in UNITS.into_iter().zip([1, rows as u64, bytes as u64]) {
-            let (sum, paid) = (&mut used.sums[unit as usize], &mut used.paid[unit as usize]);
+            let (sum, paid_until) = (&mut used.sums[unit as usize], &mut used.paid_until[unit as usize]);
             let nanos = time_of(&self.quota, unit, amount).unwrap_or_default().as_nanos() as u64;
-            (*sum, *paid) = (sum.saturating_sub(amount), BootTime(paid.0.saturating_sub(nanos)));
+            (*sum, *paid_until) = (sum.saturating_sub(amount), BootTime(paid_until.0.saturating_sub(nanos)));
         }
     }
 
     /// The answer has so many bytes.
     pub(super) fn answered(&self, bytes: usize, now: BootTime) {
-        lock(&self.used).bill(&self.quota, Unit::Bytes, bytes as u64, now);
+        lock(&self.used).record(&self.quota, Unit::Bytes, bytes as u64, now);
     }
 }
 
@@ -204,18 +204,18 @@ impl Drop for Charged {
 pub(crate) struct Account {
     project: String,
     quota: Quota,
-    used: Arc<Mutex<Used>>,
+    used: Arc<Mutex<Usage>>,
 }
 
 impl Account {
     /// Takes a read or a write of rows. Nothing else counts: by definitions a quota is changed, and views are opened.
     pub(super) fn charge(&self, rows: usize, bytes: usize, node: NodeId, now: BootTime) -> Result<Charged, ErrorBody> {
         let Self { project, quota, used } = self;
-        let taken = lock(used).take(quota, [1, rows as u64, bytes as u64], now);
+        let taken = lock(used).try_admit(quota, [1, rows as u64, bytes as u64], now);
         match taken {
             Ok(()) => Ok(Charged { used: used.clone(), quota: *quota }),
             Err((what, pause)) => {
-                let pause = lock(used).line_up(pause, now);
+                let pause = lock(used).stagger_retry(pause, now);
                 let message = format!("project {project} has exceeded its quota of {what} on node {node}");
                 let retry_after_ms = u32::try_from(pause.as_millis()).unwrap_or(u32::MAX).max(1);
                 Err(ErrorBody { retry_after_ms, ..ErrorBody::new(ErrorCode::QuotaExceeded, message) })
@@ -234,8 +234,8 @@ mod tests {
 
     #[test]
     fn those_who_are_refused_together_do_not_come_back_together() {
-        let mut used = Used::default();
-        let mut pause = |ms, now| used.line_up(Duration::from_millis(ms), at(now)).as_millis();
+        let mut used = Usage::default();
+        let mut pause = |ms, now| used.stagger_retry(Duration::from_millis(ms), at(now)).as_millis();
         assert_eq!([100, 100, 100, 900].map(|ms| pause(ms, 0)), [100, 200, 250, 900]);
         assert_eq!(pause(5, 250), 5, "the line has ended");
     }
@@ -243,40 +243,40 @@ mod tests {
     #[test]
     fn a_project_gets_what_it_may_have_over_time_and_a_large_request_is_paid_for_later() {
         let quota = Quota { requests_per_s: 10, rows_per_s: 100, ..Quota::default() };
-        let mut used = Used::default();
+        let mut used = Usage::default();
         let taken = (0..30_000).step_by(10).filter(|ms| {
-            let taken = used.take(&quota, [1, 1, 1], at(*ms)).is_ok();
+            let taken = used.try_admit(&quota, [1, 1, 1], at(*ms)).is_ok();
             used.at_once = 0;
             taken
         });
         assert_eq!(taken.count(), 10 + 300, "in 30 s, after a pause");
 
-        let mut used = Used::default();
-        used.take(&quota, [1, 1_000, 1], at(0)).unwrap();
-        let (what, pause) = used.take(&quota, [1, 1, 1], at(1_000)).unwrap_err();
+        let mut used = Usage::default();
+        used.try_admit(&quota, [1, 1_000, 1], at(0)).unwrap();
+        let (what, pause) = used.try_admit(&quota, [1, 1, 1], at(1_000)).unwrap_err();
         assert_eq!((what.as_str(), pause), ("100 rows per second", Duration::from_secs(8)));
-        assert!(used.take(&quota, [1, 2_000, 1], at(9_001)).is_ok());
-        assert!(used.take(&quota, [1, 1, 1], at(9_001)).is_err());
+        assert!(used.try_admit(&quota, [1, 2_000, 1], at(9_001)).is_ok());
+        assert!(used.try_admit(&quota, [1, 1, 1], at(9_001)).is_err());
         let wider = Quota { rows_per_s: 1_000, ..quota };
-        assert!(used.take(&wider, [1, 1, 1], at(9_001)).is_ok(), "another quota begins anew");
+        assert!(used.try_admit(&wider, [1, 1, 1], at(9_001)).is_ok(), "another quota begins anew");
         assert_eq!(used.refused, 2);
     }
 
     #[test]
     fn requests_under_way_are_counted_and_use_is_told_of_the_last_window() {
         let quota = Quota { at_once: 2, ..Quota::default() };
-        let used: Arc<Mutex<Used>> = Arc::default();
+        let used: Arc<Mutex<Usage>> = Arc::default();
         let take = || {
-            lock(&used).take(&quota, [1, 25, 100], at(0))?;
+            lock(&used).try_admit(&quota, [1, 25, 100], at(0))?;
             Ok::<Charged, (String, Duration)>(Charged { used: used.clone(), quota })
         };
         let (one, _two) = (take().unwrap(), take().unwrap());
-        assert_eq!(take().unwrap_err(), ("2 concurrent requests".to_owned(), BUSY_PAUSE / 2));
+        assert_eq!(take().unwrap_err(), ("2 concurrent requests".to_owned(), REQUEST_DURATION / 2));
         drop(one);
         take().unwrap().answered(50, at(10));
-        lock(&used).turn(at(5_000));
+        lock(&used).rotate_window(at(5_000));
         assert_eq!(lock(&used).last, [3, 75, 350]);
-        lock(&used).turn(at(50_000));
+        lock(&used).rotate_window(at(50_000));
         assert_eq!(lock(&used).last, [0; 3], "long ago");
     }
 }

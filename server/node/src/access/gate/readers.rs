@@ -57,24 +57,24 @@ impl Readers {
     }
 
     /// Those that are meant.
-    pub(crate) fn told(&self, is_meant: impl Fn(&Reader) -> bool, now: BootTime) -> Vec<ReaderFacts> {
-        let told = |(reader, meter): (&Reader, &Arc<Meter>)| {
+    pub(crate) fn statistics(&self, filter_by: impl Fn(&Reader) -> bool, now: BootTime) -> Vec<ReaderFacts> {
+        let statistics = |(reader, meter): (&Reader, &Arc<Meter>)| {
             let idle_us = now.since(meter.last()?).as_micros() as u64;
             Some(ReaderFacts {
                 who: reader.who.clone(),
                 view: reader.view.clone(),
-                per_minute: meter.paces.iter().map(|pace| lock(pace).per_minute(now)).sum(),
+                per_minute: meter.rates.iter().map(|rate| lock(rate).per_minute(now)).sum(),
                 idle_us,
             })
         };
-        lock(&self.0).0.iter().filter(|(reader, _)| is_meant(reader)).filter_map(told).collect()
+        lock(&self.0).0.iter().filter(|(reader, _)| filter_by(reader)).filter_map(statistics).collect()
     }
 }
 
 /// Counts the reads of one reader.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
-    paces: Sharded<Mutex<Pace>>,
+    rates: Sharded<Mutex<ReadRate>>,
     audited: AtomicU64,
 }
 
@@ -85,39 +85,39 @@ impl Meter {
     }
 
     fn last(&self) -> Option<BootTime> {
-        self.paces.iter().filter_map(|pace| lock(pace).last).max()
+        self.rates.iter().filter_map(|rate| lock(rate).last).max()
     }
 
     pub(super) fn count(&self, now: BootTime) {
-        let mut pace = lock(self.paces.local());
-        pace.turn(now);
-        pace.reads[1] += 1;
-        pace.last = Some(now);
+        let mut rate = lock(self.rates.local());
+        rate.rotate_window(now);
+        rate.reads[1] += 1;
+        rate.last = Some(now);
     }
 }
 
 #[derive(Debug, Default)]
-struct Pace {
+struct ReadRate {
     last: Option<BootTime>,
     /// When this window began.
-    began: BootTime,
+    window_start: BootTime,
     /// Of the window before, and of this one.
     reads: [u64; 2],
 }
 
-impl Pace {
-    fn turn(&mut self, now: BootTime) {
-        let since = now.since(self.began);
+impl ReadRate {
+    fn rotate_window(&mut self, now: BootTime) {
+        let since = now.since(self.window_start);
         if since >= 2 * WINDOW {
-            (self.began, self.reads) = (now, [0; 2]);
+            (self.window_start, self.reads) = (now, [0; 2]);
         } else if since >= WINDOW {
-            (self.began, self.reads) = (self.began.plus(WINDOW), [self.reads[1], 0]);
+            (self.window_start, self.reads) = (self.window_start.plus(WINDOW), [self.reads[1], 0]);
         }
     }
 
     fn per_minute(&mut self, now: BootTime) -> u64 {
-        self.turn(now);
-        (self.reads[0] + self.reads[1]) * 60_000 / (WINDOW + now.since(self.began)).as_millis() as u64
+        self.rotate_window(now);
+        (self.reads[0] + self.reads[1]) * 60_000 / (WINDOW + now.since(self.window_start)).as_millis() as u64
     }
 }
 
@@ -139,17 +139,17 @@ mod tests {
     fn a_reader_that_has_stopped_has_no_pace_and_is_remembered() {
         let readers = Readers::default();
         (0..35_000).step_by(100).for_each(|ms| readers.meter(reader("ranker")).count(at(ms)));
-        let told = |ms| readers.told(|_| true, at(ms)).pop().map(|told| (told.per_minute, told.idle_us));
-        assert_eq!(told(35_000), Some((600, 100_000)));
-        assert_eq!(told(94_900), Some((0, 60_000_000)));
+        let statistics = |ms| readers.statistics(|_| true, at(ms)).pop().map(|statistics| (statistics.per_minute, statistics.idle_us));
+        assert_eq!(statistics(35_000), Some((600, 100_000)));
+        assert_eq!(statistics(94_900), Some((0, 60_000_000)));
     }
 
     #[test]
     fn of_too_many_readers_the_silent_ones_are_forgotten() {
         let (readers, count) = (Readers::default(), READERS_MAX as u64);
         (0..=count).for_each(|ms| readers.meter(reader(ms)).count(at(ms)));
-        let told = readers.told(|_| true, at(count));
-        assert_eq!(told.len(), READERS_MAX / 2);
-        assert!(told.iter().all(|told| told.idle_us < count / 2 * 1_000));
+        let statistics = readers.statistics(|_| true, at(count));
+        assert_eq!(statistics.len(), READERS_MAX / 2);
+        assert!(statistics.iter().all(|statistics| statistics.idle_us < count / 2 * 1_000));
     }
 }

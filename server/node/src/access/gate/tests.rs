@@ -39,9 +39,9 @@ const INCOME: u16 = 2;
 
 /// A calendar that is set by hand, in seconds.
 #[derive(Default)]
-struct Calendar(AtomicI64);
+struct ManualClock(AtomicI64);
 
-impl Clock for Calendar {
+impl Clock for ManualClock {
     fn boot(&self) -> BootTime {
         BootTime(0)
     }
@@ -50,19 +50,19 @@ impl Clock for Calendar {
     }
 }
 
-struct Scene {
+struct Fixture {
     gate: Gate,
     state: RootState,
-    calendar: Arc<Calendar>,
+    clock: Arc<ManualClock>,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
-        let calendar = Arc::<Calendar>::default();
-        let mut scene =
-            Self { gate: Gate::new(NodeId(1), calendar.clone()), state: RootState::new(ClusterId(1)), calendar };
-        scene.define(CATALOG);
-        scene
+        let clock = Arc::<ManualClock>::default();
+        let mut fixture =
+            Self { gate: Gate::new(NodeId(1), clock.clone()), state: RootState::new(ClusterId(1)), clock };
+        fixture.define(CATALOG);
+        fixture
     }
 
     fn define(&mut self, text: &str) {
@@ -92,8 +92,8 @@ impl Scene {
 
 #[test]
 fn a_view_is_for_its_project_and_its_features_and_without_one_the_features_decide() {
-    let scene = Scene::new();
-    let (view, none, dropped) = (scene.by_view(), Caller::default(), Caller::default().by_view(ViewId(999)));
+    let fixture = Fixture::new();
+    let (view, none, dropped) = (fixture.by_view(), Caller::default(), Caller::default().by_view(ViewId(999)));
     let table = [
         ("ranker", &view, [true, false, false]),
         ("ranker", &none, [true, true, false]),
@@ -105,58 +105,58 @@ fn a_view_is_for_its_project_and_its_features_and_without_one_the_features_decid
     ];
     // The second time there are passes.
     for (who, caller, wanted) in table.iter().chain(&table) {
-        assert_eq!([AGE, SIZE, INCOME].map(|at| scene.read(who, caller, at).is_ok()), *wanted, "{who}, {caller:?}");
+        assert_eq!([AGE, SIZE, INCOME].map(|at| fixture.read(who, caller, at).is_ok()), *wanted, "{who}, {caller:?}");
     }
 }
 
 #[test]
 fn a_group_that_is_to_come_is_worth_another_try_and_one_that_was_dropped_is_not() {
-    let mut scene = Scene::new();
-    let group = FeatureGroupId(scene.state.next_id);
+    let mut fixture = Fixture::new();
+    let group = FeatureGroupId(fixture.state.next_id);
     for wanted in [ErrorCode::SchemaNotReady, ErrorCode::NotFound] {
-        assert_eq!(scene.read_of(group, "analyst", &Caller::default(), AGE).unwrap_err(), wanted);
-        scene.state.next_id += 1;
+        assert_eq!(fixture.read_of(group, "analyst", &Caller::default(), AGE).unwrap_err(), wanted);
+        fixture.state.next_id += 1;
     }
 }
 
 #[test]
 fn a_dropped_view_is_refused_only_to_callers_that_ask_for_it() {
-    let mut scene = Scene::new();
-    let id = scene.state.next_id;
+    let mut fixture = Fixture::new();
+    let id = fixture.state.next_id;
     let [detached, bound] = ["#", "#+"].map(|mark| Caller { project: format!("{mark}{id}"), ..Caller::default() });
     assert_eq!(bound.behalf(), detached.behalf(), "earlier releases take both for the same view");
-    scene.read("analyst", &bound, AGE).expect("the view may be newer than this catalog");
-    scene.state.next_id += 1;
-    scene.state.map.version.0 += 1;
-    assert_eq!(scene.read("analyst", &bound, AGE).unwrap_err(), ErrorCode::NotFound);
-    scene.read("analyst", &detached, AGE).unwrap();
+    fixture.read("analyst", &bound, AGE).expect("the view may be newer than this catalog");
+    fixture.state.next_id += 1;
+    fixture.state.map.version.0 += 1;
+    assert_eq!(fixture.read("analyst", &bound, AGE).unwrap_err(), ErrorCode::NotFound);
+    fixture.read("analyst", &detached, AGE).unwrap();
 }
 
 #[test]
 fn a_change_stream_that_is_over_the_quota_keeps_no_read_from_its_project() {
-    let mut scene = Scene::new();
-    scene.define("{kind: project, name: shop, access: {readers: [ranker]}, quota: {rows_per_s: 10}}");
+    let mut fixture = Fixture::new();
+    fixture.define("{kind: project, name: shop, access: {readers: [ranker]}, quota: {rows_per_s: 10}}");
     let request =
         ReadRequest { level: ReadLevel::default(), projections: vec![], keys: KeyBlock::new(), sections: vec![] };
-    let (from, body) = (PeerIdentity::Client("ranker".into()), encode_request(&scene.by_view(), &request));
-    let stream = || scene.gate.admit_rows(&from, &ReadBody::decode(&body).unwrap(), &scene.state, 4_000);
+    let (from, body) = (PeerIdentity::Client("ranker".into()), encode_request(&fixture.by_view(), &request));
+    let stream = || fixture.gate.admit_rows(&from, &ReadBody::decode(&body).unwrap(), &fixture.state, 4_000);
     stream().unwrap();
     assert_eq!(stream().unwrap_err().code, ErrorCode::QuotaExceeded);
-    scene.read("ranker", &scene.by_view(), AGE).unwrap();
+    fixture.read("ranker", &fixture.by_view(), AGE).unwrap();
 }
 
 #[test]
 fn a_pass_ends_with_the_right() {
-    let mut scene = Scene::new();
-    scene.read("ranker", &scene.by_view(), AGE).unwrap();
-    scene.define("{kind: project, name: shop, access: {readers: [other]}}");
-    assert_eq!(scene.read("ranker", &scene.by_view(), AGE).unwrap_err(), ErrorCode::Forbidden);
+    let mut fixture = Fixture::new();
+    fixture.read("ranker", &fixture.by_view(), AGE).unwrap();
+    fixture.define("{kind: project, name: shop, access: {readers: [other]}}");
+    assert_eq!(fixture.read("ranker", &fixture.by_view(), AGE).unwrap_err(), ErrorCode::Forbidden);
 }
 
 #[test]
 fn a_pass_ends_with_its_key() {
-    let mut scene = Scene::new();
-    let caller = Caller { principal: "stoa_aaaaaaaaaaaa_secret".into(), ..scene.by_view() };
+    let mut fixture = Fixture::new();
+    let caller = Caller { principal: "stoa_aaaaaaaaaaaa_secret".into(), ..fixture.by_view() };
     let key = ApiKey {
         prefix: "aaaaaaaaaaaa".into(),
         name: "model".into(),
@@ -165,30 +165,30 @@ fn a_pass_ends_with_its_key() {
         hash: digest(&SHA256, caller.principal.as_bytes()).as_ref().to_vec(),
         expires_us: Some(5_000_000),
     };
-    scene.state.catalog.change_keys(&KeysRequest::Add(key)).unwrap();
-    scene.read("stranger", &caller, AGE).unwrap();
-    scene.calendar.0.store(5, Ordering::Relaxed);
-    assert_eq!(scene.read("stranger", &caller, AGE).unwrap_err(), ErrorCode::Forbidden);
+    fixture.state.catalog.change_keys(&KeysRequest::Add(key)).unwrap();
+    fixture.read("stranger", &caller, AGE).unwrap();
+    fixture.clock.0.store(5, Ordering::Relaxed);
+    assert_eq!(fixture.read("stranger", &caller, AGE).unwrap_err(), ErrorCode::Forbidden);
 }
 
 #[test]
 fn a_read_counts_for_the_project_of_its_view_whatever_the_caller_names() {
-    let mut scene = Scene::new();
-    scene.define("{kind: project, name: shop, access: {readers: ['*']}, quota: {at_once: 1}}");
-    let caller = Caller { project: format!("crm{}", scene.by_view().project), ..Caller::default() };
-    let first = scene.read("analyst", &caller, AGE).unwrap();
-    assert_eq!(scene.read("analyst", &caller, AGE).unwrap_err(), ErrorCode::QuotaExceeded);
+    let mut fixture = Fixture::new();
+    fixture.define("{kind: project, name: shop, access: {readers: ['*']}, quota: {at_once: 1}}");
+    let caller = Caller { project: format!("crm{}", fixture.by_view().project), ..Caller::default() };
+    let first = fixture.read("analyst", &caller, AGE).unwrap();
+    assert_eq!(fixture.read("analyst", &caller, AGE).unwrap_err(), ErrorCode::QuotaExceeded);
     first.answered(0);
-    scene.read("analyst", &caller, AGE).unwrap();
+    fixture.read("analyst", &caller, AGE).unwrap();
 }
 
 #[test]
 fn of_two_who_read_in_turn_each_is_written_down_at_the_share_that_the_project_asks_for() {
-    let mut scene = Scene::new();
+    let mut fixture = Fixture::new();
     let mut records = Vec::new();
-    for (who, caller) in [("ranker", scene.by_view()), ("analyst", Caller::default())].iter().cycle().take(16) {
-        scene.state.raise_version();
-        let admitted = scene.read(who, caller, AGE).unwrap();
+    for (who, caller) in [("ranker", fixture.by_view()), ("analyst", Caller::default())].iter().cycle().take(16) {
+        fixture.state.raise_version();
+        let admitted = fixture.read(who, caller, AGE).unwrap();
         records.extend(admitted.record().map(|(who, record)| format!("{who} {}", record["view"])));
     }
     assert_eq!(records, ["ranker \"shop/rank@1\"", "analyst null"].repeat(2));
@@ -197,19 +197,19 @@ fn of_two_who_read_in_turn_each_is_written_down_at_the_share_that_the_project_as
 #[test]
 fn a_pass_ends_with_its_token_and_with_the_key_that_has_signed_that() {
     use tokens::tests::{issuer, token};
-    let mut scene = Scene::new();
-    scene.define("{kind: project, name: shop, access: {readers: ['group:ranking']}}");
-    let caller = Caller { principal: format!("{TOKEN_MARK}{}", token("ES256")), ..scene.by_view() };
+    let mut fixture = Fixture::new();
+    fixture.define("{kind: project, name: shop, access: {readers: ['group:ranking']}}");
+    let caller = Caller { principal: format!("{TOKEN_MARK}{}", token("ES256")), ..fixture.by_view() };
     let read_at = |second| {
-        scene.calendar.0.store(second, Ordering::Relaxed);
-        scene.read("stranger", &caller, AGE).map(drop)
+        fixture.clock.0.store(second, Ordering::Relaxed);
+        fixture.read("stranger", &caller, AGE).map(drop)
     };
     assert_eq!(read_at(2_000), Err(ErrorCode::Forbidden), "no issuer is believed");
-    scene.gate.trust(Err("its server is down".into()));
+    fixture.gate.trust(Err("its server is down".into()));
     assert_eq!(read_at(2_000), Err(ErrorCode::NotReady));
-    scene.gate.trust(Ok(issuer("keys")));
+    fixture.gate.trust(Ok(issuer("keys")));
     assert_eq!([2_000, 5_000_000_000, 2_000].map(read_at), [Ok(()), Err(ErrorCode::Forbidden), Ok(())]);
-    assert!(!scene.gate.take_lacks_key());
-    scene.gate.trust(Ok(issuer("next keys")));
-    assert_eq!((read_at(2_000), scene.gate.take_lacks_key()), (Err(ErrorCode::Forbidden), true));
+    assert!(!fixture.gate.take_lacks_key());
+    fixture.gate.trust(Ok(issuer("next keys")));
+    assert_eq!((read_at(2_000), fixture.gate.take_lacks_key()), (Err(ErrorCode::Forbidden), true));
 }

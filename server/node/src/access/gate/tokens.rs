@@ -9,13 +9,13 @@ use serde_json::{Map, Value};
 use stoa_catalog::Who;
 use stoa_protocol::access::TOKEN_BYTES_MAX;
 
-use super::Proven;
+use super::Authenticated;
 use super::claims::{ClaimRules, Claims};
 
 /// How far the issuer's calendar may be from this node's, in microseconds.
 const LEEWAY_US: i64 = 30_000_000;
 /// Keys that are tried for a token that names none: an issuer has two or three while it changes them.
-const TRIED_MAX: usize = 8;
+const KEYS_TRIED_MAX: usize = 8;
 
 /// The claims that a token must have.
 #[derive(Debug, Clone)]
@@ -107,7 +107,7 @@ impl Issuer {
     }
 
     /// Who holds a token.
-    pub(super) fn holder(&self, token: &str, now_us: i64) -> Result<Proven, BadToken> {
+    pub(super) fn verify(&self, token: &str, now_us: i64) -> Result<Authenticated, BadToken> {
         let claims = self.claims(token)?;
         let holder = Claims { values: &claims, options: &self.config, rules: &self.rules };
         holder.check_audience()?;
@@ -123,7 +123,7 @@ impl Issuer {
         }
         let mut names = vec![holder.user()?];
         let hint = holder.groups().map(|groups| names.extend(groups)).err();
-        Ok(Proven { who: Who::Token(names), until_us: Some(until_us), hint })
+        Ok(Authenticated { who: Who::Token(names), until_us: Some(until_us), hint })
     }
 
     /// What a token says, if the issuer has signed it.
@@ -139,7 +139,7 @@ impl Issuer {
         rules.validate_aud = false;
         rules.validate_exp = false;
         let named = self.keys.iter().filter(|(id, _)| id.is_none() || header.kid.is_none() || *id == header.kid);
-        for (_, key) in named.take(TRIED_MAX) {
+        for (_, key) in named.take(KEYS_TRIED_MAX) {
             return match jsonwebtoken::decode(token, key, &rules).map_err(|error| error.into_kind()) {
                 Ok(token) => Ok(token.claims),
                 Err(ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm) => continue,
@@ -176,7 +176,7 @@ pub(super) mod tests {
     }
 
     fn holder(issuer: &Issuer, name: &str, second: i64) -> Result<Who, BadToken> {
-        issuer.holder(&token(name), second * 1_000_000).map(|proven| proven.who)
+        issuer.verify(&token(name), second * 1_000_000).map(|caller_identity| caller_identity.who)
     }
 
     #[test]

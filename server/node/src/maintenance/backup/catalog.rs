@@ -30,7 +30,7 @@ impl Backups {
         self.access.audit_bulk(&who, "export catalog", only.unwrap_or("*")).await?;
         let (version, skip) = request.after.unwrap_or((current.map.version, 0));
         let state = Some(current).filter(|state| state.map.version == version);
-        let state = state.or_else(|| self.metadata.told.history().get(version).cloned()).ok_or_else(|| {
+        let state = state.or_else(|| self.metadata.sync_server.history().get(version).cloned()).ok_or_else(|| {
             ErrorBody::new(ErrorCode::NotReady, format!("catalog version {version} is not available on this node"))
         })?;
         let mut export = CatalogExport {

@@ -21,7 +21,7 @@ impl Backups {
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         // A restore into a cluster that has just formed must not take it for an old one.
-        self.metadata.wait_raised(&RootCommand::Revoke((Revocations::default(), Effect::Record)), limit / 2).await;
+        self.metadata.wait_for_upgrade(&RootCommand::Revoke((Revocations::default(), Effect::Record)), limit / 2).await;
         let (state, only) =
             (self.metadata.read_metadata(limit, |of| of.state().versioned()).await?, project.as_deref());
         state.catalog.may_back_up(&who, only)?;

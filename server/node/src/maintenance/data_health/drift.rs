@@ -41,8 +41,8 @@ impl DataHealthMonitor {
     pub(crate) async fn due_drift_comparisons(&self) -> (Vec<TrainingSet>, Duration) {
         // Older nodes would audit the samples, and list this node as a reader.
         let is_supported = self.ctx.state().cluster_version >= QUALITY_VERSION;
-        let state = match self.table.root_replica().filter(|root| is_supported && root.leads()) {
-            Some(root) => root.ask_machine(|machine: &RootMachine| machine.state().clone()).await.ok(),
+        let state = match self.table.metadata_replica().filter(|replica| is_supported && replica.leads()) {
+            Some(replica) => replica.ask_machine(|machine: &RootMachine| machine.state().clone()).await.ok(),
             None => None,
         };
         let mut all = lock(&self.drift);

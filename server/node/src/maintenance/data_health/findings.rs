@@ -4,7 +4,7 @@ use stoa_catalog::{Catalog, Sight, Who};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::data_health::{Coverage, DataHealth, Freshness, LISTED_MAX, Problem, kind};
 
-use super::pace;
+use super::yield_periodically;
 use super::scope::Scope;
 
 #[derive(Default)]
@@ -52,7 +52,7 @@ impl Findings {
         for (all, shown) in [(&self.problems, &mut problems), (&self.evaluated, &mut evaluated)] {
             for (at, finding) in all.iter().enumerate() {
                 shown.extend(is_shown(finding).then_some(finding));
-                pace(at).await;
+                yield_periodically(at).await;
             }
         }
         let count = |all: &[&Problem], kind: &str| all.iter().filter(|finding| finding.kind == kind).count() as u64;

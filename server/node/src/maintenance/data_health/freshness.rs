@@ -12,7 +12,7 @@ use stoa_protocol::{FeatureGroup, NodeId};
 use stoa_raft::root::RootState;
 
 use super::findings::Findings;
-use super::{DataHealthMonitor, duration, name_of, pace, percent, subject_of};
+use super::{DataHealthMonitor, duration, name_of, yield_periodically, percent, subject_of};
 
 /// Low enough for incremental jobs, and too high for a few manual corrections.
 const SHARE_DEFAULT: f64 = 0.01;
@@ -37,14 +37,14 @@ impl DataHealthMonitor {
         let (catalog, mut online) = (&state.catalog, Vec::new());
         let streamed = BTreeSet::from_iter(catalog.sources().map(|source| source.group));
         for (at, &group) in groups.iter().enumerate() {
-            pace(at).await;
+            yield_periodically(at).await;
             let is_primary = catalog.is_primary(&group.project);
             if !is_primary && (catalog.is_offline(group) || !catalog.wants_mirror(group)) {
                 continue;
             }
             let targets = targets(catalog, group, streamed.contains(&group.id));
             if catalog.is_offline(group) {
-                judge_offline(state, group, targets, findings);
+                evaluate_offline(state, group, targets, findings);
             } else if state.is_restoring(group.id) || catalog.check_readable(group.id, &[]).is_err() {
                 add_unknown(group, &targets, "Its rows are still being restored or copied.", findings);
             } else {
@@ -70,7 +70,7 @@ impl DataHealthMonitor {
                             true => format!("Fewer than {} of the rows have", percent(target.share)),
                             false => "No row has".into(),
                         };
-                        judge(target.clone(), as_of(sample, target.share), sample.newest_us, &basis, findings);
+                        evaluate_target(target.clone(), as_of(sample, target.share), sample.newest_us, &basis, findings);
                     }
                 }
             }
@@ -123,7 +123,7 @@ fn as_of(sample: &TimeSample, share: f64) -> Option<i64> {
 }
 
 /// `basis` begins the sentence that states the cause.
-fn judge(mut target: Freshness, as_of_us: Option<i64>, newest_us: Option<i64>, basis: &str, findings: &mut Findings) {
+fn evaluate_target(mut target: Freshness, as_of_us: Option<i64>, newest_us: Option<i64>, basis: &str, findings: &mut Findings) {
     let age_us = as_of_us.map(|us| findings.now_us.saturating_sub(us));
     (target.as_of_us, target.is_met) = (as_of_us, age_us.is_some_and(|us| us <= target.target_us));
     let (subject, feature) = (Some(Subject::Group(target.group.clone())), target.feature.as_deref());
@@ -149,7 +149,7 @@ fn judge(mut target: Freshness, as_of_us: Option<i64>, newest_us: Option<i64>, b
 }
 
 /// Nodes have no rows of an offline-only feature group, so its load records stand in for them.
-fn judge_offline(state: &RootState, group: &FeatureGroup, targets: Vec<Target>, findings: &mut Findings) {
+fn evaluate_offline(state: &RootState, group: &FeatureGroup, targets: Vec<Target>, findings: &mut Findings) {
     let rows = |load: &Load| load.counts.written.max(load.counts.history_only) as f64;
     let mut loads = state.loads.list(group, &state.catalog, findings.now_us).loads;
     loads.retain(|load| load.outcome == LoadOutcome::Finished && rows(load) > 0.0);
@@ -173,7 +173,7 @@ fn judge_offline(state: &RootState, group: &FeatureGroup, targets: Vec<Target>, 
             let large = loads.iter().filter(|load| rows(load) >= largest * target.share);
             let as_of_us = large.map(|load| load.updated_us).max();
             let newest_us = loads.iter().map(|load| load.updated_us).max();
-            judge(target, as_of_us, newest_us, "No load of the usual size has added", findings);
+            evaluate_target(target, as_of_us, newest_us, "No load of the usual size has added", findings);
         }
     }
 }

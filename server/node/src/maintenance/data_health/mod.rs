@@ -92,7 +92,7 @@ impl DataHealthMonitor {
     /// The data health metrics if this node leads the metadata group, and none otherwise.
     pub(crate) async fn gather_data_health(self: Arc<Self>) -> Vec<MetricFamily> {
         // Before that version, other nodes cannot be asked, and the remedies of the alerts are refused.
-        if !self.table.root_replica().is_some_and(|root| root.leads())
+        if !self.table.metadata_replica().is_some_and(|replica| replica.leads())
             || self.ctx.state().cluster_version < QUALITY_VERSION
         {
             return Vec::new();
@@ -128,13 +128,13 @@ impl DataHealthMonitor {
     }
 
     async fn evaluate_all(&self, limit: Duration) -> Result<Arc<Findings>, ErrorBody> {
-        let asked = self.ctx.now();
+        let requested_at = self.ctx.now();
         let _evaluating = self.evaluating.lock().await;
         let last = lock(&self.last).clone();
         if let Some((findings, began)) = last {
             let groups = self.ctx.state().catalog.groups().count();
             let reuse = REUSE_PER_TARGET * findings.freshness.len() as u32 + REUSE_PER_GROUP * groups as u32;
-            if began.plus(reuse.min(REUSE_MAX)) > asked {
+            if began.plus(reuse.min(REUSE_MAX)) > requested_at {
                 return Ok(findings);
             }
         }
@@ -160,11 +160,11 @@ impl DataHealthMonitor {
     async fn survey_nodes(&self, state: &RootState, scope: &Scope, findings: &mut Findings) -> BTreeSet<NodeId> {
         let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
         let kind = AnyKind::Added(AddedKind::ListFindings);
-        let mut answers = self.ctx.ask_others_within::<NodeFindings>(&nodes, kind, &scope.subject, NODE_LIMIT).await;
-        answers.insert(self.ctx.info.id, Ok(self.local_findings(scope.subject.as_ref())));
+        let mut responses = self.ctx.broadcast::<NodeFindings>(&nodes, kind, &scope.subject, NODE_LIMIT).await;
+        responses.insert(self.ctx.info.id, Ok(self.local_findings(scope.subject.as_ref())));
         let (mut responsive, mut problems, mut reads) = (BTreeSet::new(), Vec::new(), Vec::new());
-        for (node, answer) in answers {
-            let Ok(answer) = answer else {
+        for (node, response) in responses {
+            let Ok(response) = response else {
                 let cause = format!(
                     "Node {node} did not respond or runs an older release, so its reads, writes and memory are left out."
                 );
@@ -172,9 +172,9 @@ impl DataHealthMonitor {
                 continue;
             };
             responsive.insert(node);
-            problems.extend(answer.problems);
-            reads.extend(answer.coverage);
-            findings.unknown.extend(answer.unknown);
+            problems.extend(response.problems);
+            reads.extend(response.coverage);
+            findings.unknown.extend(response.unknown);
         }
         local::merge(problems, state, findings);
         coverage::evaluate(reads, findings);
@@ -183,7 +183,7 @@ impl DataHealthMonitor {
 }
 
 /// Lets other tasks run at regular positions of a long loop.
-async fn pace(position: usize) {
+async fn yield_periodically(position: usize) {
     if (position + 1).is_multiple_of(STEP_ITEMS) {
         tokio::task::yield_now().await;
     }

@@ -59,10 +59,10 @@ fn evaluate_loads(state: &RootState, group: &FeatureGroup, findings: &mut Findin
     loads.retain(|load| load.outcome != LoadOutcome::Running && now_us - load.updated_us < FAILED_LOAD_US_MAX);
     loads.sort_by_key(|load| std::cmp::Reverse(load.updated_us));
     let mut failure = loads.first().and_then(|load| of_load(load, now_us));
-    let mut unjudged = state.catalog.checks(group).all;
+    let mut unevaluated = state.catalog.checks(group).all;
     for (at, load) in loads.iter().enumerate().filter(|(_, load)| load.outcome != LoadOutcome::RolledBack) {
         for result in load.checks().iter().filter(|result| result.outcome() != CheckOutcome::Skipped) {
-            let is_last = unjudged.extract_if(.., |check| check.name == result.name).count() > 0;
+            let is_last = unevaluated.extract_if(.., |check| check.name == result.name).count() > 0;
             if !is_last || result.outcome() == CheckOutcome::Passed {
                 continue;
             }

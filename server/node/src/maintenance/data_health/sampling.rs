@@ -41,24 +41,24 @@ impl DataHealthMonitor {
                     return (node, Some(self.sample_times(&request).await));
                 }
                 let kind = AnyKind::Added(AddedKind::SampleTimes);
-                let mut answers = self.ctx.ask_others_within(&[node], kind, &request, SAMPLE_LIMIT).await;
-                (node, answers.remove(&node).and_then(Result::ok))
+                let mut responses = self.ctx.broadcast(&[node], kind, &request, SAMPLE_LIMIT).await;
+                (node, responses.remove(&node).and_then(Result::ok))
             };
-            for (node, answer) in join_all(requests.into_iter().map(ask)).await {
-                let Some(answer) = answer else {
+            for (node, response) in join_all(requests.into_iter().map(ask)).await {
+                let Some(response) = response else {
                     responsive.remove(&node);
                     continue;
                 };
-                answer.partitions.iter().for_each(|partition| _ = missing.remove(partition));
-                sums.iter_mut().zip(answer.groups).zip(probes).for_each(|((sum, times), probe)| sum.add(times, probe));
+                response.partitions.iter().for_each(|partition| _ = missing.remove(partition));
+                sums.iter_mut().zip(response.groups).zip(probes).for_each(|((sum, times), probe)| sum.add(times, probe));
             }
         }
         missing.is_empty().then_some(sums)
     }
 
     pub(crate) async fn sample_times(&self, request: &TimesRequest) -> TimesAnswer {
-        let (mut answer, now_us, mut work) = (TimesAnswer::default(), self.clock.cluster_time_us(), 0);
-        answer.groups.resize_with(request.groups.len(), GroupTimes::default);
+        let (mut response, now_us, mut work) = (TimesAnswer::default(), self.clock.cluster_time_us(), 0);
+        response.groups.resize_with(request.groups.len(), GroupTimes::default);
         for &partition in &request.partitions {
             let Some(hosted) = self.table.hosted(partition) else { continue };
             let reader = hosted.view.reader();
@@ -69,8 +69,8 @@ impl DataHealthMonitor {
             if !is_current || request.groups.iter().any(|of| !of.targets.is_empty() && reader.is_cold(of.group)) {
                 continue;
             }
-            answer.partitions.push(partition);
-            for (sum, probe) in answer.groups.iter_mut().zip(&request.groups) {
+            response.partitions.push(partition);
+            for (sum, probe) in response.groups.iter_mut().zip(&request.groups) {
                 if sum.has_rows && probe.targets.is_empty() {
                     continue;
                 }
@@ -82,6 +82,6 @@ impl DataHealthMonitor {
                 }
             }
         }
-        answer
+        response
     }
 }

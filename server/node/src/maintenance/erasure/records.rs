@@ -21,7 +21,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::root::{RootMachine, RootState};
 
 use super::{Eraser, check_scope};
-use crate::context::NODE_CALL_LIMIT;
+use crate::context::PEER_TIMEOUT;
 use crate::metadata::propose::Attempt;
 
 /// The size of an update. It has room for the names of several hundred entities.
@@ -31,9 +31,9 @@ impl Eraser {
     /// On the metadata leader, finishes the erasures that are done. Returns the metadata with its records, and the
     /// cluster time, if others are pending.
     pub(crate) async fn pending_erasures(&self) -> Option<(RootState, i64)> {
-        let root = self.table.root_replica().filter(|root| root.leads())?;
-        let state = root.ask_machine(|machine: &RootMachine| machine.state().clone()).await.ok()?;
-        let state = self.settle_erasures(state, NODE_CALL_LIMIT).await.ok()?;
+        let replica = self.table.metadata_replica().filter(|replica| replica.leads())?;
+        let state = replica.ask_machine(|machine: &RootMachine| machine.state().clone()).await.ok()?;
+        let state = self.settle_erasures(state, PEER_TIMEOUT).await.ok()?;
         let is_pending = state.erasure_log.pending().next().is_some();
         is_pending.then(|| (state, self.clock.cluster_time_us()))
     }
@@ -89,9 +89,9 @@ impl Eraser {
         };
         let newest = log.before(query.before).take_while(|_| query.ids.is_empty());
         let records = query.ids.iter().filter_map(|id| log.get(*id)).chain(newest).filter(is_wanted);
-        let (view, mut answer) = (ErasureView::new(&state, self.clock.cluster_time_us()), ErasureStatuses::default());
-        answer.erasures = records.take(STATUS_PAGE_MAX).map(|record| view.status(record)).collect();
-        Ok(answer.to_bytes())
+        let (view, mut response) = (ErasureView::new(&state, self.clock.cluster_time_us()), ErasureStatuses::default());
+        response.erasures = records.take(STATUS_PAGE_MAX).map(|record| view.status(record)).collect();
+        Ok(response.to_bytes())
     }
 
     pub(crate) async fn list_history_work(&self, who: Who, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
@@ -113,9 +113,9 @@ impl Eraser {
         let own = log.tables.iter().filter(|(_, table)| catalog.may_define(&who, &table.project).is_ok());
         let own = own.filter_map(|(location, _)| destination_of(location));
         found.extend(own.filter(|destination| log.destinations.get(*destination) == Some(&false)));
-        let mut answer = Destinations::default();
-        answer.locations = found.into_iter().map(str::to_owned).collect();
-        Ok(answer.to_bytes())
+        let mut response = Destinations::default();
+        response.locations = found.into_iter().map(str::to_owned).collect();
+        Ok(response.to_bytes())
     }
 
     async fn settle_erasures(&self, state: RootState, limit: Duration) -> Result<RootState, ErrorBody> {

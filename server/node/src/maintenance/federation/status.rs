@@ -26,8 +26,8 @@ impl FederationEndpoint {
     /// The status if this node leads the metadata group. It contacts no other node.
     pub(crate) async fn local_federation(&self) -> Option<FederationStatus> {
         self.ctx.state().catalog.federation()?;
-        let root = self.table.root_replica().filter(|root| root.leads())?;
-        let state = root.ask_machine(|machine: &RootMachine| machine.state().clone()).await.ok()?;
+        let replica = self.table.metadata_replica().filter(|replica| replica.leads())?;
+        let state = replica.ask_machine(|machine: &RootMachine| machine.state().clone()).await.ok()?;
         Some(self.status_of(&state, &Who::Node))
     }
 

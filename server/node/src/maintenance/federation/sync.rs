@@ -13,7 +13,7 @@ use stoa_raft::root::{RootCommand, RootState};
 
 use super::consent::refusal;
 use super::{FederationEndpoint, check_authorities};
-use crate::context::tasks::{apart, lock};
+use crate::context::tasks::{run_blocking, lock};
 use crate::metadata::propose::Attempt;
 
 /// How long a request waits for a change. A member's copy is therefore confirmed once a second.
@@ -63,7 +63,7 @@ impl FederationEndpoint {
         let current = self.ctx.state();
         let find = |version| match version == current.map.version {
             true => Some(current.clone()),
-            false => self.metadata.told.history().get(version).cloned(),
+            false => self.metadata.sync_server.history().get(version).cloned(),
         };
         let (version, skip) = page.unwrap_or((current.map.version, 0));
         let after = find(version).ok_or_else(|| {
@@ -91,7 +91,7 @@ impl FederationEndpoint {
         if from == version {
             return Ok(page.to_bytes());
         }
-        apart(move || {
+        run_blocking(move || {
             let before = before.map(|state| state.catalog.clone()).unwrap_or_default();
             if before != after.catalog {
                 let share = |catalog: &Catalog| match &member {

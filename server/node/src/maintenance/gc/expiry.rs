@@ -7,8 +7,8 @@
 //! the time ([`Node::knows_time`]). So what is read knows the time, and what nobody reads costs nothing.
 //!
 //! **Sweeps.** A leader goes through the rows of its groups from time to time, in steps: it looks at up to
-//! [`LOOK_ROWS`] rows ([`PartitionReader::look_for_sweep`](stoa_store::PartitionReader::look_for_sweep)), and if some of
-//! them have had their time, it proposes to remove them from that range of hashes. Every [`LOOP_PAUSE`], a node takes one
+//! [`STEP_ROWS`] rows ([`PartitionReader::look_for_sweep`](stoa_store::PartitionReader::look_for_sweep)), and if some of
+//! them have had their time, it proposes to remove them from that range of hashes. Every [`LOOP_INTERVAL`], a node takes one
 //! step for every two cores, each in another partition and within the background budget.
 //! Groups whose rows live for ever are looked at only where there
 //! are tombstones. A pass begins again after a part of the time that rows stay, so that what has had its time takes little
@@ -35,14 +35,14 @@ use stoa_raft::root::state::RootState;
 use stoa_store::{Command, Sweep};
 
 use super::GarbageCollector;
-use crate::context::{LOOP_PAUSE, NODE_CALL_LIMIT};
+use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 use crate::replicas::hosted::HostedReplica;
 
 /// How long sweeps pause after partition time has leapt, so that clocks that were wrong at startup can be corrected.
 const LEAP_PAUSE_US_MAX: i64 = 3_600_000_000;
 
 /// Rows that are looked at in one step, some milliseconds' work.
-const LOOK_ROWS: usize = SWEEP_ROWS_MAX as usize;
+const STEP_ROWS: usize = SWEEP_ROWS_MAX as usize;
 
 /// For how long a step goes on to further partitions where passes end. Each step looks at every replica, which is too much for so little.
 const STEP_MAX: Duration = Duration::from_millis(2);
@@ -60,7 +60,7 @@ const PASS_EVERY_MIN: Duration = Duration::from_secs(5);
 const PASS_EVERY_MAX: Duration = Duration::from_secs(3_600);
 
 /// How far the passes through a partition have come.
-struct Pass {
+struct SweepPass {
     /// When the next one begins.
     due: BootTime,
     /// Where the one that is under way goes on.
@@ -78,9 +78,9 @@ pub(crate) async fn sweep(gc: Arc<GarbageCollector>) {
     let mut last = None;
     loop {
         last = gc.sweep_step(&mut passes, last).await;
-        let lull = gc.ctx.lull_of_scan(gc.table.long_pause());
-        let pause = if passes.values().any(|pass| pass.is_freeing) { DROPPED_PAUSE } else { LOOP_PAUSE };
-        if last.is_some() { stoa_env::sleep(pause).await } else { lull.await }
+        let idle_sleep = gc.ctx.scan_sleep(gc.table.scan_interval());
+        let pause = if passes.values().any(|pass| pass.is_freeing) { DROPPED_PAUSE } else { LOOP_INTERVAL };
+        if last.is_some() { stoa_env::sleep(pause).await } else { idle_sleep.await }
     }
 }
 
@@ -88,7 +88,7 @@ impl GarbageCollector {
     /// Takes a step in the next partitions after `last` that are due, and in more if their passes end. Returns the last.
     async fn sweep_step(
         &self,
-        passes: &mut BTreeMap<PartitionId, Pass>,
+        passes: &mut BTreeMap<PartitionId, SweepPass>,
         last: Option<PartitionId>,
     ) -> Option<PartitionId> {
         let state = self.ctx.state();
@@ -102,7 +102,7 @@ impl GarbageCollector {
             .collect();
         passes.retain(|partition, _| led.contains_key(partition));
         for (partition, hosted) in &led {
-            let first = || Pass {
+            let first = || SweepPass {
                 due: now.plus(PASS_EVERY_MIN),
                 at: None,
                 removed: 0,
@@ -117,7 +117,7 @@ impl GarbageCollector {
                 }
             }
         }
-        let is_due = |pass: &Pass| pass.at.is_some() || pass.due <= now;
+        let is_due = |pass: &SweepPass| pass.at.is_some() || pass.due <= now;
         let mut due: Vec<_> = passes.iter_mut().filter(|(_, pass)| is_due(pass)).collect();
         let before = due.partition_point(|(partition, _)| Some(**partition) <= last);
         due.rotate_left(before);
@@ -137,7 +137,7 @@ impl GarbageCollector {
     }
 
     /// Takes one step, and returns whether the pass has completed.
-    async fn advance_pass(&self, hosted: &HostedReplica, pass: &mut Pass) -> bool {
+    async fn advance_pass(&self, hosted: &HostedReplica, pass: &mut SweepPass) -> bool {
         pass.is_freeing = false;
         let Err(error) = self.sweep_on(hosted, pass).await else { return pass.at.is_none() };
         tracing::debug!(partition = hosted.replica.partition().0, %error, "expiry sweep failed");
@@ -146,7 +146,7 @@ impl GarbageCollector {
     }
 
     /// Looks at the next rows of a partition, and has removed what has had its time.
-    async fn sweep_on(&self, hosted: &HostedReplica, pass: &mut Pass) -> Result<(), ErrorBody> {
+    async fn sweep_on(&self, hosted: &HostedReplica, pass: &mut SweepPass) -> Result<(), ErrorBody> {
         let Some(now_us) = self.clock.cluster_clock().map(|clock| clock.time_us(self.ctx.now())) else {
             pass.due = self.ctx.now().plus(PASS_EVERY_MIN);
             pass.at = None;
@@ -159,7 +159,7 @@ impl GarbageCollector {
             // A group whose life changes is taken into memory whole, which no writer is to wait for.
             let to_end: Vec<_> = dropped(&state, &definitions).filter(|group| !reader.is_cold(group.id)).collect();
             for group in &to_end {
-                self.end(hosted, group).await?;
+                self.expire_group(hosted, group).await?;
             }
             if !to_end.is_empty() {
                 pass.due = self.ctx.now().plus(PASS_EVERY_MIN);
@@ -170,12 +170,12 @@ impl GarbageCollector {
         let has_tombstones = memory.tombstones > 0;
         let filled = by_group.iter().filter(|(_, memory)| memory.rows + memory.tombstones > 0);
         let filled: BTreeSet<FeatureGroupId> = filled.map(|(group, _)| *group).collect();
-        let is_there = |group: &&FeatureGroup| !group.has_ended() || filled.contains(&group.id);
-        let worth_it = |group: &&FeatureGroup| is_there(group) && (group.ttl.is_some() || has_tombstones);
+        let is_stored = |group: &&FeatureGroup| !group.has_ended() || filled.contains(&group.id);
+        let needs_sweep = |group: &&FeatureGroup| is_stored(group) && (group.ttl.is_some() || has_tombstones);
         let (from, first_hash) = pass.at.unwrap_or((FeatureGroupId(0), 0));
-        let Some(group) = definitions.iter().filter(worth_it).find(|group| group.id >= from) else {
+        let Some(group) = definitions.iter().filter(needs_sweep).find(|group| group.id >= from) else {
             let has_dropped = dropped(&state, &definitions).next().is_some();
-            let every = if has_dropped { PASS_EVERY_MIN } else { pass_every(definitions.iter().filter(is_there)) };
+            let every = if has_dropped { PASS_EVERY_MIN } else { pass_every(definitions.iter().filter(is_stored)) };
             let due = self.ctx.now().plus(every);
             if pass.removed > 0 {
                 let partition = hosted.replica.partition().0;
@@ -188,25 +188,25 @@ impl GarbageCollector {
         let after = Some((FeatureGroupId(group.id.0.saturating_add(1)), 0));
         if hosted.view.would_leap(now_us, self.ctx.now()) {
             // This starts the pause on every replica.
-            hosted.replica.propose(Command::Stamp { stamp_us: now_us }.encode(), NODE_CALL_LIMIT).await?;
+            hosted.replica.propose(Command::Stamp { stamp_us: now_us }.encode(), PEER_TIMEOUT).await?;
         }
         let (id, time_us, background) = (group.id, self.sweep_time(hosted, group, now_us), self.ctx.background());
-        let look = background.run(move || reader.look_for_sweep(id, first_hash, LOOK_ROWS, time_us?)).await;
+        let estimate = background.run(move || reader.look_for_sweep(id, first_hash, STEP_ROWS, time_us?)).await;
         // The clock or the TTL may have changed during the wait.
         let current_us =
             self.clock.cluster_clock().and_then(|clock| self.sweep_time(hosted, group, clock.time_us(self.ctx.now())));
-        let Some((stamp_us, look)) = time_us.min(current_us).zip(look) else {
+        let Some((stamp_us, estimate)) = time_us.min(current_us).zip(estimate) else {
             pass.at = after;
             return Ok(());
         };
-        if look.removable > 0 {
+        if estimate.removable > 0 {
             let sweep =
-                Sweep { stamp_us, group: group.id, first_hash, last_hash: look.last_hash, rows_max: SWEEP_ROWS_MAX };
+                Sweep { stamp_us, group: group.id, first_hash, last_hash: estimate.last_hash, rows_max: SWEEP_ROWS_MAX };
             let command = match state.cluster_version >= GENERATIONS_VERSION {
                 true => Command::GuardedSweep { sweep, schema_version: group.schema_version },
                 false => Command::Sweep(sweep),
             };
-            let reply = hosted.replica.propose(command.encode(), NODE_CALL_LIMIT).await?;
+            let reply = hosted.replica.propose(command.encode(), PEER_TIMEOUT).await?;
             let removed = reply.outcome.transpose()?.and_then(|bytes| u32::from_bytes(&bytes).ok()).unwrap_or(0);
             pass.removed += u64::from(removed);
             pass.is_freeing = group.has_ended() && removed > 0;
@@ -217,7 +217,7 @@ impl GarbageCollector {
                 return Ok(());
             }
         }
-        pass.at = look.last_hash.checked_add(1).map_or(after, |next| Some((group.id, next)));
+        pass.at = estimate.last_hash.checked_add(1).map_or(after, |next| Some((group.id, next)));
         Ok(())
     }
 
@@ -239,9 +239,9 @@ impl GarbageCollector {
     }
 
     /// Ends the life of a group's rows.
-    async fn end(&self, hosted: &HostedReplica, group: &FeatureGroup) -> Result<(), ErrorBody> {
+    async fn expire_group(&self, hosted: &HostedReplica, group: &FeatureGroup) -> Result<(), ErrorBody> {
         let entry = partition_entry(Command::Define(group.ended()), self.ctx.state().cluster_version);
-        hosted.replica.propose(entry, NODE_CALL_LIMIT).await?.outcome.transpose()?;
+        hosted.replica.propose(entry, PEER_TIMEOUT).await?.outcome.transpose()?;
         let partition = hosted.replica.partition().0;
         tracing::info!(partition, group = group.full_name(), "removing the rows of a dropped feature group");
         Ok(())

@@ -17,7 +17,7 @@ use stoa_raft::CutBounds;
 
 use super::GarbageCollector;
 use crate::replicas::hosted::HostedReplica;
-use crate::replicas::upkeep::FirstCatchUp;
+use crate::replicas::upkeep::StartupCatchUp;
 
 /// Without deltas a group's log must have grown by this share of what its last snapshot wrote before it takes another for the budget's sake.
 const WRITTEN_SHARE: u64 = 16;
@@ -25,34 +25,34 @@ const WRITTEN_SHARE: u64 = 16;
 /// enough.
 const BUDGET_SHARE: u64 = 64;
 /// Snapshots that are begun for the budget's sake at once. They mostly wait for the device, and merges hold their places for long.
-const AT_ONCE_MAX: usize = 8;
+const CONCURRENT_SNAPSHOTS_MAX: usize = 8;
 /// Bytes of entries that stay behind a snapshot for followers that lag a little.
 const KEPT_BYTES: u64 = 1 << 20;
 /// A large partition may retain this fraction of its size for a follower. Beyond that, a snapshot is about as fast.
 const LAGGING_SHARE: u64 = 4;
 
 /// Takes snapshots of groups whose log has grown, and of those that keep old segments of the log from going.
-pub(crate) async fn cut_logs(gc: Arc<GarbageCollector>) {
-    let mut first = FirstCatchUp::of(&gc.table);
+pub(crate) async fn compact_logs(gc: Arc<GarbageCollector>) {
+    let mut first = StartupCatchUp::of(&gc.table);
     loop {
-        gc.cut_logs_once(&mut first).await;
-        gc.ctx.lull_of_scan(gc.table.long_pause()).await;
+        gc.compact_logs_once(&mut first).await;
+        gc.ctx.scan_sleep(gc.table.scan_interval()).await;
     }
 }
 
 impl GarbageCollector {
     /// Cuts the logs of groups that have grown.
-    async fn cut_logs_once(&self, first: &mut FirstCatchUp) {
+    async fn compact_logs_once(&self, first: &mut StartupCatchUp) {
         let hosted = self.table.all_hosted();
-        self.streams.hold_logs(&hosted);
-        let room = self.log_room(&hosted);
-        let bounds = room.bounds(self.ctx.options.snapshot_log_bytes);
-        let fair_share = room.fair_share(hosted.iter().map(|hosted| hosted.replica.lagging_bytes()).collect());
+        self.streams.retain_logs(&hosted);
+        let space = self.wal_space(&hosted);
+        let bounds = space.bounds(self.ctx.options.snapshot_log_bytes);
+        let fair_share = space.fair_share(hosted.iter().map(|hosted| hosted.replica.lagging_bytes()).collect());
         let version = self.ctx.state().cluster_version;
         if version >= PLACEMENT_VERSION {
             self.ctx.env.enable_flow_control();
         }
-        let logs: Vec<Logged> = hosted.iter().map(|hosted| logged(hosted, version)).collect();
+        let logs: Vec<LogSize> = hosted.iter().map(|hosted| logged(hosted, version)).collect();
         // A full log would block writes, and a long one would slow down a restart.
         let (log, replay_bytes) = (self.ctx.env.wal.stats(), logs.iter().map(|log| log.after).sum::<u64>());
         let is_filling = log.full || log.live_bytes > self.ctx.options.wal.max_live_bytes / 2;
@@ -64,14 +64,14 @@ impl GarbageCollector {
             let lagging_max = bounds.lagging_max.max(fair_share.min(size / LAGGING_SHARE));
             hosted.replica.cut_log(CutBounds { after_max, lagging_max, ..bounds }).await;
         }
-        if let Some(root) = self.table.root_replica() {
-            root.cut_log(bounds).await;
+        if let Some(replica) = self.table.metadata_replica() {
+            replica.cut_log(bounds).await;
         }
     }
 
-    fn log_room(&self, hosted: &[Arc<HostedReplica>]) -> LogRoom {
+    fn wal_space(&self, hosted: &[Arc<HostedReplica>]) -> WalSpace {
         let stats = self.ctx.env.wal.stats();
-        LogRoom {
+        WalSpace {
             live_bytes: stats.live_bytes,
             live_bytes_max: self.ctx.options.wal.max_live_bytes,
             is_full: stats.full,
@@ -83,14 +83,14 @@ impl GarbageCollector {
 
     /// What all groups may have logged since their last snapshots: as much as they like while replicas catch up after a start,
     /// since snapshots would take the processor and the device from them.
-    pub(crate) fn replay_budget(&self, first: &mut FirstCatchUp) -> u64 {
+    pub(crate) fn replay_budget(&self, first: &mut StartupCatchUp) -> u64 {
         if first.is_over(&self.table) { self.ctx.options.replay_log_bytes } else { u64::MAX }
     }
 }
 
 /// What the node's log has room for.
 #[derive(Debug, Clone, Copy)]
-struct LogRoom {
+struct WalSpace {
     live_bytes: u64,
     live_bytes_max: u64,
     /// Whether its device is full.
@@ -99,15 +99,15 @@ struct LogRoom {
     leaders: u64,
 }
 
-impl LogRoom {
+impl WalSpace {
     /// What each group may keep: `after_max` after its snapshot, and for followers that lag as much, of which all that this node
     /// leads share a quarter of the log. Once that is half full, each may keep its part of a quarter of it after its snapshot,
     /// and half as much for followers, who would need whole snapshots just when the node is busiest. From three quarters on nothing stays
     /// for them: then the log finds enough that may go.
     fn bounds(self, after_max: u64) -> CutBounds {
         let quarter = self.live_bytes_max / 4;
-        let has_room = !self.is_full && self.live_bytes <= quarter * 3;
-        let lagging_max = if has_room { after_max.min(quarter / self.leaders) } else { 0 };
+        let has_space = !self.is_full && self.live_bytes <= quarter * 3;
+        let lagging_max = if has_space { after_max.min(quarter / self.leaders) } else { 0 };
         if self.live_bytes > self.live_bytes_max / 2 {
             let after_max = after_max.min(quarter / self.replicas);
             return CutBounds { after_max, kept_max: 0, lagging_max: lagging_max / 2 };
@@ -131,30 +131,30 @@ impl LogRoom {
 
 /// What a group has logged since its last snapshot, and what the next is taken to write again of that one, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Logged {
+struct LogSize {
     after: u64,
     written: u64,
     /// Whether a snapshot would be taken now, and make the log shorter.
     helps: bool,
 }
 
-fn logged(hosted: &Arc<HostedReplica>, cluster_version: u32) -> Logged {
+fn logged(hosted: &Arc<HostedReplica>, cluster_version: u32) -> LogSize {
     let replica = &hosted.replica;
     let written = if cluster_version >= WRITES_VERSION { 0 } else { replica.snapshot_written() };
-    Logged { after: replica.replay_bytes(), written, helps: replica.can_snapshot() }
+    LogSize { after: replica.replay_bytes(), written, helps: replica.can_snapshot() }
 }
 
 /// Which groups take snapshots because all together have logged more than `budget`: those that have logged most, as far as they
 /// can and it is worth it, and no more than make up for the excess.
-fn over_budget(logs: &[Logged], budget: u64) -> Vec<bool> {
+fn over_budget(logs: &[LogSize], budget: u64) -> Vec<bool> {
     let mut excess = logs.iter().map(|log| log.after).sum::<u64>().saturating_sub(budget);
     // If all are over the budget together, the largest has at least twice that.
     let least = budget / BUDGET_SHARE.max(2 * logs.len() as u64);
-    let is_worth_it = |log: Logged| log.helps && log.after >= least.max(log.written / WRITTEN_SHARE);
+    let is_worth_it = |log: LogSize| log.helps && log.after >= least.max(log.written / WRITTEN_SHARE);
     let mut largest_first: Vec<usize> = (0..logs.len()).filter(|at| is_worth_it(logs[*at])).collect();
     largest_first.sort_by_key(|at| std::cmp::Reverse(logs[*at].after));
     let mut over = vec![false; logs.len()];
-    for at in largest_first.into_iter().take(AT_ONCE_MAX) {
+    for at in largest_first.into_iter().take(CONCURRENT_SNAPSHOTS_MAX) {
         if excess == 0 {
             break;
         }
@@ -170,30 +170,30 @@ mod tests {
 
     #[test]
     fn followers_are_waited_for_within_a_quarter_of_the_log_and_not_where_it_has_no_room() {
-        let room = LogRoom { live_bytes: 512, live_bytes_max: 1_024, is_full: false, replicas: 64, leaders: 16 };
-        assert_eq!(room.bounds(1_000), CutBounds { after_max: 1_000, kept_max: KEPT_BYTES, lagging_max: 16 });
-        assert_eq!(room.bounds(15).lagging_max, 15);
-        assert_eq!(LogRoom { is_full: true, ..room }.bounds(1_000).lagging_max, 0);
-        let pressed = LogRoom { live_bytes: 513, ..room };
+        let space = WalSpace { live_bytes: 512, live_bytes_max: 1_024, is_full: false, replicas: 64, leaders: 16 };
+        assert_eq!(space.bounds(1_000), CutBounds { after_max: 1_000, kept_max: KEPT_BYTES, lagging_max: 16 });
+        assert_eq!(space.bounds(15).lagging_max, 15);
+        assert_eq!(WalSpace { is_full: true, ..space }.bounds(1_000).lagging_max, 0);
+        let pressed = WalSpace { live_bytes: 513, ..space };
         assert_eq!(pressed.bounds(1_000), CutBounds { after_max: 4, kept_max: 0, lagging_max: 8 });
-        assert_eq!(LogRoom { live_bytes: 769, ..room }.bounds(1_000).lagging_max, 0);
+        assert_eq!(WalSpace { live_bytes: 769, ..space }.bounds(1_000).lagging_max, 0);
     }
 
     #[test]
     fn a_lagging_partition_gets_the_log_that_the_others_do_not_need() {
-        let room = LogRoom { live_bytes: 512, live_bytes_max: 1_024, is_full: false, replicas: 13, leaders: 5 };
-        assert_eq!(room.fair_share(vec![0, 100, 0, 6]), 250);
-        assert_eq!(room.fair_share(vec![900, 200, 0, 6]), 125);
-        assert_eq!(room.fair_share(vec![900; 4]), 64);
-        assert_eq!(LogRoom { live_bytes: 513, ..room }.fair_share(vec![900]), 128);
-        assert_eq!(LogRoom { is_full: true, ..room }.fair_share(vec![900]), 0);
+        let space = WalSpace { live_bytes: 512, live_bytes_max: 1_024, is_full: false, replicas: 13, leaders: 5 };
+        assert_eq!(space.fair_share(vec![0, 100, 0, 6]), 250);
+        assert_eq!(space.fair_share(vec![900, 200, 0, 6]), 125);
+        assert_eq!(space.fair_share(vec![900; 4]), 64);
+        assert_eq!(WalSpace { live_bytes: 513, ..space }.fair_share(vec![900]), 128);
+        assert_eq!(WalSpace { is_full: true, ..space }.fair_share(vec![900]), 0);
     }
 
-    fn log(after: u64, written: u64) -> Logged {
-        Logged { after, written, helps: true }
+    fn log(after: u64, written: u64) -> LogSize {
+        LogSize { after, written, helps: true }
     }
 
-    fn over_of(logs: &[Logged], budget: u64) -> Vec<usize> {
+    fn over_of(logs: &[LogSize], budget: u64) -> Vec<usize> {
         over_budget(logs, budget).iter().enumerate().filter(|(_, over)| **over).map(|(at, _)| at).collect()
     }
 
@@ -228,8 +228,8 @@ mod tests {
 
     #[test]
     fn groups_that_cannot_take_one_take_no_places_and_count_as_before() {
-        let stuck = Logged { helps: false, ..log(50, 0) };
-        let logs = [&[stuck; AT_ONCE_MAX][..], &[log(20, 0), log(10, 0), log(10, 0)]].concat();
+        let stuck = LogSize { helps: false, ..log(50, 0) };
+        let logs = [&[stuck; CONCURRENT_SNAPSHOTS_MAX][..], &[log(20, 0), log(10, 0), log(10, 0)]].concat();
         assert_eq!(over_of(&logs, 430), [8]);
         assert_eq!(over_of(&logs, 410), [8, 9]);
         assert_eq!(over_of(&logs, 1), [8, 9, 10]);

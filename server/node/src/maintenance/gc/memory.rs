@@ -8,29 +8,29 @@ use stoa_env::JoinSet;
 use stoa_protocol::{LogIndex, PartitionId};
 
 use super::GarbageCollector;
-use crate::context::tasks::each;
+use crate::context::tasks::join_each;
 
 /// How long one replica may take for a part of its tidying before the others go on without it.
-const TIDY_LIMIT: Duration = Duration::from_secs(1);
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Partitions to which no command comes give memory back that has come out of use; where commands come, they do that.
-pub(crate) async fn tidy_up(gc: Arc<GarbageCollector>) {
+pub(crate) async fn compact_memory(gc: Arc<GarbageCollector>) {
     let mut seen: BTreeMap<PartitionId, LogIndex> = BTreeMap::new();
     loop {
-        let mut tidied = JoinSet::new();
+        let mut compactions = JoinSet::new();
         let mut now = BTreeMap::new();
         for hosted in gc.table.all_hosted() {
             let reader = hosted.view.reader();
             let (partition, applied) = (hosted.replica.partition(), reader.applied());
             if reader.is_untidy() && seen.get(&partition) == Some(&applied) {
-                tidied.spawn(async move { stoa_env::timeout(TIDY_LIMIT, hosted.replica.tidy()).await.is_ok() });
+                compactions.spawn(async move { stoa_env::timeout(COMPACTION_TIMEOUT, hosted.replica.tidy()).await.is_ok() });
             }
             now.insert(partition, applied);
         }
         seen = now;
-        let pause = gc.table.long_pause();
-        let (is_tidy, lull) = (tidied.is_empty(), gc.ctx.lull_of_scan(pause));
-        each(tidied, drop).await;
-        if is_tidy { lull.await } else { stoa_env::sleep(pause).await }
+        let pause = gc.table.scan_interval();
+        let (is_compact, idle_sleep) = (compactions.is_empty(), gc.ctx.scan_sleep(pause));
+        join_each(compactions, drop).await;
+        if is_compact { idle_sleep.await } else { stoa_env::sleep(pause).await }
     }
 }

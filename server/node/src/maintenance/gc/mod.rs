@@ -7,8 +7,8 @@ pub(crate) mod memory;
 use std::sync::Arc;
 
 use self::expiry::sweep;
-use self::logs::cut_logs;
-use self::memory::tidy_up;
+use self::logs::compact_logs;
+use self::memory::compact_memory;
 use crate::context::NodeContext;
 use crate::reads::streams::ChangeStreams;
 use crate::replicas::table::ReplicaTable;
@@ -34,8 +34,8 @@ impl GarbageCollector {
 
     /// Starts the background loops.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_vital("sweep", sweep(self.clone()));
-        self.ctx.spawn_vital("cut logs", cut_logs(self.clone()));
-        self.ctx.spawn_vital("tidy up", tidy_up(self.clone()));
+        self.ctx.spawn_vital("remove expired rows", sweep(self.clone()));
+        self.ctx.spawn_vital("compact logs", compact_logs(self.clone()));
+        self.ctx.spawn_vital("compact memory", compact_memory(self.clone()));
     }
 }

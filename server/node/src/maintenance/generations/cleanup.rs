@@ -11,7 +11,7 @@ use stoa_protocol::generation::{ABANDONED_AFTER_US, Cause, EVICT_AT_PERCENT, Gen
 use stoa_protocol::message::{Empty, Kind, RoomAnswer};
 
 use super::GenerationManager;
-use crate::context::NODE_CALL_LIMIT;
+use crate::context::PEER_TIMEOUT;
 use crate::metadata::propose::Attempt;
 
 const RUN_EVERY: Duration = Duration::from_secs(1);
@@ -53,15 +53,15 @@ impl Timers {
     }
 }
 
-pub(crate) async fn run(generations: Arc<GenerationManager>) {
-    let mut states = generations.ctx.subscribe();
+pub(crate) async fn run(manager: Arc<GenerationManager>) {
+    let mut states = manager.ctx.subscribe();
     let mut timers = Timers::default();
     while states.wait_for(|state| state.catalog.has_hidden()).await.is_ok() {
-        let candidates = if generations.table.leads_metadata() { generations.discardable().await } else { Vec::new() };
-        if let Some((id, reason)) = timers.next(&candidates, generations.ctx.now()) {
-            let group = generations.ctx.state().catalog.generations(id).map(|of| of.name.to_string());
-            let attempt = Attempt { limit: NODE_CALL_LIMIT, id: None };
-            if generations.change_generation((Who::Node, GenerationCommand::Discard(id)), None, attempt).await.is_ok() {
+        let candidates = if manager.table.leads_metadata() { manager.discardable().await } else { Vec::new() };
+        if let Some((id, reason)) = timers.next(&candidates, manager.ctx.now()) {
+            let group = manager.ctx.state().catalog.generations(id).map(|of| of.name.to_string());
+            let attempt = Attempt { limit: PEER_TIMEOUT, id: None };
+            if manager.change_generation((Who::Node, GenerationCommand::Discard(id)), None, attempt).await.is_ok() {
                 tracing::warn!(group, generation = id.0, ?reason, "discarded a hidden generation");
             }
         }
@@ -74,11 +74,11 @@ impl GenerationManager {
     async fn discardable(&self) -> Vec<(FeatureGroupId, Reason)> {
         let (state, now_us) = (self.ctx.state(), self.clock.cluster_time_us());
         let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
-        let mut rooms = self.ctx.ask_others_within::<RoomAnswer>(&nodes, Kind::Room, &Empty, RUN_EVERY).await;
-        rooms.insert(self.ctx.info.id, Ok(self.memory.room()));
-        let [tight, full] = [EVICT_AT_PERCENT, 100].map(|percent| {
+        let mut usages = self.ctx.broadcast::<RoomAnswer>(&nodes, Kind::Room, &Empty, RUN_EVERY).await;
+        usages.insert(self.ctx.info.id, Ok(self.memory.memory_usage()));
+        let [nearly_full, full] = [EVICT_AT_PERCENT, 100].map(|percent| {
             let is_over =
-                |node| matches!(rooms.get(&node), Some(Ok(of)) if of.max > 0 && of.used >= of.max / 100 * percent);
+                |node| matches!(usages.get(&node), Some(Ok(of)) if of.max > 0 && of.used >= of.max / 100 * percent);
             let sets =
                 state.map.sets.iter().filter(|set| {
                     set.partitions.iter().flat_map(|of| &of.replicas).any(|replica| is_over(replica.node))
@@ -92,7 +92,7 @@ impl GenerationManager {
             if let Some(previous) = &of.previous {
                 let is_old = of.switched_us() < Some(now_us.saturating_sub(PREVIOUS_KEPT_US));
                 found.extend(is_old.then_some((previous.id, Reason::Expired)));
-                found.extend(tight.contains(&set).then_some((previous.id, Reason::MemoryNeeded)));
+                found.extend(nearly_full.contains(&set).then_some((previous.id, Reason::MemoryNeeded)));
             }
             if let Some(staged) = &of.staged {
                 let is_running =
@@ -103,7 +103,7 @@ impl GenerationManager {
                     && staged.fill.is_some_and(|fill| fill.cause != Cause::Restore)
                     && state.catalog.memory_quota(&of.name.project).is_some()
                 {
-                    let usage = self.memory.ask_usage(nodes.iter().copied().collect()).await;
+                    let usage = self.memory.fetch_usage(nodes.iter().copied().collect()).await;
                     let mut projects = usage.iter().flat_map(|(_, projects)| projects.iter().flatten());
                     let is_blocked = projects.any(|usage| usage.blocked && usage.project == of.name.project);
                     found.extend(is_blocked.then_some((staged.id, Reason::MemoryNeeded)));

@@ -17,7 +17,7 @@ use stoa_raft::root::RootCommand;
 
 use self::cleanup::run;
 use crate::access::Access;
-use crate::access::audit::differences;
+use crate::access::audit::describe_changes;
 use crate::access::visibility::known_group;
 use crate::context::NodeContext;
 use crate::metadata::Metadata;
@@ -126,7 +126,7 @@ impl GenerationManager {
             GenerationCommand::Rebuild(step) => match &step.1 {
                 RebuildCommand::Stage((_, change)) => {
                     check_json_defaults(&change.definitions)?;
-                    let changes = differences(&state.catalog, &change.definitions, &change.extensions, &[]);
+                    let changes = describe_changes(&state.catalog, &change.definitions, &change.extensions, &[]);
                     let group = known_group(&state, step.0)?.full_name();
                     ("stage generation", json!({"group": group, "cause": "rebuild", "changes": changes}))
                 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use stoa_env::BootTime;
 
 /// Sightings kept. Further ones are merged into the last, which can only overstate a lag that is already long.
-const SIGHTINGS_MAX: usize = 64;
+const OBSERVATIONS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct Backlog(VecDeque<(u64, BootTime)>);
@@ -16,7 +16,7 @@ impl Backlog {
     pub fn observe(&mut self, ours: u64, theirs: u64, now: BootTime) -> Duration {
         self.0.retain(|(position, _)| *position > ours);
         if theirs > self.0.back().map_or(ours, |(position, _)| *position) {
-            let merged = if self.0.len() == SIGHTINGS_MAX { self.0.pop_back() } else { None };
+            let merged = if self.0.len() == OBSERVATIONS_MAX { self.0.pop_back() } else { None };
             self.0.push_back((theirs, merged.map_or(now, |(_, seen)| seen)));
         }
         self.0.front().map_or(Duration::ZERO, |(_, seen)| now.since(*seen))

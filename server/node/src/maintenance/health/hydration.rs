@@ -9,10 +9,10 @@ use stoa_protocol::tagged::{Tagged, TaggedFields};
 
 use super::Health;
 use crate::context::tasks::lock;
-use crate::replicas::upkeep::THAW_WAITS_MAX;
+use crate::replicas::upkeep::HYDRATION_DELAY_MAX;
 
-/// After this long without progress, other nodes no longer wait. Hydration may begin [`THAW_WAITS_MAX`] after startup.
-const STALLED_AFTER: Duration = THAW_WAITS_MAX.saturating_mul(2);
+/// After this long without progress, other nodes no longer wait. Hydration may begin [`HYDRATION_DELAY_MAX`] after startup.
+const STALLED_AFTER: Duration = HYDRATION_DELAY_MAX.saturating_mul(2);
 
 /// The number of rows left at the last observation, and when that number was first seen.
 #[derive(Default)]

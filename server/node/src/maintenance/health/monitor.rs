@@ -16,7 +16,7 @@ use stoa_raft::{CallError, Replica};
 
 use super::Health;
 use super::backlog::Backlog;
-use crate::context::tasks::{each, lock};
+use crate::context::tasks::{join_each, lock};
 use crate::replicas::hosted::HostedReplica;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ pub(crate) struct Finding {
     /// [`Cause::NoQuorum`] or [`Cause::Lagging`], and its duration.
     pub behind: Option<(Cause, Duration)>,
     /// Whether it has been level with its peers since it started.
-    pub was_level: bool,
+    pub has_caught_up: bool,
     pub keys_per_s: u64,
 }
 
@@ -55,7 +55,7 @@ struct Tracked {
     backlog: Backlog,
     /// When it was last in contact with a quorum.
     contact: BootTime,
-    was_level: bool,
+    has_caught_up: bool,
 }
 
 struct Monitor {
@@ -86,8 +86,8 @@ pub(crate) async fn run(health: Arc<Health>) {
     let mut logged = Vec::new();
     loop {
         let began = health.ctx.now();
-        let answers = monitor.probe(&health).await;
-        let findings = monitor.evaluate(&health, &answers);
+        let responses = monitor.probe(&health).await;
+        let findings = monitor.evaluate(&health, &responses);
         let reaches_all = findings.unreachable.is_empty();
         *lock(&health.findings) = findings;
         let mut faults = health.faults();
@@ -104,8 +104,8 @@ pub(crate) async fn run(health: Arc<Health>) {
         logged = faults.iter().map(|fault| fault.cause).collect();
 
         let took = health.ctx.now().since(began);
-        let lull = health.ctx.lull(CHECK_EVERY.saturating_sub(took));
-        if healthy && reaches_all { lull.await } else { stoa_env::sleep(RECHECK_EVERY.saturating_sub(took)).await }
+        let idle_sleep = health.ctx.idle_sleep(CHECK_EVERY.saturating_sub(took));
+        if healthy && reaches_all { idle_sleep.await } else { stoa_env::sleep(RECHECK_EVERY.saturating_sub(took)).await }
     }
 }
 
@@ -128,7 +128,7 @@ impl Monitor {
         if self.shared.0 != state.map.version {
             self.shared = (state.map.version, shared_partitions(&state, health.ctx.info.id));
         }
-        let mut peers: BTreeSet<NodeId> = self.shared.1.keys().copied().chain(health.table.root_nodes()).collect();
+        let mut peers: BTreeSet<NodeId> = self.shared.1.keys().copied().chain(health.table.metadata_nodes()).collect();
         if now.since(self.metadata_heard) >= TOLERATED {
             // The metadata group may have moved while this node was down. Any node can say where.
             // A removed seed cannot: it may have formed a cluster of its own.
@@ -139,7 +139,7 @@ impl Monitor {
         }
         self.checks += 1;
         // A quiescent replica wakes when it falls behind, so an idle node need not compare positions.
-        let idle = health.ctx.lulls.is_calm();
+        let idle = health.ctx.idle_backoff.is_idle();
         let mut probes = JoinSet::new();
         for to in peers.into_iter().filter(|to| *to != health.ctx.info.id) {
             let partitions = self.shared.1.get(&to).filter(|_| !idle).cloned().unwrap_or_default();
@@ -147,33 +147,33 @@ impl Monitor {
                 (health.ctx.env.peers.clone(), ProbeRequest { sender: health.ctx.current_info().addr, partitions });
             probes.spawn(async move {
                 let body = encode_request(&Caller::default(), &request);
-                let answer = match peers.call(to, Channel::Liveness, Kind::Probe, &body, PROBE_LIMIT).await {
+                let response = match peers.call(to, Channel::Liveness, Kind::Probe, &body, PROBE_LIMIT).await {
                     Ok(bytes) => ProbeAnswer::from_bytes(&bytes).ok()?,
                     // An earlier release: it is reachable, and that is all we learn.
                     Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => ProbeAnswer::default(),
                     Err(_) => return None,
                 };
-                Some((to, (request, answer)))
+                Some((to, (request, response)))
             });
         }
-        let mut answers = BTreeMap::new();
-        each(probes, |answer| answers.extend(answer)).await;
-        answers
+        let mut responses = BTreeMap::new();
+        join_each(probes, |response| responses.extend(response)).await;
+        responses
     }
 
-    fn evaluate(&mut self, health: &Health, answers: &BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)>) -> Findings {
+    fn evaluate(&mut self, health: &Health, responses: &BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)>) -> Findings {
         let now = health.ctx.now();
         let elapsed = now.since(std::mem::replace(&mut self.checked, now));
-        self.heard.extend(answers.keys().map(|peer| (*peer, now)));
+        self.heard.extend(responses.keys().map(|peer| (*peer, now)));
         self.heard.retain(|_, at| now.since(*at) < TOLERATED);
         let silent = self.shared.1.keys().filter(|peer| !self.heard.contains_key(peer) && !planted!(IgnoreBrokenLinks));
-        let needed = self.shared.1.keys().copied().chain(health.table.root_nodes());
+        let needed = self.shared.1.keys().copied().chain(health.table.metadata_nodes());
         let mut findings = Findings {
             unreachable: silent.copied().collect(),
             silent: needed.filter(|peer| *peer != health.ctx.info.id && !self.heard.contains_key(peer)).collect(),
             probed: !self.shared.1.is_empty(),
-            stale_metadata: self.check_metadata(health, answers),
-            has_healthy_peer: answers.values().any(|(_, answer)| answer.healthy),
+            stale_metadata: self.check_metadata(health, responses),
+            has_healthy_peer: responses.values().any(|(_, response)| response.healthy),
             ..Findings::default()
         };
 
@@ -182,32 +182,32 @@ impl Monitor {
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
             self.replicas.clear();
         }
-        let comparable = answers.values().filter(|(_, answer)| answer.map_version.epoch() == epoch);
+        let comparable = responses.values().filter(|(_, response)| response.map_version.epoch() == epoch);
         let mut furthest: BTreeMap<PartitionId, u64> = BTreeMap::new();
-        for (partition, applied) in comparable.flat_map(|(asked, answer)| asked.partitions.iter().zip(&answer.applied))
+        for (partition, applied) in comparable.flat_map(|(request, response)| request.partitions.iter().zip(&response.applied))
         {
             furthest.entry(*partition).and_modify(|known| *known = (*known).max(*applied)).or_insert(*applied);
         }
         let mut before = std::mem::take(&mut self.replicas);
         let mut track = |replica: &Replica, applied: u64, followed: Option<BootTime>, keys: u64| {
             let key = (replica.partition(), replica.id());
-            let new = || Tracked { backlog: Backlog::default(), contact: now, was_level: false };
+            let new = || Tracked { backlog: Backlog::default(), contact: now, has_caught_up: false };
             let tracked = self.replicas.entry(key).or_insert(before.remove(&key).unwrap_or_else(new));
             let contact = if replica.leads() { replica.quorum_acked() } else { followed };
             tracked.contact = contact.map_or(tracked.contact, |contact| contact.max(tracked.contact));
             let had_backlog = !tracked.backlog.is_empty();
             let lag = tracked.backlog.observe(applied, furthest.get(&key.0).copied().unwrap_or(0), now);
-            tracked.was_level |= contact.is_some() && (tracked.backlog.is_empty() || had_backlog && lag.is_zero());
-            let alone = now.since(tracked.contact);
-            let behind = match alone >= TOLERATED.max(health.ctx.alone_max()) {
-                true => Some((Cause::NoQuorum, alone)),
+            tracked.has_caught_up |= contact.is_some() && (tracked.backlog.is_empty() || had_backlog && lag.is_zero());
+            let leaderless = now.since(tracked.contact);
+            let behind = match leaderless >= TOLERATED.max(health.ctx.leaderless_max()) {
+                true => Some((Cause::NoQuorum, leaderless)),
                 false => (lag >= TOLERATED).then_some((Cause::Lagging, lag)),
             };
             let keys_per_s = (keys as f64 / elapsed.max(RECHECK_EVERY).as_secs_f64()) as u64;
-            findings.replicas.insert(key, Finding { behind, was_level: tracked.was_level, keys_per_s });
+            findings.replicas.insert(key, Finding { behind, has_caught_up: tracked.has_caught_up, keys_per_s });
             behind.is_some()
         };
-        if let Some(root) = health.table.root_replica() {
+        if let Some(root) = health.table.metadata_replica() {
             track(&root, root.status().applied.0, root.heard_leader().map(|_| now), 0);
         }
         for hosted in health.table.all_hosted() {
@@ -222,14 +222,14 @@ impl Monitor {
     fn check_metadata(
         &mut self,
         health: &Health,
-        answers: &BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)>,
+        responses: &BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)>,
     ) -> Option<String> {
         let (now, ours) = (health.ctx.now(), health.ctx.map_version());
-        if health.table.root_nodes().iter().any(|member| answers.contains_key(member)) {
+        if health.table.metadata_nodes().iter().any(|member| responses.contains_key(member)) {
             self.metadata_heard = now;
-            health.metadata.note_heard();
+            health.metadata.record_contact();
         }
-        let newest = answers.iter().map(|(peer, (_, answer))| (answer.map_version, *peer)).max();
+        let newest = responses.iter().map(|(peer, (_, response))| (response.map_version, *peer)).max();
         if let Some((_, peer)) = newest.filter(|(version, _)| *version > ours) {
             health.ctx.fetch_metadata(Some(peer));
         }
@@ -249,7 +249,7 @@ fn applied(hosted: &HostedReplica) -> u64 {
 }
 
 impl Health {
-    pub(crate) fn answer_probe(&self, from: NodeId, request: &ProbeRequest) -> ProbeAnswer {
+    pub(crate) fn handle_probe(&self, from: NodeId, request: &ProbeRequest) -> ProbeAnswer {
         self.recovery.note_sender(from, request.sender);
         if self.ctx.map_version() == MapVersion(0) && self.ctx.env.peers.addr(from).is_none() {
             self.ctx.env.peers.learn(from, request.sender);
@@ -259,10 +259,10 @@ impl Health {
         }
         let state = self.ctx.state();
         // After a recovery, the replica of the old metadata group runs for a moment longer.
-        let root =
-            || self.table.root_replica().filter(|root| !state.is_obsolete_metadata_replica(&self.ctx.info, root.id()));
+        let replica =
+            || self.table.metadata_replica().filter(|replica| !state.is_obsolete_metadata_replica(&self.ctx.info, replica.id()));
         let position = |partition: &PartitionId| match *partition {
-            ROOT_PARTITION => root().map_or(0, |root| root.status().applied.0),
+            ROOT_PARTITION => replica().map_or(0, |replica| replica.status().applied.0),
             partition => self.table.hosted(partition).map_or(0, |hosted| applied(&hosted)),
         };
         let healthy = lock(&self.findings).healthy;

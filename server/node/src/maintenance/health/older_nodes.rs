@@ -24,7 +24,7 @@ impl Health {
     pub(super) async fn add_legacy_reports(&self, state: &RootState, legacy: &[NodeId], reports: &mut Reports) {
         let running = reports.iter().filter(|(_, report)| report.is_ok()).map(|(node, _)| node).chain(legacy);
         let running: Vec<NodeId> = running.copied().collect();
-        let mut statuses = self.ask_others::<NodeStatus>(&running, Kind::Status, &Empty).await;
+        let mut statuses = self.broadcast_for_report::<NodeStatus>(&running, Kind::Status, &Empty).await;
         let mut committed = Committed::new();
         for replica in statuses.values().flatten().chain([&self.status()]).flat_map(|status| &status.replicas) {
             let known = committed.entry(replica.partition).or_default();
@@ -33,7 +33,7 @@ impl Health {
         statuses.retain(|node, _| legacy.contains(node));
         if statuses.values().flatten().flat_map(|status| &status.replicas).any(|replica| lags(replica, &committed)) {
             stoa_env::sleep(CATCH_UP).await;
-            statuses = self.ask_others(legacy, Kind::Status, &Empty).await;
+            statuses = self.broadcast_for_report(legacy, Kind::Status, &Empty).await;
         }
         for (node, status) in statuses {
             reports

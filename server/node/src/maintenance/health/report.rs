@@ -29,13 +29,13 @@ impl Health {
         if self.stopping.load(Ordering::Relaxed) {
             faults.push(Fault::new(Cause::ShuttingDown, "it is shutting down"));
         }
-        let room = self.memory.room();
-        if room.max > 0 && room.used >= room.max {
-            let detail = format!("it uses {} MiB of memory, and its limit is {} MiB", room.used >> 20, room.max >> 20);
+        let usage = self.memory.memory_usage();
+        if usage.max > 0 && usage.used >= usage.max {
+            let detail = format!("it uses {} MiB of memory, and its limit is {} MiB", usage.used >> 20, usage.max >> 20);
             faults.push(Fault::new(Cause::MemoryFull, detail));
         }
         if let Some(assigned) = state.map.root.iter().find(|replica| replica.node == self.ctx.info.id) {
-            let fault = self.replica_fault(ROOT_PARTITION, assigned.id, self.table.root_replica().as_deref());
+            let fault = self.replica_fault(ROOT_PARTITION, assigned.id, self.table.metadata_replica().as_deref());
             faults.extend(fault.map(|fault| Fault::new(fault.cause, format!("its metadata replica {fault}"))));
         }
         faults.extend(self.metadata_fault());
@@ -49,7 +49,7 @@ impl Health {
     ///
     /// A node that is behind stays ready unless it knows of a healthy peer. A fault that affects every node must not
     /// empty the load balancer, and an isolated zone keeps serving reads with their staleness.
-    pub(crate) fn lack(&self) -> Option<String> {
+    pub(crate) fn unready_reason(&self) -> Option<String> {
         let state = self.ctx.state();
         if let Some(fault) = self.membership_fault(&state) {
             return Some(fault.detail);
@@ -89,7 +89,7 @@ impl Health {
             incarnation: self.ctx.info.incarnation,
             faults,
             unreachable,
-            replicas: self.table.root_replica().and_then(|root| describe(&root, 0)).into_iter().chain(data).collect(),
+            replicas: self.table.metadata_replica().and_then(|root| describe(&root, 0)).into_iter().chain(data).collect(),
             load: self.load(),
             planner: self.summary().filter(|_| self.table.leads_metadata()).map(|summary| summary.planner),
             map_version: self.ctx.map_version(),
@@ -107,8 +107,8 @@ impl Health {
     }
 
     pub(crate) fn load(&self) -> Load {
-        let room = self.memory.room();
-        Load { memory_bytes: room.used, memory_limit_bytes: room.max, ..*lock(&self.load) }
+        let usage = self.memory.memory_usage();
+        Load { memory_bytes: usage.used, memory_limit_bytes: usage.max, ..*lock(&self.load) }
     }
 
     pub(crate) fn unreachable_peers(&self) -> Vec<stoa_protocol::NodeId> {
@@ -122,7 +122,7 @@ impl Health {
     fn membership_fault(&self, state: &RootState) -> Option<Fault> {
         let registered =
             state.map.node(self.ctx.info.id).is_some_and(|known| known.incarnation == self.ctx.info.incarnation);
-        let (cause, detail) = match self.metadata.neighbours.trouble() {
+        let (cause, detail) = match self.metadata.identity_check.problem() {
             Some(mismatch) => return Some(Fault::new(Cause::NotJoined, mismatch)),
             None if state.map.sets.is_empty() => (Cause::NotJoined, "the cluster has not been formed yet"),
             None if registered => return None,
@@ -184,7 +184,7 @@ impl Health {
             (None, Some(replica)) => replica,
         };
         let finding = self.finding(replica);
-        if !(if partition == ROOT_PARTITION { finding.was_level } else { replica.is_caught_up() }) {
+        if !(if partition == ROOT_PARTITION { finding.has_caught_up } else { replica.is_caught_up() }) {
             return Some(Fault::new(Cause::CatchingUp, "is catching up"));
         }
         finding.behind.map(|(cause, time)| match cause {

@@ -23,7 +23,7 @@ impl Health {
     pub(crate) fn status(&self) -> NodeStatus {
         let (state, disk) = (self.ctx.state(), self.table.disk_fault().map(|fault| fault.detail));
         let mut replicas = Vec::new();
-        if let Some(root) = self.table.root_replica() {
+        if let Some(root) = self.table.metadata_replica() {
             root.set_caught_up();
             replicas.push(self.replica_status(&root, disk.as_deref()));
         }
@@ -34,25 +34,25 @@ impl Health {
             status.applied = status.applied.max(reader.applied().min(status.committed));
             status.rows = reader.rows();
             status.bytes = reader.memory().total;
-            let alone = hosted.alone_for(self.ctx.env.context.clock.boot());
+            let leaderless = hosted.leaderless_for(self.ctx.env.context.clock.boot());
             let unheard = hosted.replica.quorum_acked().map(|at| self.ctx.env.context.clock.boot().since(at));
             if let Some(unheard) =
-                unheard.filter(|unheard| status.trouble.is_empty() && *unheard > self.ctx.alone_max())
+                unheard.filter(|unheard| status.trouble.is_empty() && *unheard > self.ctx.leaderless_max())
             {
                 status.trouble = format!(
                     "is the leader but has had no quorum for {} s; writes are rejected and reads may be that stale",
                     unheard.as_secs()
                 );
             }
-            if status.trouble.is_empty() && alone > self.ctx.alone_max() {
+            if status.trouble.is_empty() && leaderless > self.ctx.leaderless_max() {
                 status.trouble =
-                    format!("has had no leader for {} s; reads are served but may be that stale", alone.as_secs());
+                    format!("has had no leader for {} s; reads are served but may be that stale", leaderless.as_secs());
             }
             replicas.push(status);
         }
-        if let Some(doubt) = self.metadata.neighbours.trouble() {
+        if let Some(mismatch) = self.metadata.identity_check.problem() {
             // Whatever a replica says of itself, it is not of the cluster that its neighbours are of.
-            replicas.iter_mut().for_each(|replica| replica.trouble.clone_from(&doubt));
+            replicas.iter_mut().for_each(|replica| replica.trouble.clone_from(&mismatch));
         }
         for (partition, failure) in self.table.failures.lock().unwrap_or_else(|e| e.into_inner()).iter() {
             replicas.push(failed_status(*partition, failure.why.clone()));

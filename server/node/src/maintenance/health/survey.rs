@@ -30,9 +30,9 @@ impl Health {
     /// # Errors
     /// If another node has newer metadata and this one cannot fetch it.
     pub(crate) async fn cluster_health(&self) -> Result<ClusterHealth, ErrorBody> {
-        let asked = self.ctx.now();
+        let requested_at = self.ctx.now();
         let mut assessed = self.assessed.lock().await;
-        if let Some((health, _)) = assessed.as_ref().filter(|(_, began)| *began > asked) {
+        if let Some((health, _)) = assessed.as_ref().filter(|(_, began)| *began > requested_at) {
             return Ok(health.clone());
         }
         let began = self.ctx.now();
@@ -56,8 +56,8 @@ impl Health {
         let mut request = Tagged::from(summary);
         request.fields.set(STOPPED_MIRRORS, stopped.as_ref());
         request.fields.set(WANTS_HYDRATION, Some(&true));
-        for (node, answer) in self.ask_others::<Tagged<NodeReport>>(&nodes, Kind::Report, &request).await {
-            match answer {
+        for (node, response) in self.broadcast_for_report::<Tagged<NodeReport>>(&nodes, Kind::Report, &request).await {
+            match response {
                 Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => legacy.push(node),
                 Err(error) => _ = reports.insert(node, Err(error.to_string())),
                 Ok(Tagged { message, fields }) => {
@@ -78,13 +78,13 @@ impl Health {
     }
 
     /// Boxed, because a request handler that calls other nodes would otherwise have a recursive type.
-    pub(super) fn ask_others<A: Wire + Send + 'static>(
+    pub(super) fn broadcast_for_report<A: Wire + Send + 'static>(
         &self,
         nodes: &[NodeId],
         kind: Kind,
         request: &impl Wire,
     ) -> BoxFuture<'_, BTreeMap<NodeId, Result<A, CallError>>> {
-        self.ctx.ask_others_within(nodes, kind, request, REPORT_LIMIT)
+        self.ctx.broadcast(nodes, kind, request, REPORT_LIMIT)
     }
 
     pub(crate) fn note_summary(&self, summary: ClusterSummary) {
@@ -109,7 +109,7 @@ impl Health {
             "not all initial members are connected, or fewer than bootstrap.nodes nodes have joined"
         };
         let mut message = format!("the cluster has not been formed yet: {cause}");
-        if let Some(trouble) = self.metadata.neighbours.trouble().or_else(|| self.udp_fault().map(|fault| fault.detail))
+        if let Some(trouble) = self.metadata.identity_check.problem().or_else(|| self.udp_fault().map(|fault| fault.detail))
         {
             message += &format!("; {trouble}");
         }

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 
 use super::Recovery;
 use super::inventory::too_old;
-use crate::context::NODE_CALL_LIMIT;
+use crate::context::PEER_TIMEOUT;
 
 fn refuse<V>(code: ErrorCode, message: impl Into<String>) -> Result<V, ErrorBody> {
     Err(ErrorBody::new(code, message))
@@ -120,8 +120,8 @@ impl Recovery {
                 ..ErrorBody::new(ErrorCode::NotLeader, "another node coordinates recovery")
             });
         }
-        Ok(match self.table.root_replica().filter(|root| !root.is_out()) {
-            Some(root) => root.replay_metadata(state).await,
+        Ok(match self.table.metadata_replica().filter(|replica| !replica.is_out()) {
+            Some(replica) => replica.replay_metadata(state).await,
             None => state.clone(),
         })
     }
@@ -130,13 +130,13 @@ impl Recovery {
         let upgrade = upgrade_commands(situation);
         if !upgrade.is_empty() {
             for command in upgrade {
-                self.metadata.propose_to_root(command, NODE_CALL_LIMIT).await?;
+                self.metadata.propose(command, PEER_TIMEOUT).await?;
             }
             return refuse(ErrorCode::NotReady, "the cluster version had to be raised first");
         }
         let recovered = MapVersion::of_epoch(command.base.epoch() + 1);
-        self.metadata.propose_to_root(RootCommand::Recover(command), NODE_CALL_LIMIT).await?;
-        let _committed_anyway = self.ctx.wait_version(recovered, NODE_CALL_LIMIT).await;
+        self.metadata.propose(RootCommand::Recover(command), PEER_TIMEOUT).await?;
+        let _committed_anyway = self.ctx.wait_version(recovered, PEER_TIMEOUT).await;
         Ok(())
     }
 
@@ -155,7 +155,7 @@ impl Recovery {
             let message = format!("node {} cannot write the recovered metadata; check its disk", self.ctx.info.id);
             return refuse(ErrorCode::OutcomeUnknown, message);
         }
-        self.metadata.take_state(Arc::new(state)).await;
+        self.metadata.install_state(Arc::new(state)).await;
         Ok(())
     }
 }

@@ -21,7 +21,7 @@ use stoa_raft::{CallError, Peers, Replica};
 use stoa_store::Command;
 
 use super::Recovery;
-use crate::context::HELD_CALLS;
+use crate::context::BLOCKING_CHANNEL;
 use crate::context::tasks::lock;
 use crate::replicas::hosted::HostedReplica;
 
@@ -30,7 +30,7 @@ const INSPECT_LIMIT: Duration = Duration::from_secs(3);
 
 impl Recovery {
     /// Responds to a coordinator, if possible with the same metadata.
-    pub(crate) async fn answer_inspect(&self, from: NodeId, version: MapVersion) -> Inventory {
+    pub(crate) async fn handle_inspect(&self, from: NodeId, version: MapVersion) -> Inventory {
         if self.ctx.map_version() < version {
             // The coordinator may have joined, or changed its address, while this node was down.
             if let Some(addr) = lock(&self.unregistered).get(&from) {
@@ -47,8 +47,8 @@ impl Recovery {
         // Checked first: a replica that starts in between must not be taken for a missing one.
         let starting = self.starting(&state);
         let hosted = self.table.hosted_where(|hosted| !hosted.replica.is_out());
-        let root =
-            self.table.root_replica().filter(|root| !root.is_out()).map(|root| (ROOT_PARTITION, self.log_of(&root)));
+        let replica =
+            self.table.metadata_replica().filter(|replica| !replica.is_out()).map(|replica| (ROOT_PARTITION, self.log_of(&replica)));
         let data = hosted.iter().map(|hosted| (hosted.replica.partition(), self.survivor_of(hosted)));
         Inventory {
             node: self.ctx.current_info(),
@@ -57,16 +57,16 @@ impl Recovery {
             map_version: state.map.version,
             is_empty: self.table.is_empty() && !state.is_registered(&self.ctx.info),
             starting,
-            replicas: root.into_iter().chain(data).collect(),
+            replicas: replica.into_iter().chain(data).collect(),
             newer_schemas: newer_schemas(&state, &hosted),
         }
     }
 
     fn starting(&self, state: &RootState) -> Option<PartitionId> {
-        let may_start = |partition| self.table.failure(partition).is_none_or(|failure| failure.may_pass_later());
+        let may_start = |partition| self.table.failure(partition).is_none_or(|failure| failure.is_transient());
         let assigned = state.metadata_replica_on(&self.ctx.info);
         if assigned.is_some()
-            && self.table.root_replica().map(|root| root.id()) != assigned
+            && self.table.metadata_replica().map(|replica| replica.id()) != assigned
             && may_start(ROOT_PARTITION)
         {
             return Some(ROOT_PARTITION);
@@ -221,7 +221,7 @@ fn inspect(
 ) -> BoxFuture<'static, (NodeId, Result<Inventory, CallError>)> {
     async move {
         let body = encode_request(&Caller::default(), &version);
-        let response = peers.call(node, HELD_CALLS, Kind::Inspect, &body, INSPECT_LIMIT).await.and_then(|bytes| {
+        let response = peers.call(node, BLOCKING_CHANNEL, Kind::Inspect, &body, INSPECT_LIMIT).await.and_then(|bytes| {
             Tagged::from_bytes(&bytes).map_err(|error| CallError::BadAnswer { node, why: error.to_string() })
         });
         (node, response.map(|tagged| tagged.message))

@@ -108,11 +108,11 @@ impl Telemetry {
             "Largest number of committed log entries that a replica on this node has not yet applied.",
             unapplied,
         );
-        let alone = hosted.iter().map(|of| of.alone_for(self.ctx.now())).max().unwrap_or_default();
+        let leaderless = hosted.iter().map(|of| of.leaderless_for(self.ctx.now())).max().unwrap_or_default();
         gauges.one(
             "stoa_leader_silence_seconds",
             "Longest time since a replica on this node last heard from its leader.",
-            alone.as_secs(),
+            leaderless.as_secs(),
         );
     }
 
@@ -221,16 +221,16 @@ impl Telemetry {
     }
 
     fn of_memory(&self, gauges: &Gauges) {
-        let (room, mut groups) = (self.memory.room(), self.memory.memory().groups);
+        let (usage, mut groups) = (self.memory.memory_usage(), self.memory.memory().groups);
         gauges.one(
             "stoa_memory_used_bytes",
             "Memory in use on this node that counts toward the memory limit.",
-            room.used,
+            usage.used,
         );
         gauges.one(
             "stoa_memory_limit_bytes",
             "Memory limit of this node. Writes are rejected while usage exceeds it.",
-            room.max,
+            usage.max,
         );
         groups.sort_by_key(|group| Reverse(group.used.total));
         let named = || {

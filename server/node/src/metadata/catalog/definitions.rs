@@ -21,30 +21,30 @@ use stoa_raft::root::{RootCommand, RootState};
 
 use super::CatalogRequests;
 use super::defaults::check_json_defaults;
-use crate::access::audit::differences;
-use crate::context::tasks::{apart, lock};
+use crate::access::audit::describe_changes;
+use crate::context::tasks::{run_blocking, lock};
 use crate::metadata::propose::Attempt;
 
 /// Definitions that are looked at between two chances for others to run.
-const LOOKED_AT_ONCE: u32 = 256;
+const DEFINITIONS_PER_YIELD: u32 = 256;
 /// What an entry has beside a change.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// The words of the catalog, made at the first search.
-pub(crate) type Searched = Arc<Mutex<SearchIndex>>;
+pub(crate) type SharedSearchIndex = Arc<Mutex<SearchIndex>>;
 
 impl CatalogRequests {
     /// Definitions as they were given, as many as an answer takes. Who may see them is decided by the rights of now, however old they are.
     pub(crate) async fn definitions(
         &self,
-        asked: &DefinitionsRequest,
+        request: &DefinitionsRequest,
         who: &Who,
     ) -> Result<Extended<DefinitionsAnswer>, ErrorBody> {
         let now = self.ctx.state();
-        let (state, skip) = match asked.after {
+        let (state, skip) = match request.after {
             None => (now.clone(), 0),
             Some((version, skip)) => {
-                let known = self.metadata.told.history().get(version).cloned();
+                let known = self.metadata.sync_server.history().get(version).cloned();
                 let forgotten = || {
                     let message = format!(
                         "catalog version {version} is not available on this node; start again from the beginning"
@@ -54,7 +54,7 @@ impl CatalogRequests {
                 (known.ok_or_else(forgotten)?, skip as usize)
             }
         };
-        let only: BTreeSet<&DefinitionId> = asked.only.iter().collect();
+        let only: BTreeSet<&DefinitionId> = request.only.iter().collect();
         let all: Box<dyn Iterator<Item = Option<Definition>> + Send> = match only.is_empty() {
             true => Box::new(state.catalog.definitions_from(skip).map(Some)),
             false => Box::new(only.into_iter().skip(skip).map(|id| state.catalog.definition(id))),
@@ -65,7 +65,7 @@ impl CatalogRequests {
                 next = Some(at);
                 break;
             }
-            if at % LOOKED_AT_ONCE == 0 {
+            if at % DEFINITIONS_PER_YIELD == 0 {
                 tokio::task::yield_now().await;
             }
             if let Some(definition) = definition.filter(|definition| now.catalog.sees_definition(who, definition)) {
@@ -86,9 +86,9 @@ impl CatalogRequests {
     ) -> Result<Vec<u8>, ErrorBody> {
         check_change(&self.ctx.state().catalog, &who, &request)?;
         let command = RootCommand::Change(request.base).with(request.extensions);
-        self.metadata.wait_raised(&command, limit / 4 * 3).await;
+        self.metadata.wait_for_upgrade(&command, limit / 4 * 3).await;
         let mut next = RootState::clone(&self.ctx.state());
-        apart(move || next.apply(&command)).await
+        run_blocking(move || next.apply(&command)).await
     }
 
     /// Checks, audits and commits a change.
@@ -100,7 +100,7 @@ impl CatalogRequests {
         let state = self.ctx.state();
         check_change(&state.catalog, &who, &request)?;
         self.check_removed_mirrors(&request.base.definitions, attempt.limit).await?;
-        let changes = differences(&state.catalog, &request.base.definitions, &request.extensions, &request.base.gone);
+        let changes = describe_changes(&state.catalog, &request.base.definitions, &request.extensions, &request.base.gone);
         let command = RootCommand::Change(request.base).with(request.extensions);
         let Some(changes) = changes else { return self.metadata.change_catalog(command, attempt).await };
         let number = self.access.audit(&who, "change", changes).await?;
@@ -110,27 +110,27 @@ impl CatalogRequests {
     }
 
     /// Lists, adds or ends the keys of a project, for those who may change it.
-    pub(crate) async fn keys(&self, asked: KeysRequest, who: &Who, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
-        let project = match &asked {
+    pub(crate) async fn keys(&self, request: KeysRequest, who: &Who, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
+        let project = match &request {
             KeysRequest::List(project) | KeysRequest::Add(ApiKey { project, .. }) => project,
             KeysRequest::Remove(of) => &of.project,
         };
         self.ctx.state().catalog.may_define(who, project)?;
-        if let KeysRequest::Remove(of) = &asked
+        if let KeysRequest::Remove(of) = &request
             && of.name.len() > NAME_BYTES_MAX
         {
             return Err(ErrorBody::new(ErrorCode::BadRequest, "the API key name is too long"));
         }
-        let told = match &asked {
+        let details = match &request {
             KeysRequest::List(_) => None,
             KeysRequest::Add(ApiKey { name, prefix, project, role, .. }) => Some(serde_json::json!({
                 "key": name, "prefix": prefix, "project": project, "role": role.to_string(),
             })),
             KeysRequest::Remove(of) => Some(serde_json::json!({"ended": of.name, "project": of.project})),
         };
-        let Some(told) = told else { return self.metadata.change_catalog(RootCommand::Keys(asked), attempt).await };
-        let number = self.access.audit(who, "key", told).await?;
-        let done = self.metadata.change_catalog(RootCommand::Keys(asked), attempt).await;
+        let Some(details) = details else { return self.metadata.change_catalog(RootCommand::Keys(request), attempt).await };
+        let number = self.access.audit(who, "key", details).await?;
+        let done = self.metadata.change_catalog(RootCommand::Keys(request), attempt).await;
         self.access.audit_outcome(who, number, &done).await;
         done
     }
@@ -138,14 +138,14 @@ impl CatalogRequests {
     /// Searches, if there is time left when its turn comes.
     pub(crate) async fn search(
         &self,
-        asked: SearchRequest,
+        request: SearchRequest,
         who: Who,
         limit: Duration,
     ) -> Result<SearchAnswer, ErrorBody> {
-        let (searched, state, clock) = (self.searched.clone(), self.ctx.state(), self.ctx.env.context.clock.clone());
+        let (search_index, state, clock) = (self.search_index.clone(), self.ctx.state(), self.ctx.env.context.clock.clone());
         let end = self.ctx.now().plus(limit);
-        apart(move || {
-            let mut index = searched.lock().unwrap_or_else(|e| e.into_inner());
+        run_blocking(move || {
+            let mut index = search_index.lock().unwrap_or_else(|e| e.into_inner());
             if clock.boot() >= end {
                 return Err(ErrorBody::new(
                     ErrorCode::DeadlineExceeded,
@@ -153,7 +153,7 @@ impl CatalogRequests {
                 ));
             }
             index.follow(&state.catalog);
-            index.search(&asked, &who)
+            index.search(&request, &who)
         })
         .await
     }
@@ -175,8 +175,8 @@ fn check_change(catalog: &Catalog, who: &Who, request: &Extended<ChangeRequest>)
 }
 
 /// Refuses a change that no entry of the log holds, as long as it can be divided.
-fn check_size(asked: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
-    let bytes = asked.to_bytes().len();
+fn check_size(request: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
+    let bytes = request.to_bytes().len();
     if bytes + ENTRY_OVERHEAD_BYTES <= COMMAND_BYTES_MAX {
         return Ok(());
     }
@@ -209,8 +209,8 @@ impl CatalogRequests {
             }
             // Members report only to the leader.
             self.metadata.newest_version(limit).await?;
-            let heard = lock(&self.metadata.member_reports).get(&known.cluster).map(|(at, _)| *at);
-            if heard.is_none_or(|at| self.ctx.now().since(at) > SILENCE_MAX) {
+            let seen = lock(&self.metadata.member_reports).get(&known.cluster).map(|(at, _)| *at);
+            if seen.is_none_or(|at| self.ctx.now().since(at) > SILENCE_MAX) {
                 let message = format!(
                     "cluster {} is unreachable, so the mirror of project {project} in cluster {removed} may be its last \
                      copy. If the cluster is lost, first run `stoa federation promote {project} --to {removed} --force`",

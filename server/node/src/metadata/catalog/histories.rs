@@ -62,8 +62,8 @@ impl Recorded {
 impl CatalogRequests {
     /// The status of all histories if this node leads the metadata group. It contacts no other node.
     pub(crate) async fn local_histories(&self) -> Option<Vec<HistoryStatus>> {
-        let root = self.table.root_replica().filter(|root| root.leads())?;
-        let recorded = root.ask_machine(Recorded::of).await.ok()?;
+        let replica = self.table.metadata_replica().filter(|replica| replica.leads())?;
+        let recorded = replica.ask_machine(Recorded::of).await.ok()?;
         Some(recorded.histories(&Who::Node, self.clock.cluster_time_us()))
     }
 

@@ -12,7 +12,7 @@ pub(crate) mod training;
 
 use std::sync::Arc;
 
-use self::definitions::Searched;
+use self::definitions::SharedSearchIndex;
 use self::offline::run;
 use super::Metadata;
 use crate::access::Access;
@@ -27,7 +27,7 @@ pub(crate) struct CatalogRequests {
     pub(crate) table: Arc<ReplicaTable>,
     pub(crate) clock: Arc<ClusterTime>,
     pub(crate) metadata: Arc<Metadata>,
-    pub(crate) searched: Searched,
+    pub(crate) search_index: SharedSearchIndex,
 }
 
 impl CatalogRequests {
@@ -38,7 +38,7 @@ impl CatalogRequests {
             table: clock.table.clone(),
             clock: clock.clone(),
             metadata: metadata.clone(),
-            searched: Searched::default(),
+            search_index: SharedSearchIndex::default(),
         })
     }
 

@@ -17,7 +17,7 @@ use stoa_raft::root::RootCommand;
 use super::CatalogRequests;
 use super::training::readable_view;
 use crate::access::visibility::known_group;
-use crate::context::NODE_CALL_LIMIT;
+use crate::context::PEER_TIMEOUT;
 use crate::metadata::propose::Attempt;
 
 const RUN_EVERY: Duration = Duration::from_millis(500);
@@ -26,15 +26,15 @@ const RUN_EVERY: Duration = Duration::from_millis(500);
 type Tickets = BTreeMap<FeatureGroupId, u64>;
 
 /// Deletes the online rows of an offline-only feature group once its archiver has confirmed that the history has them.
-pub(crate) async fn run(service: Arc<CatalogRequests>) {
-    let mut states = service.ctx.subscribe();
+pub(crate) async fn run(catalog: Arc<CatalogRequests>) {
+    let mut states = catalog.ctx.subscribe();
     let mut tickets = Tickets::new();
     while !tickets.is_empty() || states.wait_for(|state| !state.emptying().is_empty()).await.is_ok() {
         let (emptying, histories) =
-            (service.ctx.state().emptying(), service.local_histories().await.unwrap_or_default());
+            (catalog.ctx.state().emptying(), catalog.local_histories().await.unwrap_or_default());
         tickets.retain(|id, _| emptying.contains(id));
         for history in histories.iter().filter(|of| emptying.contains(&of.group_id)) {
-            if let Err(error) = service.empty_once_archived(history, &mut tickets).await {
+            if let Err(error) = catalog.empty_once_archived(history, &mut tickets).await {
                 tracing::debug!(group = %history.group, error = error.message, "cannot delete the online rows yet");
             }
         }
@@ -95,7 +95,7 @@ impl CatalogRequests {
     }
 
     async fn empty_once_archived(&self, history: &HistoryStatus, tickets: &mut Tickets) -> Result<(), ErrorBody> {
-        let (id, attempt) = (history.group_id, Attempt { limit: NODE_CALL_LIMIT, id: None });
+        let (id, attempt) = (history.group_id, Attempt { limit: PEER_TIMEOUT, id: None });
         // A baseline repairs values but not events, so only the online rows have counted those of a gap.
         if history.report.open_gaps > 0 && known_group(&self.ctx.state(), id)?.has_aggregates() {
             return Ok(());

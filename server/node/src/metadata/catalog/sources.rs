@@ -44,8 +44,8 @@ impl CatalogRequests {
 
     /// The same with their counters.
     pub(crate) async fn local_source_counts(&self) -> Option<SourceDetails> {
-        let root = self.table.root_replica().filter(|root| root.leads())?;
-        let Sources { version, catalog, progress } = root.ask_machine(Sources::of).await.ok()?;
+        let replica = self.table.metadata_replica().filter(|replica| replica.leads())?;
+        let Sources { version, catalog, progress } = replica.ask_machine(Sources::of).await.ok()?;
         let now_us = self.clock.cluster_time_us();
         let local = catalog.sources().filter(|source| catalog.is_primary(&source.definition.project));
         let sources: Vec<_> = local.map(|source| progress.status(source, now_us)).collect();

@@ -21,7 +21,7 @@ use stoa_raft::{COMMAND_BYTES_MAX, CallError, PartitionMachine};
 use stoa_store::{Command, Export, ExportPart, Finish, Round, Transfer};
 
 use super::SEALED_MAX;
-use crate::context::{LOOP_PAUSE, NODE_CALL_LIMIT};
+use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 use crate::placement::Placement;
 use crate::replicas::hosted::HostedReplica;
 
@@ -32,7 +32,7 @@ const ROUNDS_USUAL: u32 = 8;
 /// Rounds that shrink by only a seventh each still get from a minute to under a second within this many.
 const ROUNDS_MAX: u32 = 32;
 /// Pieces under way: 1 MiB. Their commits pace the copy.
-const PIECES_AT_ONCE: usize = 4;
+const CHUNKS_IN_FLIGHT: usize = 4;
 /// Attempts at one piece, with a pause after each: they outlast an election, since the first round is dear to begin again.
 const ATTEMPTS_MAX: usize = 60;
 /// Between two rounds of a source that waits for the other one of a merge.
@@ -45,9 +45,9 @@ struct Copier<'a> {
     source: &'a HostedReplica,
     plan: Repartition,
     /// For each target: as of which index it has all rows.
-    whole: Vec<LogIndex>,
+    copied_through: Vec<LogIndex>,
     /// Schemas that all targets have.
-    taught: BTreeSet<(FeatureGroupId, u32)>,
+    sent_schemas: BTreeSet<(FeatureGroupId, u32)>,
     /// Who has answered for each target.
     leaders: Mutex<BTreeMap<PartitionId, NodeId>>,
 }
@@ -56,26 +56,26 @@ impl Placement {
     /// Brings a source that this node leads to the switch, from wherever it is.
     pub(super) async fn copy(&self, source: &HostedReplica, id: PartitionSetId) -> Result<(), ErrorBody> {
         let partition = source.replica.partition();
-        let plan = under_way(self, id)?;
+        let plan = active_plan(self, id)?;
         self.propose_transfer(source, Transfer::Leave(id.0)).await?;
         let mut copier = Copier {
             placement: self,
             source,
             plan,
-            whole: Vec::new(),
-            taught: BTreeSet::new(),
+            copied_through: Vec::new(),
+            sent_schemas: BTreeSet::new(),
             leaders: Mutex::default(),
         };
-        copier.whole = copier.tell_all(|_| Transfer::Mark(Round { source: partition, as_of: LogIndex(0) })).await?;
+        copier.copied_through = copier.send_to_all(|_| Transfer::Mark(Round { source: partition, as_of: LogIndex(0) })).await?;
         let mut states = self.ctx.state.subscribe();
         for rounds in 1.. {
             let start = self.ctx.now();
             let (Finish { round, .. }, bytes) = copier.round().await?;
             let took = self.ctx.now().since(start);
-            let asked = Round { as_of: LogIndex(0), ..round };
-            copier.whole =
-                copier.tell_all(|at| Transfer::Mark(if copier.whole[at] == ALL { asked } else { round })).await?;
-            let plan = under_way(self, id)?;
+            let query = Round { as_of: LogIndex(0), ..round };
+            copier.copied_through =
+                copier.send_to_all(|at| Transfer::Mark(if copier.copied_through[at] == ALL { query } else { round })).await?;
+            let plan = active_plan(self, id)?;
             if plan.stage() == Stage::Copying && !may_seal(rounds, bytes, took)? {
                 continue;
             }
@@ -87,10 +87,10 @@ impl Placement {
                 break;
             }
         }
-        under_way(self, id)?;
+        active_plan(self, id)?;
         let sealed = self.propose_transfer(source, Transfer::Seal(id.0)).await?;
         let (finish, _) = copier.round().await?;
-        let finished = copier.tell_all(|_| Transfer::Finish(finish.clone()));
+        let finished = copier.send_to_all(|_| Transfer::Finish(finish.clone()));
         let (opened, _) = try_join(finished, self.propose_transfer(source, Transfer::Retire(id.0))).await?;
         self.report_stage(id, partition, Stage::Switched, [vec![sealed], opened].concat()).await?;
         tracing::info!(partition = partition.0, "copied the partition's rows to the partitions that replace it");
@@ -108,7 +108,7 @@ fn may_seal(rounds: u32, bytes: usize, took: Duration) -> Result<bool, ErrorBody
     }
 }
 
-fn under_way(placement: &Placement, id: PartitionSetId) -> Result<Repartition, ErrorBody> {
+fn active_plan(placement: &Placement, id: PartitionSetId) -> Result<Repartition, ErrorBody> {
     let plan = placement.ctx.state().repartition(id).filter(|of| !of.has_switched()).cloned();
     plan.ok_or_else(|| ErrorBody::new(ErrorCode::NotFound, format!("split or merge {id} is no longer in progress")))
 }
@@ -117,24 +117,24 @@ impl Copier<'_> {
     /// Sends what the targets lack; gives what would end it here, and how many bytes that were.
     async fn round(&mut self) -> Result<(Finish, usize), ErrorBody> {
         let mut export = self.export().await?;
-        let (finish, mut bytes, mut taught) = (export.finish(self.plan.sources.len() as u8), 0, Vec::new());
+        let (finish, mut bytes, mut sent_schemas) = (export.finish(self.plan.sources.len() as u8), 0, Vec::new());
         let mut sent = FuturesUnordered::new();
         let is_left_out = planted!(MergeOneHalf) && self.plan.sources[0].0.partition != self.source.replica.partition();
         while let Some(part) = self.placement.ctx.background().run_unpaced(|| export.next()) {
             match part.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))? {
-                ExportPart::Group(group) if !self.taught.contains(&(group.id, group.schema_version)) => {
-                    taught.push((group.id, group.schema_version));
+                ExportPart::Group(group) if !self.sent_schemas.contains(&(group.id, group.schema_version)) => {
+                    sent_schemas.push((group.id, group.schema_version));
                     let (command, targets) =
-                        (Command::Define(group).encode(), self.plan.targets.iter().zip(&self.whole));
-                    let lacking = targets.filter(|(_, whole)| **whole != ALL);
+                        (Command::Define(group).encode(), self.plan.targets.iter().zip(&self.copied_through));
+                    let lacking = targets.filter(|(_, copied_through)| **copied_through != ALL);
                     try_join_all(lacking.map(|(target, _)| self.send(target, command.clone()))).await?;
                 }
-                ExportPart::Rows(at, import) if self.whole[at] != ALL && !is_left_out => {
+                ExportPart::Rows(at, import) if self.copied_through[at] != ALL && !is_left_out => {
                     let size = import.rows.len();
                     bytes += size;
                     sent.push(self.send(&self.plan.targets[at], self.entry(Transfer::Rows(import))));
                     // Later rounds race against writes, and the last one blocks them.
-                    if self.whole[at] == LogIndex(0) {
+                    if self.copied_through[at] == LogIndex(0) {
                         let mut quota = Box::pin(self.placement.ctx.env.wait_to_send(size));
                         loop {
                             tokio::select! {
@@ -144,7 +144,7 @@ impl Copier<'_> {
                             }
                         }
                     }
-                    if sent.len() == PIECES_AT_ONCE {
+                    if sent.len() == CHUNKS_IN_FLIGHT {
                         sent.next().await.transpose()?;
                     }
                 }
@@ -152,13 +152,13 @@ impl Copier<'_> {
             }
         }
         sent.try_collect::<Vec<_>>().await?;
-        self.taught.extend(taught);
+        self.sent_schemas.extend(sent_schemas);
         Ok((finish, bytes))
     }
 
     async fn export(&self) -> Result<Export, ErrorBody> {
         let (state, source) = (self.placement.ctx.state(), self.source.replica.partition());
-        let after = self.whole.iter().copied().min().unwrap_or_default();
+        let after = self.copied_through.iter().copied().min().unwrap_or_default();
         let targets = self.plan.targets.iter().map(Part::hashes).collect();
         let export = move |machine: &PartitionMachine| {
             machine.partition().export(source, after, targets, |group| !state.was_dropped(group))
@@ -167,7 +167,7 @@ impl Copier<'_> {
     }
 
     /// Sends each target a command, by its place; their answers.
-    async fn tell_all(&self, transfer: impl Fn(usize) -> Transfer) -> Result<Vec<LogIndex>, ErrorBody> {
+    async fn send_to_all(&self, transfer: impl Fn(usize) -> Transfer) -> Result<Vec<LogIndex>, ErrorBody> {
         let targets = self.plan.targets.iter().enumerate();
         let sent: Vec<_> = targets.map(|(at, target)| self.send(target, self.entry(transfer(at)))).collect();
         try_join_all(sent).await
@@ -190,11 +190,11 @@ impl Copier<'_> {
         let (mut attempts, mut hint) = (0, None);
         loop {
             attempts += 1;
-            let to = hint.take().map_or_else(|| self.whom(target.partition, attempts), Ok)?;
+            let to = hint.take().map_or_else(|| self.leader_of(target.partition, attempts), Ok)?;
             let error = match self.call(to, &request).await {
-                Ok(answer) => {
+                Ok(response) => {
                     self.leaders.lock().unwrap_or_else(PoisonError::into_inner).insert(target.partition, to);
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Err(error) => error,
             };
@@ -206,14 +206,14 @@ impl Copier<'_> {
             }
             hint = error.leader.filter(|leader| *leader != to);
             if hint.is_none() {
-                stoa_env::sleep(LOOP_PAUSE).await;
+                stoa_env::sleep(LOOP_INTERVAL).await;
             }
         }
     }
 
     /// The leader of a target as far as it is known here, or else its replicas in turn.
-    fn whom(&self, target: PartitionId, attempt: usize) -> Result<NodeId, ErrorBody> {
-        under_way(self.placement, self.plan.id)?;
+    fn leader_of(&self, target: PartitionId, attempt: usize) -> Result<NodeId, ErrorBody> {
+        active_plan(self.placement, self.plan.id)?;
         let known = self.leaders.lock().unwrap_or_else(PoisonError::into_inner).get(&target).copied();
         let here = self
             .placement
@@ -228,11 +228,11 @@ impl Copier<'_> {
 
     async fn call(&self, to: NodeId, request: &TransferRequest) -> Result<LogIndex, ErrorBody> {
         if to == self.placement.ctx.info.id {
-            return self.placement.take_transfer(request.clone(), NODE_CALL_LIMIT).await;
+            return self.placement.handle_repartition_command(request.clone(), PEER_TIMEOUT).await;
         }
         let body = encode_request(&Caller::default(), request);
-        match self.placement.ctx.env.peers.call(to, Channel::Snapshot, Kind::Transfer, &body, NODE_CALL_LIMIT).await {
-            Ok(answer) => Ok(LogIndex::from_bytes(&answer)?),
+        match self.placement.ctx.env.peers.call(to, Channel::Snapshot, Kind::Transfer, &body, PEER_TIMEOUT).await {
+            Ok(response) => Ok(LogIndex::from_bytes(&response)?),
             Err(CallError::Refused(error)) => Err(error),
             Err(error) => Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string())),
         }

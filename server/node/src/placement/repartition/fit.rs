@@ -17,13 +17,13 @@ use stoa_raft::root::repartitions::UNENDED_MAX;
 use crate::placement::Placement;
 use crate::placement::scaling::Scaling;
 
-const LOOK_PAUSE: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a partition is left alone whose split or merge was begun and given up: the reason may last.
-const AGAIN_AFTER: Duration = Duration::from_secs(600);
+const RETRY_AFTER: Duration = Duration::from_secs(600);
 
 /// The pause after a split was found not to fit. Each check surveys all nodes.
-const NO_ROOM_PAUSE: Duration = Duration::from_secs(30);
+const NO_SPACE_RETRY: Duration = Duration::from_secs(30);
 
 /// The sizes that partitions should have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(crate) async fn fit(placement: Arc<Placement>, fit: Fit) {
     let mut fitter = Fitter::default();
     loop {
         Box::pin(fitter.step(&placement, fit)).await;
-        placement.ctx.lull_of_scan(LOOK_PAUSE).await;
+        placement.ctx.scan_sleep(CHECK_INTERVAL).await;
     }
 }
 
@@ -67,10 +67,10 @@ impl Fitter {
                     && !self.paused.contains_key(&partition),
             })
         };
-        let mut sets = state.map.sets.iter().filter(|set| takes_another(&state, set));
+        let mut sets = state.map.sets.iter().filter(|set| can_repartition(&state, set));
         let due = sets.find_map(|set| Sizing::new(&state, set, settings, &load).due(candidate));
-        let Some((partition, asked, reason)) = due else { return };
-        if state.has_large_partitions() && matches!(asked, RepartitionRequest::Split(_)) {
+        let Some((partition, request, reason)) = due else { return };
+        if state.has_large_partitions() && matches!(request, RepartitionRequest::Split(_)) {
             let Ok((state, reports)) = placement.health.survey(None).await else { return };
             if let Some(full) = Survey::new(&state, &reports).split_blocker(partition) {
                 tracing::info!(
@@ -78,16 +78,16 @@ impl Fitter {
                     full_node = full.0,
                     "a split is waiting for memory or disk space"
                 );
-                self.paused.insert(partition, (now, NO_ROOM_PAUSE));
+                self.paused.insert(partition, (now, NO_SPACE_RETRY));
                 return;
             }
         }
-        match placement.ask_repartition(asked).await {
+        match placement.request_repartition(request).await {
             Ok(()) => {
-                tracing::info!(?asked, reason, "requested a split or merge");
-                self.paused.insert(partition, (now, AGAIN_AFTER));
+                tracing::info!(asked = ?request, reason, "requested a split or merge");
+                self.paused.insert(partition, (now, RETRY_AFTER));
             }
-            Err(error) => tracing::debug!(?asked, %error, "split or merge request failed"),
+            Err(error) => tracing::debug!(asked = ?request, %error, "split or merge request failed"),
         }
     }
 
@@ -105,7 +105,7 @@ impl Fitter {
     }
 }
 
-fn takes_another(state: &RootState, set: &PartitionSet) -> bool {
+fn can_repartition(state: &RootState, set: &PartitionSet) -> bool {
     let unended = || state.unended().filter(|of| of.set == set.id);
     let is_free = unended().all(|of| of.has_switched()) && unended().count() < UNENDED_MAX;
     is_free && !set.is_aside() && state.cluster_version >= REPARTITION_VERSION
@@ -115,8 +115,8 @@ impl Placement {
     /// The logical bytes of a partition, if a replica of it serves here and the node has room for it once more.
     fn bytes_to_copy(&self, partition: PartitionId) -> Option<u64> {
         let hosted = self.table.hosted(partition).filter(|of| of.replica.is_caught_up() && !of.replica.is_out())?;
-        let (reader, room) = (hosted.view.reader(), self.memory.room());
+        let (reader, usage) = (hosted.view.reader(), self.memory.memory_usage());
         let memory = hosted.is_open(&reader).then(|| reader.memory())?;
-        (room.max == 0 || room.used + memory.total < room.max).then_some(memory.logical_bytes)
+        (usage.max == 0 || usage.used + memory.total < usage.max).then_some(memory.logical_bytes)
     }
 }

@@ -13,7 +13,7 @@ use crate::replicas::hosted::HostedReplica;
 
 impl Placement {
     /// Answers what the log does.
-    pub(crate) async fn take_transfer(&self, request: TransferRequest, limit: Duration) -> Result<LogIndex, ErrorBody> {
+    pub(crate) async fn handle_repartition_command(&self, request: TransferRequest, limit: Duration) -> Result<LogIndex, ErrorBody> {
         let (partition, entry) = (request.partition, Bytes::from(request.command));
         let hosted = self.table.hosted_leader(partition)?;
         if !self.ctx.state().is_coming(partition) {
@@ -28,7 +28,7 @@ impl Placement {
         }
         // A committed command that cannot be read halts every replica.
         match Command::decode(&entry)? {
-            Command::Transfer { transfer: Transfer::Rows(_), .. } => self.memory.check_room_for_rows(&hosted)?,
+            Command::Transfer { transfer: Transfer::Rows(_), .. } => self.memory.check_memory_for_rows(&hosted)?,
             Command::Define(_) | Command::Transfer { transfer: Transfer::Mark(_) | Transfer::Finish(_), .. } => {}
             _ => {
                 return Err(ErrorBody::new(
@@ -44,7 +44,7 @@ impl Placement {
 /// The answer to a command of a split or merge; the index of a definition, which has none.
 pub(crate) async fn propose(hosted: &HostedReplica, entry: Bytes, limit: Duration) -> Result<LogIndex, ErrorBody> {
     let reply = hosted.replica.propose(entry, limit).await?;
-    let answer =
+    let response =
         reply.outcome.ok_or_else(|| ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command"))??;
-    Ok(if answer.is_empty() { reply.index } else { LogIndex::from_bytes(&answer)? })
+    Ok(if response.is_empty() { reply.index } else { LogIndex::from_bytes(&response)? })
 }

@@ -29,7 +29,7 @@ use stoa_raft::root::{RootCommand, RootState};
 use stoa_store::{Command, Transfer};
 
 use super::Placement;
-use crate::context::{LOOP_PAUSE, NODE_CALL_LIMIT};
+use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 use crate::metadata::propose::Attempt;
 use crate::replicas::hosted::HostedReplica;
 
@@ -39,7 +39,7 @@ pub use self::fit::Fit;
 const SEALED_MAX: Duration = Duration::from_secs(4);
 
 /// How long a source is kept for a registered follower that has not read its log to the end: it holds all its rows meanwhile.
-const FOLLOWED_MAX: Duration = Duration::from_secs(3_600);
+const CONSUMER_WAIT_MAX: Duration = Duration::from_secs(3_600);
 
 /// How long a copy may fail again and again before it is given up: its source sweeps nothing meanwhile.
 const FAILING_MAX: Duration = Duration::from_secs(300);
@@ -97,19 +97,19 @@ pub(crate) async fn drive(placement: Arc<Placement>) {
                 if busy.insert(key) {
                     let (placement, hosted) = (placement.clone(), hosted.clone());
                     tasks.spawn(async move {
-                        placement.carry_out(&hosted, id, duty).await;
+                        placement.perform(&hosted, id, duty).await;
                         key
                     });
                 }
             }
         }
-        let (is_idle, lull) = (seen.is_empty() && tasks.is_empty(), placement.ctx.lull_of_scan(IDLE_PAUSE));
-        let pause = placement.table.long_pause();
+        let (is_idle, idle_sleep) = (seen.is_empty() && tasks.is_empty(), placement.ctx.scan_sleep(IDLE_PAUSE));
+        let pause = placement.table.scan_interval();
         drop(state);
         tokio::select! {
             biased;
             _ = states.changed() => {}
-            () = lull, if is_idle => {}
+            () = idle_sleep, if is_idle => {}
             () = stoa_env::sleep(pause), if !is_idle => {}
         }
     }
@@ -119,24 +119,24 @@ impl Placement {
     /// Has the root group begin a split or merge, or give one up.
     pub(crate) async fn repartition(
         &self,
-        (who, asked): (Who, RepartitionRequest),
+        (who, request): (Who, RepartitionRequest),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let number = self.access.audit(&who, "placement", serde_json::json!({"asked": format!("{asked:?}")})).await?;
-        let done = self.metadata.change_catalog(self.repartition_command(asked).await, attempt).await;
+        let number = self.access.audit(&who, "placement", serde_json::json!({"asked": format!("{request:?}")})).await?;
+        let done = self.metadata.change_catalog(self.repartition_command(request).await, attempt).await;
         self.access.audit_outcome(&who, number, &done).await;
         done
     }
 
     /// Those that are remembered.
-    pub(crate) fn tell_repartitions(&self) -> Vec<u8> {
+    pub(crate) fn list_repartitions(&self) -> Vec<u8> {
         let state = self.ctx.state();
         RepartitionsAnswer { version: state.map.version, repartitions: state.repartitions.clone() }.to_bytes()
     }
 
     /// Takes a report, if this node leads the root group.
-    pub(crate) async fn take_repartition_report(&self, report: RepartitionReport) -> Result<Vec<u8>, ErrorBody> {
-        self.metadata.propose_to_root(RootCommand::ReportRepartition(report), NODE_CALL_LIMIT).await.map(|_| Vec::new())
+    pub(crate) async fn handle_repartition_report(&self, report: RepartitionReport) -> Result<Vec<u8>, ErrorBody> {
+        self.metadata.propose(RootCommand::ReportRepartition(report), PEER_TIMEOUT).await.map(|_| Vec::new())
     }
 
     fn duties(&self, state: &RootState, seen: &Seen, hosted: &HostedReplica) -> Vec<(PartitionSetId, Duty)> {
@@ -158,9 +158,9 @@ impl Placement {
                     .collect()
             }
             _ if *own == Stage::Ended || waited < self.ctx.options.repartition.keep => Vec::new(),
-            _ if waited < FOLLOWED_MAX
+            _ if waited < CONSUMER_WAIT_MAX
                 && (!self.erasure.is_purge_urgent(state) || waited < self.erasure.purging.period() / 8)
-                && self.streams.is_followed(state, hosted, source.index) =>
+                && self.streams.is_needed_by_consumer(state, hosted, source.index) =>
             {
                 Vec::new()
             }
@@ -169,11 +169,11 @@ impl Placement {
         duties.into_iter().map(|duty| (repartition.id, duty)).collect()
     }
 
-    async fn carry_out(&self, hosted: &HostedReplica, id: PartitionSetId, duty: Duty) {
+    async fn perform(&self, hosted: &HostedReplica, id: PartitionSetId, duty: Duty) {
         let partition = hosted.replica.partition();
         let done = match duty {
-            Duty::Copy => self.copy_or_give_up(hosted, id).await,
-            Duty::GiveUp => self.give_up(id, "the source partition has rejected writes for too long").await,
+            Duty::Copy => self.copy_or_abort(hosted, id).await,
+            Duty::GiveUp => self.abort(id, "the source partition has rejected writes for too long").await,
             Duty::Stay => self.propose_transfer(hosted, Transfer::Stay(id.0)).await.map(drop),
             Duty::End => self.report_stage(id, partition, Stage::Ended, Vec::new()).await,
         };
@@ -183,7 +183,7 @@ impl Placement {
     }
 
     /// Tries for as long as this node leads the source.
-    async fn copy_or_give_up(&self, hosted: &HostedReplica, id: PartitionSetId) -> Result<(), ErrorBody> {
+    async fn copy_or_abort(&self, hosted: &HostedReplica, id: PartitionSetId) -> Result<(), ErrorBody> {
         let mut first_failure = None;
         loop {
             let Err(error) = self.copy(hosted, id).await else { return Ok(()) };
@@ -192,34 +192,34 @@ impl Placement {
             }
             let is_hopeless = matches!(error.code, ErrorCode::MemoryFull | ErrorCode::TooLarge);
             if is_hopeless || self.ctx.now().since(*first_failure.get_or_insert(self.ctx.now())) > FAILING_MAX {
-                return self.give_up(id, &error.message).await;
+                return self.abort(id, &error.message).await;
             }
             tracing::debug!(partition = hosted.replica.partition().0, %error, "cannot copy rows");
-            stoa_env::sleep(LOOP_PAUSE).await;
+            stoa_env::sleep(LOOP_INTERVAL).await;
         }
     }
 
-    async fn give_up(&self, id: PartitionSetId, why: &str) -> Result<(), ErrorBody> {
-        let asked = self.ask_repartition(RepartitionRequest::Abort(id)).await;
-        match &asked {
+    async fn abort(&self, id: PartitionSetId, why: &str) -> Result<(), ErrorBody> {
+        let request = self.request_repartition(RepartitionRequest::Abort(id)).await;
+        match &request {
             Ok(()) => tracing::warn!(number = id.0, why, "aborted a split or merge"),
             Err(error) => {
                 tracing::warn!(number = id.0, why, %error, "cannot abort a split or merge");
                 stoa_env::sleep(SEALED_MAX).await;
             }
         }
-        asked
+        request
     }
 
-    pub(crate) async fn ask_repartition(&self, asked: RepartitionRequest) -> Result<(), ErrorBody> {
-        let command = self.repartition_command(asked).await;
-        self.metadata.ask_root(Kind::Repartition, &encode_request(&Caller::default(), &asked), &command).await
+    pub(crate) async fn request_repartition(&self, request: RepartitionRequest) -> Result<(), ErrorBody> {
+        let command = self.repartition_command(request).await;
+        self.metadata.submit(Kind::Repartition, &encode_request(&Caller::default(), &request), &command).await
     }
 
     /// A split may place replicas on nodes that answer now: one that was shut down for good stays in the map, and has the fewest.
-    async fn repartition_command(&self, asked: RepartitionRequest) -> RootCommand {
+    async fn repartition_command(&self, request: RepartitionRequest) -> RootCommand {
         let state = self.ctx.state();
-        let has_choice = matches!(asked, RepartitionRequest::Split(_)) && state.map.nodes.len() > state.zones().len();
+        let has_choice = matches!(request, RepartitionRequest::Split(_)) && state.map.nodes.len() > state.zones().len();
         let ping = |node: &NodeInfo| {
             let (id, addr) = (node.id, node.addr);
             async move {
@@ -229,7 +229,7 @@ impl Placement {
         };
         let pings: Vec<_> = state.map.nodes.iter().filter(|_| has_choice).map(ping).collect();
         RootCommand::Repartition(Repartitioning {
-            asked,
+            asked: request,
             answering: join_all(pings).await.into_iter().flatten().collect(),
         })
     }
@@ -243,7 +243,7 @@ impl Placement {
     ) -> Result<(), ErrorBody> {
         let report = RepartitionReport { id, source, stage, indices };
         let body = encode_request(&Caller::default(), &report);
-        self.metadata.ask_root(Kind::ReportRepartition, &body, &RootCommand::ReportRepartition(report)).await
+        self.metadata.submit(Kind::ReportRepartition, &body, &RootCommand::ReportRepartition(report)).await
     }
 
     /// A command for the log of a source that this node leads.
@@ -253,6 +253,6 @@ impl Placement {
         transfer: Transfer,
     ) -> Result<LogIndex, ErrorBody> {
         let command = Command::Transfer { stamp_us: self.clock.stamp(hosted).us, transfer };
-        intake::propose(hosted, command.encode(), NODE_CALL_LIMIT).await
+        intake::propose(hosted, command.encode(), PEER_TIMEOUT).await
     }
 }

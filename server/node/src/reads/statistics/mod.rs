@@ -20,43 +20,43 @@ use super::Reads;
 /// Rows of a group that are looked at for nulls, over all partitions: shares are then right within 2 in 100, 99 times in 100.
 const SAMPLE_ROWS: usize = 4_096;
 /// Values that are looked at between two chances for reads to run: about a millisecond's work.
-const VALUES_AT_ONCE: usize = 1 << 17;
+const VALUES_PER_YIELD: usize = 1 << 17;
 /// Readers that are told, the busiest first.
-const READERS_TOLD_MAX: usize = 1_000;
+const READERS_LISTED_MAX: usize = 1_000;
 
 impl Reads {
-    pub(crate) async fn facts(
+    pub(crate) async fn statistics(
         &self,
-        asked: &FactsRequest,
+        request: &FactsRequest,
         who: &Who,
         state: &RootState,
     ) -> Result<FactsAnswer, ErrorBody> {
         let catalog = &state.catalog;
-        let mut about = catalog.about(&asked.of).cloned();
-        match asked.of.clone() {
+        let mut about = catalog.about(&request.of).cloned();
+        match request.of.clone() {
             Subject::Group(FullName { project, name, version }) => {
                 let group = catalog.open_group(who, &GroupRequest { project, name, version })?;
                 if let Some(about) = &mut about {
                     let seen = group.places();
-                    about.features.retain(|said| seen.contains_key(said.name.as_str()));
+                    about.features.retain(|feature| seen.contains_key(feature.name.as_str()));
                 }
                 let is_here = |features: &[u16]| catalog.check_readable(group.id, features).is_ok();
-                let wanted = if is_here(&[]) { &asked.partitions[..] } else { &[] };
-                let (partitions, mut rows) = self.look_at_rows(&group, wanted, state).await;
+                let wanted = if is_here(&[]) { &request.partitions[..] } else { &[] };
+                let (partitions, mut rows) = self.row_statistics(&group, wanted, state).await;
                 let mut readable = catalog.readable(who, group.id);
                 readable.retain(|at| is_here(&[*at]));
                 (0..)
                     .zip(&mut rows.nulls)
                     .filter(|(at, _)| !readable.contains(at))
                     .for_each(|(_, nulls)| *nulls = None);
-                let readers = self.access.gate.readers.told(|reader| reader.groups.contains(&group.id), self.ctx.now());
-                Ok(FactsAnswer { about, partitions, rows, readers: shown(readers, catalog, who, &group.project) })
+                let readers = self.access.gate.readers.statistics(|reader| reader.groups.contains(&group.id), self.ctx.now());
+                Ok(FactsAnswer { about, partitions, rows, readers: visible_readers(readers, catalog, who, &group.project) })
             }
             Subject::View(FullName { project, name, version }) => {
                 let view = catalog.open_view(who, &ViewRequest { project, name, version })?.view;
                 let name = view.full_name();
-                let readers = self.access.gate.readers.told(|reader| reader.view == name, self.ctx.now());
-                let readers = shown(readers, catalog, who, &view.project);
+                let readers = self.access.gate.readers.statistics(|reader| reader.view == name, self.ctx.now());
+                let readers = visible_readers(readers, catalog, who, &view.project);
                 Ok(FactsAnswer { about, partitions: Vec::new(), rows: RowFacts::default(), readers })
             }
             other => Err(ErrorBody::new(
@@ -67,7 +67,7 @@ impl Reads {
     }
 
     /// Keys say who has a row, so they are for those of the group's project from whom nothing of it is kept.
-    pub(crate) fn examples(&self, id: FeatureGroupId, who: &Who, state: &RootState) -> Result<KeyBlock, ErrorBody> {
+    pub(crate) fn example_keys(&self, id: FeatureGroupId, who: &Who, state: &RootState) -> Result<KeyBlock, ErrorBody> {
         let catalog = &state.catalog;
         let Some(group) =
             catalog.group(id).map(|known| &known.group).filter(|group| catalog.role(who, &group.project).is_some())
@@ -94,16 +94,16 @@ impl Reads {
         Ok(keys)
     }
 
-    async fn look_at_rows(
+    async fn row_statistics(
         &self,
         group: &FeatureGroup,
-        asked: &[PartitionId],
+        request: &[PartitionId],
         state: &RootState,
     ) -> (Vec<PartitionId>, RowFacts) {
         let of_set = state.map.set(group.set).map_or(1, |set| set.partitions.len());
-        let sample = SAMPLE_ROWS.div_ceil(of_set).min(VALUES_AT_ONCE / group.features.len().max(1));
+        let sample = SAMPLE_ROWS.div_ceil(of_set).min(VALUES_PER_YIELD / group.features.len().max(1));
         let (mut partitions, mut rows) = (Vec::new(), RowFacts::default());
-        for partition in asked.iter().take(of_set).collect::<BTreeSet<_>>() {
+        for partition in request.iter().take(of_set).collect::<BTreeSet<_>>() {
             let Some(hosted) = self.table.hosted(*partition) else { continue };
             let reader = hosted.view.reader();
             if hosted.replica.is_caught_up() && hosted.replica.trouble().is_none() && !reader.is_cold(group.id) {
@@ -116,11 +116,11 @@ impl Reads {
     }
 }
 
-fn shown(mut readers: Vec<ReaderFacts>, catalog: &Catalog, who: &Who, project: &str) -> Vec<ReaderFacts> {
+fn visible_readers(mut readers: Vec<ReaderFacts>, catalog: &Catalog, who: &Who, project: &str) -> Vec<ReaderFacts> {
     for reader in &mut readers {
         if !catalog.sees_reader(who, project, reader.view.split_once('/').map(|(by, _)| by)) {
             (reader.who, reader.view) = Default::default();
         }
     }
-    ReaderFacts::merged(readers).into_iter().take(READERS_TOLD_MAX).collect()
+    ReaderFacts::merged(readers).into_iter().take(READERS_LISTED_MAX).collect()
 }

@@ -26,7 +26,7 @@ impl Reads {
         if request.first_hash == 0 {
             hosted.replica.wait_applied(hosted.replica.barrier(limit).await?, limit).await?;
         }
-        hosted.check_whole()?;
+        hosted.check_not_retired()?;
         let reader = hosted.view.reader();
         if !hosted.is_open(&reader) || (request.ttl_us.is_some() && reader.is_cold(group.id)) {
             let message = format!("partition {} is still loading its rows", request.partition);

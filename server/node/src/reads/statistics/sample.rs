@@ -116,7 +116,7 @@ impl Reads {
         let wanted = u64::from(request.rows).min(stored);
         // Once per request: waiting after every step could exceed its deadline.
         self.ctx.background().pay_cpu(std::time::Duration::ZERO).await;
-        let mut answer = SampleAnswer::default();
+        let mut response = SampleAnswer::default();
         let (step, mut before) = (rows_per_step(group, projection), 0);
         'partitions: for (partition, rows, time_us, reader) in sources {
             // Rounding the running total makes the shares add up exactly.
@@ -144,10 +144,10 @@ impl Reads {
                     break;
                 }
             }
-            answer.partitions.push(partition);
-            answer.stored += rows;
+            response.partitions.push(partition);
+            response.stored += rows;
         }
-        answer
+        response
     }
 }
 
@@ -213,12 +213,12 @@ impl Collector {
         }
     }
 
-    fn finish(self, mut answer: SampleAnswer) -> (SampleAnswer, SampleDetails) {
+    fn finish(self, mut response: SampleAnswer) -> (SampleAnswer, SampleDetails) {
         let mut all = SampleDetails::default();
         for (feature, tally, details) in self.features {
-            answer.features.push(tally.finish(feature));
+            response.features.push(tally.finish(feature));
             all.features.extend(details.map(|details| details.finish(feature)));
         }
-        (SampleAnswer { sampled: self.sampled, expired: self.expired, ..answer }, all)
+        (SampleAnswer { sampled: self.sampled, expired: self.expired, ..response }, all)
     }
 }

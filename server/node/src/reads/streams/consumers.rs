@@ -28,14 +28,14 @@ use crate::replicas::hosted::HostedReplica;
 /// Requests for changes at once. Most of them wait, and must not take the places of reads and writes.
 const REQUESTS_MAX: u64 = 1_024;
 /// All followers together hold one part in so many of what the node's log may have, and of its memory.
-const HELD_SHARE: u64 = 8;
+const RETAINED_SHARE: u64 = 8;
 
 /// What a node knows of those who follow changes.
 #[derive(Debug)]
-pub(crate) struct Followers {
+pub(crate) struct Consumers {
     requests: Gauge,
     /// By the followers' numbers.
-    released: Mutex<BTreeMap<u64, Arc<ChangePosition>>>,
+    acknowledged: Mutex<BTreeMap<u64, Arc<ChangePosition>>>,
     /// When each archiver's backlog was first reported as full since its last acknowledgement.
     stalled_since: Mutex<BTreeMap<u64, BootTime>>,
     /// Whether there were any at the last look.
@@ -45,21 +45,21 @@ pub(crate) struct Followers {
 }
 
 /// Replicas, each with the index after which its log is held.
-pub(super) type Holds = BTreeMap<PartitionId, (Arc<HostedReplica>, LogIndex)>;
+pub(super) type Retention = BTreeMap<PartitionId, (Arc<HostedReplica>, LogIndex)>;
 
-impl Followers {
+impl Consumers {
     pub(crate) fn new(bounds: &Bounds, state: &RootState, log_bytes: u64) -> Self {
         let requests = bounds.node_gauge("requests for changes", REQUESTS_MAX);
         Self {
             requests,
-            released: Mutex::default(),
+            acknowledged: Mutex::default(),
             stalled_since: Mutex::default(),
             were_any: AtomicBool::new(false),
             at_start: (state.followers.last().map(|of| of.id), log_bytes),
         }
     }
 
-    pub(crate) fn take_place(&self) -> Result<Taken<'_>, ErrorBody> {
+    pub(crate) fn reserve_request(&self) -> Result<Taken<'_>, ErrorBody> {
         let full = || {
             ErrorBody::new(
                 ErrorCode::Overloaded,
@@ -73,8 +73,8 @@ impl Followers {
         self.stalled_since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn released(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ChangePosition>>> {
-        self.released.lock().unwrap_or_else(PoisonError::into_inner)
+    fn acknowledged(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ChangePosition>>> {
+        self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -95,12 +95,12 @@ impl ChangeStreams {
             }
             // A mirror asks at each attempt, which must not fill the audit log.
             if state.followers_of(request.group).any(|known| known.name == request.name) {
-                return self.tell_followers((who, request.group));
+                return self.list_consumers((who, request.group));
             }
         }
         let group = known_group(&state, request.group)?.full_name();
-        let told = serde_json::json!({"group": group, "name": request.name, "hold_bytes": request.hold_bytes});
-        let number = self.access.audit(&who, "follower", told).await?;
+        let details = serde_json::json!({"group": group, "name": request.name, "hold_bytes": request.hold_bytes});
+        let number = self.access.audit(&who, "follower", details).await?;
         let command = RootCommand::Register(Register { request, by: who.to_string(), owns_project });
         let done = self.metadata.change_catalog(command, attempt).await;
         self.access.audit_outcome(&who, number, &done).await;
@@ -108,7 +108,7 @@ impl ChangeStreams {
     }
 
     /// The followers of a group.
-    pub(crate) fn tell_followers(&self, (who, group): (Who, FeatureGroupId)) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) fn list_consumers(&self, (who, group): (Who, FeatureGroupId)) -> Result<Vec<u8>, ErrorBody> {
         let state = self.ctx.state();
         may_manage(&state, &who, group)?;
         let followers = state.followers_of(group).cloned().collect();
@@ -116,97 +116,97 @@ impl ChangeStreams {
     }
 
     /// Notes what a follower will not ask for again.
-    pub(crate) fn release(&self, (who, request): (Who, ReleaseRequest)) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) fn acknowledge(&self, (who, request): (Who, ReleaseRequest)) -> Result<Vec<u8>, ErrorBody> {
         let (state, ReleaseRequest { name, position }) = (self.ctx.state(), request);
         let owns_project = may_manage(&state, &who, position.group)?;
         check_name("the consumer name", &name)?;
-        let follower = state.followers_of(position.group).find(|known| known.name == name);
-        let Some((follower, start)) = follower.zip(start_of(&state, position.group)) else {
+        let consumer = state.followers_of(position.group).find(|known| known.name == name);
+        let Some((consumer, start)) = consumer.zip(start_of(&state, position.group)) else {
             return Err(ErrorBody::new(ErrorCode::NotFound, format!("the feature group has no consumer {name}")));
         };
         if name == HISTORY_CONSUMER && state.catalog.history(position.group).is_some() {
             state.catalog.may_archive(&who, position.group)?;
-        } else if !owns_project && follower.owner != who.to_string() {
-            return Err(ErrorBody::new(ErrorCode::Forbidden, format!("consumer {name} belongs to {}", follower.owner)));
+        } else if !owns_project && consumer.owner != who.to_string() {
+            return Err(ErrorBody::new(ErrorCode::Forbidden, format!("consumer {name} belongs to {}", consumer.owner)));
         }
         position.check_leads_to(&start, &state.repartitions)?;
         if !self.metadata.keeps_position(&position) {
             // Its indexes may now be those of entries that the consumer has not seen.
             return Ok(Vec::new());
         }
-        self.followers.released().insert(follower.id, Arc::new(position));
-        self.followers.stalled_since().remove(&follower.id);
+        self.consumers.acknowledged().insert(consumer.id, Arc::new(position));
+        self.consumers.stalled_since().remove(&consumer.id);
         Ok(Vec::new())
     }
 
     /// Tells replicas what to leave of their logs, before these are cut.
-    pub(crate) fn hold_logs(&self, hosted: &[Arc<HostedReplica>]) {
+    pub(crate) fn retain_logs(&self, hosted: &[Arc<HostedReplica>]) {
         let state = self.ctx.state();
         let are_any = !state.followers.is_empty() && !planted!(HoldNothing);
-        if !self.followers.were_any.swap(are_any, Ordering::Relaxed) && !are_any {
+        if !self.consumers.were_any.swap(are_any, Ordering::Relaxed) && !are_any {
             return;
         }
-        self.followers.released().retain(|id, _| state.followers.binary_search_by_key(id, |of| of.id).is_ok());
-        let (marks, bytes_max) = (state.log_marks(), self.held_bytes_max());
-        let (mut holds, mut preferred) = (Holds::new(), Holds::new());
-        for follower in &state.followers {
-            let own = self.holds_of(&state, &marks, follower);
+        self.consumers.acknowledged().retain(|id, _| state.followers.binary_search_by_key(id, |of| of.id).is_ok());
+        let (marks, bytes_max) = (state.log_marks(), self.retained_bytes_max());
+        let (mut retention, mut preferred) = (Retention::new(), Retention::new());
+        for consumer in &state.followers {
+            let own = self.retention_for(&state, &marks, consumer);
             // Loads wait for an archiver that keeps up, so a consumer that has stopped must not displace its entries.
-            if is_archiver(&state, follower) && held_bytes(&own) < follower.hold_bytes.min(bytes_max) / 4 * 3 {
+            if is_archiver(&state, consumer) && retained_bytes(&own) < consumer.hold_bytes.min(bytes_max) / 4 * 3 {
                 merge(&mut preferred, own.clone());
             }
-            merge(&mut holds, own);
+            merge(&mut retention, own);
         }
-        shorten(&mut preferred, bytes_max, &Holds::new());
-        shorten(&mut holds, bytes_max, &preferred);
+        trim(&mut preferred, bytes_max, &Retention::new());
+        trim(&mut retention, bytes_max, &preferred);
         for hosted in hosted {
-            hosted.replica.hold_log(holds.get(&hosted.replica.partition()).map(|(_, after)| *after));
+            hosted.replica.hold_log(retention.get(&hosted.replica.partition()).map(|(_, after)| *after));
         }
     }
 
     /// Whether a partition that has left is kept for somebody who needs its log from before an index on. It keeps all its rows too, so it goes
     /// when room runs out.
-    pub(crate) fn is_followed(&self, state: &RootState, hosted: &HostedReplica, until: LogIndex) -> bool {
+    pub(crate) fn is_needed_by_consumer(&self, state: &RootState, hosted: &HostedReplica, until: LogIndex) -> bool {
         let (partition, marks) = (hosted.replica.partition(), state.log_marks());
         let needs =
-            |follower| self.holds_of(state, &marks, follower).get(&partition).is_some_and(|(_, after)| *after < until);
+            |consumer| self.retention_for(state, &marks, consumer).get(&partition).is_some_and(|(_, after)| *after < until);
         state.followers.iter().any(needs)
-            && self.held_bytes_max() > 0
-            && self.memory.check_room_for_rows(hosted).is_ok()
+            && self.retained_bytes_max() > 0
+            && self.memory.check_memory_for_rows(hosted).is_ok()
     }
 
     /// For each partition, the IDs of its consumers, each with the index after which the log is held for it.
     pub(crate) fn consumer_positions(&self, state: &RootState) -> BTreeMap<PartitionId, Vec<(u64, LogIndex)>> {
         let (marks, mut positions) = (state.log_marks(), BTreeMap::<_, Vec<_>>::new());
-        for follower in &state.followers {
-            for (partition, (_, after)) in self.holds_of(state, &marks, follower) {
-                positions.entry(partition).or_default().push((follower.id, after));
+        for consumer in &state.followers {
+            for (partition, (_, after)) in self.retention_for(state, &marks, consumer) {
+                positions.entry(partition).or_default().push((consumer.id, after));
             }
         }
         positions
     }
 
-    fn holds_of(&self, state: &RootState, marks: &LogMarks, follower: &Follower) -> Holds {
-        let (newest, log_bytes) = self.followers.at_start;
-        let has_released = self.followers.released().contains_key(&follower.id);
-        let forgotten = if !has_released && Some(follower.id) <= newest { log_bytes } else { 0 };
-        let mut holds = self.unreleased(state, marks, follower);
-        shorten(&mut holds, follower.hold_bytes + forgotten, &Holds::new());
-        holds
+    fn retention_for(&self, state: &RootState, marks: &LogMarks, consumer: &Follower) -> Retention {
+        let (newest, log_bytes) = self.consumers.at_start;
+        let has_acknowledged = self.consumers.acknowledged().contains_key(&consumer.id);
+        let forgotten = if !has_acknowledged && Some(consumer.id) <= newest { log_bytes } else { 0 };
+        let mut retention = self.unacknowledged(state, marks, consumer);
+        trim(&mut retention, consumer.hold_bytes + forgotten, &Retention::new());
+        retention
     }
 
     /// The entries that a follower may still ask for, regardless of any limit.
-    pub(super) fn unreleased(&self, state: &RootState, marks: &LogMarks, follower: &Follower) -> Holds {
-        let released = self.followers.released().get(&follower.id).cloned();
+    pub(super) fn unacknowledged(&self, state: &RootState, marks: &LogMarks, consumer: &Follower) -> Retention {
+        let acknowledged = self.consumers.acknowledged().get(&consumer.id).cloned();
         let from_start = || {
-            let mut start = start_of(state, follower.group)?;
-            let created = marks.start_of(follower.group).filter(|created| {
-                is_archiver(state, follower) && created.check_leads_to(&start, &state.repartitions).is_ok()
+            let mut start = start_of(state, consumer.group)?;
+            let created = marks.start_of(consumer.group).filter(|created| {
+                is_archiver(state, consumer) && created.check_leads_to(&start, &state.repartitions).is_ok()
             });
             start.rewind(&state.unended().cloned().collect::<Vec<_>>());
             Some(Arc::new(created.unwrap_or(start)))
         };
-        let ahead = released.or_else(from_start).map(|position| logs_ahead(&position, state)).unwrap_or_default();
+        let ahead = acknowledged.or_else(from_start).map(|position| logs_ahead(&position, state)).unwrap_or_default();
         let hold = |(partition, after): (PartitionId, LogIndex)| {
             let hosted = self.table.hosted(partition)?;
             // The rows that a target was filled with are no changes.
@@ -218,19 +218,19 @@ impl ChangeStreams {
     }
 
     /// Writes go before followers: nothing is held where the log or its device runs out of room.
-    pub(super) fn held_bytes_max(&self) -> u64 {
+    pub(super) fn retained_bytes_max(&self) -> u64 {
         let (log, log_max) = (self.ctx.env.wal.stats(), self.ctx.options.wal.max_live_bytes);
         if log.full || log.live_bytes > log_max / 4 * 3 {
             return 0;
         }
-        (log_max / HELD_SHARE).min(HOLD_BYTES_MAX).min(spare_memory(&self.memory.room()))
+        (log_max / RETAINED_SHARE).min(HOLD_BYTES_MAX).min(spare_memory(&self.memory.memory_usage()))
     }
 }
 
 /// Their share of the memory, and no more than half of what rows leave: held logs must not be why rows are refused.
-fn spare_memory(room: &RoomAnswer) -> u64 {
-    let left = room.max.saturating_sub(room.used.saturating_sub(room.log));
-    if room.max == 0 { u64::MAX } else { (room.max / HELD_SHARE).min(left / 2) }
+fn spare_memory(usage: &RoomAnswer) -> u64 {
+    let left = usage.max.saturating_sub(usage.used.saturating_sub(usage.log));
+    if usage.max == 0 { u64::MAX } else { (usage.max / RETAINED_SHARE).min(left / 2) }
 }
 
 /// Checks that somebody has a say in the followers of a group; whether in those of others, too.
@@ -258,36 +258,36 @@ fn logs_ahead(position: &ChangePosition, state: &RootState) -> BTreeMap<Partitio
     logs
 }
 
-pub(crate) fn is_archiver(state: &RootState, follower: &Follower) -> bool {
-    follower.name == HISTORY_CONSUMER && state.catalog.history(follower.group).is_some()
+pub(crate) fn is_archiver(state: &RootState, consumer: &Follower) -> bool {
+    consumer.name == HISTORY_CONSUMER && state.catalog.history(consumer.group).is_some()
 }
 
-pub(crate) fn held_bytes(holds: &Holds) -> u64 {
-    holds.values().map(|(hosted, after)| hosted.replica.log_bytes_after(*after)).sum()
+pub(crate) fn retained_bytes(retention: &Retention) -> u64 {
+    retention.values().map(|(hosted, after)| hosted.replica.log_bytes_after(*after)).sum()
 }
 
-fn merge(holds: &mut Holds, more: Holds) {
+fn merge(retention: &mut Retention, more: Retention) {
     for (partition, (hosted, after)) in more {
-        holds.entry(partition).and_modify(|(_, held)| *held = after.min(*held)).or_insert((hosted, after));
+        retention.entry(partition).and_modify(|(_, held)| *held = after.min(*held)).or_insert((hosted, after));
     }
 }
 
 /// Lets the oldest entries of the longest logs go, until all together are within so many bytes. The entries of
 /// `preferred`, which are among them, stay; the others share what is left.
-fn shorten(holds: &mut Holds, bytes_max: u64, preferred: &Holds) {
+fn trim(retention: &mut Retention, bytes_max: u64, preferred: &Retention) {
     let kept =
         |partition| preferred.get(&partition).map_or(0, |(hosted, after)| hosted.replica.log_bytes_after(*after));
     let lengths =
-        holds.iter().map(|(id, (hosted, after))| hosted.replica.log_bytes_after(*after).saturating_sub(kept(*id)));
-    let Some(each_max) = level(lengths.collect(), bytes_max.saturating_sub(held_bytes(preferred))) else { return };
-    for (partition, (hosted, after)) in holds {
+        retention.iter().map(|(id, (hosted, after))| hosted.replica.log_bytes_after(*after).saturating_sub(kept(*id)));
+    let Some(each_max) = fair_limit(lengths.collect(), bytes_max.saturating_sub(retained_bytes(preferred))) else { return };
+    for (partition, (hosted, after)) in retention {
         let within = hosted.replica.log_within(*after, kept(*partition) + each_max);
         *after = preferred.get(partition).map_or(within, |(_, needed)| within.min(*needed));
     }
 }
 
 /// The greatest length at which to cut so that the sum is within `left`; `None` if it is without a cut.
-fn level(mut lengths: Vec<u64>, mut left: u64) -> Option<u64> {
+fn fair_limit(mut lengths: Vec<u64>, mut left: u64) -> Option<u64> {
     lengths.sort_unstable();
     for (at, length) in lengths.iter().enumerate() {
         let share = left / (lengths.len() - at) as u64;
@@ -311,9 +311,9 @@ mod tests {
 
     #[test]
     fn a_busy_partition_holds_what_quiet_ones_leave() {
-        assert_eq!(level(vec![90, 0, 10], 100), None);
-        assert_eq!(level(vec![91, 0, 10], 100), Some(90));
-        assert_eq!(level(vec![500, 60, 10], 100), Some(45));
-        assert_eq!(level(vec![0, 1], 0), Some(0));
+        assert_eq!(fair_limit(vec![90, 0, 10], 100), None);
+        assert_eq!(fair_limit(vec![91, 0, 10], 100), Some(90));
+        assert_eq!(fair_limit(vec![500, 60, 10], 100), Some(45));
+        assert_eq!(fair_limit(vec![0, 1], 0), Some(0));
     }
 }

@@ -8,7 +8,7 @@ use stoa_protocol::change_stream::Follower;
 use stoa_protocol::{ErrorBody, FeatureGroupId, Wire};
 
 use super::ChangeStreams;
-use super::consumers::{held_bytes, is_archiver};
+use super::consumers::{retained_bytes, is_archiver};
 use crate::access::visibility::followed;
 use crate::context::tasks::lock;
 
@@ -28,25 +28,25 @@ impl ChangeStreams {
     }
 
     pub(crate) fn history_backlog(&self) -> BacklogAnswer {
-        let (state, now, node_max) = (self.ctx.state(), self.ctx.now(), self.held_bytes_max());
+        let (state, now, node_max) = (self.ctx.state(), self.ctx.now(), self.retained_bytes_max());
         let marks = state.log_marks();
-        let backlog = |follower: &Follower| {
+        let backlog = |consumer: &Follower| {
             let mut backlog = Backlog {
-                group: follower.group,
-                set: state.catalog.group(follower.group)?.group.set,
-                bytes: held_bytes(&self.unreleased(&state, &marks, follower)),
-                bytes_max: follower.hold_bytes.min(node_max).max(BACKLOG_BYTES_MIN),
+                group: consumer.group,
+                set: state.catalog.group(consumer.group)?.group.set,
+                bytes: retained_bytes(&self.unacknowledged(&state, &marks, consumer)),
+                bytes_max: consumer.hold_bytes.min(node_max).max(BACKLOG_BYTES_MIN),
                 stalled_ms: 0,
             };
-            if lock(&self.blocking_purge).contains(&follower.id) {
+            if lock(&self.blocking_purge).contains(&consumer.id) {
                 // At this share, archivers commit their position even without new rows. Loads do not wait yet.
                 backlog.bytes = backlog.bytes.max(backlog.bytes_max.div_ceil(8));
             }
-            Some((follower.id, backlog))
+            Some((consumer.id, backlog))
         };
-        let archivers = state.followers.iter().filter(|follower| is_archiver(&state, follower));
+        let archivers = state.followers.iter().filter(|consumer| is_archiver(&state, consumer));
         let mut backlogs: BTreeMap<u64, Backlog> = archivers.filter_map(backlog).collect();
-        let mut stalled = self.followers.stalled_since();
+        let mut stalled = self.consumers.stalled_since();
         stalled.retain(|id, _| backlogs.get(id).is_some_and(|backlog| backlog.room() == 0));
         for (id, backlog) in backlogs.iter_mut().filter(|(_, backlog)| backlog.room() == 0) {
             backlog.stalled_ms = now.since(*stalled.entry(*id).or_insert(now)).as_millis() as u64;

@@ -18,9 +18,9 @@ impl ChangeStreams {
         (who, ((partition, id), after)): (Who, MarksRequest),
         limit: Duration,
     ) -> Result<MarksPage, ErrorBody> {
-        let (root, mut page) = (self.ctx.state(), MarksPage::default());
-        let group = known_group(&root, id)?;
-        root.catalog.may_write(&who, id)?;
+        let (metadata, mut page) = (self.ctx.state(), MarksPage::default());
+        let group = known_group(&metadata, id)?;
+        metadata.catalog.may_write(&who, id)?;
         let Some(layout) = Layout::new(&group.features)? else { return Ok(page) };
         self.table.commit_index(partition, limit).await?;
         let hosted = self.table.hosted_leader(partition)?;

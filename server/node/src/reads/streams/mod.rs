@@ -21,7 +21,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, LogIndex, PartitionId, P
 use stoa_raft::root::RootState;
 use stoa_raft::{Replica, Scan};
 
-use self::consumers::Followers;
+use self::consumers::Consumers;
 use crate::access::Access;
 use crate::access::generations::discarded;
 use crate::access::mirrors::streamed;
@@ -32,9 +32,9 @@ use crate::replicas::table::ReplicaTable;
 use crate::writes::memory::MemoryAdmission;
 
 /// Between an entry and the look at it: a busy log is looked at for many entries at once, and not for each.
-const GATHER: Duration = Duration::from_millis(5);
+const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// A replica that has nothing to tell, and may lack what was written so long ago, sends the asker to another one.
-const AGE_MAX: Duration = Duration::from_secs(3);
+const STALENESS_MAX: Duration = Duration::from_secs(3);
 
 /// Serves change streams and scans, and retains the log entries that consumers have not acknowledged.
 pub(crate) struct ChangeStreams {
@@ -43,7 +43,7 @@ pub(crate) struct ChangeStreams {
     pub(crate) table: Arc<ReplicaTable>,
     pub(crate) metadata: Arc<Metadata>,
     pub(crate) memory: Arc<MemoryAdmission>,
-    followers: Followers,
+    consumers: Consumers,
     /// The IDs of the consumers that the running purge waits for.
     pub(crate) blocking_purge: Mutex<BTreeSet<u64>>,
 }
@@ -62,23 +62,23 @@ impl ChangeStreams {
             table: table.clone(),
             metadata: metadata.clone(),
             memory: memory.clone(),
-            followers: Followers::new(&ctx.env.context.bounds, &ctx.state(), ctx.env.wal.stats().live_bytes),
+            consumers: Consumers::new(&ctx.env.context.bounds, &ctx.state(), ctx.env.wal.stats().live_bytes),
             blocking_purge: Mutex::default(),
         })
     }
 
     /// Answers as soon as there is something to tell, or the request has waited for as long as it wants.
-    pub(crate) async fn answer_changes(
+    pub(crate) async fn handle_changes(
         &self,
         from: &PeerIdentity,
         body: &[u8],
         limit: Duration,
     ) -> Result<FramedBody, ErrorBody> {
         let (caller, mut request) = decode_request::<ChangesRequest>(body)?;
-        let _place = self.followers.take_place()?;
+        let _place = self.consumers.reserve_request()?;
         let wait = Duration::from_millis(request.wait_ms.min(CHANGES_WAIT_MS_MAX).into());
         let end = self.ctx.now().plus(wait.min(limit / 2));
-        let asked = request.after.clone();
+        let start = request.after.clone();
         loop {
             // At each look: a right may go while the request waits.
             let state = self.ctx.state();
@@ -91,18 +91,18 @@ impl ChangeStreams {
             }
             check_partitions(&state, group, &request)?;
             let mut scan = Scan::default();
-            let places = request.after.iter().zip(&asked);
-            let partitions = places.map(|(at, (_, asked))| self.changes_of(&state, logged, *at, *asked, &mut scan));
-            let (answer, cost) = self.ctx.background().measure(|| ChangesAnswer { partitions: partitions.collect() });
+            let places = request.after.iter().zip(&start);
+            let partitions = places.map(|(at, (_, start))| self.changes_of(&state, logged, *at, *start, &mut scan));
+            let (response, cost) = self.ctx.background().measure(|| ChangesAnswer { partitions: partitions.collect() });
             // Only a consumer with a backlog waits, so that one that keeps up gets its changes promptly.
             match scan.is_spent() {
                 true => self.ctx.background().pay_cpu(cost).await,
                 false => self.ctx.background().charge_cpu(cost),
             }
-            let is_news = !pass_over(&mut request, &answer) || request.after.iter().any(|of| is_at_end(&state, *of));
-            if is_news || scan.is_spent() || self.ctx.now() >= end {
-                let rows = answer.partitions.iter().map(rows_of).sum();
-                return self.hand_out((from, &caller, &who), &state, group, (&answer, rows), body.len());
+            let has_result = !skip_empty(&mut request, &response) || request.after.iter().any(|of| is_at_end(&state, *of));
+            if has_result || scan.is_spent() || self.ctx.now() >= end {
+                let rows = response.partitions.iter().map(rows_of).sum();
+                return self.admit_response((from, &caller, &who), &state, group, (&response, rows), body.len());
             }
             self.wait_for_entries(&request, end.since(self.ctx.now())).await;
         }
@@ -114,12 +114,12 @@ impl ChangeStreams {
         state: &RootState,
         group: &FeatureGroup,
         (partition, after): (PartitionId, Option<LogIndex>),
-        asked: Option<LogIndex>,
+        start: Option<LogIndex>,
         scan: &mut Scan,
     ) -> PartitionChanges {
         if is_at_end(state, (partition, after)) {
             return match after {
-                Some(through) if after != asked => PartitionChanges::Found(Stretch { through, batches: Vec::new() }),
+                Some(through) if after != start => PartitionChanges::Found(Stretch { through, batches: Vec::new() }),
                 // A client that knows no splits must not take the silence of a source for that of its keys.
                 _ => PartitionChanges::Unavailable,
             };
@@ -132,7 +132,7 @@ impl ChangeStreams {
             // What was applied is right however old it is.
             Some(after) if is_fresh || after < applied => match hosted.replica.changes(group, after, scan) {
                 // The entries that were passed are not part of the gap.
-                PartitionChanges::Gone(_) if asked.is_some_and(|asked| asked < after) => {
+                PartitionChanges::Gone(_) if start.is_some_and(|start| start < after) => {
                     PartitionChanges::Found(Stretch { through: after, batches: Vec::new() })
                 }
                 found => found,
@@ -145,12 +145,12 @@ impl ChangeStreams {
     /// Whether a replica keeps up with its group.
     fn is_fresh(&self, hosted: &HostedReplica) -> bool {
         let (now, replica) = (self.ctx.now(), &hosted.replica);
-        let is_recent = |at| now.since(at) <= AGE_MAX;
+        let is_recent = |at| now.since(at) <= STALENESS_MAX;
         let reader = hosted.view.reader();
         let applied = reader.applied();
         if hosted.view.expires() || reader.retired().is_some() {
             // To ask the leader would have it log the time, and the group would never rest. One that is retired has no age.
-            let follows = || hosted.alone_for(now) <= AGE_MAX && !self.ctx.env.wal.stats().full;
+            let follows = || hosted.leaderless_for(now) <= STALENESS_MAX && !self.ctx.env.wal.stats().full;
             let is_in_touch = if replica.leads() { replica.quorum_acked().is_some_and(is_recent) } else { follows() };
             return replica.is_caught_up() && is_in_touch;
         }
@@ -163,24 +163,24 @@ impl ChangeStreams {
             request.after.iter().filter_map(|(id, after)| self.table.hosted(*id).zip(*after)).collect();
         let replicas: Vec<_> = hosted.iter().map(|(hosted, after)| (&*hosted.replica, *after)).collect();
         Replica::wait_for_changes(&replicas, limit).await;
-        stoa_env::sleep(GATHER).await;
+        stoa_env::sleep(BATCH_DELAY).await;
     }
 
     /// Takes an answer through the gate as a read of all features of its rows. Only now, so that a request that waits has none of the
     /// places that a quota gives its project's reads.
-    pub(crate) fn hand_out(
+    pub(crate) fn admit_response(
         &self,
         (from, caller, who): (&PeerIdentity, &Caller, &Who),
         state: &RootState,
         group: &FeatureGroup,
-        (answer, rows): (&impl Wire, usize),
-        asked_bytes: usize,
+        (response, rows): (&impl Wire, usize),
+        request_bytes: usize,
     ) -> Result<FramedBody, ErrorBody> {
         let mut body = FramedBody::with_capacity(0);
         // Mirrors have no quota, and their own audit records.
         if rows == 0 || matches!(who, Who::Cluster(_) | Who::Node) {
-            self.access.gate.charge(&state.catalog, who, caller.behalf().0, 0, asked_bytes)?;
-            answer.put(body.out());
+            self.access.gate.charge(&state.catalog, who, caller.behalf().0, 0, request_bytes)?;
+            response.put(body.out());
             return Ok(body);
         }
         let projections = vec![Projection {
@@ -194,10 +194,10 @@ impl ChangeStreams {
         let request =
             ReadRequest { level: ReadLevel::default(), projections, keys: KeyBlock::new(), sections: Vec::new() };
         let read =
-            ReadBody { caller: caller.clone(), request, claim: [&of_caller, &of_projections], bytes: asked_bytes };
+            ReadBody { caller: caller.clone(), request, claim: [&of_caller, &of_projections], bytes: request_bytes };
         let admitted = self.access.gate.admit_rows(from, &read, state, rows)?;
         self.access.audit_read(&admitted, rows);
-        answer.put(body.out());
+        response.put(body.out());
         admitted.answered(body.len());
         Ok(body)
     }
@@ -233,8 +233,8 @@ fn is_at_end(state: &RootState, (partition, after): (PartitionId, Option<LogInde
 }
 
 /// Moves a request past the entries that were looked at; false if there is something to tell instead.
-fn pass_over(request: &mut ChangesRequest, answer: &ChangesAnswer) -> bool {
-    request.after.iter_mut().zip(&answer.partitions).all(|((_, after), found)| match found {
+fn skip_empty(request: &mut ChangesRequest, response: &ChangesAnswer) -> bool {
+    request.after.iter_mut().zip(&response.partitions).all(|((_, after), found)| match found {
         PartitionChanges::Found(stretch) => stretch.batches.is_empty() && after.replace(stretch.through).is_some(),
         _ => false,
     })

@@ -22,9 +22,9 @@ use crate::access::mirrors::{backed_up, redact, streamed};
 use crate::access::visibility::known_group;
 
 impl ChangeStreams {
-    pub(crate) async fn answer_scan(&self, from: &PeerIdentity, body: &[u8]) -> Result<FramedBody, ErrorBody> {
+    pub(crate) async fn handle_scan(&self, from: &PeerIdentity, body: &[u8]) -> Result<FramedBody, ErrorBody> {
         let (caller, Tagged { message: request, fields }) = decode_request::<Tagged<ScanRequest>>(body)?;
-        let (_place, state) = (self.followers.take_place()?, self.ctx.state());
+        let (_place, state) = (self.consumers.reserve_request()?, self.ctx.state());
         let who = self.access.gate.who(from, &caller, &state.catalog)?;
         let mut group = Cow::Borrowed(known_group(&state, request.group)?);
         let keys = fields.value(SCAN_KEYS)?;
@@ -51,11 +51,11 @@ impl ChangeStreams {
         if is_times_only {
             page.rows = page.rows.without_values()?;
         } else if !is_exempt {
-            return self.hand_out((from, &caller, &who), &state, group, (&page, page.rows.count().max(1)), body.len());
+            return self.admit_response((from, &caller, &who), &state, group, (&page, page.rows.count().max(1)), body.len());
         }
-        let mut answer = FramedBody::with_capacity(page.rows.bytes().len() + (32 << 10));
-        page.put(answer.out());
-        Ok(answer)
+        let mut response = FramedBody::with_capacity(page.rows.bytes().len() + (32 << 10));
+        page.put(response.out());
+        Ok(response)
     }
 
     async fn scan(

@@ -13,7 +13,7 @@ use stoa_store::Command;
 use super::ClusterTime;
 use super::cluster_clock::{ClusterClock, SKEW_US_MAX};
 use super::sync::Time;
-use crate::context::NODE_CALL_LIMIT;
+use crate::context::PEER_TIMEOUT;
 use crate::context::tasks::lock;
 use crate::replicas::hosted::HostedReplica;
 
@@ -96,7 +96,7 @@ impl ClusterTime {
             true => Command::RewindClock { stamp_us },
             false => Command::Rewind { stamp_us },
         };
-        let reply = hosted.replica.propose(command.encode(), NODE_CALL_LIMIT).await;
+        let reply = hosted.replica.propose(command.encode(), PEER_TIMEOUT).await;
         match reply.and_then(|reply| reply.outcome.transpose()) {
             Ok(_) => tracing::warn!(partition, by_us, "set partition time back to the accepted clocks"),
             Err(error) => tracing::warn!(partition, %error, "cannot set partition time back yet"),

@@ -15,7 +15,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 use super::ClusterTime;
 use super::cluster_clock::{ClusterClock, Offset, Samples};
 use super::jumps::Jump;
-use crate::context::LOOP_PAUSE;
+use crate::context::LOOP_INTERVAL;
 use crate::context::tasks::lock;
 
 /// In a `Clock` response: the node's cluster time, once it has settled.
@@ -52,15 +52,15 @@ pub(crate) struct Time {
 pub(crate) async fn run(clock: Arc<ClusterTime>) {
     loop {
         let samples = clock.sample_clocks().await;
-        let answered = !samples.peer_walls.is_empty();
-        if answered {
+        let has_peers = !samples.peer_walls.is_empty();
+        if has_peers {
             clock.update_time(&samples);
             clock.rewind_if_accepted().await;
         }
-        let lull = (answered && clock.ctx.lull_max() <= IDLE_SYNC_EVERY_MAX).then(|| clock.ctx.lull(SYNC_EVERY));
-        match lull {
-            Some(lull) => lull.await,
-            None => stoa_env::sleep(if answered { SYNC_EVERY } else { LOOP_PAUSE }).await,
+        let idle_sleep = (has_peers && clock.ctx.idle_sleep_max() <= IDLE_SYNC_EVERY_MAX).then(|| clock.ctx.idle_sleep(SYNC_EVERY));
+        match idle_sleep {
+            Some(idle_sleep) => idle_sleep.await,
+            None => stoa_env::sleep(if has_peers { SYNC_EVERY } else { LOOP_INTERVAL }).await,
         }
     }
 }
@@ -95,13 +95,13 @@ impl ClusterTime {
         lock(&self.time).clock
     }
 
-    pub(crate) fn tell_clock(&self) -> Tagged<ClockAnswer> {
-        let mut answer = Tagged::from(ClockAnswer { wall_us: self.ctx.env.context.clock.wall().0 });
+    pub(crate) fn handle_clock(&self) -> Tagged<ClockAnswer> {
+        let mut response = Tagged::from(ClockAnswer { wall_us: self.ctx.env.context.clock.wall().0 });
         // Older releases reject trailing bytes.
         if self.ctx.state().cluster_version >= GENERATIONS_VERSION {
-            answer.fields.set(CLUSTER_TIME, self.settled_time_us().as_ref());
+            response.fields.set(CLUSTER_TIME, self.settled_time_us().as_ref());
         }
-        answer
+        response
     }
 
     /// Boxed, because a request handler that calls other nodes would otherwise have a recursive type.
@@ -121,10 +121,10 @@ impl ClusterTime {
 
     async fn sample_clock(&self, peer: NodeId) -> Option<PeerSample> {
         let (body, sent) = (encode_request(&Caller::default(), &Empty), self.ctx.now());
-        let answer = self.ctx.env.peers.call(peer, Channel::Liveness, Kind::Clock, &body, SAMPLE_LIMIT).await.ok()?;
-        let (answer, received) = (Tagged::<ClockAnswer>::from_bytes(&answer).ok()?, self.ctx.now());
+        let response = self.ctx.env.peers.call(peer, Channel::Liveness, Kind::Clock, &body, SAMPLE_LIMIT).await.ok()?;
+        let (response, received) = (Tagged::<ClockAnswer>::from_bytes(&response).ok()?, self.ctx.now());
         let offset = |time_us| Offset::between(time_us, [sent, received]);
-        let sample = (offset(answer.message.wall_us), answer.fields.value(CLUSTER_TIME).ok()?.map(offset));
+        let sample = (offset(response.message.wall_us), response.fields.value(CLUSTER_TIME).ok()?.map(offset));
         // A suspend stops the timeout, but not the boot clock.
         (received.since(sent) <= SAMPLE_LIMIT).then_some(sample)
     }

@@ -10,17 +10,17 @@ use stoa_env::{BootTime, planted};
 use stoa_protocol::{LogIndex, PartitionId};
 
 /// A mark is overdue after so long. The lag itself may be twice that, and the ages of reads come on top.
-const DUE: Duration = Duration::from_millis(150);
+const LAG_MIN: Duration = Duration::from_millis(150);
 /// A node stands still that has come no nearer to any overdue mark for so long.
-const STILL: Duration = Duration::from_secs(2);
+const STALL_MAX: Duration = Duration::from_secs(2);
 /// Or for so long, if it has replicas yet to start: a start shows nothing until it has applied its log.
-const STILL_STARTING: Duration = Duration::from_secs(10);
+const STARTUP_STALL_MAX: Duration = Duration::from_secs(10);
 /// After so long a mark counts no more.
-const GIVEN_UP: Duration = Duration::from_secs(30);
+const THROTTLE_MAX: Duration = Duration::from_secs(30);
 
 /// What has been applied of a partition, by its leader and by the other node.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place {
+pub(crate) struct Progress {
     pub partition: PartitionId,
     pub ours: LogIndex,
     pub theirs: LogIndex,
@@ -51,26 +51,26 @@ impl Lag {
     }
 
     /// Takes the answer to a question that was asked at `now`, and says whether writers should wait.
-    pub fn note(&mut self, places: impl Iterator<Item = Place>, now: BootTime) -> bool {
-        let (before, mut is_overdue, mut still) = (std::mem::take(&mut self.marks), false, STILL);
+    pub fn observe(&mut self, progress: impl Iterator<Item = Progress>, now: BootTime) -> bool {
+        let (before, mut is_overdue, mut stall_max) = (std::mem::take(&mut self.marks), false, STALL_MAX);
         if std::mem::take(&mut self.was_silent) {
             self.moved = Some(now);
         }
-        for Place { partition, ours, theirs } in places {
+        for Progress { partition, ours, theirs } in progress {
             let old = before.get(&partition);
             if old.is_some_and(|mark| mark.was_overdue && theirs > mark.theirs) {
                 self.moved = Some(now);
             }
             let open = old.filter(|mark| theirs < mark.index);
             let (index, since) = open.map_or((ours, now), |mark| (mark.index, mark.since));
-            let was_overdue = (DUE..GIVEN_UP).contains(&now.since(since));
+            let was_overdue = (LAG_MIN..THROTTLE_MAX).contains(&now.since(since));
             is_overdue |= was_overdue;
             if was_overdue && theirs == LogIndex(0) {
-                still = STILL_STARTING;
+                stall_max = STARTUP_STALL_MAX;
             }
             self.marks.insert(partition, Mark { index, since, theirs, was_overdue });
         }
-        is_overdue && self.moved.is_some_and(|moved| now.since(moved) < still || planted!(HoldInVain))
+        is_overdue && self.moved.is_some_and(|moved| now.since(moved) < stall_max || planted!(HoldInVain))
     }
 }
 
@@ -81,11 +81,11 @@ mod tests {
     /// The tenths of a second in which writers wait, while the leader applies ten entries in each and the other node is where `theirs` says.
     fn held(tenths: u64, theirs: impl Fn(u64) -> u64) -> Vec<u64> {
         let mut lag = Lag::default();
-        let mut look = |at: &u64| {
+        let mut observe = |at: &u64| {
             let (partition, ours, theirs) = (PartitionId(2), LogIndex(1_000 + at * 10), LogIndex(theirs(*at)));
-            lag.note([Place { partition, ours, theirs }].into_iter(), BootTime(at * 100_000_000))
+            lag.observe([Progress { partition, ours, theirs }].into_iter(), BootTime(at * 100_000_000))
         };
-        (0..tenths).filter(&mut look).collect()
+        (0..tenths).filter(&mut observe).collect()
     }
 
     #[test]
@@ -104,19 +104,19 @@ mod tests {
     fn a_replica_that_has_halted_holds_nobody_though_the_others_of_its_node_go_on() {
         let mut lag = Lag::default();
         for at in 1..50 {
-            let place = |id, theirs| Place { partition: PartitionId(id), ours: LogIndex(at), theirs: LogIndex(theirs) };
-            assert!(!lag.note([place(2, 0), place(3, at)].into_iter(), BootTime(at * 300_000_000)));
+            let progress_of = |id, theirs| Progress { partition: PartitionId(id), ours: LogIndex(at), theirs: LogIndex(theirs) };
+            assert!(!lag.observe([progress_of(2, 0), progress_of(3, at)].into_iter(), BootTime(at * 300_000_000)));
         }
     }
 
     #[test]
     fn one_that_is_back_is_waited_for_before_its_replicas_have_started() {
         let mut lag = Lag::default();
-        let place = Place { partition: PartitionId(2), ours: LogIndex(9), theirs: LogIndex(0) };
-        lag.note([place].into_iter(), BootTime(0));
+        let progress_of = Progress { partition: PartitionId(2), ours: LogIndex(9), theirs: LogIndex(0) };
+        lag.observe([progress_of].into_iter(), BootTime(0));
         lag.note_silence();
         assert_eq!(
-            [3, 12, 13].map(|at| lag.note([place].into_iter(), BootTime(at * 1_000_000_000))),
+            [3, 12, 13].map(|at| lag.observe([progress_of].into_iter(), BootTime(at * 1_000_000_000))),
             [true, true, false]
         );
     }

@@ -7,7 +7,7 @@ pub(crate) mod quota;
 
 use std::sync::Arc;
 
-use self::node_limit::Room;
+use self::node_limit::NodeLimit;
 use self::project_usage::Meter;
 use self::quota::Admission;
 use crate::context::NodeContext;
@@ -17,7 +17,7 @@ use crate::replicas::table::ReplicaTable;
 pub(crate) struct MemoryAdmission {
     pub(crate) ctx: Arc<NodeContext>,
     pub(crate) table: Arc<ReplicaTable>,
-    pub(crate) room: Room,
+    pub(crate) node_limit: NodeLimit,
     pub(crate) meter: Meter,
     pub(crate) admission: Admission,
 }
@@ -27,7 +27,7 @@ impl MemoryAdmission {
         Arc::new(Self {
             ctx: table.ctx.clone(),
             table: table.clone(),
-            room: Room::default(),
+            node_limit: NodeLimit::default(),
             meter: Meter::default(),
             admission: Admission::default(),
         })

@@ -18,17 +18,17 @@ use stoa_protocol::message::{Caller, Empty, Kind, RoomAnswer, encode_request};
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, RowBatch, RowOp};
 
 use super::MemoryAdmission;
-use crate::context::tasks::each;
+use crate::context::tasks::join_each;
 use crate::replicas::hosted::HostedReplica;
 
 /// How long another node may take to say how full it is.
-pub(crate) const ASK_LIMIT: Duration = Duration::from_millis(300);
+pub(crate) const POLL_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How long a node counts as full that was, and gives no answer.
-pub(crate) const REMEMBERED: Duration = Duration::from_secs(10);
+pub(crate) const READING_VALID: Duration = Duration::from_secs(10);
 
 /// How long who was refused should pause: as long as it takes until all have heard of room.
-const PAUSE_MS: u32 = 1_000;
+const RETRY_AFTER_MS: u32 = 1_000;
 
 /// What the process of a node has of the machine's memory, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -42,32 +42,32 @@ pub struct ProcessMemory {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Room {
-    known: Mutex<Known>,
+pub(crate) struct NodeLimit {
+    known: Mutex<Readings>,
     /// Whether any node that is known is full: nearly never, and asked for each write.
-    is_tight: AtomicBool,
+    is_any_node_full: AtomicBool,
     /// Whether rows came since the others were asked.
-    is_wanted: AtomicBool,
+    has_new_rows: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct Readings {
     own: RoomAnswer,
-    in_use: Use,
+    in_use: UsageEstimate,
     /// Other nodes that are full, and when they said so.
     full: BTreeMap<NodeId, (RoomAnswer, BootTime)>,
 }
 
 /// What of the process' memory is in use. The process may keep what rows gave back, and has it for other rows then.
 #[derive(Debug, Clone, Copy, Default)]
-struct Use {
+struct UsageEstimate {
     own: u64,
     counted: u64,
     /// What is in use, and neither row nor log.
     rest: u64,
 }
 
-impl Use {
+impl UsageEstimate {
     /// Takes note of what the process has for itself, and what rows and logs take of it; how much is in use.
     fn note(&mut self, own: u64, counted: u64) -> u64 {
         // Where it grows by more than rows and logs did, something else has grown.
@@ -78,29 +78,29 @@ impl Use {
     }
 }
 
-fn is_full(room: &RoomAnswer) -> bool {
-    room.max > 0 && room.used >= room.max
+fn is_full(usage: &RoomAnswer) -> bool {
+    usage.max > 0 && usage.used >= usage.max
 }
 
-impl Room {
-    fn lock(&self) -> MutexGuard<'_, Known> {
+impl NodeLimit {
+    fn lock(&self) -> MutexGuard<'_, Readings> {
         self.known.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    fn note_tight(&self, known: &Known) {
-        self.is_tight.store(is_full(&known.own) || !known.full.is_empty(), Ordering::Relaxed);
+    fn update_full_flag(&self, known: &Readings) {
+        self.is_any_node_full.store(is_full(&known.own) || !known.full.is_empty(), Ordering::Relaxed);
     }
 }
 
 impl MemoryAdmission {
     /// How full this node's memory is.
-    pub(crate) fn room(&self) -> RoomAnswer {
-        self.room.lock().own
+    pub(crate) fn memory_usage(&self) -> RoomAnswer {
+        self.node_limit.lock().own
     }
 
     /// Whether this node is full, or one that it knows of.
-    pub(crate) fn is_tight(&self) -> bool {
-        self.room.is_tight.load(Ordering::Relaxed)
+    pub(crate) fn is_any_node_full(&self) -> bool {
+        self.node_limit.is_any_node_full.load(Ordering::Relaxed)
     }
 
     /// Takes note of what the process has, and asks other nodes if that matters.
@@ -109,11 +109,11 @@ impl MemoryAdmission {
         let log = self.ctx.env.wal.bytes_in_memory();
         let ProcessMemory { max, own, mapped } = process;
         {
-            let mut known = self.room.lock();
+            let mut known = self.node_limit.lock();
             let used = known.in_use.note(own, rows + log);
             let (was, now) = (known.own, RoomAnswer { max, used, own, mapped, rows, log });
             known.own = now;
-            self.room.note_tight(&known);
+            self.node_limit.update_full_flag(&known);
             if is_full(&now) != is_full(&was) {
                 let (used_mib, max_mib) = (used >> 20, max >> 20);
                 match is_full(&now) {
@@ -127,64 +127,64 @@ impl MemoryAdmission {
             }
         }
         self.meter.uptime(self.ctx.now());
-        if self.room.is_wanted.swap(false, Ordering::Relaxed) {
-            futures_util::future::join(self.ask_for_room(), self.refresh_quotas()).await;
+        if self.node_limit.has_new_rows.swap(false, Ordering::Relaxed) {
+            futures_util::future::join(self.poll_peers(), self.refresh_quotas()).await;
         }
     }
 
     /// Asks the nodes with replicas of what this one leads. Who gives no answer stops nobody: the others may be a quorum.
-    async fn ask_for_room(&self) {
+    async fn poll_peers(&self) {
         let led = self.table.all_leading().into_iter();
         let mut nodes: BTreeSet<NodeId> = led.flat_map(|hosted| nodes_of(&hosted)).collect();
         nodes.remove(&self.ctx.info.id);
-        let mut asked = JoinSet::new();
+        let mut calls = JoinSet::new();
         for to in nodes {
             let peers = self.ctx.env.peers.clone();
-            asked.spawn(async move {
+            calls.spawn(async move {
                 let body = encode_request(&Caller::default(), &Empty);
-                (to, peers.call(to, Channel::Liveness, Kind::Room, &body, ASK_LIMIT).await)
+                (to, peers.call(to, Channel::Liveness, Kind::Room, &body, POLL_TIMEOUT).await)
             });
         }
         let (now, mut answered) = (self.ctx.now(), BTreeMap::new());
-        each(asked, |(node, answer)| {
+        join_each(calls, |(node, response)| {
             // A node of an earlier version does not know the question, and has no budget.
-            if let Ok(Ok(room)) = answer.map(|bytes| RoomAnswer::from_bytes(&bytes)) {
-                answered.insert(node, (room, now));
+            if let Ok(Ok(usage)) = response.map(|bytes| RoomAnswer::from_bytes(&bytes)) {
+                answered.insert(node, (usage, now));
             }
         })
         .await;
-        let mut known = self.room.lock();
+        let mut known = self.node_limit.lock();
         // One that has no memory left may be slow to say so again.
-        known.full.retain(|node, (_, at)| !answered.contains_key(node) && now.since(*at) < REMEMBERED);
-        known.full.extend(answered.into_iter().filter(|(_, (room, _))| is_full(room)));
-        self.room.note_tight(&known);
+        known.full.retain(|node, (_, at)| !answered.contains_key(node) && now.since(*at) < READING_VALID);
+        known.full.extend(answered.into_iter().filter(|(_, (usage, _))| is_full(usage)));
+        self.node_limit.update_full_flag(&known);
     }
 
     /// Refuses what may add rows to a partition if one of its nodes is full.
-    pub(crate) fn check_room(&self, hosted: &HostedReplica, batch: &RowBatch) -> Result<(), ErrorBody> {
+    pub(crate) fn check_memory(&self, hosted: &HostedReplica, batch: &RowBatch) -> Result<(), ErrorBody> {
         let only_deletes = || (0..batch.rows()).all(|row| batch.op(row) == RowOp::Delete);
-        self.check_room_for_rows(hosted).or_else(|full| if only_deletes() { Ok(()) } else { Err(full) })
+        self.check_memory_for_rows(hosted).or_else(|full| if only_deletes() { Ok(()) } else { Err(full) })
     }
 
     /// Refuses rows for a partition if one of its nodes is full.
-    pub(crate) fn check_room_for_rows(&self, hosted: &HostedReplica) -> Result<(), ErrorBody> {
-        self.room.is_wanted.store(true, Ordering::Relaxed);
-        if !self.room.is_tight.load(Ordering::Relaxed) {
+    pub(crate) fn check_memory_for_rows(&self, hosted: &HostedReplica) -> Result<(), ErrorBody> {
+        self.node_limit.has_new_rows.store(true, Ordering::Relaxed);
+        if !self.node_limit.is_any_node_full.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let known = self.room.lock();
+        let known = self.node_limit.lock();
         let full = match is_full(&known.own) {
             true => Some((self.ctx.info.id, known.own)),
             false => nodes_of(hosted).into_iter().find_map(|node| Some((node, known.full.get(&node)?.0))),
         };
-        let Some((node, room)) = full else { return Ok(()) };
+        let Some((node, usage)) = full else { return Ok(()) };
         let message = format!(
             "node {node} uses {} MiB of memory and its limit is {} MiB (memory.max_mib): raise the limit or drop an \
              unused feature group; reads and deletes continue",
-            room.used >> 20,
-            room.max >> 20
+            usage.used >> 20,
+            usage.max >> 20
         );
-        Err(ErrorBody { retry_after_ms: PAUSE_MS, ..ErrorBody::new(ErrorCode::MemoryFull, message) })
+        Err(ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..ErrorBody::new(ErrorCode::MemoryFull, message) })
     }
 }
 
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn what_rows_gave_back_is_room_whether_the_process_keeps_it_or_not() {
-        let mut in_use = Use::default();
+        let mut in_use = UsageEstimate::default();
         assert_eq!(in_use.note(100, 70), 100);
         assert_eq!(in_use.note(100, 30), 60, "the process has kept all of it");
         assert_eq!(in_use.note(101, 30), 61, "and grows a little for something else");

@@ -136,8 +136,8 @@ impl MemoryAdmission {
         let mut generations = BTreeMap::<FeatureGroupId, (u64, u64, u64)>::new();
         for hosted in self.table.all_hosted() {
             let reader = hosted.view.reader();
-            let (whole, by_group) = reader.memory_by_group();
-            totals.rows += whole.total;
+            let (total, by_group) = reader.memory_by_group();
+            totals.rows += total.total;
             for (id, used) in by_group.into_iter().filter(|_| in_use.contains(&hosted.replica.partition())) {
                 let (bytes, unloaded, tombstones) = generations.entry(id).or_default();
                 *bytes += used.total - used.dead - used.overhead;
@@ -169,8 +169,8 @@ impl MemoryAdmission {
 
     /// `None` if no feature group of the cluster's own projects needs protection on this node.
     fn mirror_budget(&self, state: &RootState, rows: u64, projects: usize) -> Option<MirrorBudget> {
-        let (room, catalog) = (self.room(), &state.catalog);
-        if projects == 0 || room.max == 0 || state.cluster_version < QUALITY_VERSION {
+        let (usage, catalog) = (self.memory_usage(), &state.catalog);
+        if projects == 0 || usage.max == 0 || state.cluster_version < QUALITY_VERSION {
             return None;
         }
         let sets =
@@ -178,8 +178,8 @@ impl MemoryAdmission {
         let mut local = catalog.groups().map(|known| &known.group).filter(|group| sets.contains(&group.set));
         local.any(|group| catalog.is_primary(&group.project) && !catalog.is_offline(group)).then(|| MirrorBudget {
             // The process was measured up to half a second ago.
-            node_used: (room.used + rows + self.ctx.env.wal.bytes_in_memory()).saturating_sub(room.rows + room.log),
-            node_max: room.max,
+            node_used: (usage.used + rows + self.ctx.env.wal.bytes_in_memory()).saturating_sub(usage.rows + usage.log),
+            node_max: usage.max,
             projects: projects as u64,
         })
     }

@@ -20,8 +20,8 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, MapVersion, NodeId, RowB
 use stoa_store::Fate;
 
 use super::MemoryAdmission;
-use super::node_limit::{ASK_LIMIT, REMEMBERED, nodes_of};
-use crate::context::tasks::{each, lock};
+use super::node_limit::{POLL_TIMEOUT, READING_VALID, nodes_of};
+use crate::context::tasks::{join_each, lock};
 use crate::replicas::hosted::HostedReplica;
 
 /// A leader admits one of this many parts of the free memory per round. The rest covers other leaders, and copies to a
@@ -169,7 +169,7 @@ impl MemoryAdmission {
                     return Err(ErrorBody { leader: Some(self.ctx.info.id), ..error });
                 }
                 (ledger.next_round <= Some(now)).then(|| {
-                    ledger.next_round = Some(now.plus(ASK_LIMIT));
+                    ledger.next_round = Some(now.plus(POLL_TIMEOUT));
                     ledger.silent.clone()
                 })
             };
@@ -193,11 +193,11 @@ impl MemoryAdmission {
         let finished = |(name, of): (&String, &Account)| (name.clone(), of.finished.load(Relaxed));
         let finished = Vec::from_iter(lock(&self.admission.0).accounts.iter().map(finished));
         let nodes = self.table.all_leading().into_iter().flat_map(|hosted| nodes_of(&hosted));
-        let responses = self.ask_usage(nodes.filter(|node| !skipped.contains(node)).collect()).await;
+        let responses = self.fetch_usage(nodes.filter(|node| !skipped.contains(node)).collect()).await;
         let valid_until = self.measure_projects().valid_until;
 
         let (mut ledger, now) = (lock(&self.admission.0), self.ctx.now());
-        ledger.reports.retain(|_, (_, at)| now.since(*at) < REMEMBERED);
+        ledger.reports.retain(|_, (_, at)| now.since(*at) < READING_VALID);
         for (node, projects) in responses {
             let Some(projects) = projects else {
                 ledger.silent.insert(node);
@@ -218,15 +218,15 @@ impl MemoryAdmission {
     }
 
     /// The projects with a limit on this node and the given ones. `None` for a node that does not respond.
-    pub(crate) async fn ask_usage(&self, nodes: BTreeSet<NodeId>) -> Vec<(NodeId, Option<Vec<ProjectMemory>>)> {
-        let (mut request, mut asked, mut responses) = (Tagged::from(Empty), JoinSet::new(), Vec::new());
+    pub(crate) async fn fetch_usage(&self, nodes: BTreeSet<NodeId>) -> Vec<(NodeId, Option<Vec<ProjectMemory>>)> {
+        let (mut request, mut calls, mut responses) = (Tagged::from(Empty), JoinSet::new(), Vec::new());
         request.fields.set(WANTS_USAGE, Some(&false));
         for node in nodes.into_iter().filter(|node| *node != self.ctx.info.id) {
             let (peers, body) = (self.ctx.env.peers.clone(), encode_request(&Caller::default(), &request));
-            asked.spawn(async move { (node, peers.call(node, Channel::Liveness, Kind::Room, &body, ASK_LIMIT).await) });
+            calls.spawn(async move { (node, peers.call(node, Channel::Liveness, Kind::Room, &body, POLL_TIMEOUT).await) });
         }
         let decode = |bytes: &[u8]| Tagged::<RoomAnswer>::from_bytes(bytes).ok()?.fields.value(USAGE).ok()?;
-        each(asked, |(node, response)| {
+        join_each(calls, |(node, response)| {
             responses.push((node, response.ok().and_then(|bytes| Some(decode(&bytes)?.projects))));
         })
         .await;

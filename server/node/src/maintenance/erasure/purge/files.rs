@@ -12,11 +12,11 @@ use stoa_protocol::{LogIndex, MapVersion, NodeId, PartitionId, ROOT_PARTITION, R
 use stoa_raft::root::{RootMachine, RootState};
 use stoa_raft::{Life, Replica};
 
-use super::{ASK_LIMIT, between, pause_after};
+use super::{CHECK_TIMEOUT, between, pause_after};
 use crate::context::tasks::lock;
 use crate::maintenance::erasure::Eraser;
 use crate::replicas::hosted::HostedReplica;
-use crate::replicas::upkeep::FirstCatchUp;
+use crate::replicas::upkeep::StartupCatchUp;
 
 /// Snapshots that a purge writes at a time. Each takes up to half a core.
 const SNAPSHOTS_MAX: usize = 4;
@@ -46,26 +46,26 @@ struct Purge {
     /// The numbers of purged and of deleted replicas when the write-ahead log was last rewritten.
     rewritten: Option<(usize, u64)>,
     /// When the node of a lagging follower last responded.
-    heard: BTreeMap<NodeId, BootTime>,
-    pass: Pass,
+    last_contact: BTreeMap<NodeId, BootTime>,
+    scan: ScanResult,
 }
 
 /// What one pass over the replicas has found.
 #[derive(Default)]
-struct Pass {
+struct ScanResult {
     snapshots: usize,
     consumers: BTreeSet<u64>,
     pinged: BTreeSet<NodeId>,
 }
 
-pub(crate) async fn run(erasure: Arc<Eraser>) {
-    let mut states = erasure.ctx.subscribe();
-    let (mut first, mut purge) = (FirstCatchUp::of(&erasure.table), Purge::default());
+pub(crate) async fn run(eraser: Arc<Eraser>) {
+    let mut states = eraser.ctx.subscribe();
+    let (mut first, mut purge) = (StartupCatchUp::of(&eraser.table), Purge::default());
     loop {
-        let (state, now) = (states.borrow_and_update().clone(), erasure.ctx.now());
+        let (state, now) = (states.borrow_and_update().clone(), eraser.ctx.now());
         let running = state.purges().running;
         // No purge waits for a removed node, so it may have missed one.
-        let is_removed = !state.erasures.is_empty() && state.placement().was_removed(&erasure.ctx.info);
+        let is_removed = !state.erasures.is_empty() && state.placement().was_removed(&eraser.ctx.info);
         let is_idle = running.is_none() && !is_removed;
         let round = running.unwrap_or_default();
         if round != purge.round {
@@ -73,13 +73,13 @@ pub(crate) async fn run(erasure: Arc<Eraser>) {
         }
         let step = match is_idle {
             true => Ok(()),
-            false if is_removed => erasure.purge_shared_files(&state, &mut purge).await,
-            false if !first.is_over(&erasure.table) => Err("the node is catching up".to_owned()),
-            false => Box::pin(erasure.purge_files(&state, &mut purge)).await,
+            false if is_removed => eraser.purge_shared_files(&state, &mut purge).await,
+            false if !first.is_over(&eraser.table) => Err("the node is catching up".to_owned()),
+            false => Box::pin(eraser.purge_files(&state, &mut purge)).await,
         };
-        *lock(&erasure.purging.progress) = (state.map.version, step.err());
-        *lock(&erasure.streams.blocking_purge) = std::mem::take(&mut purge.pass).consumers;
-        let pause = pause_after(erasure.ctx.now().since(purge.advanced)).max(erasure.table.long_pause());
+        *lock(&eraser.purging.progress) = (state.map.version, step.err());
+        *lock(&eraser.streams.blocking_purge) = std::mem::take(&mut purge.scan).consumers;
+        let pause = pause_after(eraser.ctx.now().since(purge.advanced)).max(eraser.table.scan_interval());
         drop(state);
         tokio::select! {
             biased;
@@ -110,7 +110,7 @@ impl Eraser {
         }
         waiting.extend(self.purge_metadata(state, purge).await.err().map(|reason| format!("metadata: {reason}")));
         // A replica that is stuck must not keep the values of the others beyond the deadline.
-        if !waiting.is_empty() && purge.pass.snapshots == 0 && self.is_purge_urgent(state) {
+        if !waiting.is_empty() && purge.scan.snapshots == 0 && self.is_purge_urgent(state) {
             _ = self.rewrite_log(purge).await;
         }
         match &waiting[..] {
@@ -136,15 +136,15 @@ impl Eraser {
 
     /// The metadata log holds the profiles of dropped training sets. Its snapshots reuse no files, so it needs no mark.
     async fn purge_metadata(&self, state: &RootState, purge: &mut Purge) -> Step {
-        let Some(root) = self.table.root_replica().filter(|root| !purge.purged.contains(&(ROOT_PARTITION, root.id())))
+        let Some(replica) = self.table.metadata_replica().filter(|replica| !purge.purged.contains(&(ROOT_PARTITION, replica.id())))
         else {
             return Ok(());
         };
-        let version = root.ask_machine(|machine: &RootMachine| machine.state().map.version).await;
+        let version = replica.ask_machine(|machine: &RootMachine| machine.state().map.version).await;
         if version.map_err(|error| error.message)? < purge.round.id {
             return Err("its replica is catching up".to_owned());
         }
-        self.purge_replica(state, &root, root.status().applied, &[], purge).await
+        self.purge_replica(state, &replica, replica.status().applied, &[], purge).await
     }
 
     /// `consumers` has the ID of each registered consumer, and the index that it has acknowledged.
@@ -163,11 +163,11 @@ impl Eraser {
         }
         if mark > LogIndex(0) && !replica.is_compacted_through(mark) {
             let lagging = Vec::from_iter(consumers.iter().filter(|(_, index)| *index < mark).map(|(id, _)| *id));
-            purge.pass.consumers.extend(&lagging);
+            purge.scan.consumers.extend(&lagging);
             if !replica.has_snapshot_of(mark) {
-                if purge.pass.snapshots < SNAPSHOTS_MAX && replica.can_snapshot() {
+                if purge.scan.snapshots < SNAPSHOTS_MAX && replica.can_snapshot() {
                     replica.start_snapshot().await;
-                    (purge.pass.snapshots, purge.advanced) = (purge.pass.snapshots + 1, now);
+                    (purge.scan.snapshots, purge.advanced) = (purge.scan.snapshots + 1, now);
                 }
                 return Err("rewriting its snapshot".to_owned());
             }
@@ -212,13 +212,13 @@ impl Eraser {
 
     async fn await_followers(&self, replica: &Replica, mark: LogIndex, purge: &mut Purge) -> Step {
         for node in replica.nodes_lacking(mark) {
-            let heard = purge.heard.entry(node).or_insert(self.ctx.now());
-            if let Some(addr) = self.ctx.env.peers.addr(node).filter(|_| purge.pass.pinged.insert(node))
-                && self.ctx.env.peers.is_at(Some(node), addr, ASK_LIMIT / 4).await
+            let last_contact = purge.last_contact.entry(node).or_insert(self.ctx.now());
+            if let Some(addr) = self.ctx.env.peers.addr(node).filter(|_| purge.scan.pinged.insert(node))
+                && self.ctx.env.peers.is_at(Some(node), addr, CHECK_TIMEOUT / 4).await
             {
-                *heard = self.ctx.now();
+                *last_contact = self.ctx.now();
             }
-            if self.ctx.now().since(*heard) < SILENCE_MAX {
+            if self.ctx.now().since(*last_contact) < SILENCE_MAX {
                 return Err(format!("its replica on node {node} still needs the log"));
             }
         }

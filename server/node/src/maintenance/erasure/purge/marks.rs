@@ -6,7 +6,7 @@ use stoa_protocol::{FeatureGroup, MapVersion};
 use stoa_raft::root::RootState;
 use stoa_store::Command;
 
-use crate::context::NODE_CALL_LIMIT;
+use crate::context::PEER_TIMEOUT;
 use crate::maintenance::erasure::Eraser;
 use crate::replicas::hosted::HostedReplica;
 
@@ -18,7 +18,7 @@ impl Eraser {
         hosted: &HostedReplica,
         round: MapVersion,
     ) -> Result<(), String> {
-        let (end, purges) = (self.ctx.now().plus(NODE_CALL_LIMIT), state.purges());
+        let (end, purges) = (self.ctx.now().plus(PEER_TIMEOUT), state.purges());
         let lists = state.erasures.lists().filter(|list| !purges.has_purged(list.id().salt, list.revision()));
         let scopes = Vec::from_iter(lists.map(|list| &list.id().scope));
         let is_covered = |group: &&FeatureGroup| scopes.iter().any(|scope| scope.positions(&group.entity).is_some());

@@ -22,7 +22,7 @@ use stoa_protocol::{ErrorBody, MapVersion, NodeId, Wire};
 use stoa_raft::root::{RootCommand, RootState};
 
 use super::Eraser;
-use crate::context::LOOP_PAUSE;
+use crate::context::LOOP_INTERVAL;
 use crate::context::tasks::lock;
 use crate::metadata::propose::Attempt;
 use crate::replicas::hosted::HostedReplica;
@@ -30,7 +30,7 @@ use crate::replicas::hosted::HostedReplica;
 /// The default time from an erasure to the deadline of its purge.
 pub const PURGE_PERIOD: Duration = Duration::from_secs(86_400);
 
-const ASK_LIMIT: Duration = Duration::from_secs(1);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest pause between two checks. A purge can wait for hours.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
@@ -104,7 +104,7 @@ impl Eraser {
             return Ok(());
         }
         let (body, command) = (encode_request(&Caller::default(), &salt), PurgeCommand::Repeat(salt));
-        Box::pin(self.metadata.ask_root(AnyKind::Added(AddedKind::RepeatPurge), &body, &RootCommand::Purge(command)))
+        Box::pin(self.metadata.submit(AnyKind::Added(AddedKind::RepeatPurge), &body, &RootCommand::Purge(command)))
             .await
     }
 
@@ -125,9 +125,9 @@ impl Eraser {
     pub(crate) async fn unpurged_nodes(&self, state: &RootState, version: MapVersion) -> Vec<(NodeId, String)> {
         let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
         let kind = AnyKind::Added(AddedKind::CheckPurge);
-        let mut answers = self.ctx.ask_others_within::<PurgeProgress>(&nodes, kind, &Empty, ASK_LIMIT).await;
-        answers.insert(self.ctx.info.id, Ok(lock(&self.purging.progress).clone()));
-        let waiting = answers.into_iter().filter_map(|(node, answer)| match answer {
+        let mut responses = self.ctx.broadcast::<PurgeProgress>(&nodes, kind, &Empty, CHECK_TIMEOUT).await;
+        responses.insert(self.ctx.info.id, Ok(lock(&self.purging.progress).clone()));
+        let waiting = responses.into_iter().filter_map(|(node, response)| match response {
             Ok((checked, reason)) if checked >= version => Some((node, reason?)),
             Ok(_) => Some((node, "the node has not started the purge yet".to_owned())),
             Err(error) => Some((node, format!("the node did not respond: {error}"))),
@@ -146,5 +146,5 @@ fn between(from_us: i64, to_us: i64) -> Duration {
 }
 
 fn pause_after(waited: Duration) -> Duration {
-    (waited / 32).clamp(LOOP_PAUSE, PAUSE_MAX)
+    (waited / 32).clamp(LOOP_INTERVAL, PAUSE_MAX)
 }

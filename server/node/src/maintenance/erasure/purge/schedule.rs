@@ -9,7 +9,7 @@ use stoa_protocol::purge::Purges;
 use stoa_raft::root::{RootCommand, RootState};
 
 use super::{PAUSE_MAX, between, has_work, pause_after};
-use crate::context::NODE_CALL_LIMIT;
+use crate::context::PEER_TIMEOUT;
 use crate::maintenance::erasure::Eraser;
 
 /// What a node knows of the time. Durations are by its monotonic clock.
@@ -22,20 +22,20 @@ struct Times {
     waited: Duration,
 }
 
-pub(crate) async fn run(erasure: Arc<Eraser>) {
-    let (mut states, started) = (erasure.ctx.subscribe(), erasure.ctx.now());
+pub(crate) async fn run(eraser: Arc<Eraser>) {
+    let (mut states, started) = (eraser.ctx.subscribe(), eraser.ctx.now());
     let mut seen: (Option<i64>, BootTime) = (None, started);
     while states.wait_for(|state| has_work(state)).await.is_ok() {
-        let (state, now, now_us) = (erasure.ctx.state(), erasure.ctx.now(), erasure.clock.cluster_time_us());
+        let (state, now, now_us) = (eraser.ctx.state(), eraser.ctx.now(), eraser.clock.cluster_time_us());
         let purges = state.purges();
         if seen.0 != purges.next_deadline_us {
             seen = (purges.next_deadline_us, now);
         }
         let times =
-            Times { now_us, period: erasure.purging.period(), uptime: now.since(started), waited: now.since(seen.1) };
-        if erasure.table.leads_metadata()
-            && let Some(command) = erasure.next_purge_command(&state, &purges, times).await
-            && let Err(error) = erasure.metadata.propose_to_root(RootCommand::Purge(command), NODE_CALL_LIMIT).await
+            Times { now_us, period: eraser.purging.period(), uptime: now.since(started), waited: now.since(seen.1) };
+        if eraser.table.leads_metadata()
+            && let Some(command) = eraser.next_purge_command(&state, &purges, times).await
+            && let Err(error) = eraser.metadata.propose(RootCommand::Purge(command), PEER_TIMEOUT).await
         {
             tracing::debug!(%error, ?command, "cannot advance the purge");
         }
