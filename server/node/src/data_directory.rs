@@ -33,10 +33,11 @@ impl DataDirectory {
         let World { disk, transport, clock, entropy, bounds } = world;
         let mine =
             Identity { cluster: options.cluster, node: options.node, zone: options.zone.clone(), incarnation: 0 };
-        // Read before the neighbours are asked: what can be seen here is named as what it is. Nothing is written yet.
+        // Check the identity before contacting peers, because a local mismatch gives a more precise error. Nothing is
+        // written yet.
         let (identity, existed) = Identity::load_or_create(&disk, mine, &*entropy).await?;
         let peers = Peers::new(transport, options.cluster);
-        // Where the others were is known from the last time; the configuration may be older than that.
+        // The saved metadata has the last known addresses of the peers, which may be newer than the configuration.
         let cached = state_file::load_state(&disk, options.cluster).await?;
         peers.epochs().enter(cached.map.version.epoch());
         cached.map.nodes.iter().for_each(|node| peers.learn(node.id, node.addr));
@@ -52,7 +53,7 @@ impl DataDirectory {
         if existed && !has_segments(&disk, &wal_dir).await? {
             return Err(NodeError::LogGone { node: options.node });
         }
-        // Before the log is: each start raises it.
+        // This must precede opening the log, because every startup advances the log position.
         RollbackCheck::check(&disk).await?;
         let (wal, recovered) =
             Wal::open(disk.clone(), wal_dir, wal_identity, options.wal.clone(), clock.clone()).await?;
@@ -76,7 +77,7 @@ impl DataDirectory {
             timing: options.timing,
             couriers: stoa_raft::Couriers::default(),
             applying: stoa_raft::ApplyTurns::default(),
-            // There is a turn when replicas have caught up.
+            // Hydration gets its permits once the replicas have caught up.
             thawing: Arc::new(Semaphore::new(0)),
         };
         let ctx = NodeContext::new(options, identity.incarnation, env, cached);
@@ -84,8 +85,8 @@ impl DataDirectory {
     }
 }
 
-/// Whether the log's directory holds any part of a log; what else lies there promises nothing. A directory that cannot be
-/// looked into is not one without a log.
+/// Whether the log directory contains a segment; other files do not count. A directory that cannot be listed is an
+/// error, because it may contain one.
 async fn has_segments(disk: &BoxedDisk, wal_dir: &Path) -> Result<bool, NodeError> {
     let names = match disk.list(wal_dir).await {
         Ok(names) => names,

@@ -1,7 +1,22 @@
-//! A node: its replicas, its copy of the root group's state, and the answers to every request. Generic over the outside
-//! world, so that the simulator runs the same assembly as the real process.
+//! A Stoa node: its replicas, its copy of the cluster metadata, and the handlers of all requests.
 //!
-//! It has no sockets, files or configuration of its own. Start at [`Node::start`] and [`requests`].
+//! The node opens no sockets or files and reads no configuration itself. It gets them through [`World`] and
+//! [`NodeOptions`], so the simulator runs the same code as the real process. Start at [`Node::start`] and
+//! `services.rs`.
+//!
+//! Each layer uses only the layers that are listed before it:
+//!
+//! | Layer | Responsibility |
+//! |---|---|
+//! | `context` | Identity, options, environment, metrics and the local copy of the metadata |
+//! | `access` | Authentication, authorization, quotas and the audit log |
+//! | `replicas` | Starting and stopping replicas, heartbeats and cluster time |
+//! | `metadata` | Joining the cluster, synchronizing and changing the metadata, and catalog requests |
+//! | `writes` | Validation, flow control and memory admission of writes |
+//! | `reads` | Multi-gets, statistics and change streams |
+//! | `maintenance` | Health, garbage collection, erasure, backups, federation and recovery |
+//! | `placement` | Replica moves, leader balancing, splits and merges |
+//! | `requests` | Dispatching each request to its service |
 
 mod access;
 mod compat;

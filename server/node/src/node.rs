@@ -98,7 +98,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }))
     }
 
-    /// Answers one frame. Bytes that are not a frame get an empty response.
+    /// Handles one request frame. Bytes that are not a frame get an empty response.
     pub async fn handle_frame(self: &Arc<Self>, from: &PeerIdentity, request: Bytes) -> Bytes {
         let late = LateOptions { spans: self.spans.get(), zone_aliases: self.zone_aliases.get() };
         self.services.handle_frame(late, from, request).await
@@ -109,8 +109,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.services.placement.start_placement(options)
     }
 
-    /// Hands over what this node leads before it ends, within the limit, so that nobody has to wait for an election. It gives up when
-    /// nobody takes anything twice in a row.
+    /// Transfers all leadership to other nodes before a shutdown, so that clients need not wait for elections. Gives up
+    /// after `limit`, or after two rounds in which no transfer starts.
     pub async fn transfer_all_leadership(&self, limit: Duration) {
         compiled_here!(self, |services, limit: Duration| -> () { services.placement.transfer_all_leadership(limit).await })
     }
@@ -120,17 +120,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.services.maintenance.health.note_stopping()
     }
 
-    /// Waits until no request of a client is open, `limit` at the most.
+    /// Waits up to `limit` until no client request is in progress.
     pub async fn finish_requests(&self, limit: Duration) {
         compiled_here!(self, |services, limit: Duration| -> () { services.ctx.finish_requests(limit).await })
     }
 
-    /// Waits until the node cannot go on, and says why.
+    /// Waits until the node cannot continue, and returns the reason.
     pub async fn wait_fatal(&self) -> String {
         compiled_here!(self, |services| -> String { services.ctx.wait_fatal().await })
     }
 
-    /// Ends the node: replicas first, then the log.
+    /// Stops the background loops, then the replicas, then the log.
     pub async fn shutdown(&self) {
         compiled_here!(self, |services| -> () { services.shutdown().await })
     }
@@ -138,7 +138,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
 /// Settings that the process gives after the start.
 impl<D: Disk, T: Transport> Node<D, T> {
-    /// Learns where a node is by what the configuration calls it.
+    /// Records the address that a peer's configured host name resolves to.
     pub fn set_configured_addr(&self, node: NodeId, addr: SocketAddr) {
         self.services.ctx.set_configured_addr(node, addr)
     }
@@ -148,7 +148,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.services.ctx.set_resolved_addr(addr)
     }
 
-    /// Call it right after the start.
+    /// Chooses the settings that scale with the size of the node. Call it right after the start.
     pub fn set_scaling(&self, scaling: Scaling) {
         self.services.placement.set_scaling(scaling)
     }
@@ -186,7 +186,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.services.ctx.current_info()
     }
 
-    /// The node's copy of the root group's state.
+    /// The local copy of the cluster metadata.
     pub fn state(&self) -> Arc<RootState> {
         self.services.ctx.state()
     }
@@ -196,12 +196,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.services.ctx.subscribe()
     }
 
-    /// The version of the map that this node has.
+    /// The version of the local metadata.
     pub fn map_version(&self) -> MapVersion {
         self.services.ctx.map_version()
     }
 
-    /// The root group's replica on this node, if it hosts one.
+    /// This node's replica of the metadata group, if it has one.
     pub fn metadata_replica(&self) -> Option<Arc<Replica>> {
         self.services.replicas.table.metadata_replica()
     }
@@ -221,7 +221,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.services.ctx.background()
     }
 
-    /// The pause of a loop that has nothing to do while all groups rest: `usual`, or longer for as long as they do.
+    /// The sleep of a background loop that has no work while all replicas are quiescent: `interval`, or longer on an
+    /// idle node.
     pub fn idle_sleep(&self, usual: Duration) -> impl Future<Output = ()> + use<D, T> {
         self.services.ctx.idle_sleep(usual)
     }
@@ -247,7 +248,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.services.maintenance.health.report()
     }
 
-    /// What this node knows of itself.
+    /// This node's identity and versions, and the position of each of its replicas.
     pub fn status(&self) -> NodeStatus {
         self.services.maintenance.health.status()
     }
@@ -280,24 +281,25 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
 /// Memory.
 impl<D: Disk, T: Transport> Node<D, T> {
-    /// How full this node's memory is.
+    /// This node's memory usage and limit, as of the last [`Node::note_memory`].
     pub fn memory_usage(&self) -> RoomAnswer {
         self.services.writes.memory.memory_usage()
     }
 
-    /// Whether this node is full, or one that it knows of.
+    /// Whether this node, or a peer that it has polled, has reached its memory limit.
     pub fn is_any_node_full(&self) -> bool {
         self.services.writes.memory.is_any_node_full()
     }
 
-    /// Takes note of what the process has, and asks other nodes if that matters.
+    /// Records the memory of the process. If rows have been written since the last call, also polls the peers for
+    /// theirs.
     pub async fn note_memory(&self, process: ProcessMemory) {
         compiled_here!(self, |services, process: ProcessMemory| -> () {
             services.writes.memory.note_memory(process).await
         })
     }
 
-    /// What this node's memory is used for: the rows of each group over all replicas, and what groups share.
+    /// This node's memory usage by feature group and by partition.
     pub fn memory(&self) -> NodeMemory {
         self.services.writes.memory.memory()
     }
@@ -307,8 +309,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.services.writes.memory.project_memory()
     }
 
-    /// What this node bounds, and the most of each that it has held since it started; of replicas, of what they remember, and
-    /// of nodes that it knows, the most that was there when this was asked.
+    /// Each bounded resource with its limit and its peak since startup. The numbers of replicas, sessions and known
+    /// peers are sampled only by this call.
     pub fn bounds(&self) -> Vec<Bounded> {
         self.services.replicas.table.bounds()
     }
@@ -360,7 +362,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
 /// Hooks for the parts of the process that are outside the node, such as the HTTP server.
 impl<D: Disk, T: Transport> Node<D, T> {
-    /// Writes down what a request was refused, soon.
+    /// Queues an audit record of a denied request.
     pub fn audit_refusal(&self, who: &str, what: &str, why: &str) {
         self.services.access.audit_refusal(who, what, why)
     }
@@ -382,7 +384,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         })
     }
 
-    /// Stores the problems that a comparison found and what it could not judge, or why it failed.
+    /// Stores the problems that a comparison found and what it could not evaluate, or why it failed.
     pub fn record_drift(&self, set: &TrainingSet, outcome: Result<(Vec<Problem>, Option<String>), String>) {
         self.services.maintenance.data_health.record_drift(set, outcome)
     }

@@ -1,4 +1,8 @@
 //! Authentication, authorization, quotas and the audit log.
+//!
+//! This layer owns the authorization cache, the quota accounts and the audit files. Its only loop flushes queued audit
+//! records. It decides from the local copy of the metadata, and knows nothing of replicas. Start at [`Gate`]. The files
+//! beside this one hold stateless checks of which feature groups a caller may use.
 
 pub(crate) mod anonymous;
 pub mod audit;

@@ -14,7 +14,7 @@ pub(crate) fn known_group(state: &RootState, id: FeatureGroupId) -> Result<&Feat
     })
 }
 
-/// The same, if somebody may follow it.
+/// Like [`known_group`], but also checks that the caller may read the feature group's change stream.
 pub(crate) fn followed<'s>(state: &'s RootState, who: &Who, id: FeatureGroupId) -> Result<&'s FeatureGroup, ErrorBody> {
     let group = known_group(state, id)?;
     state.catalog.may_follow(who, group)?;

@@ -8,24 +8,24 @@ use super::identity::IdentityError;
 /// Why a node does not start, or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The data directory is of another node or cluster, or its identity is damaged.
+    /// The data directory belongs to another node or cluster, or its identity file is damaged.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The log cannot be opened.
     #[error("cannot open the write-ahead log: {0}")]
     Wal(#[from] stoa_raft::wal::WalError),
-    /// Timing that contradicts itself.
+    /// The replication timing settings are inconsistent.
     #[error("inconsistent replication timing settings: {0}")]
     Timing(#[from] stoa_raft::TimingError),
     /// A file of the data directory cannot be read or written.
     #[error("{doing}: {source}")]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         doing: String,
-        /// What went wrong.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The log is gone, and the identity is not.
+    /// The identity file exists, but the write-ahead log is missing.
     #[error(
         "node {node} cannot start: its write-ahead log is missing. Restore the current log, or empty the data \
          directory, start the node and run `stoa replica replace --node {node}`"
@@ -34,22 +34,22 @@ pub enum NodeError {
         /// The node.
         node: NodeId,
     },
-    /// The identity is gone, and the log is not.
+    /// The write-ahead log exists, but the identity file is missing.
     #[error(
         "the node cannot start: its data directory has a write-ahead log, but the identity file is missing. Restore \
          the file `identity`, or empty the data directory, start the node and run `stoa replica replace --node ID`"
     )]
     IdentityGone,
-    /// At an earlier start the data directory was found to be an old image of itself.
+    /// An earlier startup detected that the data directory had been rolled back.
     #[error(
         "{why} (detected at an earlier startup and recorded in the file old-image; remove that file only together \
          with the outdated data)"
     )]
     FoundOld {
-        /// What was found.
+        /// The error that was recorded then.
         why: String,
     },
-    /// The data directory is an old image of itself.
+    /// The data directory has been rolled back to an earlier copy.
     #[error(
         "the data directory of node {node} is an outdated copy: its log ended at {found} when opened, but node {by} \
          has seen it reach {seen}. The node cannot rejoin because it has lost votes or writes that it acknowledged. \
@@ -59,26 +59,26 @@ pub enum NodeError {
     OldDisk {
         /// The node.
         node: NodeId,
-        /// Who has seen more of it.
+        /// The peer that detected the rollback.
         by: NodeId,
-        /// How far its log has reached.
+        /// The highest log position that the peer has seen.
         seen: LogHeight,
-        /// How far it reaches.
+        /// The log position at startup.
         found: LogHeight,
     },
-    /// The cluster is at a version that this node does not speak.
+    /// This node does not support the cluster version.
     #[error("{why}")]
     Version {
-        /// Which, and what to do.
+        /// The versions, and the remedy.
         why: String,
     },
-    /// No other root node is of the same cluster as this one, as far as they answer.
+    /// Every metadata node that responded belongs to another cluster, or trusts another CA.
     #[error(
         "no other reachable metadata group member belongs to the same cluster as this node: {each}; all nodes must \
          have certificates from the same CA (tls) and the same cluster ID (cluster.id)"
     )]
     Strangers {
-        /// What each of them said.
+        /// The error from each of them.
         each: String,
     },
 }

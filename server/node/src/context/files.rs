@@ -4,15 +4,13 @@ use std::path::{Path, PathBuf};
 
 use stoa_env::{Disk, DiskFile};
 
-/// Writes a small file durably, whole or not at all:
-/// 1. under another name, synced;
-/// 2. renamed;
-/// 3. the directory synced.
+/// Replaces a small file atomically and durably: writes and syncs a temporary file, renames it, and syncs the
+/// directory.
 pub(crate) async fn write_atomic<D: Disk>(disk: &D, name: &str, bytes: Vec<u8>) -> std::io::Result<()> {
     write_chunks_atomic(disk, name, std::iter::once(bytes)).await
 }
 
-/// The same of what is made bit by bit.
+/// Like [`write_atomic`], for content that is produced in chunks.
 pub(crate) async fn write_chunks_atomic<D: Disk>(
     disk: &D,
     name: &str,

@@ -5,20 +5,20 @@ use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX, WRITER_SESSIONS_MAX};
 
 use crate::replicas::freshness::AWAITED_MAX;
 
-/// Counts what a node bounds in many places.
+/// Gauges of the limits that no single service owns.
 #[derive(Debug)]
 pub(crate) struct NodeGauges {
-    /// Indices that a replica has yet to apply to know its age.
+    /// Confirmed read indexes that a replica has not applied yet.
     pub awaited: Gauge,
     /// Writer sessions that a partition remembers.
     pub sessions: Gauge,
-    /// Watches of the root state that this node has at others.
+    /// Open metadata watches on other nodes.
     pub watches: Gauge,
     /// Replicas of partitions.
     pub replicas: Gauge,
     /// Nodes whose addresses are known.
     pub addresses: Gauge,
-    /// Nodes that vouch for this one.
+    /// Peers with which the disk rollback check has passed.
     pub vouched: Gauge,
 }
 

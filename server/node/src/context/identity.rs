@@ -1,5 +1,5 @@
-//! Who a data directory is. Written once, when the directory is made, and compared at every start: a directory of another
-//! cluster or node is refused before anything in it is touched.
+//! The identity file of a data directory. It is written once, when the directory is initialized, and checked at every
+//! startup. The directory of another cluster or node is rejected before anything in it is changed.
 //!
 //! ```text
 //! "STOAID01", u128 cluster, u64 node, u64 incarnation, string zone, u32 CRC-32 of all before
@@ -17,7 +17,7 @@ const MAGIC: &[u8; 8] = b"STOAID01";
 const FILE: &str = "identity";
 const FILE_BYTES_MAX: usize = 4_096;
 
-/// Who a data directory is.
+/// The cluster and node that a data directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster.
@@ -26,44 +26,44 @@ pub struct Identity {
     pub node: NodeId,
     /// Its zone.
     pub zone: String,
-    /// Drawn at random when the directory was made.
+    /// A random ID that is chosen when the directory is initialized.
     pub incarnation: u64,
 }
 
 /// Why a data directory is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// It is of another cluster.
+    /// It belongs to another cluster.
     #[error(
         "the data directory belongs to cluster {found}, but the configuration specifies {wanted}: point data_dir at \
          another directory"
     )]
     OtherCluster {
-        /// The directory's.
+        /// The cluster in the identity file.
         found: ClusterId,
-        /// The config's.
+        /// The configured cluster.
         wanted: ClusterId,
     },
-    /// It is of another node.
+    /// It belongs to another node.
     #[error(
         "the data directory belongs to node {found}, but the configuration specifies node {wanted}: point data_dir at \
          this node's directory"
     )]
     OtherNode {
-        /// The directory's.
+        /// The node in the identity file.
         found: NodeId,
-        /// The config's.
+        /// The configured node.
         wanted: NodeId,
     },
-    /// It is of another zone.
+    /// It was created in another zone.
     #[error(
         "the data directory was created in zone {found}, but the configuration specifies {wanted}: a node cannot \
          change zones"
     )]
     OtherZone {
-        /// The directory's.
+        /// The zone in the identity file.
         found: String,
-        /// The config's.
+        /// The configured zone.
         wanted: String,
     },
     /// The file is damaged.
@@ -75,7 +75,8 @@ pub enum IdentityError {
 }
 
 impl Identity {
-    /// Reads the identity, or draws a new one if there is none; says which. A new one is not written yet.
+    /// Reads the identity, or creates one if the file does not exist. Also returns whether it existed. The caller must
+    /// [write](Self::write) a new identity.
     pub async fn load_or_create<D: Disk>(
         disk: &D,
         wanted: Identity,
@@ -84,7 +85,7 @@ impl Identity {
         let bytes = match disk.read(Path::new(FILE), FILE_BYTES_MAX).await {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                // Zero and the small numbers are left out: zero means "none", small ones look like other ids.
+                // The top bit is set because zero means "none", and small numbers could collide with other IDs.
                 let incarnation = entropy.next_u64() | 1 << 63;
                 return Ok((Self { incarnation, ..wanted }, false));
             }
@@ -103,7 +104,7 @@ impl Identity {
         Ok((found, true))
     }
 
-    /// Writes the identity durably: whole or not at all.
+    /// Writes the identity file atomically and durably.
     pub async fn write<D: Disk>(&self, disk: &D) -> Result<(), IdentityError> {
         write_atomic(disk, FILE, self.encode()).await?;
         Ok(())

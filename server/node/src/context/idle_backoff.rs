@@ -1,8 +1,10 @@
-//! How long the node's loops pause. They are to take a small part of a core with any number of replicas, and never much of it at once.
+//! Slows down the background loops, so that they use a small share of a core with any number of replicas, and cause no
+//! bursts.
 //!
-//! - While the node is calm, they look once in [`IDLE_POLL_HEARTBEATS`]. All at once: to wake costs more than they do.
-//! - A replica that rests is not in the processor's caches, so a look at a thousand takes milliseconds. Loops that look at all of them then
-//!   take turns, or a write would wait for a dozen such looks; and while the node is calm they leave some out.
+//! - On an idle node, loops run once per [`IDLE_POLL_HEARTBEATS`]. They all run together, because waking up costs more
+//!   than their work.
+//! - Quiescent replicas are not in the CPU caches, so scanning a thousand takes milliseconds. Loops that scan all
+//!   replicas are then staggered, or a write could wait behind a dozen scans. On an idle node they also skip some runs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -12,30 +14,30 @@ use tokio::sync::{Mutex, watch};
 
 use super::NodeContext;
 
-/// Pulses between two looks of a calm node.
+/// On an idle node, background loops run once per this many coalesced heartbeats.
 const IDLE_POLL_HEARTBEATS: u64 = 8;
-/// What a loop that looks at every replica adds to its pause for each of them.
+/// How much each replica adds to the interval of a loop that scans all replicas.
 pub(crate) const SCAN_INTERVAL_PER_REPLICA: Duration = Duration::from_micros(200);
-/// What lies between two turns for each replica that rests, and at the most: a loop has its turn within half a second.
+/// The gap between two staggered scans per quiescent replica, and its limit. Every loop runs within half a second.
 const STAGGER_PER_REPLICA: Duration = Duration::from_micros(50);
 const STAGGER_MAX: Duration = Duration::from_millis(50);
-/// With fewer replicas at rest there are no turns, and no look is left out.
+/// With fewer quiescent replicas, scans are neither staggered nor skipped.
 const MANY_REPLICAS: u32 = 256;
-/// Looks in a row that are left out at the most; one for each [`MANY_REPLICAS`].
+/// The most consecutive runs that a scan skips. It skips one per [`MANY_REPLICAS`].
 const SKIPPED_POLLS_MAX: u32 = 4;
 
-/// What the last pulse has found.
+/// The state of the node at the last coalesced heartbeat.
 #[derive(Debug, Default)]
 pub(crate) struct IdleBackoff {
-    /// Whether all replicas rest, and neither the log nor the root state has moved.
+    /// Whether all replicas are quiescent, and neither the log nor the metadata has changed.
     idle: watch::Sender<bool>,
-    /// Replicas that serve and rest.
+    /// The number of serving replicas that are quiescent.
     quiescent: AtomicU32,
     turn: Arc<Mutex<()>>,
 }
 
 impl IdleBackoff {
-    /// Takes what the pulse of this number has found.
+    /// Records the state at the heartbeat with this sequence number.
     pub fn update(&self, heartbeat: u64, idle: bool, quiescent: u32) {
         self.quiescent.store(quiescent, Ordering::Relaxed);
         self.idle.send_if_modified(|was| std::mem::replace(was, idle) != idle || heartbeat.is_multiple_of(IDLE_POLL_HEARTBEATS));
@@ -45,7 +47,8 @@ impl IdleBackoff {
         *self.idle.borrow()
     }
 
-    /// `usual`, or while the node is calm until a look is due after so many that are left out, or until `state` changes.
+    /// Sleeps for `interval`. On an idle node, it instead sleeps until the poll that follows `skipped` polls, until the
+    /// node becomes active, or until `state` changes.
     fn pause<S>(
         &self,
         interval: Duration,
@@ -86,17 +89,17 @@ impl IdleBackoff {
 }
 
 impl NodeContext {
-    /// The pause of a loop that has nothing to do while all groups rest: `usual`, or longer for as long as they do.
+    /// The sleep of a loop that has no work while all replicas are quiescent: `interval`, or longer on an idle node.
     pub(crate) fn idle_sleep(&self, interval: Duration) -> impl Future<Output = ()> + use<> {
         self.idle_backoff.pause(interval, 0, self.state.subscribe())
     }
 
-    /// The longest that a [`lull`](Self::lull) takes.
+    /// The longest duration of [`Self::idle_sleep`] on an idle node.
     pub(crate) fn idle_sleep_max(&self) -> Duration {
         self.options.timing.pulse() * IDLE_POLL_HEARTBEATS as u32
     }
 
-    /// The [`lull`](Self::lull) of a loop that looks at every replica, and can wait where many rest.
+    /// Like [`Self::idle_sleep`], for a loop that scans all replicas and can be delayed if many are quiescent.
     pub(crate) fn scan_sleep(&self, interval: Duration) -> impl Future<Output = ()> + use<> {
         self.idle_backoff.scan_sleep(interval, self.state.subscribe())
     }
@@ -108,7 +111,8 @@ mod tests {
 
     use super::*;
 
-    /// After how many milliseconds three loops look, on a node that is calm until a pulse, and whose root state changes at one.
+    /// The times in milliseconds at which three loops wake. The node is idle until one heartbeat, and its metadata
+    /// changes at another.
     async fn polls(quiescent: u32, idle_until: u64, changes_at: u64) -> Vec<u64> {
         #[allow(clippy::disallowed_methods)] // paused time
         let start = tokio::time::Instant::now();

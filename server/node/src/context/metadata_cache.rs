@@ -12,7 +12,7 @@ use super::NodeContext;
 use super::tasks::lock;
 
 impl NodeContext {
-    /// The node's copy of the root group's state.
+    /// The local copy of the cluster metadata.
     pub(crate) fn state(&self) -> Arc<RootState> {
         self.state.borrow().clone()
     }
@@ -22,7 +22,7 @@ impl NodeContext {
         self.state.subscribe()
     }
 
-    /// The version of the map that this node has.
+    /// The version of the local metadata.
     pub(crate) fn map_version(&self) -> MapVersion {
         MapVersion(self.state_version.load(Ordering::Acquire))
     }
@@ -45,8 +45,8 @@ impl NodeContext {
         self.fetch.wake.notify_one();
     }
 
-    /// Waits until this node's copy of the catalog is as new as what the caller has heard of: what one node has accepted,
-    /// another must not deny.
+    /// Waits until the local metadata has reached a version that the caller has seen, so that this node does not deny a
+    /// change that another has accepted.
     pub(crate) async fn wait_version(&self, version: MapVersion, limit: Duration) -> Result<(), ErrorBody> {
         if self.map_version() < version {
             self.fetch_metadata(None);

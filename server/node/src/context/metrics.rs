@@ -1,4 +1,5 @@
-//! What a node counts as it goes. No label comes from a request: views are those of the catalog, up to [`NAMED_MAX`].
+//! The counters and histograms that a node updates as it serves requests. Labels come from the catalog, never from a
+//! request, and their number is limited.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -17,9 +18,9 @@ use super::tasks::lock;
 
 pub use super::coverage::RowCounters;
 
-/// Views, and groups, that have series of their own: up to 65 each. All further ones are [`OTHER`].
+/// The views and feature groups that get their own series, up to 65 each. Further ones are counted as [`OTHER`].
 pub(crate) const NAMED_MAX: usize = 200;
-/// No view or group is called so.
+/// The label of reads and writes without a series of their own. It is not a valid full name.
 pub const OTHER: &str = "other";
 const LEVELS: [&str; 3] = ["local", "bounded", "linearizable"];
 
@@ -31,7 +32,7 @@ pub struct Metrics {
     ages: HistogramVec,
     keys: IntCounterVec,
     refusals: IntCounterVec,
-    /// Those for overload, which come by the ten thousand and must cost little.
+    /// The series for overload errors. These come by the ten thousand, so they skip the label lookup.
     overloads: IntCounter,
     pub(crate) declined: IntCounter,
     pub(crate) held: IntCounter,
@@ -42,15 +43,15 @@ pub struct Metrics {
     rows_written: IntCounter,
     duplicates: IntCounterVec,
     unchecked: IntCounterVec,
-    /// The feature groups that those two have a label for.
+    /// The feature groups that have their own series in `duplicates` and `unchecked`.
     groups: Arc<Mutex<BTreeSet<String>>>,
     pub(crate) syncs: Histogram,
     views: Arc<Mutex<BTreeMap<String, Arc<ViewMetrics>>>>,
-    /// The last hour, and the sums at its end.
+    /// The intervals of the last hour, and the cumulative totals at its end.
     past: Arc<Mutex<(VecDeque<Interval>, Interval)>>,
 }
 
-/// Those of one view, so that a read looks up no label.
+/// The series of one view, so that a read needs no label lookup.
 #[derive(Debug)]
 pub struct ViewMetrics {
     name: String,
@@ -67,12 +68,12 @@ struct Pending {
     keys: LocalIntCounter,
 }
 
-/// What is counted of an answer.
+/// The properties of a read response that metrics record.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Answered {
-    /// The highest age that is known of a section.
+    /// The highest known staleness of any sub-request.
     pub age: Option<Duration>,
-    /// Why one failed.
+    /// The error of a failed sub-request, if any.
     pub failure: Option<ErrorCode>,
 }
 
@@ -85,7 +86,7 @@ impl Answered {
     }
 }
 
-/// Adds a metric whose name and labels stand in the code.
+/// Registers a metric. Panics if its name or labels are invalid or already registered, so they must be constants.
 pub fn register<M: Collector + Clone + 'static>(registry: &Registry, metric: prometheus::Result<M>) -> M {
     let metric = metric.expect("its names are well formed");
     registry.register(Box::new(metric.clone())).expect("no other has its name");
@@ -107,7 +108,7 @@ impl Default for Metrics {
                  not counted.",
             "code",
         );
-        // A rate sees the first refusal only if there was a zero before it.
+        // `rate()` only sees the first error if the series already existed with the value zero.
         ErrorCode::ALL.iter().for_each(|code| drop(refusals.with_label_values(&[format!("{code:?}")])));
         let by_group = |name, help| {
             let all = counters(name, help, "group");
@@ -194,7 +195,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Those of a view, by its full name; empty for reads that name none.
+    /// The series of a view, by its full name. The name is empty for reads without a view.
     pub(crate) fn of_view(&self, name: &str) -> Arc<ViewMetrics> {
         let mut views = lock(&self.views);
         let is_named = !name.is_empty() && (views.len() < NAMED_MAX || views.contains_key(name));
@@ -253,7 +254,7 @@ impl Metrics {
     /// Counts a rejected or failed request.
     pub fn refused(&self, code: ErrorCode) {
         match code {
-            // That is how a client finds a leader.
+            // Clients routinely find the leader through this error.
             ErrorCode::NotLeader => {}
             ErrorCode::Overloaded => self.overloads.inc(),
             _ => self.refusals.with_label_values(&[format!("{code:?}")]).inc(),
@@ -268,7 +269,7 @@ impl Metrics {
         (keys, buckets(&self.durations, |series| series.get_label().iter().all(|label| label.value() != LEVELS[2])))
     }
 
-    /// Ends an interval.
+    /// Ends a traffic interval, and adds it to the history of the last hour.
     pub fn turn(&self, end_us: i64) {
         self.flush();
         let refusals =
@@ -292,7 +293,7 @@ impl Metrics {
     }
 }
 
-/// The count of each bucket by itself, over the selected series.
+/// The non-cumulative count of each bucket, summed over the selected series.
 fn buckets(all: &HistogramVec, selected: impl Fn(&prometheus::proto::Metric) -> bool) -> Vec<u64> {
     let mut sums = Vec::new();
     for histogram in all.collect()[0].get_metric().iter().filter(|of| selected(of)).map(|of| of.get_histogram()) {

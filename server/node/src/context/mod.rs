@@ -1,4 +1,7 @@
-//! What all services of a node share. It knows none of them. Start at [`NodeContext`].
+//! The state that all services of a node share.
+//!
+//! This layer owns the node's identity and options, its disk, network and clocks, the local copy of the cluster
+//! metadata, the metrics and the task group. It runs no loop, and must not call any service. Start at [`NodeContext`].
 
 pub(crate) mod baseline;
 pub(crate) mod coverage;
@@ -55,7 +58,7 @@ pub(crate) struct NodeContext {
     pub gauges: NodeGauges,
     pub metrics: Metrics,
     pub coverage: CoverageTable,
-    /// Why the node cannot continue, once that is so.
+    /// Set when the node cannot continue, with the reason.
     pub fatal: watch::Sender<Option<String>>,
     pub tasks: TaskGroup,
 }
@@ -83,7 +86,7 @@ impl NodeContext {
         })
     }
 
-    /// For how long a follower may be without a leader before that is worth a word: twice the time that an election takes.
+    /// How long a replica may be without a leader or quorum before that is reported: twice the duration of an election.
     pub(crate) fn leaderless_max(&self) -> Duration {
         (self.options.timing.lease() + self.options.timing.election_max) * 2
     }
@@ -93,7 +96,7 @@ impl NodeContext {
         &self.env.budget.background
     }
 
-    /// Learns where a node is by what the configuration calls it.
+    /// Records the address that a peer's configured host name resolves to.
     pub(crate) fn set_configured_addr(&self, node: NodeId, addr: SocketAddr) {
         self.env.peers.learn_configured(node, addr);
     }
@@ -117,7 +120,7 @@ impl NodeContext {
         &self.info
     }
 
-    /// Waits until the node cannot go on, and says why.
+    /// Waits until the node cannot continue, and returns the reason.
     pub(crate) async fn wait_fatal(&self) -> String {
         let mut watch = self.fatal.subscribe();
         loop {
@@ -130,7 +133,7 @@ impl NodeContext {
         }
     }
 
-    /// Spawns a task that the node cannot do without: if it panics, the node ends, and says so.
+    /// Spawns a critical task. If it panics, the node stops with that error.
     pub(crate) fn spawn_vital<F>(self: &Arc<Self>, name: &'static str, future: F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -139,7 +142,7 @@ impl NodeContext {
         self.tasks.spawn_vital(name, future, move |why| ctx.fail(why));
     }
 
-    /// Ends the node; the first reason counts.
+    /// Stops the node with a fatal error. Only the first reason is kept.
     pub(crate) fn fail(&self, why: String) {
         self.fatal.send_if_modified(|fatal| {
             let first = fatal.is_none();
@@ -152,17 +155,18 @@ impl NodeContext {
     }
 }
 
-/// How long anything between nodes may take unless a caller's deadline is shorter.
+/// The timeout of calls between nodes, unless the caller's deadline is shorter.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What another node may hold before it answers (watches, barriers, joins) goes by a channel on which no vote waits.
+/// The channel for calls that may block at the peer, such as watches, ReadIndex and joins, so that they never delay a
+/// vote.
 pub(crate) const BLOCKING_CHANNEL: Channel = Channel::Client;
 
-/// How often loops look again when nothing told them to.
+/// The default polling interval of background loops.
 pub(crate) const LOOP_INTERVAL: Duration = Duration::from_millis(50);
 
 impl NodeContext {
-    /// Why this node can be no part of a cluster with that state, if so.
+    /// Returns an explanation if this node does not support the cluster version in `state`.
     pub(crate) fn version_mismatch(&self, state: &RootState) -> Option<String> {
         let (low, high) = self.options.versions;
         let formed = !state.map.root.is_empty();
@@ -175,8 +179,8 @@ impl NodeContext {
         })
     }
 
-    /// Refuses a way to confirm that no program knows which speaks no later version than this node says it does. One that is
-    /// held back is so to others what it says it is.
+    /// Rejects a confirmation method that is newer than the versions this node advertises. A node with a limited
+    /// `cluster.version_max` must behave like the older release.
     pub(crate) fn check_confirm_supported(&self, by: ConfirmBy) -> Result<(), ErrorBody> {
         let supported = self.options.versions.1;
         if by != ConfirmBy::Heartbeat || supported >= HEARTBEAT_VERSION {
@@ -190,7 +194,7 @@ impl NodeContext {
         Err(ErrorBody::new(ErrorCode::BadRequest, message))
     }
 
-    /// The present moment, in boot time.
+    /// The current boot time.
     pub(crate) fn now(&self) -> BootTime {
         self.env.context.clock.boot()
     }

@@ -12,71 +12,72 @@ use stoa_raft::wal::WalOptions;
 use crate::access::audit::AuditOptions;
 use crate::placement::repartition::RepartitionOptions;
 
-/// What a node is told at its start.
+/// The settings that a node starts with.
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
     /// The cluster.
     pub cluster: ClusterId,
-    /// This node's number.
+    /// This node's ID.
     pub node: NodeId,
     /// Its zone.
     pub zone: String,
     /// Its pool.
     pub pool: String,
-    /// Where others reach it.
+    /// The address at which other processes reach it.
     pub advertise: SocketAddr,
-    /// The first members of the root group: three nodes in three zones.
+    /// The initial members of the metadata group: three nodes in three zones.
     pub root: Vec<RootMember>,
     /// Partitions of the default set.
     pub partitions: u32,
     /// Nodes that must have joined before the default set is placed. With 0, this node never forms a cluster.
     pub nodes_expected: u32,
-    /// The lowest and the highest cluster version that this node says it speaks: those of its program
-    /// ([`stoa_protocol::versions::SPOKEN_VERSIONS`]), or fewer, to hold an upgrade back.
+    /// The lowest and highest cluster version that this node advertises:
+    /// [`stoa_protocol::versions::SUPPORTED_VERSIONS`], or a narrower range to hold back an upgrade.
     pub versions: (u32, u32),
     /// Timing of replication.
     pub timing: RaftTiming,
-    /// The log.
+    /// The settings of the write-ahead log.
     pub wal: WalOptions,
-    /// Bytes of one group's log after which a snapshot is taken.
+    /// The size of one Raft group's log after which it takes a snapshot.
     pub snapshot_log_bytes: u64,
-    /// Bytes of all groups' logs together, that a start would have to apply, after which snapshots are taken.
+    /// The total size of the entries that a restart would have to replay, after which snapshots are taken.
     pub replay_log_bytes: u64,
-    /// How long a batch of a heavy writer may wait for a node that lags.
+    /// The longest that flow control delays a batch for a lagging node.
     pub hold_max: Duration,
-    /// Bytes of rows, as the rows count them, that one partition takes; writes beyond are refused, reads go on.
+    /// The limit on the logical size of a partition's rows. Beyond it, writes are rejected and reads continue.
     pub partition_bytes_max: u64,
-    /// How long a replica must have been out for good before it is built anew by itself; never, unless given.
+    /// How long after a permanent failure a replica is rebuilt automatically. `None` disables rebuilding.
     pub rebuild_after: Option<Duration>,
-    /// How long it must have followed one leader, and been well, before it asks to lead its share; never, unless given.
+    /// How long a preferred leader must have followed the same leader without a fault before it requests leadership.
+    /// `None` disables leader balancing.
     pub lead_after: Option<Duration>,
     /// How partitions split and merge.
     pub repartition: RepartitionOptions,
-    /// How long it is known who did what.
+    /// The retention limits of the audit log.
     pub audit: AuditOptions,
 }
 
-/// A first member of the root group.
+/// An initial member of the metadata group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RootMember {
-    /// Its number.
+    /// Its ID.
     pub node: NodeId,
     /// Its zone.
     pub zone: String,
-    /// Where it listens, as the configuration says; `None` if that is a name which nobody knows yet.
+    /// Its configured address, or `None` if that is a host name that has not been resolved yet.
     pub addr: Option<SocketAddr>,
 }
 
-/// The outside world of a node.
+/// The environment of a node. The simulator replaces each part.
 pub struct World<D, T> {
     /// Its data directory.
     pub disk: D,
-    /// The way to other processes.
+    /// Its connections to other processes.
     pub transport: T,
     /// Its clocks.
     pub clock: Arc<dyn Clock>,
-    /// Its chance.
+    /// Its source of randomness.
     pub entropy: Arc<dyn Entropy>,
-    /// Where all that it bounds is counted, that of disk and transport among it.
+    /// The registry of its bounded resources, including those of the disk and the transport.
     pub bounds: Bounds,
 }

@@ -9,28 +9,28 @@ use stoa_raft::NODE_BYTES_MAX;
 
 use super::NodeContext;
 
-/// Requests of clients that this node answers at once, over all connections. A read that waits for nothing takes some
-/// hundred microseconds, so that so many are there only if they wait: for other nodes, for a commit, for a device. Each
-/// holds some KiB beside its bytes. More are refused with `Overloaded`.
+/// The limit on concurrent client requests over all connections. A read takes a few hundred microseconds, so only
+/// requests that wait for a peer, a commit or the disk can reach it. Each holds a few KiB besides its body. Further
+/// requests fail with `Overloaded`.
 const REQUESTS_MAX: u64 = 16_384;
 
-/// Their bytes. A connection may bring 256 requests of 8 MiB, and there may be thousands of connections; twice what
-/// proposals may hold is enough for every write that has a place among them and for as many bytes of reads.
+/// The limit on their total size. Each of thousands of connections could otherwise send 256 requests of 8 MiB. Twice
+/// the budget of proposals admits every write that can be proposed, and as many bytes of reads.
 const REQUEST_BYTES_MAX: u64 = 2 * NODE_BYTES_MAX as u64;
 
-/// How long a caller that was refused should pause: some answers of those that wait.
+/// The retry delay after an overload error, in which some waiting requests can finish.
 const OVERLOADED_RETRY_MS: u32 = 5;
 
-/// Requests of clients that wait until this node's copy of the catalog is as new as what they have heard of. A client may
-/// claim to have heard of anything; those that wait for what never comes must not take the places of reads and writes.
+/// The limit on requests that wait for a newer catalog. A client can claim any version, and requests that wait for one
+/// that never arrives must not displace reads and writes.
 const CATALOG_WAITERS_MAX: u64 = 1_024;
 
-/// How long they wait. Copies of the catalog are milliseconds old; a version that has not come by then may not exist.
+/// How long they wait. The local catalog normally lags by milliseconds, so a version that takes longer may not exist.
 pub(crate) const CATALOG_WAIT_MAX: Duration = Duration::from_secs(2);
 
 const _: () = assert!(FRAME_BYTES_MAX as u64 <= REQUEST_BYTES_MAX, "the largest request must fit");
 
-/// Counts the requests of clients that are being answered, and refuses those beyond the bounds.
+/// Counts the client requests in progress, and rejects those beyond the limits.
 #[derive(Debug)]
 pub(crate) struct ClientRequests {
     in_progress: (Gauge, Gauge),
@@ -49,7 +49,7 @@ impl ClientRequests {
         }
     }
 
-    /// A place for a request of so many bytes until what is returned is dropped.
+    /// Reserves capacity for a request of this size, until the result is dropped.
     pub(crate) fn reserve(&self, bytes: usize) -> Result<(Taken<'_>, Taken<'_>), ErrorBody> {
         let (count, sum) = &self.in_progress;
         let what = "client requests in progress";
@@ -59,12 +59,12 @@ impl ClientRequests {
         ))
     }
 
-    /// Whether none is being answered.
+    /// Whether no request is in progress.
     pub(crate) fn is_empty(&self) -> bool {
         self.in_progress.0.now() == 0
     }
 
-    /// A place for one that waits for the catalog.
+    /// Reserves capacity for a request that waits for the catalog.
     pub(crate) fn reserve_catalog_wait(&self) -> Result<Taken<'_>, ErrorBody> {
         let full = || overloaded(&format!("{CATALOG_WAITERS_MAX} client requests waiting for a catalog update"));
         self.behind.take(1).ok_or_else(full)
@@ -77,7 +77,7 @@ fn overloaded(what: &str) -> ErrorBody {
 }
 
 impl NodeContext {
-    /// Waits until no request of a client is open, `limit` at the most.
+    /// Waits up to `limit` until no client request is in progress.
     pub(crate) async fn finish_requests(&self, limit: Duration) {
         let until = self.now().plus(limit);
         while !self.requests.is_empty() && self.now() < until {

@@ -9,7 +9,7 @@ pub(crate) fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Works on a thread where nobody waits for reads: a large catalog takes its time.
+/// Runs CPU-heavy work, such as that on a large catalog, on a thread that serves no reads.
 pub(crate) async fn run_blocking<V: Send + 'static>(
     work: impl FnOnce() -> Result<V, ErrorBody> + Send + 'static,
 ) -> Result<V, ErrorBody> {
@@ -22,7 +22,7 @@ pub(crate) async fn run_blocking<V: Send + 'static>(
     done.await.unwrap_or_else(|_| Err(ErrorBody::new(ErrorCode::NotReady, "the request handler panicked")))
 }
 
-/// Waits for all tasks of a set; a panic in one is one here.
+/// Waits for all tasks of a set, and passes each result to `done`. Propagates panics.
 pub(crate) async fn join_each<V: Send + 'static>(mut tasks: JoinSet<V>, mut done: impl FnMut(V)) {
     while let Some(ended) = tasks.join_next().await {
         match ended {

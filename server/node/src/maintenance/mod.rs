@@ -1,4 +1,7 @@
-//! Maintenance: health, garbage collection, erasure, backups, generations, federation and recovery.
+//! Maintenance services: health, garbage collection, erasure, backups, generations, federation, recovery and metrics.
+//!
+//! Each folder is a service with its own state and loops, and [`Maintenance`] only assembles them. They may use the
+//! read and write paths, but must not know placement or request dispatch.
 
 pub(crate) mod backup;
 pub(crate) mod data_health;

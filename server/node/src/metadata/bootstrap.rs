@@ -1,13 +1,14 @@
-//! How a cluster comes to be, and how a node becomes part of it.
+//! Forms a new cluster, and joins a node to an existing one.
 //!
-//! Forming, once in a cluster's life:
-//! 1. Every first member starts an empty root replica whose number is its own incarnation. It does nothing by itself.
-//! 2. Each asks the two others who they are. If one of them knows of a cluster that was formed without the asker, the asker
-//!    forms none: its data is gone, and it waits until the cluster takes it with its new data directory.
-//! 3. The one with the lowest number forms the root group of the three incarnations; whoever is elected writes down who they are.
-//! 4. When the expected nodes have joined, the root leader makes the default partition set.
+//! A cluster is formed once:
+//! 1. Each initial member starts an empty metadata replica, with the node's incarnation as its replica ID.
+//! 2. Each handshakes with the other two. If one of them knows a cluster that was formed without this data directory,
+//!    the node has lost its data. It then forms nothing, and waits until the cluster accepts its new directory.
+//! 3. The member with the lowest ID initializes the Raft group with the three incarnations. The first leader records
+//!    the members in the metadata.
+//! 4. Once the expected number of nodes has joined, the metadata leader creates the default partition set.
 //!
-//! A crash at any point is safe: forming again with other incarnations is refused by Raft and by the root state.
+//! A crash at any step is safe, because both Raft and the metadata reject forming again with other incarnations.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -31,14 +32,14 @@ use crate::context::options::RootMember;
 use crate::context::tasks::join_each;
 use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL, PEER_TIMEOUT};
 
-/// How long a node that was refused waits before it asks again: each time costs the root group an entry.
+/// How long a rejected node waits before it tries again. Each attempt adds an entry to the metadata log.
 const REJECTED_RETRY: Duration = Duration::from_secs(1);
 
 /// The name of the set that projects share unless they have one of their own.
 pub const DEFAULT_SET: &str = SHARED_POOL;
 
 impl Metadata {
-    /// Answers a greeting. A node that cannot know whether a cluster was formed does not say that none was.
+    /// Responds to a handshake. A node that cannot know whether the cluster has been formed returns an error.
     pub(crate) fn hello(&self, _request: &HelloRequest) -> Result<HelloAnswer, ErrorBody> {
         let state = self.ctx.state();
         let mut formed = state.map.root.clone();
@@ -50,13 +51,13 @@ impl Metadata {
                 );
                 return Err(ErrorBody::new(ErrorCode::NotReady, message));
             };
-            // Formed, but not written down yet.
+            // The group may be initialized although its members are not recorded yet.
             formed = replica.voters().into_iter().map(|(id, node)| ReplicaInfo { id, node }).collect();
         }
         Ok(HelloAnswer { node: self.ctx.current_info(), formed })
     }
 
-    /// For who answers a request: what answers may ask, and what asks may be answered here, so that the type must end.
+    /// Boxed, because a request handler that calls other nodes would otherwise have a recursive type.
     fn handshake_boxed(&self, node: NodeId) -> Pin<Box<dyn Future<Output = Result<HelloAnswer, CallError>> + Send + '_>> {
         Box::pin(self.handshake(node))
     }
@@ -68,7 +69,7 @@ impl Metadata {
     }
 }
 
-/// Forms the cluster, makes its default set. Runs on every first member; ends when the default set exists.
+/// Forms the cluster and creates its default partition set. Runs on every initial member until that set exists.
 pub(crate) async fn form(metadata: Arc<Metadata>) {
     loop {
         if !metadata.ctx.state().map.sets.is_empty() {
@@ -86,7 +87,7 @@ pub(crate) async fn form_step(metadata: &Arc<Metadata>) -> Result<(), String> {
     let first = metadata.ctx.options.root.iter().map(|m| m.node).min() == Some(metadata.ctx.info.id);
     let state = metadata.ctx.state();
     if state.map.root.is_empty() {
-        // Every member asks, whatever its part: the one whose data is gone must hear of the cluster that it was in.
+        // Every member handshakes, so that one that has lost its data learns of the existing cluster.
         let infos = metadata.handshake_with_members().await?;
         if replica.leads() {
             return metadata.record_members(infos, &replica.voters()).await;
@@ -110,7 +111,7 @@ pub(crate) async fn form_step(metadata: &Arc<Metadata>) -> Result<(), String> {
 }
 
 impl Metadata {
-    /// Whoever was elected first writes down who the members are: those of the group, and no others.
+    /// Records the initial members in the metadata, if they are exactly the voters of the Raft group.
     async fn record_members(&self, infos: Vec<NodeInfo>, voters: &[(ReplicaId, NodeId)]) -> Result<(), String> {
         let replicas: Vec<ReplicaInfo> =
             infos.iter().map(|info| ReplicaInfo { id: ReplicaId(info.incarnation), node: info.id }).collect();
@@ -121,8 +122,8 @@ impl Metadata {
         self.propose(form, PEER_TIMEOUT).await.map(drop).map_err(|e| e.to_string())
     }
 
-    /// Asks all first members who they are, all at once: any of them may be the one that knows that this node must not go
-    /// on, and the others may be silent. Gives them all, or says who is missing.
+    /// Handshakes with the other initial members concurrently, because any of them may know that this node must not
+    /// continue while the rest are silent. Returns all members, or the error of a missing one.
     async fn handshake_with_members(self: &Arc<Self>) -> Result<Vec<NodeInfo>, String> {
         let others: Vec<_> = self.ctx.options.root.iter().filter(|m| m.node != self.ctx.info.id).cloned().collect();
         let mut calls = JoinSet::new();
@@ -150,7 +151,8 @@ impl Metadata {
         missing.map_or(Ok(infos), Err)
     }
 
-    /// Fails if a member knows a cluster that was formed without this node. Stops the node if a member is not who it should be.
+    /// Fails if a member knows a cluster that was formed without this node. Stops the node if a member's ID or zone
+    /// differs from the configuration.
     fn check_handshake(&self, member: &RootMember, response: &HelloAnswer) -> Result<(), String> {
         let (me, mine) = (self.ctx.info.id, ReplicaId(self.ctx.info.incarnation));
         if !response.formed.is_empty() && response.formed.iter().all(|replica| replica.id != mine) {
@@ -186,7 +188,8 @@ impl Metadata {
     }
 }
 
-/// Joins the cluster, and again whenever the root state has this node at another address or with other versions.
+/// Joins the cluster, and joins again whenever the metadata has an outdated address, pool or version range for this
+/// node.
 pub(crate) async fn join(metadata: Arc<Metadata>) {
     let mut has_waited = false;
     loop {
@@ -202,7 +205,8 @@ pub(crate) async fn join(metadata: Arc<Metadata>) {
         let known = state.map.node(id) == Some(&metadata.ctx.current_info())
             && state.spoken_by(id) == Some(metadata.ctx.options.versions)
             && (is_early || state.pool_of(id) == pool);
-        // A new one would count as shared. One that has joined before must say what it speaks now, or the version is never raised.
+        // A new node that joined too early would be put in the shared pool. A known node must still report its
+        // versions, or the cluster could never be upgraded.
         let waits =
             is_early && state.map.node(id).is_none() || !known && state.placement().was_removed(&metadata.ctx.info);
         if !known
@@ -231,7 +235,7 @@ async fn join_step(metadata: &Arc<Metadata>) {
     };
     let mut targets = metadata.table.metadata_nodes();
     let mut at = 0;
-    // Each root node may point at one more; a bound against pointing in circles.
+    // Each node can redirect to another, so the number of attempts is limited to end cycles.
     while at < targets.len() && at < 8 {
         let to = targets[at];
         at += 1;
@@ -269,8 +273,8 @@ async fn join_step(metadata: &Arc<Metadata>) {
 }
 
 impl Metadata {
-    /// Takes a node into the cluster; only the root leader can. Its address counts once the root group has committed it,
-    /// and not before: whoever is refused must not have changed the address of the node that it says it is.
+    /// Adds a node to the cluster. Only the metadata leader can. The address takes effect only once it is committed, so
+    /// that a rejected caller cannot change the address of the node that it claims to be.
     pub(crate) async fn handle_join(
         &self,
         request: &JoinRequest,
@@ -310,10 +314,10 @@ impl Metadata {
         self.propose(command, limit).await
     }
 
-    /// Addresses are given again: one that comes back may have that of another node, which is gone from there and has not come back
-    /// yet. Its address is then one where nobody is, until it says where it is.
+    /// Addresses get reused: a restarted node may have the address of another node that is still down. That other node
+    /// then gets a placeholder address until it joins again.
     async fn free_address(&self, node: &NodeInfo, limit: Duration) -> Result<(), ErrorBody> {
-        // As of `handshake_boxed`.
+        // Boxed for the same reason as `handshake_boxed`.
         let is_at = |node: NodeId, addr| -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
             Box::pin(self.ctx.env.peers.is_at(Some(node), addr, limit / 2))
         };

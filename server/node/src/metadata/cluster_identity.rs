@@ -1,12 +1,10 @@
-//! Whether those that should be this node's neighbours are of the same cluster.
+//! Checks that this node's peers belong to the same cluster.
 //!
-//! Certificates of another authority, or another cluster's id, can be seen only from outside: some neighbour does not
-//! accept this node, or this node does not accept it. One such neighbour by itself proves nothing, it may be the one that is
-//! wrong, and one bad node must not keep the others down. So:
-//! 1. As soon as one neighbour is known to be of this cluster, this node is not the one that is wrong.
-//! 2. Until then a node that has met a stranger says so, in its log, in its status, and to whoever asks for the map.
-//! 3. It ends when all neighbours are strangers, and when there is a stranger and no neighbour of this cluster has been
-//!    found for [`MISMATCH_WAIT_MAX`]: whoever is silent for so long cannot speak for this node.
+//! A wrong CA or cluster ID only shows when a peer and this node reject each other. One such peer proves nothing,
+//! because the peer may be the misconfigured one, and it must not keep the others down. Therefore:
+//! 1. As soon as one peer matches, this node is known to be configured correctly.
+//! 2. Until then, it reports any mismatch in its log, in its status, and to clients that request the map.
+//! 3. It stops if all peers mismatch, or if one does and none has matched within [`MISMATCH_WAIT_MAX`].
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -21,25 +19,25 @@ use super::preflight::{ping, mismatch};
 use crate::context::error::NodeError;
 use crate::context::tasks::join_each;
 
-/// How long a node that has met a stranger may look for a neighbour of its own cluster. Nodes that are started together
-/// meet within a second or two; a supervisor that starts the node again gives it as long once more.
+/// How long a node looks for a matching peer after the first mismatch. Nodes that start together find each other within
+/// two seconds, and a restart by the supervisor grants the same time again.
 pub(crate) const MISMATCH_WAIT_MAX: Duration = Duration::from_secs(15);
-/// Between two rounds of asking.
+/// The pause between two rounds of pings.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a neighbour may take to answer a ping.
+/// The timeout of a ping.
 const PING_LIMIT: Duration = Duration::from_secs(1);
 
-/// What this node has learnt of its neighbours since it started.
+/// The results of the identity check since this node started.
 #[derive(Default)]
 pub(crate) struct IdentityCheck(Mutex<Results>);
 
 #[derive(Default)]
 struct Results {
-    /// One of them is of this cluster.
+    /// Whether any peer belongs to this cluster.
     has_match: bool,
-    /// Those that are not, as it seems from here, and why.
+    /// The peers that appear to belong to another cluster, with the reason.
     mismatches: BTreeMap<NodeId, String>,
-    /// When the first of them was met.
+    /// When the first mismatch was found.
     since: Option<BootTime>,
 }
 
@@ -48,14 +46,14 @@ impl IdentityCheck {
         self.0.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    /// A neighbour is of this cluster.
+    /// Records that a peer belongs to this cluster.
     pub(crate) fn record_match(&self, node: NodeId) {
         let mut known = self.lock();
         known.has_match = true;
         known.mismatches.remove(&node);
     }
 
-    /// A call to a neighbour failed: if that means that it is not of this cluster, it is noted, and said once.
+    /// Records a failed call. If the error shows an identity mismatch, it is logged once per peer.
     pub(crate) fn record_failure(&self, node: NodeId, error: &CallError, now: BootTime) {
         let Some(why) = mismatch(error) else { return tracing::debug!(to = node.0, %error, "no response") };
         let mut known = self.lock();
@@ -65,7 +63,7 @@ impl IdentityCheck {
         }
     }
 
-    /// What is wrong, if this node has met strangers alone.
+    /// Describes the mismatches, unless a peer has matched.
     pub(crate) fn problem(&self) -> Option<String> {
         let known = self.lock();
         if known.has_match || known.mismatches.is_empty() {
@@ -78,7 +76,7 @@ impl IdentityCheck {
         self.lock().has_match
     }
 
-    /// Why this node must end, if it must, out of so many neighbours.
+    /// Returns an error if the node must stop. `peers` is the number of other metadata nodes.
     fn fatal_error(&self, peers: usize, now: BootTime) -> Option<NodeError> {
         let known = self.lock();
         let alone = known.since.is_some_and(|since| now.since(since) >= MISMATCH_WAIT_MAX);
@@ -93,8 +91,7 @@ impl Results {
     }
 }
 
-/// Asks the neighbours until one is of this cluster, or the node has to end. What was found out before the start, and what
-/// others find out meanwhile, counts too.
+/// Pings the metadata nodes until one matches or this node must stop. Results from handshakes and joins count too.
 pub(crate) async fn check_peers(metadata: Arc<Metadata>) {
     loop {
         let peer_ids: Vec<NodeId> =

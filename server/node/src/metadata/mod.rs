@@ -1,4 +1,11 @@
-//! The node's copy of the cluster metadata, and catalog queries.
+//! This node's part in the metadata group.
+//!
+//! This layer owns the metadata replica, the metadata files and the timeline, and is the only one that updates the
+//! local copy of the metadata. Its loops host the replica, form and join the cluster, check the cluster identity,
+//! synchronize and persist the copy, confirm the timeline, upgrade the cluster version and advance TTL grace periods.
+//! It must not know the read and write paths.
+//!
+//! Start at `sync_client.rs` for how changes arrive, and at `propose.rs` for how they are made.
 
 pub mod bootstrap;
 pub(crate) mod catalog;

@@ -1,5 +1,5 @@
-//! Rights go by what this node knows of the catalog, which is milliseconds old as long as it reaches the root group. One that is cut off
-//! goes on by what it knew, and says so.
+//! Reports the open projects, quota usage, and the age of the local permissions. They normally lag by milliseconds, but
+//! an isolated node keeps using the last ones that it received.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,19 +11,19 @@ use stoa_raft::root::RootState;
 
 use super::Metadata;
 
-/// Projects that are named when somebody asks which are open.
+/// The most open projects that a response lists.
 const OPEN_NAMED_MAX: usize = 20;
 
 impl Metadata {
-    /// Notes that a node of the root group has answered.
+    /// Records that a member of the metadata group has responded.
     pub(crate) fn record_contact(&self) {
         self.last_contact.store(self.ctx.now().0, Ordering::Relaxed);
     }
 
-    /// Which projects are open to everybody, and how old that is.
+    /// Lists the projects that are open to everyone, and says how old that information may be.
     pub(crate) fn open_projects(&self, who: &Who, state: &RootState) -> OpenAnswer {
         let replica = self.table.metadata_replica().filter(|_| self.table.has_working_metadata_replica());
-        // A leader that hears no quorum is cut off, and does not know of others.
+        // A leader without a quorum may have been replaced without knowing it.
         let of_root = replica.map(|replica| if replica.leads() { replica.quorum_acked() } else { Some(self.ctx.now()) });
         let seen = of_root.unwrap_or_else(|| Some(BootTime(self.last_contact.load(Ordering::Relaxed))));
         let silent = seen.map_or(Duration::ZERO, |seen| self.ctx.now().since(seen));

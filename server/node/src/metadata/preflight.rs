@@ -1,9 +1,8 @@
-//! Before a node touches its data directory: whether those that should be its neighbours are of the same cluster.
+//! Checks that the initial members belong to the same cluster, before the node changes its data directory.
 //!
-//! Certificates of another authority, or another cluster's id, can be seen only from outside. If two first members are not
-//! of this node's cluster and none is, it is this node that is wrong, and it must say so rather than wait for ever. One by
-//! itself is named in the log, and the node starts: one bad node must not keep the others down. It goes on looking then
-//! (strangers.rs).
+//! If two of them have another CA or cluster ID and none matches, this node is misconfigured, and fails instead of
+//! waiting forever. A single mismatch is only logged, because one bad node must not keep the others down.
+//! `cluster_identity.rs` then continues the check.
 
 use std::time::Duration;
 
@@ -15,11 +14,11 @@ use stoa_raft::{CallError, Peers};
 use crate::context::error::NodeError;
 use crate::context::options::RootMember;
 
-/// How long a start waits for a sign of a neighbour: handshakes between zones take some ten milliseconds. Nobody may be
-/// there yet, or any more, so this is short.
+/// How long startup waits for a peer. A handshake between zones takes tens of milliseconds, and the peers may all be
+/// down, so this is short.
 const PREFLIGHT_LIMIT: Duration = Duration::from_millis(500);
 
-/// Why a node is not of this cluster, if that is what the error says.
+/// Returns the reason if an error shows that the peer belongs to another cluster.
 pub(crate) fn mismatch(error: &CallError) -> Option<String> {
     match error {
         CallError::Transport(TransportError::Untrusted { .. }) => Some(error.to_string()),
@@ -28,14 +27,14 @@ pub(crate) fn mismatch(error: &CallError) -> Option<String> {
     }
 }
 
-/// Whether a neighbour is of this cluster. Another node of it may have the neighbour's address by now, which is as good a sign.
+/// Succeeds if a peer belongs to this cluster. Another node of this cluster at the peer's address counts too.
 pub(crate) async fn ping(peers: &Peers, node: NodeId, limit: Duration) -> Result<(), CallError> {
     let ask = async || peers.call(node, Channel::Liveness, Kind::Ping, &[], limit).await.map(drop);
     let Some(addr) = peers.addr(node) else { return ask().await };
     match ask().await {
         Err(error) if mismatch(&error).is_some() => match peers.is_at(None, addr, limit).await {
             true => Ok(()),
-            // It may be known by another address as well.
+            // The peer's address may have changed meanwhile.
             false if peers.addr(node) != Some(addr) => ask().await,
             false => Err(error),
         },
@@ -43,10 +42,10 @@ pub(crate) async fn ping(peers: &Peers, node: NodeId, limit: Duration) -> Result
     }
 }
 
-/// Asks the other first members for a sign of life, all at once, until one is of this cluster.
+/// Pings the other initial members concurrently, until one matches.
 ///
 /// # Errors
-/// [`NodeError::Strangers`] if two of them answered that they are not of this cluster, and none that it is.
+/// [`NodeError::Strangers`] if two of them belong to another cluster, and none to this one.
 pub(crate) async fn check(peers: &Peers, root: &[RootMember], me: NodeId) -> Result<(), NodeError> {
     let mut pings = JoinSet::new();
     for node in root.iter().map(|member| member.node).filter(|node| *node != me) {

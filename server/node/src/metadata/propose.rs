@@ -1,4 +1,4 @@
-//! Clients' changes to the metadata.
+//! Proposes changes to the metadata group, and reads it linearizably.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use stoa_raft::root::{RootCommand, RootMachine, RootState};
 use super::Metadata;
 use crate::context::{BLOCKING_CHANNEL, PEER_TIMEOUT};
 
-/// How long a change of the catalog waits for the cluster to be raised to a version that all its nodes speak.
+/// How long a catalog change waits for a pending upgrade of the cluster version.
 const UPGRADE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// One attempt of a client's request.
@@ -29,10 +29,10 @@ pub(crate) struct Attempt {
 }
 
 impl Metadata {
-    /// Waits until the cluster speaks of a command, if it may come to that soon.
+    /// Waits until the cluster version allows a command, if an upgrade is imminent.
     pub(crate) async fn wait_for_upgrade(&self, command: &RootCommand, limit: Duration) {
-        // A cluster that has just formed, or whose last node has just been upgraded, is raised within a second or two.
-        // Before a node has joined, it counts as one that speaks the first version alone.
+        // A cluster is upgraded within two seconds after it forms or its last node is upgraded. A node that has not
+        // joined yet counts as supporting only the first version.
         let joins = |state: &RootState, node| state.spoken_by(node).is_some_and(|(_, high)| high == FIRST_VERSION);
         let is_final = |state: &RootState| {
             state.version_ahead().is_none() && !state.map.nodes.iter().any(|node| joins(state, node.id))
@@ -87,8 +87,8 @@ impl Metadata {
         earlier.map_or(response, Ok)
     }
 
-    /// The version of map and catalog that has all that was taken before this call, as a quorum of the root group confirms it.
-    /// Whoever has heard of it is told of nothing older ([`Node::wait_version`]).
+    /// Returns a metadata version that includes every change committed before this call, confirmed by a quorum. Nodes
+    /// wait for that version before they respond to a client that has seen it.
     pub(crate) async fn newest_version(&self, limit: Duration) -> Result<VersionAnswer, ErrorBody> {
         self.read_metadata(limit, |machine| VersionAnswer { version: machine.state().map.version }).await
     }
@@ -120,11 +120,12 @@ impl Metadata {
     }
 }
 
-/// Nodes that are asked for the leader of the root group before the next look: each may point at one more.
+/// The most nodes that one submission tries. Each can redirect to another.
 const SUBMIT_ATTEMPTS_MAX: usize = 8;
 
 impl Metadata {
-    /// Has the root group take a command, here if this node leads it, else by a request to its nodes.
+    /// Submits a command to the metadata group. It is proposed locally if this node leads, and otherwise sent to the
+    /// leader as `kind` and `body`.
     pub(crate) async fn submit(
         &self,
         kind: impl Into<AnyKind>,
@@ -159,7 +160,7 @@ impl Metadata {
         Err(last)
     }
 
-    /// A node without a root replica knows at least who has one.
+    /// Adds a metadata node to a `NotLeader` error that names no leader, so that the client knows where to try next.
     pub(crate) fn with_leader_hint(&self, error: ErrorBody) -> ErrorBody {
         match error.leader {
             None if error.code == ErrorCode::NotLeader => ErrorBody {
@@ -170,13 +171,13 @@ impl Metadata {
         }
     }
 
-    /// Puts a command to the root group: here if this node leads it, else at the node that does.
+    /// Proposes a command to the local metadata replica. Fails with `NotLeader` unless that is the leader.
     pub(crate) async fn propose(&self, command: RootCommand, limit: Duration) -> Result<Bytes, ErrorBody> {
         let Some(replica) = self.table.metadata_replica() else {
             return Err(ErrorBody::new(ErrorCode::NotLeader, "this node has no metadata group replica"));
         };
         if self.ctx.state().check_version(&command).is_err() && !planted!(ProposeUngated) {
-            // This node's copy may be old, or not the leader's: what the group has committed decides.
+            // The local copy may be outdated, so the committed state decides.
             let applied = replica.barrier(limit).await?;
             replica.wait_applied(applied, limit).await?;
             let checked = command.clone();
@@ -184,7 +185,8 @@ impl Metadata {
         }
         Box::pin(self.ensure_timeline(limit)).await?;
         let command = command.to_bytes();
-        // A committed command that cannot be read halts every replica: what goes beyond a limit of its form stops here.
+        // A committed command that cannot be decoded would halt every replica, so one that exceeds a format limit is
+        // rejected here.
         RootCommand::from_bytes(&command)?;
         let reply = replica.propose(command.into(), limit).await?;
         reply.outcome.unwrap_or(Ok(Bytes::new()))

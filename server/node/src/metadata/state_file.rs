@@ -1,6 +1,8 @@
-//! The node's copy of the root state on disk, for the day when the root group is down at its start. It may be some moments old.
+//! Saves the metadata on disk, so that the node can start while the metadata group is down. The copy may be slightly
+//! outdated.
 //!
-//! A large catalog is not written whole for each change: a second file has all that has changed since it was, until that is much.
+//! A large catalog is not rewritten for each change. A second file holds the changes since the base file, until they
+//! grow too large.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,22 +25,23 @@ const STATE_FILE: &str = "root-state";
 const STATE_MAGIC: &[u8; 8] = b"STOARS01";
 const CHANGES_FILE: &str = "root-changes";
 const CHANGES_MAGIC: &[u8; 8] = b"STOARC01";
-/// Changes are written by themselves while they have less than one part in so many of the bytes of the whole.
+/// The base file is rewritten once the changes reach its size divided by this.
 const CHANGES_SHARE: usize = 16;
-/// Bytes of the file at the most: several times those of the largest catalog.
+/// The size limit of a file: several times the largest catalog.
 const STATE_BYTES_MAX: usize = 4 << 30;
 
-/// Bytes that are made and written at once.
+/// The bytes that are encoded and written in one step.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Writing takes one part in so many of the time: a large catalog that changes all the time is not written all the time.
+/// The pause after a write, as a multiple of its duration. This bounds the cost of a large catalog that changes
+/// constantly.
 const PAUSE_SHARE: u32 = 100;
 
 /// What the files hold.
 #[derive(Debug)]
 pub(crate) struct StateFiles {
     version: MapVersion,
-    /// The state that this process has written whole last, and its bytes.
+    /// The last state that this process wrote to the base file, and its size.
     base: Option<(RootState, usize)>,
 }
 
@@ -51,7 +54,7 @@ impl StateFiles {
         match self.changes(state).await {
             Some(changes) => write_chunks_atomic(disk, CHANGES_FILE, std::iter::once(changes)).await?,
             None => {
-                // After a failure nobody knows which of the two is there.
+                // After a failure, it is unknown whether the old or the new base file exists.
                 self.base = None;
                 self.base = Some((state.clone(), write_base(disk, state).await?));
                 if state.cluster_version >= CATALOG_VERSION {
@@ -63,7 +66,8 @@ impl StateFiles {
         Ok(())
     }
 
-    /// The file of changes, if that will do. Where replicas lie is always in the whole, and so is all that an earlier program may read.
+    /// Encodes the changes file, or returns `None` if the base file must be rewritten. Placement, and everything that
+    /// an earlier release reads, is always in the base file.
     async fn changes(&self, state: &RootState) -> Option<Vec<u8>> {
         let (base, bytes) = self.base.as_ref()?;
         if state.cluster_version < CATALOG_VERSION || !state.has_same_cluster(base) {
@@ -76,7 +80,7 @@ impl StateFiles {
     }
 }
 
-/// They are of no use beside a newer whole, and would spoil it if they were damaged.
+/// The changes are obsolete once the base file is newer, and damage to them would invalidate it.
 async fn remove_changes(disk: &BoxedDisk) -> std::io::Result<()> {
     match disk.remove(Path::new(CHANGES_FILE)).await {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -88,14 +92,15 @@ fn changes_header(base: &RootState) -> Vec<u8> {
     [&CHANGES_MAGIC[..], &(base.map.cluster, base.map.version).to_bytes()].concat()
 }
 
-/// Reads the copy; a missing one is that of a cluster not formed yet. A damaged one is thrown away: it is a copy.
+/// Loads the saved metadata. If it is missing or damaged, returns the empty state, and the node fetches it again.
 pub(crate) async fn load_state(disk: &BoxedDisk, cluster: ClusterId) -> Result<RootState, NodeError> {
     let Some(bytes) = read(disk, STATE_FILE).await? else { return Ok(RootState::new(cluster)) };
     let changes = read(disk, CHANGES_FILE).await?;
     let state = async {
         let base = RootState::from_bytes(verify_checksum(&bytes)?.strip_prefix(STATE_MAGIC)?).ok()?;
         let Some(changes) = &changes else { return Some(base) };
-        // Without its changes the whole would give back rights that were taken long ago. Those since an earlier whole are in it.
+        // Without its changes, the base would restore revoked permissions, so damaged changes invalidate it. Changes to
+        // an earlier base are already included.
         match verify_checksum(changes)?.strip_prefix(&changes_header(&base)[..]) {
             Some(changes) => apply_difference(&base, changes).await.ok(),
             None => Some(base),
@@ -115,16 +120,16 @@ async fn read(disk: &BoxedDisk, name: &str) -> Result<Option<Bytes>, NodeError> 
     }
 }
 
-/// What a file has before its checksum, if that fits.
+/// Returns the contents of a file without its checksum, if that is correct.
 fn verify_checksum(file: &[u8]) -> Option<&[u8]> {
     let (body, crc) = file.split_last_chunk()?;
     (crc32fast::hash(body).to_le_bytes() == *crc).then_some(body)
 }
 
-/// Writes down what the node comes to know of the catalog. What it comes to know of the cluster is written before it goes by that.
+/// Saves catalog changes in the background. Changes to nodes and placement are saved before they take effect.
 pub(crate) async fn persist_changes(metadata: Arc<Metadata>) {
     let mut watch = metadata.ctx.state.subscribe();
-    // What came before this task did.
+    // Also save changes from before this task started.
     watch.mark_changed();
     while watch.changed().await.is_ok() {
         let state = watch.borrow_and_update().clone();
@@ -138,7 +143,7 @@ pub(crate) async fn persist_changes(metadata: Arc<Metadata>) {
 }
 
 impl Metadata {
-    /// Writes a state down, unless one as new is there; whether it is there then.
+    /// Saves a state, unless the files are at least as new. Returns false if the write failed.
     pub(crate) async fn write_state(&self, state: &RootState) -> bool {
         let mut files = self.state_files.lock().await;
         if state.map.version <= files.version {
@@ -147,7 +152,7 @@ impl Metadata {
         match files.write(&self.ctx.env.disk, state).await {
             Ok(()) => true,
             Err(error) => {
-                // The copy is a convenience for the next start; the node goes on with what it has in memory.
+                // The files only help the next startup, so the node continues with its copy in memory.
                 tracing::warn!(%error, "cannot write the local copy of the cluster metadata");
                 false
             }
@@ -155,7 +160,7 @@ impl Metadata {
     }
 }
 
-/// Writes a state in pieces, none of which holds anybody up; gives its bytes.
+/// Writes the base file in chunks, so that other tasks are not delayed. Returns its size.
 async fn write_base(disk: &BoxedDisk, state: &RootState) -> std::io::Result<usize> {
     let mut pieces = state.clone().pieces();
     let (mut chunk, mut crc) = (STATE_MAGIC.to_vec(), crc32fast::Hasher::new());

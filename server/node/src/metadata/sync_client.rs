@@ -1,6 +1,5 @@
-//! A node's copy of the root state. A node with a replica
-//! of the root group copies from that; every other one watches all nodes that have one, since any of them may be cut off
-//! and know nothing new.
+//! Keeps the local copy of the metadata current. A node with a metadata replica copies from that. Other nodes watch all
+//! metadata nodes, because any one of them may be isolated and outdated.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +18,7 @@ use super::Metadata;
 use crate::context::tasks::lock;
 use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL};
 
-/// How long the asker of a watch waits: the watch's own time, and as much for the way.
+/// The timeout of a watch: the second for which the peer may hold it, and another for the network.
 const WATCH_CALL_LIMIT: Duration = Duration::from_secs(2);
 
 /// Every step of a move sends the whole map. Pausing this long per node bounds what a large cluster fetches per second.
@@ -40,8 +39,8 @@ impl Metadata {
         let _saved_later = stoa_env::timeout(SAVE_LIMIT, saved).await;
     }
 
-    /// Takes a newer root state: addresses first, then the copy on disk if the cluster has changed, then everybody who watches. Nothing
-    /// else changes the address of a node: what a root state says has been committed.
+    /// Installs newer metadata: updates the peer addresses, saves it if nodes or placement have changed, and then
+    /// notifies subscribers. The addresses of members change only here, so they are always committed ones.
     pub(crate) async fn install_state(self: &Arc<Self>, state: Arc<RootState>) {
         if state.map.version <= self.ctx.map_version() {
             return;
@@ -82,7 +81,7 @@ impl Metadata {
     }
 }
 
-/// Copies what this node's replica of the root group applies.
+/// Installs each state that the local metadata replica applies.
 pub(crate) async fn sync_from_replica(metadata: Arc<Metadata>, mut applied: watch::Receiver<Arc<RootState>>) {
     loop {
         let state = applied.borrow_and_update().clone();
@@ -93,14 +92,15 @@ pub(crate) async fn sync_from_replica(metadata: Arc<Metadata>, mut applied: watc
     }
 }
 
-/// What a root node has that is newer, if it has; an error if that cannot be read.
+/// Newer metadata from a peer, `None` if it has none, or an error if it cannot be decoded.
 type WatchResult = Result<Option<RootState>, DecodeError>;
 
-/// The pause after a root state that cannot be read: it is of a newer version, which an upgrade of this node cures.
+/// The pause after metadata that cannot be decoded. It comes from a newer release, so only an upgrade of this node
+/// helps.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Follows the root state at all nodes that host the root group, while this node has no replica of it that works. One
-/// watch is held at each; the first that brings something newer ends the others, which then ask anew.
+/// Watches all metadata nodes while this node has no working metadata replica. The first watch that returns newer
+/// metadata cancels the others, and all start again.
 pub(crate) async fn sync_from_peers(metadata: Arc<Metadata>) {
     let mut watches: JoinSet<(NodeId, Option<WatchResult>)> = JoinSet::new();
     let mut watched: BTreeSet<NodeId> = BTreeSet::new();
@@ -152,18 +152,18 @@ pub(crate) async fn sync_from_peers(metadata: Arc<Metadata>) {
                 }
             }
             Err(error) => {
-                // It would come again at once, as long as it is newer than what is here.
+                // Without a pause, the next watch would return the same bytes immediately.
                 tracing::warn!(%error, from = from.0, "cannot decode the received cluster metadata");
                 stoa_env::sleep(UNREADABLE_PAUSE).await;
             }
         }
-        // Dropping the set ends what is in it, so that no task of it is ever seen to have been cancelled.
+        // Dropping the set aborts its tasks, so `join_next` never returns a cancelled one.
         watches = JoinSet::new();
         watched.clear();
     }
 }
 
-/// What a root node has that is newer than `known`, if it has, after a while at the latest; `None` if it did not answer.
+/// Watches one node for metadata that is newer than `known`. Returns `None` if the node did not respond.
 async fn watch_one(peers: Peers, to: NodeId, known: Arc<RootState>) -> (NodeId, Option<WatchResult>) {
     match fetch(&peers, to, &known).await {
         Ok(newer) => (to, Some(newer)),
@@ -175,7 +175,7 @@ async fn watch_one(peers: Peers, to: NodeId, known: Arc<RootState>) -> (NodeId, 
     }
 }
 
-/// Fetches what is newer, piece by piece.
+/// Fetches the diff to newer metadata in chunks, and applies it.
 async fn fetch(peers: &Peers, to: NodeId, known: &RootState) -> Result<WatchResult, CallError> {
     let version = known.map.version;
     let bad = |error: DecodeError| CallError::BadAnswer { node: to, why: error.to_string() };
@@ -183,7 +183,7 @@ async fn fetch(peers: &Peers, to: NodeId, known: &RootState) -> Result<WatchResu
     loop {
         let body = encode_request(&Caller::default(), &FollowRequest { known: version, piece });
         let response = match peers.call(to, BLOCKING_CHANNEL, Kind::Follow, &body, WATCH_CALL_LIMIT).await {
-            // A program of before knows no such question.
+            // An earlier release does not know this request, and sends the whole state instead.
             Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => {
                 let body = encode_request(&Caller::default(), &WatchRequest { known: version });
                 let whole = peers.call(to, BLOCKING_CHANNEL, Kind::Watch, &body, WATCH_CALL_LIMIT).await?;
@@ -195,7 +195,7 @@ async fn fetch(peers: &Peers, to: NodeId, known: &RootState) -> Result<WatchResu
             return Ok(Ok(None));
         }
         let FollowAnswer { from, to: newest, total, at, bytes } = FollowAnswer::from_bytes(&response).map_err(bad)?;
-        // One that begins anew, or pieces of another difference than those that have come.
+        // The peer has started over, or this chunk belongs to another diff than those received so far.
         let of = (from, newest, total);
         if at == 0 || current_diff != Some(of) {
             received.clear();

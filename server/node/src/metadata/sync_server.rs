@@ -1,5 +1,4 @@
-//! Other nodes copy the root state from this one: they are told what has changed since the version that they know, in pieces that fit
-//! a frame.
+//! Serves the metadata to other nodes, as a diff from the version that they have, in chunks that fit a frame.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
@@ -13,20 +12,20 @@ use stoa_raft::root::difference::{History, difference};
 
 use super::Metadata;
 
-/// How long a question for something new waits here.
+/// How long a request waits for a newer version.
 const WATCH_LIMIT: Duration = Duration::from_secs(1);
 
-/// Bytes of one answer.
+/// The size limit of one response.
 const CHUNK_BYTES_MAX: usize = 4 << 20;
 
-/// Long differences that are fetched at once; each may have the size of the catalog.
+/// The most multi-chunk diffs that are cached. Each can be as large as the catalog.
 const LARGE_DIFFS_MAX: usize = 4;
 
-/// What this node can tell others.
+/// Recent versions of the metadata, and the diffs that peers are fetching.
 #[derive(Debug)]
 pub(crate) struct SyncServer {
     history: Mutex<History>,
-    /// What is longer than one answer stays while somebody fetches it, the one that was asked for last at the end.
+    /// Diffs of more than one chunk, kept while they are being fetched. The most recently used is last.
     large: Mutex<VecDeque<Diff>>,
 }
 
@@ -51,7 +50,7 @@ impl SyncServer {
         self.large.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    /// A difference that somebody fetches, to `to` from what he knows, or from nothing.
+    /// A cached diff to `to`, from `known` or from the empty state.
     fn cached(&self, known: MapVersion, to: MapVersion) -> Option<Diff> {
         let mut large = self.large();
         let is = |from| move |one: &Diff| (one.from, one.to) == (from, to);
@@ -61,7 +60,7 @@ impl SyncServer {
         Some(found)
     }
 
-    /// What makes `to` of what somebody knows, if `to` is remembered.
+    /// The diff from `known` to `to`, or `None` if `to` is no longer in the history.
     async fn difference(&self, known: MapVersion, to: MapVersion) -> Option<Diff> {
         if let Some(large) = self.cached(known, to) {
             return Some(large);
@@ -84,7 +83,8 @@ impl SyncServer {
 }
 
 impl Metadata {
-    /// Answers a watch of a program of before: the state if it is newer than what the asker has, now or soon; else nothing.
+    /// Handles the watch of an earlier release. Returns the whole state once it is newer than the caller's, or nothing
+    /// after a timeout.
     pub(crate) async fn handle_watch(&self, request: WatchRequest, limit: Duration) -> Bytes {
         match self.newer_than(request.known, limit).await {
             Some(_) => self.ctx.state().to_bytes().into(),
@@ -92,7 +92,7 @@ impl Metadata {
         }
     }
 
-    /// What is newer than what the asker knows, now or soon: nothing, or a piece of it.
+    /// Returns a chunk of the diff to newer metadata, or nothing if there is none before the timeout.
     pub(crate) async fn handle_sync(&self, request: FollowRequest, limit: Duration) -> Bytes {
         let FollowRequest { known, piece } = request;
         let (mut diff, mut at) = (None, 0);
@@ -100,7 +100,7 @@ impl Metadata {
             (diff, at) = (self.sync_server.difference(known, to).await, next);
         }
         if diff.as_ref().is_none_or(|diff| at as usize >= diff.bytes.len()) {
-            // The first piece, or one of a version that is forgotten: it begins anew.
+            // This is the first chunk, or the requested version has left the history, so start with the newest version.
             let Some(newest) = self.newer_than(known, limit).await else { return Bytes::new() };
             (diff, at) = (self.sync_server.difference(known, newest).await, 0);
         }

@@ -1,9 +1,9 @@
-//! Cluster versions: which of them this node speaks, and how the cluster comes to the next one.
+//! Upgrades the cluster version.
 //!
-//! A node tells in its join what it speaks. Once every node speaks a later version, the leader of the root group raises the
-//! cluster to it; from then on commands of that version are proposed, and nobody who does not speak it comes back. Until then
-//! any node may go back to an earlier program. A node that is told not to speak more than some version (`cluster.version_max`)
-//! keeps that way open for as long as it likes.
+//! A node reports its supported versions when it joins. Once all nodes support a later version, the metadata leader
+//! upgrades the cluster. From then on, commands of that version are proposed, and nodes that do not support it cannot
+//! rejoin. Until then, any node can be rolled back to an earlier release. Setting `cluster.version_max` keeps that
+//! possible.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use stoa_raft::root::RootCommand;
 use super::Metadata;
 use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 
-/// Raises the cluster's version when every node speaks a later one and this node leads the root group.
+/// On the metadata leader, upgrades the cluster version as soon as all nodes support a later one.
 pub(crate) async fn upgrade_version(metadata: Arc<Metadata>) {
     loop {
         if let Some(version) =

@@ -57,7 +57,7 @@ pub(crate) async fn request_rebuild(placement: Arc<Placement>) {
 }
 
 impl Placement {
-    /// Gives up the registered data directory of a node, if every partition has a healthy quorum without it.
+    /// Replaces the registered data directory of a node, if every partition has a healthy quorum without it.
     pub(crate) async fn handle_rebuild_request(&self, requester: &NodeInfo) -> Result<(), ErrorBody> {
         self.metadata.catch_up_as_leader().await?;
         let (state, reports) = self.health.survey(None).await?;

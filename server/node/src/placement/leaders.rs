@@ -1,7 +1,8 @@
-//! Where leaders are: even over the nodes, and away from one that is about to end, or whose device is full or hangs.
+//! Balances leaders across nodes, and moves them off a node that is stopping or whose disk is full or stalled.
 //!
-//! Each partition has a home, which follows from the map alone. A node that is well asks for the partitions that are at home on it, and
-//! their leaders hand them over. So nothing is given to a node that cannot take it, and nodes need not agree on who is well.
+//! Each partition has a preferred leader, which follows from the map alone. A healthy node requests the partitions that
+//! prefer it, and their leaders transfer them. Leadership therefore never goes to a node that cannot take it, and nodes
+//! need not agree on which are healthy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,17 +20,18 @@ use stoa_raft::root::RootState;
 use super::Placement;
 use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL, PEER_TIMEOUT};
 
-/// Between two looks at the device and the leaders.
+/// The interval between checks of the disk and the leaders.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Partitions that are asked of a node at a time; a third of a thousand take some seconds.
+/// The most partitions that are requested from a node at once. A third of 1,000 partitions then take a few seconds.
 const REQUESTED_TRANSFERS_MAX: usize = 32;
-/// Between two attempts of a node that is not well: an election may come of one, and needs its time.
+/// The pause between the transfer attempts of a node with a disk fault. An attempt may cause an election, which needs
+/// time.
 const TRANSFER_RETRY: Duration = Duration::from_secs(3);
-/// Groups that are handed over at once: each is awake for a second afterwards.
+/// The most concurrent transfers. Each keeps its group awake for another second.
 const CONCURRENT_TRANSFERS_MAX: usize = 128;
 
-/// The node that should lead each partition: that of its first replica, unless another has two fewer to lead.
-/// Draining and lost nodes lead nothing that another can.
+/// The preferred leader of each partition: the node of its first replica, unless another would lead at least two fewer
+/// partitions. Draining and lost nodes are chosen only if there is no other.
 fn preferred_leaders(state: &RootState) -> BTreeMap<PartitionId, NodeId> {
     let (partitions, placement) =
         (state.map.partitions_in_use().filter(|of| !of.replicas.is_empty()), state.placement());
@@ -42,7 +44,7 @@ fn preferred_leaders(state: &RootState) -> BTreeMap<PartitionId, NodeId> {
     partitions.map(|of| of.id).zip(balance(&nodes)).collect()
 }
 
-/// One node of each list. It ends, since each move lowers the sum of the squares of what nodes lead.
+/// Picks one node from each list. It terminates, because each move lowers the sum of the squared leader counts.
 fn balance(choices: &[Vec<NodeId>]) -> Vec<NodeId> {
     let mut preferred_leaders: Vec<NodeId> = choices.iter().map(|nodes| nodes[0]).collect();
     let mut led: BTreeMap<NodeId, usize> = choices.iter().flatten().map(|node| (*node, 0)).collect();
@@ -60,17 +62,17 @@ fn balance(choices: &[Vec<NodeId>]) -> Vec<NodeId> {
     preferred_leaders
 }
 
-/// What the loop remembers between two looks.
+/// The state that the balancing loop keeps between checks.
 #[derive(Default)]
 struct LoopState {
-    /// The partitions that are at home here, by this map.
+    /// The partitions whose preferred leader is this node, as of a map version.
     preferred_here: (MapVersion, Vec<PartitionId>),
-    /// Of those that another node leads: which, and since when.
+    /// For those that another node leads, that node and since when.
     followed: BTreeMap<PartitionId, (NodeId, BootTime)>,
 }
 
 impl LoopState {
-    /// What to ask of whom.
+    /// The partitions to request from each leader.
     fn transfer_requests(&mut self, placement: &Placement) -> BTreeMap<NodeId, Vec<PartitionId>> {
         let (state, now) = (placement.ctx.state(), placement.ctx.now());
         if self.preferred_here.0 != state.map.version {
@@ -101,7 +103,8 @@ impl LoopState {
     }
 }
 
-/// Asks for what is at home here, or hands over all while the device is in trouble.
+/// Requests leadership of the partitions that prefer this node. While the disk has a fault, transfers all leadership
+/// away instead.
 pub(crate) async fn balance_leaders(placement: Arc<Placement>) {
     let (mut loop_state, mut attempts) = (LoopState::default(), 0);
     loop {
@@ -133,7 +136,7 @@ pub(crate) async fn balance_leaders(placement: Arc<Placement>) {
 }
 
 impl Placement {
-    /// Hands partitions to the node that asks for them, as far as this one leads them.
+    /// Transfers the requested partitions that this node leads to the requesting node.
     pub(crate) async fn handle_transfer_request(&self, to: NodeId, request: &ClaimRequest) {
         let grant = async |partition: PartitionId| {
             let replica = &self.table.hosted(partition)?.replica;
@@ -143,8 +146,8 @@ impl Placement {
         join_all(request.partitions.iter().take(REQUESTED_TRANSFERS_MAX).copied().map(grant)).await;
     }
 
-    /// Hands over what this node leads before it ends, within the limit, so that nobody has to wait for an election. It gives up when
-    /// nobody takes anything twice in a row.
+    /// Transfers all leadership before a shutdown. Gives up after `limit`, or after two rounds in which no transfer
+    /// starts.
     pub(crate) async fn transfer_all_leadership(&self, limit: Duration) {
         self.health.note_stopping();
         let attempts = async {
@@ -165,8 +168,9 @@ impl Placement {
         hosted.chain(self.table.metadata_replica()).filter(|replica| replica.leads()).collect()
     }
 
-    /// Each attempt begins with another voter: one of them may be in no state to lead. A group that was `begun` in its term is left alone: a second
-    /// voter would campaign against the first.
+    /// Starts a transfer for each group that this node leads. Each attempt begins with a different voter, because one
+    /// may be unable to lead. Groups that are in `begun` for their term are skipped, or a second voter would campaign
+    /// against the first.
     async fn transfer_once(&self, attempt: usize, begun: &mut BTreeSet<(PartitionId, u64)>) {
         let to_any = async |replica: Arc<Replica>| {
             let term = replica.standing().term;

@@ -1,4 +1,10 @@
-//! Automatic placement, node lifecycle, replica moves, leader balancing, splits and merges.
+//! Placement: replica moves and rebuilds, node lifecycle, leader balancing, splits and merges.
+//!
+//! Plans are stored in the metadata, so this layer owns almost no state, and any new leader continues them. Its loops
+//! run the planner, drive moves, balance leaders, rebuild failed replicas, and size, split and merge partitions. It
+//! must not start or erase replicas itself: `replicas` does that when the metadata changes.
+//!
+//! Start at `controller.rs` and `moves.rs`.
 
 pub(crate) mod controller;
 pub(crate) mod empty_disk;

@@ -1,5 +1,5 @@
-//! Moves of replicas, as the root state plans them ([`stoa_raft::root::moves`]): the leader of each group drives its own,
-//! and tells the root group what is done. Any leader goes on where the last one stopped, so nobody needs to remember.
+//! Carries out the replica moves in the metadata (see `stoa_cluster::moves`). The leader of each group drives its own
+//! move, and reports each step to the metadata group. A new leader continues from there, so nodes keep no state.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ pub(crate) async fn drive_moves(placement: Arc<Placement>) {
     }
 }
 
-/// Learners that were issued and that no move brings: their move was given up, and they get no place any more.
+/// The learners of aborted moves: their IDs are known to the metadata, but no move has them as its target.
 fn unknown_learners(replica: &Replica, state: &RootState) -> Vec<ReplicaId> {
     let coming = state.move_of(replica.partition()).map(|moved| moved.to.id);
     let learners = replica.members().learners.into_iter().map(|(id, _)| id);
@@ -51,8 +51,8 @@ async fn remove_learner(replica: &Replica, learner: ReplicaId) {
     }
 }
 
-/// The same for the root group. Its replicas' numbers are not issued in order, so what counts is the state that its
-/// leader has after a quorum has confirmed it.
+/// Removes such learners from the metadata group. Its replica IDs are not issued in order, so this needs a linearizable
+/// read of the metadata.
 async fn remove_metadata_learners(replica: &Replica) {
     if replica.members().learners.is_empty() {
         return;
@@ -74,7 +74,7 @@ async fn remove_metadata_learners(replica: &Replica) {
 }
 
 impl Placement {
-    /// Does the next step of a move, if this node leads its group.
+    /// Performs the next step of a move, if this node leads its group.
     async fn drive(self: Arc<Self>, moved: MoveInfo) {
         let partition = moved.partition;
         let step = match partition {
@@ -98,18 +98,18 @@ impl Placement {
         }
     }
 
-    /// Tells the root group what is done.
+    /// Reports a finished step to the metadata group.
     async fn report_move(&self, report: &MoveReport) -> Result<(), ErrorBody> {
         let body = encode_request(&Caller::default(), report);
         self.metadata.submit(Kind::Move, &body, &RootCommand::ReportMove(*report)).await
     }
 
-    /// Takes a report, if this node leads the root group.
+    /// Commits the report of a step. Fails unless this node leads the metadata group.
     pub(crate) async fn handle_move_report(&self, report: &MoveReport) -> Result<Bytes, ErrorBody> {
         self.metadata.propose(RootCommand::ReportMove(*report), PEER_TIMEOUT).await
     }
 
-    /// Changes where replicas lie, if this node leads the root group.
+    /// Commits an operator's request to start or abort a move. Fails unless this node leads the metadata group.
     pub(crate) async fn place(&self, request: PlacementRequest, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
         let command = match request {
             PlacementRequest::Replica(asked) => RootCommand::ReplaceReplica(asked),

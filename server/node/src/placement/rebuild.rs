@@ -1,8 +1,8 @@
-//! A replica that will not serve again by its own files is built anew from the others, without anybody's command.
+//! Automatically rebuilds a replica that has failed permanently.
 //!
-//! The node does what an operator would: it waits for a while, asks the partition's leader whether all others have everything, and has the
-//! root group plan the replacement, which goes on like every other one ([`crate::placement::moves`]). The root group's own replica goes with its
-//! whole node, and stays the operator's.
+//! The node does what an operator would. It waits, checks with the partition's leader that all other voters have every
+//! entry, and requests an ordinary [move](super::moves) to the same node. A metadata replica can only be replaced with
+//! its whole node, so it is left to the operator.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,15 +16,16 @@ use stoa_raft::root::{RootCommand, RootState};
 
 use super::Placement;
 
-/// Between two looks, each of which has one partition asked at the most.
+/// The interval between checks. Each tries to rebuild at most one replica.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Between two replicas of one partition that are built anew here: what fails again so soon has a cause that stays, such as the device.
+/// The minimum time between two rebuilds of one partition on this node. A quick second failure has a lasting cause,
+/// such as a bad disk.
 const RETRY_AFTER: Duration = Duration::from_secs(1_800);
 
 type Lost = (PartitionId, ReplicaId);
 
-/// Has replicas built anew that have been out for so long, and will be.
+/// Rebuilds the replicas that have been permanently failed for `after`.
 pub(crate) async fn rebuild(placement: Arc<Placement>, after: Duration) {
     let mut since: BTreeMap<Lost, BootTime> = BTreeMap::new();
     let mut begun: BTreeMap<PartitionId, BootTime> = BTreeMap::new();
@@ -38,7 +39,7 @@ pub(crate) async fn rebuild(placement: Arc<Placement>, after: Duration) {
             now.since(*since.entry(*which).or_insert(now)) >= after && !begun.contains_key(&which.0)
         });
         let Some((partition, which)) = due.next() else { continue };
-        // The others wait for their next turn, whatever comes of this one.
+        // Run the filter on the rest too, so that their timers start. They wait for a later check.
         due.for_each(drop);
         since.insert(which, now);
         if placement.replace_here(&state, partition, which.1).await {
@@ -48,7 +49,7 @@ pub(crate) async fn rebuild(placement: Arc<Placement>, after: Duration) {
 }
 
 impl Placement {
-    /// Replicas that are placed here, and that no further attempt and no waiting will have serve.
+    /// The replicas assigned to this node that neither retrying nor waiting can repair.
     fn lost_replicas<'a>(&self, state: &'a RootState) -> Vec<(&'a PartitionInfo, Lost)> {
         let is_ours =
             state.map.node(self.ctx.info.id).is_some_and(|known| known.incarnation == self.ctx.info.incarnation);
@@ -68,7 +69,8 @@ impl Placement {
         }
     }
 
-    /// Has a replica here replaced by a new one in its place, if its group can do without it; whether that has begun.
+    /// Requests a new replica in place of a failed one, if its group does not need it. Returns whether the rebuild has
+    /// started.
     async fn replace_here(&self, state: &RootState, partition: &PartitionInfo, replica: ReplicaId) -> bool {
         let id = partition.id;
         if !self.replicas.is_removable_voter(state, partition, replica).await {

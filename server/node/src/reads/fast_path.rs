@@ -1,4 +1,4 @@
-//! The node as its transport sees it. Reads that need no waiting, which are nearly all, are answered by the thread that has them.
+//! Serves the reads that need no waiting, which are nearly all, on the thread that received them.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use super::Reads;
 use super::multi_partition::{ReadCache, declined};
 
 impl Reads {
-    /// `None`, and nothing is counted or charged, unless every section can be answered or refused now, or all are mixed.
+    /// Serves a read if every sub-request can be answered or rejected now, or if all are multi-partition. Otherwise
+    /// returns `None`, without counting or charging anything.
     pub(crate) fn try_read_fast(
         &self,
         cache: &mut ReadCache<'_, '_>,
@@ -23,7 +24,7 @@ impl Reads {
     ) -> Option<Result<FramedBody, ErrorBody>> {
         let request = &read.request;
         let ready = if request.is_mixed() { None } else { Some(self.prepare_all(cache.table, request)?) };
-        // A revocation applies from the next read on, even within a stay.
+        // A revocation applies from the next read on, even within a cache window.
         let newer = (self.ctx.map_version() != cache.state.map.version).then(|| self.ctx.state());
         let state = newer.as_deref().unwrap_or(cache.state);
         Some(self.access.gate.admit(from, read, state).map(|admitted| {

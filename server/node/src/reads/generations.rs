@@ -1,4 +1,4 @@
-//! Keeps readers away from generations that are retired or incomplete.
+//! Keeps linearizable reads from missing the writes that follow a switch of generations.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What became of keys, as the leader of their partition knows it.
+//! Reports whether keys have a row, a tombstone or neither.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use stoa_store::Fate;
 use super::Reads;
 
 impl Reads {
-    /// What became of keys, with all that was acknowledged before: a quorum confirms that this node leads.
+    /// Looks up the keys on the leader. The result includes all writes that were acknowledged before the call.
     pub(crate) async fn key_status(&self, request: &FatesRequest, limit: Duration) -> Result<FatesAnswer, ErrorBody> {
         if request.keys.len() > READ_ROWS_MAX {
             let message = format!("{} keys exceed the limit of {READ_ROWS_MAX} per request", request.keys.len());

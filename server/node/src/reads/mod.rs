@@ -1,4 +1,9 @@
-//! The read path: multi-gets, consistency levels and staleness.
+//! The read path: multi-gets, statistics and change streams.
+//!
+//! This layer owns the batches of ReadIndex requests and the list of stopped mirrors. Its loop refreshes the staleness
+//! of replicas that are being read. It writes no rows, and must not know maintenance or placement.
+//!
+//! Start at [`Reads::handle_read`] in `multi_get.rs`. Most reads take `fast_path.rs` and `multi_partition.rs`.
 
 pub(crate) mod fast_path;
 pub(crate) mod generations;

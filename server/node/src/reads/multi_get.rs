@@ -1,8 +1,7 @@
-//! Multi-gets: each section is answered by this node's replica of its partition, or fails by itself.
+//! Multi-gets. Each sub-request is served by this node's replica of its partition, and fails independently.
 //!
-//! A local read is answered at once by what is here. Whatever needs another node, a commit index that a leader has to
-//! confirm, or time, a position that is not applied yet, is waited for, and answered afterwards. Sections that can be
-//! answered at the same time are read together ([`read_sections`]).
+//! A local read is served immediately. A sub-request that needs a read index from the leader, or a position that is not
+//! applied yet, is served after waiting for it. Sub-requests that are ready at the same time are read together.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -31,17 +30,17 @@ use crate::context::metrics::Answered;
 use crate::replicas::hosted::HostedReplica;
 use crate::replicas::serving::Table;
 
-/// What a local read allows.
+/// The staleness that a local read allows.
 #[derive(Clone, Copy)]
 pub(crate) struct StalenessBound {
     pub max_staleness: Option<Duration>,
     pub on_stale: OnStale,
-    /// When the request came: staleness is counted from here, so that time spent on the read itself is none.
+    /// When the request arrived. Staleness counts from here, so the time spent on the read does not add to it.
     pub received: BootTime,
 }
 
 impl StalenessBound {
-    /// Whether a replica may be behind further than allowed that has everything up to `reached`.
+    /// Whether a replica that has all writes up to `reached` may be staler than allowed.
     pub fn exceeds_bound(&self, reached: Option<BootTime>) -> bool {
         match (self.max_staleness, reached) {
             (Some(max), Some(reached)) => self.received.since(reached) > max,
@@ -51,37 +50,37 @@ impl StalenessBound {
     }
 }
 
-/// The sections of a read that need not wait.
+/// The sub-requests of a read that needs no waiting.
 pub(crate) struct ReadyBatch<'a> {
     ready: Vec<Ready<'a>>,
     failed: Vec<(usize, ErrorBody)>,
 }
 
-/// A section that can be answered now.
+/// A sub-request that can be served now.
 pub(crate) struct Ready<'a> {
-    /// Its place in the request.
+    /// Its index in the request.
     pub at: usize,
     pub reader: Cow<'a, PartitionReader>,
-    /// How old its rows may be; `None` if the replica does not know.
+    /// The bound on its staleness, or `None` if that is unknown.
     pub age: Option<Duration>,
-    /// Whether that is older than the read allows.
+    /// Whether it may be staler than the read allows.
     pub exceeds_bound: bool,
     /// Whether the replica lags or has no quorum.
     pub is_behind: bool,
     /// The partition's time, by which its rows expire.
     pub time_us: i64,
-    /// The index that a leader has confirmed, for a strong read.
+    /// The confirmed read index, for a linearizable read.
     pub confirmed: Option<LogIndex>,
 }
 
 impl Ready<'_> {
-    /// The value of [`SectionHead::stale`].
+    /// The `stale` flag of the sub-response.
     pub fn is_stale(&self, level: ReadLevel) -> bool {
         self.exceeds_bound || (self.is_behind && level == ReadLevel::REPORT_LAG)
     }
 }
 
-/// The answer to a request as it comes about.
+/// Builds the response to a read.
 pub(crate) struct ResponseBuilder<'a> {
     pub request: &'a ReadRequest,
     /// By projection.
@@ -104,7 +103,7 @@ impl<'a> ResponseBuilder<'a> {
     pub(crate) fn count_rows(&mut self, projection: u16, heads: &[Result<SectionHead, ErrorBody>]) {
         let mut counts = RowCounts::default();
         std::iter::from_fn(|| self.writer.count_block()).for_each(|block| counts += block);
-        // The rows of a failed section look like missing ones.
+        // The rows of a failed sub-request look like missing ones.
         if counts.missing > 0 {
             let served: u64 = heads.iter().flatten().map(|head| u64::from(head.rows)).sum();
             counts.missing = served.saturating_sub(counts.found + counts.expired);
@@ -112,7 +111,8 @@ impl<'a> ResponseBuilder<'a> {
         self.counters[usize::from(projection)].add(counts);
     }
 
-    /// Reads sections, all of a projection together. Gives those back whose partitions do not know the group, or not as it is by now.
+    /// Reads sub-requests, grouped by projection. Returns those whose partitions lack the feature group or its current
+    /// schema.
     fn read<'r>(&mut self, mut ready: Vec<Ready<'r>>) -> Vec<Ready<'r>> {
         let request = self.request;
         let section = |ready: &Ready| &request.sections[ready.at];
@@ -158,9 +158,8 @@ impl<'a> ResponseBuilder<'a> {
 }
 
 impl Reads {
-    /// Answers all sections, in order, within `limit`; gives the answer's bytes. What can be answered at once is; then
-    /// sections that have to wait are waited for, all within three quarters of the caller's time, so that the answer still
-    /// reaches it in time with everything else in it.
+    /// Serves all sub-requests, starting with those that are ready. The others wait for up to three quarters of
+    /// `limit`, so that the response still reaches the caller in time.
     pub(crate) async fn read(
         self: &Arc<Self>,
         request: &ReadRequest,
@@ -179,8 +178,8 @@ impl Reads {
         builder.finish(Form::Full, |error| error.map_version = self.ctx.map_version())
     }
 
-    /// All sections, unless one would have to wait. That a replica does not serve is said at once, too: the node is busiest while its replicas
-    /// catch up, and the reader needs its time to ask another.
+    /// Prepares all sub-requests, or returns `None` if one would have to wait. A replica that is not serving fails here
+    /// too: the node is busiest while replicas catch up, and the client needs its time to try another.
     pub(crate) fn prepare_all<'t>(&self, table: &'t Table, request: &ReadRequest) -> Option<ReadyBatch<'t>> {
         let ReadLevel::Local { max_staleness, on_stale } = request.level else { return None };
         let bound = StalenessBound { max_staleness, on_stale, received: self.ctx.now() };
@@ -206,7 +205,7 @@ impl Reads {
         Some(all)
     }
 
-    /// Answers what [`prepare_all`](Self::prepare_all) has given.
+    /// Reads the result of [`Self::prepare_all`].
     pub(crate) fn read_all(
         &self,
         request: &ReadRequest,
@@ -255,8 +254,7 @@ impl Reads {
                 }
             };
             let prepared = self.prepare(&hosted, at, Some(bound), bound.received);
-            // A leader that did not answer a moment ago is not waited for by those who would rather have an old answer than
-            // none.
+            // If the last request to the leader has failed, a caller that accepts stale rows does not wait for another.
             let should_wait = prepared.exceeds_bound && (bound.on_stale == OnStale::Refuse || !hosted.freshness.last_check_failed());
             if section.at_least > prepared.reader.applied() {
                 waiting.push(at);
@@ -277,7 +275,7 @@ impl Reads {
             false => self.confirmed(partitions, ConfirmBy::ReadIndex, end).await,
         };
         let mut ready = Vec::with_capacity(waiting.len());
-        // One after the other is side by side: nothing is done but waiting, and they have one end.
+        // Waiting in sequence takes no longer than in parallel, because all share one deadline.
         for at in waiting {
             let section = &builder.request.sections[at];
             let index = confirmed.get(&section.partition).copied().unwrap_or_default();
@@ -289,8 +287,8 @@ impl Reads {
         self.read_ready(builder, ready);
     }
 
-    /// A local read that waits: for its position, and for an index that makes the replica young enough. The index may come
-    /// too late, the position must not.
+    /// Waits for the position that a local read requires, and for a read index that satisfies its staleness bound.
+    /// Missing the position is always an error, but missing the index need not be.
     async fn wait_local(
         &self,
         at: usize,
@@ -319,8 +317,8 @@ impl Reads {
         Err(ErrorBody::new(ErrorCode::Stale, message))
     }
 
-    /// Strong reads: the leaders of all partitions are asked, each once; then what they have confirmed is waited for. Where
-    /// leaders cannot confirm by a heartbeat, they do by read index: the reader has asked for nothing less.
+    /// Serves a linearizable read: requests read indexes, once per leader, and waits until they are applied. If
+    /// confirmation by heartbeat is unavailable, it uses ReadIndex, which is no weaker.
     async fn read_strong(self: &Arc<Self>, builder: &mut ResponseBuilder<'_>, by: ConfirmBy, end: BootTime) {
         let by = if by == ConfirmBy::Heartbeat { self.confirms_by() } else { by };
         let sections = &builder.request.sections;
@@ -354,7 +352,7 @@ impl Reads {
         self.wait_applied(&hosted, index, end).await?;
         hosted.check_not_retired()?;
         let prepared = self.prepare(&hosted, at, None, self.ctx.env.context.clock.boot());
-        // Whatever was acknowledged before the request came is in it.
+        // The replica has every write that was acknowledged before the request arrived.
         Ok(Ready { age: Some(Duration::ZERO), exceeds_bound: false, confirmed: Some(index), ..prepared })
     }
 
@@ -366,7 +364,7 @@ impl Reads {
         hosted.replica.wait_applied(index, left).await
     }
 
-    /// What a replica can answer a section with, and how old that may be at `now`.
+    /// Gets a replica's reader for a sub-request, with its staleness at `now`.
     fn prepare(&self, hosted: &HostedReplica, at: usize, bound: Option<StalenessBound>, now: BootTime) -> Ready<'static> {
         self.prepare_with(hosted, Cow::Owned(hosted.view.reader()), at, bound, now)
     }
@@ -381,7 +379,7 @@ impl Reads {
         now: BootTime,
     ) -> Ready<'r> {
         hosted.freshness.note_read(now);
-        // Before the rows are read: they may then be newer, never older.
+        // This precedes reading the rows, so they can only be newer.
         let reached = hosted.reached(&reader, reader.applied());
         Ready {
             at,
@@ -394,7 +392,7 @@ impl Reads {
         }
     }
 
-    /// The time of a partition, where that matters to anything.
+    /// The time of a partition, or `i64::MIN` if none of its rows expire.
     pub(crate) fn time_of(&self, hosted: &HostedReplica, now: BootTime) -> i64 {
         match hosted.view.expires() {
             false => i64::MIN,
@@ -403,7 +401,7 @@ impl Reads {
         }
     }
 
-    /// The replica that answers a section, if it is here and serves.
+    /// The replica for a sub-request, if it is on this node and serving.
     fn serving(&self, section: &ReadSection) -> Result<Arc<HostedReplica>, ErrorBody> {
         let partition = section.partition;
         let Some(hosted) = self.table.hosted(partition) else {
@@ -452,7 +450,7 @@ impl Reads {
             Box::pin(self.await_switches(&read.request, limit)).await?;
         }
         if self.ctx.map_version() != state.map.version {
-            // It may have waited for long, and a right that it began with may be gone.
+            // The read may have waited long enough for its permission to be revoked.
             self.access.gate.may_read(from, &read, &self.ctx.state())?;
         }
         Ok(response)

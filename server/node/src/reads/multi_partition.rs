@@ -1,7 +1,8 @@
-//! Reads whose sections are [mixed](MIXED): the node finds the partition of each key, and answers in the order of the keys. What it learns of
-//! a partition for one read serves the others of the same [stay](stoa_env::Handler::during_stay).
+//! Multi-partition sub-requests. The node finds the partition of each key, and returns the rows in key order. Partition
+//! readers are cached for all reads of one [cache window](stoa_env::Handler::during_stay).
 //!
-//! It is all or nothing. Whatever would have to wait, fail or exceed a staleness bound is declined, and the client asks again, partition by partition.
+//! A read succeeds as a whole or is declined: if any part would wait, fail or exceed a staleness bound, the client
+//! repeats it with one sub-request per partition.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,58 +26,59 @@ use crate::context::coverage::RowCounters;
 use crate::context::metrics::Answered;
 use crate::replicas::serving::{Served, Table};
 
-/// Bytes of the keys of all sections of a read, which may share them: as many as it could bring if they did not.
+/// The limit on the key bytes of all sub-requests. They can share keys, so the frame size alone does not limit the
+/// work.
 const KEY_BYTES_MAX: usize = FRAME_BYTES_MAX;
 
-/// How far behind the time may be by which rows expire: the grain of a node's timers.
+/// How far the time by which rows expire may lag: the resolution of the node's timers.
 const TIME_RESOLUTION: Duration = Duration::from_millis(1);
 
-/// What the reads of one stay share.
+/// The state that the reads of one cache window share.
 pub(crate) struct ReadCache<'g, 't> {
     pub table: &'t Table,
     pub state: &'g RootState,
     guards: &'g Stay<'t>,
-    /// Ascending by group.
+    /// Sorted by ID.
     groups: Vec<CachedGroup<'g>>,
 }
 
-/// A group on its shelf.
+/// The cached readers of one feature group.
 struct CachedGroup<'g> {
     group: &'g FeatureGroup,
     key_types: Vec<KeyType>,
     set: &'g PartitionSet,
     readers: Shelf<'g>,
-    /// For each partition of the set: its number on the shelf, or [`ABSENT`].
+    /// For each partition of the set, its slot in `readers`, or [`ABSENT`].
     numbers: Vec<u16>,
-    /// By these numbers.
+    /// Indexed by slot.
     partitions: Vec<CachedPartition<'g>>,
-    /// Counts the sections that were looked at.
+    /// The number of sub-requests so far.
     sections: u32,
 }
 
 const ABSENT: u16 = u16::MAX;
 
-/// What was so of a partition before it came onto a shelf, or was renewed there: its rows may be newer, never older.
+/// The state of a partition just before its reader was cached or renewed, so its rows can only be newer.
 struct CachedPartition<'g> {
     id: PartitionId,
-    /// `None` until it is on the shelf.
+    /// `None` until its reader is cached.
     served: Option<&'g Served>,
     applied: LogIndex,
     reached: Option<BootTime>,
     is_behind: bool,
-    /// When the shelf was told its time.
+    /// When the cached reader's time was last set.
     timed: BootTime,
-    /// The last section that had a key in it.
+    /// The last sub-request that had a key in this partition.
     section: u32,
 }
 
-/// Where the keys of a section lie.
+/// The partitions of one sub-request's keys.
 struct Routing {
-    /// For each key the number of its partition on the shelf, and behind these each of the numbers once.
+    /// The slot of each key's partition, followed by the distinct slots.
     numbers: Vec<u16>,
     reaches: Vec<Reach>,
     applied: LogIndex,
-    /// The moment of the oldest partition; `None` if one does not know.
+    /// The time up to which all of the partitions are complete, or `None` if one does not know.
     reached: Option<BootTime>,
     age: Option<Duration>,
     /// Whether any of the replicas lags or has no quorum.
@@ -88,7 +90,7 @@ impl<'g> ReadCache<'g, '_> {
         self.groups.binary_search_by_key(&group, |cached| cached.group.id)
     }
 
-    /// The place of a group, which gets a shelf if it has none.
+    /// Returns the position of a feature group in the cache, and adds it if necessary.
     fn open(&mut self, id: FeatureGroupId) -> Option<usize> {
         let Err(at) = self.position(id) else { return self.position(id).ok() };
         let group = &self.state.catalog.group(id).filter(|_| !self.state.is_restoring(id))?.group;
@@ -101,7 +103,8 @@ impl<'g> ReadCache<'g, '_> {
 }
 
 impl CachedGroup<'_> {
-    /// The number of each key's partition, with room for as many more. Those that are new get the next ones.
+    /// Returns the slot of each key's partition, with capacity for as many more. New partitions get the next free
+    /// slots.
     fn assign_slots(&mut self, keys: KeyRange<'_>) -> Option<Vec<u16>> {
         let mut numbers = Vec::with_capacity(2 * keys.len());
         let partition_by = usize::from(self.group.entity.partition_by);
@@ -127,7 +130,8 @@ impl CachedGroup<'_> {
         Some(numbers)
     }
 
-    /// Catches up with what these partitions have applied since they came onto the shelf, and with their time. `None` if one needs a new shelf.
+    /// Updates the cached readers of these partitions with newly applied entries and the current time. Returns `None`
+    /// if the cache must be rebuilt.
     fn renew(&mut self, touched: &[u16], now: BootTime, time_of: impl Fn(&Served) -> i64) -> Option<()> {
         let expires = self.readers.expires();
         for &number in touched {
@@ -146,7 +150,7 @@ impl CachedGroup<'_> {
         Some(())
     }
 
-    /// Appends each of the numbers once. Without a branch: none could be foreseen.
+    /// Appends the distinct slots. It is branch-free, because the branch would be unpredictable.
     fn append_distinct(&mut self, numbers: &mut Vec<u16>) {
         let (keys, mut count) = (numbers.len(), 0);
         numbers.resize(2 * keys, 0);
@@ -166,21 +170,21 @@ fn keys_of<'r>(request: &'r ReadRequest, section: &ReadSection) -> (&'r Projecti
     (&request.projections[usize::from(section.projection)], keys)
 }
 
-/// The answer that has a client ask partition by partition.
+/// The response that makes a client retry with one sub-request per partition.
 pub(crate) fn declined(request: &ReadRequest, form: Form) -> FramedBody {
     let failed = SectionResult::Failed(ErrorBody::new(ErrorCode::NotHere, "retry with one sub-request per partition"));
     AnswerWriter::default().finish_as(form, &vec![failed; request.sections.len()])
 }
 
 impl Reads {
-    /// Runs a stay.
+    /// Runs `reads` within one cache window.
     pub(crate) fn with_cache<V>(&self, reads: impl FnOnce(&mut ReadCache<'_, '_>) -> V) -> V {
         let (table, state) = (self.table.serving.table(), self.ctx.state());
         let guards = Stay::new(table.len());
         reads(&mut ReadCache { table: &table, state: &state, guards: &guards, groups: Vec::new() })
     }
 
-    /// Where the keys of all sections lie, if all their partitions serve here, and are as young as the read asks.
+    /// Routes all sub-requests. Returns `None` unless all their partitions serve here within the staleness bound.
     fn find_partitions(
         &self,
         cache: &mut ReadCache<'_, '_>,
@@ -208,7 +212,8 @@ impl Reads {
         request.sections.iter().map(find).collect()
     }
 
-    /// Puts the partitions of keys onto a shelf; gives [`Routing::numbers`]. After `None` the shelf is of no use.
+    /// Caches the readers for these keys, and returns [`Routing::numbers`]. After `None`, the feature group's cache is
+    /// invalid.
     fn load_partitions(&self, cache: &mut ReadCache<'_, '_>, at: usize, keys: KeyRange<'_>, now: BootTime) -> Option<Vec<u16>> {
         let cached = &mut cache.groups[at];
         let known = cached.partitions.len();
@@ -238,7 +243,7 @@ impl Reads {
         cached.readers.add(cache.guards, &new).map(|()| numbers)
     }
 
-    /// Answers a request of mixed sections; `None` if it is to be declined.
+    /// Serves a read of multi-partition sub-requests, or returns `None` to decline it.
     pub(crate) fn read_multi_partition(
         &self,
         cache: &mut ReadCache<'_, '_>,
@@ -249,7 +254,7 @@ impl Reads {
         if self.reads_stopped_mirror(request) {
             return None;
         }
-        // It may fail for no other reason than that the shelves are old.
+        // The read may fail only because the cache is outdated, so it is retried with a new one.
         self.read_from(cache, request, counters, form).or_else(|| {
             self.with_cache(|new| self.read_from(new, request, counters, form)).inspect(|_| cache.groups.clear())
         })
@@ -285,14 +290,14 @@ impl Reads {
             Some(result)
         };
         let results: Vec<_> = request.sections.iter().zip(found).map(read).collect::<Option<_>>()?;
-        // Only now, because a read that fails halfway is repeated. Each section has one block.
+        // Counted only now, because a read that fails halfway is repeated. Each sub-request has one block.
         for (section, counts) in request.sections.iter().zip(std::iter::from_fn(|| response.count_block())) {
             counters[usize::from(section.projection)].add(counts);
         }
         Some((response.finish_as(form, &results), answered))
     }
 
-    /// Rows that are all not found, of a group that none of their partitions has learnt.
+    /// Reports all keys as missing, for a feature group that none of their partitions has a schema for.
     fn read_unwritten_group(
         &self,
         state: &RootState,

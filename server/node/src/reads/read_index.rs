@@ -1,9 +1,8 @@
-//! Rounds of confirmation: this node asks another for the commit indices of partitions that the other leads, in one
-//! message for all of them. Reads of the strong level need them, and ages are counted from them
-//! ([`freshness`](crate::read::freshness)).
+//! Batched ReadIndex. One message requests the commit indexes of all partitions that a peer leads. Linearizable reads
+//! need them, and [staleness](crate::replicas::freshness) is measured from them.
 //!
-//! To each node there is one round on its way at a time. Whoever comes meanwhile is in the next one: a verdict serves only
-//! requests that came before its round began, and a hundred readers cost one message.
+//! One round per leader is in flight at a time. Reads that arrive meanwhile join the next, because a result is valid
+//! only for reads that arrived before its round began. A hundred reads thus cost one message.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -21,52 +20,51 @@ use super::Reads;
 use crate::context::BLOCKING_CHANNEL;
 use crate::replicas::hosted::HostedReplica;
 
-/// How long one round may take. A round is a few milliseconds in health; whoever waits behind one to a node that is gone
-/// must not lose all of its time.
+/// The timeout of a round. It normally takes a few milliseconds, and a read that queues behind a round to a dead node
+/// must not use up its whole deadline.
 pub(crate) const ROUND_LIMIT: Duration = Duration::from_millis(300);
 
-/// Requests that may wait for the next round of a lane; further ones are refused. Each holds a pointer here, and each is a
-/// request that the transport has let in.
+/// The most reads that wait for one round. Further ones fail. Each takes one pointer here, and has already been
+/// admitted by the transport.
 const WAITING_MAX: usize = 4_096;
 
-/// Lanes that there may be: three ways to confirm and two states of doubt for each node. Nobody is refused here, as no other
-/// leader is known.
+/// The number of possible keys: three confirmation methods and two values of `last_failed` per node. It only sizes a
+/// gauge.
 const QUEUES_MAX: usize = 6 * NODES_MAX;
 
-/// Partitions that are asked about together.
+/// Partitions with the same key share a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RoundKey {
     leader: NodeId,
     by: ConfirmBy,
-    /// Partitions whose last round brought nothing: a leader waits for the quorum of each, and the others need not wait.
+    /// Partitions whose last round failed are kept separate, because the leader waits for each quorum and would delay
+    /// the others.
     last_failed: bool,
 }
 
 impl RoundKey {
-    /// The lane of a replica's partition; `None` if it knows no leader.
+    /// The key of a replica's partition, or `None` if it knows no leader.
     pub(crate) fn of(hosted: &HostedReplica, by: ConfirmBy) -> Option<Self> {
         let leader = hosted.replica.leader()?;
         Some(Self { leader, by, last_failed: hosted.freshness.last_check_failed() })
     }
 }
 
-/// The indices that a round has brought.
+/// The indexes that a round has confirmed.
 pub(crate) type Confirmed = BTreeMap<PartitionId, LogIndex>;
 
-/// Tells a request what its round has brought.
+/// Delivers the result of a round to a read.
 type Waiter = oneshot::Sender<Arc<Confirmed>>;
 
-/// The rounds of a node. A lane is here while a round of it is on its way.
+/// The next round for each key. A key is present while one of its rounds is in flight.
 #[derive(Debug)]
 pub(crate) struct ReadIndexBatcher {
     queues: Mutex<BTreeMap<RoundKey, PendingRound>>,
-    /// Counts the lanes.
     queues_gauge: Gauge,
-    /// Counts the requests that wait in one.
     waiters_gauge: Gauge,
 }
 
-/// The next round of a lane.
+/// The partitions and reads that wait for a round.
 #[derive(Debug, Default)]
 struct PendingRound {
     wanted: BTreeSet<PartitionId>,
@@ -74,7 +72,6 @@ struct PendingRound {
 }
 
 impl ReadIndexBatcher {
-    /// None is on its way.
     pub(crate) fn new(bounds: &Bounds) -> Self {
         Self {
             queues: Mutex::default(),
@@ -83,8 +80,8 @@ impl ReadIndexBatcher {
         }
     }
 
-    /// Puts partitions and a request into the next round of a lane. Whether the caller must begin it, as none is on its way.
-    /// A request that finds no room is dropped, and so told.
+    /// Adds partitions and a waiter to the next round. Returns true if none is in flight, so that the caller must start
+    /// it. A waiter beyond the limit is dropped, which fails its read.
     fn join(&self, key: RoundKey, partitions: impl IntoIterator<Item = PartitionId>, waiter: Option<Waiter>) -> bool {
         let mut queues = self.lock();
         let begins = !queues.contains_key(&key);
@@ -98,7 +95,7 @@ impl ReadIndexBatcher {
         begins
     }
 
-    /// Takes what is to be asked; the lane ends if nothing is.
+    /// Takes the next round, or removes the key if that is empty.
     fn take(&self, key: RoundKey) -> Option<PendingRound> {
         let mut queues = self.lock();
         let next = std::mem::take(queues.get_mut(&key)?);
@@ -115,7 +112,7 @@ impl ReadIndexBatcher {
 }
 
 impl Reads {
-    /// Puts partitions into the next round of a lane; `waiter` is told what it has brought.
+    /// Adds partitions to the next round for a key. `waiter` receives its result.
     pub(crate) fn join_round(
         self: &Arc<Self>,
         key: RoundKey,
@@ -127,7 +124,8 @@ impl Reads {
         }
     }
 
-    /// Commit indices of partitions, confirmed after this call began; those that were not confirmed by `end` are missing.
+    /// Returns commit indexes that were confirmed after this call began. Partitions that are not confirmed by `end` are
+    /// left out.
     pub(crate) async fn confirmed(
         self: &Arc<Self>,
         partitions: impl IntoIterator<Item = PartitionId>,
@@ -147,7 +145,7 @@ impl Reads {
             rounds.push((partitions, receiver));
         }
         let mut confirmed = Confirmed::new();
-        // One after the other is side by side: nothing is done but waiting, and they have one end.
+        // Waiting in sequence takes no longer than in parallel, because all share one deadline.
         for (partitions, receiver) in rounds {
             let left = end.since(self.ctx.env.context.clock.boot());
             if let Ok(Ok(indexes)) = stoa_env::timeout(left, receiver).await {
@@ -158,7 +156,7 @@ impl Reads {
         confirmed
     }
 
-    /// Asks the lane's node about these partitions.
+    /// Requests the indexes from the leader.
     async fn fetch_indexes(&self, key: RoundKey, wanted: BTreeSet<PartitionId>) -> Confirmed {
         let request = BarrierRequest { by: key.by, partitions: wanted.into_iter().collect() };
         let response = match key.leader == self.ctx.info.id {
@@ -178,8 +176,8 @@ impl Reads {
             .collect()
     }
 
-    /// Notes what a round says of the age of this node's replicas. A lease says nothing: an age rests on no clock but this
-    /// node's own.
+    /// Updates the staleness of replicas from a round. Lease reads do not count, because staleness must not depend on
+    /// another node's clock.
     fn note_round(&self, key: RoundKey, sent_at: BootTime, wanted: &BTreeSet<PartitionId>, confirmed: &Confirmed) {
         for partition in wanted {
             let Some(hosted) = self.table.hosted(*partition) else { continue };
@@ -192,17 +190,17 @@ impl Reads {
     }
 }
 
-/// Runs the rounds of a lane, one after the other, until nobody waits for another.
+/// Runs the rounds for a key one after another, until none is pending.
 async fn run_rounds(reads: Arc<Reads>, key: RoundKey) {
     while let Some(PendingRound { wanted, waiting }) = reads.rounds.take(key) {
-        // Before the question goes out: the age counts from here.
+        // Taken before the request is sent, because staleness counts from here.
         let sent_at = reads.ctx.env.context.clock.boot();
         let confirmed = reads.fetch_indexes(key, wanted.clone()).await;
-        // By when the answer came, which says nothing of when it was true.
+        // The injected bug uses the arrival of the response, which does not show when the index was current.
         let sent_at = if planted!(StalenessByLocalClock) { reads.ctx.env.context.clock.boot() } else { sent_at };
         reads.note_round(key, sent_at, &wanted, &confirmed);
         let confirmed = Arc::new(confirmed);
-        // A request that has given up does not listen any more.
+        // A read that has timed out no longer listens.
         waiting.into_iter().for_each(|waiter| drop(waiter.send(confirmed.clone())));
     }
 }
@@ -223,7 +221,7 @@ mod tests {
         assert!(begins);
         let round = rounds.take(key).unwrap();
         assert_eq!((round.wanted.len(), round.waiting.len()), (1, 1));
-        // It is on its way: these are in the next one, and begin none.
+        // A round is in flight, so these join the next one without starting it.
         let others: Vec<_> = [2, 3, 3].into_iter().map(join).collect();
         assert!(others.iter().all(|(begins, _)| !begins));
         let round = rounds.take(key).unwrap();

@@ -13,7 +13,7 @@ use super::read_index::{RoundKey, ROUND_LIMIT};
 use crate::replicas::freshness::REFRESH_INTERVAL;
 use crate::replicas::hosted::HostedReplica;
 
-/// Keeps replicas fresh that are read: asks their leaders, one message for all partitions that a node leads.
+/// Requests read indexes for the replicas that are being read, with one message per leader node.
 pub(crate) async fn refresh_staleness(reads: Arc<Reads>) {
     loop {
         reads.refresh();
@@ -28,7 +28,7 @@ pub(crate) async fn refresh_staleness(reads: Arc<Reads>) {
 impl Reads {
     fn refresh(self: &Arc<Self>) {
         let (now, by) = (self.ctx.env.context.clock.boot(), self.confirms_by());
-        // Pulses keep one fresh that rests, unless they fail.
+        // Coalesced heartbeats refresh a quiescent replica, unless they fail.
         let awaits_heartbeat = |hosted: &HostedReplica| {
             let confirmed_at = BootTime(hosted.freshness.confirmed_at.load(Ordering::Relaxed));
             now.since(confirmed_at) < REFRESH_INTERVAL * 3 / 2 && !hosted.view.expires() && hosted.replica.rests()
@@ -43,14 +43,14 @@ impl Reads {
         }
     }
 
-    /// How leaders confirm that they lead where a heartbeat is soon enough.
+    /// The confirmation method for reads that can wait for the next heartbeat.
     pub(crate) fn confirms_by(&self) -> ConfirmBy {
         confirms_by(self.ctx.options.timing.heartbeat, self.ctx.state().cluster_version)
     }
 }
 
-/// By heartbeats, unless these are so rare that a round would end before the next one, or a node of the cluster may not know of
-/// that way. By read index otherwise, which is no weaker, and costs a message to a quorum.
+/// Uses heartbeats, unless a round could time out before the next one or a node may not support them. ReadIndex is no
+/// weaker, but costs a message to a quorum.
 fn confirms_by(heartbeat: Duration, cluster_version: u32) -> ConfirmBy {
     let is_frequent = heartbeat <= ROUND_LIMIT / 2;
     match is_frequent && cluster_version >= HEARTBEAT_VERSION {

@@ -57,7 +57,7 @@ impl Reads {
             && request.projections.iter().any(|of| bits & bit(of.group) != 0 && lock(list).find(of.group).is_some())
     }
 
-    /// Gives the sections of stopped mirrors the age of their rows, and applies the read's staleness bound to it.
+    /// Gives the sub-requests for stopped mirrors the staleness of their rows, and applies the read's bound to it.
     #[cold]
     pub(crate) fn age_stopped_mirrors(&self, builder: &mut ResponseBuilder<'_>, ready: &mut Vec<Ready<'_>>) {
         let (request, now_us) = (builder.request, self.clock.cluster_time_us());

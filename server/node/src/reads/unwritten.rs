@@ -1,6 +1,7 @@
-//! Groups that a partition does not know, since nobody has written rows of theirs to it: a partition learns a group at its first
-//! write. Reads find nothing there, as of the place in its log up to which the replica has applied it. So that they are told that in
-//! the form of every answer, they read a partition in memory that knows the groups that were asked for, and has no rows.
+//! Reads of a feature group that a partition has no schema for, because it gets the schema only with the first write.
+//!
+//! All keys are then missing, as of the replica's applied index. To build an ordinary response, the read goes to an
+//! empty in-memory partition that has the schema.
 
 use std::sync::{Arc, Mutex};
 
@@ -14,10 +15,10 @@ use super::Reads;
 use super::multi_get::{ResponseBuilder, Ready};
 use crate::access::generations::lacks_fill;
 
-/// Groups that it knows before it begins anew: each takes some KiB.
+/// The empty partition is reset at this many schemas, because each takes a few KiB.
 const GROUPS_MAX: usize = 4_096;
 
-/// The partition without rows.
+/// A partition that has schemas but no rows.
 pub(crate) struct EmptyPartition {
     supported_version: u32,
     clock: Arc<dyn Clock>,
@@ -29,7 +30,7 @@ impl EmptyPartition {
         Self { supported_version, clock, partition: Mutex::default() }
     }
 
-    /// A reader of it that finds this group, as it is defined here.
+    /// Returns a reader that has this schema.
     pub(crate) fn reader(&self, group: &FeatureGroup, cluster_version: u32) -> Result<PartitionReader, ErrorBody> {
         let mut partition = self.partition.lock().unwrap_or_else(|e| e.into_inner());
         partition.take_if(|(_, view)| view.definitions().len() >= GROUPS_MAX);
@@ -46,8 +47,8 @@ impl EmptyPartition {
 }
 
 impl Reads {
-    /// Answers sections whose partitions do not know the group that is read: there are no rows, if that is still so. Of what the
-    /// catalog does not have either nothing can be said.
+    /// Reports the keys as missing for sub-requests whose partitions still lack the feature group. If the catalog lacks
+    /// it too, the error stays.
     pub(crate) fn read_unwritten(&self, builder: &mut ResponseBuilder<'_>, mut unknown: Vec<Ready>) {
         let state = self.ctx.state();
         let request = builder.request;
@@ -58,7 +59,7 @@ impl Reads {
             let Some(group) = state.catalog.group(projection.group).map(|known| &known.group) else { continue };
             let absent: Vec<(&Ready, LogIndex)> = same
                 .iter()
-                // First the place in the log, then whether the group is still unknown there: then it was at that place.
+                // Load the index first. If the feature group is still unknown afterwards, it was unknown at that index.
                 .map(|ready| (ready, ready.reader.applied()))
                 .filter(|(ready, applied)| {
                     let wanted = section(ready).at_least.max(ready.confirmed.unwrap_or_default());

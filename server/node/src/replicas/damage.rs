@@ -1,9 +1,9 @@
-//! What damage in the log means for replicas: which of them must not start.
+//! Decides which replicas must not start because the write-ahead log is damaged.
 //!
-//! Damage that the log can attribute makes its group suspect, and the log itself remembers that. Damage that it cannot may
-//! have hit any group, also one that no other frame names: of that the log remembers nothing once the damaged segment has
-//! gone. So the node does, in a file of its own: until the data directory is given up, no group starts that the log does
-//! not know.
+//! If the log can attribute damage to a Raft group, it marks that group as suspect and remembers this itself. Other
+//! damage may have hit any group, even one that no other frame names, and the log forgets it when the segment is
+//! deleted. The node therefore records it in a file. From then on, no group that is missing from the log starts in this
+//! data directory.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,7 +15,7 @@ use stoa_raft::wal::Recovered;
 use crate::context::error::NodeError;
 use crate::context::files::write_atomic;
 
-/// The file that remembers damage without an owner: text, for people as well.
+/// The file that records unattributed damage, as readable text.
 const FILE: &str = "damage";
 const FILE_BYTES_MAX: usize = 4_096;
 
@@ -24,12 +24,13 @@ const FILE_BYTES_MAX: usize = 4_096;
 pub(crate) struct Damage {
     /// By group.
     pub groups: BTreeMap<PartitionId, String>,
-    /// For every group that is not in the log.
+    /// The reason for every group that is missing from the log.
     pub unknown: Option<String>,
 }
 
 impl Damage {
-    /// What recovery found, and what was found at an earlier start. Durable when this returns.
+    /// Combines the damage that recovery found with that from earlier startups. The result is durable when this
+    /// returns.
     pub async fn find(disk: &BoxedDisk, recovered: &Recovered) -> Result<Self, NodeError> {
         let groups = recovered.suspect.iter().map(|(group, suspicion)| {
             (PartitionId(*group), format!("its log is damaged ({suspicion}); replace this replica"))

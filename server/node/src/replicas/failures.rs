@@ -1,4 +1,4 @@
-//! Replicas that do not start: why, and whether it may pass.
+//! Records why replicas have failed to start, and whether to try again.
 
 use std::time::Duration;
 
@@ -8,19 +8,19 @@ use stoa_raft::wal::RecoveredGroup;
 
 use super::table::ReplicaTable;
 
-/// The pause after a start that failed for a reason that may pass.
+/// The pause after a transient failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Why a replica does not start.
 #[derive(Debug, Clone)]
 pub(crate) struct Failure {
-    /// The replica; none if the log is damaged, whosever it was.
+    /// The replica, or `None` if the group's log is damaged, which affects any replica.
     replica: Option<ReplicaId>,
-    /// In words.
+    /// The error message.
     pub why: String,
-    /// When it is tried again; never, if the reason does not pass by itself.
+    /// When to try again, or `None` if the failure is not transient.
     retry: Option<BootTime>,
-    /// Whether its files say so: a start that failed inside Raft may have had too little of something.
+    /// Whether the files are damaged. A failure inside Raft may instead be due to a lack of resources.
     is_damage: bool,
 }
 
@@ -30,13 +30,12 @@ impl Failure {
         Self { replica: None, why, retry: None, is_damage: true }
     }
 
-    /// A replica that never starts by these files.
+    /// A replica that can never start from its files.
     pub(crate) fn of_replica(replica: ReplicaId, why: String) -> Self {
         Self { replica: Some(replica), why, retry: None, is_damage: true }
     }
 
-    /// A start that failed. What files say does not pass, nor what happened inside Raft; a device that did not answer
-    /// well may do so the next time.
+    /// A failed start. Invalid data and errors inside Raft are not retried, but other disk errors may be transient.
     pub(crate) fn of_start(replica: ReplicaId, error: &std::io::Error, now: BootTime) -> Self {
         use std::io::ErrorKind::{InvalidData, Other};
         let is_transient = !matches!(error.kind(), InvalidData | Other);
@@ -48,42 +47,42 @@ impl Failure {
         }
     }
 
-    /// Whether this replica never starts by its files.
+    /// Whether this replica can never start from its files.
     pub(crate) fn is_permanent(&self, replica: ReplicaId) -> bool {
         self.replica == Some(replica) && self.is_damage
     }
 
-    /// Whether it may pass by itself.
+    /// Whether the start will be retried.
     pub(crate) fn is_transient(&self) -> bool {
         self.retry.is_some()
     }
 
-    /// Whether a replica may be tried in spite of it: it is another one, or it is time to try again.
+    /// Whether a replica may be started despite this failure, because it is another replica or the retry is due.
     pub(crate) fn allows_start(&self, replica: ReplicaId, now: BootTime) -> bool {
         self.replica != Some(replica) || self.retry.is_some_and(|at| now >= at)
     }
 }
 
 impl ReplicaTable {
-    /// What recovery found of a group, or has left to find.
+    /// The recovered log of a group, or what an earlier start in this process left of it.
     pub(crate) fn recovered_of(&self, partition: PartitionId) -> RecoveredGroup {
         let recovered = self.recovered.lock().unwrap_or_else(|e| e.into_inner());
         recovered.get(&partition.0).cloned().unwrap_or_default()
     }
 
-    /// A start that failed, or a replica that was ended, has left this: the next start in this process begins with it.
+    /// Keeps the log of a replica that has failed to start or was stopped, for its next start in this process.
     pub(crate) fn keep_recovered(&self, partition: PartitionId, left: RecoveredGroup) {
         self.recovered.lock().unwrap_or_else(|e| e.into_inner()).insert(partition.0, left);
     }
 
-    /// What recovery found of a group counts no more: it has been started by it, or it has been erased.
+    /// Discards the recovered log and the failure of a group, once it has started or has been erased.
     pub(crate) fn forget_recovered(&self, partition: PartitionId) {
         self.recovered.lock().unwrap_or_else(|e| e.into_inner()).remove(&partition.0);
         self.failures.lock().unwrap_or_else(|e| e.into_inner()).remove(&partition);
     }
 
-    /// Why a group must not start because the log is damaged, if so. A group whose earlier life has been `erased` has
-    /// nothing to do with what the log may have lost.
+    /// Returns the reason if log damage prevents a group from starting. If its previous replica has been `erased`,
+    /// unattributed damage does not affect it.
     pub(crate) fn damaged(&self, partition: PartitionId, erased: bool) -> Option<String> {
         if let Some(failure) = self.failure(partition).filter(|failure| failure.replica.is_none()) {
             return Some(failure.why);
@@ -102,7 +101,7 @@ impl ReplicaTable {
         self.failures.lock().unwrap_or_else(|e| e.into_inner()).insert(partition, failure);
     }
 
-    /// Notes that the cluster knows this node with another data directory, and says once what to do.
+    /// Records that the cluster has registered another data directory for this node, and logs the remedy once.
     pub(crate) fn reject_data_directory(&self, why: String) {
         let mut refused = self.refused.lock().unwrap_or_else(|e| e.into_inner());
         if refused.is_none() {
@@ -116,7 +115,7 @@ impl ReplicaTable {
         }
     }
 
-    /// Notes that the cluster knows this node with this data directory.
+    /// Records that the cluster has registered this data directory.
     pub(crate) fn accept_data_directory(&self) {
         *self.refused.lock().unwrap_or_else(|e| e.into_inner()) = None;
     }

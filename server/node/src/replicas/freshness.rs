@@ -1,11 +1,11 @@
-//! How old what a replica serves may be, without any clock but this node's own.
+//! Bounds the staleness of a replica, using only this node's clock.
 //!
-//! 1. The node asks the leader's node, at its own time f0, for a commit index ([`rounds`](crate::read::rounds)).
-//! 2. The leader has a quorum confirm that it leads, by a message sent after the question came, and answers with its
-//!    commit index. Everything that was acknowledged before f0 lies at or below it.
-//! 3. Once this replica has applied that index, its age is now - f0.
+//! 1. At its own time `t`, the node requests a read index from the leader (see `reads/read_index.rs`).
+//! 2. The leader confirms its leadership with a quorum, by messages sent after the request arrived, and returns its
+//!    commit index. That index covers every write that was acknowledged before `t`.
+//! 3. Once the replica has applied that index, its staleness is at most `now - t`.
 //!
-//! An age can so be too long, by as much as the answer took, and never too short, whatever other clocks say.
+//! The bound can be too high by the duration of the request, but is never too low, whatever other clocks show.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,44 +15,43 @@ use std::time::Duration;
 use stoa_env::{BootTime, Gauge, planted};
 use stoa_protocol::LogIndex;
 
-/// How often leaders are asked for replicas that are read: ages stay below half a second in health, with heartbeats of
-/// 100 ms. Each question costs two small messages per pair of nodes; the leaders' next heartbeats, which come anyway, confirm
-/// that they lead.
+/// How often a replica that is being read requests a read index. With heartbeats of 100 ms, staleness stays below half
+/// a second. Each request costs two small messages per pair of nodes, because the leaders' regular heartbeats confirm
+/// it.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A replica that nobody has read for this long is not kept fresh: its first read after that may have a long age.
+/// A replica that has not been read for this long is not refreshed, so its next read may report a high staleness.
 const RECENT_READ: Duration = Duration::from_secs(5);
 
-/// Answers that a replica may have yet to apply. The oldest are kept, so that one that lags still learns its age; what is
-/// beyond replaces the last.
+/// The most confirmed indexes that wait to be applied. A further one replaces the newest. The oldest are kept, so that
+/// a replica that always lags still learns its staleness.
 pub(crate) const AWAITED_MAX: usize = 8;
 
 const _: () = assert!(RECENT_READ.as_millis() > REFRESH_INTERVAL.as_millis() * 2);
 
-/// What one replica knows of its age.
+/// What one replica knows about its staleness.
 #[derive(Debug)]
 pub(crate) struct Freshness {
-    /// When the leader was asked for the newest index that has been applied; [`NEVER`] if none has.
+    /// The request time of the newest confirmed index that has been applied, or [`NEVER`].
     reached: AtomicU64,
-    /// The lowest index that is awaited; `u64::MAX` if none is. Reads look here first, and take the lock only if it is
-    /// applied.
+    /// The lowest index in `awaited`, or `u64::MAX`. Reads take the lock only once this index has been applied.
     next: AtomicU64,
-    /// Indices with the time of their question, both ascending.
+    /// Confirmed indexes with their request times, both ascending.
     awaited: Mutex<VecDeque<(LogIndex, BootTime)>>,
-    /// When the leader was asked last with success.
+    /// The request time of the last successful confirmation.
     pub confirmed_at: AtomicU64,
-    /// When the replica was read last, give or take [`RECENT_READ`]` / 8`.
+    /// When the replica was last read, to within an eighth of [`RECENT_READ`].
     read: AtomicU64,
-    /// Whether the last question brought nothing.
+    /// Whether the last request failed.
     check_failed: AtomicBool,
-    /// Counts what is awaited.
+    /// Tracks the length of `awaited`.
     gauge: Gauge,
 }
 
 const NEVER: u64 = 0;
 
 impl Freshness {
-    /// Of a replica that has yet to learn its age; `counted` counts what it awaits.
+    /// The state of a replica whose staleness is still unknown.
     pub(crate) fn new(gauge: Gauge) -> Self {
         Self {
             reached: AtomicU64::new(NEVER),
@@ -65,8 +64,8 @@ impl Freshness {
         }
     }
 
-    /// The moment whose acknowledged writes are all in what has been applied; `None` if no such moment is known. To be
-    /// asked before the rows are read: they may then be newer, never older.
+    /// The time up to which the replica has applied all acknowledged writes, if known. Call it before reading the rows,
+    /// which can then only be newer.
     #[inline]
     pub(crate) fn reached(&self, applied: LogIndex) -> Option<BootTime> {
         if applied.0 >= self.next.load(Ordering::Acquire) {
@@ -78,14 +77,14 @@ impl Freshness {
         }
     }
 
-    /// Notes that the leader, asked at `asked`, has confirmed `index`.
+    /// Records that the leader has confirmed `index`, for a request sent at `sent_at`.
     pub(crate) fn note(&self, sent_at: BootTime, index: LogIndex) {
         self.confirmed_at.fetch_max(sent_at.0, Ordering::Relaxed);
         let mut awaited = self.lock();
         if awaited.back().is_some_and(|(_, newest)| *newest >= sent_at) {
-            return; // rounds may end out of their order, and the later one says more
+            return; // Rounds can finish out of order, and the later one gives the tighter bound.
         }
-        // A lower index to a later question says more than a higher one to an earlier.
+        // A later request with an index that is no higher supersedes an earlier one.
         while awaited.back().is_some_and(|(other, _)| *other >= index)
             || (awaited.len() >= AWAITED_MAX && !planted!(AwaitWithoutBound))
         {
@@ -96,26 +95,24 @@ impl Freshness {
         self.next.store(awaited[0].0.0, Ordering::Release);
     }
 
-    /// Notes whether a question brought an answer.
     pub(crate) fn set_check_failed(&self, check_failed: bool) {
         self.check_failed.store(check_failed, Ordering::Relaxed);
     }
 
-    /// Whether the last question brought nothing.
     pub(crate) fn last_check_failed(&self) -> bool {
         self.check_failed.load(Ordering::Relaxed)
     }
 
-    /// Notes that the replica is read: it is kept fresh for a while.
+    /// Records a read, so that the replica is refreshed for a while.
     #[inline]
     pub(crate) fn note_read(&self, now: BootTime) {
-        // Seldom written, as many threads read it.
+        // Many threads load this value, so it is stored rarely.
         if now.since(BootTime(self.read.load(Ordering::Relaxed))) > RECENT_READ / 8 {
             self.read.store(now.0, Ordering::Relaxed);
         }
     }
 
-    /// Whether the leader should be asked now, in the background.
+    /// Whether a background refresh is due.
     pub(crate) fn is_due(&self, now: BootTime) -> bool {
         let since = |at: &AtomicU64| now.since(BootTime(at.load(Ordering::Relaxed)));
         self.read.load(Ordering::Relaxed) != NEVER

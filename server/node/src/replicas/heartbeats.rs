@@ -1,4 +1,5 @@
-//! One message to each other node stands for the heartbeats of all groups that rest, and tells how fresh their replicas are.
+//! Coalesced heartbeats. One message per peer replaces the heartbeats of all quiescent groups, and also bounds the
+//! staleness of their replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,17 +18,19 @@ use stoa_raft::{CallError, Peers, Replica};
 use super::Replicas;
 use super::hosted::HostedReplica;
 
-/// Elections that a node begins in one pulse: a bundle of votes. More would wait until they are too late.
+/// The most elections that a node starts per round: one message batch of votes. More would time out in the queue.
 const ELECTIONS_MAX: usize = 256;
-/// With more replicas awake than this a node is crowded: groups rest at the first pulse that finds them idle, and calls get more time.
+/// With more active replicas, the node counts as overloaded. Idle groups then quiesce at once, and calls get longer
+/// timeouts.
 const AWAKE_MAX: usize = 128;
-/// Replicas of one part of a pulse: about a millisecond, for which writes wait. The parts share the first third of the pulse, so that no beat is
-/// overdue when their number changes. Each costs a message and a wake-up: a node that nobody writes to sends all in one.
+/// A round is split into parts of this many replicas, each of which delays writes by about a millisecond. The parts
+/// share the first third of the interval, so that no heartbeat is late when their number changes. Each costs a message
+/// and a wake-up, so an idle node sends only one.
 const PART_REPLICAS: usize = 256;
 const PARTS_MAX: usize = 8;
 
-/// The replicas of a node, each at a place; the root group's is behind the others. It is kept from pulse to pulse: to count the references
-/// to a thousand replicas up and down costs a quarter of what the pulse does.
+/// The replicas of a node by index, with the metadata replica last. The list is reused between rounds, because cloning
+/// a thousand `Arc`s would be a quarter of a round's cost.
 struct ReplicaList {
     hosted: Vec<Arc<HostedReplica>>,
     root: Option<Arc<Replica>>,
@@ -48,20 +51,21 @@ impl ReplicaList {
         self.hosted.len().div_ceil(PART_REPLICAS).clamp(1, PARTS_MAX)
     }
 
-    /// Those of one of so many parts, with their places. The root group's comes first, and so does its election.
+    /// The replicas of one part, with their indexes. The metadata replica comes first, so that its election does too.
     fn part(&self, part: usize, parts: usize) -> impl Iterator<Item = (usize, &Replica)> {
         let root = self.root.as_deref().filter(|_| part == 0).map(|root| (self.hosted.len(), root));
         let border = |part| self.hosted.len() * part / parts;
         root.into_iter().chain((border(part)..border(part + 1)).map(|index| (index, &*self.hosted[index].replica)))
     }
 
-    /// Takes the answer to the beat of the replica at a place.
+    /// Handles the reply to the heartbeat of the replica at an index.
     fn handle_reply(&self, index: usize, beat: &Beat, echo: Echo, sent_at: BootTime) {
         let Some(hosted) = self.hosted.get(index) else {
             return self.root.iter().for_each(|root| root.on_echo(beat, echo, sent_at));
         };
         hosted.replica.on_echo(beat, echo, sent_at);
-        // Where rows expire, readers go on asking the leader, which keeps the time going for them.
+        // If rows expire, readers must keep requesting read indexes, because those make the leader advance partition
+        // time.
         if echo == Echo::Same && !hosted.view.expires() {
             hosted.freshness.note(sent_at, beat.index);
             hosted.freshness.set_check_failed(false);
@@ -69,24 +73,26 @@ impl ReplicaList {
     }
 }
 
-/// What one pulse has found.
+/// The counts of one round.
 #[derive(Debug, Default, Clone, Copy)]
 struct Tally {
-    /// Those that were due, begun or not.
+    /// The elections that were due, whether or not they were started.
     elections: usize,
     awake: usize,
-    /// Replicas that rest and serve.
+    /// Serving replicas that are quiescent.
     quiescent: usize,
     replicas: usize,
 }
 
-/// What is asked of each node, and the places of those that ask.
+/// The request for each peer, with the indexes of the replicas in it.
 type Requests = BTreeMap<NodeId, (Vec<usize>, PulseRequest)>;
 
 impl Tally {
-    /// Looks at the replicas of one of so many parts. `last` is of the pulse before.
+    /// Collects the heartbeats of one part, and starts elections that are due. `last` is the tally of the previous
+    /// round.
     async fn collect(&mut self, list: &ReplicaList, (part, parts): (usize, usize), last: Self) -> Requests {
-        // While it is behind with its own turns, so is the other follower's node.
+        // If this node has a backlog of elections, the other follower's node has one too, so each keeps to those where
+        // it ranks first.
         let is_behind = last.elections > ELECTIONS_MAX;
         let mut requests = Requests::new();
         for (index, replica) in list.part(part, parts) {
@@ -114,7 +120,8 @@ impl Tally {
     }
 }
 
-/// Sends pulses. None waits for the one before: a node that is silent must not make this one seem so.
+/// Sends coalesced heartbeats. A round does not wait for earlier replies, so a silent peer cannot make this node seem
+/// silent.
 pub(crate) async fn send_heartbeats(replicas: Arc<Replicas>) {
     let mut sent = JoinSet::new();
     let (mut last_list, mut last, mut seen) = (None, Tally::default(), None);
@@ -132,7 +139,7 @@ pub(crate) async fn send_heartbeats(replicas: Arc<Replicas>) {
             if !pause.is_zero() {
                 stoa_env::sleep(pause).await;
             }
-            // Before any log is looked at: ages count from here.
+            // Taken before any log is examined, because staleness counts from here.
             let sent_at = replicas.ctx.now();
             let requests = tally.collect(&list, (part, parts), last).await;
             for (to, (indexes, request)) in requests.into_iter().filter(|(to, _)| replicas.passed_rollback_check(*to)) {
@@ -149,25 +156,26 @@ pub(crate) async fn send_heartbeats(replicas: Arc<Replicas>) {
         }
         let idle = replicas.end_round(number, tally, &mut seen);
         (last_list, last) = (Some(list), tally);
-        // Calm nodes pulse at the same moment, so each wakes once for its own and for those of the others, and finds its replicas in the cache.
+        // Idle nodes align their rounds. Each then wakes once to both send and reply, while its replicas are in the CPU
+        // cache.
         let period = if idle { wall.until_step(timing.pulse(), timing.pulse() / 16) } else { timing.pulse() };
         stoa_env::sleep(began.plus(period).since(clock.boot()).max(timing.pulse() / 32)).await;
     }
 }
 
 impl Replicas {
-    /// Where the root state and the log stand.
+    /// The metadata version and the log position.
     fn position(&self) -> (MapVersion, LogHeight) {
         (self.ctx.map_version(), self.ctx.env.wal.height())
     }
 
-    /// Says whether the node is calm. `seen` is its standing at the last pulse.
+    /// Ends a round, and returns whether the node is idle. `seen` is its position after the previous round.
     fn end_round(&self, number: u64, tally: Tally, seen: &mut Option<(MapVersion, LogHeight)>) -> bool {
         let state = self.ctx.state();
         if state.cluster_version >= WRITES_VERSION {
             self.ctx.env.couriers.begin_bundles();
         }
-        // A group may wake and rest again between two pulses.
+        // A group may have woken and quiesced again between two rounds.
         let found = self.position();
         let idle = seen.replace(found) == Some(found)
             && tally.quiescent == tally.replicas
@@ -178,7 +186,7 @@ impl Replicas {
         idle
     }
 
-    /// Answers the pulse of another node.
+    /// Responds to the coalesced heartbeat of a peer.
     pub(crate) fn handle_heartbeat(&self, from: NodeId, request: &PulseRequest) -> Result<PulseAnswer, ErrorBody> {
         if !self.passed_rollback_check(from) {
             return Err(ErrorBody::new(
@@ -214,7 +222,7 @@ async fn send_to_peer(
     let response = peers.call(to, Channel::Liveness, Kind::Pulse, &body, limit).await;
     let echoes = match response.map(|bytes| PulseAnswer::from_bytes(&bytes)) {
         Ok(Ok(response)) if response.echoes.len() == indexes.len() => response.echoes,
-        // It lives, and needs heartbeats: its program knows no pulses, or it has just started.
+        // The peer is alive but needs ordinary heartbeats: it runs an earlier release, or has just started.
         Ok(_) | Err(CallError::Refused(_)) => vec![Echo::Differs; indexes.len()],
         Err(_) => return,
     };

@@ -17,7 +17,7 @@ use crate::context::gauges::NodeGauges;
 pub(crate) struct Barrier {
     /// An index that the leader has confirmed, once known.
     pub index: Option<LogIndex>,
-    /// When such an index was reached for the first time, and the time of the partition was not known.
+    /// When the replica first reached such an index while partition time was still unknown.
     pub timeless: Option<BootTime>,
 }
 
@@ -29,11 +29,11 @@ pub(crate) struct HostedReplica {
     pub view: PartitionView,
     /// What it has to reach before it serves.
     pub(crate) barrier: Mutex<Barrier>,
-    /// When it last followed a leader, in boot time; when it started, if it has not.
+    /// When it last heard from a leader, or else when it started, in boot time.
     pub(crate) followed: AtomicU64,
-    /// How old what it serves may be.
+    /// The bound on its staleness.
     pub(crate) freshness: Freshness,
-    /// Whether it started as a target of a split or merge: to have caught up does not say then that it has its rows.
+    /// Whether it started as the target of a split or merge. It can then be caught up without having its rows yet.
     pub(crate) is_repartition_target: bool,
     /// The incarnation of its partition set when it started.
     pub(crate) incarnation: u32,
@@ -61,13 +61,13 @@ impl HostedReplica {
         }
     }
 
-    /// Whether it has all rows of those whose place it takes.
+    /// False while it is a target that has not received all rows from its sources.
     #[inline]
     pub(crate) fn is_open(&self, reader: &PartitionReader) -> bool {
         !self.is_repartition_target || reader.opened().is_some()
     }
 
-    /// Refuses what needs all that was acknowledged: once it is retired, that may lie in other partitions.
+    /// Fails once the partition is retired, because acknowledged writes to its keys may then be in other partitions.
     pub(crate) fn check_not_retired(&self) -> Result<(), ErrorBody> {
         let message = || {
             format!(
@@ -78,7 +78,7 @@ impl HostedReplica {
         self.view.reader().retired().map_or(Ok(()), |_| Err(ErrorBody::new(ErrorCode::Sealed, message())))
     }
 
-    /// As [`Freshness::reached`]. Once it is retired, writes may go to other partitions: its log then says nothing of how old its rows are.
+    /// Like [`Freshness::reached`], but stops advancing at retirement, after which writes go to other partitions.
     #[inline]
     pub(crate) fn reached(&self, reader: &PartitionReader, applied: LogIndex) -> Option<BootTime> {
         let retired = reader.retired().filter(|_| !planted!(RetiredStaysFresh));
@@ -91,7 +91,7 @@ impl HostedReplica {
         self.replica.is_caught_up() || self.barrier.lock().unwrap_or_else(|e| e.into_inner()).timeless.is_some()
     }
 
-    /// For how long it has followed no leader; zero if it leads.
+    /// The time since it last heard from a leader, or zero if it is the leader.
     pub(crate) fn leaderless_for(&self, now: BootTime) -> Duration {
         if self.replica.leads() { Duration::ZERO } else { now.since(BootTime(self.followed.load(Ordering::Relaxed))) }
     }

@@ -1,23 +1,22 @@
-//! The node's replicas: started as the root state says, their groups formed; stopped and erased when they have been
-//! replaced.
+//! Starts the replicas that the metadata assigns to this node, initializes their Raft groups, and stops and erases
+//! replicas that were replaced.
 //!
-//! A replica may vote, and has voted: it is started by the data directory that it was placed on, and by no other, and
-//! never on files that are not its own. What the files are of stands beside them ([`Life`]). With R the replica that the
-//! root state places here, and M the one that the files are of:
+//! A replica must remember its votes, so it starts only in the data directory that it was assigned to, and only from
+//! its own files. A `ReplicaMarker` beside the files names their replica. If R is the assigned replica and M the one in
+//! the marker:
 //!
-//! | found | done |
+//! | Marker | Action |
 //! |---|---|
-//! | nothing | R starts, empty: nobody has spoken here |
-//! | M = R | R goes on |
-//! | M < R, or R is begun | what M left is erased, once it is spared, and R starts, empty |
-//! | M > R, or R is gone | nothing: this copy of the root state is old |
-//! | no R, M known to the root state | M was replaced: it is stopped and erased, once it is spared |
+//! | None | R starts empty, because no replica has run here. |
+//! | M = R | R starts from its files. |
+//! | M < R, or R is initializing | M is erased once it is removable, and R starts empty. |
+//! | M > R, or R is removed | None, because the local metadata is outdated. |
+//! | No R, and the metadata knows M | M was replaced. It is stopped and erased once it is removable. |
 //!
-//! A replica that gives its place to one on its own node, or whose move has been redirected, is still a voter of its group,
-//! and what was acknowledged may lie on its disk and one other. So before it is stopped, and again when it is, the leader
-//! is asked whether the group can spare it ([`Replica::can_spare`]): all other voters have everything. The answer holds
-//! from the stop on, since nothing is acknowledged with its help any more. A node that starts anew meanwhile asks anew, and
-//! starts the voter once more if it is needed.
+//! A replica that is rebuilt on the same node, or whose move was redirected, is still a voter. An acknowledged write
+//! may then be only on its disk and one other. So before and after it is stopped, the leader must confirm that all
+//! other voters have every entry (`Replica::check_removable`). The second confirmation stays true, because a stopped
+//! replica acknowledges nothing. After a restart, the node checks again, and restarts the voter if it is needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,53 +41,52 @@ use super::restart::forced_membership;
 use crate::context::BLOCKING_CHANNEL;
 use crate::context::tasks::join_each;
 
-/// How long a voter that is not the preferred leader waits before it forms a group that nobody has formed.
+/// How long a voter other than the preferred leader waits before it initializes a group itself.
 const FORM_DELAY: Duration = Duration::from_secs(3);
-/// And for each replica that has started with it: the preferred leaders have those to start and to form, too.
+/// The additional wait per replica that started at the same time, because the preferred leaders have as many to start.
 const FORM_DELAY_PER_REPLICA: Duration = Duration::from_millis(20);
-/// Groups that are formed in one look. Hundreds of elections at once would all be too late.
+/// The most groups that one scan initializes. Hundreds of concurrent elections would all time out.
 const FORMS_MAX: usize = 64;
 
-/// How long a replica that is to be stopped waits for another one to lead, to which it may hand leadership over.
+/// How long a replica that must stop waits for another one to become leader.
 const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// How long a leader may take to say whether its group can spare a voter, and the pause before it is asked again.
+/// The timeout of a check whether a voter is removable, and the pause before it is repeated.
 const REMOVAL_CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Replicas that start side by side, unless the node has more threads: each waits for the device, and applies its log.
+/// Concurrent starts of existing replicas, unless the node has more threads. Each reads from disk and replays its log.
 const CONCURRENT_STARTS: usize = 4;
-/// And new ones, which only wait for syncs, and share them.
+/// Concurrent starts of new replicas. These only wait for syncs, which they share.
 const CONCURRENT_FIRST_STARTS: usize = 32;
 
-/// What the loop remembers between two looks.
+/// The state that the hosting loop keeps between scans.
 #[derive(Debug, Default)]
 pub(crate) struct LoopState {
-    /// Replicas whose group may not have been formed, and when the preferred leader is overdue with that.
+    /// Replicas whose group may be uninitialized, each with the time when the preferred leader is overdue.
     unformed: BTreeMap<PartitionId, BootTime>,
-    /// Those of them that have voted, and when the first entry is overdue.
+    /// Those of them that have voted, each with the time when the first entry is overdue.
     voted: BTreeMap<PartitionId, BootTime>,
-    /// Replicas that are to be stopped, and since when they wait for another one to lead.
+    /// Replicas that must stop, and since when they have waited for another leader.
     leaving: BTreeMap<PartitionId, BootTime>,
-    /// Voters that are to go, and when their groups were last asked to spare them.
+    /// Voters that must be removed, and when that was last checked with their leaders.
     removal_checks: BTreeMap<PartitionId, BootTime>,
-    /// Voters that this process has stopped: it knows no more what their log has, and does not start them again.
+    /// Voters that this process has stopped. It no longer knows their logs, so it does not restart them.
     stopped: BTreeSet<PartitionId>,
-    /// Whether a group has been asked in this look.
+    /// Whether this scan has checked a removal.
     has_checked_removal: bool,
-    /// Groups that may still be formed in this look.
+    /// How many more groups this scan may initialize.
     forms_left: usize,
-    /// Those that are being formed. Each waits for a sync, which they share.
+    /// Initializations in progress. They share a sync.
     forming: JoinSet<()>,
     removed: RemovedPartitions,
-    /// What [`LoopState::lane_orders`] said last, and of which root state.
+    /// The last result of [`Self::column_orders`], and its metadata version.
     lane_orders: Option<(MapVersion, Arc<LaneOrders>)>,
 }
 
 impl LoopState {
-    /// In which order replicas that start now pack their columns into lanes: by the views of the catalog as this node knows it. A
-    /// replica keeps to that for as long as it runs, whatever views come, and another one of its partition may know others: it
-    /// costs lines of the cache and nothing else.
+    /// The column order for replicas that start now, derived from the views in the catalog. A replica keeps its order
+    /// until it stops, and the replicas of a partition may differ. That affects only cache efficiency.
     fn column_orders(&mut self, state: &RootState) -> Arc<LaneOrders> {
         let version = state.map.version;
         let known = self.lane_orders.take().filter(|(of, _)| *of == version);
@@ -96,11 +94,11 @@ impl LoopState {
         orders.clone()
     }
 
-    /// The replica has started that is placed here, one of so many.
+    /// Records that an assigned replica has started, as one of `of` in this scan.
     fn note_start(&mut self, partition: &PartitionInfo, replica: ReplicaId, of: usize, now: BootTime) {
         self.stopped.remove(&partition.id);
-        // Only the first replicas form a group. Where one of them has been replaced, the group has been formed, by them: to
-        // form it again, with others, would give the same place in the log another meaning.
+        // Only the initial replicas initialize a group. If one has been replaced, the group already exists, and
+        // initializing it with other members would put a different entry at the same log position.
         if partition.replicas.iter().all(|other| other.id.0 <= FIRST_REPLICAS) && replica.0 <= FIRST_REPLICAS {
             self.unformed.insert(partition.id, now.plus(FORM_DELAY + FORM_DELAY_PER_REPLICA * of as u32));
         }
@@ -120,7 +118,7 @@ fn orders_of(state: &RootState) -> LaneOrders {
     }))
 }
 
-/// Keeps the replicas on this node as the root state says.
+/// Keeps the replicas on this node in line with the metadata.
 pub(crate) async fn host_partitions(replicas: Arc<Replicas>) {
     let mut loop_state = LoopState::default();
     loop {
@@ -129,8 +127,7 @@ pub(crate) async fn host_partitions(replicas: Arc<Replicas>) {
     }
 }
 
-/// One look at the map: starts what is placed here and has not been started, forms what nobody has formed, stops and
-/// erases what has been replaced.
+/// One scan of the map: starts missing replicas, initializes new groups, and stops and erases replaced replicas.
 pub(crate) async fn host_placed(replicas: &Arc<Replicas>, loop_state: &mut LoopState) {
     let state = replicas.ctx.state();
     // Nothing is placed on a removed node, so it stops and erases what it still has.
@@ -141,7 +138,7 @@ pub(crate) async fn host_placed(replicas: &Arc<Replicas>, loop_state: &mut LoopS
         && known.incarnation != replicas.ctx.info.incarnation
         && !planted!(ReuseNodeId)
     {
-        // Its data was given up: it joins anew, and then its replicas are built anew.
+        // Its old data has been discarded. The node joins again, and its replicas are then rebuilt.
         if known.incarnation == NO_INCARNATION {
             return;
         }
@@ -157,7 +154,7 @@ pub(crate) async fn host_placed(replicas: &Arc<Replicas>, loop_state: &mut LoopS
     replicas.table.accept_data_directory();
     loop_state.has_checked_removal = false;
     let served = replicas.stop_earlier_incarnations(&state).await;
-    // Other nodes start their replicas at about the same time, and a vote that is asked for too early costs an election.
+    // Peers start their replicas at about the same time, and requesting votes too early wastes an election.
     loop_state.forms_left = if start_concurrently(replicas, &state, loop_state).await { 0 } else { FORMS_MAX };
     replicas.resume_reads(served);
     for set in &state.map.sets {
@@ -169,8 +166,8 @@ pub(crate) async fn host_placed(replicas: &Arc<Replicas>, loop_state: &mut LoopS
     loop_state.removed.erase(replicas, &state).await;
 }
 
-/// Starts side by side those replicas that go on with their own files, as all do after a restart, and those that find none. Says whether
-/// there were any. All other cases are for [`host_one`].
+/// Concurrently starts the replicas that have their own files, as after a restart, or none. Returns whether any
+/// started. [`host_one`] handles all other cases.
 async fn start_concurrently(replicas: &Arc<Replicas>, state: &Arc<RootState>, loop_state: &mut LoopState) -> bool {
     let threads = tokio::runtime::Handle::current().metrics().num_workers();
     let (mut starts, mut begun) = (JoinSet::new(), Vec::new());
@@ -206,7 +203,7 @@ async fn start_concurrently(replicas: &Arc<Replicas>, state: &Arc<RootState>, lo
     !begun.is_empty()
 }
 
-/// The partitions of which no replica runs here, and none has failed or is damaged; each with the incarnation of its set.
+/// The partitions without a running, failed or damaged replica here, each with the incarnation of its set.
 fn missing<'a>(replicas: &Replicas, state: &'a RootState) -> Vec<(u32, &'a PartitionInfo)> {
     let all = state.map.sets.iter().flat_map(|set| set.partitions.iter().map(|of| (set.incarnation, of)));
     let is_missing = |id| {
@@ -233,7 +230,7 @@ async fn host_one(
             return;
         }
         if !stop_replaced(replicas, &hosted, loop_state).await {
-            // The next look asks at once whether it can be spared still: an election takes less than the pause.
+            // Repeat the removal check in the next scan, because an election takes less time than the usual pause.
             loop_state.removal_checks.remove(&partition.id);
             return;
         }
@@ -251,18 +248,18 @@ async fn host_one(
     }
 }
 
-/// Stops a replica that the root state does not place here any more; false if it should wait for another one to lead: the
-/// vote that it gives may be the one that counts.
+/// Stops a replica that is no longer assigned here. Returns false if it must first wait for another leader, whose
+/// election may need its vote.
 async fn stop_replaced(replicas: &Arc<Replicas>, hosted: &Arc<HostedReplica>, loop_state: &mut LoopState) -> bool {
     let partition = hosted.replica.partition();
     let now = replicas.ctx.env.context.clock.boot();
     let since = *loop_state.leaving.entry(partition).or_insert(now);
     let leads = hosted.replica.leads();
     let follows = hosted.replica.leader().is_some_and(|leader| leader != replicas.ctx.info.id);
-    // One that is no member has no vote to give.
+    // A replica that is not a member has no vote.
     let waits = leads || !follows && hosted.replica.is_member();
     if waits && now.since(since) < TRANSFER_WAIT_MAX {
-        // Asked again each time: a voter that lags now may have caught up at the next look.
+        // Retried in every scan, because a lagging voter may have caught up.
         let voters = if leads { hosted.replica.voters() } else { Vec::new() };
         for (voter, _) in voters {
             if hosted.replica.transfer_leader(voter).await {
@@ -276,13 +273,13 @@ async fn stop_replaced(replicas: &Arc<Replicas>, hosted: &Arc<HostedReplica>, lo
     loop_state.forget_forming(partition);
     loop_state.stopped.insert(partition);
     replicas.table.partitions.write().unwrap_or_else(|e| e.into_inner()).remove(&partition);
-    // What it has written is to be erased, now or at the next attempt.
+    // This entry marks its files for erasure, now or in a later scan.
     replicas.table.recovered.lock().unwrap_or_else(|e| e.into_inner()).entry(partition.0).or_default();
     hosted.replica.shutdown().await;
     true
 }
 
-/// Whether a replica's data may go: it is no voter of its group any more, or the group can do without it.
+/// Whether a replica's data may be erased: it is no longer a voter, or the leader confirms that it is not needed.
 async fn is_removable(
     replicas: &Arc<Replicas>,
     state: &RootState,
@@ -294,7 +291,7 @@ async fn is_removable(
         return true;
     }
     let now = replicas.ctx.now();
-    // One group a look: the other partitions must not wait for nodes that do not answer.
+    // Check one group per scan, so that unresponsive nodes do not delay the other partitions.
     if loop_state.has_checked_removal || loop_state.removal_checks.get(&partition.id).is_some_and(|removal_checks| now.since(*removal_checks) < REMOVAL_CHECK_INTERVAL) {
         return false;
     }
@@ -310,7 +307,7 @@ impl Replicas {
         self.table.partitions.write().unwrap_or_else(|e| e.into_inner()).insert(partition, Arc::new(hosted));
     }
 
-    /// Whether the leader of a group says that it can do without a voter: all others have everything.
+    /// Whether the group's leader confirms that all other voters have every entry.
     pub(crate) async fn is_removable_voter(&self, state: &RootState, partition: &PartitionInfo, replica: ReplicaId) -> bool {
         if let Some(hosted) = self.table.hosted(partition.id).filter(|hosted| hosted.replica.leads()) {
             return hosted.replica.can_spare(replica, REMOVAL_CHECK_TIMEOUT).await.is_ok();
@@ -324,7 +321,7 @@ impl Replicas {
             let (peers, body) = (self.ctx.env.peers.clone(), body.clone());
             calls.spawn(async move { peers.call(to, BLOCKING_CHANNEL, Kind::Spare, &body, REMOVAL_CHECK_TIMEOUT).await });
         }
-        // The leader alone answers with yes.
+        // Only the leader can respond with success.
         while let Some(answered) = calls.join_next().await {
             match answered {
                 Ok(Ok(_)) => return true,
@@ -338,7 +335,7 @@ impl Replicas {
     }
 }
 
-/// Erases what a replica left that the root state does not place here any more, if it left anything.
+/// Erases the files, if any, of a replica that is no longer assigned here.
 async fn erase_replaced(
     replicas: &Arc<Replicas>,
     state: &RootState,
@@ -354,14 +351,14 @@ async fn erase_replaced(
         return Ok(());
     }
     match replicas.ctx.env.life_of(partition).await? {
-        // A replica that this copy of the root state has not heard of yet may be placed here.
+        // The replica may be assigned here by newer metadata.
         Some(marker) if !state.knows_replica(marker.id()) => return Ok(()),
         Some(Life::Lives(id)) if !is_removable(replicas, state, info, id, loop_state).await => return Ok(()),
         Some(marker) => {
             replicas.ctx.env.end_life(partition, marker.id()).await?;
             replicas.table.forget_recovered(partition);
         }
-        // Nobody has spoken here; what the log has may stay until somebody does.
+        // No replica has run here. Any log entries can stay until one does.
         None => {
             replicas.table.recovered.lock().unwrap_or_else(|e| e.into_inner()).remove(&partition.0);
             if let Some(failure) = failed {
@@ -372,7 +369,7 @@ async fn erase_replaced(
     Ok(())
 }
 
-/// Starts the replica that the root state places here; the table above.
+/// Starts the assigned replica, according to the table in the module comment.
 async fn start_placed(
     replicas: &Arc<Replicas>,
     state: &RootState,
@@ -391,7 +388,8 @@ async fn start_placed(
         Some(Life::Gone(found)) if found == replica => return Ok(()),
         Some(marker) if marker.id() > replica => return Ok(()),
         Some(Life::Lives(id)) if !is_removable(replicas, state, partition, id, loop_state).await => {
-            // It is a voter by its own files, and needed. One that has doubts about them waits until it is not.
+            // The files belong to a voter that is still needed, so restart it. If it cannot start, wait until it is
+            // removable.
             let stopped = loop_state.stopped.contains(&partition.id);
             let failed = failed.is_some_and(|failure| !failure.allows_start(id, replicas.ctx.now()));
             if stopped || failed || replicas.table.damaged(partition.id, false).is_some() {
@@ -400,7 +398,7 @@ async fn start_placed(
             let hosted =
                 match start_one(replicas, state, set.incarnation, (partition.id, id), loop_state.column_orders(state)).await {
                     Ok(hosted) => hosted,
-                    // It is this one that failed, and not the one that is to take its place.
+                    // Record the failure for the old replica, not for its replacement.
                     Err(error) => {
                         replicas.table.fail_replica(partition.id, Failure::of_start(id, &error, replicas.ctx.now()));
                         return Ok(());
@@ -415,7 +413,7 @@ async fn start_placed(
         }
         None => {}
     }
-    // What was erased has no damage any more; all else that recovery has doubts about does not start.
+    // A replica whose log may be damaged must not start, unless the old data was just erased.
     if let Some(damage) = replicas.table.damaged(partition.id, marker.is_some_and(|marker| marker != Life::Lives(replica))) {
         return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, damage));
     }
@@ -437,13 +435,15 @@ async fn form_if_needed(
         return loop_state.forget_forming(partition.id);
     }
     let preferred = partition.replicas.first().map(|replica| replica.node) == Some(replicas.ctx.info.id);
-    // A request for votes goes to no node that has yet to vouch for this one, and the group would wait for a second election.
+    // Vote requests only go to peers that have passed the rollback check. Without a quorum of them, the first election
+    // would fail.
     let is_reachable = |of: &&ReplicaInfo| of.node == replicas.ctx.info.id || replicas.ctx.env.vouched.by(of.node);
     let has_quorum = partition.replicas.iter().filter(is_reachable).count() > partition.replicas.len() / 2;
     if loop_state.forms_left > 0 && (preferred && has_quorum || replicas.ctx.now() > overdue) {
         let has_voted = hosted.replica.is_formed().await;
         if has_voted {
-            // For one that has formed the group, and sends the first entry unless it is lost.
+            // It voted for a replica that has initialized the group. That one sends the first entry, unless it has
+            // failed.
             let due = *loop_state.voted.entry(partition.id).or_insert_with(|| replicas.ctx.now().plus(FORM_DELAY));
             if replicas.ctx.now() < due || hosted.replica.receives_snapshot() {
                 return;
@@ -464,7 +464,7 @@ async fn form_if_needed(
             );
             loop_state.forget_forming(partition.id);
             replicas.table.partitions.write().unwrap_or_else(|e| e.into_inner()).remove(&partition.id);
-            // The next look starts it again.
+            // The next scan starts it again.
             replicas.table.keep_recovered(partition.id, hosted.replica.end_formed(&members).await);
         } else {
             let replica = hosted.replica.clone();
@@ -477,8 +477,8 @@ async fn form_if_needed(
     }
 }
 
-/// Starts a replica by what recovery found of it. That stays until the start has succeeded: a start that fails for a
-/// reason that passes must not make the next one begin empty.
+/// Starts a replica from its recovered log. The log is kept until a start succeeds, so that a retry after a transient
+/// failure does not start empty.
 async fn start_one(
     replicas: &Arc<Replicas>,
     state: &RootState,

@@ -1,4 +1,10 @@
-//! Replica lifecycle and background work: heartbeats, snapshots and expiry.
+//! The lifecycle of this node's partition replicas.
+//!
+//! This layer owns the [`ReplicaTable`], cluster time and the disk rollback check. Its loops start and stop replicas,
+//! let them catch up, propagate schemas, send coalesced heartbeats, sample clocks and exchange log positions. It
+//! follows the local copy of the metadata, but must not propose changes to it, or know the read and write paths.
+//!
+//! Start at `table.rs` and `hosting.rs`.
 
 pub(crate) mod damage;
 pub(crate) mod epoch_fence;

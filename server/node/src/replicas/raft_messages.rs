@@ -23,7 +23,7 @@ impl Replicas {
                 self.ctx.info.id
             ));
         }
-        // A message for another life of this replica must change nothing here.
+        // A message for an earlier or later replica of this partition must have no effect.
         let response = if envelope.partition == ROOT_PARTITION {
             match self.table.metadata_replica() {
                 Some(replica) if replica.id() == envelope.to => replica.handle(call).await,

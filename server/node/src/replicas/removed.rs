@@ -1,5 +1,6 @@
-//! Partitions that have left the map: sources that have ended, targets that were given up. Their numbers are never used again, so whoever
-//! knows the number and not the partition may erase it. The file `replica` stays, for a start with an older copy of the root state.
+//! Erases partitions that have left the map: the sources of finished splits and merges, and the targets of aborted
+//! ones. IDs are never reused, so any issued ID that is not in the map can be erased. The marker file `replica` stays,
+//! in case the node starts with older metadata.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,19 +12,19 @@ use stoa_raft::root::RootState;
 
 use super::Replicas;
 
-/// What the node remembers between two looks for them.
+/// The state that is kept between scans.
 #[derive(Debug, Default)]
 pub(crate) struct RemovedPartitions {
-    /// By this map nothing is left.
+    /// The last map version for which nothing was left to erase.
     done: MapVersion,
-    /// The map under which a failure was last warned of.
+    /// The map version at the last warning.
     warned: Option<MapVersion>,
-    /// Those that have files; `None` before the first look.
+    /// The partitions that have files, or `None` before the first scan.
     on_disk: Option<BTreeSet<PartitionId>>,
 }
 
 impl RemovedPartitions {
-    /// Stops and erases what a node has of them. What fails is tried again at the next look.
+    /// Stops and erases the replicas of removed partitions. Failures are retried in the next scan.
     pub async fn erase(&mut self, replicas: &Replicas, state: &RootState) {
         if self.done == state.map.version || state.cluster_version < REPARTITION_VERSION {
             return;

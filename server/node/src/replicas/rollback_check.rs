@@ -1,24 +1,22 @@
-//! Nodes are each other's witnesses: each remembers how far the logs of the others have reached, and says so when they start.
+//! Detects a data directory that was rolled back to an earlier copy, such as a backup or a volume snapshot.
 //!
-//! A data directory that has come back as an old image of itself, from a backup or by a snapshot of its device, has
-//! forgotten votes and entries that the node answered for, and nothing in it says so. But its log rises with every promise
-//! ([`Wal::height`](stoa_raft::wal::Wal::height)), and others have heard of that:
-//! 1. A node tells those that it shares groups with how far its log reaches, whenever that has risen, every [`REPORT_INTERVAL`].
-//!    They remember the greatest height of each data directory, and write it down every [`SAVE_INTERVAL`].
-//! 2. A node that has started tells them how far its log reached **when it was opened**, and each answers with the greatest
-//!    height that it has heard of. If that is no greater, it vouches: from now on Raft speaks with it
-//!    ([`Vouched`](stoa_raft::Vouched)), and not before.
-//! 3. If it is greater, the directory is old. That is written into it, and the node ends ([`NodeError::OldDisk`]): the next
-//!    start has raised the log, perhaps beyond what anybody has seen, and must not be asked again.
+//! Such a directory has lost votes and entries that the node acknowledged, and nothing in it shows that. But every
+//! acknowledgement advances the position of the write-ahead log, and peers remember that position:
+//! 1. Every [`REPORT_INTERVAL`], a node reports its position, if it has advanced, to the peers that it shares groups
+//!    with. They keep the highest position of each data directory, and save it every [`SAVE_INTERVAL`].
+//! 2. After a start, the node reports the position that its log had **when it was opened**. Each peer returns the
+//!    highest that it has seen. If that is no higher, the check has passed, and only then does Raft communicate with
+//!    that peer.
+//! 3. If it is higher, the node marks the directory as outdated and stops with [`NodeError::OldDisk`]. The mark is
+//!    needed because each start advances the log, so a later check might pass.
 //!
-//! Nobody is asked who is not needed anyway: a replica can do nothing without another of its group, and that one's node is
-//! its witness. Witnesses answer out of memory and file before anybody vouches for them, so that a cluster whose nodes all
-//! lost power comes back by itself; the root group takes no part. A node that has promised nothing since an image of it was
-//! taken has not forgotten anything by it, and is not refused.
+//! The check adds no dependency, because a replica needs another member of its group anyway. Peers respond before their
+//! own check has passed, and without the metadata group, so a cluster recovers by itself after all nodes lose power. A
+//! node that has acknowledged nothing since the copy was taken has lost nothing, and passes.
 //!
-//! What it cannot see: promises of the last [`REPORT_INTERVAL`] before a node died, if the one that they were given to has died
-//! as well; those of the last [`SAVE_INTERVAL`] more, if all witnesses have restarted since; and anything, if the directories of
-//! all that answer are old images too.
+//! The check misses acknowledgements from the last [`REPORT_INTERVAL`] before a crash if their recipient has also
+//! crashed, and from another [`SAVE_INTERVAL`] if all peers have restarted. It misses everything if all responding
+//! peers were rolled back too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -38,27 +36,27 @@ use crate::context::error::NodeError;
 use crate::context::files::write_atomic;
 use crate::context::tasks::join_each;
 
-/// How often others are told of a log that has risen.
+/// How often an advanced log position is reported to peers.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
-/// How often what others told is written down, if it has changed.
+/// How often the positions of peers are saved, if they have changed.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a write is so many times as long as the write, at the least.
+/// The minimum pause after saving, as a multiple of the time that it took.
 const WRITE_SHARE: u32 = 10;
-/// How long a witness may take to answer; one that is silent holds up the next round for as long.
+/// The timeout of a report. A silent peer delays the next round by this long.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
-/// Data directories of one node that are remembered: the one that the cluster knows, and one that may take its place.
+/// The data directories that are remembered per node: the registered one, and a possible replacement.
 const DIRECTORIES_MAX: usize = 2;
 
-/// The file with the heights that others told.
+/// The file with the log positions of peers.
 const FILE: &str = "witness";
 const MAGIC: &[u8; 8] = b"STOAWIT1";
-/// The file that says that the directory was found to be old, and by whom.
+/// The file that marks the directory as outdated, with the reason.
 const OLD_FILE: &str = "old-image";
 const OLD_FILE_BYTES_MAX: usize = 4 << 10;
-/// All nodes, and both directories of each.
+/// Fits all nodes, with two directories each.
 const FILE_BYTES_MAX: usize = 64 + NODES_MAX * (12 + DIRECTORIES_MAX * 24);
 
-/// A data directory, and how far its log was heard to reach.
+/// A peer's data directory, and its highest reported log position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct PeerPosition {
     incarnation: u64,
@@ -67,7 +65,7 @@ struct PeerPosition {
 
 stoa_protocol::wire_struct!(PeerPosition { incarnation, height });
 
-/// What is remembered of one node, the oldest first.
+/// The positions of one peer's data directories, oldest first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct PeerPositions {
     node: NodeId,
@@ -84,14 +82,14 @@ impl Wire for PeerPositions {
     }
 }
 
-/// What this node has seen of others, and what others know of it.
+/// The log positions of peers, and what they know of this node's.
 #[derive(Debug)]
 pub(crate) struct RollbackCheck {
     known: Mutex<State>,
     gauges: Gauges,
 }
 
-/// Counts what is remembered of others.
+/// The sizes of the remembered state.
 #[derive(Debug)]
 struct Gauges {
     nodes: Gauge,
@@ -102,19 +100,18 @@ struct Gauges {
 #[derive(Debug, Default)]
 struct State {
     seen: BTreeMap<NodeId, Vec<PeerPosition>>,
-    /// Whether that is not on disk yet.
+    /// Whether `seen` has unsaved changes.
     changed: bool,
-    /// The last height that each witness has answered to.
+    /// The last position that each peer has acknowledged.
     reported: BTreeMap<NodeId, LogHeight>,
-    /// What is wrong with this data directory, if a witness has seen more of it.
+    /// The error, if a peer has detected a rollback of this data directory.
     old: Option<String>,
-    /// Nodes that have sent messages of Raft without having vouched.
+    /// Peers that have sent Raft messages before the check with them has passed.
     unknown: BTreeSet<NodeId>,
 }
 
 impl RollbackCheck {
-    /// What was written down before the last end. A file that is missing or damaged says nothing: those who run say it
-    /// again.
+    /// Loads the saved positions. A missing or damaged file counts as empty, because running peers report theirs again.
     pub async fn load(disk: &BoxedDisk, bounds: &Bounds) -> Result<Self, NodeError> {
         let bytes = match disk.read(Path::new(FILE), FILE_BYTES_MAX).await {
             Ok(bytes) => bytes,
@@ -141,7 +138,7 @@ impl RollbackCheck {
         Self { known: Mutex::new(State { seen, ..State::default() }), gauges }
     }
 
-    /// Refuses a data directory that was found to be an old image of itself at an earlier start.
+    /// Fails if an earlier startup has marked the data directory as outdated.
     pub async fn check(disk: &BoxedDisk) -> Result<(), NodeError> {
         match disk.read(Path::new(OLD_FILE), OLD_FILE_BYTES_MAX).await {
             Ok(why) => Err(NodeError::FoundOld { why: String::from_utf8_lossy(&why).into_owned() }),
@@ -154,8 +151,8 @@ impl RollbackCheck {
         self.known.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    /// A node says how far its log reaches: the greatest height heard of for this directory of it. `current` is the
-    /// directory that the cluster knows it with, if it knows it; that one is not forgotten for another.
+    /// Records a peer's position, and returns the highest seen for that data directory. `current` is the peer's
+    /// registered directory, which is never evicted for another.
     fn observe(&self, from: NodeId, reported: &WitnessRequest, current: Option<u64>) -> LogHeight {
         let mut known = self.lock();
         if !known.seen.contains_key(&from) && known.seen.len() >= NODES_MAX {
@@ -167,7 +164,7 @@ impl RollbackCheck {
         if before.is_some_and(|before| before.height == seen) {
             return seen;
         }
-        // It may have started anew, and have forgotten what it was not given time to write down.
+        // The peer may have restarted, and lost this node's position before it could save it.
         let restarted = before.is_none_or(|before| before.height.segment != seen.segment);
         of.retain(|position| position.incarnation != reported.incarnation);
         if of.len() >= DIRECTORIES_MAX {
@@ -184,7 +181,7 @@ impl RollbackCheck {
         seen
     }
 
-    /// A node that has not vouched sends messages of Raft: it shall be asked.
+    /// Schedules a check with a peer that has sent a Raft message.
     fn request_check(&self, node: NodeId) {
         let mut known = self.lock();
         if known.unknown.len() < NODES_MAX {
@@ -212,13 +209,13 @@ fn decode(bytes: &[u8]) -> Option<BTreeMap<NodeId, Vec<PeerPosition>>> {
 }
 
 impl Replicas {
-    /// Answers as a witness.
+    /// Records a peer's log position, and responds with the highest one seen.
     pub(crate) fn handle_rollback_check(&self, from: NodeId, reported: &WitnessRequest) -> WitnessAnswer {
         let current = self.ctx.state().map.node(from).map(|node| node.incarnation);
         WitnessAnswer { seen: self.rollback_check.observe(from, reported, current) }
     }
 
-    /// Whether a node has vouched for this one's data directory; if not, it will be asked.
+    /// Whether the check with a peer has passed. If not, it is scheduled.
     pub(crate) fn passed_rollback_check(&self, node: NodeId) -> bool {
         let passed = self.ctx.env.vouched.by(node);
         if !passed {
@@ -246,19 +243,21 @@ impl Replicas {
         if root.contains(&me) || self.table.metadata_replica().is_some() {
             nodes.extend(root);
         }
-        // Groups may be ahead of this copy of the root state.
+        // The membership of a group may be newer than the local metadata.
         self.table.all_hosted().iter().for_each(|hosted| hosted.replica.add_nodes_to(&mut nodes));
         self.table.metadata_replica().iter().for_each(|root| root.add_nodes_to(&mut nodes));
         nodes.remove(&me);
         nodes
     }
 
-    /// Tells the witnesses that have not heard how far the log reaches; says whether all of them vouch.
+    /// Reports the log position to the peers that do not have it. Returns whether the check has passed with all of
+    /// them.
     async fn report_to_peers(&self) -> bool {
         let checking_peers = self.checking_peers();
         let mut calls = JoinSet::new();
         for to in checking_peers.iter().copied() {
-            // Until it has vouched, what counts is what was found: the start itself has raised the log.
+            // Until the check has passed, report the position at opening, because the start itself has advanced the
+            // log.
             let passed = self.ctx.env.vouched.by(to);
             let height = if passed { self.ctx.env.wal.height() } else { self.ctx.env.wal.found_height() };
             if passed && self.rollback_check.lock().reported.get(&to) == Some(&height) {
@@ -286,11 +285,11 @@ impl Replicas {
         self.ctx.fail(why);
     }
 
-    /// What a witness said to the height that it was told.
+    /// Compares a peer's response with the position that was reported to it.
     fn handle_check_response(&self, by: NodeId, reported: LogHeight, response: Result<bytes::Bytes, CallError>) {
         let seen = match response.map(|bytes| WitnessAnswer::from_bytes(&bytes)) {
             Ok(Ok(response)) => response.seen,
-            // One of an earlier version has seen nothing, and vouches for all, as it did before.
+            // An earlier release records no positions, so the check always passes.
             Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => LogHeight::default(),
             Ok(Err(error)) => return tracing::debug!(by = by.0, %error, "disk rollback check with a peer failed"),
             Err(error) => return tracing::debug!(by = by.0, %error, "disk rollback check with a peer failed"),
@@ -310,7 +309,7 @@ impl Replicas {
         }
     }
 
-    /// Writes down what others told, if it has changed.
+    /// Saves the positions of peers, if they have changed.
     async fn write_positions(&self) {
         let bytes = {
             let mut known = self.rollback_check.lock();
@@ -320,16 +319,16 @@ impl Replicas {
             encode(&known.seen)
         };
         if let Err(error) = write_atomic(&self.ctx.env.disk, FILE, bytes).await {
-            // A device that is full or fails ends the log, or has its writes refused; this is written once it can be.
+            // A full or failing disk is handled by the log. This write is simply retried.
             tracing::warn!(%error, "cannot save the log positions of other nodes");
             self.rollback_check.lock().changed = true;
         }
     }
 }
 
-/// Tells witnesses how far this node's log reaches: at once after the start, and whenever it has risen.
+/// Reports this node's log position to its peers, right after the start and whenever it advances.
 pub(crate) async fn report_positions(replicas: Arc<Replicas>) {
-    // Raft exchanges no messages until witnesses have responded, so this holds it back too.
+    // Raft exchanges no messages until the rollback check has passed, so this holds it back too.
     replicas.check_for_missed_recovery().await;
     loop {
         let all_passed = replicas.report_to_peers().await;
@@ -338,13 +337,13 @@ pub(crate) async fn report_positions(replicas: Arc<Replicas>) {
     }
 }
 
-/// Writes down what others told.
+/// Saves the positions of peers periodically.
 pub(crate) async fn save_positions(replicas: Arc<Replicas>) {
     loop {
         let began = replicas.ctx.now();
         replicas.write_positions().await;
         let took = replicas.ctx.now().since(began);
-        // The log comes first where the device is slow.
+        // On a slow disk, the log has priority.
         stoa_env::sleep(SAVE_INTERVAL.max(took * WRITE_SHARE)).await;
     }
 }

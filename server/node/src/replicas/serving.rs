@@ -1,5 +1,6 @@
-//! The replicas that serve, in one table: a read takes one lock, however many partitions it is spread over. The table may be a pulse
-//! behind, so each entry is asked whether it still holds; a read that lacks one looks for the replica itself.
+//! A snapshot of the serving replicas, so that a read takes one lock however many partitions it spans. It can be one
+//! heartbeat out of date, so each entry is validated on use, and a read that finds none falls back to the replica
+//! table.
 
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
@@ -11,17 +12,18 @@ use super::hosted::HostedReplica;
 
 pub(crate) struct Serving {
     table: RwLock<Table>,
-    /// Those before it that reads still have, for a stay at the most: a read is not to free the rows of a replica that has gone.
+    /// Earlier snapshots that reads still hold for one cache window. They are dropped here, so that a read never has to
+    /// free the rows of a removed replica.
     replaced: Mutex<Vec<Table>>,
 }
 
-/// Ascending.
+/// Sorted by partition ID.
 pub(crate) struct Table(Arc<[(PartitionId, Served)]>);
 
 pub(crate) struct Served {
     pub hosted: Arc<HostedReplica>,
     pub reader: PartitionReader,
-    /// Its place in the table.
+    /// Its index in the table.
     pub number: usize,
 }
 
@@ -34,7 +36,7 @@ impl Serving {
         Table(self.table.read().unwrap_or_else(PoisonError::into_inner).0.clone())
     }
 
-    /// Makes it that of these replicas, which ascend.
+    /// Updates the snapshot. `all` must be sorted by partition ID.
     pub fn renew(&self, all: &[Arc<HostedReplica>]) {
         let serving = all.iter().filter(|hosted| hosted.replica.is_caught_up() && !hosted.replica.is_out());
         let (old, mut replaced) = (self.table(), self.replaced.lock().unwrap_or_else(PoisonError::into_inner));

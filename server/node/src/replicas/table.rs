@@ -70,8 +70,8 @@ impl ReplicaTable {
         }
     }
 
-    /// What this node bounds, and the most of each that it has held since it started; of replicas, of what they remember, and
-    /// of nodes that it knows, the most that was there when this was asked.
+    /// Each bounded resource with its limit and its peak since startup. The numbers of replicas, sessions and known
+    /// peers are sampled only by this call.
     pub(crate) fn bounds(&self) -> Vec<Bounded> {
         let all_hosted = self.all_hosted();
         self.ctx.gauges.replicas.note_len(all_hosted.len());
@@ -85,13 +85,13 @@ impl ReplicaTable {
         table
     }
 
-    /// The root group's replica on this node, if it hosts one.
+    /// This node's replica of the metadata group, if it has one.
     pub(crate) fn metadata_replica(&self) -> Option<Arc<Replica>> {
         self.root.read().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
-    /// Whether this node gets the root state by its own replica of the root group: one that works, is a member, and knows a
-    /// leader. One that was replaced while it was down has none.
+    /// Whether the local metadata replica receives updates: it has not halted, is a member, and hears from a leader.
+    /// One that was replaced while the node was down has no leader.
     pub(crate) fn has_working_metadata_replica(&self) -> bool {
         let works = |root: &Replica| root.trouble().is_none() && root.is_member();
         self.metadata_replica().is_some_and(|root| works(&root) && root.heard_leader().is_some())
@@ -107,13 +107,13 @@ impl ReplicaTable {
         self.partitions.read().unwrap_or_else(|e| e.into_inner()).values().cloned().collect()
     }
 
-    /// Those of them of which something holds, which must not ask the node for replicas.
+    /// The replicas that match a predicate. It runs under the table's lock, so it must not use the table.
     pub(crate) fn hosted_where(&self, holds: impl Fn(&HostedReplica) -> bool) -> Vec<Arc<HostedReplica>> {
         let all = self.partitions.read().unwrap_or_else(|e| e.into_inner());
         all.values().filter(|hosted| holds(hosted)).cloned().collect()
     }
 
-    /// Those that lead, as far as they know.
+    /// The replicas that consider themselves leaders.
     pub(crate) fn all_leading(&self) -> Vec<Arc<HostedReplica>> {
         self.hosted_where(|hosted| hosted.replica.leads())
     }
@@ -129,26 +129,26 @@ impl ReplicaTable {
         self.all_hosted().is_empty() && lock(&self.recovered).keys().all(|group| *group == ROOT_PARTITION.0)
     }
 
-    /// The usual pause of a loop that looks at every replica.
+    /// The interval of a loop that scans all replicas. It grows with their number.
     pub(crate) fn scan_interval(&self) -> Duration {
         let replicas = self.partitions.read().unwrap_or_else(|e| e.into_inner()).len();
         LOOP_INTERVAL.max(SCAN_INTERVAL_PER_REPLICA * replicas as u32)
     }
 
-    /// Whether a replica that the map gives to this node does not serve yet, and may come to.
+    /// Whether an assigned replica is not serving yet, but is expected to.
     pub(crate) fn is_catching_up(&self) -> bool {
         let state = self.ctx.state();
         let partitions = state.map.sets.iter().flat_map(|set| &set.partitions);
         let mut ours = partitions.filter(|partition| partition.replicas.iter().any(|r| r.node == self.ctx.info.id));
         ours.any(|partition| {
             let hosted = self.hosted(partition.id);
-            // One that could not be started is nobody's reason to wait.
+            // Do not wait for a replica that has failed to start.
             let may_come = self.failure(partition.id).is_none();
             may_come && hosted.is_none_or(|hosted| !hosted.replica.is_caught_up() && hosted.replica.trouble().is_none())
         })
     }
 
-    /// The nodes to ask about the root group: the known leader first, then this zone's, then the others.
+    /// The members of the metadata group: the known leader first, then those in this zone, then the others.
     pub(crate) fn metadata_nodes(&self) -> Vec<NodeId> {
         let state = self.ctx.state();
         let mut nodes: Vec<NodeId> = match state.map.root.is_empty() {

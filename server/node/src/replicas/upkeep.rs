@@ -1,6 +1,4 @@
-//! What replicas need while they live: the schema of their groups, a barrier before they serve, snapshots that let the log
-//! be cut, memory that goes back where no command comes. A task for each, since none of them may wait for what holds another
-//! one up; and within each, no partition waits for another: one whose quorum is gone must not keep the others from serving.
+//! Propagates schema changes from the catalog to the partitions that this node leads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,20 +23,21 @@ use super::table::ReplicaTable;
 use crate::context::tasks::join_each;
 use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL, PEER_TIMEOUT};
 
-/// How long one replica may take to reach its barrier before the barrier is asked again.
+/// The timeout of a read index request. A replica that gets no index asks again.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a replica that has reached its barrier waits to know the time of its partition. Where calendars contradict each other,
-/// or no leader can stamp the log, it serves by the time that the log has.
+/// How long a replica that has reached its barrier waits for a recent partition time. If the clocks disagree, or no
+/// leader can log a timestamp, it then serves with the time in its log.
 const TIME_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// Partitions that this node leads learn what has become of the groups that they know, as soon as this node has heard of it. Each has
-/// its lesson by itself: one without a quorum keeps no other from learning.
+/// Proposes newer schemas as soon as the catalog has them. Each partition gets its own task, so that one without a
+/// quorum does not delay the others.
 pub(crate) async fn propagate_schemas(replicas: Arc<Replicas>) {
     let mut catalog = replicas.ctx.state.subscribe();
     let mut proposals: JoinSet<PartitionId> = JoinSet::new();
     let mut in_progress: BTreeSet<PartitionId> = BTreeSet::new();
-    // What was looked at: the catalog, and what the partition knew then. A first write may teach it a group as it was before.
+    // The catalog version and the partition's schemas at the last check. Both matter, because a first write can log an
+    // outdated schema.
     let mut up_to_date: BTreeMap<PartitionId, (MapVersion, Arc<Vec<FeatureGroup>>)> = BTreeMap::new();
     loop {
         let state = catalog.borrow_and_update().clone();
@@ -85,14 +84,13 @@ async fn propose_schemas(hosted: Arc<HostedReplica>, groups: Vec<FeatureGroup>, 
     }
     let known = hosted.view.definitions();
     if !groups.iter().all(|group| is_known(&known, group)) {
-        // What failed would be tried again at once.
+        // Without a pause, a failed proposal would be retried immediately.
         stoa_env::sleep(LOOP_INTERVAL).await;
     }
     partition
 }
 
-/// Teaches a partition a group; done when its leader, this node, has applied it, or refused it in words of the log. A second time
-/// changes nothing.
+/// Proposes a schema, and waits until this node has applied or rejected the entry. It is idempotent.
 pub(crate) async fn propose_schema(
     hosted: &HostedReplica,
     group: &FeatureGroup,
@@ -106,7 +104,7 @@ pub(crate) async fn propose_schema(
     Ok(())
 }
 
-/// The entry that teaches a group, unless it could not be read: committed, it would halt every replica.
+/// The entry that defines a schema, or `None` if it cannot be decoded. Such an entry would halt every replica.
 pub(crate) fn schema_entry(group: &FeatureGroup, cluster_version: u32) -> Option<Bytes> {
     let command = partition_entry(Command::Define(group.clone()), cluster_version);
     if let Err(error) = Command::decode(&command) {
@@ -116,8 +114,8 @@ pub(crate) fn schema_entry(group: &FeatureGroup, cluster_version: u32) -> Option
     Some(command)
 }
 
-/// The groups that a partition knows, as the catalog has them, where that is newer. Others it learns at their first write; but readers of
-/// programs of before expect it to know all.
+/// The catalog's newer schemas of the feature groups that a partition has. It gets other feature groups with their
+/// first write, except in older clusters, whose readers expect it to have all.
 fn outdated_groups(state: &RootState, partition: PartitionId, known: &[FeatureGroup]) -> Vec<FeatureGroup> {
     if state.cluster_version < CATALOG_VERSION {
         let set = state.map.sets.iter().find(|set| set.partitions.iter().any(|p| p.id == partition)).map(|set| set.id);
@@ -135,31 +133,31 @@ fn is_known(known: &[FeatureGroup], group: &FeatureGroup) -> bool {
     known.iter().any(|known| known.id == group.id && known.schema_version >= group.schema_version)
 }
 
-/// How long what can wait leaves the processor to replicas of a node that has started and are not caught up.
+/// The longest that hydration and snapshots yield to replicas that are catching up after a start.
 pub(crate) const HYDRATION_DELAY_MAX: Duration = Duration::from_secs(30);
 
-/// The time after a start in which replicas catch up: whoever waits for their rows has more use for the processor and the device
-/// than what makes the next start short, or the rows nearer.
+/// The period after a start in which replicas catch up. They get the CPU and the disk ahead of snapshots and hydration,
+/// because clients are waiting for them.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StartupCatchUp {
     until: Option<BootTime>,
 }
 
 impl StartupCatchUp {
-    /// Of a node that has just started.
+    /// Starts the period.
     pub(crate) fn of(table: &ReplicaTable) -> Self {
         Self { until: Some(table.ctx.now().plus(HYDRATION_DELAY_MAX)) }
     }
 
-    /// Whether all replicas that may have caught up for once, or had their time for it.
+    /// Whether all replicas have caught up once, or the time limit has passed.
     pub(crate) fn is_over(&mut self, table: &ReplicaTable) -> bool {
         self.until = self.until.filter(|until| table.is_catching_up() && table.ctx.now() < *until);
         self.until.is_none()
     }
 }
 
-/// Replicas that do not serve yet ask their leaders for a confirmed commit index, one message per node, and serve once
-/// they have applied it. When all do, rows are taken into memory.
+/// Lets started replicas serve once they have applied a read index from their leader, with one request per leader node.
+/// Hydration begins when all are serving.
 pub(crate) async fn catch_up(replicas: Arc<Replicas>) {
     let (mut first, mut hydrates) = (StartupCatchUp::of(&replicas.table), false);
     loop {
@@ -178,7 +176,7 @@ pub(crate) async fn catch_up(replicas: Arc<Replicas>) {
 }
 
 impl Replicas {
-    /// Lets replicas serve that have reached their barriers, and gives those that have none, by their leaders.
+    /// Marks the replicas that have reached their barriers as caught up. Returns those that need a barrier, by leader.
     fn without_barrier(&self) -> BTreeMap<NodeId, Vec<Arc<HostedReplica>>> {
         let mut waiting: BTreeMap<NodeId, Vec<Arc<HostedReplica>>> = BTreeMap::new();
         for hosted in self.table.hosted_where(|hosted| !hosted.replica.is_caught_up() && !hosted.replica.is_out()) {
@@ -189,7 +187,7 @@ impl Replicas {
                     replica.set_caught_up();
                     continue;
                 }
-                // Another question has the leader stamp the log.
+                // Another request makes the leader log a timestamp.
                 hosted.barrier.lock().unwrap_or_else(|e| e.into_inner()).index = None;
             } else if barrier.is_some() {
                 continue;
@@ -201,7 +199,7 @@ impl Replicas {
         waiting
     }
 
-    /// Whether a replica that has reached its barrier waits for the time still.
+    /// Whether a replica that has reached its barrier should keep waiting for partition time.
     fn waits_for_time(&self, hosted: &HostedReplica) -> bool {
         let mut barrier = hosted.barrier.lock().unwrap_or_else(|e| e.into_inner());
         let now = self.ctx.now();
@@ -224,12 +222,12 @@ impl Replicas {
         }
     }
 
-    /// Confirmed commit indices of partitions that this node leads. All are asked at once; those that are not confirmed
-    /// within three quarters of the caller's time, stamps and all, are left out, so that the others reach it within its time.
+    /// Confirms the commit indexes of partitions that this node leads, concurrently. Those that take more than three
+    /// quarters of `limit` are left out, so that the others reach the caller in time.
     pub(crate) async fn confirm_read_indexes(&self, request: &BarrierRequest, limit: Duration) -> BarrierAnswer {
         let limit = limit / 4 * 3;
         let end = self.ctx.now().plus(limit);
-        // Each once, and none that is not here: the request is foreign.
+        // The request comes from a peer, so it may have duplicates and unknown partitions.
         let wanted: BTreeMap<PartitionId, Arc<HostedReplica>> = request
             .partitions
             .iter()
@@ -237,7 +235,7 @@ impl Replicas {
             .collect();
         let by = request.by;
         let calls = wanted.into_iter().map(|(partition, hosted)| async move {
-            // First, so that whoever has applied the index knows the time.
+            // Log the time first, so that a replica that has applied the index has it.
             self.clock.stamp_if_due(&hosted, limit / 2).await;
             Some((partition, hosted.replica.confirm(by, end.since(self.ctx.now())).await.ok()?))
         });

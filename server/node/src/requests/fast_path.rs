@@ -14,10 +14,10 @@ use stoa_protocol::{ErrorBody, ErrorCode};
 use crate::reads::multi_partition::ReadCache;
 use crate::services::Services;
 
-/// When a read that was turned away may come again: one with the usual deadline does not, so overload does not feed itself.
+/// The retry delay of a shed read. It uses up the default deadline, so that retries do not add to an overload.
 const RETRY_AFTER_MS: u32 = (READ_DEADLINE_US_DEFAULT / 1_000) as u32;
 
-/// Values of a read behind which others may wait: half a millisecond of work.
+/// The most values in a read on the fast path, where other reads queue behind it: half a millisecond of work.
 const VALUES_MAX: usize = 128 << 10;
 
 pub(crate) fn haste(request: &[u8]) -> Option<Haste> {
@@ -71,7 +71,7 @@ impl Services {
         waited: Duration,
     ) -> Option<Bytes> {
         haste(request)?;
-        // What is wrong with a request is told on the long way.
+        // The slow path reports the errors of malformed requests.
         let (header, body) =
             decode_frame(request).ok().filter(|(header, _)| header.cluster == self.ctx.options.cluster)?;
         let response = match waited > Duration::from_micros(header.remaining_us) {

@@ -1,4 +1,8 @@
-//! Frames in, frames out: who may ask what, and which part of the node answers.
+//! Decodes request frames, runs the checks that all requests share, and dispatches each to its service.
+//!
+//! This layer has no state and no loop, and no service may know it. Start at `Services::dispatch`. Control requests
+//! continue in `control.rs` and `added.rs`, and requests between nodes in `peer.rs`. Most reads take `fast_path.rs`
+//! instead.
 
 pub(crate) mod added;
 pub(crate) mod fast_path;
@@ -46,10 +50,10 @@ use crate::metadata::propose::Attempt;
 use crate::reads::stopped_mirrors::STOPPED_MIRRORS;
 use crate::services::Services;
 
-/// Room for an error besides its message.
+/// The size of an error besides its message.
 const ERROR_FIELDS_BYTES: usize = 32;
 
-/// What each may hold: it names a view or a group at the most.
+/// The size limit of a request that waits for the catalog. It names at most a view or a feature group.
 const CATALOG_REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// Decodes a control request and its tagged fields.
@@ -65,7 +69,7 @@ pub(crate) struct LateOptions<'a> {
 }
 
 impl Services {
-    /// Answers one frame. Bytes that are no frame get no answer.
+    /// Handles one frame. Bytes that are not a frame get an empty response.
     pub(crate) fn handle_frame<'a>(
         &'a self,
         late: LateOptions<'a>,
@@ -93,7 +97,7 @@ impl Services {
         self.response_frame(from, &header, &body, self.dispatch(late, from, &header, body.clone()).await)
     }
 
-    /// The frame of an answer to the request of this header and body.
+    /// Encodes the response to the request with this header and body.
     pub(crate) fn response_frame(
         &self,
         from: &PeerIdentity,
@@ -114,7 +118,7 @@ impl Services {
             Ok(response) => self.frame(header.kind | ANSWER, header.request_id, response),
             Err(error) => {
                 let kind = AnyKind::from_number(header.kind);
-                // A node asks what clients ask for those who come by HTTP.
+                // Nodes also send client requests, for the callers of their HTTP API.
                 if matches!(from, PeerIdentity::Client(_)) || kind.is_some_and(|kind| kind.right() != Right::BeNode) {
                     self.note_refusal(from, kind, body, &error);
                 }
@@ -180,8 +184,9 @@ impl Services {
         }
         self.replicas.check_epoch(from, kind, header)?;
         let limit = Duration::from_micros(header.remaining_us);
-        // Pings tell whether a node is there, and are answered at once; other nodes come by few connections, which bound
-        // what they can cost, and nobody is served without them. What they ask for callers of their HTTP ports counts.
+        // Pings are exempt from the request limits, because they show whether a node is alive. So are peers: their few
+        // connections bound their cost, and no client can be served without them. Their requests for HTTP callers do
+        // count.
         let is_for_caller = matches!(kind.right(), Right::Find | Right::Read | Right::Write | Right::Define);
         let counted = (is_for_caller || matches!(from, PeerIdentity::Client(_))) && kind != Kind::Ping;
         let is_of_catalog = kind == Kind::Map || kind.right() == Right::Find;
@@ -194,7 +199,7 @@ impl Services {
             self.ctx.wait_version(header.map_version, (limit / 2).min(CATALOG_WAIT_MAX)).await?;
         }
         if (is_of_catalog || kind == Kind::Health) && self.ctx.map_version() < header.map_version {
-            // Those that bring definitions are few, and people wait for them.
+            // Requests that carry definitions are rare and interactive, so they may be larger.
             let may_be_large =
                 matches!(kind, AnyKind::Base(Kind::Plan | Kind::Definitions) | AnyKind::Added(AddedKind::PlanExtended));
             if body.len() > CATALOG_REQUEST_BYTES_MAX && !may_be_large {
@@ -206,7 +211,7 @@ impl Services {
             }
             let _place = counted.then(|| self.ctx.requests.reserve_catalog_wait()).transpose()?;
             let _bytes = (counted && may_be_large).then(|| self.ctx.requests.reserve(body.len())).transpose()?;
-            // A refusal that comes within the caller's time is worth more than silence.
+            // Time out early, so that the error reaches the caller before its deadline.
             self.ctx.wait_version(header.map_version, (limit / 4 * 3).min(CATALOG_WAIT_MAX)).await?;
         }
         let _place = counted.then(|| self.ctx.requests.reserve(body.len())).transpose()?;
@@ -234,7 +239,7 @@ impl Services {
             Route::Data(DataKind::Traced) => {
                 Err(ErrorBody::new(ErrorCode::Forbidden, "traced requests cannot be nested"))
             }
-            // Boxed: every write would have room for the largest of them.
+            // Boxed, or the future of every write would be as large as that of the largest control request.
             Route::Control(kind) => Box::pin(self.handle_control(late, from, header, kind, body)).await,
         }
     }
@@ -334,7 +339,7 @@ impl Services {
                 let (_, who, request) = request!($kind, for);
                 (who, request)
             }};
-            // With the project that the caller names.
+            // Also returns the project that the caller names.
             ($kind:ident, for) => {{
                 let (caller, Tagged { message: request, fields }) = decode_control::<of::$kind>(&body)?;
                 attempt.id = fields.value(REQUEST_ID)?;
@@ -440,7 +445,7 @@ impl Services {
                 let _charged = self.access.gate.charge(catalog, &who, &project, request.keys.len(), body.len())?;
                 self.reads.key_status(&request, limit).await.map(|answer| answer.to_bytes())
             }
-            // Numbers that writers have drawn themselves, and how far they have come: nothing of any row.
+            // These need no permission: they reveal only session IDs that writers chose, and their sequence numbers.
             ControlKind::Session => {
                 let (_, request) = request!(Session);
                 self.writes.session(request, limit).await.map(|answer| answer.to_bytes())

@@ -1,4 +1,4 @@
-//! A request that is part of a trace is answered as any other, within a span if this node has a place to send spans to.
+//! Handles a request that is part of a trace. It runs within a span, which is exported if the node has a span sink.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What the catalog makes of definitions, as clients see it: roles, wide groups, and what is dropped.
+//! Definitions as clients see them: entity roles, wide feature groups and drops.
 
 use stoa_client::{AdminError, Droppable, ReadOptions, Rows, ValueStatus, View, WriterOptions};
 use stoa_protocol::versions::{DROP_VERSION, ROLES_VERSION, WIDE_VERSION};

@@ -1,4 +1,5 @@
-//! Whole nodes over a network in memory that can be cut, and that remembers what went over which channel.
+//! The test cluster: whole nodes on an in-memory network that can be partitioned, and that records the channel of each
+//! request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -29,7 +30,7 @@ pub(crate) type TestNode = Node<RealDisk, MemoryTransport>;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x17);
 
-/// Far above what anything here takes: a machine that is busy must not fail a test.
+/// Far longer than anything here takes, so that a busy machine does not fail a test.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Where a node listens, in the network of these tests.
@@ -47,7 +48,7 @@ pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     waited.await.unwrap_or_else(|_| panic!("{what}: not within {PATIENCE:?}"));
 }
 
-/// Waits until the node cannot go on, and says why.
+/// Waits until the node cannot continue, and returns the reason.
 pub(crate) async fn end_of(node: &TestNode) -> String {
     tokio::time::timeout(PATIENCE, node.wait_fatal()).await.expect("the node goes on as if nothing were wrong")
 }
@@ -72,7 +73,7 @@ struct NetState {
 }
 
 impl NetState {
-    /// Whether a call of Raft that a node sends is lost.
+    /// Decides whether a Raft message from a node is dropped.
     fn loses(&self, from: u64, call: &Bytes) -> bool {
         let (envelope, message) = stoa_raft::open_envelope(call).unwrap();
         let is_append = || matches!(stoa_raft::open_message(&message), Ok(RaftCall::Append(_)));
@@ -97,7 +98,7 @@ impl Net {
         self.0.lock().unwrap()
     }
 
-    /// Cuts all ways between two nodes: what is sent is lost without a sign.
+    /// Silently drops all traffic between two nodes.
     pub(super) fn cut(&self, one: u64, other: u64) {
         self.lock().cut.extend([(one, other), (other, one)]);
     }
@@ -107,27 +108,27 @@ impl Net {
         self.lock().dropped.insert((from, kind as u16));
     }
 
-    /// Loses nothing more of what [`lose`](Self::lose) was asked for.
+    /// Undoes [`lose`](Self::lose).
     pub(super) fn lose_nothing_more(&self) {
         self.lock().dropped.clear();
     }
 
-    /// What is sent to a node takes a second for 1.5 MB: little more than replication needs.
+    /// Limits traffic to a node to 1.5 MB per second, slightly more than replication needs.
     pub(super) fn narrow(&self, node: u64) {
         self.lock().narrow.insert(addr(node));
     }
 
-    /// A node whose certificate the others do not accept, nor it theirs.
+    /// Makes a node and its peers reject each other's certificates.
     pub(super) fn estrange(&self, node: u64) {
         self.lock().strangers.insert(node);
     }
 
-    /// Loses all that replicas of a partition say to each other.
+    /// Drops all messages between the replicas of a partition.
     pub(super) fn silence(&self, partition: PartitionId) {
         self.lock().silenced.insert(partition);
     }
 
-    /// Loses the appends and heartbeats that a node sends, but for those of the root group.
+    /// Drops the appends and heartbeats from a node, except those of the metadata group.
     pub(super) fn lose_appends(&self, from: u64) {
         self.lock().starving.insert(from);
     }
@@ -152,7 +153,7 @@ impl Net {
     }
 }
 
-/// One node's way into the network.
+/// One node's transport.
 #[derive(Clone)]
 pub(crate) struct MemoryTransport {
     net: Arc<Net>,
@@ -167,7 +168,7 @@ enum Route {
 }
 
 impl MemoryTransport {
-    /// A bundle without the calls that are lost.
+    /// A message batch without the dropped messages.
     fn sift(&self, request: Bytes) -> Bytes {
         let Some((header, body)) = decode_frame(&request).ok().filter(|(of, _)| of.kind == Kind::Bundle as u16) else {
             return request;
@@ -220,7 +221,7 @@ impl Transport for MemoryTransport {
                 return Err(TransportError::TimedOut { addr, limit });
             }
         };
-        // A task of its own, as in the real transport: a caller that gives up does not end what it asked for.
+        // As in the real transport, the handler has its own task, so a caller that times out does not cancel it.
         let answering = self.deliver(node, channel, request);
         match tokio::time::timeout(limit, answering).await {
             Ok(Ok(Some(answer))) if !answer.is_empty() && !self.net.loses_response(&answer) => Ok(answer),
@@ -230,7 +231,7 @@ impl Transport for MemoryTransport {
     }
 }
 
-/// The kernel's clocks, with a calendar that is by so many microseconds ahead.
+/// The system clocks, with the wall clock ahead by this many microseconds.
 struct AheadClock(i64);
 
 impl Clock for AheadClock {
@@ -242,12 +243,12 @@ impl Clock for AheadClock {
     }
 }
 
-/// Nodes 1, 2 and 3 in zones a, b and c, the first members; a node 4 in zone a, 5 in b, and so on.
+/// Nodes 1, 2 and 3 are the initial members, in zones a, b and c. Node 4 is in zone a, node 5 in zone b, and so on.
 pub(crate) struct Cluster {
     pub net: Arc<Net>,
     pub partitions: u32,
     pub nodes_expected: u32,
-    /// By how many microseconds calendars of nodes are ahead.
+    /// How far each node's wall clock is ahead, in microseconds.
     pub calendars: BTreeMap<u64, i64>,
     dirs: BTreeMap<u64, tempfile::TempDir>,
     nodes: BTreeMap<u64, Arc<TestNode>>,
@@ -270,12 +271,13 @@ impl Cluster {
         cluster
     }
 
-    /// A way into the network, with the rights of a node.
+    /// A transport with the permissions of a node.
     pub(super) fn transport(&self, me: u64) -> MemoryTransport {
         MemoryTransport { net: self.net.clone(), me }
     }
 
-    /// Waits until every replica that is placed on a running node serves, and the cluster is at the version that all speak.
+    /// Waits until all replicas on running nodes serve, and the cluster is at the highest version that all nodes
+    /// support.
     pub(super) async fn settle(&self) {
         until("every replica serves", || {
             self.nodes.values().all(|node| {
@@ -328,12 +330,12 @@ impl Cluster {
         self.dirs.entry(node).or_insert_with(|| tempfile::tempdir().unwrap()).path().to_owned()
     }
 
-    /// Starts a node, on what its directory holds.
+    /// Starts a node from its data directory.
     pub(super) async fn try_start(&mut self, node: u64) -> Result<Arc<TestNode>, NodeError> {
         self.start_with(self.options(node)).await
     }
 
-    /// Starts a node with options of its own.
+    /// Starts a node with the given options.
     pub(super) async fn start_with(&mut self, options: NodeOptions) -> Result<Arc<TestNode>, NodeError> {
         let node = options.node.0;
         let world = World {
@@ -349,12 +351,12 @@ impl Cluster {
         Ok(started)
     }
 
-    /// As [`Cluster::try_start`], of a node that can start.
+    /// Like [`Cluster::try_start`], but panics on failure.
     pub(super) async fn start(&mut self, node: u64) -> Arc<TestNode> {
         self.try_start(node).await.unwrap()
     }
 
-    /// Ends a node; its files stay.
+    /// Stops a node and keeps its files.
     pub(super) async fn stop(&mut self, node: u64) {
         self.net.lock().nodes.remove(&addr(node));
         if let Some(node) = self.nodes.remove(&node) {
@@ -362,7 +364,7 @@ impl Cluster {
         }
     }
 
-    /// Ends a node and removes its files.
+    /// Stops a node and deletes its files.
     pub(super) async fn wipe(&mut self, node: u64) {
         self.stop(node).await;
         self.dirs.remove(&node);
@@ -380,7 +382,7 @@ impl Cluster {
 
     /// Waits for a healthy, idle node whose `replica` is a follower, and withholds entries from that replica.
     ///
-    /// A replica that has never been seen level with its peers would report that it is catching up, not that it lags.
+    /// A replica that has never caught up with its peers would report that it is catching up, not that it lags.
     pub(super) async fn stall_quiescent_follower(
         &self,
         replica: impl Fn(&TestNode) -> Option<Arc<Replica>>,
@@ -401,7 +403,7 @@ impl Cluster {
         node.clone()
     }
 
-    /// The running node that leads the root group.
+    /// The running node that leads the metadata group.
     pub(super) async fn root_leader(&self) -> Arc<TestNode> {
         let leader = || self.nodes.values().find(|node| node.metadata_replica().is_some_and(|root| root.leads())).cloned();
         until("the root group has a leader", || leader().is_some()).await;

@@ -1,4 +1,4 @@
-//! Replicas that start by a catalog with views lay their columns out by these.
+//! Replicas order their columns by the views in the catalog when they start.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::cluster::{Cluster, MemoryTransport, TestNode, addr, until};
 use super::fixture::shop;
 
 const LIMIT: Duration = Duration::from_secs(30);
-/// Features of the group, of which the view reads every eighth.
+/// The number of features. The view reads every eighth.
 const FEATURES: u16 = 64;
 const STEP: u16 = 8;
 const ROWS: i64 = 40;
@@ -46,8 +46,8 @@ async fn client(cluster: &Cluster) -> Client<MemoryTransport> {
     Client::with(cluster.transport(1), seeds, "a", caller, Arc::new(RealClock), Arc::new(OsEntropy)).await.unwrap()
 }
 
-/// The bytes that a node answers with when one of its replicas is asked for what the view reads of one key. Validity bits of
-/// features that lie together are in one byte, and so this says whether they do.
+/// The size of a replica's response for one key of the view. Adjacent features share a byte of validity bits, so the
+/// size shows whether they are adjacent.
 fn answer_bytes(node: &TestNode, group: FeatureGroupId) -> usize {
     let hosted = &node.services.replicas.table.all_hosted()[0];
     let reader = hosted.view.reader();

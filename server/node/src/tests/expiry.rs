@@ -1,4 +1,4 @@
-//! Rows that expire, and the time that they expire by, on whole nodes.
+//! Row expiry and partition time on whole nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ fn now_us() -> i64 {
     RealClock.wall().0
 }
 
-/// A group with these lines in its definition, and the one partition.
+/// Defines a feature group with these extra lines. Returns it and the only partition.
 async fn define(cluster: &Cluster, lines: &str) -> (FeatureGroup, PartitionId) {
     let text = format!("{}event_time: event_time\n{lines}", shop!());
     let definitions = stoa_definitions::parse_definitions("catalog", &text).unwrap();
@@ -49,7 +49,7 @@ async fn leader(cluster: &Cluster) -> Arc<TestNode> {
     cluster.node((1..=3).find(led).unwrap())
 }
 
-/// Has a node lead the partition.
+/// Makes a node the leader of the partition.
 async fn let_lead(cluster: &Cluster, partition: PartitionId, node: &Arc<TestNode>) {
     let heir = node.services.replicas.table.hosted(partition).unwrap().replica.id();
     loop {
@@ -62,7 +62,7 @@ async fn let_lead(cluster: &Cluster, partition: PartitionId, node: &Arc<TestNode
     }
 }
 
-/// Writes a row at whoever leads.
+/// Writes a row on the current leader.
 async fn write(cluster: &Cluster, group: &FeatureGroup, partition: PartitionId, id: i64, event_time: i64) {
     let mut batch = RowBatchBuilder::new(group, &[0]);
     batch.upsert(&key(id), event_time, 0, &[Value::Int(id)]).unwrap();
@@ -120,7 +120,7 @@ async fn a_leader_whose_calendar_is_a_year_ahead_expires_nothing_and_takes_no_ev
     let request = WriteRequest { partition, step: None, batch: batch.finish().unwrap().bytes().to_vec() };
     if wrong.services.replicas.table.hosted(partition).unwrap().replica.leads() {
         let refused = wrong.services.writes.write(request, &Who::Node, "", MapVersion(0), LIMIT).await.unwrap_err();
-        // It may have lost its lead since it was asked.
+        // It may have lost leadership in the meantime.
         assert!(
             [ErrorCode::EventInFuture, ErrorCode::NotLeader, ErrorCode::NoQuorum].contains(&refused.code),
             "{refused}"
@@ -156,7 +156,7 @@ async fn a_replica_that_starts_again_comes_to_know_the_time_of_a_leader_whose_ca
     panic!("it waits for a time that its leader never stamps");
 }
 
-/// A row that lives for an hour, and all nodes down for two after it was written: the log says nothing of them.
+/// Writes a row with a TTL of one hour, and stops all nodes for two hours, which the log does not record.
 async fn two_hours_down() -> (Cluster, FeatureGroup, PartitionId) {
     let mut cluster = Cluster::formed(1, 3).await;
     let (group, partition) = define(&cluster, "ttl: 1h\non_expired: serve_last\nlate_horizon: 1d\n").await;
@@ -171,7 +171,7 @@ async fn two_hours_down() -> (Cluster, FeatureGroup, PartitionId) {
     (cluster, group, partition)
 }
 
-/// The first thing that each replica says of the row.
+/// The first status that each replica returns for the row.
 async fn expect_expired(cluster: &Cluster, group: &FeatureGroup, partition: PartitionId) {
     for node in (1..=3).map(|node| cluster.node(node)) {
         until("a replica serves", || {
@@ -199,7 +199,7 @@ async fn replicas_that_start_again_wait_for_the_time_if_their_leader_cannot_tell
         cluster.net.lose(node, Kind::Clock);
         cluster.start(node).await;
     }
-    // It has heard no calendar but its own, and stamps nothing.
+    // It has not sampled another clock, so it logs no timestamp.
     let leader = leader(&cluster).await;
     until("an index was confirmed", || {
         leader.services.replicas.table.hosted(partition).is_some_and(|hosted| hosted.has_reached_barrier())

@@ -1,4 +1,4 @@
-//! Heavy writers wait for a follower that is slow, and not for one that is gone.
+//! Heavy writers are throttled for a slow follower, but not for a dead one.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Who may be part of the cluster, and how one learns that one may not.
+//! Forming and joining a cluster, and the cluster identity check.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -85,7 +85,7 @@ async fn a_join_that_is_refused_changes_no_address() {
 async fn a_node_whose_authority_nobody_else_has_ends_and_says_so() {
     let mut cluster = Cluster::new(1, 3);
     cluster.net.estrange(3);
-    // It is there first, and finds out when the others come.
+    // It starts first, and detects the mismatch when the others start.
     let stranger = cluster.start(3).await;
     for node in 1..=2 {
         cluster.start(node).await;
@@ -97,7 +97,7 @@ async fn a_node_whose_authority_nobody_else_has_ends_and_says_so() {
 
 #[tokio::test]
 async fn a_stranger_ends_even_if_one_of_its_neighbours_is_silent() {
-    // Before it was ever in the cluster, and when it has been in it: both have an answer of one neighbour alone.
+    // Both before it has ever joined and afterwards, only one peer responds.
     let mut new = Cluster::new(1, 3);
     let mut old = Cluster::formed(1, 3).await;
     for node in 2..=3 {
@@ -140,7 +140,7 @@ async fn a_node_whose_neighbours_are_strangers_touches_no_file() {
     let Err(error) = cluster.try_start(3).await else { panic!("it started") };
     assert!(error.to_string().contains("the same CA (tls)"), "{error}");
     assert_eq!(files(&cluster.dir(3)), before);
-    // Another cluster's id is as strange.
+    // A different cluster ID is a mismatch too.
     let options = NodeOptions { cluster: ClusterId(0x99), ..cluster.options(4) };
     let Err(error) = cluster.start_with(options).await else { panic!("it started") };
     let error = error.to_string();

@@ -21,7 +21,7 @@ use crate::context::{BLOCKING_CHANNEL, PEER_TIMEOUT};
 use crate::metadata::propose::Attempt;
 use crate::replicas::hosting::{LoopState, host_placed};
 
-/// A root state with a set of `partitions` on nodes 4, 5 and 6, the first of which is `first`.
+/// Metadata with a set of `partitions` on nodes 4, 5 and 6, the first of which is `first`.
 fn placed(first: &NodeInfo, partitions: u32) -> RootState {
     let mut state = RootState::new(CLUSTER);
     let others = [(5, "b"), (6, "c")].map(|(id, zone)| NodeInfo {
@@ -49,14 +49,14 @@ async fn a_node_without_its_data_starts_none_of_the_replicas_that_it_had() {
     let mut cluster = Cluster::formed(4, 4).await;
     assert!(!ids(&cluster.node(4)).is_empty(), "node 4 has replicas to lose");
     cluster.wipe(4).await;
-    // The map may be here long before the join is answered.
+    // The map may arrive long before the response to the join.
     cluster.net.lose(4, Kind::Join);
     let node = cluster.start(4).await;
     until("it says why", || refusal(&node).contains("stoa replica replace --node 4")).await;
     assert_eq!(ids(&node), Vec::<u64>::new());
 }
 
-/// Why the cluster does not take the node, if so.
+/// Why the cluster rejects the node, if it does.
 pub(crate) fn refusal(node: &TestNode) -> String {
     let troubles = node.status().replicas.into_iter().map(|replica| replica.trouble);
     troubles.filter(|trouble| trouble.contains("data is missing")).collect()
@@ -92,7 +92,7 @@ async fn a_node_without_its_data_is_built_anew_by_one_command_the_root_groups_re
     assert_eq!(root.members().voters.len(), 1);
     assert!(root.voters().contains(&(node.state().metadata_replica_on(node.info()).unwrap(), NodeId(2))));
     assert!(!root.voters().contains(&(ReplicaId(before), NodeId(2))));
-    // And once more at the next start, on what it has now.
+    // It also starts again from its new data.
     drop((node, root, leader));
     cluster.stop(2).await;
     let node = cluster.start(2).await;
@@ -122,7 +122,7 @@ async fn a_replica_moves_within_its_zone_and_the_old_one_is_erased_for_good() {
     })
     .await;
     cluster.settle().await;
-    // Whoever holds the old one gets nothing from it.
+    // A handle to the old replica gets no results.
     until("it has ended", || old.replica.trouble().is_some()).await;
     assert_eq!(old.replica.propose(Default::default(), PEER_TIMEOUT).await.unwrap_err().code, ErrorCode::ReplicaOut);
     let node = cluster.node(1);
@@ -132,7 +132,7 @@ async fn a_replica_moves_within_its_zone_and_the_old_one_is_erased_for_good() {
     })
     .await;
     assert_eq!(node.services.ctx.env.life_of(id).await.unwrap(), Some(Life::Gone(from.id)));
-    // A copy of the root state from before does not bring it back.
+    // Older metadata does not bring it back.
     drop((node, old, leader));
     cluster.stop(1).await;
     let mut bytes = b"STOARS01".to_vec();
@@ -164,7 +164,7 @@ async fn a_start_that_fails_for_a_reason_that_passes_is_tried_again_with_what_it
     let entries = node.services.replicas.table.hosted(id).unwrap().replica.log_size();
     drop(node);
     cluster.stop(4).await;
-    // A directory in the way of a snapshot's manifest: reading it gives no answer, which may pass.
+    // A directory in place of a snapshot's manifest causes a read error that counts as transient.
     let way = cluster.dir(4).join(format!("snapshots/{id}/9-1-1/manifest"));
     std::fs::create_dir_all(&way).unwrap();
     let node = cluster.start(4).await;
@@ -189,7 +189,7 @@ async fn a_node_that_is_not_in_the_map_starts_nothing_that_is_placed_on_it() {
     node.services.metadata.install_state(Arc::new(state)).await;
     host_placed(&node.services.replicas, &mut LoopState::default()).await;
     assert_eq!(ids(&node), Vec::<u64>::new());
-    // Once it is there, they start.
+    // Once the node is in the map, they start.
     let mut state = placed(node.info(), 2);
     state.map.version.0 = 9;
     node.services.metadata.install_state(Arc::new(state)).await;
@@ -229,7 +229,7 @@ async fn damage_that_no_group_owns_keeps_every_group_out_that_the_log_does_not_k
     })
     .await;
     let first = ids(&node);
-    // By the copy of the root state a second partition was here as well; where the log had it is damaged now.
+    // The saved metadata assigns a second partition to this node, and its part of the log is now damaged.
     node.services.metadata.install_state(Arc::new(placed(&info, 2))).await;
     drop(node);
     cluster.stop(4).await;
@@ -253,7 +253,7 @@ async fn damage_that_no_group_owns_keeps_every_group_out_that_the_log_does_not_k
         }
         drop(node);
         cluster.stop(4).await;
-        // The damaged files go, as old segments do in time: what they may have held is as lost as before.
+        // The damaged segments are deleted, as compaction would do. Their contents are still lost.
         damaged.iter().for_each(|path| drop(std::fs::remove_file(path)));
     }
 }
@@ -309,7 +309,7 @@ async fn a_barrier_of_one_partition_waits_for_no_dead_one() {
     dead.iter().for_each(|partition| cluster.net.silence(*partition));
     let request = BarrierRequest { by: ConfirmBy::ReadIndex, partitions: partitions.clone() };
     let body = encode_request(&Caller::default(), &request);
-    // Less than three dead partitions take one after the other; a busy machine may need more than one attempt.
+    // This is less than three dead partitions would take in sequence. A busy machine may need more than one attempt.
     let limit = Duration::from_millis(800);
     let to = leader.info().id;
     for _ in 0..20 {

@@ -1,4 +1,4 @@
-//! When whole nodes cut their logs.
+//! When nodes compact their logs.
 
 use super::cluster::Cluster;
 use crate::replicas::upkeep::StartupCatchUp;
@@ -10,7 +10,7 @@ async fn there_is_no_budget_while_replicas_catch_up_after_a_start() {
     for node in 1..=3 {
         cluster.stop(node).await;
     }
-    // Alone it finds nobody to catch up with.
+    // On its own, it has no leader to catch up with.
     let node = cluster.start(1).await;
     let mut first = StartupCatchUp::of(&node.services.replicas.table);
     assert_eq!(node.services.maintenance.gc.replay_budget(&mut first), u64::MAX);

@@ -1,4 +1,4 @@
-//! A node and the root group: its replica of it, and its copy of the state.
+//! A node's metadata replica, and its local copy of the metadata.
 
 use stoa_protocol::catalog::{Definition, ProjectDefinition};
 use stoa_protocol::{ErrorCode, ROOT_PARTITION};
@@ -8,7 +8,7 @@ use stoa_raft::root::command::Definitions;
 use super::cluster::{Cluster, until};
 use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 
-/// Defines a project at the root leader, whichever of the running nodes that is.
+/// Defines a project on the current metadata leader.
 async fn define(cluster: &Cluster, nodes: &[u64], name: &str) -> u64 {
     let project = ProjectDefinition { name: name.into(), description: String::new() };
     let definitions = vec![Definition::Project(project)];
@@ -34,7 +34,7 @@ async fn define(cluster: &Cluster, nodes: &[u64], name: &str) -> u64 {
 #[tokio::test]
 async fn a_root_node_that_is_cut_off_holds_nobody_back() {
     let cluster = Cluster::formed(1, 4).await;
-    // Node 4 is of node 1's zone, so it asks node 1 first; and that hears nothing new any more.
+    // Node 4 is in node 1's zone, so it asks node 1 first, which no longer receives updates.
     cluster.net.cut(1, 2);
     cluster.net.cut(1, 3);
     for round in 0..3 {

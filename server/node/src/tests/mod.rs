@@ -1,4 +1,4 @@
-//! A node's assembly under test: whole nodes in one process, with real files and a network in memory.
+//! Tests of whole nodes in one process, with real files and an in-memory network. Start at `cluster.rs`.
 
 mod audit;
 mod catalog;

@@ -1,4 +1,4 @@
-//! Reads in mixed sections say what reads by partitions say, or are declined.
+//! Multi-partition reads return the same as per-partition reads, or are declined.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ fn caller() -> Caller {
 }
 
 impl Shop {
-    /// Without rows; the client is in the zone of node 1.
+    /// Starts a cluster without rows. The client is in node 1's zone.
     async fn open() -> Self {
         let cluster = Cluster::formed(PARTITIONS as u32, 3).await;
         let (zone, clock, entropy) = (cluster.node(1).info().zone.clone(), Arc::new(RealClock), Arc::new(OsEntropy));
@@ -100,7 +100,7 @@ impl Shop {
         Self { cluster, client, view }
     }
 
-    /// Until node 1 has them.
+    /// Writes rows, and waits until node 1 has them.
     async fn write(&self, items: std::ops::Range<i64>, units: i64) {
         self.write_to(&[1], items, units).await;
     }
@@ -124,7 +124,7 @@ impl Shop {
         }
     }
 
-    /// A read of one mixed section.
+    /// A read with one multi-partition sub-request.
     fn frame(&self, rows: &Rows, level: ReadLevel) -> Bytes {
         let routes = Routes::new(ClusterMap::clone(&self.client.map()), "", 0);
         self.frame_of(&Split::mixed(self.view.plan(), rows, &routes).unwrap(), level)
@@ -137,7 +137,7 @@ impl Shop {
         encode_frame(&FrameHeader { kind, request_id: 1, cluster: CLUSTER, map_version, remaining_us: 1 << 20 }, &body)
     }
 
-    /// What node 1 answers in one turn.
+    /// Node 1's responses within one cache window.
     fn turn(&self, frames: &[Bytes]) -> Vec<Result<SectionRows, ErrorBody>> {
         let mut answers = Vec::new();
         self.cluster
@@ -146,7 +146,7 @@ impl Shop {
         answers
     }
 
-    /// One stay of node 1 that lasts as long as `reads` does, while the cluster goes on.
+    /// Keeps one cache window of node 1 open during `reads`, while the cluster keeps running.
     fn stay(&self, reads: impl AsyncFnOnce(&mut AnswerNow<'_>)) {
         let runtime = tokio::runtime::Handle::current();
         tokio::task::block_in_place(|| self.cluster.node(1).during_stay(|answer| runtime.block_on(reads(answer))));
@@ -300,7 +300,7 @@ async fn a_read_finds_what_was_written_since_its_stay_began_and_is_not_declined_
     let any_age = shop.frame(&rows(0..4_000), ReadLevel::default());
     let young = ReadLevel::Local { max_staleness: Some(Duration::from_secs(2)), on_stale: OnStale::Refuse };
     shop.stay(async |answer| {
-        // Partitions learn the group, and their indices grow.
+        // The partitions get the schema, and their indexes grow.
         for (written, more) in [(0, 0), (2, 10_000), (70, 20_000), (4_000, 30_000)] {
             shop.write(0..written, more).await;
             let wanted: Vec<_> = (0..4_000).map(|item| (item < written).then_some(item + more)).collect();

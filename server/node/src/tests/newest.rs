@@ -1,4 +1,4 @@
-//! Views and groups are opened as the newest catalog has them, whoever defined them and whichever node is asked.
+//! Clients open the newest definition of a view or feature group, whoever defined it and whichever node they ask.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use super::fixture::shop;
 
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// No node has this number: nothing is cut off from who asks with it.
+/// No node has this ID, so a caller that uses it is never isolated.
 const OUTSIDE: u64 = 9;
 
 const CATALOG: &str = shop!();
 
-/// A process of its own, which knows of the cluster what one node tells it.
+/// A separate client, which knows the cluster only through one node.
 async fn process(cluster: &Cluster, seed: u64) -> Client<MemoryTransport> {
     let caller = Caller { project: "shop".into(), principal: String::new() };
     let zone = cluster.node(seed).info().zone.clone();
@@ -42,7 +42,7 @@ async fn a_process_opens_what_another_one_has_defined_though_its_own_node_has_no
 
     let next = process(&cluster, behind).await;
     assert_eq!(next.group("shop/row@1").await.unwrap().definition().schema_version, 1);
-    // A group that stands and has grown is no error to anybody: it must be the newest all the same.
+    // An outdated schema of an existing feature group would cause no error, but the client must still get the newest.
     apply(
         &process(&cluster, others[0]).await,
         &CATALOG.replace("number, type: Int64}", "number, type: Int64}, {name: more, type: Int8}"),

@@ -32,7 +32,7 @@ async fn a_section_that_is_late_takes_no_other_one_with_it() {
         first_key: 0,
         keys: 0,
     };
-    // No group is defined, so what is answered at all is answered with that.
+    // No feature group is defined, so a sub-request that is served fails with that error.
     let request = ReadRequest {
         level: ReadLevel::default(),
         projections: vec![Projection { group: FeatureGroupId(1), schema_version: 1, features: Vec::new() }],
@@ -106,7 +106,7 @@ async fn every_replica_answers_at_every_level_and_says_how_old_it_is() {
             assert_eq!((answer.age, answer.stale), (Some(Duration::ZERO), false));
         }
         for (max_ms, on_stale) in [(5_000, OnStale::Refuse), (5_000, OnStale::Serve), (0, OnStale::Refuse)] {
-            // What was asked before the read came is not young enough for a bound of nothing: the leader is asked then.
+            // No earlier read index satisfies a staleness bound of zero, so the read requests a new one.
             let answer = read(&node, &request, local(max_ms, on_stale), 10_000).await.unwrap();
             assert!(!answer.stale && answer.age.is_some(), "{answer:?}");
         }

@@ -1,4 +1,4 @@
-//! What a split leaves on the nodes, and what they answer meanwhile.
+//! What a split leaves on the nodes, and how they respond during it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ async fn begin_split(cluster: &Cluster, source: PartitionId) {
     }
 }
 
-/// Why a read of a partition gives no rows. No group is defined, so one that serves says that.
+/// The error of a read of a partition. No feature group is defined, so a serving replica reports that.
 async fn refusal(node: &Arc<TestNode>, partition: PartitionId) -> ErrorCode {
     let request = ReadRequest {
         level: ReadLevel::default(),
@@ -114,7 +114,7 @@ async fn a_node_whose_root_state_is_older_than_splits_rejects_no_follower_of_a_n
     assert_eq!([known, PartitionId(old.next_id), stoa_protocol::ROOT_PARTITION].map(takes), [true, true, false]);
 }
 
-/// Splits a partition. Gives the stream of a registered follower, which stands before that.
+/// Splits a partition. Returns the stream of a registered consumer, positioned before the split.
 async fn split_before_a_follower(cluster: &Cluster, source: PartitionId) -> Changes<MemoryTransport> {
     let client = client(cluster).await;
     apply(&client, CATALOG).await;

@@ -1,4 +1,4 @@
-//! Schemas that change under traffic: who was there before goes on.
+//! Schema changes under traffic: existing clients keep working.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -97,7 +97,7 @@ pub(crate) async fn apply(client: &TestClient, text: &str) {
     client.apply(definitions, LIMIT).await.unwrap();
 }
 
-/// Writes one row, and gives the position at which it can be read.
+/// Writes one row, and returns the position at which it can be read.
 pub(crate) async fn write(
     writer: &GroupWriter<MemoryTransport>,
     client: &TestClient,
@@ -204,7 +204,7 @@ async fn clients_of_the_earlier_schema_work_on_while_features_are_widened_droppe
     let position = write(&writer, &new, 7, time + 1, values).await;
     let (_, _, values) = read(&view, 7, Some(position.clone())).await;
     assert_eq!(values[3..], [Value::Null, Value::String("label".into())], "a null that was written stays one");
-    // The view that was opened before sees what no Int16 could hold.
+    // The view that was opened earlier reads a value that does not fit an Int16.
     let old_view = old.view("shop/row@1").await.unwrap();
     let (_, types, values) = read(&old_view, 7, Some(position)).await;
     assert_eq!((types[0], &values[0]), (FeatureType::Int64, &Value::Int(1 << 40)));
@@ -287,7 +287,7 @@ async fn a_change_that_would_break_a_view_is_refused_by_name_and_a_new_version_s
     group.features[3].default = Some(b"{".to_vec());
     assert!(client.apply(bad, LIMIT).await.unwrap_err().to_string().contains("not JSON"));
 
-    // The same features in other types and another order: a version of its own.
+    // The same features with other types and in another order need a new version.
     let second = "
 
 kind: feature_group

@@ -1,4 +1,4 @@
-//! Clusters of programs of several versions.
+//! Clusters whose nodes support different versions.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use crate::context::options::NodeOptions;
 use crate::context::{BLOCKING_CHANNEL, PEER_TIMEOUT};
 use crate::metadata::propose::Attempt;
 
-/// A node as a program starts it that speaks up to this version.
+/// Starts a node that supports up to this version.
 async fn start(cluster: &mut Cluster, node: u64, speaks: u32) -> Result<std::sync::Arc<TestNode>, NodeError> {
     let options = NodeOptions { versions: (SPOKEN_VERSIONS.0, speaks), ..cluster.options(node) };
     cluster.start_with(options).await
@@ -113,7 +113,7 @@ async fn a_cluster_is_raised_once_every_node_speaks_the_next_version_and_not_low
     let Err(error) = start(&mut cluster, 2, FIRST_VERSION).await else { panic!("a program of long ago starts") };
     let error = error.to_string();
     assert!(error.contains("the cluster is at version 2, but this node supports versions 1 to 1"), "{error}");
-    // One that has no copy of the state hears it from the others.
+    // A node without saved metadata learns the version from its peers.
     let other = start(&mut cluster, 4, FIRST_VERSION).await.unwrap();
     let why = end_of(&other).await;
     assert!(why.contains("version 2") && why.contains("supports"), "{why}");
@@ -146,7 +146,7 @@ async fn a_leader_is_asked_for_what_its_program_knows_as_long_as_the_cluster_has
         hosted.freshness.reached(hosted.view.reader().applied()).is_some()
     })
     .await;
-    // No group is defined, so what is confirmed is answered with that.
+    // No feature group is defined, so a confirmed read fails with that error.
     let answer = node.services.reads.read(&by_heartbeat(), &[std::sync::Arc::default()], PEER_TIMEOUT).await;
     let error = parse_answer(answer.0.into_body().into()).unwrap().remove(0).expect_err("there are no rows");
     assert_eq!(error.code, ErrorCode::SchemaNotReady, "{error}");
@@ -179,7 +179,7 @@ async fn a_node_whose_data_is_gone_speaks_for_itself_so_that_it_can_be_replaced(
     }
     cluster.settle().await;
     let lost = cluster.node(2).info().incarnation;
-    // Another process under its number, while it lives.
+    // Another process uses its ID while it is still running.
     let stray = NodeInfo { incarnation: lost + 1, ..cluster.node(2).info().clone() };
     let stray = JoinRequest { cluster: CLUSTER, node: stray, versions: SPOKEN_VERSIONS };
     let leader = cluster.root_leader().await;

@@ -1,4 +1,4 @@
-//! Row batches: checked here, by the leader, before they are proposed, because apply cannot fail on what a user sent.
+//! Writes a batch of rows. The leader validates it before proposing, because apply must not fail on user input.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,16 +32,17 @@ use crate::replicas::leader::logged_schema;
 use crate::replicas::upkeep::{schema_entry, propose_schema};
 use crate::writes::flow_control::rates::Traffic;
 
-/// How long a write waits here for an election, so that its writer need not ask again and again. Not longer: it may be this node that is
-/// cut off.
+/// How long a write waits for an election, which saves the client from polling. It is short because this node may be
+/// the isolated one.
 const ELECTION_WAIT_MAX: Duration = Duration::from_millis(200);
-/// Or so many pauses of a loop, up to a lease: hundreds of elections take longer, and so many questions would slow them.
+/// With many replicas, it waits this many scan intervals instead, up to a lease. Hundreds of elections take longer, and
+/// retries would slow them further.
 const ELECTION_WAIT_SCANS: u32 = 3;
 
-/// Beginnings of sessions in one question: more than a set has had layouts that are remembered.
+/// The most session ID prefixes in one request: more than the partition layouts that are remembered for a set.
 const SESSION_PREFIXES_MAX: usize = 4_096;
 
-/// How long it waits here for the end of a split or merge, likewise.
+/// How long a write waits for a split or merge to finish. It is short for the same reason.
 const SEAL_WAIT_MAX: Duration = Duration::from_millis(200);
 
 impl Writes {
@@ -57,8 +58,8 @@ impl Writes {
         Ok(self.write(request, &who, &caller.project, header.map_version, limit).await?.to_bytes()[..].into())
     }
 
-    /// Checks a batch, proposes it, and waits until it is durable on a quorum and applied here. `heard` is the newest version of
-    /// the catalog that the caller has heard of, and `project` the one that the caller names.
+    /// Validates a batch, proposes it, and waits until it is durable on a quorum and applied here. `client_version` is
+    /// the newest catalog version that the caller has seen, and `project` is the one that it names.
     pub(crate) async fn write(
         &self,
         request: WriteRequest<impl Into<Bytes>>,
@@ -106,7 +107,7 @@ impl Writes {
         if request.step.is_none() && group.has_aggregates() {
             self.metadata.check_same_timeline(client_version)?;
         }
-        // By now this node knows whose the group is.
+        // By now, the local catalog has the feature group.
         self.ctx.state().catalog.may_write(who, batch.group())?;
         if epoch.is_none() && self.ctx.state().catalog.is_offline(group) {
             // The writer may know that the feature group is online again.
@@ -116,7 +117,7 @@ impl Writes {
         let _charged =
             self.access.gate.charge(&self.ctx.state().catalog, who, project, batch.rows(), batch.bytes().len())?;
         let limit = end.since(self.ctx.now());
-        // The leader's stamp: everything that depends on time is decided here, once, for all replicas.
+        // The leader's timestamp decides everything that depends on time, once for all replicas.
         let stamp = self.clock.first_stamp(&hosted, limit).await;
         batch.check(group, stamp.events_until_us).map_err(|error| self.with_time_hint(error))?;
         if group.event_time.is_none() || (0..batch.rows()).any(|row| batch.op(row) == RowOp::Delete) {
@@ -204,7 +205,7 @@ impl Writes {
                     Some(divided) => divided.complete(response),
                 })
             }
-            // The lesson did not get into the log.
+            // The schema entry was not logged.
             Some(Err(error)) if first.is_some() && error.code == ErrorCode::SchemaMismatch => {
                 Err(schema_not_ready(error.message))
             }
@@ -213,8 +214,9 @@ impl Writes {
         }
     }
 
-    /// Holds a write while its partition is sealed and may yet take writes again. Says whether the partition has left its set: a step of a
-    /// session then goes to the log, which tells whether it was applied before the seal.
+    /// Delays a write while its partition is sealed and may still reopen. Returns whether the partition has been
+    /// replaced. A batch of a session is then still proposed, because the log knows whether it was applied before the
+    /// seal.
     async fn check_seal(
         &self,
         hosted: &HostedReplica,
@@ -234,8 +236,8 @@ impl Writes {
         step.map_or_else(|| hosted.check_not_retired(), |_| Ok(())).map(|()| true)
     }
 
-    /// The group of a batch and the entry that teaches it, if they may go into the log together: the partition knows nothing of the group, and
-    /// has room for all the rows. All other cases are for [`learn`](Self::learn).
+    /// Returns the schema of a batch and its log entry if they can be proposed together with the batch: the partition
+    /// lacks the feature group, and has space for all rows. [`Self::ensure_schema`] handles all other cases.
     fn first_schema_entry(
         &self,
         hosted: &HostedReplica,
@@ -255,7 +257,7 @@ impl Writes {
         is_plain.then(|| Some((group.clone(), schema_entry(group, state.cluster_version)?)))?
     }
 
-    /// Teaches a partition that this node leads the schema of a batch: rows may come before the catalog's way has brought it.
+    /// Logs the schema of a batch, because rows can arrive before the background loop has propagated it.
     async fn ensure_schema(
         &self,
         hosted: &HostedReplica,
@@ -270,12 +272,12 @@ impl Writes {
             group.filter(|group| group.schema_version >= batch.schema_version()).cloned()
         };
         if in_catalog().is_none() {
-            // Who writes rows of a group has heard of a catalog that has it, and this node may be behind.
+            // The writer has seen a catalog with this schema, and this node may be behind.
             let _place = self.ctx.requests.reserve_catalog_wait()?;
             self.ctx.wait_version(client_version, end.since(self.ctx.now()).min(CATALOG_WAIT_MAX)).await?;
         }
         let why = match in_catalog() {
-            // Nothing of the batch has been proposed, so that no failure here leaves open what became of it.
+            // The batch has not been proposed yet, so a failure here has a known outcome.
             Some(group) => {
                 self.check_may_define_schema(who, &group, hosted.replica.partition())?;
                 let proposed = propose_schema(hosted, &group, self.ctx.state().cluster_version, end.since(self.ctx.now())).await;
@@ -292,7 +294,7 @@ impl Writes {
         })
     }
 
-    /// A partition keeps what it has learnt, so it learns from writers alone, and no group of another pool.
+    /// A partition keeps its schemas forever, so only writers may add one, and only for a feature group of its own set.
     pub(crate) fn check_may_define_schema(&self, who: &Who, group: &FeatureGroup, partition: PartitionId) -> Result<(), ErrorBody> {
         let state = self.ctx.state();
         state.catalog.may_write(who, group.id)?;
@@ -306,7 +308,7 @@ impl Writes {
         }
     }
 
-    /// How far a writer session has come, confirmed by a quorum: a leader that has been deposed must not answer.
+    /// The progress of a writer session. The read is linearizable, because a deposed leader must not respond.
     pub(crate) async fn session(&self, request: SessionRequest, limit: Duration) -> Result<SessionAnswer, ErrorBody> {
         let hosted = self.table.hosted_leader(request.partition)?;
         let index = hosted.replica.barrier(limit).await?;
@@ -314,7 +316,7 @@ impl Writes {
         hosted.replica.ask_machine(move |machine: &PartitionMachine| machine.session(request.session)).await
     }
 
-    /// The writer session that was used last of some whose numbers begin alike, confirmed by a quorum.
+    /// The most recently used writer session with one of the given ID prefixes. The read is linearizable.
     pub(crate) async fn newest_session(
         &self,
         request: NewestSessionsRequest,
@@ -350,7 +352,7 @@ impl Writes {
         error
     }
 
-    /// Every key must lie in the partition's range: a caller with an old map is told so.
+    /// Checks that every key belongs to the partition. It may not if the caller's map is outdated.
     fn check_range(&self, partition: PartitionId, batch: &RowBatch, group: &FeatureGroup) -> Result<(), ErrorBody> {
         let state = self.ctx.state();
         let Some(set) = state.map.set(group.set) else {
@@ -377,12 +379,12 @@ fn schema_not_ready(message: String) -> ErrorBody {
     ErrorBody { retry_after_ms: 20, ..ErrorBody::new(ErrorCode::SchemaNotReady, message) }
 }
 
-/// A group as a partition knows it, if that is enough for a batch.
+/// The partition's schema of a batch's feature group, if it is new enough for the batch.
 fn matching_schema<'a>(known: &'a [FeatureGroup], batch: &RowBatch) -> Option<&'a FeatureGroup> {
     known.iter().find(|group| group.id == batch.group() && group.schema_version >= batch.schema_version())
 }
 
-/// Values of Json features must be JSON: the store keeps them as text and never looks again.
+/// Checks that the values of `Json` features are valid JSON, because the store never parses them.
 fn check_json(batch: &RowBatch, group: &FeatureGroup) -> Result<(), ErrorBody> {
     for (at, column) in batch.columns().iter().enumerate().filter(|(_, column)| column.ty == FeatureType::Json) {
         for row in 0..batch.rows() {

@@ -62,7 +62,7 @@ impl Writes {
         if let Some((checker, _)) = self.compiled_checks.of(&state, id).filter(|(_, current)| *current == fingerprint) {
             self.update_tallies(id, &checker, |_, tally| {
                 results.failed().find(|result| result.name == tally.check.name).into_iter().for_each(|result| {
-                    // The writer has judged a whole frame.
+                    // The writer has evaluated a whole data frame.
                     tally.last_failure = Some((now, result.clone()));
                     if tally.check.rejects_rows() {
                         tally.add(result, now);

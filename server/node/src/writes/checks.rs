@@ -76,7 +76,7 @@ impl Writes {
     }
 }
 
-/// Only a client can judge a whole load. It must have done so with the current checks to replace all rows.
+/// Only a client can check a whole load. To replace all rows, it must have used the current checks.
 pub(crate) fn check_replacement(
     state: &RootState,
     command: &GenerationCommand,

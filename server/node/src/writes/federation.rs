@@ -1,4 +1,4 @@
-//! The federation's checks on the data path: what a mirror may copy, and who may write.
+//! Checks that this cluster may write a feature group of a federation, before and after the write.
 
 use stoa_env::BootTime;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};

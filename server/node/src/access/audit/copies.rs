@@ -33,7 +33,7 @@ const PAGE_BYTES_MAX: usize = RESPONSE_BYTES_MAX + RECORD_BYTES_MAX;
 pub(crate) struct Progress {
     /// The node and its incarnation.
     source: Option<(NodeId, u64)>,
-    /// Of the last page that was stored from each of its chains and copies. That page may still grow.
+    /// The request for the last stored page of each chain and copy. That page may still grow.
     requests: Vec<AuditRequest>,
 }
 

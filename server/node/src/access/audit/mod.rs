@@ -1,14 +1,15 @@
-//! Who changed what, who was refused, and, where a project wants it, who read: a chain of records on this node's disk.
+//! The audit log: hash chains of changes, denied requests and, if a project enables it, reads, on this node's disk.
 //!
 //! ```text
-//! audit/changes/<number of the first record>-<its time, s>.jsonl     one JSON object a line, of FILE_BYTES_MAX or a little more
-//! audit/reads/…                                                      the same, of reads and refusals
+//! audit/changes/<first record number>-<seconds>.jsonl    one JSON object per line, up to about FILE_BYTES_MAX
+//! audit/reads/…                                          the same for reads and denied requests
 //! {"chain":"changes","hash":"…","node":1,"number":7,"prev":"…","time":"2026-12-24T12:00:00Z","what":"change","who":"anna", …}
 //! ```
 //!
-//! `hash` is SHA-256 of the line without it, `prev` that of the record before: whoever takes one away, or changes it, has to change all
-//! after it. A change is on disk before it is proposed, and a second record says so if nothing came of it. Records go when they are old, or
-//! too many; reads push out no changes.
+//! `hash` is the SHA-256 of the line without it, and `prev` is the hash of the previous record. Removing or changing a
+//! record therefore requires changing all later ones. A change is recorded durably before it is proposed, and a second
+//! record follows if it fails. Records are deleted by age and total size. Each chain has its own limit, so reads never
+//! displace changes.
 
 pub(crate) mod bulk;
 pub(crate) mod copies;
@@ -37,30 +38,31 @@ use crate::access::gate::cache::Admitted;
 
 pub use self::copies::{COPIED, COPIES};
 
-/// The directories, and what records call the chains.
+/// The name of each chain, in records and as a directory.
 const CHAINS: [(AuditChain, &str); 2] = [(AuditChain::Changes, "changes"), (AuditChain::Reads, "reads")];
 
 const FILE_BYTES_MAX: u64 = 4 << 20;
-/// Bytes of one answer.
+/// The size limit of one response.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// Records of reads and refusals that wait to be written; beyond, they are counted alone.
+/// The most records of reads and denials that wait to be written. Further ones are only counted.
 const PENDING_MAX: usize = 10_000;
-/// How often they are written.
+/// How often pending records are written.
 const WRITE_EVERY: Duration = Duration::from_millis(500);
-/// Bytes of a definition before or after a change, and of all in a record; what is more is cut, or counted alone.
+/// The size limits of one definition's text, and of all texts in a record. A longer text is truncated, and further
+/// definitions are only counted.
 const TEXT_BYTES_MAX: usize = 16 << 10;
 const TEXTS_BYTES_MAX: usize = 512 << 10;
-/// Bytes of a record at the most: in JSON a byte may take six.
+/// The size limit of a record. JSON escaping can turn one byte into six.
 const RECORD_BYTES_MAX: usize = 7 * TEXTS_BYTES_MAX;
-/// Refusals that are recorded in a second: one who tries all day must not push out what others have done.
+/// A caller that is denied continuously must not displace the records of others.
 const DENIALS_PER_SECOND_MAX: u64 = 250;
 
-/// How long records are kept, and how many bytes of them.
+/// The retention limits of the audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuditOptions {
-    /// The time.
+    /// How long records are kept. Default: 400 days.
     pub keep: Duration,
-    /// The bytes.
+    /// The total size of the records. Default: 256 MiB.
     pub bytes_max: u64,
 }
 
@@ -75,7 +77,7 @@ impl Default for AuditOptions {
 struct Segment {
     path: PathBuf,
     first: u64,
-    /// When it began, in seconds since 1970.
+    /// When the file was created, in seconds since 1970.
     begun: i64,
     bytes: u64,
 }
@@ -87,7 +89,7 @@ impl Segment {
     }
 }
 
-/// The end of a chain.
+/// Appends records to one chain.
 struct ChainWriter {
     dir: PathBuf,
     segments: VecDeque<Segment>,
@@ -96,7 +98,7 @@ struct ChainWriter {
     last: String,
 }
 
-/// The records of a node.
+/// The audit log of a node.
 pub(crate) struct Audit {
     chains: [tokio::sync::Mutex<Option<ChainWriter>>; CHAINS.len()],
     /// Also guards the files of the copies.
@@ -120,7 +122,8 @@ impl Default for Audit {
 }
 
 impl ChainWriter {
-    /// Finds the end of a chain. A line that was half written when the node ended is no record, and a file without one is none.
+    /// Finds the end of a chain. A line that a crash left incomplete is ignored, and a last file without a complete
+    /// line is deleted.
     async fn open(disk: &BoxedDisk, dir: &Path) -> std::io::Result<Self> {
         disk.create_dir(dir).await?;
         let names = disk.list(dir).await?;
@@ -163,14 +166,15 @@ impl ChainWriter {
                 full.sync().await?;
             }
             let path = self.dir.join(format!("{:016}-{begun}.jsonl", self.next));
-            // One of that name has no whole record, or the next one would have another number.
+            // An existing file of that name has no complete record. Otherwise the next record would have a higher
+            // number.
             match disk.remove(&path).await {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
                 _ => self.segments.retain(|segment| segment.path != path),
             }
             let file = disk.create(&path).await?;
             disk.sync_dir(&self.dir).await?;
-            // Together, and after all that may fail: a file is written to only once its name is durable.
+            // Set both only after the steps that can fail, so that a file is written only once its name is durable.
             self.file = Some(file);
             self.segments.push_back(Segment { path, first: self.next, begun, bytes: 0 });
             self.prune(disk, options, begun).await?;
@@ -178,7 +182,7 @@ impl ChainWriter {
         let file = self.file.as_mut().expect("it was opened above");
         let bytes = line.len() as u64;
         if let Err(error) = file.append(line.into_bytes().into()).await {
-            // Where that one ends nobody knows: the next record begins a file.
+            // The end of the file is now unknown, so the next record starts a new file.
             self.file = None;
             return Err(error);
         }
@@ -187,7 +191,7 @@ impl ChainWriter {
         Ok(())
     }
 
-    /// Removes what is too old or too much, the oldest first.
+    /// Deletes the oldest files until the chain is within its age and size limits.
     async fn prune(&mut self, disk: &BoxedDisk, options: AuditOptions, now: i64) -> std::io::Result<()> {
         loop {
             let bytes: u64 = self.segments.iter().map(|segment| segment.bytes).sum();
@@ -202,16 +206,16 @@ impl ChainWriter {
     }
 }
 
-/// Where the hash stands in a line.
+/// The offset of the hash in a line.
 const HASH_AT: usize = r#"{"hash":""#.len();
 
-/// A record as a line, and its hash.
+/// Returns the line for a record, and its hash.
 fn seal(record: &str) -> (String, String) {
     let hash: String = digest(&SHA256, record.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     (format!("{{\"hash\":\"{hash}\",{}\n", &record[1..]), hash)
 }
 
-/// The record of a line, and whether its hash is right.
+/// Parses a line of the audit log. Returns the record, its hash, and whether the hash is correct.
 pub fn check_line(line: &str) -> Option<(Value, String, bool)> {
     let hash = line.get(HASH_AT..HASH_AT + 64)?;
     let record = format!("{{{}", line.get(HASH_AT + 64 + r#"","#.len()..)?.trim_end());
@@ -230,10 +234,10 @@ impl Access {
         record
     }
 
-    /// Writes down what is to be done, before it is. Gives the record's number, to say if nothing came of it.
+    /// Records an operation before it is performed. Returns the record's number, for [`Self::audit_outcome`].
     ///
     /// # Errors
-    /// [`ErrorCode::DiskFull`] if that cannot be written: then it is not to be done.
+    /// [`ErrorCode::DiskFull`] if the record cannot be written. The operation must then not be performed.
     pub(crate) async fn audit(&self, who: &Who, what: &str, more: Value) -> Result<u64, ErrorBody> {
         let record = self.record(who, what, more);
         self.write_audit(AuditChain::Changes, vec![record], true).await.map_err(|error| {
@@ -242,7 +246,7 @@ impl Access {
         })
     }
 
-    /// Writes down that nothing came of a record, or that nobody knows.
+    /// Records that an audited operation has failed, or that its outcome is unknown.
     pub(crate) async fn audit_outcome<V>(&self, who: &Who, number: u64, outcome: &Result<V, ErrorBody>) {
         let Err(error) = outcome else { return };
         let what = if error.code == ErrorCode::OutcomeUnknown { "may be done" } else { "not done" };
@@ -252,9 +256,9 @@ impl Access {
         }
     }
 
-    /// Writes down what a request was refused, soon.
+    /// Queues a record of a denied request.
     pub(crate) fn audit_refusal(&self, who: &str, what: &str, why: &str) {
-        // The second, and how many there were in it.
+        // The counter packs the current second, and the number of denials in it into the low byte.
         let now = Duration::from_nanos(self.ctx.now().0).as_secs();
         let before = self.audit.refusals.load(Ordering::Relaxed);
         let count = if before >> 8 == now & (u64::MAX >> 8) { (before & 0xff).min(0xfe) + 1 } else { 1 };
@@ -266,7 +270,7 @@ impl Access {
         }
     }
 
-    /// Writes down a read of so many keys, if the projects that are read want it.
+    /// Queues a record of a read, if the audit settings of the projects select it.
     pub(crate) fn audit_read(&self, admitted: &Admitted, keys: usize) {
         if let Some((who, mut more)) = admitted.record() {
             more["keys"] = keys.into();
@@ -282,7 +286,7 @@ impl Access {
         }
     }
 
-    /// Appends to a chain; gives the number of the last record.
+    /// Appends records to a chain, and returns the number of the last one.
     async fn write_audit(&self, chain: AuditChain, records: Vec<Value>, sync: bool) -> std::io::Result<u64> {
         let (at, name) = (chain as usize, CHAINS[chain as usize].1);
         let mut writer = self.audit.chains[at].lock().await;
@@ -303,7 +307,7 @@ impl Access {
         Ok(writer.next - 1)
     }
 
-    /// Writes what waits of reads and refusals.
+    /// Writes the queued records of reads and denials.
     async fn flush_pending(&self) {
         let mut all = std::mem::take(&mut *self.audit.pending.lock().unwrap_or_else(PoisonError::into_inner));
         let lost = self.audit.lost.swap(0, Ordering::Relaxed);
@@ -318,7 +322,7 @@ impl Access {
         }
     }
 
-    /// Records from a number on, as many as an answer takes.
+    /// Returns one page of records, starting at the requested number.
     pub(crate) async fn read_audit(&self, request: &AuditRequest) -> Result<AuditAnswer, ErrorBody> {
         self.flush_pending().await;
         let failed =
@@ -352,14 +356,14 @@ impl Access {
     }
 }
 
-/// What documents were and become, of those that change; `None` if none does.
+/// Describes the documents that would change, with their text before and after. Returns `None` if none would.
 pub(crate) fn describe_changes<'a>(
     catalog: &Catalog,
     definitions: impl IntoIterator<Item = &'a Definition>,
     extensions: &ExtensionMap,
     gone: &[DefinitionId],
 ) -> Option<Value> {
-    // A definition and what is said of it are one document.
+    // A definition and its annotations form one document.
     let mut after: BTreeMap<DefinitionId, (Option<&Definition>, Option<About>)> = BTreeMap::new();
     for definition in definitions {
         match definition {
@@ -412,7 +416,7 @@ fn truncate(mut text: String) -> String {
     text
 }
 
-/// Writes down what waits.
+/// Writes the queued records periodically.
 pub(crate) async fn write(access: Arc<Access>) {
     loop {
         stoa_env::sleep(WRITE_EVERY).await;
@@ -438,7 +442,7 @@ mod tests {
         out
     }
 
-    /// As a failure of the disk at that step leaves it.
+    /// Cancelling the write at a step leaves the same state as a disk failure at that step.
     #[tokio::test]
     async fn a_record_that_ends_at_any_step_leaves_no_file_open_that_is_no_part() {
         let options = AuditOptions { keep: Duration::from_secs(1_000), bytes_max: FILE_BYTES_MAX };
@@ -471,7 +475,7 @@ mod tests {
             for at in 0..4 {
                 writer.append_record(&disk, options, at, json!({"who": format!("anna {at}")})).await.unwrap();
             }
-            // The node ends in the middle of a line, and once in that of the first one of a file.
+            // The node crashes in the middle of a line, and once in the first line of a file.
             writer.file.unwrap().append((&b"{\"hash\":\"00"[..]).into()).await.unwrap();
             if start == 1 {
                 let torn = Path::new("audit").join(format!("{:016}-9.jsonl", writer.next));

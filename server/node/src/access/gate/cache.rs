@@ -1,5 +1,6 @@
-//! A service asks for the same features in the same name, read after read. What was found out about that is kept as a pass, which is
-//! good for those very bytes from that very certificate, until the catalog or the issuer's keys change, or the proof ends.
+//! The authorization cache. A service sends the same caller and projections with every read, so the decision is cached.
+//! An entry is valid only for exactly those bytes from the same certificate, until the catalog or the issuer's keys
+//! change or the credential expires.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -21,14 +22,14 @@ use crate::access::generations::check_read;
 use crate::context::coverage::{CoverageTable, RowCounters};
 use crate::context::metrics::{Answered, Metrics, ViewMetrics};
 
-/// Bytes of all passes: over ten thousand callers with a token and a view each. Beyond, all are judged anew.
+/// The size of the shared cache: over 10,000 callers, each with a token and a view. A full cache is cleared.
 const CACHE_BYTES_MAX: usize = 32 << 20;
-/// Bytes of the passes that one thread refers to.
+/// The size of the entries in one thread's cache.
 const LOCAL_BYTES_MAX: usize = 2 << 20;
-/// Bytes of one that is kept: the longest token with the widest view. A few larger ones must not take the place of all.
+/// Fits the longest token with the widest view. Larger entries are not cached, because a few would displace all others.
 const ENTRY_BYTES_MAX: usize = 128 << 10;
 
-/// The passes that were given. A pass is validated on every use, whichever cache it comes from.
+/// Cached authorizations. An entry is validated on every use, whichever cache it comes from.
 #[derive(Default)]
 pub(crate) struct AuthorizationCache {
     shared: Cache<Arc<Authorization>, CACHE_BYTES_MAX>,
@@ -47,7 +48,7 @@ impl std::ops::Deref for LocalAuthorization {
     }
 }
 
-/// Passes by a hash of what they are for, and their total size.
+/// Entries by the hash of their caller and projections, and their total size.
 struct Cache<P, const BYTES_MAX: usize>(RwLock<(Entries<P>, usize)>);
 
 type Entries<P> = BTreeMap<u64, (P, usize)>;
@@ -91,11 +92,11 @@ struct Authorization {
     view: String,
     metrics: OnceLock<Arc<ViewMetrics>>,
     rows: OnceLock<Vec<Arc<RowCounters>>>,
-    /// About what it holds.
+    /// The approximate size of this entry.
     bytes: usize,
 }
 
-/// Which reads of a reader are written down: the first, and then one of so many.
+/// Selects the reads of one reader that are audited: the first, and then one in `every`.
 #[derive(Debug)]
 struct AuditSampling {
     every: u64,
@@ -114,24 +115,24 @@ impl AuditSampling {
     }
 }
 
-/// A read that was let through, for as long as it is being answered.
+/// A read that was admitted. It counts toward its project's concurrency limit until it is dropped.
 #[derive(Debug)]
 pub struct Admitted {
     authorization: Arc<LocalAuthorization>,
     charged: Option<Charged>,
     at: BootTime,
-    /// How many reads under an audit its reader had before.
+    /// The number of earlier reads of the same reader that were subject to auditing.
     number: u64,
 }
 
 impl Admitted {
-    /// Who reads what, if this read is one that is written down.
+    /// Returns the caller and the audit details, if this read is selected for the audit log.
     pub fn record(&self) -> Option<(&Who, Value)> {
         let AuditSampling { every, record } = self.authorization.audited.as_ref()?;
         self.number.is_multiple_of(*every).then(|| (&self.authorization.caller_identity.who, record.clone()))
     }
 
-    /// Counts it under its view, with the time from when it was let through.
+    /// Records the read in the metrics of its view. Its latency is the time from its admission to `until`.
     pub fn count(&self, metrics: &Metrics, request: &ReadRequest, answered: Answered, until: BootTime) {
         let view = self.authorization.metrics.get_or_init(|| metrics.of_view(&self.authorization.view));
         metrics.read(view, request, answered, until.since(self.at));
@@ -151,12 +152,12 @@ impl Admitted {
         })
     }
 
-    /// The read was declined, and will come again in another form: this one counts for no quota.
+    /// Refunds the quota for a read that was declined, because the client will repeat it in another form.
     pub fn refund(self, read: &ReadBody<'_>) {
         self.charged.into_iter().for_each(|charged| charged.refund(read.request.keys.len(), read.bytes));
     }
 
-    /// The answer has so many bytes.
+    /// Charges the size of the response to the quota.
     pub fn answered(self, bytes: usize) {
         if let Some(charged) = self.charged {
             charged.answered(bytes, self.at);
@@ -165,10 +166,10 @@ impl Admitted {
 }
 
 impl Gate {
-    /// Lets a read through, and counts it.
+    /// Authorizes a read, and charges it to its project's quota.
     ///
     /// # Errors
-    /// If its caller may not read that, or has no quota left.
+    /// If the caller may not read these features, or the quota is used up.
     pub fn admit(&self, from: &PeerIdentity, read: &ReadBody<'_>, state: &RootState) -> Result<Admitted, ErrorBody> {
         let authorization = self.authorize(from, read, state)?;
         if let Some(error) = &authorization.unserved {
@@ -177,7 +178,7 @@ impl Gate {
         self.admit_by(authorization, |account, at| account.charge(read.request.keys.len(), read.bytes, self.node, at))
     }
 
-    /// The same for a change stream that gets so many rows.
+    /// Like [`Self::admit`], for a change stream, scan or sample that returns `rows` rows.
     pub(crate) fn admit_rows(
         &self,
         from: &PeerIdentity,
@@ -203,7 +204,7 @@ impl Gate {
         Ok(Admitted { authorization, charged, at, number })
     }
 
-    /// Checks the rights to a read, and counts nothing.
+    /// Authorizes a read without charging or counting it.
     pub(crate) fn may_read(
         &self,
         from: &PeerIdentity,
@@ -219,7 +220,7 @@ impl Gate {
             PeerIdentity::Client(principal) => xxh3_64(principal.as_bytes()),
         };
         let hash = read.claim.iter().fold(of_peer, |seed, bytes| xxh3_64_with_seed(bytes, seed));
-        // The hash finds a pass and proves nothing: whoever asks chooses the bytes.
+        // The caller chooses the bytes and could cause a hash collision, so an entry is compared in full.
         let is_valid = |authorization: &Authorization| {
             (authorization.version == state.map.version || planted!(KeepAllowed))
                 && authorization.issuer_version == self.issuer_version.load(Ordering::Acquire)
@@ -253,7 +254,8 @@ impl Gate {
         projections.iter().try_for_each(|projection| check_not_dropped(state, projection.group))?;
         projections.iter().try_for_each(|projection| check_read(state, projection))?;
         check_view_not_dropped(state, &read.caller)?;
-        // Any other view that was dropped, or is newer than this catalog, is as none: the features decide.
+        // Any other view that was dropped, or is newer than this catalog, is ignored. Permissions on the features
+        // decide.
         let view = view.and_then(|id| catalog.view(id)).map(|known| &known.view);
         view.map_or(Ok(()), |view| catalog.may_read_by(who, view, projections))?;
         projections.iter().try_for_each(|projection| catalog.may_read(who, projection.group, &projection.features))?;

@@ -1,8 +1,9 @@
-//! What stands between a request and its answer: who asks, whether that one may, and whether there is quota left.
+//! Authentication, authorization and quotas. Start at [`Gate`].
 //!
-//! - `passes.rs`: reads are judged once for each caller, view and version of the catalog.
-//! - `quotas.rs`: what projects use; `readers.rs`: who reads what.
-//! - `tokens.rs`, `claims.rs`: what an issuer says of who somebody is; `key_fetches.rs`: signing key rotation.
+//! - `cache.rs` authorizes reads once per caller, view and catalog version.
+//! - `quotas.rs` tracks what projects use, and `readers.rs` tracks who reads what.
+//! - `tokens.rs` and `claims.rs` verify OpenID Connect tokens, and `key_fetches.rs` handles the rotation of signing
+//!   keys.
 
 pub(crate) mod cache;
 pub(crate) mod claims;
@@ -36,17 +37,17 @@ pub use self::tokens::{Issuer, IssuerOptions};
 /// The retry delay for a token whose key is being fetched: about one request to the issuer.
 const KEY_FETCH_RETRY_MS: u32 = 100;
 
-/// The gate of one node.
+/// Authenticates callers, authorizes their reads and enforces quotas on one node. Clones share their state.
 #[derive(Clone)]
 pub struct Gate {
     node: NodeId,
     clock: Arc<dyn Clock>,
     cache: Arc<AuthorizationCache>,
-    /// Whose tokens are believed, or what those are told who bring one.
+    /// The trusted token issuer, or the error for callers that present a token.
     issuer: Arc<RwLock<Result<Issuer, ErrorBody>>>,
-    /// How often that has changed.
+    /// Incremented whenever `issuer` changes, to invalidate cached authorizations.
     issuer_version: Arc<AtomicU64>,
-    /// Whether a token has come that none of the keys has signed.
+    /// Whether a token has arrived that matches none of the keys.
     lacks_key: Arc<AtomicBool>,
     /// The progress of fetching the issuer's keys.
     pub key_fetches: Arc<KeyFetches>,
@@ -54,11 +55,11 @@ pub struct Gate {
     pub(crate) readers: Arc<Readers>,
 }
 
-/// Who asks, as it was proven.
+/// An authenticated caller.
 #[derive(Debug)]
 struct Authenticated {
     who: Who,
-    /// When the proof ends, in microseconds since 1970-01-01T00:00:00Z.
+    /// When the credential expires, in microseconds since 1970.
     until_us: Option<i64>,
     /// Why the caller may have fewer permissions than expected.
     hint: Option<String>,
@@ -83,7 +84,7 @@ fn of_cluster(from: &PeerIdentity, named: &str, catalog: &Catalog) -> Result<Who
 }
 
 impl Gate {
-    /// One that nobody has come through yet.
+    /// Creates a gate that trusts no token issuer yet.
     pub fn new(node: NodeId, clock: Arc<dyn Clock>) -> Self {
         Self {
             node,
@@ -100,7 +101,8 @@ impl Gate {
         }
     }
 
-    /// Believes an issuer with these keys from now on; or says why its keys are not known, so that callers ask another node.
+    /// Trusts an issuer and its keys from now on. An error gives the reason why the keys are unavailable; callers with
+    /// a token then get a retryable error, and try another node.
     pub fn trust(&self, issuer: Result<Issuer, String>) {
         let unknown = |why| {
             ErrorBody::new(
@@ -112,12 +114,13 @@ impl Gate {
         self.issuer_version.fetch_add(1, Ordering::Release);
     }
 
-    /// Whether the issuer may have a new key, by the tokens that have come since this was asked last.
+    /// Whether a token that matches no key has arrived since the last call. The issuer may then have a new key.
     pub fn take_lacks_key(&self) -> bool {
         self.lacks_key.swap(false, Ordering::Relaxed)
     }
 
-    /// Who asks: a caller speaks for itself, and nodes for anybody. A key or a token counts for what it stands for, whoever brings it.
+    /// Authenticates a caller. A client acts as its certificate's principal, and a node may act for any principal. An
+    /// API key or token identifies its holder, whoever presents it.
     pub fn who(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Who, ErrorBody> {
         self.authenticate(from, caller, catalog).map(|caller_identity| caller_identity.who)
     }
@@ -134,7 +137,7 @@ impl Gate {
         error
     }
 
-    /// Takes a request for the project that it counts for, if that has a quota. `named` is the project that the caller names.
+    /// Charges a request to its project, if that has a quota. `named` is the project that the caller specifies.
     pub(crate) fn charge(
         &self,
         catalog: &Catalog,
@@ -187,7 +190,7 @@ impl Gate {
     fn authenticate_key(&self, full_key: &str, key: &str, catalog: &Catalog) -> Result<Authenticated, ErrorBody> {
         let known = key.get(..KEY_PREFIX_BYTES).and_then(|prefix| catalog.key(prefix));
         let hash = digest(&SHA256, full_key.as_bytes());
-        // What is compared is no secret: who knows a hash does not know the key.
+        // The comparison need not take constant time, because the hash does not reveal the key.
         let Some(ApiKey { name, project, role, expires_us, .. }) = known.filter(|known| known.hash == hash.as_ref())
         else {
             return forbidden("unknown API key; it may have been revoked".into());

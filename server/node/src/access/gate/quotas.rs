@@ -1,5 +1,5 @@
-//! What projects use of this node, and where their quotas end. A request is taken as long as its project has not used more than it may: a
-//! large one may go beyond, and the next waits for that.
+//! Enforces the request quotas of projects on this node. A request is admitted if its project is within the quota. A
+//! large request may exceed the quota, and the following ones then wait until the excess is paid off.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
@@ -11,16 +11,16 @@ use stoa_protocol::quota::{Quota, QuotaUse};
 use stoa_protocol::{ErrorBody, ErrorCode, FixedMap, NodeId};
 use stoa_raft::root::RootState;
 
-/// After a pause a project may use at once what it may use in this time.
+/// After an idle period, a project may use this much time's worth of its quota at once.
 const BURST: Duration = Duration::from_secs(1);
-/// Over this time use is told.
+/// The period over which usage is reported.
 const WINDOW: Duration = Duration::from_secs(5);
-/// How long a request is taken to hold its place: of many, one ends that much sooner.
+/// The assumed duration of a request. With `n` concurrent requests, a slot becomes free `n` times as often.
 const REQUEST_DURATION: Duration = Duration::from_millis(5);
-/// Those who are refused are told to come back one after the other, since a refusal costs the node something too; the last of them so late.
+/// Rejecting a request also costs CPU time, so the retries of rejected callers are spread over up to this long.
 const RETRY_STAGGER_MAX: Duration = Duration::from_millis(250);
 
-/// What is limited by time.
+/// A resource with a rate limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Unit {
     Requests,
@@ -38,13 +38,13 @@ fn per_second(quota: &Quota, unit: Unit) -> u64 {
     }
 }
 
-/// In how long a quota gives so much; `None` if it has no limit on that.
+/// The time that a quota takes to allow `amount`, or `None` if the unit is unlimited.
 fn time_of(quota: &Quota, unit: Unit, amount: u64) -> Option<Duration> {
     let nanos = (u128::from(amount) * 1_000_000_000).checked_div(per_second(quota, unit).into())?;
     Some(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)))
 }
 
-/// Projects that have a quota, and have used something.
+/// The usage of the projects that have a quota.
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
     projects: RwLock<FixedMap<String, Arc<Mutex<Usage>>>>,
@@ -64,12 +64,13 @@ impl Quotas {
         Account { project: project.to_owned(), quota: *quota, used: self.of(project) }
     }
 
-    /// That of the same project's change streams. One answer of theirs may be seconds of the quota, for which no read is to wait.
+    /// A separate account for the project's change streams. One of their responses can use seconds of quota, which must
+    /// not delay reads.
     pub(super) fn of_streams(&self, account: &Account) -> Account {
         self.account((&streams_of(&account.project), &account.quota))
     }
 
-    /// What each project uses that has a quota, and that somebody may see.
+    /// The usage of each project that has a quota and is visible to the caller.
     pub(crate) fn usage(&self, who: &Who, state: &RootState, now: BootTime) -> Vec<QuotaUse> {
         let seen = |(project, _): &(&str, &Quota)| state.catalog.sees(who, &Subject::Project((*project).to_owned()));
         let usage = state.catalog.quotas().filter(seen).map(|(project, quota)| {
@@ -92,7 +93,7 @@ impl Quotas {
     }
 }
 
-/// No project has such a name.
+/// This is not a valid project name, so it cannot collide with one.
 fn streams_of(project: &str) -> String {
     format!("{project} (change streams)")
 }
@@ -106,20 +107,20 @@ fn lock(used: &Mutex<Usage>) -> MutexGuard<'_, Usage> {
 struct Usage {
     at_once: u32,
     refused: u64,
-    /// Until when what was used of each unit is paid for.
+    /// For each unit, the time at which the usage so far is paid off.
     paid_until: [BootTime; 3],
-    /// The sums of this window, and of the last one.
+    /// The totals of the current window, and of the previous one.
     sums: [u64; 3],
     last: [u64; 3],
     window_start: BootTime,
-    /// When the one who was refused last comes back.
+    /// When the most recently rejected caller is due to retry.
     last_retry_at: BootTime,
-    /// By what it was paid. Another quota begins anew.
+    /// The quota that was charged. A change of the quota clears the debt.
     quota: Quota,
 }
 
 impl Usage {
-    /// Takes a request, or says what is used up, and for how long.
+    /// Admits a request, or returns the exhausted limit and the time until it allows another.
     fn try_admit(&mut self, quota: &Quota, cost: [u64; 3], now: BootTime) -> Result<(), (String, Duration)> {
         if self.quota != *quota {
             (self.quota, self.paid_until) = (*quota, [now; 3]);
@@ -143,7 +144,7 @@ impl Usage {
         Ok(())
     }
 
-    /// How long one is to wait who would wait for `pause` if there were no others.
+    /// Extends `pause` so that this caller retries after those that were rejected before it.
     fn stagger_retry(&mut self, pause: Duration, now: BootTime) -> Duration {
         let pause = (self.last_retry_at.since(now) + pause).min(RETRY_STAGGER_MAX).max(pause);
         self.last_retry_at = now.plus(pause.min(RETRY_STAGGER_MAX));
@@ -159,7 +160,7 @@ impl Usage {
         }
     }
 
-    /// Begins another window, if this one is over.
+    /// Starts a new window if the current one has ended.
     fn rotate_window(&mut self, now: BootTime) {
         let since = now.since(self.window_start);
         if since >= WINDOW {
@@ -169,7 +170,7 @@ impl Usage {
     }
 }
 
-/// A request that counts for a project with a quota, as long as it is being answered.
+/// A request that counts toward its project's concurrency limit until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Charged {
     used: Arc<Mutex<Usage>>,
@@ -177,7 +178,7 @@ pub(crate) struct Charged {
 }
 
 impl Charged {
-    /// Takes back that it was charged with so many rows and bytes.
+    /// Reverses the charge for a request of this size.
     pub fn refund(self, rows: usize, bytes: usize) {
         let used = &mut *lock(&self.used);
         for ((unit, _), amount) in UNITS.into_iter().zip([1, rows as u64, bytes as u64]) {
@@ -187,7 +188,7 @@ impl Charged {
         }
     }
 
-    /// The answer has so many bytes.
+    /// Charges the size of the response.
     pub(super) fn answered(&self, bytes: usize, now: BootTime) {
         lock(&self.used).record(&self.quota, Unit::Bytes, bytes as u64, now);
     }
@@ -208,7 +209,8 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    /// Takes a read or a write of rows. Nothing else counts: by definitions a quota is changed, and views are opened.
+    /// Charges a read or write of rows. Catalog requests are free, because they are needed to change a quota or open a
+    /// view.
     pub(super) fn charge(&self, rows: usize, bytes: usize, node: NodeId, now: BootTime) -> Result<Charged, ErrorBody> {
         let Self { project, quota, used } = self;
         let taken = lock(used).try_admit(quota, [1, rows as u64, bytes as u64], now);

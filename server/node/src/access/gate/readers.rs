@@ -1,4 +1,5 @@
-//! Who has read what at this node since its start, and how often of late: what an owner wants to know before something ends.
+//! Tracks who has read what on this node since it started, and at what rate. Owners check this before they drop a
+//! definition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,16 +12,16 @@ use stoa_protocol::facts::ReaderFacts;
 
 use crate::context::tasks::lock;
 
-/// Bytes of the readers that are remembered: some 60,000, and twice what passes hold. Beyond, the half that has been silent longest
-/// is forgotten.
+/// Enough for about 60,000 readers, twice the size of the authorization cache. At the limit, the half that has been
+/// idle longest is removed.
 const READERS_BYTES_MAX: usize = 64 << 20;
-/// What one takes with its names, and for each of its groups.
+/// The estimated size of a reader with its names, and the additional size per feature group.
 const READER_BYTES: usize = 1 << 10;
 const GROUP_BYTES: usize = 16;
-/// The pace is that of this window and the one before.
+/// The read rate is measured over the current window and the previous one.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// Somebody who reads some groups.
+/// A caller, together with the view and feature groups that it reads.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Reader {
     pub who: String,
@@ -35,18 +36,18 @@ impl Reader {
     }
 }
 
-/// All of them, and their bytes.
+/// All readers, and their total size.
 #[derive(Debug, Default)]
 pub(crate) struct Readers(Mutex<(BTreeMap<Reader, Arc<Meter>>, usize)>);
 
 impl Readers {
-    /// Where the reads of a reader are counted.
+    /// Returns the meter of a reader, and creates it if necessary.
     pub(super) fn meter(&self, reader: Reader) -> Arc<Meter> {
         let (all, bytes) = &mut *lock(&self.0);
         if *bytes >= READERS_BYTES_MAX {
             let mut lasts: Vec<_> = all.values().map(|meter| meter.last()).collect();
             let middle = *lasts.select_nth_unstable(all.len() / 2).1;
-            // One that a pass holds may count again at any time.
+            // A meter that a cached authorization refers to can be used again at any time.
             all.retain(|_, meter| Arc::strong_count(meter) > 1 || meter.last() > middle);
             *bytes = all.keys().map(Reader::bytes).sum();
         }
@@ -56,7 +57,7 @@ impl Readers {
         all.entry(reader).or_default().clone()
     }
 
-    /// Those that are meant.
+    /// The statistics of the readers that match a filter.
     pub(crate) fn statistics(&self, filter_by: impl Fn(&Reader) -> bool, now: BootTime) -> Vec<ReaderFacts> {
         let statistics = |(reader, meter): (&Reader, &Arc<Meter>)| {
             let idle_us = now.since(meter.last()?).as_micros() as u64;
@@ -79,7 +80,7 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    /// Counts one that an audit may want, and gives how many of those there were before.
+    /// Counts a read that is subject to auditing, and returns the previous count.
     pub(super) fn count_audited(&self) -> u64 {
         self.audited.fetch_add(1, Ordering::Relaxed)
     }
@@ -101,7 +102,7 @@ struct ReadRate {
     last: Option<BootTime>,
     /// When this window began.
     window_start: BootTime,
-    /// Of the window before, and of this one.
+    /// The reads in the previous window, and in the current one.
     reads: [u64; 2],
 }
 

@@ -37,7 +37,7 @@ const AGE: u16 = 0;
 const SIZE: u16 = 1;
 const INCOME: u16 = 2;
 
-/// A calendar that is set by hand, in seconds.
+/// A wall clock that the test sets, in seconds.
 #[derive(Default)]
 struct ManualClock(AtomicI64);
 
@@ -103,7 +103,7 @@ fn a_view_is_for_its_project_and_its_features_and_without_one_the_features_decid
         ("stranger", &view, [false; 3]),
         ("stranger", &dropped, [false; 3]),
     ];
-    // The second time there are passes.
+    // The second round is served from the cache.
     for (who, caller, wanted) in table.iter().chain(&table) {
         assert_eq!([AGE, SIZE, INCOME].map(|at| fixture.read(who, caller, at).is_ok()), *wanted, "{who}, {caller:?}");
     }

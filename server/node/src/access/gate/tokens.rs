@@ -1,5 +1,5 @@
-//! Tokens of an OpenID Connect issuer. Their holders are `user:NAME` and `group:NAME` in lists of access, so that no issuer can make
-//! somebody the administrator or the holder of a certificate.
+//! Verifies the tokens of an OpenID Connect issuer. Their holders appear in access lists as `user:NAME` and
+//! `group:NAME`, so an issuer cannot impersonate the administrator or the holder of a certificate.
 
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, PublicKeyUse};
@@ -12,9 +12,9 @@ use stoa_protocol::access::TOKEN_BYTES_MAX;
 use super::Authenticated;
 use super::claims::{ClaimRules, Claims};
 
-/// How far the issuer's calendar may be from this node's, in microseconds.
+/// The tolerated difference between the issuer's clock and this node's.
 const LEEWAY_US: i64 = 30_000_000;
-/// Keys that are tried for a token that names none: an issuer has two or three while it changes them.
+/// The most keys that are tried for a token without a key ID. An issuer has two or three during a rotation.
 const KEYS_TRIED_MAX: usize = 8;
 
 /// The claims that a token must have.
@@ -30,14 +30,14 @@ pub struct IssuerOptions {
     pub groups_claim: Option<String>,
 }
 
-/// An issuer with the keys that it has now.
+/// A token issuer and its current signing keys.
 pub struct Issuer {
     config: IssuerOptions,
     rules: ClaimRules,
     keys: Vec<(Option<String>, DecodingKey)>,
 }
 
-/// Why a token is not taken.
+/// Why a token is rejected.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadToken {
     #[error("the signature does not match any of the issuer's keys")]
@@ -64,11 +64,11 @@ pub(crate) enum BadToken {
 }
 
 impl Issuer {
-    /// Reads a JSON Web Key Set. Keys that are not for signatures, or of unknown kinds, are passed over; so are shared secrets, which
-    /// every reader of the set would have.
+    /// Parses a JSON Web Key Set. Skips keys of unknown types, keys that are not for signatures, and shared secrets,
+    /// with which any reader of the set could sign.
     ///
     /// # Errors
-    /// If it is no such set.
+    /// If `key_set` is not a JSON Web Key Set.
     pub fn new(config: impl Into<IssuerOptions>, key_set: &[u8]) -> serde_json::Result<Self> {
         #[derive(Deserialize)]
         struct KeySet {
@@ -101,12 +101,12 @@ impl Issuer {
         named.is_some() && self.keys.iter().all(|(id, _)| *id != named)
     }
 
-    /// How many keys it signs with.
+    /// The number of usable signing keys.
     pub fn keys(&self) -> usize {
         self.keys.len()
     }
 
-    /// Who holds a token.
+    /// Verifies a token, and returns its holder.
     pub(super) fn verify(&self, token: &str, now_us: i64) -> Result<Authenticated, BadToken> {
         let claims = self.claims(token)?;
         let holder = Claims { values: &claims, options: &self.config, rules: &self.rules };
@@ -126,7 +126,7 @@ impl Issuer {
         Ok(Authenticated { who: Who::Token(names), until_us: Some(until_us), hint })
     }
 
-    /// What a token says, if the issuer has signed it.
+    /// Returns the claims of a token if the issuer has signed it.
     fn claims(&self, token: &str) -> Result<Map<String, Value>, BadToken> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(BadToken::Form);
@@ -156,7 +156,7 @@ impl Issuer {
 pub(super) mod tests {
     use super::*;
 
-    /// Keys and tokens that another library has made; all are good from second 1,000 to second 4,000,000,000.
+    /// Keys and tokens created by another library. All are valid from second 1,000 to second 4,000,000,000.
     fn fixture() -> Value {
         serde_json::from_str(include_str!("../../../../../tests/fixtures/tokens.json")).unwrap()
     }

@@ -1,4 +1,7 @@
-//! Backup and restore requests. Rows are read by a [scan](crate::changes).
+//! Backup and restore of the catalog, backup destinations, and the revocation list.
+//!
+//! This service owns only the leases of older clients, and runs no loop. It handles no rows: a backup reads them with
+//! scans (`reads/streams/scan.rs`), and a restore writes them through `writes/restore.rs`. Start at `catalog.rs`.
 
 pub(crate) mod catalog;
 pub(crate) mod destinations;

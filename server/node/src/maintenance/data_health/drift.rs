@@ -31,7 +31,7 @@ pub(crate) struct Comparison {
     created_us: i64,
     at: BootTime,
     has_failed: bool,
-    /// Of the last comparison that succeeded.
+    /// The problems from the last comparison that succeeded.
     problems: Option<Vec<Problem>>,
     unknown: Option<String>,
 }
@@ -59,7 +59,7 @@ impl DataHealthMonitor {
         (due, wait)
     }
 
-    /// Stores the problems that a comparison found and what it could not judge, or why it failed.
+    /// Stores the problems that a comparison found and what it could not evaluate, or why it failed.
     pub(crate) fn record_drift(&self, set: &TrainingSet, outcome: Result<(Vec<Problem>, Option<String>), String>) {
         let (mut all, has_failed) = (lock(&self.drift), outcome.is_err());
         // A failure must not resolve an alert.

@@ -30,7 +30,7 @@ impl DataHealthMonitor {
     }
 }
 
-/// Adds the problems of all nodes. Of those about the same thing it keeps the worst, judged by their first figure.
+/// Adds the problems of all nodes. Among duplicates it keeps the worst, ranked by their first figure.
 pub(crate) fn merge(mut problems: Vec<Problem>, state: &RootState, findings: &mut Findings) {
     let size = |problem: &Problem| problem.figures.first().map_or(0.0, |(_, value)| *value);
     problems.sort_by(|one, other| one.is_warning.cmp(&other.is_warning).then(size(other).total_cmp(&size(one))));

@@ -1,5 +1,8 @@
-//! The data health report. The metadata leader evaluates it when it is requested or scraped, so an idle cluster does
-//! nothing. See `docs/internals/data-health.md`.
+//! The data health report. See `docs/internals/data-health.md`.
+//!
+//! This service owns the last evaluation and the drift results. It runs no loop: the metadata leader evaluates the
+//! report when it is requested or scraped, so an idle cluster does nothing. It only observes, and changes no rows or
+//! metadata. Start at [`DataHealthMonitor::evaluate`].
 
 pub(crate) mod drift;
 pub(crate) mod findings;
@@ -40,7 +43,7 @@ use crate::writes::memory::MemoryAdmission;
 const NODE_LIMIT: Duration = Duration::from_secs(2);
 /// How long a scrape waits for an evaluation before it uses the previous one.
 const SCRAPE_LIMIT: Duration = Duration::from_secs(1);
-/// The same without a previous one. A new leader usually waits `NODE_LIMIT` for the node that it replaced.
+/// The limit if there is no previous evaluation. A new leader usually waits `NODE_LIMIT` for the node that it replaced.
 const FIRST_SCRAPE_LIMIT: Duration = Duration::from_secs(4);
 /// The feature groups or findings that are handled before reads get a turn.
 const STEP_ITEMS: usize = 256;

@@ -52,7 +52,7 @@ impl DataHealthMonitor {
     }
 }
 
-/// Each check is judged by the last load that it applied to, so that one job cannot hide the failure of another.
+/// Each check is evaluated on the last load that it applied to, so that one job cannot hide the failure of another.
 fn evaluate_loads(state: &RootState, group: &FeatureGroup, findings: &mut Findings) {
     let now_us = findings.now_us;
     let mut loads = state.loads.list(group, &state.catalog, now_us).loads;

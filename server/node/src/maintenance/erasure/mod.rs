@@ -1,4 +1,8 @@
-//! Erasure: the requests about the lists, the [filter](filter) that enforces them on writes, and the deletion of rows.
+//! Erasure of keys: the erasure lists and their records, the deletion of stored rows, and the purge of old files.
+//!
+//! This service owns the progress of the running purge. Its loops schedule purges and purge this node's files. It does
+//! not filter new writes; `writes/erasure_filter.rs` does. Start at [`Eraser::erase`], then read `rows.rs` and
+//! `purge/`.
 
 pub(crate) mod purge;
 pub(crate) mod records;

@@ -1,4 +1,4 @@
-//! A mirror's cluster may take a project over by itself only while it cannot ask anyone with rights on the project.
+//! A mirror's cluster may take over a project on its own only while it cannot reach a cluster that could consent.
 
 use std::time::Duration;
 

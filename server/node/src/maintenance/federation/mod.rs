@@ -1,4 +1,8 @@
-//! Requests about the federation, and what the nodes of other clusters may ask.
+//! Requests about the federation, from operators and from the nodes of other clusters.
+//!
+//! This service owns the report of the federation agent, and counts the synchronizations of members. It runs no loop
+//! and never calls another cluster: the agent outside this crate does that. Start at [`FederationEndpoint::federate`]
+//! and `sync.rs`.
 
 pub(crate) mod consent;
 pub(crate) mod failover;

@@ -1,24 +1,19 @@
-//! What expires: leaders keep the time of their partitions going while somebody needs it, and have removed what has had
-//! its time.
+//! Removes expired rows, old tombstones and the rows of dropped feature groups.
 //!
-//! **Stamps.** Every write carries one. A partition whose rows expire and that nobody writes to gets a stamp by itself when
-//! a replica asks its leader for a commit index ([`Node::stamp_if_due`]), and the newest one is older than
-//! [`STAMP_BEHIND_US_MAX`]: replicas ask while they are read, and before they serve anything after a start, until they know
-//! the time ([`Node::knows_time`]). So what is read knows the time, and what nobody reads costs nothing.
+//! **Partition time.** Rows expire by the timestamps in the log, and every write carries one. In a partition without
+//! writes, the leader logs the time when a replica requests a read index (see `replicas/time/stamps.rs`). Replicas do
+//! that while they are read, and before they first serve. A partition that is read therefore has a recent time, and one
+//! that is not costs nothing.
 //!
-//! **Sweeps.** A leader goes through the rows of its groups from time to time, in steps: it looks at up to
-//! [`STEP_ROWS`] rows ([`PartitionReader::look_for_sweep`](stoa_store::PartitionReader::look_for_sweep)), and if some of
-//! them have had their time, it proposes to remove them from that range of hashes. Every [`LOOP_INTERVAL`], a node takes one
-//! step for every two cores, each in another partition and within the background budget.
-//! Groups whose rows live for ever are looked at only where there
-//! are tombstones. A pass begins again after a part of the time that rows stay, so that what has had its time takes little
-//! more room than what has not.
+//! **Sweeps.** A leader periodically passes over its rows. Each step examines up to [`STEP_ROWS`] rows, and proposes to
+//! remove the expired ones in that hash range. Every [`LOOP_INTERVAL`], a node takes one step per two cores, each in a
+//! different partition and within the background budget. Feature groups without a TTL are swept only if there are
+//! tombstones. Passes repeat after a fraction of the retention time, so expired rows add little memory. A leader does
+//! not sweep before it has compared its clock with a peer's, because removal cannot be undone.
 //!
-//! A leader whose clock nobody else has confirmed sweeps nothing: what is removed does not come back.
-//!
-//! **Dropped groups.** A pass begins with the groups that the catalog has no more, and at once if there are some after it has changed.
-//! They get the shortest life there is ([`FeatureGroup::ended`]), and passes follow one another until their rows are gone.
-//! Their steps pause only for [`DROPPED_PAUSE`].
+//! **Dropped feature groups.** A pass handles these first, and starts immediately after a drop. They get the shortest
+//! possible retention ([`FeatureGroup::ended`]), and passes repeat until their rows are gone, with only
+//! [`DROPPED_PAUSE`] between steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,10 +36,11 @@ use crate::replicas::hosted::HostedReplica;
 /// How long sweeps pause after partition time has leapt, so that clocks that were wrong at startup can be corrected.
 const LEAP_PAUSE_US_MAX: i64 = 3_600_000_000;
 
-/// Rows that are looked at in one step, some milliseconds' work.
+/// The rows that one step examines: a few milliseconds of work.
 const STEP_ROWS: usize = SWEEP_ROWS_MAX as usize;
 
-/// For how long a step goes on to further partitions where passes end. Each step looks at every replica, which is too much for so little.
+/// How long a step continues with further partitions while their passes end. Each step scans all replicas, which would
+/// be wasteful just to end one pass.
 const STEP_MAX: Duration = Duration::from_millis(2);
 
 /// The pause after removing rows of a dropped feature group. Writes to the partition are applied meanwhile.
@@ -53,26 +49,26 @@ const DROPPED_PAUSE: Duration = Duration::from_millis(5);
 /// An estimate of the CPU time that apply takes to remove a row.
 const REMOVAL_COST: Duration = Duration::from_nanos(500);
 
-/// A pass begins again after this part of the time that rows stay: they take up to so much more room.
+/// Passes repeat after the retention time divided by this, which bounds the share of memory that expired rows take.
 const PASS_SHARE: i64 = 16;
-/// The shortest time between passes through one partition, and the longest.
+/// The shortest and longest interval between passes over one partition.
 const PASS_EVERY_MIN: Duration = Duration::from_secs(5);
 const PASS_EVERY_MAX: Duration = Duration::from_secs(3_600);
 
-/// How far the passes through a partition have come.
+/// The progress of sweeping one partition.
 struct SweepPass {
-    /// When the next one begins.
+    /// When the next pass begins.
     due: BootTime,
-    /// Where the one that is under way goes on.
+    /// Where the running pass continues: a feature group and a hash.
     at: Option<(FeatureGroupId, u64)>,
     removed: u64,
     /// Whether its last step removed rows of a dropped feature group.
     is_freeing: bool,
-    /// The version of the catalog that was looked at for dropped groups.
+    /// The catalog version that was last checked for dropped feature groups.
     catalog: MapVersion,
 }
 
-/// Goes through what this node leads, one step at a time.
+/// Sweeps the partitions that this node leads, one step at a time.
 pub(crate) async fn sweep(gc: Arc<GarbageCollector>) {
     let mut passes = BTreeMap::new();
     let mut last = None;
@@ -85,7 +81,8 @@ pub(crate) async fn sweep(gc: Arc<GarbageCollector>) {
 }
 
 impl GarbageCollector {
-    /// Takes a step in the next partitions after `last` that are due, and in more if their passes end. Returns the last.
+    /// Takes a step in the next due partitions after `last`, and in further ones if those passes end. Returns the last
+    /// partition that took a step.
     async fn sweep_step(
         &self,
         passes: &mut BTreeMap<PartitionId, SweepPass>,
@@ -128,7 +125,7 @@ impl GarbageCollector {
                 stepped = Some(**partition);
                 steps.push(self.advance_pass(&led[*partition], pass));
             }
-            // A pass that has ended has looked at no row in this step.
+            // A pass that has just ended examined no rows in this step.
             if join_all(steps).await.contains(&false) || self.ctx.now().since(began) >= STEP_MAX {
                 break;
             }
@@ -145,7 +142,7 @@ impl GarbageCollector {
         false
     }
 
-    /// Looks at the next rows of a partition, and has removed what has had its time.
+    /// Examines the next rows of a partition, and proposes to remove those that have expired.
     async fn sweep_on(&self, hosted: &HostedReplica, pass: &mut SweepPass) -> Result<(), ErrorBody> {
         let Some(now_us) = self.clock.cluster_clock().map(|clock| clock.time_us(self.ctx.now())) else {
             pass.due = self.ctx.now().plus(PASS_EVERY_MIN);
@@ -156,7 +153,7 @@ impl GarbageCollector {
         let definitions = hosted.view.definitions();
         let state = self.ctx.state();
         if pass.at.is_none() {
-            // A group whose life changes is taken into memory whole, which no writer is to wait for.
+            // Changing a feature group's retention hydrates all of it, and writes must not wait for that.
             let to_end: Vec<_> = dropped(&state, &definitions).filter(|group| !reader.is_cold(group.id)).collect();
             for group in &to_end {
                 self.expire_group(hosted, group).await?;
@@ -238,7 +235,7 @@ impl GarbageCollector {
         Some(earliest_us.saturating_sub(state.ttl_graces().extension_us(group)))
     }
 
-    /// Ends the life of a group's rows.
+    /// Makes all rows of a dropped feature group expire.
     async fn expire_group(&self, hosted: &HostedReplica, group: &FeatureGroup) -> Result<(), ErrorBody> {
         let entry = partition_entry(Command::Define(group.ended()), self.ctx.state().cluster_version);
         hosted.replica.propose(entry, PEER_TIMEOUT).await?.outcome.transpose()?;
@@ -248,13 +245,12 @@ impl GarbageCollector {
     }
 }
 
-/// The groups of a partition that the catalog has no more, and whose rows have yet to end.
+/// The dropped feature groups in a partition whose rows have not been expired yet.
 fn dropped<'d>(state: &'d RootState, definitions: &'d [FeatureGroup]) -> impl Iterator<Item = &'d FeatureGroup> {
     definitions.iter().filter(|group| !group.has_ended() && state.was_dropped(group.id))
 }
 
-/// The time from the end of one pass to the beginning of the next: a part of the shortest time that a row or a tombstone
-/// stays.
+/// The interval between passes: a fraction of the shortest retention of any row or tombstone.
 fn pass_every<'g>(groups: impl Iterator<Item = &'g FeatureGroup>) -> Duration {
     let shortest = groups.map(retention_us).min().unwrap_or(i64::MAX);
     let share = Duration::from_micros((shortest / PASS_SHARE).unsigned_abs());

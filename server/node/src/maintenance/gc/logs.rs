@@ -1,14 +1,14 @@
-//! When replicas take snapshots, so that the log can be cut and a start has little of it to apply.
+//! Decides when replicas take snapshots, so that their logs can be compacted and a restart has little to replay.
 //!
-//! A start applies what was logged after the last snapshots, and serves when that is done. So the groups of a node have one
-//! budget for it (`log.replay_mib_max`), and once they are over it, those that have logged most take snapshots. One that has
-//! logged a trifle is left alone: many small ones would take snapshots again and again and change nothing.
+//! A restart replays all entries after the last snapshots before it serves. The Raft groups of a node therefore share
+//! one replay budget (`log.replay_mib_max`). When they exceed it, those with the longest logs take snapshots. Groups
+//! with very short logs are skipped, because their snapshots would repeat constantly without helping.
 //!
-//! Below cluster version 7 there are no deltas, and a snapshot writes all again where writes are at random; so there a group is
-//! left alone until it has logged a sixteenth of what its last snapshot wrote, budget or no budget.
+//! Before cluster version 7, snapshots are not incremental, so random writes make each one rewrite everything. A group
+//! then takes no snapshot for the budget until it has logged a sixteenth of what its last snapshot wrote.
 //!
-//! What lies behind a snapshot is read by a start and not applied. It stays for followers that were down for a while or take
-//! a snapshot in ([`stoa_raft::CutBounds`]), as long as the node's log has room for it.
+//! A restart reads the entries before a snapshot, but does not apply them. They are kept for followers that were down
+//! or are installing a snapshot (`stoa_raft::CompactionLimits`), as long as the log has space.
 
 use std::sync::Arc;
 
@@ -19,19 +19,21 @@ use super::GarbageCollector;
 use crate::replicas::hosted::HostedReplica;
 use crate::replicas::upkeep::StartupCatchUp;
 
-/// Without deltas a group's log must have grown by this share of what its last snapshot wrote before it takes another for the budget's sake.
+/// Without incremental snapshots, a log must reach the size of the last snapshot divided by this before the budget
+/// causes another.
 const WRITTEN_SHARE: u64 = 16;
-/// And by this share of the budget; with many groups, by half of what each may have of it, so that one of them is always large
-/// enough.
+/// It must also reach the budget divided by this. With many groups, half of an equal share is enough, so that at least
+/// one qualifies.
 const BUDGET_SHARE: u64 = 64;
-/// Snapshots that are begun for the budget's sake at once. They mostly wait for the device, and merges hold their places for long.
+/// The most snapshots that the budget starts at once. They mostly wait for the disk, and merges can hold a slot for
+/// long.
 const CONCURRENT_SNAPSHOTS_MAX: usize = 8;
-/// Bytes of entries that stay behind a snapshot for followers that lag a little.
+/// The bytes of entries that are kept before a snapshot, for followers that lag slightly.
 const KEPT_BYTES: u64 = 1 << 20;
 /// A large partition may retain this fraction of its size for a follower. Beyond that, a snapshot is about as fast.
 const LAGGING_SHARE: u64 = 4;
 
-/// Takes snapshots of groups whose log has grown, and of those that keep old segments of the log from going.
+/// Compacts the logs of groups that have grown, or that keep old segments of the write-ahead log alive.
 pub(crate) async fn compact_logs(gc: Arc<GarbageCollector>) {
     let mut first = StartupCatchUp::of(&gc.table);
     loop {
@@ -41,7 +43,7 @@ pub(crate) async fn compact_logs(gc: Arc<GarbageCollector>) {
 }
 
 impl GarbageCollector {
-    /// Cuts the logs of groups that have grown.
+    /// Computes each replica's compaction limits, and applies them.
     async fn compact_logs_once(&self, first: &mut StartupCatchUp) {
         let hosted = self.table.all_hosted();
         self.streams.retain_logs(&hosted);
@@ -75,35 +77,37 @@ impl GarbageCollector {
             live_bytes: stats.live_bytes,
             live_bytes_max: self.ctx.options.wal.max_live_bytes,
             is_full: stats.full,
-            // And the root group's.
+            // The metadata replica counts too.
             replicas: hosted.len() as u64 + 1,
             leaders: hosted.iter().filter(|hosted| hosted.replica.leads()).count() as u64 + 1,
         }
     }
 
-    /// What all groups may have logged since their last snapshots: as much as they like while replicas catch up after a start,
-    /// since snapshots would take the processor and the device from them.
+    /// The total size of the entries that a restart may have to replay. It is unlimited while replicas catch up after a
+    /// start, because snapshots would compete with them for the CPU and the disk.
     pub(crate) fn replay_budget(&self, first: &mut StartupCatchUp) -> u64 {
         if first.is_over(&self.table) { self.ctx.options.replay_log_bytes } else { u64::MAX }
     }
 }
 
-/// What the node's log has room for.
+/// The space in the node's write-ahead log.
 #[derive(Debug, Clone, Copy)]
 struct WalSpace {
     live_bytes: u64,
     live_bytes_max: u64,
-    /// Whether its device is full.
+    /// Whether its disk is full.
     is_full: bool,
     replicas: u64,
     leaders: u64,
 }
 
 impl WalSpace {
-    /// What each group may keep: `after_max` after its snapshot, and for followers that lag as much, of which all that this node
-    /// leads share a quarter of the log. Once that is half full, each may keep its part of a quarter of it after its snapshot,
-    /// and half as much for followers, who would need whole snapshots just when the node is busiest. From three quarters on nothing stays
-    /// for them: then the log finds enough that may go.
+    /// The compaction limits of each group.
+    ///
+    /// Normally a group may keep `after_max` bytes after its snapshot, and as many for lagging followers, for which all
+    /// leaders on this node share a quarter of the log. Once the log is half full, all groups share a quarter of it
+    /// after their snapshots, and followers get half as much as before. They still get some, because sending snapshots
+    /// would add load when the node is busiest. Above three quarters, they get nothing, so that enough can be freed.
     fn bounds(self, after_max: u64) -> CutBounds {
         let quarter = self.live_bytes_max / 4;
         let has_space = !self.is_full && self.live_bytes <= quarter * 3;
@@ -129,12 +133,12 @@ impl WalSpace {
     }
 }
 
-/// What a group has logged since its last snapshot, and what the next is taken to write again of that one, in bytes.
+/// The bytes that a group has logged since its last snapshot, and those that its next snapshot is expected to rewrite.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct LogSize {
     after: u64,
     written: u64,
-    /// Whether a snapshot would be taken now, and make the log shorter.
+    /// Whether it can take a snapshot now, which would shorten the log.
     helps: bool,
 }
 
@@ -144,11 +148,11 @@ fn logged(hosted: &Arc<HostedReplica>, cluster_version: u32) -> LogSize {
     LogSize { after: replica.replay_bytes(), written, helps: replica.can_snapshot() }
 }
 
-/// Which groups take snapshots because all together have logged more than `budget`: those that have logged most, as far as they
-/// can and it is worth it, and no more than make up for the excess.
+/// Selects the groups that take a snapshot because the total exceeds `budget`: the eligible ones with the longest logs,
+/// and only as many as cover the excess.
 fn over_budget(logs: &[LogSize], budget: u64) -> Vec<bool> {
     let mut excess = logs.iter().map(|log| log.after).sum::<u64>().saturating_sub(budget);
-    // If all are over the budget together, the largest has at least twice that.
+    // If the total exceeds the budget, the longest log is at least twice this long.
     let least = budget / BUDGET_SHARE.max(2 * logs.len() as u64);
     let is_worth_it = |log: LogSize| log.helps && log.after >= least.max(log.written / WRITTEN_SHARE);
     let mut largest_first: Vec<usize> = (0..logs.len()).filter(|at| is_worth_it(logs[*at])).collect();
@@ -222,7 +226,7 @@ mod tests {
         let large = [(20 << 20, 1 << 30); 8];
         let small = [(2_000, 20_000); 50];
         assert_eq!(over(&[&large[..], &small[..]].concat(), 128 << 20), [0; 0]);
-        // As many as that, and all small, are over it as well, and then some must.
+        // If enough small groups exceed the budget together, one of them must take a snapshot.
         assert_eq!(over(&[(1_000, 0); 1_000], 999_999), [0]);
     }
 

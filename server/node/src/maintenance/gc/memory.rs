@@ -10,10 +10,11 @@ use stoa_protocol::{LogIndex, PartitionId};
 use super::GarbageCollector;
 use crate::context::tasks::join_each;
 
-/// How long one replica may take for a part of its tidying before the others go on without it.
+/// How long one step of a replica's compaction may take before the loop continues without it.
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Partitions to which no command comes give memory back that has come out of use; where commands come, they do that.
+/// Compacts the memory of partitions that have applied nothing since the last scan. Busy partitions do that as they
+/// apply commands.
 pub(crate) async fn compact_memory(gc: Arc<GarbageCollector>) {
     let mut seen: BTreeMap<PartitionId, LogIndex> = BTreeMap::new();
     loop {

@@ -1,4 +1,7 @@
-//! Garbage collection: log compaction, removal of expired rows, and memory compaction.
+//! Garbage collection.
+//!
+//! This service has no shared state, and runs three independent loops: `logs.rs` compacts the Raft logs, `expiry.rs`
+//! removes expired rows, and `memory.rs` compacts memory. It serves no requests, and never changes the metadata.
 
 pub(crate) mod expiry;
 pub(crate) mod logs;

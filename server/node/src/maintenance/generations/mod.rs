@@ -1,4 +1,7 @@
 //! Requests about [generations](stoa_protocol::generation).
+//!
+//! All state is in the metadata. The loop in `cleanup.rs` discards hidden generations. This service does not route rows
+//! between generations; `writes/generations.rs` does. Start at [`GenerationManager::change_generation`].
 
 pub(crate) mod cleanup;
 pub(crate) mod loads;

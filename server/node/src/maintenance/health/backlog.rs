@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use stoa_env::BootTime;
 
-/// Sightings kept. Further ones are merged into the last, which can only overstate a lag that is already long.
+/// The observations that are kept. Further ones are merged into the last, which can only overstate a lag that is
+/// already long.
 const OBSERVATIONS_MAX: usize = 64;
 
 #[derive(Debug, Default)]

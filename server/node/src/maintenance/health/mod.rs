@@ -1,5 +1,8 @@
-//! Health. [`monitor`] compares this node with its peers, [`report`] turns the findings into faults and readiness, and
-//! [`survey`] collects the reports of all nodes.
+//! The health of this node and of the cluster.
+//!
+//! This service owns the latest findings, the load and the metadata leader's summary. Its loop, [`monitor`], compares
+//! this node with its peers. [`report`] turns the findings into faults and readiness, and [`survey`] collects the
+//! reports of all nodes. It repairs nothing: placement acts on its reports.
 
 pub(crate) mod backlog;
 pub(crate) mod hydration;

@@ -31,7 +31,7 @@ const TOLERATED: Duration = Duration::from_secs(4);
 pub(crate) struct Findings {
     pub replicas: BTreeMap<(PartitionId, ReplicaId), Finding>,
     pub unreachable: Vec<NodeId>,
-    /// Those, and the metadata nodes that do not answer, which are known before the cluster has formed.
+    /// The unreachable peers, and also the silent metadata nodes, which are known before the cluster has formed.
     pub silent: BTreeSet<NodeId>,
     /// False until peers have been probed: an empty `unreachable` says nothing before that.
     pub probed: bool,
@@ -46,7 +46,7 @@ pub(crate) struct Findings {
 pub(crate) struct Finding {
     /// [`Cause::NoQuorum`] or [`Cause::Lagging`], and its duration.
     pub behind: Option<(Cause, Duration)>,
-    /// Whether it has been level with its peers since it started.
+    /// Whether it has caught up with its peers at least once since it started.
     pub has_caught_up: bool,
     pub keys_per_s: u64,
 }

@@ -101,7 +101,7 @@ impl Health {
         self.stopping.store(true, Ordering::Relaxed);
     }
 
-    /// Records recent traffic, CPU use and free disk space. The memory fields are ignored; see [`Node::note_memory`].
+    /// Records recent traffic, CPU use and free disk space. The memory fields are ignored.
     pub(crate) fn note_load(&self, load: Load) {
         *lock(&self.load) = load;
     }

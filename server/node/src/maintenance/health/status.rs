@@ -19,7 +19,7 @@ impl Health {
         status
     }
 
-    /// What this node knows of itself.
+    /// This node's identity and versions, and the position of each of its replicas.
     pub(crate) fn status(&self) -> NodeStatus {
         let (state, disk) = (self.ctx.state(), self.table.disk_fault().map(|fault| fault.detail));
         let mut replicas = Vec::new();
@@ -30,7 +30,7 @@ impl Health {
         for hosted in self.table.all_hosted() {
             let reader = hosted.view.reader();
             let mut status = self.replica_status(&hosted.replica, disk.as_deref());
-            // Raft hears of it when all of a long row of entries is applied.
+            // Raft only learns the applied index after a whole run of entries has been applied.
             status.applied = status.applied.max(reader.applied().min(status.committed));
             status.rows = reader.rows();
             status.bytes = reader.memory().total;
@@ -51,7 +51,7 @@ impl Health {
             replicas.push(status);
         }
         if let Some(mismatch) = self.metadata.identity_check.problem() {
-            // Whatever a replica says of itself, it is not of the cluster that its neighbours are of.
+            // An identity mismatch overrides whatever the replicas report.
             replicas.iter_mut().for_each(|replica| replica.trouble.clone_from(&mismatch));
         }
         for (partition, failure) in self.table.failures.lock().unwrap_or_else(|e| e.into_inner()).iter() {

@@ -36,7 +36,7 @@ impl Health {
         }
     }
 
-    /// Has the nodes without a report probed, and adds what earlier probes found to their errors.
+    /// Marks the nodes without a report for probing, and adds the results of earlier probes to their errors.
     pub(super) fn explain_missing(&self, reports: &mut Reports) {
         let mut unreported = Vec::new();
         for (peer, report) in reports {

@@ -1,4 +1,4 @@
-//! What this node holds, and asking the other nodes for the same.
+//! Lists the replicas on this node, and collects the same list from other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,10 +1,8 @@
 //! Recovery from the permanent loss of a quorum. `docs/internals/recovery.md` describes the protocol.
 //!
-//! - `inventory.rs`: what each node holds.
-//! - `coordinator.rs`: plans a recovery and commits it to the metadata.
-//! - `restart.rs`: replicas act on it.
-//! - `fence.rs`: keeps the lost nodes out.
-//! - `timeline.rs`: detects rebuilds and volume rollbacks.
+//! This service owns the addresses of unregistered nodes, and runs no loop. `inventory.rs` collects what each node
+//! holds, and `coordinator.rs` plans a recovery and commits it to the metadata. It never touches a replica's files:
+//! `replicas/restart.rs` acts on the new metadata, and `replicas/epoch_fence.rs` keeps the lost nodes out.
 
 pub(crate) mod coordinator;
 pub(crate) mod inventory;

@@ -1,4 +1,4 @@
-//! The gauges that are looked up when somebody asks for metrics.
+//! The gauges that are computed for each scrape.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,6 @@
-//! Metrics, statistics and traces.
+//! The metrics that are computed from other services for each scrape. Counters are in `context/metrics.rs`.
+//!
+//! This service has no state and no loop, and changes nothing. Start at [`Telemetry::gather`].
 
 pub(crate) mod background;
 pub(crate) mod federation;

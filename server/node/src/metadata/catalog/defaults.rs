@@ -3,7 +3,7 @@
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureType};
 
-/// As of values, of the defaults of Json features.
+/// Checks that the defaults of `Json` features are valid JSON, as their values must be.
 pub(crate) fn check_json_defaults(definitions: &[Definition]) -> Result<(), ErrorBody> {
     let groups = definitions.iter().filter_map(|definition| match definition {
         Definition::Group(group) => Some(group),

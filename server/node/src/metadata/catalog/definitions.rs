@@ -1,4 +1,4 @@
-//! What people ask of the catalog, answered from this node's copy of it.
+//! Lists, searches, plans and changes definitions and API keys. Queries use the local copy of the catalog.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -25,16 +25,17 @@ use crate::access::audit::describe_changes;
 use crate::context::tasks::{run_blocking, lock};
 use crate::metadata::propose::Attempt;
 
-/// Definitions that are looked at between two chances for others to run.
+/// The number of definitions that are examined before other tasks get a turn.
 const DEFINITIONS_PER_YIELD: u32 = 256;
-/// What an entry has beside a change.
+/// The size of a log entry besides the change itself.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// The words of the catalog, made at the first search.
+/// The search index of the catalog. The first search builds it.
 pub(crate) type SharedSearchIndex = Arc<Mutex<SearchIndex>>;
 
 impl CatalogRequests {
-    /// Definitions as they were given, as many as an answer takes. Who may see them is decided by the rights of now, however old they are.
+    /// Returns one page of definitions. Later pages come from the same catalog version, but current permissions decide
+    /// what is visible.
     pub(crate) async fn definitions(
         &self,
         request: &DefinitionsRequest,
@@ -78,7 +79,7 @@ impl CatalogRequests {
         Ok(Extended::new(DefinitionsAnswer { version: state.map.version, definitions, next }, extensions))
     }
 
-    /// What a change would come to, if nobody else changed anything before.
+    /// Returns the result that a change would have on the current catalog, without applying it.
     pub(crate) async fn plan(
         &self,
         (who, request): (Who, Extended<ChangeRequest>),
@@ -109,7 +110,7 @@ impl CatalogRequests {
         done
     }
 
-    /// Lists, adds or ends the keys of a project, for those who may change it.
+    /// Lists, adds or revokes the API keys of a project. The caller must be allowed to change the project.
     pub(crate) async fn keys(&self, request: KeysRequest, who: &Who, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
         let project = match &request {
             KeysRequest::List(project) | KeysRequest::Add(ApiKey { project, .. }) => project,
@@ -135,7 +136,7 @@ impl CatalogRequests {
         done
     }
 
-    /// Searches, if there is time left when its turn comes.
+    /// Searches the catalog, unless the deadline expires while other searches hold the index.
     pub(crate) async fn search(
         &self,
         request: SearchRequest,
@@ -174,7 +175,7 @@ fn check_change(catalog: &Catalog, who: &Who, request: &Extended<ChangeRequest>)
     check_size(request)
 }
 
-/// Refuses a change that no entry of the log holds, as long as it can be divided.
+/// Rejects a change that does not fit in one log entry, and tells the caller to split it.
 fn check_size(request: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
     let bytes = request.to_bytes().len();
     if bytes + ENTRY_OVERHEAD_BYTES <= COMMAND_BYTES_MAX {
@@ -225,7 +226,7 @@ impl CatalogRequests {
         Ok(())
     }
 
-    /// Takes definitions into the catalog, and answers once this node's copy has them.
+    /// Adds or updates definitions in the catalog.
     pub(crate) async fn define(&self, request: ApplyRequest, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
         check_json_defaults(&request.definitions)?;
         self.metadata

@@ -1,4 +1,4 @@
-//! The list of what the catalog has, from this node's copy of it.
+//! Lists the contents of the local copy of the catalog.
 
 use stoa_catalog::{Catalog, KnownGroup, KnownView, Sight, Who};
 use stoa_protocol::FeatureGroup;
@@ -9,7 +9,7 @@ use stoa_protocol::listing::{CatalogItem, ItemKind, LIST_BYTES_MAX, ListAnswer, 
 use stoa_protocol::source::SourceDefinition;
 use stoa_raft::root::RootState;
 
-/// Something of the catalog.
+/// An item of the catalog.
 enum Known<'a> {
     Project(&'a ProjectDefinition),
     Entity(&'a Entity),
@@ -18,7 +18,7 @@ enum Known<'a> {
     Source(&'a SourceDefinition),
 }
 
-/// The items behind the one that the asker has, as many as an answer takes.
+/// Returns one page of the items that the caller may see, starting after `request.after`.
 pub fn list(state: &RootState, request: &ListRequest, who: &Who) -> ListAnswer {
     let catalog = &state.catalog;
     let is_after = |kind, name: &String| request.after.as_ref().is_none_or(|(k, n)| (kind, name) > (*k, n));
@@ -41,7 +41,7 @@ pub fn list(state: &RootState, request: &ListRequest, who: &Who) -> ListAnswer {
     ListAnswer { items, more: rest.peek().is_some() }
 }
 
-/// What there is to say of it, if somebody may see it.
+/// Summarizes an item, or returns `None` if the caller may not see it.
 fn item(catalog: &Catalog, who: &Who, name: String, known: &Known<'_>) -> Option<CatalogItem> {
     let plain = |kind, name: String, description: &str| CatalogItem {
         kind,

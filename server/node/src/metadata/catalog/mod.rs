@@ -1,4 +1,7 @@
-//! Requests about the catalog and the records beside it.
+//! Requests about the catalog, and about the records of sources, loads, histories and training sets.
+//!
+//! This service owns only the search index, and proposes all changes through [`Metadata`]. Its loop deletes the online
+//! rows of feature groups that have become offline-only. It reads no rows. Start at `definitions.rs`.
 
 pub(crate) mod defaults;
 pub(crate) mod definitions;

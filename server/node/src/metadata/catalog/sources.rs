@@ -42,7 +42,7 @@ impl CatalogRequests {
         Some(self.local_source_counts().await?.answer)
     }
 
-    /// The same with their counters.
+    /// Like [`Self::local_sources`], with the counters of each source.
     pub(crate) async fn local_source_counts(&self) -> Option<SourceDetails> {
         let replica = self.table.metadata_replica().filter(|replica| replica.leads())?;
         let Sources { version, catalog, progress } = replica.ask_machine(Sources::of).await.ok()?;

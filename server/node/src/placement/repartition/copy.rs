@@ -1,8 +1,9 @@
-//! The rows of a source go to its targets, through their logs.
+//! Copies the rows of a source partition to its targets, through their logs.
 //!
-//! 1. Round by round, what has changed since the last round that each target has whole. The first one has all rows.
-//! 2. When a round was small, or there were many and the last was quick, the root group is told. Once all sources have told it, each is sealed.
-//! 3. A last round. The source retires, and the root group is told again. It switches.
+//! 1. Each round sends what has changed since the last round that all targets have completed. The first sends all rows.
+//! 2. After a small round, or a quick one that follows many, the source reports to the metadata group. Once all sources
+//!    have reported, each is sealed.
+//! 3. After a final round, the source retires and reports again. The metadata group then switches to the targets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
@@ -25,35 +26,36 @@ use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 use crate::placement::Placement;
 use crate::replicas::hosted::HostedReplica;
 
-/// After a round of so few bytes the next one is short enough to hold writes up for.
+/// After a round of this size, the next is short enough to block writes for.
 const SMALL_BYTES: usize = 1 << 20;
 /// Rounds after which a quick one is enough to seal the source, whatever its size.
 const ROUNDS_USUAL: u32 = 8;
 /// Rounds that shrink by only a seventh each still get from a minute to under a second within this many.
 const ROUNDS_MAX: u32 = 32;
-/// Pieces under way: 1 MiB. Their commits pace the copy.
+/// Together 1 MiB. Waiting for their commits paces the copy.
 const CHUNKS_IN_FLIGHT: usize = 4;
-/// Attempts at one piece, with a pause after each: they outlast an election, since the first round is dear to begin again.
+/// Attempts to send one chunk. With their pauses they outlast an election, because repeating the first round is
+/// expensive.
 const ATTEMPTS_MAX: usize = 60;
-/// Between two rounds of a source that waits for the other one of a merge.
+/// The pause between the rounds of a source that waits for the other source of a merge.
 const WAIT: Duration = Duration::from_millis(200);
-/// What a target has whole of a source that is finished.
+/// The value of `copied_through` for a target that has received everything.
 const ALL: LogIndex = LogIndex(u64::MAX);
 
 struct Copier<'a> {
     placement: &'a Placement,
     source: &'a HostedReplica,
     plan: Repartition,
-    /// For each target: as of which index it has all rows.
+    /// For each target, the source index up to which it has all rows.
     copied_through: Vec<LogIndex>,
     /// Schemas that all targets have.
     sent_schemas: BTreeSet<(FeatureGroupId, u32)>,
-    /// Who has answered for each target.
+    /// The last known leader of each target.
     leaders: Mutex<BTreeMap<PartitionId, NodeId>>,
 }
 
 impl Placement {
-    /// Brings a source that this node leads to the switch, from wherever it is.
+    /// Takes a source that this node leads from its current stage to the switch.
     pub(super) async fn copy(&self, source: &HostedReplica, id: PartitionSetId) -> Result<(), ErrorBody> {
         let partition = source.replica.partition();
         let plan = active_plan(self, id)?;
@@ -114,7 +116,8 @@ fn active_plan(placement: &Placement, id: PartitionSetId) -> Result<Repartition,
 }
 
 impl Copier<'_> {
-    /// Sends what the targets lack; gives what would end it here, and how many bytes that were.
+    /// Sends the rows that the targets lack. Returns the command that would finish the copy at this point, and the
+    /// bytes sent.
     async fn round(&mut self) -> Result<(Finish, usize), ErrorBody> {
         let mut export = self.export().await?;
         let (finish, mut bytes, mut sent_schemas) = (export.finish(self.plan.sources.len() as u8), 0, Vec::new());
@@ -166,20 +169,20 @@ impl Copier<'_> {
         self.source.replica.ask_machine(export).await
     }
 
-    /// Sends each target a command, by its place; their answers.
+    /// Sends each target the command for its position in the plan, and returns their results.
     async fn send_to_all(&self, transfer: impl Fn(usize) -> Transfer) -> Result<Vec<LogIndex>, ErrorBody> {
         let targets = self.plan.targets.iter().enumerate();
         let sent: Vec<_> = targets.map(|(at, target)| self.send(target, self.entry(transfer(at)))).collect();
         try_join_all(sent).await
     }
 
-    /// With the time of the source: that of a target is never behind it.
+    /// Encodes a command with the source's time, so that a target's time is never behind it.
     fn entry(&self, transfer: Transfer) -> Bytes {
         let stamp_us = self.placement.clock.stamp(self.source).us.max(self.source.view.reader().time_us());
         Command::Transfer { stamp_us, transfer }.encode()
     }
 
-    /// Each of these commands may come twice.
+    /// Sends a command with retries. All of these commands are idempotent.
     async fn send(&self, target: &Part, command: Bytes) -> Result<LogIndex, ErrorBody> {
         if command.len() > COMMAND_BYTES_MAX {
             let message =
@@ -211,7 +214,7 @@ impl Copier<'_> {
         }
     }
 
-    /// The leader of a target as far as it is known here, or else its replicas in turn.
+    /// The known leader of a target, or else each of its replicas in turn.
     fn leader_of(&self, target: PartitionId, attempt: usize) -> Result<NodeId, ErrorBody> {
         active_plan(self.placement, self.plan.id)?;
         let known = self.leaders.lock().unwrap_or_else(PoisonError::into_inner).get(&target).copied();

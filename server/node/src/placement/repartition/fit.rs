@@ -19,7 +19,7 @@ use crate::placement::scaling::Scaling;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a partition is left alone whose split or merge was begun and given up: the reason may last.
+/// The pause after a request for a partition. If the split or merge is aborted, the cause may persist.
 const RETRY_AFTER: Duration = Duration::from_secs(600);
 
 /// The pause after a split was found not to fit. Each check surveys all nodes.
@@ -28,13 +28,14 @@ const NO_SPACE_RETRY: Duration = Duration::from_secs(30);
 /// The sizes that partitions should have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fit {
-    /// One with more logical bytes is split. Neighbours with less than a quarter of it together are merged, so that neither undoes the other.
+    /// A partition with more logical bytes is split. Neighbors are merged below a quarter of this in total, so that a
+    /// merge never undoes a split.
     pub bytes_max: u64,
-    /// A set with no more partitions than this merges none.
+    /// A set with this many partitions or fewer is not merged.
     pub partitions_min: usize,
 }
 
-/// Asks for what is due, second by second.
+/// Requests the splits and merges that are due, once per second.
 pub(crate) async fn fit(placement: Arc<Placement>, fit: Fit) {
     let mut fitter = Fitter::default();
     loop {
@@ -45,7 +46,7 @@ pub(crate) async fn fit(placement: Arc<Placement>, fit: Fit) {
 
 #[derive(Default)]
 struct Fitter {
-    /// Partitions that are left alone: since when, and for how long.
+    /// The partitions that are skipped: since when, and for how long.
     paused: BTreeMap<PartitionId, (BootTime, Duration)>,
     loads: BTreeMap<PartitionId, ApplyLoad>,
     last_step: Option<BootTime>,
@@ -112,7 +113,7 @@ fn can_repartition(state: &RootState, set: &PartitionSet) -> bool {
 }
 
 impl Placement {
-    /// The logical bytes of a partition, if a replica of it serves here and the node has room for it once more.
+    /// The logical size of a partition, if a replica serves here and this node has the memory for a second copy.
     fn bytes_to_copy(&self, partition: PartitionId) -> Option<u64> {
         let hosted = self.table.hosted(partition).filter(|of| of.replica.is_caught_up() && !of.replica.is_out())?;
         let (reader, usage) = (hosted.view.reader(), self.memory.memory_usage());

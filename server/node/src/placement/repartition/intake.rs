@@ -1,4 +1,4 @@
-//! The leader of a target puts into its log what the leader of a source sends.
+//! The leader of a target partition proposes the commands that the leader of a source sends.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::placement::Placement;
 use crate::replicas::hosted::HostedReplica;
 
 impl Placement {
-    /// Answers what the log does.
+    /// Validates and proposes a command, and returns its result.
     pub(crate) async fn handle_repartition_command(&self, request: TransferRequest, limit: Duration) -> Result<LogIndex, ErrorBody> {
         let (partition, entry) = (request.partition, Bytes::from(request.command));
         let hosted = self.table.hosted_leader(partition)?;
@@ -22,11 +22,11 @@ impl Placement {
                 format!("partition {partition} is not accepting rows from other partitions"),
             ));
         }
-        // One replica at least is to serve from the switch on.
+        // At least one replica must be able to serve right after the switch.
         if !hosted.replica.is_caught_up() {
             return Err(ErrorBody::new(ErrorCode::NotReady, format!("partition {partition} is catching up")));
         }
-        // A committed command that cannot be read halts every replica.
+        // A committed command that cannot be decoded would halt every replica.
         match Command::decode(&entry)? {
             Command::Transfer { transfer: Transfer::Rows(_), .. } => self.memory.check_memory_for_rows(&hosted)?,
             Command::Define(_) | Command::Transfer { transfer: Transfer::Mark(_) | Transfer::Finish(_), .. } => {}
@@ -41,7 +41,7 @@ impl Placement {
     }
 }
 
-/// The answer to a command of a split or merge; the index of a definition, which has none.
+/// Proposes a command of a split or merge. Returns its result, or its log index if it has none, like a schema.
 pub(crate) async fn propose(hosted: &HostedReplica, entry: Bytes, limit: Duration) -> Result<LogIndex, ErrorBody> {
     let reply = hosted.replica.propose(entry, limit).await?;
     let response =

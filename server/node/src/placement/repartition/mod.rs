@@ -1,10 +1,11 @@
-//! Splits and merges, as the root state plans them ([`stoa_raft::root::repartitions`]). The leader of each source does its part, and any later
-//! leader goes on from what the logs and the root state say.
+//! Carries out the splits and merges in the metadata (see `stoa_cluster::repartitions`). The leader of each source does
+//! its part, and a new leader continues from the logs and the metadata.
 //!
-//! - `copy.rs`: the rows of a source go to the targets.
-//! - `intake.rs`: the leader of a target takes them.
-//! - `fit.rs`: which partitions should split or merge.
-//! - `gone.rs`: replicas of partitions that have left the map are erased.
+//! - `copy.rs` sends the rows of a source to its targets.
+//! - `intake.rs` receives them at the leader of a target.
+//! - `fit.rs` decides which partitions to split or merge.
+//!
+//! `replicas/removed.rs` erases the partitions that have left the map.
 
 pub(crate) mod copy;
 pub(crate) mod fit;
@@ -35,27 +36,30 @@ use crate::replicas::hosted::HostedReplica;
 
 pub use self::fit::Fit;
 
-/// How long a source may refuse writes before its repartition is given up: less than a write waits by default, and time for two elections.
+/// How long a source may reject writes before the operation is aborted. This covers two elections, and is less than the
+/// default write deadline.
 const SEALED_MAX: Duration = Duration::from_secs(4);
 
-/// How long a source is kept for a registered follower that has not read its log to the end: it holds all its rows meanwhile.
+/// How long a source is kept for a registered consumer that has not read its whole log. It keeps all its rows in memory
+/// meanwhile.
 const CONSUMER_WAIT_MAX: Duration = Duration::from_secs(3_600);
 
-/// How long a copy may fail again and again before it is given up: its source sweeps nothing meanwhile.
+/// How long a copy may keep failing before it is aborted. Its source removes no expired rows meanwhile.
 const FAILING_MAX: Duration = Duration::from_secs(300);
 
-/// How long a node may take to show that it runs.
+/// The timeout of a ping that checks whether a node is running.
 const PING_LIMIT: Duration = Duration::from_millis(200);
 
-/// Between two looks while nothing is under way.
+/// The interval of the loop while no split or merge is in progress.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// How partitions split and merge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RepartitionOptions {
-    /// How long a source answers after the switch: for longer than any write that has lost its answer asks for it.
+    /// How long a source keeps responding after the switch. It must exceed the time for which a write with a lost
+    /// response is retried.
     pub keep: Duration,
-    /// Which sizes they should have; by command alone, unless given.
+    /// The size limits for automatic splits and merges. With `None`, they happen only on request.
     pub fit: Option<Fit>,
 }
 
@@ -65,20 +69,20 @@ impl Default for RepartitionOptions {
     }
 }
 
-/// What the leader of a source has to do. Each is done by one task at a time, and begun again for as long as it is due.
+/// A job for the leader of a source. One task at a time runs it, and it is restarted for as long as it is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Duty {
     Copy,
     GiveUp,
-    /// It was given up.
+    /// Resume normal operation after an abort.
     Stay,
     End,
 }
 
-/// Since when this node has seen each repartition at its stage.
+/// The stage of each split or merge, and since when this node has seen it.
 type Seen = BTreeMap<PartitionSetId, (Stage, BootTime)>;
 
-/// Does the duties of all sources that this node leads.
+/// Runs the duties of all sources that this node leads.
 pub(crate) async fn drive(placement: Arc<Placement>) {
     let mut states = placement.ctx.state.subscribe();
     let (mut tasks, mut busy, mut seen) = (JoinSet::new(), BTreeSet::new(), Seen::new());
@@ -116,7 +120,7 @@ pub(crate) async fn drive(placement: Arc<Placement>) {
 }
 
 impl Placement {
-    /// Has the root group begin a split or merge, or give one up.
+    /// Starts or aborts a split or merge on an operator's request.
     pub(crate) async fn repartition(
         &self,
         (who, request): (Who, RepartitionRequest),
@@ -128,13 +132,13 @@ impl Placement {
         done
     }
 
-    /// Those that are remembered.
+    /// The splits and merges that the metadata remembers.
     pub(crate) fn list_repartitions(&self) -> Vec<u8> {
         let state = self.ctx.state();
         RepartitionsAnswer { version: state.map.version, repartitions: state.repartitions.clone() }.to_bytes()
     }
 
-    /// Takes a report, if this node leads the root group.
+    /// Commits the report of a stage. Fails unless this node leads the metadata group.
     pub(crate) async fn handle_repartition_report(&self, report: RepartitionReport) -> Result<Vec<u8>, ErrorBody> {
         self.metadata.propose(RootCommand::ReportRepartition(report), PEER_TIMEOUT).await.map(|_| Vec::new())
     }
@@ -182,7 +186,7 @@ impl Placement {
         }
     }
 
-    /// Tries for as long as this node leads the source.
+    /// Retries while this node leads the source.
     async fn copy_or_abort(&self, hosted: &HostedReplica, id: PartitionSetId) -> Result<(), ErrorBody> {
         let mut first_failure = None;
         loop {
@@ -216,7 +220,8 @@ impl Placement {
         self.metadata.submit(Kind::Repartition, &encode_request(&Caller::default(), &request), &command).await
     }
 
-    /// A split may place replicas on nodes that answer now: one that was shut down for good stays in the map, and has the fewest.
+    /// A split places replicas only on nodes that respond now. A node that was shut down for good stays in the map, and
+    /// would be chosen for having the fewest replicas.
     async fn repartition_command(&self, request: RepartitionRequest) -> RootCommand {
         let state = self.ctx.state();
         let has_choice = matches!(request, RepartitionRequest::Split(_)) && state.map.nodes.len() > state.zones().len();
@@ -246,7 +251,7 @@ impl Placement {
         self.metadata.submit(Kind::ReportRepartition, &body, &RootCommand::ReportRepartition(report)).await
     }
 
-    /// A command for the log of a source that this node leads.
+    /// Proposes a step to the log of a source that this node leads.
     pub(crate) async fn propose_transfer(
         &self,
         hosted: &HostedReplica,

@@ -1,5 +1,5 @@
-//! The facts of a group or view, as far as this node has them and the asker may know them. Whoever finds a group learns how many rows it
-//! has and how new they are; whoever may read a feature, how often it is null; its owners, who reads it.
+//! Statistics of a feature group or view on this node. A caller that can see a feature group gets its row count and
+//! freshness, one that may read a feature gets its share of nulls, and owners also get the readers.
 
 pub(crate) mod measures;
 pub(crate) mod row_count;
@@ -17,11 +17,12 @@ use stoa_raft::root::RootState;
 
 use super::Reads;
 
-/// Rows of a group that are looked at for nulls, over all partitions: shares are then right within 2 in 100, 99 times in 100.
+/// The rows that are sampled for nulls over all partitions. Shares are then within 2 percentage points, with 99%
+/// confidence.
 const SAMPLE_ROWS: usize = 4_096;
-/// Values that are looked at between two chances for reads to run: about a millisecond's work.
+/// The values that are examined before reads get a turn: about a millisecond of work.
 const VALUES_PER_YIELD: usize = 1 << 17;
-/// Readers that are told, the busiest first.
+/// The most readers in a response, busiest first.
 const READERS_LISTED_MAX: usize = 1_000;
 
 impl Reads {
@@ -66,7 +67,7 @@ impl Reads {
         }
     }
 
-    /// Keys say who has a row, so they are for those of the group's project from whom nothing of it is kept.
+    /// Keys reveal who has a row, so the caller needs a role in the project and permission to read all features.
     pub(crate) fn example_keys(&self, id: FeatureGroupId, who: &Who, state: &RootState) -> Result<KeyBlock, ErrorBody> {
         let catalog = &state.catalog;
         let Some(group) =

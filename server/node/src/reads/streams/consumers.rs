@@ -1,7 +1,8 @@
-//! Registered followers of changes, and the logs that this node holds for them.
+//! Registered change stream consumers, and the log entries that this node retains for them.
 //!
-//! The root state says who they are, so every replica holds its log, whoever leads. What they have released they tell each node, which
-//! keeps it in memory alone: one that has not heard, or has started again, holds more than it has to and never less.
+//! The metadata lists the consumers, so every replica retains its log, whichever leads. Consumers acknowledge their
+//! positions to each node, which keeps them only in memory. A node that has missed an acknowledgement or has restarted
+//! retains more than necessary, but never less.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,26 +26,27 @@ use crate::access::visibility::{followed, known_group};
 use crate::metadata::propose::Attempt;
 use crate::replicas::hosted::HostedReplica;
 
-/// Requests for changes at once. Most of them wait, and must not take the places of reads and writes.
+/// The limit on concurrent change stream requests. Most of them wait, and must not displace reads and writes.
 const REQUESTS_MAX: u64 = 1_024;
-/// All followers together hold one part in so many of what the node's log may have, and of its memory.
+/// All consumers together retain at most the log's size limit, and the node's memory limit, divided by this.
 const RETAINED_SHARE: u64 = 8;
 
-/// What a node knows of those who follow changes.
+/// This node's state for change stream consumers.
 #[derive(Debug)]
 pub(crate) struct Consumers {
     requests: Gauge,
-    /// By the followers' numbers.
+    /// The acknowledged position of each consumer, by ID.
     acknowledged: Mutex<BTreeMap<u64, Arc<ChangePosition>>>,
     /// When each archiver's backlog was first reported as full since its last acknowledgement.
     stalled_since: Mutex<BTreeMap<u64, BootTime>>,
-    /// Whether there were any at the last look.
+    /// Whether there were any consumers at the last check.
     were_any: AtomicBool,
-    /// The newest follower when the node started, and the bytes of the log then: any of them may have been released.
+    /// The newest consumer and the size of the log at startup. Those consumers may already have acknowledged any of
+    /// these bytes.
     at_start: (Option<u64>, u64),
 }
 
-/// Replicas, each with the index after which its log is held.
+/// Replicas, each with the index after which its log is retained.
 pub(super) type Retention = BTreeMap<PartitionId, (Arc<HostedReplica>, LogIndex)>;
 
 impl Consumers {
@@ -79,7 +81,7 @@ impl Consumers {
 }
 
 impl ChangeStreams {
-    /// Has the root group register a follower or remove it.
+    /// Registers or removes a consumer.
     pub(crate) async fn register(
         &self,
         (who, request): (Who, RegisterRequest),
@@ -107,7 +109,7 @@ impl ChangeStreams {
         done
     }
 
-    /// The followers of a group.
+    /// The consumers of a feature group.
     pub(crate) fn list_consumers(&self, (who, group): (Who, FeatureGroupId)) -> Result<Vec<u8>, ErrorBody> {
         let state = self.ctx.state();
         may_manage(&state, &who, group)?;
@@ -115,7 +117,7 @@ impl ChangeStreams {
         Ok(FollowersAnswer { version: state.map.version, followers }.to_bytes())
     }
 
-    /// Notes what a follower will not ask for again.
+    /// Records the position up to which a consumer no longer needs the log.
     pub(crate) fn acknowledge(&self, (who, request): (Who, ReleaseRequest)) -> Result<Vec<u8>, ErrorBody> {
         let (state, ReleaseRequest { name, position }) = (self.ctx.state(), request);
         let owns_project = may_manage(&state, &who, position.group)?;
@@ -139,7 +141,7 @@ impl ChangeStreams {
         Ok(Vec::new())
     }
 
-    /// Tells replicas what to leave of their logs, before these are cut.
+    /// Sets how much of its log each replica retains. Call it before log compaction.
     pub(crate) fn retain_logs(&self, hosted: &[Arc<HostedReplica>]) {
         let state = self.ctx.state();
         let are_any = !state.followers.is_empty() && !planted!(HoldNothing);
@@ -164,8 +166,8 @@ impl ChangeStreams {
         }
     }
 
-    /// Whether a partition that has left is kept for somebody who needs its log from before an index on. It keeps all its rows too, so it goes
-    /// when room runs out.
+    /// Whether a consumer still needs entries before `until` from a partition that was split or merged. Keeping it also
+    /// keeps its rows, so this is false once memory or log space runs out.
     pub(crate) fn is_needed_by_consumer(&self, state: &RootState, hosted: &HostedReplica, until: LogIndex) -> bool {
         let (partition, marks) = (hosted.replica.partition(), state.log_marks());
         let needs =
@@ -175,7 +177,7 @@ impl ChangeStreams {
             && self.memory.check_memory_for_rows(hosted).is_ok()
     }
 
-    /// For each partition, the IDs of its consumers, each with the index after which the log is held for it.
+    /// For each partition, the IDs of its consumers, each with the index after which the log is retained for it.
     pub(crate) fn consumer_positions(&self, state: &RootState) -> BTreeMap<PartitionId, Vec<(u64, LogIndex)>> {
         let (marks, mut positions) = (state.log_marks(), BTreeMap::<_, Vec<_>>::new());
         for consumer in &state.followers {
@@ -195,7 +197,7 @@ impl ChangeStreams {
         retention
     }
 
-    /// The entries that a follower may still ask for, regardless of any limit.
+    /// The entries that a consumer may still request, regardless of any limit.
     pub(super) fn unacknowledged(&self, state: &RootState, marks: &LogMarks, consumer: &Follower) -> Retention {
         let acknowledged = self.consumers.acknowledged().get(&consumer.id).cloned();
         let from_start = || {
@@ -209,7 +211,7 @@ impl ChangeStreams {
         let ahead = acknowledged.or_else(from_start).map(|position| logs_ahead(&position, state)).unwrap_or_default();
         let hold = |(partition, after): (PartitionId, LogIndex)| {
             let hosted = self.table.hosted(partition)?;
-            // The rows that a target was filled with are no changes.
+            // The rows that were copied into a target are not changes.
             let reader = hosted.view.reader();
             let filled = reader.opened().or_else(|| state.is_coming(partition).then(|| reader.applied()));
             Some((partition, (hosted, after.max(filled.unwrap_or_default()))))
@@ -217,7 +219,7 @@ impl ChangeStreams {
         ahead.into_iter().filter_map(hold).collect()
     }
 
-    /// Writes go before followers: nothing is held where the log or its device runs out of room.
+    /// Writes have priority, so nothing is retained when the log or its disk is nearly full.
     pub(super) fn retained_bytes_max(&self) -> u64 {
         let (log, log_max) = (self.ctx.env.wal.stats(), self.ctx.options.wal.max_live_bytes);
         if log.full || log.live_bytes > log_max / 4 * 3 {
@@ -227,13 +229,15 @@ impl ChangeStreams {
     }
 }
 
-/// Their share of the memory, and no more than half of what rows leave: held logs must not be why rows are refused.
+/// The consumers' share of the memory, but at most half of what rows leave free, so that retained logs never cause
+/// writes to be rejected.
 fn spare_memory(usage: &RoomAnswer) -> u64 {
     let left = usage.max.saturating_sub(usage.used.saturating_sub(usage.log));
     if usage.max == 0 { u64::MAX } else { (usage.max / RETAINED_SHARE).min(left / 2) }
 }
 
-/// Checks that somebody has a say in the followers of a group; whether in those of others, too.
+/// Checks that the caller may manage its own consumers of a feature group. Returns whether it may also manage those of
+/// others.
 fn may_manage(state: &RootState, who: &Who, group: FeatureGroupId) -> Result<bool, ErrorBody> {
     match state.catalog.may_define(who, &known_group(state, group)?.project) {
         Ok(()) => Ok(true),
@@ -247,7 +251,8 @@ fn start_of(state: &RootState, group: FeatureGroupId) -> Option<ChangePosition> 
     Some(ChangePosition::start(state.map.cluster, group, set))
 }
 
-/// The logs that are read from a position on, each with the index after which: its own, and those that take their place.
+/// The logs that a consumer reads from a position on, each with its start index. This includes the targets of later
+/// splits and merges.
 fn logs_ahead(position: &ChangePosition, state: &RootState) -> BTreeMap<PartitionId, LogIndex> {
     let mut logs: BTreeMap<_, _> = position.ranges.iter().map(|range| (range.partition, range.index)).collect();
     for repartition in &state.repartitions {
@@ -272,8 +277,8 @@ fn merge(retention: &mut Retention, more: Retention) {
     }
 }
 
-/// Lets the oldest entries of the longest logs go, until all together are within so many bytes. The entries of
-/// `preferred`, which are among them, stay; the others share what is left.
+/// Drops the oldest entries of the longest logs until the total is within `bytes_max`. The entries of `preferred`, a
+/// subset, are kept, and the others share the rest.
 fn trim(retention: &mut Retention, bytes_max: u64, preferred: &Retention) {
     let kept =
         |partition| preferred.get(&partition).map_or(0, |(hosted, after)| hosted.replica.log_bytes_after(*after));
@@ -286,7 +291,7 @@ fn trim(retention: &mut Retention, bytes_max: u64, preferred: &Retention) {
     }
 }
 
-/// The greatest length at which to cut so that the sum is within `left`; `None` if it is without a cut.
+/// The largest per-log limit that keeps the sum within `left`, or `None` if no limit is needed.
 fn fair_limit(mut lengths: Vec<u64>, mut left: u64) -> Option<u64> {
     lengths.sort_unstable();
     for (at, length) in lengths.iter().enumerate() {

@@ -1,4 +1,8 @@
-//! Requests for the changes of a group. Any replica answers out of its log; a request that finds nothing waits for the next entry.
+//! Change streams and scans. Any replica serves changes from its log, and a request that finds none waits for the next
+//! entry.
+//!
+//! This service owns the positions that consumers have acknowledged. It runs no loop and never compacts a log: garbage
+//! collection asks it what to retain. Start at [`ChangeStreams::handle_changes`].
 
 pub(crate) mod consumers;
 pub(crate) mod history;
@@ -31,9 +35,9 @@ use crate::replicas::hosted::HostedReplica;
 use crate::replicas::table::ReplicaTable;
 use crate::writes::memory::MemoryAdmission;
 
-/// Between an entry and the look at it: a busy log is looked at for many entries at once, and not for each.
+/// The delay after a new entry, so that a busy log is read in batches.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
-/// A replica that has nothing to tell, and may lack what was written so long ago, sends the asker to another one.
+/// A replica that has no changes and may be this stale sends the client to another replica.
 const STALENESS_MAX: Duration = Duration::from_secs(3);
 
 /// Serves change streams and scans, and retains the log entries that consumers have not acknowledged.
@@ -67,7 +71,7 @@ impl ChangeStreams {
         })
     }
 
-    /// Answers as soon as there is something to tell, or the request has waited for as long as it wants.
+    /// Responds as soon as there is a result, or when the request's wait time has passed.
     pub(crate) async fn handle_changes(
         &self,
         from: &PeerIdentity,
@@ -80,7 +84,7 @@ impl ChangeStreams {
         let end = self.ctx.now().plus(wait.min(limit / 2));
         let start = request.after.clone();
         loop {
-            // At each look: a right may go while the request waits.
+            // Checked in every iteration, because a permission can be revoked while the request waits.
             let state = self.ctx.state();
             let who = self.access.gate.who(from, &caller, &state.catalog)?;
             let (old, current) = discarded(&state, (&caller, &who)).filter(|(old, _)| old.id == request.group).unzip();
@@ -108,7 +112,8 @@ impl ChangeStreams {
         }
     }
 
-    /// What there is for a request that began after `asked`, and has passed the entries up to `after` while it waited.
+    /// The changes in one partition, for a request that began after `start` and has skipped the entries up to `after`
+    /// while it waited.
     pub(crate) fn changes_of(
         &self,
         state: &RootState,
@@ -120,7 +125,7 @@ impl ChangeStreams {
         if is_at_end(state, (partition, after)) {
             return match after {
                 Some(through) if after != start => PartitionChanges::Found(Stretch { through, batches: Vec::new() }),
-                // A client that knows no splits must not take the silence of a source for that of its keys.
+                // A client that does not support splits must not conclude that these keys have no more changes.
                 _ => PartitionChanges::Unavailable,
             };
         }
@@ -129,7 +134,7 @@ impl ChangeStreams {
         };
         let (applied, is_fresh) = (hosted.view.reader().applied(), self.is_fresh(&hosted));
         match after {
-            // What was applied is right however old it is.
+            // Applied entries are valid however stale the replica is.
             Some(after) if is_fresh || after < applied => match hosted.replica.changes(group, after, scan) {
                 // The entries that were passed are not part of the gap.
                 PartitionChanges::Gone(_) if start.is_some_and(|start| start < after) => {
@@ -149,7 +154,8 @@ impl ChangeStreams {
         let reader = hosted.view.reader();
         let applied = reader.applied();
         if hosted.view.expires() || reader.retired().is_some() {
-            // To ask the leader would have it log the time, and the group would never rest. One that is retired has no age.
+            // A read index would make the leader log the time, so the group would never quiesce. A retired partition
+            // has no staleness bound.
             let follows = || hosted.leaderless_for(now) <= STALENESS_MAX && !self.ctx.env.wal.stats().full;
             let is_in_touch = if replica.leads() { replica.quorum_acked().is_some_and(is_recent) } else { follows() };
             return replica.is_caught_up() && is_in_touch;
@@ -166,8 +172,8 @@ impl ChangeStreams {
         stoa_env::sleep(BATCH_DELAY).await;
     }
 
-    /// Takes an answer through the gate as a read of all features of its rows. Only now, so that a request that waits has none of the
-    /// places that a quota gives its project's reads.
+    /// Charges and audits a response as a read of all features of its rows. This happens last, so that a waiting
+    /// request does not count toward its project's concurrency limit.
     pub(crate) fn admit_response(
         &self,
         (from, caller, who): (&PeerIdentity, &Caller, &Who),
@@ -214,13 +220,15 @@ fn check_partitions(state: &RootState, group: &FeatureGroup, request: &ChangesRe
     Err(ErrorBody::new(ErrorCode::BadRequest, message))
 }
 
-/// Whether a request names some partitions, each once, that a set has, had, or may have by a newer root state.
+/// Whether a request names at least one partition, without duplicates, and each belongs to the set now, in the past, or
+/// possibly in newer metadata.
 pub(crate) fn may_be_of_set(state: &RootState, set: PartitionSetId, request: &ChangesRequest) -> bool {
     let set = state.map.set(set).filter(|set| set.incarnation == request.incarnation);
     let mut left: BTreeSet<PartitionId> = set.iter().flat_map(|set| &set.partitions).map(|of| of.id).collect();
     let repartitions = state.repartitions.iter().filter(|of| set.is_some_and(|set| set.id == of.set));
     left.extend(repartitions.flat_map(|of| of.source_parts().chain(&of.targets)).map(|part| part.partition));
-    // This node may not have heard of a split yet, nor of the cluster version that allows one; it has no replica then.
+    // This node may not know of a split yet, or of the cluster version that allows it. It then has no replica of the
+    // target.
     let is_new = |partition: &PartitionId| set.is_some() && partition.0 >= state.next_id;
     left.extend(request.after.iter().map(|(partition, _)| *partition).filter(is_new));
     !request.after.is_empty() && request.after.iter().all(|(partition, _)| left.remove(partition))
@@ -232,7 +240,7 @@ fn is_at_end(state: &RootState, (partition, after): (PartitionId, Option<LogInde
     left.is_some_and(|(source, _)| after >= Some(source.index))
 }
 
-/// Moves a request past the entries that were looked at; false if there is something to tell instead.
+/// Advances a request past the entries that were scanned. Returns false if there is a result to send.
 fn skip_empty(request: &mut ChangesRequest, response: &ChangesAnswer) -> bool {
     request.after.iter_mut().zip(&response.partitions).all(|((_, after), found)| match found {
         PartitionChanges::Found(stretch) => stretch.batches.is_empty() && after.replace(stretch.through).is_some(),

@@ -1,5 +1,6 @@
-//! Time. [`cluster_clock`] derives cluster time from the nodes' clocks, [`sync`] samples them, [`stamps`] timestamps
-//! commands, and [`skew`] reports and repairs wrong time. [`jumps`] orders the writes that follow a repair.
+//! Cluster time. [`cluster_clock`] derives it from the nodes' clocks, and the loop in [`sync`] samples those.
+//! [`stamps`] timestamps commands, [`skew`] reports and repairs wrong time, and [`jumps`] orders the writes that follow
+//! a repair.
 
 pub(crate) mod cluster_clock;
 pub(crate) mod jumps;

@@ -42,13 +42,12 @@ impl ClusterTime {
     }
 }
 
-/// How far the log's time of a partition that is asked for may be behind.
+/// How far the time in a partition's log may lag cluster time while the partition is being read.
 const STAMP_BEHIND_US_MAX: i64 = 1_000_000;
 
 impl ClusterTime {
-    /// Whether a replica that has just begun knows the time of its partition: as near as its leader keeps the log to
-    /// cluster time. A leader that has heard nobody yet, or whose log is slow, gives its
-    /// replicas an index and no stamp; they ask again then.
+    /// Whether a replica that has just started has a recent partition time. A leader that has not sampled a peer's
+    /// clock yet, or whose log is slow, returns a read index without a timestamp. The replica then asks again.
     pub(crate) fn knows_time(&self, hosted: &HostedReplica) -> bool {
         if !hosted.view.expires() {
             return true;
@@ -58,9 +57,8 @@ impl ClusterTime {
         expected.is_some_and(|us| us.saturating_sub(known_us) <= STAMP_BEHIND_US_MAX)
     }
 
-    /// Stamps the time into the log of a partition that this node leads, whose rows expire, and where it is not known well
-    /// enough. Other nodes' calendars are waited for, since a log that has stood still says nothing. It need not succeed:
-    /// what is read then goes by the time that is known.
+    /// Logs the current time in a partition that this node leads, if its rows expire and its time lags. It first waits
+    /// for cluster time, because the log of an idle partition is no guide. On failure, reads use the last known time.
     pub(crate) async fn stamp_if_due(&self, hosted: &HostedReplica, limit: Duration) {
         let end = self.ctx.now().plus(limit);
         if !hosted.view.expires() || !hosted.replica.leads() {

@@ -1,7 +1,8 @@
-//! Whether another node lags so that it helps to hold writers back. A state machine without a clock; [`pace`](crate::write::pace) asks it.
+//! Decides whether a peer lags in a way that throttling can help. This is a state machine without a clock.
 //!
-//! For each partition it marks what the leader has applied, and marks anew when the other node has come so far. That node lags while a mark
-//! is overdue. Writers are not held for one that stands still, as with a device that hangs, nor for ever for one that is too slow.
+//! For each partition, it marks the leader's applied index, and sets a new mark once the peer has reached it. The peer
+//! lags while a mark is overdue. Writes are not throttled for a peer that makes no progress, as with a stalled disk,
+//! nor indefinitely for one that is too slow.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,16 +10,16 @@ use std::time::Duration;
 use stoa_env::{BootTime, planted};
 use stoa_protocol::{LogIndex, PartitionId};
 
-/// A mark is overdue after so long. The lag itself may be twice that, and the ages of reads come on top.
+/// A mark is overdue after this long. The actual lag can be twice as long, and the staleness of reads adds to that.
 const LAG_MIN: Duration = Duration::from_millis(150);
-/// A node stands still that has come no nearer to any overdue mark for so long.
+/// A peer counts as stalled if it has made no progress toward an overdue mark for this long.
 const STALL_MAX: Duration = Duration::from_secs(2);
-/// Or for so long, if it has replicas yet to start: a start shows nothing until it has applied its log.
+/// The limit while it has replicas to start, which show no progress until they have replayed their logs.
 const STARTUP_STALL_MAX: Duration = Duration::from_secs(10);
-/// After so long a mark counts no more.
+/// A mark is ignored after this long.
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
 
-/// What has been applied of a partition, by its leader and by the other node.
+/// The applied index of a partition on its leader and on the peer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Progress {
     pub partition: PartitionId,
@@ -30,27 +31,28 @@ pub(crate) struct Progress {
 struct Mark {
     index: LogIndex,
     since: BootTime,
-    /// Where the other node was at the last look.
+    /// The peer's index at the last poll.
     theirs: LogIndex,
     was_overdue: bool,
 }
 
-/// What is known of one node.
+/// The lag of one peer.
 #[derive(Debug, Default)]
 pub(crate) struct Lag {
     marks: BTreeMap<PartitionId, Mark>,
-    /// When it last came nearer to an overdue mark.
+    /// When it last made progress toward an overdue mark.
     moved: Option<BootTime>,
     was_silent: bool,
 }
 
 impl Lag {
-    /// It gave no answer. To give one again counts as coming nearer: it may have started anew, and have no replica to show yet.
+    /// Records a failed poll. The next response counts as progress, because the peer may have restarted and have no
+    /// replicas to report yet.
     pub fn note_silence(&mut self) {
         self.was_silent = true;
     }
 
-    /// Takes the answer to a question that was asked at `now`, and says whether writers should wait.
+    /// Records the result of a poll that was sent at `now`. Returns whether writes should be throttled.
     pub fn observe(&mut self, progress: impl Iterator<Item = Progress>, now: BootTime) -> bool {
         let (before, mut is_overdue, mut stall_max) = (std::mem::take(&mut self.marks), false, STALL_MAX);
         if std::mem::take(&mut self.was_silent) {
@@ -78,7 +80,8 @@ impl Lag {
 mod tests {
     use super::*;
 
-    /// The tenths of a second in which writers wait, while the leader applies ten entries in each and the other node is where `theirs` says.
+    /// The tenths of a second in which writes are throttled, while the leader applies ten entries in each and the peer
+    /// is at `theirs`.
     fn held(tenths: u64, theirs: impl Fn(u64) -> u64) -> Vec<u64> {
         let mut lag = Lag::default();
         let mut observe = |at: &u64| {

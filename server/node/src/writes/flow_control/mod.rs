@@ -1,11 +1,11 @@
-//! Heavy writers wait for a node that lags.
+//! Write flow control: throttles heavy writers while a follower lags.
 //!
-//! A write needs two replicas of three, and only its leader applies it before it is acknowledged. So writers that go as fast as they can would
-//! leave the third zone ever further behind, and a node that has restarted would never catch up.
+//! A write needs two of three replicas, and only the leader applies it before the acknowledgement. Unthrottled writers
+//! would therefore leave the third zone further and further behind, and a restarted node would never catch up.
 //!
-//! While a node takes more than the [free rate](crate::write::rates), it asks the other voters of what it leads how far they have applied. If one [lags](crate::write::lag),
-//! writes to the partitions that it has replicas of wait for their turn at that rate, bulk writes first. None is refused, and none waits for longer than
-//! `log.hold_ms_max`.
+//! While writes exceed the [free rate](rates), the node polls the applied indexes of its followers. If one [lags](lag),
+//! writes to its partitions are limited to that rate, starting with bulk writes. No write is rejected, and none waits
+//! longer than `log.hold_ms_max`.
 
 pub(crate) mod lag;
 pub(crate) mod rates;
@@ -28,24 +28,25 @@ use crate::context::BLOCKING_CHANNEL;
 use crate::context::tasks::lock;
 use crate::replicas::hosted::HostedReplica;
 
-/// Of its time a write keeps a third for itself, and no less than this.
+/// A write keeps a third of its time for replication, and at least this much.
 const TIME_RESERVE_MIN: Duration = Duration::from_millis(200);
-/// Bytes of the batches that wait; further ones go. With those that are proposed they leave room among the node's requests for reads.
+/// The total size of throttled batches. Further ones pass. Together with the proposed ones, they leave part of the
+/// node's request budget for reads.
 const THROTTLED_BYTES_MAX: usize = 64 << 20;
-/// Between two questions to the other nodes, and how long an answer may take.
+/// The interval between polls of the followers, and their timeout.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
-/// Between two lines of the log about one node.
+/// The minimum interval between log messages about one node.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The pace of the writes that a node leads.
+/// The flow control state of the partitions that this node leads.
 #[derive(Debug)]
 pub(crate) struct FlowControl {
     rates: Mutex<Rates>,
     /// Notified of writes beyond the free rate.
     heavy: Arc<Notify>,
     lagging: Mutex<BTreeSet<NodeId>>,
-    /// Wakes batches in their order, unlike a watch: the steps of a load must keep it.
+    /// Unlike a watch channel, this wakes batches in order, which the batches of a load depend on.
     changed: Notify,
     capacity: Semaphore,
 }
@@ -68,7 +69,7 @@ impl FlowControl {
         }
     }
 
-    /// Holds a batch while one of these nodes lags, up to `wait`. Says whether it did.
+    /// Delays a batch for up to `wait` while one of these nodes lags. Returns whether it was delayed.
     async fn hold(&self, nodes: &[NodeId], bytes: usize, wait: Duration) -> bool {
         let Ok(_permit) = self.capacity.try_acquire_many(bytes as u32) else { return false };
         let mut was_held = false;
@@ -87,7 +88,7 @@ impl FlowControl {
     }
 }
 
-/// Finds out who lags, for as long as writes are heavy.
+/// Polls the followers for lag while writes exceed the free rate.
 pub(crate) async fn watch_followers(writes: Arc<Writes>) {
     let heavy = writes.flow_control.heavy.clone();
     let mut logged: BTreeMap<NodeId, BootTime> = BTreeMap::new();
@@ -116,7 +117,7 @@ pub(crate) async fn watch_followers(writes: Arc<Writes>) {
 }
 
 impl Writes {
-    /// Holds a batch back while a voter of its partition lags, for a part of `limit`.
+    /// Delays a batch for part of `limit` while a voter of its partition lags.
     pub(crate) async fn throttle(&self, hosted: &HostedReplica, traffic: Traffic, bytes: usize, limit: Duration) {
         let wait = lock(&self.flow_control.rates)
             .count(traffic, bytes, self.ctx.options.hold_max, self.ctx.now())
@@ -135,7 +136,7 @@ impl Writes {
         }
     }
 
-    /// The nodes that lag. One that gives no answer holds nobody up.
+    /// Returns the nodes that lag. A node that does not respond throttles nothing.
     async fn poll_followers(&self, lags: &mut BTreeMap<NodeId, Lag>) -> BTreeSet<NodeId> {
         let mut led: BTreeMap<NodeId, Vec<(PartitionId, LogIndex)>> = BTreeMap::new();
         for hosted in self.table.all_leading() {

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use stoa_env::BootTime;
 
-/// Bytes of batches a second that a leader's node takes without a wait, whoever lags: 4,000 rows of 48 Float32.
+/// The bytes per second that a leader's node accepts even while a follower lags: 4,000 rows of 48 `Float32` features.
 const FREE_RATE: u64 = 1 << 20;
-/// For how long that rate may be saved up.
+/// How much unused rate can be saved up.
 const BURST: Duration = Duration::from_millis(500);
 /// Batches up to this size never wait.
 const FREE_BYTES: usize = 4 << 10;
@@ -34,7 +34,7 @@ pub(crate) struct Rates {
     credit_until: BootTime,
 }
 
-/// When the bytes so far would be through at the free rate.
+/// The time at which the bytes so far would have passed at the free rate.
 #[derive(Debug, Default)]
 struct Bucket(BootTime);
 

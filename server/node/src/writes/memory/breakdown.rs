@@ -1,4 +1,4 @@
-//! What a node's memory is used for, by group.
+//! Breaks down a node's memory usage by feature group and partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,8 @@ use stoa_store::MemoryReport;
 use super::MemoryAdmission;
 
 impl MemoryAdmission {
-    /// What this node's memory is used for: the rows of each group over all replicas, and what groups share.
+    /// The memory of each feature group over all replicas, of each partition, and of the structures that feature groups
+    /// share.
     pub(crate) fn memory(&self) -> NodeMemory {
         let mut groups: BTreeMap<FeatureGroupId, (String, MemoryReport)> = BTreeMap::new();
         let mut shared = MemoryReport::default();
@@ -23,7 +24,7 @@ impl MemoryAdmission {
             for (id, mut used) in by_group {
                 shared.subtract(&used);
                 if !in_use.contains(&hosted.replica.partition()) {
-                    // A split or merge has them twice, and they count once.
+                    // During a split or merge, rows exist twice but count once.
                     (used.rows, used.tombstones) = (0, 0);
                 }
                 let name = || hosted.view.definition(id).map_or_else(String::new, |group| group.full_name());

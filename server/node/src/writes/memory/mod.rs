@@ -1,4 +1,8 @@
 //! Memory admission: the limits of nodes, and the quotas of projects.
+//!
+//! This service owns the latest measurements of this node and its peers. It runs no loop: the process calls
+//! [`MemoryAdmission::note_memory`] periodically. It only rejects writes, and frees nothing. Start at `node_limit.rs`,
+//! then read `quota.rs`.
 
 pub(crate) mod breakdown;
 pub(crate) mod node_limit;

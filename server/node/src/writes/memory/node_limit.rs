@@ -1,11 +1,11 @@
-//! How full the memory is: that of this node, and that of the nodes with replicas of what it leads.
+//! Enforces the memory limits of this node, and of the peers that have replicas of the partitions it leads.
 //!
-//! Replicas are equal, and their machines mostly are. Left to the kernel, an end of memory comes to all replicas of a partition at once,
-//! and again at each start. So each node has a budget, and whoever leads refuses rows as long as one of its partition's nodes has used it
-//! up. Reads and deletes go on.
+//! The replicas of a partition are equally large, and usually run on equal machines. Without a limit, the kernel would
+//! kill all of them at once, and again at each restart. A leader therefore rejects upserts while any node of the
+//! partition is at its limit. Reads and deletes continue.
 //!
-//! Whoever runs the node says what the process has ([`Node::note_memory`]), and how much it may have. Where nobody does, nothing is
-//! refused.
+//! The process reports its usage and limit through [`Node::note_memory`](crate::Node::note_memory). If it does not,
+//! nothing is rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,32 +21,32 @@ use super::MemoryAdmission;
 use crate::context::tasks::join_each;
 use crate::replicas::hosted::HostedReplica;
 
-/// How long another node may take to say how full it is.
+/// The timeout for a peer's memory report.
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// How long a node counts as full that was, and gives no answer.
+/// How long a full node still counts as full after it stops responding.
 pub(crate) const READING_VALID: Duration = Duration::from_secs(10);
 
-/// How long who was refused should pause: as long as it takes until all have heard of room.
+/// The retry delay after a rejection: the time until all leaders have learned of free memory.
 const RETRY_AFTER_MS: u32 = 1_000;
 
-/// What the process of a node has of the machine's memory, in bytes.
+/// The memory of a node's process, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ProcessMemory {
-    /// What it may have for itself.
+    /// The limit on `own`, or 0 for none.
     pub max: u64,
-    /// What it has for itself.
+    /// The memory that the process has allocated.
     pub own: u64,
-    /// Pages of files that it maps, which the system takes back when it needs them.
+    /// The pages of mapped files, which the kernel can reclaim.
     pub mapped: u64,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct NodeLimit {
     known: Mutex<Readings>,
-    /// Whether any node that is known is full: nearly never, and asked for each write.
+    /// Whether any known node is full. Every write loads this, and it is almost always false.
     is_any_node_full: AtomicBool,
-    /// Whether rows came since the others were asked.
+    /// Whether rows have arrived since the peers were last polled.
     has_new_rows: AtomicBool,
 }
 
@@ -54,23 +54,24 @@ pub(crate) struct NodeLimit {
 struct Readings {
     own: RoomAnswer,
     in_use: UsageEstimate,
-    /// Other nodes that are full, and when they said so.
+    /// The peers that are full, and when they reported it.
     full: BTreeMap<NodeId, (RoomAnswer, BootTime)>,
 }
 
-/// What of the process' memory is in use. The process may keep what rows gave back, and has it for other rows then.
+/// Estimates how much of the process's memory is in use. The allocator may keep what rows have freed, which is then
+/// available for new rows.
 #[derive(Debug, Clone, Copy, Default)]
 struct UsageEstimate {
     own: u64,
     counted: u64,
-    /// What is in use, and neither row nor log.
+    /// The memory in use for anything but rows and logs.
     rest: u64,
 }
 
 impl UsageEstimate {
-    /// Takes note of what the process has for itself, and what rows and logs take of it; how much is in use.
+    /// Records the size of the process, and that of its rows and logs. Returns the estimate.
     fn note(&mut self, own: u64, counted: u64) -> u64 {
-        // Where it grows by more than rows and logs did, something else has grown.
+        // If the process has grown by more than rows and logs, something else has grown.
         let grown = own.saturating_sub(self.own).saturating_sub(counted.saturating_sub(self.counted));
         let rest = (self.rest + grown).min(own.saturating_sub(counted));
         *self = Self { own, counted, rest };
@@ -93,17 +94,18 @@ impl NodeLimit {
 }
 
 impl MemoryAdmission {
-    /// How full this node's memory is.
+    /// This node's memory usage and limit at the last measurement.
     pub(crate) fn memory_usage(&self) -> RoomAnswer {
         self.node_limit.lock().own
     }
 
-    /// Whether this node is full, or one that it knows of.
+    /// Whether this node, or a peer that it has polled, has reached its memory limit.
     pub(crate) fn is_any_node_full(&self) -> bool {
         self.node_limit.is_any_node_full.load(Ordering::Relaxed)
     }
 
-    /// Takes note of what the process has, and asks other nodes if that matters.
+    /// Records the memory of the process. If rows have been written since the last call, also polls the peers for
+    /// theirs.
     pub(crate) async fn note_memory(&self, process: ProcessMemory) {
         let rows: u64 = self.table.all_hosted().iter().map(|hosted| hosted.view.reader().memory().total).sum();
         let log = self.ctx.env.wal.bytes_in_memory();
@@ -132,7 +134,8 @@ impl MemoryAdmission {
         }
     }
 
-    /// Asks the nodes with replicas of what this one leads. Who gives no answer stops nobody: the others may be a quorum.
+    /// Polls the nodes with replicas of the partitions that this one leads. A silent node blocks no writes, because the
+    /// others may form a quorum.
     async fn poll_peers(&self) {
         let led = self.table.all_leading().into_iter();
         let mut nodes: BTreeSet<NodeId> = led.flat_map(|hosted| nodes_of(&hosted)).collect();
@@ -147,26 +150,26 @@ impl MemoryAdmission {
         }
         let (now, mut answered) = (self.ctx.now(), BTreeMap::new());
         join_each(calls, |(node, response)| {
-            // A node of an earlier version does not know the question, and has no budget.
+            // An earlier release does not know this request, and has no limit.
             if let Ok(Ok(usage)) = response.map(|bytes| RoomAnswer::from_bytes(&bytes)) {
                 answered.insert(node, (usage, now));
             }
         })
         .await;
         let mut known = self.node_limit.lock();
-        // One that has no memory left may be slow to say so again.
+        // A node without free memory may be too slow to respond, so its last report stays valid for a while.
         known.full.retain(|node, (_, at)| !answered.contains_key(node) && now.since(*at) < READING_VALID);
         known.full.extend(answered.into_iter().filter(|(_, (usage, _))| is_full(usage)));
         self.node_limit.update_full_flag(&known);
     }
 
-    /// Refuses what may add rows to a partition if one of its nodes is full.
+    /// Rejects a batch with upserts if a node of the partition is full.
     pub(crate) fn check_memory(&self, hosted: &HostedReplica, batch: &RowBatch) -> Result<(), ErrorBody> {
         let only_deletes = || (0..batch.rows()).all(|row| batch.op(row) == RowOp::Delete);
         self.check_memory_for_rows(hosted).or_else(|full| if only_deletes() { Ok(()) } else { Err(full) })
     }
 
-    /// Refuses rows for a partition if one of its nodes is full.
+    /// Fails if a node of the partition is full.
     pub(crate) fn check_memory_for_rows(&self, hosted: &HostedReplica) -> Result<(), ErrorBody> {
         self.node_limit.has_new_rows.store(true, Ordering::Relaxed);
         if !self.node_limit.is_any_node_full.load(Ordering::Relaxed) {
