@@ -54,5 +54,5 @@ pub use stoa_cluster::sizing::default_partitions;
 pub use stoa_store::reserve_readers;
 pub use writes::memory::node_limit::ProcessMemory;
 
-/// The highest cluster version that this program speaks.
+/// The highest cluster version that this release supports.
 pub const CLUSTER_VERSION: u32 = stoa_protocol::versions::SPOKEN_VERSIONS.1;

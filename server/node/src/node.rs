@@ -112,7 +112,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Transfers all leadership to other nodes before a shutdown, so that clients need not wait for elections. Gives up
     /// after `limit`, or after two rounds in which no transfer starts.
     pub async fn transfer_all_leadership(&self, limit: Duration) {
-        compiled_here!(self, |services, limit: Duration| -> () { services.placement.transfer_all_leadership(limit).await })
+        compiled_here!(self, |services, limit: Duration| -> () {
+            services.placement.transfer_all_leadership(limit).await
+        })
     }
 
     /// Reports this node as shutting down, so that no other is told it can stop.

@@ -40,7 +40,9 @@ impl IdleBackoff {
     /// Records the state at the heartbeat with this sequence number.
     pub fn update(&self, heartbeat: u64, idle: bool, quiescent: u32) {
         self.quiescent.store(quiescent, Ordering::Relaxed);
-        self.idle.send_if_modified(|was| std::mem::replace(was, idle) != idle || heartbeat.is_multiple_of(IDLE_POLL_HEARTBEATS));
+        self.idle.send_if_modified(|was| {
+            std::mem::replace(was, idle) != idle || heartbeat.is_multiple_of(IDLE_POLL_HEARTBEATS)
+        });
     }
 
     pub fn is_idle(&self) -> bool {
@@ -76,7 +78,8 @@ impl IdleBackoff {
     }
 
     fn scan_sleep<S>(&self, interval: Duration, state: watch::Receiver<S>) -> impl Future<Output = ()> + use<S> {
-        let (quiescent, idle, turn) = (self.quiescent.load(Ordering::Relaxed), self.idle.subscribe(), self.turn.clone());
+        let (quiescent, idle, turn) =
+            (self.quiescent.load(Ordering::Relaxed), self.idle.subscribe(), self.turn.clone());
         let pause = self.pause(interval, (quiescent / MANY_REPLICAS).min(SKIPPED_POLLS_MAX), state);
         async move {
             pause.await;

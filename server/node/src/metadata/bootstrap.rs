@@ -58,7 +58,10 @@ impl Metadata {
     }
 
     /// Boxed, because a request handler that calls other nodes would otherwise have a recursive type.
-    fn handshake_boxed(&self, node: NodeId) -> Pin<Box<dyn Future<Output = Result<HelloAnswer, CallError>> + Send + '_>> {
+    fn handshake_boxed(
+        &self,
+        node: NodeId,
+    ) -> Pin<Box<dyn Future<Output = Result<HelloAnswer, CallError>> + Send + '_>> {
         Box::pin(self.handshake(node))
     }
 

@@ -15,7 +15,7 @@ use stoa_protocol::NodeId;
 use stoa_raft::CallError;
 
 use super::Metadata;
-use super::preflight::{ping, mismatch};
+use super::preflight::{mismatch, ping};
 use crate::context::error::NodeError;
 use crate::context::tasks::join_each;
 
@@ -130,7 +130,10 @@ mod tests {
     fn one_stranger_is_borne_for_a_while_and_two_are_not() {
         let (start, end) = (BootTime(5), BootTime(5).plus(MISMATCH_WAIT_MAX));
         let identity_check = IdentityCheck::default();
-        assert!(identity_check.fatal_error(2, end).is_none() && identity_check.problem().is_none(), "nobody has answered yet");
+        assert!(
+            identity_check.fatal_error(2, end).is_none() && identity_check.problem().is_none(),
+            "nobody has answered yet"
+        );
         identity_check.record_failure(NodeId(2), &untrusted(), start);
         assert!(identity_check.fatal_error(2, start).is_none());
         assert!(identity_check.problem().unwrap().contains("another authority's"));
@@ -144,6 +147,9 @@ mod tests {
         let identity_check = IdentityCheck::default();
         identity_check.record_failure(NodeId(2), &untrusted(), BootTime(0));
         identity_check.record_match(NodeId(3));
-        assert!(identity_check.fatal_error(2, BootTime(0).plus(MISMATCH_WAIT_MAX)).is_none() && identity_check.problem().is_none());
+        assert!(
+            identity_check.fatal_error(2, BootTime(0).plus(MISMATCH_WAIT_MAX)).is_none()
+                && identity_check.problem().is_none()
+        );
     }
 }

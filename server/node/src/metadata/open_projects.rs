@@ -24,7 +24,8 @@ impl Metadata {
     pub(crate) fn open_projects(&self, who: &Who, state: &RootState) -> OpenAnswer {
         let replica = self.table.metadata_replica().filter(|_| self.table.has_working_metadata_replica());
         // A leader without a quorum may have been replaced without knowing it.
-        let of_root = replica.map(|replica| if replica.leads() { replica.quorum_acked() } else { Some(self.ctx.now()) });
+        let of_root =
+            replica.map(|replica| if replica.leads() { replica.quorum_acked() } else { Some(self.ctx.now()) });
         let seen = of_root.unwrap_or_else(|| Some(BootTime(self.last_contact.load(Ordering::Relaxed))));
         let silent = seen.map_or(Duration::ZERO, |seen| self.ctx.now().since(seen));
         OpenAnswer {

@@ -190,7 +190,8 @@ impl Metadata {
         request.fields.set(WANTS_LOG_ENDS, Some(&before));
         let nodes: Vec<_> = state.map.nodes.iter().map(|node| node.id).collect();
         let responses = self.ctx.broadcast::<Tagged<bool>>(&nodes, Kind::Epoch, &request, WAIT_MAX).await;
-        let others = responses.into_iter().filter_map(|(node, of)| Some((node, of.ok()?.fields.value(LOG_ENDS).ok()??)));
+        let others =
+            responses.into_iter().filter_map(|(node, of)| Some((node, of.ok()?.fields.value(LOG_ENDS).ok()??)));
         let mut reports = BTreeMap::new();
         for (node, report) in others.chain([(self.ctx.info.id, self.log_ends(before))]) {
             reports.extend(report.ends.into_iter().map(|(partition, end)| ((partition, node), end)));

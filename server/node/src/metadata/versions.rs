@@ -15,8 +15,11 @@ use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 /// On the metadata leader, upgrades the cluster version as soon as all nodes support a later one.
 pub(crate) async fn upgrade_version(metadata: Arc<Metadata>) {
     loop {
-        if let Some(version) =
-            metadata.ctx.state().version_ahead().filter(|_| metadata.table.metadata_replica().is_some_and(|r| r.leads()))
+        if let Some(version) = metadata
+            .ctx
+            .state()
+            .version_ahead()
+            .filter(|_| metadata.table.metadata_replica().is_some_and(|r| r.leads()))
         {
             match metadata.propose(RootCommand::RaiseVersion(version), PEER_TIMEOUT).await {
                 Ok(_) => tracing::info!(version, "raised the cluster version; all nodes support it"),

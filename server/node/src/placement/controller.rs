@@ -73,10 +73,7 @@ async fn run(placement: Arc<Placement>, options: PlacementOptions) {
         } else if let Err(error) = Box::pin(controller.step(&placement, &options)).await {
             tracing::debug!(%error, "the placement planner could not run");
         }
-        placement
-            .ctx
-            .scan_sleep(if placement.ctx.state().moves.is_empty() { RUN_EVERY } else { BUSY_RUN_EVERY })
-            .await;
+        placement.ctx.scan_sleep(if placement.ctx.state().moves.is_empty() { RUN_EVERY } else { BUSY_RUN_EVERY }).await;
     }
 }
 
@@ -96,10 +93,7 @@ impl Controller {
         status.capacity = self.advisor.advise(&survey, &options.capacity, elapsed, placement.clock.cluster_time_us());
         placement.health.note_summary(ClusterSummary { healthy: survey.assess().is_healthy(), planner: status });
         if !actions.is_empty() {
-            placement
-                .metadata
-                .propose(RootCommand::Plan(Actions { actions: actions.clone() }), PEER_TIMEOUT)
-                .await?;
+            placement.metadata.propose(RootCommand::Plan(Actions { actions: actions.clone() }), PEER_TIMEOUT).await?;
             actions.iter().for_each(log);
             // The next run must see these moves.
             placement.metadata.catch_up_as_leader().await?;

@@ -73,7 +73,8 @@ impl Placement {
         }
         let obstacle = if known.info.zone != requester.zone {
             Some(format!("node {} is registered in zone {}", requester.id, known.info.zone))
-        } else if survey.placement.was_removed(requester) || state.root_gone.contains(&ReplicaId(requester.incarnation)) {
+        } else if survey.placement.was_removed(requester) || state.root_gone.contains(&ReplicaId(requester.incarnation))
+        {
             Some("its data directory was replaced by another one: empty it first".into())
         } else if survey.placement.paused {
             Some("placement is paused".into())

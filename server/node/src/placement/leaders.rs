@@ -52,7 +52,9 @@ fn balance(choices: &[Vec<NodeId>]) -> Vec<NodeId> {
     let mut has_moved = true;
     while std::mem::take(&mut has_moved) {
         for (preferred, nodes) in preferred_leaders.iter_mut().zip(choices) {
-            if let Some(&idlest) = nodes.iter().min_by_key(|node| led[node]).filter(|node| led[node] + 1 < led[preferred]) {
+            if let Some(&idlest) =
+                nodes.iter().min_by_key(|node| led[node]).filter(|node| led[node] + 1 < led[preferred])
+            {
                 *led.entry(*preferred).or_default() -= 1;
                 *led.entry(idlest).or_default() += 1;
                 (*preferred, has_moved) = (idlest, true);
@@ -76,7 +78,8 @@ impl LoopState {
     fn transfer_requests(&mut self, placement: &Placement) -> BTreeMap<NodeId, Vec<PartitionId>> {
         let (state, now) = (placement.ctx.state(), placement.ctx.now());
         if self.preferred_here.0 != state.map.version {
-            let here = preferred_leaders(&state).into_iter().filter(|(_, preferred)| *preferred == placement.ctx.info.id);
+            let here =
+                preferred_leaders(&state).into_iter().filter(|(_, preferred)| *preferred == placement.ctx.info.id);
             self.preferred_here = (state.map.version, here.map(|(partition, _)| partition).collect());
         }
         let (before, mut transfer_requests) = (std::mem::take(&mut self.followed), BTreeMap::<_, Vec<_>>::new());

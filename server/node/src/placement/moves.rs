@@ -60,8 +60,9 @@ async fn remove_metadata_learners(replica: &Replica) {
     let removed: Result<(), ErrorBody> = async {
         let index = replica.barrier(PEER_TIMEOUT).await?;
         replica.wait_applied(index, PEER_TIMEOUT).await?;
-        let coming =
-            replica.ask_machine(|machine: &RootMachine| machine.state().move_of(ROOT_PARTITION).map(|m| m.to.id)).await?;
+        let coming = replica
+            .ask_machine(|machine: &RootMachine| machine.state().move_of(ROOT_PARTITION).map(|m| m.to.id))
+            .await?;
         for (learner, _) in replica.members().learners.into_iter().filter(|(id, _)| Some(*id) != coming) {
             replica.remove_learner(learner, PEER_TIMEOUT).await?;
         }

@@ -29,6 +29,9 @@ impl Reads {
                 KeyFate::Deleted(Deletion { event_time, until_us: stamp_us.saturating_add(late_horizon_us) })
             }
         };
-        Ok(FatesAnswer { fates: request.keys.iter().map(status).collect(), time_us: hosted.view.time_us(self.ctx.now()) })
+        Ok(FatesAnswer {
+            fates: request.keys.iter().map(status).collect(),
+            time_us: hosted.view.time_us(self.ctx.now()),
+        })
     }
 }

@@ -255,7 +255,8 @@ impl Reads {
             };
             let prepared = self.prepare(&hosted, at, Some(bound), bound.received);
             // If the last request to the leader has failed, a caller that accepts stale rows does not wait for another.
-            let should_wait = prepared.exceeds_bound && (bound.on_stale == OnStale::Refuse || !hosted.freshness.last_check_failed());
+            let should_wait =
+                prepared.exceeds_bound && (bound.on_stale == OnStale::Refuse || !hosted.freshness.last_check_failed());
             if section.at_least > prepared.reader.applied() {
                 waiting.push(at);
                 partitions.extend(bound.max_staleness.map(|_| section.partition));
@@ -303,7 +304,8 @@ impl Reads {
             waited?;
         }
         let prepared = self.prepare(&hosted, at, Some(bound), self.ctx.env.context.clock.boot());
-        if prepared.exceeds_bound && self.ctx.state().repartition_from(section.partition).is_some_and(Repartition::has_switched)
+        if prepared.exceeds_bound
+            && self.ctx.state().repartition_from(section.partition).is_some_and(Repartition::has_switched)
         {
             hosted.check_not_retired()?;
         }
@@ -365,7 +367,13 @@ impl Reads {
     }
 
     /// Gets a replica's reader for a sub-request, with its staleness at `now`.
-    fn prepare(&self, hosted: &HostedReplica, at: usize, bound: Option<StalenessBound>, now: BootTime) -> Ready<'static> {
+    fn prepare(
+        &self,
+        hosted: &HostedReplica,
+        at: usize,
+        bound: Option<StalenessBound>,
+        now: BootTime,
+    ) -> Ready<'static> {
         self.prepare_with(hosted, Cow::Owned(hosted.view.reader()), at, bound, now)
     }
 

@@ -214,7 +214,13 @@ impl Reads {
 
     /// Caches the readers for these keys, and returns [`Routing::numbers`]. After `None`, the feature group's cache is
     /// invalid.
-    fn load_partitions(&self, cache: &mut ReadCache<'_, '_>, at: usize, keys: KeyRange<'_>, now: BootTime) -> Option<Vec<u16>> {
+    fn load_partitions(
+        &self,
+        cache: &mut ReadCache<'_, '_>,
+        at: usize,
+        keys: KeyRange<'_>,
+        now: BootTime,
+    ) -> Option<Vec<u16>> {
         let cached = &mut cache.groups[at];
         let known = cached.partitions.len();
         let mut numbers = cached.assign_slots(keys)?;
@@ -317,7 +323,11 @@ impl Routing {
         let mut reaches = Vec::with_capacity(numbers.len() - keys);
         let (mut applied, mut reached, mut is_behind) = (LogIndex(u64::MAX), Some(now), false);
         for partition in numbers[keys..].iter().map(|number| &cached.partitions[usize::from(*number)]) {
-            reaches.push(Reach::new(partition.id, partition.applied, partition.reached.map(|reached| now.since(reached)))?);
+            reaches.push(Reach::new(
+                partition.id,
+                partition.applied,
+                partition.reached.map(|reached| now.since(reached)),
+            )?);
             (applied, reached) = (applied.min(partition.applied), reached.min(partition.reached));
             is_behind |= partition.is_behind;
         }

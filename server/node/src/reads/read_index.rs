@@ -163,7 +163,8 @@ impl Reads {
             true => Some(self.replicas.confirm_read_indexes(&request, ROUND_LIMIT).await),
             false => {
                 let body = encode_request(&Caller::default(), &request);
-                let sent = self.ctx.env.peers.call(key.leader, BLOCKING_CHANNEL, Kind::Barrier, &body, ROUND_LIMIT).await;
+                let sent =
+                    self.ctx.env.peers.call(key.leader, BLOCKING_CHANNEL, Kind::Barrier, &body, ROUND_LIMIT).await;
                 sent.ok().and_then(|bytes| BarrierAnswer::from_bytes(&bytes).ok())
             }
         };

@@ -9,7 +9,7 @@ use stoa_protocol::read::ConfirmBy;
 use stoa_protocol::versions::HEARTBEAT_VERSION;
 
 use super::Reads;
-use super::read_index::{RoundKey, ROUND_LIMIT};
+use super::read_index::{ROUND_LIMIT, RoundKey};
 use crate::replicas::freshness::REFRESH_INTERVAL;
 use crate::replicas::hosted::HostedReplica;
 

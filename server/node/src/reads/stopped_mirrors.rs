@@ -11,7 +11,7 @@ use stoa_protocol::tagged::Tag;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
 use super::Reads;
-use super::multi_get::{ResponseBuilder, Ready};
+use super::multi_get::{Ready, ResponseBuilder};
 use crate::context::tasks::lock;
 
 /// In a `Report` request that has a summary. It is absent if no mirror has stopped.

@@ -12,7 +12,7 @@ use stoa_raft::{Machine, PartitionMachine, PartitionView, partition_entry};
 use stoa_store::{Command, PartitionReader, SectionSource, StoreOptions, read_sections};
 
 use super::Reads;
-use super::multi_get::{ResponseBuilder, Ready};
+use super::multi_get::{Ready, ResponseBuilder};
 use crate::access::generations::lacks_fill;
 
 /// The empty partition is reset at this many schemas, because each takes a few KiB.
@@ -34,8 +34,9 @@ impl EmptyPartition {
     pub(crate) fn reader(&self, group: &FeatureGroup, cluster_version: u32) -> Result<PartitionReader, ErrorBody> {
         let mut partition = self.partition.lock().unwrap_or_else(|e| e.into_inner());
         partition.take_if(|(_, view)| view.definitions().len() >= GROUPS_MAX);
-        let (machine, view) = partition
-            .get_or_insert_with(|| PartitionMachine::new(StoreOptions::default(), self.supported_version, self.clock.clone()));
+        let (machine, view) = partition.get_or_insert_with(|| {
+            PartitionMachine::new(StoreOptions::default(), self.supported_version, self.clock.clone())
+        });
         let is_known = |known: &FeatureGroup| (known.id, known.schema_version) == (group.id, group.schema_version);
         if !view.definitions().iter().any(is_known) {
             let next = LogIndex(view.reader().applied().0 + 1);

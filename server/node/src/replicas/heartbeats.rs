@@ -133,7 +133,8 @@ pub(crate) async fn send_heartbeats(replicas: Arc<Replicas>) {
         let (began, wall) = (clock.boot(), clock.wall());
         let (list, mut tally) = (ReplicaList::of(&replicas, last_list.take()), Tally::default());
         replicas.table.serving.renew(&list.hosted);
-        let parts = if replicas.ctx.idle_backoff.is_idle() && seen == Some(replicas.position()) { 1 } else { list.parts() };
+        let parts =
+            if replicas.ctx.idle_backoff.is_idle() && seen == Some(replicas.position()) { 1 } else { list.parts() };
         for part in 0..parts {
             let pause = began.plus(timing.pulse() / 3 * part as u32 / parts as u32).since(clock.boot());
             if !pause.is_zero() {

@@ -292,7 +292,12 @@ async fn is_removable(
     }
     let now = replicas.ctx.now();
     // Check one group per scan, so that unresponsive nodes do not delay the other partitions.
-    if loop_state.has_checked_removal || loop_state.removal_checks.get(&partition.id).is_some_and(|removal_checks| now.since(*removal_checks) < REMOVAL_CHECK_INTERVAL) {
+    if loop_state.has_checked_removal
+        || loop_state
+            .removal_checks
+            .get(&partition.id)
+            .is_some_and(|removal_checks| now.since(*removal_checks) < REMOVAL_CHECK_INTERVAL)
+    {
         return false;
     }
     loop_state.has_checked_removal = true;
@@ -308,7 +313,12 @@ impl Replicas {
     }
 
     /// Whether the group's leader confirms that all other voters have every entry.
-    pub(crate) async fn is_removable_voter(&self, state: &RootState, partition: &PartitionInfo, replica: ReplicaId) -> bool {
+    pub(crate) async fn is_removable_voter(
+        &self,
+        state: &RootState,
+        partition: &PartitionInfo,
+        replica: ReplicaId,
+    ) -> bool {
         if let Some(hosted) = self.table.hosted(partition.id).filter(|hosted| hosted.replica.leads()) {
             return hosted.replica.can_spare(replica, REMOVAL_CHECK_TIMEOUT).await.is_ok();
         }
@@ -319,7 +329,9 @@ impl Replicas {
         let mut calls = JoinSet::new();
         for to in nodes.into_iter().filter(|to| *to != self.ctx.info.id) {
             let (peers, body) = (self.ctx.env.peers.clone(), body.clone());
-            calls.spawn(async move { peers.call(to, BLOCKING_CHANNEL, Kind::Spare, &body, REMOVAL_CHECK_TIMEOUT).await });
+            calls.spawn(
+                async move { peers.call(to, BLOCKING_CHANNEL, Kind::Spare, &body, REMOVAL_CHECK_TIMEOUT).await },
+            );
         }
         // Only the leader can respond with success.
         while let Some(answered) = calls.join_next().await {
@@ -396,7 +408,9 @@ async fn start_placed(
                 return Ok(());
             }
             let hosted =
-                match start_one(replicas, state, set.incarnation, (partition.id, id), loop_state.column_orders(state)).await {
+                match start_one(replicas, state, set.incarnation, (partition.id, id), loop_state.column_orders(state))
+                    .await
+                {
                     Ok(hosted) => hosted,
                     // Record the failure for the old replica, not for its replacement.
                     Err(error) => {
@@ -414,7 +428,9 @@ async fn start_placed(
         None => {}
     }
     // A replica whose log may be damaged must not start, unless the old data was just erased.
-    if let Some(damage) = replicas.table.damaged(partition.id, marker.is_some_and(|marker| marker != Life::Lives(replica))) {
+    if let Some(damage) =
+        replicas.table.damaged(partition.id, marker.is_some_and(|marker| marker != Life::Lives(replica)))
+    {
         return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, damage));
     }
     replicas.add_hosted(

@@ -63,7 +63,8 @@ impl ReplicaTable {
             return Ok(());
         }
         let proposed = propose_schema(hosted, group, self.ctx.state().cluster_version, end.since(self.ctx.now())).await;
-        let why = proposed.map_or_else(|error| error.message, |()| "the partition has not logged the schema".to_owned());
+        let why =
+            proposed.map_or_else(|error| error.message, |()| "the partition has not logged the schema".to_owned());
         if is_logged() { Ok(()) } else { Err(ErrorBody::new(ErrorCode::SchemaNotReady, why)) }
     }
 }

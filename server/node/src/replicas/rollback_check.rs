@@ -193,7 +193,8 @@ impl RollbackCheck {
 
 fn encode(seen: &BTreeMap<NodeId, Vec<PeerPosition>>) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
-    let list: Vec<PeerPositions> = seen.iter().map(|(node, of)| PeerPositions { node: *node, of: of.clone() }).collect();
+    let list: Vec<PeerPositions> =
+        seen.iter().map(|(node, of)| PeerPositions { node: *node, of: of.clone() }).collect();
     put_list(&list, &mut out);
     crc32fast::hash(&out).put(&mut out);
     out
@@ -368,7 +369,11 @@ mod tests {
         for other in 8..20 {
             assert_eq!(observe(reported(other, 1, 1)), LogHeight { segment: 1, offset: 1 });
         }
-        assert_eq!(observe(reported(7, 2, 100)), LogHeight { segment: 3, offset: 0 }, "it is the one that the cluster knows");
+        assert_eq!(
+            observe(reported(7, 2, 100)),
+            LogHeight { segment: 3, offset: 0 },
+            "it is the one that the cluster knows"
+        );
         assert_eq!(rollback_check.lock().seen[&NodeId(3)].len(), DIRECTORIES_MAX);
     }
 

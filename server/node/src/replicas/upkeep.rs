@@ -213,7 +213,8 @@ impl Replicas {
             true => Some(self.confirm_read_indexes(&request, READ_INDEX_TIMEOUT).await),
             false => {
                 let body = encode_request(&Caller::default(), &request);
-                let sent = self.ctx.env.peers.call(leader, BLOCKING_CHANNEL, Kind::Barrier, &body, READ_INDEX_TIMEOUT).await;
+                let sent =
+                    self.ctx.env.peers.call(leader, BLOCKING_CHANNEL, Kind::Barrier, &body, READ_INDEX_TIMEOUT).await;
                 sent.ok().and_then(|bytes| BarrierAnswer::from_bytes(&bytes).ok())
             }
         };

@@ -260,7 +260,9 @@ impl Services {
                 self.placement.handle_transfer_request(NodeId(from), &request!(Claim)).await;
                 Ok(Vec::new())
             }
-            NodeKind::Pulse => self.replicas.handle_heartbeat(NodeId(from), &request!(Pulse)).map(|response| response.to_bytes()),
+            NodeKind::Pulse => {
+                self.replicas.handle_heartbeat(NodeId(from), &request!(Pulse)).map(|response| response.to_bytes())
+            }
             NodeKind::Join | NodeKind::JoinPool => {
                 let (request, pool) = match kind {
                     NodeKind::Join => (request!(Join), None),
@@ -283,9 +285,11 @@ impl Services {
                 Ok(self.replicas.confirm_read_indexes(&request, limit).await.to_bytes())
             }
             NodeKind::Move => self.placement.handle_move_report(&request!(Move)).await.map(|bytes| bytes.to_vec()),
-            NodeKind::Transfer => {
-                self.placement.handle_repartition_command(request!(Transfer), limit).await.map(|response| response.to_bytes())
-            }
+            NodeKind::Transfer => self
+                .placement
+                .handle_repartition_command(request!(Transfer), limit)
+                .await
+                .map(|response| response.to_bytes()),
             NodeKind::ReportRepartition => self.placement.handle_repartition_report(request!(ReportRepartition)).await,
             NodeKind::Witness => Ok(self.replicas.handle_rollback_check(NodeId(from), &request!(Witness)).to_bytes()),
             NodeKind::Clock => {
@@ -598,7 +602,8 @@ impl Services {
             }
             ControlKind::Room => {
                 let ((who, Empty), fields) = (request!(Room), decode_control::<of::Room>(&body)?.1.fields);
-                let mut response = self.maintenance.health.with_hydration(self.writes.memory.memory_usage(), &fields)?;
+                let mut response =
+                    self.maintenance.health.with_hydration(self.writes.memory.memory_usage(), &fields)?;
                 let wanted = fields.value(memory_quota::WANTS_USAGE)?;
                 let usage = wanted.map(|is_detailed| self.writes.memory.usage_for(&who, is_detailed));
                 response.fields.set(memory_quota::USAGE, usage.as_ref());
@@ -645,7 +650,8 @@ impl Services {
         aliases: Option<&ZoneAliases>,
         requested: &TaggedFields,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let (mut response, mut fields) = (self.maintenance.health.formed_map(state)?.to_bytes(), TaggedFields::default());
+        let (mut response, mut fields) =
+            (self.maintenance.health.formed_map(state)?.to_bytes(), TaggedFields::default());
         fields.set(TIMELINES, requested.value(WANTS_TIMELINES)?.map(|Empty| state.timelines()).as_ref());
         fields.set(ZONE_ALIASES, requested.value(WANTS_ZONE_ALIASES)?.and(aliases));
         fields.put(&mut response);

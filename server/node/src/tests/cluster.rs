@@ -405,7 +405,8 @@ impl Cluster {
 
     /// The running node that leads the metadata group.
     pub(super) async fn root_leader(&self) -> Arc<TestNode> {
-        let leader = || self.nodes.values().find(|node| node.metadata_replica().is_some_and(|root| root.leads())).cloned();
+        let leader =
+            || self.nodes.values().find(|node| node.metadata_replica().is_some_and(|root| root.leads())).cloned();
         until("the root group has a leader", || leader().is_some()).await;
         leader().expect("it was there a line ago")
     }

@@ -122,7 +122,11 @@ async fn a_node_that_starts_again_lays_columns_out_by_the_views_that_came_meanwh
     cluster.settle().await;
     until("it knows all again", || knows(&node)).await;
     let together = answer_bytes(&node, id);
-    assert_eq!(run_blocking - together, usize::from(FEATURES / STEP) - 1, "eight validity bits in as many bytes, or in one");
+    assert_eq!(
+        run_blocking - together,
+        usize::from(FEATURES / STEP) - 1,
+        "eight validity bits in as many bytes, or in one"
+    );
     assert_eq!(answer_bytes(&cluster.node(2), id), run_blocking, "nothing changes in a node that goes on");
     check_rows(&view, &position).await;
     let digest = |node: &TestNode| {

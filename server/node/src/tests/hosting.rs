@@ -206,7 +206,10 @@ async fn older_metadata_that_arrives_during_a_save_does_not_restore_old_addresse
     let moved = new.map.nodes.iter_mut().find(|other| other.id != node.info().id).unwrap();
     moved.addr = addr(99);
     let moved = moved.id;
-    tokio::join!(node.services.metadata.install_state(Arc::new(new)), node.services.metadata.install_state(Arc::new(old)));
+    tokio::join!(
+        node.services.metadata.install_state(Arc::new(new)),
+        node.services.metadata.install_state(Arc::new(old))
+    );
     assert_eq!(node.services.ctx.env.peers.addr(moved), Some(addr(99)));
 }
 

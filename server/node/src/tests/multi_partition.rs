@@ -180,7 +180,10 @@ async fn reads_of_a_turn_find_their_rows_in_partitions_that_all_some_or_none_hav
             let run_blocking = Split::new(shop.view.plan(), &rows(items), &shop.client.map(), None).unwrap();
             let mut told: Vec<_> = answer.reaches().map(|reach| reach.partition()).collect();
             told.sort_unstable();
-            assert!(told.into_iter().eq(run_blocking.sections.iter().map(|section| section.partition)), "each one once");
+            assert!(
+                told.into_iter().eq(run_blocking.sections.iter().map(|section| section.partition)),
+                "each one once"
+            );
             for reach in answer.reaches() {
                 let (least, most) = (before[&reach.partition()].max(answer.head.applied), applied(reach.partition()));
                 assert!((least..=most).contains(&reach.applied()), "{reach:?}, not {least} to {most}");
@@ -280,9 +283,10 @@ async fn rights_and_quotas_hold_for_mixed_sections_and_what_is_declined_costs_no
         let (from, body) =
             (PeerIdentity::Client(who.into()), decode_frame(&shop.frame(&rows(0..100), level)).unwrap().1);
         let read = ReadBody::decode(&body).unwrap();
-        let answer = node.services.reads.with_cache(|cache| {
-            node.services.reads.try_read_fast(cache, &from, &read, Form::Short, Duration::ZERO)
-        });
+        let answer = node
+            .services
+            .reads
+            .with_cache(|cache| node.services.reads.try_read_fast(cache, &from, &read, Form::Short, Duration::ZERO));
         answer.unwrap().map(|_| node.metrics.declined.get()).map_err(|error| error.code)
     };
     let strong = ReadLevel::Linearizable { by: ConfirmBy::ReadIndex };

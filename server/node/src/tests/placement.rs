@@ -27,7 +27,10 @@ async fn an_emptied_node_is_found_and_rebuilt_although_its_seeds_are_gone() {
     options.root.iter_mut().for_each(|seed| (seed.node.0, seed.addr) = (seed.node.0 + 90, None));
     let node = cluster.start_with(options).await.unwrap();
     node.start_placement(PlacementOptions { rebuild_empty_disk: true, ..PlacementOptions::default() });
-    until("it serves again", || node.unready_reason().is_none() && node.services.replicas.table.all_hosted().len() == 3).await;
+    until("it serves again", || {
+        node.unready_reason().is_none() && node.services.replicas.table.all_hosted().len() == 3
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -165,9 +165,13 @@ async fn a_node_says_what_its_memory_is_used_for_by_group_and_by_partition() {
     let known = |node: u64| !cluster.node(node).services.replicas.table.all_hosted()[0].view.definitions().is_empty();
     while !known(2) {
         for node in (1..=3).map(|node| cluster.node(node)) {
-            let _one_leads =
-                propose_schema(&node.services.replicas.table.all_hosted()[0], &group, SPOKEN_VERSIONS.1, Duration::from_secs(1))
-                    .await;
+            let _one_leads = propose_schema(
+                &node.services.replicas.table.all_hosted()[0],
+                &group,
+                SPOKEN_VERSIONS.1,
+                Duration::from_secs(1),
+            )
+            .await;
         }
     }
     let memory = cluster.node(2).memory();

@@ -32,8 +32,7 @@ async fn cluster_of_one_partition() -> (Cluster, PartitionId) {
 async fn begin_split(cluster: &Cluster, source: PartitionId) {
     let split =
         RootCommand::Repartition(Repartitioning { asked: RepartitionRequest::Split(source), answering: Vec::new() });
-    while cluster.root_leader().await.services.metadata.propose(split.clone(), PEER_TIMEOUT).await.is_err() {
-    }
+    while cluster.root_leader().await.services.metadata.propose(split.clone(), PEER_TIMEOUT).await.is_err() {}
 }
 
 /// The error of a read of a partition. No feature group is defined, so a serving replica reports that.

@@ -106,7 +106,8 @@ async fn a_cluster_is_raised_once_every_node_speaks_the_next_version_and_not_low
     assert_eq!(cluster.node(1).state().cluster_version, FIRST_VERSION, "node 1 has gone back");
     restart(&mut cluster, 1, MOVES_VERSION).await;
     until("the cluster is raised", || (1..=3).all(|n| cluster.node(n).state().cluster_version == MOVES_VERSION)).await;
-    until("somebody leads", || (1..=3).any(|n| cluster.node(n).metadata_replica().is_some_and(|root| root.leads()))).await;
+    until("somebody leads", || (1..=3).any(|n| cluster.node(n).metadata_replica().is_some_and(|root| root.leads())))
+        .await;
     assert_eq!(replace(&cluster).await.code, ErrorCode::NotFound, "it is taken, and there is no such replica");
 
     cluster.stop(2).await;

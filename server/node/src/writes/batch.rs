@@ -24,12 +24,12 @@ use stoa_store::Command;
 use super::Writes;
 use super::erasure_filter::Filter;
 use super::generations::{PendingWrite, check_fill};
-use crate::access::dropped::{dropped, check_not_dropped};
+use crate::access::dropped::{check_not_dropped, dropped};
 use crate::access::mirrors::mirror_epoch;
 use crate::context::request_limits::CATALOG_WAIT_MAX;
 use crate::replicas::hosted::HostedReplica;
 use crate::replicas::leader::logged_schema;
-use crate::replicas::upkeep::{schema_entry, propose_schema};
+use crate::replicas::upkeep::{propose_schema, schema_entry};
 use crate::writes::flow_control::rates::Traffic;
 
 /// How long a write waits for an election, which saves the client from polling. It is short because this node may be
@@ -58,33 +58,34 @@ impl Writes {
         Ok(self.write(request, &who, &caller.project, header.map_version, limit).await?.to_bytes()[..].into())
     }
 
-    /// Validates a batch, proposes it, and waits until it is durable on a quorum and applied here. `client_version` is
+    /// Validates a batch, proposes it, and waits until it is durable on a quorum and applied here. `seen_version` is
     /// the newest catalog version that the caller has seen, and `project` is the one that it names.
     pub(crate) async fn write(
         &self,
         request: WriteRequest<impl Into<Bytes>>,
         who: &Who,
         project: &str,
-        client_version: MapVersion,
+        seen_version: MapVersion,
         limit: Duration,
     ) -> Result<WriteAnswer, ErrorBody> {
         let received = self.ctx.now();
         let end = received.plus(limit);
         if let Some(hosted) = self.table.hosted(request.partition).filter(|hosted| !hosted.replica.leads()) {
-            let of_many = (self.table.scan_interval() * ELECTION_WAIT_SCANS).min(self.ctx.options.timing.lease());
-            hosted.replica.wait_for_leader(ELECTION_WAIT_MAX.max(of_many).min(limit / 2)).await;
+            let for_many_replicas =
+                (self.table.scan_interval() * ELECTION_WAIT_SCANS).min(self.ctx.options.timing.lease());
+            hosted.replica.wait_for_leader(ELECTION_WAIT_MAX.max(for_many_replicas).min(limit / 2)).await;
         }
         let hosted = self.table.hosted_leader(request.partition)?;
         let mut batch = RowBatch::parse(request.batch.into())?;
         let (project, mark) = WriteMark::split(project);
         let epoch = mirror_epoch(who, project);
         if epoch.is_some() {
-            Box::pin(self.ctx.wait_version(client_version, limit / 2)).await?;
+            Box::pin(self.ctx.wait_version(seen_version, limit / 2)).await?;
         }
         check_fill(&self.ctx.state(), &batch)?;
         let mut sent = None;
         if self.ctx.state().catalog.hidden(batch.group()).is_some() {
-            let redirected = Box::pin(self.redirect(&batch, who, client_version, end)).await?;
+            let redirected = Box::pin(self.redirect(&batch, who, seen_version, end)).await?;
             sent = redirected.map(|redirected| Box::new(std::mem::replace(&mut batch, redirected)));
         }
         check_not_dropped(&self.ctx.state(), batch.group())?;
@@ -97,7 +98,7 @@ impl Writes {
         let (first, entry) = self.first_schema_entry(&hosted, &definitions, &batch, who).unzip();
         let group = match matching_schema(&definitions, &batch).or(first.as_ref()) {
             Some(group) => group,
-            None => &Box::pin(self.ensure_schema(&hosted, &batch, who, client_version, end)).await?,
+            None => &Box::pin(self.ensure_schema(&hosted, &batch, who, seen_version, end)).await?,
         };
         // The partition's log can bring a drop before this node's catalog does.
         if group.has_ended() {
@@ -105,13 +106,13 @@ impl Writes {
         }
         // After a rollback, a later event of a stream would make aggregates skip the replay of the lost ones.
         if request.step.is_none() && group.has_aggregates() {
-            self.metadata.check_same_timeline(client_version)?;
+            self.metadata.check_same_timeline(seen_version)?;
         }
         // By now, the local catalog has the feature group.
         self.ctx.state().catalog.may_write(who, batch.group())?;
         if epoch.is_none() && self.ctx.state().catalog.is_offline(group) {
             // The writer may know that the feature group is online again.
-            Box::pin(self.ctx.wait_version(client_version, limit / 2)).await?;
+            Box::pin(self.ctx.wait_version(seen_version, limit / 2)).await?;
             self.ctx.state().catalog.check_online(group)?;
         }
         let _charged =
@@ -137,7 +138,8 @@ impl Writes {
             if epoch.is_none()
                 && let Some(checker) = self.pending_checks(group.id, mark)
             {
-                Box::pin(self.enforce_checks(&checker, &batch, (request.partition, request.step), client_version, end)).await?;
+                Box::pin(self.enforce_checks(&checker, &batch, (request.partition, request.step), seen_version, end))
+                    .await?;
             }
             if first.is_none() {
                 hosted.view.reader().admits(&batch)?;
@@ -263,7 +265,7 @@ impl Writes {
         hosted: &HostedReplica,
         batch: &RowBatch,
         who: &Who,
-        client_version: MapVersion,
+        seen_version: MapVersion,
         end: BootTime,
     ) -> Result<FeatureGroup, ErrorBody> {
         let in_catalog = || {
@@ -274,13 +276,14 @@ impl Writes {
         if in_catalog().is_none() {
             // The writer has seen a catalog with this schema, and this node may be behind.
             let _place = self.ctx.requests.reserve_catalog_wait()?;
-            self.ctx.wait_version(client_version, end.since(self.ctx.now()).min(CATALOG_WAIT_MAX)).await?;
+            self.ctx.wait_version(seen_version, end.since(self.ctx.now()).min(CATALOG_WAIT_MAX)).await?;
         }
         let why = match in_catalog() {
             // The batch has not been proposed yet, so a failure here has a known outcome.
             Some(group) => {
                 self.check_may_define_schema(who, &group, hosted.replica.partition())?;
-                let proposed = propose_schema(hosted, &group, self.ctx.state().cluster_version, end.since(self.ctx.now())).await;
+                let proposed =
+                    propose_schema(hosted, &group, self.ctx.state().cluster_version, end.since(self.ctx.now())).await;
                 proposed.err().map(|error| error.message)
             }
             None => Some("it is also missing from this node's copy of the catalog".to_owned()),
@@ -295,7 +298,12 @@ impl Writes {
     }
 
     /// A partition keeps its schemas forever, so only writers may add one, and only for a feature group of its own set.
-    pub(crate) fn check_may_define_schema(&self, who: &Who, group: &FeatureGroup, partition: PartitionId) -> Result<(), ErrorBody> {
+    pub(crate) fn check_may_define_schema(
+        &self,
+        who: &Who,
+        group: &FeatureGroup,
+        partition: PartitionId,
+    ) -> Result<(), ErrorBody> {
         let state = self.ctx.state();
         state.catalog.may_write(who, group.id)?;
         let is_in_set = state.map.set(group.set).is_some_and(|set| set.partitions.iter().any(|of| of.id == partition));

@@ -51,7 +51,7 @@ impl Writes {
         checker: &Checker,
         batch: &RowBatch,
         (partition, step): (PartitionId, Option<SessionStep>),
-        client_version: MapVersion,
+        seen_version: MapVersion,
         end: BootTime,
     ) -> Result<(), ErrorBody> {
         let verdict = checker.check_batch(batch);
@@ -66,7 +66,7 @@ impl Writes {
             return Ok(());
         }
         // The writer may know that the check has been removed.
-        self.ctx.wait_version(client_version, end.since(self.ctx.now()) / 2).await?;
+        self.ctx.wait_version(seen_version, end.since(self.ctx.now()) / 2).await?;
         if self.pending_checks(batch.group(), None).is_none_or(|current| current.checks() != checker.checks()) {
             let changed = ErrorBody::new(ErrorCode::NotReady, "the feature group's checks have just changed");
             return Err(ErrorBody { leader: Some(self.ctx.info.id), ..changed });

@@ -41,11 +41,11 @@ impl Writes {
         &self,
         batch: &RowBatch,
         who: &Who,
-        client_version: MapVersion,
+        seen_version: MapVersion,
         end: BootTime,
     ) -> Result<Option<RowBatch>, ErrorBody> {
         // The writer may know of a switch to this generation.
-        self.ctx.wait_version(client_version, end.since(self.ctx.now()) / 2).await?;
+        self.ctx.wait_version(seen_version, end.since(self.ctx.now()) / 2).await?;
         let (state, id) = (self.ctx.state(), batch.group());
         let Some(current) = state.catalog.successor(id).filter(|_| state.catalog.is_retired(id)) else {
             return Ok(None);

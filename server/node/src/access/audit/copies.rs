@@ -17,7 +17,7 @@ use stoa_protocol::message::Kind;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 
-use super::{RESPONSE_BYTES_MAX, CHAINS, RECORD_BYTES_MAX, check_line};
+use super::{CHAINS, RECORD_BYTES_MAX, RESPONSE_BYTES_MAX, check_line};
 use crate::access::Access;
 
 /// These values of [`AuditRequest::from`] number the pages of the copies. Earlier releases return no records for them.
@@ -81,9 +81,9 @@ impl Access {
     async fn copy_pages(&self, node: NodeId, stored: &mut AuditRequest) -> io::Result<Option<String>> {
         let (mut request, mut end, nodes) = (*stored, None, [node]);
         loop {
-            let mut responses =
-                self.ctx.broadcast::<AuditAnswer>(&nodes, Kind::Audit, &request, PAGE_LIMIT).await;
-            let response = responses.remove(&node).ok_or_else(|| io::Error::other("it still leads the metadata group"))?;
+            let mut responses = self.ctx.broadcast::<AuditAnswer>(&nodes, Kind::Audit, &request, PAGE_LIMIT).await;
+            let response =
+                responses.remove(&node).ok_or_else(|| io::Error::other("it still leads the metadata group"))?;
             let AuditAnswer { lines, next, more } = response.map_err(io::Error::other)?;
             if let Some(summary) = Summary::of(&lines) {
                 store(&self.ctx.env.disk, &directory(request.chain), &summary.name, lines).await?;

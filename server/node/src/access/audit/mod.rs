@@ -450,7 +450,8 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
             let mut writer: ChainWriter = ChainWriter::open(&disk, Path::new("audit")).await.unwrap();
-            let (mut append_record, mut waits) = (Box::pin(writer.append_record(&disk, options, 0, json!({}))), 0..steps);
+            let (mut append_record, mut waits) =
+                (Box::pin(writer.append_record(&disk, options, 0, json!({}))), 0..steps);
             let step = std::future::poll_fn(|context| match append_record.as_mut().poll(context) {
                 Poll::Pending if waits.next().is_some() => Poll::Pending,
                 polled => Poll::Ready(polled.is_ready()),

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::quotas::{Account, Charged};
 use super::readers::{Meter, Reader};
-use super::{Gate, Authenticated};
+use super::{Authenticated, Gate};
 use crate::access::dropped::{check_not_dropped, check_view_not_dropped};
 use crate::access::generations::check_read;
 use crate::context::coverage::{CoverageTable, RowCounters};
@@ -61,7 +61,12 @@ impl<P, const BYTES_MAX: usize> Default for Cache<P, BYTES_MAX> {
 
 impl<P: Clone, const BYTES_MAX: usize> Cache<P, BYTES_MAX> {
     fn get(&self, hash: u64) -> Option<P> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).0.get(&hash).map(|(authorization, _)| authorization.clone())
+        self.0
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .0
+            .get(&hash)
+            .map(|(authorization, _)| authorization.clone())
     }
 
     fn insert(&self, hash: u64, authorization: P, bytes: usize) {
@@ -148,7 +153,9 @@ impl Admitted {
     ) -> &[Arc<RowCounters>] {
         self.authorization.rows.get_or_init(|| {
             let groups = request.projections.iter().map(|projection| catalog.stored_group(projection.group));
-            groups.map(|known| table.counters(&self.authorization.view, known.map(|known| known.group.full_name()))).collect()
+            groups
+                .map(|known| table.counters(&self.authorization.view, known.map(|known| known.group.full_name())))
+                .collect()
         })
     }
 
@@ -214,7 +221,12 @@ impl Gate {
         self.authorize(from, read, state).map(drop)
     }
 
-    fn authorize(&self, from: &PeerIdentity, read: &ReadBody<'_>, state: &RootState) -> Result<Arc<LocalAuthorization>, ErrorBody> {
+    fn authorize(
+        &self,
+        from: &PeerIdentity,
+        read: &ReadBody<'_>,
+        state: &RootState,
+    ) -> Result<Arc<LocalAuthorization>, ErrorBody> {
         let of_peer = match from {
             PeerIdentity::Node(id) => *id,
             PeerIdentity::Client(principal) => xxh3_64(principal.as_bytes()),
@@ -245,7 +257,12 @@ impl Gate {
         Ok(authorization)
     }
 
-    fn evaluate(&self, from: &PeerIdentity, read: &ReadBody<'_>, state: &RootState) -> Result<Authorization, ErrorBody> {
+    fn evaluate(
+        &self,
+        from: &PeerIdentity,
+        read: &ReadBody<'_>,
+        state: &RootState,
+    ) -> Result<Authorization, ErrorBody> {
         let (catalog, projections) = (&state.catalog, &read.request.projections);
         let issuer_version = self.issuer_version.load(Ordering::Acquire);
         let caller_identity = self.authenticate(from, &read.caller, catalog)?;
@@ -261,7 +278,11 @@ impl Gate {
         projections.iter().try_for_each(|projection| catalog.may_read(who, projection.group, &projection.features))?;
         projections.iter().try_for_each(|projection| catalog.check_readable(projection.group, &projection.features))?;
         let quota = view.map_or_else(|| catalog.quota_of(who, named), |view| catalog.quota_by_view(who, named, view));
-        let groups = projections.iter().map(|projection| projection.group).filter(|id| catalog.stored_group(*id).is_some()).collect();
+        let groups = projections
+            .iter()
+            .map(|projection| projection.group)
+            .filter(|id| catalog.stored_group(*id).is_some())
+            .collect();
         let audited = AuditSampling::of(catalog, view, &groups);
         let of_record = audited.as_ref().map_or(0, |audited| audited.record.to_string().len());
         let reader =

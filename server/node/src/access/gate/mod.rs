@@ -150,7 +150,12 @@ impl Gate {
         account.map(|account| account.charge(rows, bytes, self.node, self.clock.boot())).transpose()
     }
 
-    fn authenticate(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Authenticated, ErrorBody> {
+    fn authenticate(
+        &self,
+        from: &PeerIdentity,
+        caller: &Caller,
+        catalog: &Catalog,
+    ) -> Result<Authenticated, ErrorBody> {
         let caller_identity = self.identify(from, caller, catalog)?;
         match catalog.federation().filter(|federation| federation.denies(&caller_identity.who)) {
             Some(federation) => {

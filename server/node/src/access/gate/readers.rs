@@ -140,7 +140,9 @@ mod tests {
     fn a_reader_that_has_stopped_has_no_pace_and_is_remembered() {
         let readers = Readers::default();
         (0..35_000).step_by(100).for_each(|ms| readers.meter(reader("ranker")).count(at(ms)));
-        let statistics = |ms| readers.statistics(|_| true, at(ms)).pop().map(|statistics| (statistics.per_minute, statistics.idle_us));
+        let statistics = |ms| {
+            readers.statistics(|_| true, at(ms)).pop().map(|statistics| (statistics.per_minute, statistics.idle_us))
+        };
         assert_eq!(statistics(35_000), Some((600, 100_000)));
         assert_eq!(statistics(94_900), Some((0, 60_000_000)));
     }

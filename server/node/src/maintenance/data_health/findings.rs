@@ -4,8 +4,8 @@ use stoa_catalog::{Catalog, Sight, Who};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::data_health::{Coverage, DataHealth, Freshness, LISTED_MAX, Problem, kind};
 
-use super::yield_periodically;
 use super::scope::Scope;
+use super::yield_periodically;
 
 #[derive(Default)]
 pub(crate) struct Findings {

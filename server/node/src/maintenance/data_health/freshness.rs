@@ -12,7 +12,7 @@ use stoa_protocol::{FeatureGroup, NodeId};
 use stoa_raft::root::RootState;
 
 use super::findings::Findings;
-use super::{DataHealthMonitor, duration, name_of, yield_periodically, percent, subject_of};
+use super::{DataHealthMonitor, duration, name_of, percent, subject_of, yield_periodically};
 
 /// Low enough for incremental jobs, and too high for a few manual corrections.
 const SHARE_DEFAULT: f64 = 0.01;
@@ -70,7 +70,13 @@ impl DataHealthMonitor {
                             true => format!("Fewer than {} of the rows have", percent(target.share)),
                             false => "No row has".into(),
                         };
-                        evaluate_target(target.clone(), as_of(sample, target.share), sample.newest_us, &basis, findings);
+                        evaluate_target(
+                            target.clone(),
+                            as_of(sample, target.share),
+                            sample.newest_us,
+                            &basis,
+                            findings,
+                        );
                     }
                 }
             }
@@ -123,7 +129,13 @@ fn as_of(sample: &TimeSample, share: f64) -> Option<i64> {
 }
 
 /// `basis` begins the sentence that states the cause.
-fn evaluate_target(mut target: Freshness, as_of_us: Option<i64>, newest_us: Option<i64>, basis: &str, findings: &mut Findings) {
+fn evaluate_target(
+    mut target: Freshness,
+    as_of_us: Option<i64>,
+    newest_us: Option<i64>,
+    basis: &str,
+    findings: &mut Findings,
+) {
     let age_us = as_of_us.map(|us| findings.now_us.saturating_sub(us));
     (target.as_of_us, target.is_met) = (as_of_us, age_us.is_some_and(|us| us <= target.target_us));
     let (subject, feature) = (Some(Subject::Group(target.group.clone())), target.feature.as_deref());

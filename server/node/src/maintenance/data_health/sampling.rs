@@ -50,7 +50,10 @@ impl DataHealthMonitor {
                     continue;
                 };
                 response.partitions.iter().for_each(|partition| _ = missing.remove(partition));
-                sums.iter_mut().zip(response.groups).zip(probes).for_each(|((sum, times), probe)| sum.add(times, probe));
+                sums.iter_mut()
+                    .zip(response.groups)
+                    .zip(probes)
+                    .for_each(|((sum, times), probe)| sum.add(times, probe));
             }
         }
         missing.is_empty().then_some(sums)

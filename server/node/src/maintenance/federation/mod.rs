@@ -92,7 +92,8 @@ impl FederationEndpoint {
 
     /// Whether this node should run the federation agent.
     pub(crate) fn runs_agent(&self) -> bool {
-        let acked = self.table.metadata_replica().filter(|replica| replica.leads()).and_then(|replica| replica.quorum_acked());
+        let acked =
+            self.table.metadata_replica().filter(|replica| replica.leads()).and_then(|replica| replica.quorum_acked());
         acked.is_some_and(|at| self.ctx.now().since(at) < LEADER_SILENCE_MAX)
     }
 

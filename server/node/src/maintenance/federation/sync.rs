@@ -13,7 +13,7 @@ use stoa_raft::root::{RootCommand, RootState};
 
 use super::consent::refusal;
 use super::{FederationEndpoint, check_authorities};
-use crate::context::tasks::{run_blocking, lock};
+use crate::context::tasks::{lock, run_blocking};
 use crate::metadata::propose::Attempt;
 
 /// How long a request waits for a change. A member's copy is therefore confirmed once a second.

@@ -197,8 +197,13 @@ impl GarbageCollector {
             return Ok(());
         };
         if estimate.removable > 0 {
-            let sweep =
-                Sweep { stamp_us, group: group.id, first_hash, last_hash: estimate.last_hash, rows_max: SWEEP_ROWS_MAX };
+            let sweep = Sweep {
+                stamp_us,
+                group: group.id,
+                first_hash,
+                last_hash: estimate.last_hash,
+                rows_max: SWEEP_ROWS_MAX,
+            };
             let command = match state.cluster_version >= GENERATIONS_VERSION {
                 true => Command::GuardedSweep { sweep, schema_version: group.schema_version },
                 false => Command::Sweep(sweep),

@@ -24,7 +24,8 @@ pub(crate) async fn compact_memory(gc: Arc<GarbageCollector>) {
             let reader = hosted.view.reader();
             let (partition, applied) = (hosted.replica.partition(), reader.applied());
             if reader.is_untidy() && seen.get(&partition) == Some(&applied) {
-                compactions.spawn(async move { stoa_env::timeout(COMPACTION_TIMEOUT, hosted.replica.tidy()).await.is_ok() });
+                compactions
+                    .spawn(async move { stoa_env::timeout(COMPACTION_TIMEOUT, hosted.replica.tidy()).await.is_ok() });
             }
             now.insert(partition, applied);
         }

@@ -105,7 +105,11 @@ pub(crate) async fn run(health: Arc<Health>) {
 
         let took = health.ctx.now().since(began);
         let idle_sleep = health.ctx.idle_sleep(CHECK_EVERY.saturating_sub(took));
-        if healthy && reaches_all { idle_sleep.await } else { stoa_env::sleep(RECHECK_EVERY.saturating_sub(took)).await }
+        if healthy && reaches_all {
+            idle_sleep.await
+        } else {
+            stoa_env::sleep(RECHECK_EVERY.saturating_sub(took)).await
+        }
     }
 }
 
@@ -184,7 +188,8 @@ impl Monitor {
         }
         let comparable = responses.values().filter(|(_, response)| response.map_version.epoch() == epoch);
         let mut furthest: BTreeMap<PartitionId, u64> = BTreeMap::new();
-        for (partition, applied) in comparable.flat_map(|(request, response)| request.partitions.iter().zip(&response.applied))
+        for (partition, applied) in
+            comparable.flat_map(|(request, response)| request.partitions.iter().zip(&response.applied))
         {
             furthest.entry(*partition).and_modify(|known| *known = (*known).max(*applied)).or_insert(*applied);
         }
@@ -259,8 +264,11 @@ impl Health {
         }
         let state = self.ctx.state();
         // After a recovery, the replica of the old metadata group runs for a moment longer.
-        let replica =
-            || self.table.metadata_replica().filter(|replica| !state.is_obsolete_metadata_replica(&self.ctx.info, replica.id()));
+        let replica = || {
+            self.table
+                .metadata_replica()
+                .filter(|replica| !state.is_obsolete_metadata_replica(&self.ctx.info, replica.id()))
+        };
         let position = |partition: &PartitionId| match *partition {
             ROOT_PARTITION => replica().map_or(0, |replica| replica.status().applied.0),
             partition => self.table.hosted(partition).map_or(0, |hosted| applied(&hosted)),

@@ -31,7 +31,8 @@ impl Health {
         }
         let usage = self.memory.memory_usage();
         if usage.max > 0 && usage.used >= usage.max {
-            let detail = format!("it uses {} MiB of memory, and its limit is {} MiB", usage.used >> 20, usage.max >> 20);
+            let detail =
+                format!("it uses {} MiB of memory, and its limit is {} MiB", usage.used >> 20, usage.max >> 20);
             faults.push(Fault::new(Cause::MemoryFull, detail));
         }
         if let Some(assigned) = state.map.root.iter().find(|replica| replica.node == self.ctx.info.id) {
@@ -89,7 +90,13 @@ impl Health {
             incarnation: self.ctx.info.incarnation,
             faults,
             unreachable,
-            replicas: self.table.metadata_replica().and_then(|root| describe(&root, 0)).into_iter().chain(data).collect(),
+            replicas: self
+                .table
+                .metadata_replica()
+                .and_then(|root| describe(&root, 0))
+                .into_iter()
+                .chain(data)
+                .collect(),
             load: self.load(),
             planner: self.summary().filter(|_| self.table.leads_metadata()).map(|summary| summary.planner),
             map_version: self.ctx.map_version(),

@@ -109,7 +109,8 @@ impl Health {
             "not all initial members are connected, or fewer than bootstrap.nodes nodes have joined"
         };
         let mut message = format!("the cluster has not been formed yet: {cause}");
-        if let Some(trouble) = self.metadata.identity_check.problem().or_else(|| self.udp_fault().map(|fault| fault.detail))
+        if let Some(trouble) =
+            self.metadata.identity_check.problem().or_else(|| self.udp_fault().map(|fault| fault.detail))
         {
             message += &format!("; {trouble}");
         }

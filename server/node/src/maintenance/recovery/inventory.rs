@@ -47,8 +47,11 @@ impl Recovery {
         // Checked first: a replica that starts in between must not be taken for a missing one.
         let starting = self.starting(&state);
         let hosted = self.table.hosted_where(|hosted| !hosted.replica.is_out());
-        let replica =
-            self.table.metadata_replica().filter(|replica| !replica.is_out()).map(|replica| (ROOT_PARTITION, self.log_of(&replica)));
+        let replica = self
+            .table
+            .metadata_replica()
+            .filter(|replica| !replica.is_out())
+            .map(|replica| (ROOT_PARTITION, self.log_of(&replica)));
         let data = hosted.iter().map(|hosted| (hosted.replica.partition(), self.survivor_of(hosted)));
         Inventory {
             node: self.ctx.current_info(),
@@ -221,9 +224,10 @@ fn inspect(
 ) -> BoxFuture<'static, (NodeId, Result<Inventory, CallError>)> {
     async move {
         let body = encode_request(&Caller::default(), &version);
-        let response = peers.call(node, BLOCKING_CHANNEL, Kind::Inspect, &body, INSPECT_LIMIT).await.and_then(|bytes| {
-            Tagged::from_bytes(&bytes).map_err(|error| CallError::BadAnswer { node, why: error.to_string() })
-        });
+        let response =
+            peers.call(node, BLOCKING_CHANNEL, Kind::Inspect, &body, INSPECT_LIMIT).await.and_then(|bytes| {
+                Tagged::from_bytes(&bytes).map_err(|error| CallError::BadAnswer { node, why: error.to_string() })
+            });
         (node, response.map(|tagged| tagged.message))
     }
     .boxed()

@@ -22,7 +22,7 @@ use stoa_raft::root::{RootCommand, RootState};
 use super::CatalogRequests;
 use super::defaults::check_json_defaults;
 use crate::access::audit::describe_changes;
-use crate::context::tasks::{run_blocking, lock};
+use crate::context::tasks::{lock, run_blocking};
 use crate::metadata::propose::Attempt;
 
 /// The number of definitions that are examined before other tasks get a turn.
@@ -101,7 +101,8 @@ impl CatalogRequests {
         let state = self.ctx.state();
         check_change(&state.catalog, &who, &request)?;
         self.check_removed_mirrors(&request.base.definitions, attempt.limit).await?;
-        let changes = describe_changes(&state.catalog, &request.base.definitions, &request.extensions, &request.base.gone);
+        let changes =
+            describe_changes(&state.catalog, &request.base.definitions, &request.extensions, &request.base.gone);
         let command = RootCommand::Change(request.base).with(request.extensions);
         let Some(changes) = changes else { return self.metadata.change_catalog(command, attempt).await };
         let number = self.access.audit(&who, "change", changes).await?;
@@ -129,7 +130,9 @@ impl CatalogRequests {
             })),
             KeysRequest::Remove(of) => Some(serde_json::json!({"ended": of.name, "project": of.project})),
         };
-        let Some(details) = details else { return self.metadata.change_catalog(RootCommand::Keys(request), attempt).await };
+        let Some(details) = details else {
+            return self.metadata.change_catalog(RootCommand::Keys(request), attempt).await;
+        };
         let number = self.access.audit(who, "key", details).await?;
         let done = self.metadata.change_catalog(RootCommand::Keys(request), attempt).await;
         self.access.audit_outcome(who, number, &done).await;
@@ -143,7 +146,8 @@ impl CatalogRequests {
         who: Who,
         limit: Duration,
     ) -> Result<SearchAnswer, ErrorBody> {
-        let (search_index, state, clock) = (self.search_index.clone(), self.ctx.state(), self.ctx.env.context.clock.clone());
+        let (search_index, state, clock) =
+            (self.search_index.clone(), self.ctx.state(), self.ctx.env.context.clock.clone());
         let end = self.ctx.now().plus(limit);
         run_blocking(move || {
             let mut index = search_index.lock().unwrap_or_else(|e| e.into_inner());

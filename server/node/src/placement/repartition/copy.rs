@@ -68,15 +68,17 @@ impl Placement {
             sent_schemas: BTreeSet::new(),
             leaders: Mutex::default(),
         };
-        copier.copied_through = copier.send_to_all(|_| Transfer::Mark(Round { source: partition, as_of: LogIndex(0) })).await?;
+        copier.copied_through =
+            copier.send_to_all(|_| Transfer::Mark(Round { source: partition, as_of: LogIndex(0) })).await?;
         let mut states = self.ctx.state.subscribe();
         for rounds in 1.. {
             let start = self.ctx.now();
             let (Finish { round, .. }, bytes) = copier.round().await?;
             let took = self.ctx.now().since(start);
             let query = Round { as_of: LogIndex(0), ..round };
-            copier.copied_through =
-                copier.send_to_all(|at| Transfer::Mark(if copier.copied_through[at] == ALL { query } else { round })).await?;
+            copier.copied_through = copier
+                .send_to_all(|at| Transfer::Mark(if copier.copied_through[at] == ALL { query } else { round }))
+                .await?;
             let plan = active_plan(self, id)?;
             if plan.stage() == Stage::Copying && !may_seal(rounds, bytes, took)? {
                 continue;

@@ -13,7 +13,11 @@ use crate::replicas::hosted::HostedReplica;
 
 impl Placement {
     /// Validates and proposes a command, and returns its result.
-    pub(crate) async fn handle_repartition_command(&self, request: TransferRequest, limit: Duration) -> Result<LogIndex, ErrorBody> {
+    pub(crate) async fn handle_repartition_command(
+        &self,
+        request: TransferRequest,
+        limit: Duration,
+    ) -> Result<LogIndex, ErrorBody> {
         let (partition, entry) = (request.partition, Bytes::from(request.command));
         let hosted = self.table.hosted_leader(partition)?;
         if !self.ctx.state().is_coming(partition) {

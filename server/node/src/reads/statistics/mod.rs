@@ -50,8 +50,14 @@ impl Reads {
                     .zip(&mut rows.nulls)
                     .filter(|(at, _)| !readable.contains(at))
                     .for_each(|(_, nulls)| *nulls = None);
-                let readers = self.access.gate.readers.statistics(|reader| reader.groups.contains(&group.id), self.ctx.now());
-                Ok(FactsAnswer { about, partitions, rows, readers: visible_readers(readers, catalog, who, &group.project) })
+                let readers =
+                    self.access.gate.readers.statistics(|reader| reader.groups.contains(&group.id), self.ctx.now());
+                Ok(FactsAnswer {
+                    about,
+                    partitions,
+                    rows,
+                    readers: visible_readers(readers, catalog, who, &group.project),
+                })
             }
             Subject::View(FullName { project, name, version }) => {
                 let view = catalog.open_view(who, &ViewRequest { project, name, version })?.view;

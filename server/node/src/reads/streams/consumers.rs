@@ -170,8 +170,9 @@ impl ChangeStreams {
     /// keeps its rows, so this is false once memory or log space runs out.
     pub(crate) fn is_needed_by_consumer(&self, state: &RootState, hosted: &HostedReplica, until: LogIndex) -> bool {
         let (partition, marks) = (hosted.replica.partition(), state.log_marks());
-        let needs =
-            |consumer| self.retention_for(state, &marks, consumer).get(&partition).is_some_and(|(_, after)| *after < until);
+        let needs = |consumer| {
+            self.retention_for(state, &marks, consumer).get(&partition).is_some_and(|(_, after)| *after < until)
+        };
         state.followers.iter().any(needs)
             && self.retained_bytes_max() > 0
             && self.memory.check_memory_for_rows(hosted).is_ok()
@@ -284,7 +285,9 @@ fn trim(retention: &mut Retention, bytes_max: u64, preferred: &Retention) {
         |partition| preferred.get(&partition).map_or(0, |(hosted, after)| hosted.replica.log_bytes_after(*after));
     let lengths =
         retention.iter().map(|(id, (hosted, after))| hosted.replica.log_bytes_after(*after).saturating_sub(kept(*id)));
-    let Some(each_max) = fair_limit(lengths.collect(), bytes_max.saturating_sub(retained_bytes(preferred))) else { return };
+    let Some(each_max) = fair_limit(lengths.collect(), bytes_max.saturating_sub(retained_bytes(preferred))) else {
+        return;
+    };
     for (partition, (hosted, after)) in retention {
         let within = hosted.replica.log_within(*after, kept(*partition) + each_max);
         *after = preferred.get(partition).map_or(within, |(_, needed)| within.min(*needed));

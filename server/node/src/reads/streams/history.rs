@@ -8,7 +8,7 @@ use stoa_protocol::change_stream::Follower;
 use stoa_protocol::{ErrorBody, FeatureGroupId, Wire};
 
 use super::ChangeStreams;
-use super::consumers::{retained_bytes, is_archiver};
+use super::consumers::{is_archiver, retained_bytes};
 use crate::access::visibility::followed;
 use crate::context::tasks::lock;
 

@@ -103,7 +103,8 @@ impl ChangeStreams {
                 true => self.ctx.background().pay_cpu(cost).await,
                 false => self.ctx.background().charge_cpu(cost),
             }
-            let has_result = !skip_empty(&mut request, &response) || request.after.iter().any(|of| is_at_end(&state, *of));
+            let has_result =
+                !skip_empty(&mut request, &response) || request.after.iter().any(|of| is_at_end(&state, *of));
             if has_result || scan.is_spent() || self.ctx.now() >= end {
                 let rows = response.partitions.iter().map(rows_of).sum();
                 return self.admit_response((from, &caller, &who), &state, group, (&response, rows), body.len());

@@ -51,7 +51,13 @@ impl ChangeStreams {
         if is_times_only {
             page.rows = page.rows.without_values()?;
         } else if !is_exempt {
-            return self.admit_response((from, &caller, &who), &state, group, (&page, page.rows.count().max(1)), body.len());
+            return self.admit_response(
+                (from, &caller, &who),
+                &state,
+                group,
+                (&page, page.rows.count().max(1)),
+                body.len(),
+            );
         }
         let mut response = FramedBody::with_capacity(page.rows.bytes().len() + (32 << 10));
         page.put(response.out());

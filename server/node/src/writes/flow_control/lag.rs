@@ -107,7 +107,8 @@ mod tests {
     fn a_replica_that_has_halted_holds_nobody_though_the_others_of_its_node_go_on() {
         let mut lag = Lag::default();
         for at in 1..50 {
-            let progress_of = |id, theirs| Progress { partition: PartitionId(id), ours: LogIndex(at), theirs: LogIndex(theirs) };
+            let progress_of =
+                |id, theirs| Progress { partition: PartitionId(id), ours: LogIndex(at), theirs: LogIndex(theirs) };
             assert!(!lag.observe([progress_of(2, 0), progress_of(3, at)].into_iter(), BootTime(at * 300_000_000)));
         }
     }

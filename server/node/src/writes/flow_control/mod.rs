@@ -145,8 +145,9 @@ impl Writes {
             }
         }
         let (polled_at, body) = (self.ctx.now(), encode_request(&Caller::default(), &Empty));
-        let responses =
-            join_all(led.keys().map(|to| self.ctx.env.peers.call(*to, BLOCKING_CHANNEL, Kind::Status, &body, POLL_TIMEOUT)));
+        let responses = join_all(
+            led.keys().map(|to| self.ctx.env.peers.call(*to, BLOCKING_CHANNEL, Kind::Status, &body, POLL_TIMEOUT)),
+        );
         let (responses, mut lagging) = (responses.await, BTreeSet::new());
         lags.retain(|node, _| led.contains_key(node));
         for ((node, led), response) in led.into_iter().zip(responses) {
@@ -158,7 +159,8 @@ impl Writes {
             let applied: BTreeMap<_, _> = status.replicas.iter().map(|of| (of.partition, of.applied)).collect();
             // A replica that has not started yet has applied nothing.
             let theirs = |partition| applied.get(&partition).copied().unwrap_or(LogIndex(0));
-            let progress = led.into_iter().map(|(partition, ours)| Progress { partition, ours, theirs: theirs(partition) });
+            let progress =
+                led.into_iter().map(|(partition, ours)| Progress { partition, ours, theirs: theirs(partition) });
             if lag.observe(progress, polled_at) {
                 lagging.insert(node);
             }

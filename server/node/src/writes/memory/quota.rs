@@ -223,7 +223,9 @@ impl MemoryAdmission {
         request.fields.set(WANTS_USAGE, Some(&false));
         for node in nodes.into_iter().filter(|node| *node != self.ctx.info.id) {
             let (peers, body) = (self.ctx.env.peers.clone(), encode_request(&Caller::default(), &request));
-            calls.spawn(async move { (node, peers.call(node, Channel::Liveness, Kind::Room, &body, POLL_TIMEOUT).await) });
+            calls.spawn(
+                async move { (node, peers.call(node, Channel::Liveness, Kind::Room, &body, POLL_TIMEOUT).await) },
+            );
         }
         let decode = |bytes: &[u8]| Tagged::<RoomAnswer>::from_bytes(bytes).ok()?.fields.value(USAGE).ok()?;
         join_each(calls, |(node, response)| {

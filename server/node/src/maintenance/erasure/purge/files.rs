@@ -136,7 +136,8 @@ impl Eraser {
 
     /// The metadata log holds the profiles of dropped training sets. Its snapshots reuse no files, so it needs no mark.
     async fn purge_metadata(&self, state: &RootState, purge: &mut Purge) -> Step {
-        let Some(replica) = self.table.metadata_replica().filter(|replica| !purge.purged.contains(&(ROOT_PARTITION, replica.id())))
+        let Some(replica) =
+            self.table.metadata_replica().filter(|replica| !purge.purged.contains(&(ROOT_PARTITION, replica.id())))
         else {
             return Ok(());
         };
