@@ -36,15 +36,13 @@ pub mod writes;
 
 pub use access::{audit, gate};
 pub use context::error::NodeError;
-pub use context::options::{NodeOptions, RootMember, World};
+pub use context::options::{Fit, NodeOptions, RepartitionOptions, RootMember, World};
 pub use context::{identity, metrics};
 pub use maintenance::erasure::purge::PURGE_PERIOD;
 pub use metadata::bootstrap;
 pub use metadata::catalog::listing;
 pub use node::{Hosted, Node};
 pub use placement::controller::PlacementOptions;
-pub use placement::repartition::RepartitionOptions;
-pub use placement::repartition::fit::Fit;
 pub use placement::scaling::Scaling;
 pub use replicas::hosting;
 pub use requests::fast_path::too_many_reads;

@@ -5,12 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_env::{Bounds, Clock, Entropy};
+use stoa_protocol::limits::DEADLINE_US_MAX;
 use stoa_protocol::{ClusterId, NodeId};
 use stoa_raft::RaftTiming;
 use stoa_raft::wal::WalOptions;
-
-use crate::access::audit::AuditOptions;
-use crate::placement::repartition::RepartitionOptions;
 
 /// The settings that a node starts with.
 #[derive(Debug, Clone)]
@@ -80,4 +78,45 @@ pub struct World<D, T> {
     pub entropy: Arc<dyn Entropy>,
     /// The registry of its bounded resources, including those of the disk and the transport.
     pub bounds: Bounds,
+}
+
+/// The retention limits of the audit log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AuditOptions {
+    /// How long records are kept. Default: 400 days.
+    pub keep: Duration,
+    /// The total size of the records. Default: 256 MiB.
+    pub bytes_max: u64,
+}
+
+impl Default for AuditOptions {
+    fn default() -> Self {
+        Self { keep: Duration::from_secs(400 * 86_400), bytes_max: 256 << 20 }
+    }
+}
+
+/// How partitions split and merge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RepartitionOptions {
+    /// How long a source keeps responding after the switch. It must exceed the time for which a write with a lost
+    /// response is retried.
+    pub keep: Duration,
+    /// The size limits for automatic splits and merges. With `None`, they happen only on request.
+    pub fit: Option<Fit>,
+}
+
+impl Default for RepartitionOptions {
+    fn default() -> Self {
+        Self { keep: Duration::from_micros(DEADLINE_US_MAX / 2 * 3), fit: None }
+    }
+}
+
+/// The sizes that partitions should have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Fit {
+    /// A partition with more logical bytes is split. Neighbors are merged below a quarter of this in total, so that a
+    /// merge never undoes a split.
+    pub bytes_max: u64,
+    /// A set with this many partitions or fewer is not merged.
+    pub partitions_min: usize,
 }

@@ -16,7 +16,7 @@ use stoa_raft::root::RootCommand;
 use super::repartition::fit;
 use super::{Placement, empty_disk};
 use crate::context::PEER_TIMEOUT;
-use crate::placement::repartition::fit::Fit;
+use crate::context::options::Fit;
 
 const RUN_EVERY: Duration = Duration::from_secs(1);
 /// While replicas move, so that free slots are filled quickly.

@@ -15,6 +15,8 @@ use std::time::Duration;
 use stoa_env::{BootTime, Gauge, planted};
 use stoa_protocol::LogIndex;
 
+use crate::context::gauges::AWAITED_MAX;
+
 /// How often a replica that is being read requests a read index. With heartbeats of 100 ms, staleness stays below half
 /// a second. Each request costs two small messages per pair of nodes, because the leaders' regular heartbeats confirm
 /// it.
@@ -22,10 +24,6 @@ pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A replica that has not been read for this long is not refreshed, so its next read may report a high staleness.
 const RECENT_READ: Duration = Duration::from_secs(5);
-
-/// The most confirmed indexes that wait to be applied. A further one replaces the newest. The oldest are kept, so that
-/// a replica that always lags still learns its staleness.
-pub(crate) const AWAITED_MAX: usize = 8;
 
 const _: () = assert!(RECENT_READ.as_millis() > REFRESH_INTERVAL.as_millis() * 2);
 

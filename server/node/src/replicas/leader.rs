@@ -10,8 +10,8 @@ use stoa_raft::root::RootState;
 use stoa_store::Command;
 
 use super::hosted::HostedReplica;
+use super::schemas::propose_schema;
 use super::table::ReplicaTable;
-use super::upkeep::propose_schema;
 
 impl ReplicaTable {
     /// An index that covers every acknowledged write to the partition's keys.

@@ -6,7 +6,9 @@
 //!
 //! Start at `table.rs` and `hosting.rs`.
 
+pub(crate) mod catch_up;
 pub(crate) mod damage;
+pub(crate) mod disk_faults;
 pub(crate) mod epoch_fence;
 pub(crate) mod failures;
 pub(crate) mod freshness;
@@ -14,24 +16,26 @@ pub(crate) mod heartbeats;
 pub(crate) mod hosted;
 pub mod hosting;
 pub(crate) mod leader;
+pub(crate) mod metadata_group;
 pub(crate) mod raft_messages;
 pub(crate) mod removed;
 pub(crate) mod restart;
 pub(crate) mod rollback_check;
+pub(crate) mod schemas;
 pub(crate) mod serving;
 pub(crate) mod table;
 pub(crate) mod time;
-pub(crate) mod upkeep;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use self::catch_up::catch_up;
 use self::heartbeats::send_heartbeats;
 use self::hosting::host_partitions;
 use self::rollback_check::{RollbackCheck, report_positions, save_positions};
+use self::schemas::propagate_schemas;
 use self::table::ReplicaTable;
 use self::time::ClusterTime;
-use self::upkeep::{catch_up, propagate_schemas};
 use crate::context::NodeContext;
 
 /// Starts and stops the replicas that the metadata assigns to this node, and keeps them connected to their peers.

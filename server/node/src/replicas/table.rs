@@ -33,7 +33,7 @@ pub(crate) struct ReplicaTable {
     /// Why replicas that are missing from the write-ahead log must not start, if it is damaged.
     pub(super) lost: Option<String>,
     /// The log's syncs and size when a write began to wait for it, and when that was.
-    log_wait: Mutex<Option<([u64; 2], BootTime)>>,
+    pub(super) log_wait: Mutex<Option<([u64; 2], BootTime)>>,
 }
 
 impl ReplicaTable {
@@ -52,24 +52,7 @@ impl ReplicaTable {
     }
 }
 
-/// How long entries may wait for a sync before the disk counts as stalled.
-const SYNC_WAIT_MAX: Duration = Duration::from_secs(2);
-
 impl ReplicaTable {
-    /// Detecting a stall takes two calls, [`SYNC_WAIT_MAX`] apart.
-    pub(crate) fn disk_fault(&self) -> Option<Fault> {
-        let mut waiting = lock(&self.log_wait);
-        let (log, now) = (self.ctx.env.wal.stats(), self.ctx.now());
-        let done = [log.syncs, log.live_bytes];
-        let since = waiting.filter(|(then, _)| *then == done).map_or(now, |(_, since)| since);
-        *waiting = (log.queue_bytes > 0).then_some((done, since));
-        let stalled = waiting.is_some() && now.since(since) >= SYNC_WAIT_MAX;
-        match log.full {
-            true => Some(Fault::new(Cause::DiskFull, "the disk is full")),
-            false => stalled.then(|| Fault::new(Cause::DiskStalled, "the disk is unresponsive")),
-        }
-    }
-
     /// Each bounded resource with its limit and its peak since startup. The numbers of replicas, sessions and known
     /// peers are sampled only by this call.
     pub(crate) fn bounds(&self) -> Vec<Bounded> {
@@ -83,18 +66,6 @@ impl ReplicaTable {
         let mut table = self.ctx.env.context.bounds.table();
         table.extend(self.ctx.env.wal.bounded());
         table
-    }
-
-    /// This node's replica of the metadata group, if it has one.
-    pub(crate) fn metadata_replica(&self) -> Option<Arc<Replica>> {
-        self.root.read().unwrap_or_else(|e| e.into_inner()).clone()
-    }
-
-    /// Whether the local metadata replica receives updates: it has not halted, is a member, and hears from a leader.
-    /// One that was replaced while the node was down has no leader.
-    pub(crate) fn has_working_metadata_replica(&self) -> bool {
-        let works = |root: &Replica| root.trouble().is_none() && root.is_member();
-        self.metadata_replica().is_some_and(|root| works(&root) && root.heard_leader().is_some())
     }
 
     /// This node's replica of a partition.
@@ -116,12 +87,6 @@ impl ReplicaTable {
     /// The replicas that consider themselves leaders.
     pub(crate) fn all_leading(&self) -> Vec<Arc<HostedReplica>> {
         self.hosted_where(|hosted| hosted.replica.leads())
-    }
-
-    /// Whether this node leads the metadata group and has recently heard from a quorum.
-    pub(crate) fn leads_metadata(&self) -> bool {
-        let acked = self.metadata_replica().filter(|root| root.leads()).and_then(|root| root.quorum_acked());
-        acked.is_some_and(|acked| self.ctx.now().since(acked) < self.ctx.leaderless_max())
     }
 
     /// A directory that holds replicas may be a volume mounted by mistake, and is left to the operator.
@@ -146,23 +111,5 @@ impl ReplicaTable {
             let may_come = self.failure(partition.id).is_none();
             may_come && hosted.is_none_or(|hosted| !hosted.replica.is_caught_up() && hosted.replica.trouble().is_none())
         })
-    }
-
-    /// The members of the metadata group: the known leader first, then those in this zone, then the others.
-    pub(crate) fn metadata_nodes(&self) -> Vec<NodeId> {
-        let state = self.ctx.state();
-        let mut nodes: Vec<NodeId> = match state.map.root.is_empty() {
-            true => self.ctx.options.root.iter().map(|member| member.node).collect(),
-            false => state.map.root.iter().map(|replica| replica.node).collect(),
-        };
-        let zone_of = |id: &NodeId| {
-            let known = state.map.node(*id).map(|n| n.zone.clone());
-            known.or_else(|| self.ctx.options.root.iter().find(|m| m.node == *id).map(|m| m.zone.clone()))
-        };
-        nodes.sort_by_key(|id| zone_of(id).as_deref() != Some(self.ctx.info.zone.as_str()));
-        if let Some(leader) = self.metadata_replica().and_then(|root| root.leader()) {
-            nodes.sort_by_key(|id| *id != leader);
-        }
-        nodes
     }
 }

@@ -13,7 +13,7 @@ use stoa_raft::root::command::Definitions;
 
 use super::cluster::{Cluster, TestNode, until};
 use super::fixture::shop;
-use crate::replicas::upkeep::propose_schema;
+use crate::replicas::schemas::propose_schema;
 
 #[tokio::test]
 async fn a_section_that_is_late_takes_no_other_one_with_it() {

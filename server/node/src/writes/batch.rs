@@ -29,7 +29,7 @@ use crate::access::mirrors::mirror_epoch;
 use crate::context::request_limits::CATALOG_WAIT_MAX;
 use crate::replicas::hosted::HostedReplica;
 use crate::replicas::leader::logged_schema;
-use crate::replicas::upkeep::{propose_schema, schema_entry};
+use crate::replicas::schemas::{propose_schema, schema_entry};
 use crate::writes::flow_control::rates::Traffic;
 
 /// How long a write waits for an election, which saves the client from polling. It is short because this node may be
@@ -38,9 +38,6 @@ const ELECTION_WAIT_MAX: Duration = Duration::from_millis(200);
 /// With many replicas, it waits this many scan intervals instead, up to a lease. Hundreds of elections take longer, and
 /// retries would slow them further.
 const ELECTION_WAIT_SCANS: u32 = 3;
-
-/// The most session ID prefixes in one request: more than the partition layouts that are remembered for a set.
-const SESSION_PREFIXES_MAX: usize = 4_096;
 
 /// How long a write waits for a split or merge to finish. It is short for the same reason.
 const SEAL_WAIT_MAX: Duration = Duration::from_millis(200);
@@ -314,41 +311,6 @@ impl Writes {
                 format!("partition {partition} has no rows of {}", group.full_name()),
             )),
         }
-    }
-
-    /// The progress of a writer session. The read is linearizable, because a deposed leader must not respond.
-    pub(crate) async fn session(&self, request: SessionRequest, limit: Duration) -> Result<SessionAnswer, ErrorBody> {
-        let hosted = self.table.hosted_leader(request.partition)?;
-        let index = hosted.replica.barrier(limit).await?;
-        hosted.replica.wait_applied(index, limit).await?;
-        hosted.replica.ask_machine(move |machine: &PartitionMachine| machine.session(request.session)).await
-    }
-
-    /// The most recently used writer session with one of the given ID prefixes. The read is linearizable.
-    pub(crate) async fn newest_session(
-        &self,
-        request: NewestSessionsRequest,
-        limit: Duration,
-    ) -> Result<NewestSessionAnswer, ErrorBody> {
-        if request.upper_halves.len() > SESSION_PREFIXES_MAX {
-            return Err(ErrorBody::new(
-                ErrorCode::TooLarge,
-                format!("a request can look up at most {SESSION_PREFIXES_MAX} session ID prefixes"),
-            ));
-        }
-        let hosted = self.table.hosted_leader(request.partition)?;
-        let time_us = self.clock.wait_for_time(limit / 2).await?;
-        self.clock.check_time(&hosted)?;
-        let index = hosted.replica.barrier(limit).await?;
-        hosted.replica.wait_applied(index, limit).await?;
-        let session = hosted
-            .replica
-            .ask_machine(move |machine: &PartitionMachine| {
-                let newest = request.upper_halves.iter().filter_map(|half| machine.newest_session(*half));
-                newest.max_by_key(|session| *session as u64 as i64)
-            })
-            .await?;
-        Ok(NewestSessionAnswer { session, time_us })
     }
 
     /// The usual cause of an event in the future is a local time east of Greenwich that was taken for UTC.

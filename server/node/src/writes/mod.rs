@@ -1,4 +1,9 @@
 //! The write path: validation, flow control and memory admission.
+//!
+//! This layer owns the compiled checks and their recent failures, the state of flow control, and the memory accounts.
+//! Its loop polls followers for lag. It must not know the read path, maintenance or placement.
+//!
+//! Start at [`Writes::write`] in `batch.rs`.
 
 pub(crate) mod batch;
 pub(crate) mod check_failures;
@@ -12,6 +17,7 @@ pub(crate) mod generations;
 pub(crate) mod memory;
 pub(crate) mod recent;
 pub(crate) mod restore;
+mod sessions;
 
 use std::sync::Arc;
 

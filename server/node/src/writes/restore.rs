@@ -20,7 +20,7 @@ use super::erasure_filter::Filter;
 use crate::access::generations::replaced;
 use crate::access::mirrors::mirror_epoch;
 use crate::access::visibility::known_group;
-use crate::replicas::upkeep::propose_schema;
+use crate::replicas::schemas::propose_schema;
 use crate::writes::flow_control::rates::Traffic;
 use crate::writes::memory::quota::count_unknown;
 

@@ -37,6 +37,7 @@ use super::Access;
 use crate::access::gate::cache::Admitted;
 
 pub use self::copies::{COPIED, COPIES};
+pub use crate::context::options::AuditOptions;
 
 /// The name of each chain, in records and as a directory.
 const CHAINS: [(AuditChain, &str); 2] = [(AuditChain::Changes, "changes"), (AuditChain::Reads, "reads")];
@@ -56,21 +57,6 @@ const TEXTS_BYTES_MAX: usize = 512 << 10;
 const RECORD_BYTES_MAX: usize = 7 * TEXTS_BYTES_MAX;
 /// A caller that is denied continuously must not displace the records of others.
 const DENIALS_PER_SECOND_MAX: u64 = 250;
-
-/// The retention limits of the audit log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AuditOptions {
-    /// How long records are kept. Default: 400 days.
-    pub keep: Duration,
-    /// The total size of the records. Default: 256 MiB.
-    pub bytes_max: u64,
-}
-
-impl Default for AuditOptions {
-    fn default() -> Self {
-        Self { keep: Duration::from_secs(400 * 86_400), bytes_max: 256 << 20 }
-    }
-}
 
 /// A file of records.
 #[derive(Debug, Clone)]

@@ -9,6 +9,7 @@ pub(crate) mod findings;
 pub(crate) mod freshness;
 pub(crate) mod local;
 pub(crate) mod metrics;
+mod missing_rows;
 pub(crate) mod pipelines;
 pub(crate) mod sampling;
 pub(crate) mod scope;
@@ -31,8 +32,8 @@ use self::drift::Comparisons;
 use self::findings::Findings;
 use self::scope::Scope;
 use super::federation::FederationEndpoint;
+use crate::context::NodeContext;
 use crate::context::tasks::lock;
-use crate::context::{NodeContext, coverage};
 use crate::metadata::Metadata;
 use crate::replicas::table::ReplicaTable;
 use crate::replicas::time::ClusterTime;
@@ -180,7 +181,7 @@ impl DataHealthMonitor {
             findings.unknown.extend(response.unknown);
         }
         local::merge(problems, state, findings);
-        coverage::evaluate(reads, findings);
+        missing_rows::evaluate(reads, findings);
         responsive
     }
 }

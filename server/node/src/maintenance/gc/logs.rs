@@ -16,8 +16,8 @@ use stoa_protocol::versions::{PLACEMENT_VERSION, WRITES_VERSION};
 use stoa_raft::CutBounds;
 
 use super::GarbageCollector;
+use crate::replicas::catch_up::StartupCatchUp;
 use crate::replicas::hosted::HostedReplica;
-use crate::replicas::upkeep::StartupCatchUp;
 
 /// Without incremental snapshots, a log must reach the size of the last snapshot divided by this before the budget
 /// causes another.

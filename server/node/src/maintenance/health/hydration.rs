@@ -9,7 +9,7 @@ use stoa_protocol::tagged::{Tagged, TaggedFields};
 
 use super::Health;
 use crate::context::tasks::lock;
-use crate::replicas::upkeep::HYDRATION_DELAY_MAX;
+use crate::replicas::catch_up::HYDRATION_DELAY_MAX;
 
 /// After this long without progress, other nodes no longer wait. Hydration may begin [`HYDRATION_DELAY_MAX`] after startup.
 const STALLED_AFTER: Duration = HYDRATION_DELAY_MAX.saturating_mul(2);

@@ -14,6 +14,7 @@ use stoa_protocol::versions::REPARTITION_VERSION;
 use stoa_raft::root::RootState;
 use stoa_raft::root::repartitions::UNENDED_MAX;
 
+use crate::context::options::Fit;
 use crate::placement::Placement;
 use crate::placement::scaling::Scaling;
 
@@ -24,16 +25,6 @@ const RETRY_AFTER: Duration = Duration::from_secs(600);
 
 /// The pause after a split was found not to fit. Each check surveys all nodes.
 const NO_SPACE_RETRY: Duration = Duration::from_secs(30);
-
-/// The sizes that partitions should have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Fit {
-    /// A partition with more logical bytes is split. Neighbors are merged below a quarter of this in total, so that a
-    /// merge never undoes a split.
-    pub bytes_max: u64,
-    /// A set with this many partitions or fewer is not merged.
-    pub partitions_min: usize,
-}
 
 /// Requests the splits and merges that are due, once per second.
 pub(crate) async fn fit(placement: Arc<Placement>, fit: Fit) {

@@ -34,8 +34,6 @@ use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 use crate::metadata::propose::Attempt;
 use crate::replicas::hosted::HostedReplica;
 
-pub use self::fit::Fit;
-
 /// How long a source may reject writes before the operation is aborted. This covers two elections, and is less than the
 /// default write deadline.
 const SEALED_MAX: Duration = Duration::from_secs(4);
@@ -52,22 +50,6 @@ const PING_LIMIT: Duration = Duration::from_millis(200);
 
 /// The interval of the loop while no split or merge is in progress.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
-
-/// How partitions split and merge.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RepartitionOptions {
-    /// How long a source keeps responding after the switch. It must exceed the time for which a write with a lost
-    /// response is retried.
-    pub keep: Duration,
-    /// The size limits for automatic splits and merges. With `None`, they happen only on request.
-    pub fit: Option<Fit>,
-}
-
-impl Default for RepartitionOptions {
-    fn default() -> Self {
-        Self { keep: Duration::from_micros(DEADLINE_US_MAX / 2 * 3), fit: None }
-    }
-}
 
 /// A job for the leader of a source. One task at a time runs it, and it is restarted for as long as it is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -15,8 +15,8 @@ use stoa_raft::{Life, Replica};
 use super::{CHECK_TIMEOUT, between, pause_after};
 use crate::context::tasks::lock;
 use crate::maintenance::erasure::Eraser;
+use crate::replicas::catch_up::StartupCatchUp;
 use crate::replicas::hosted::HostedReplica;
-use crate::replicas::upkeep::StartupCatchUp;
 
 /// Snapshots that a purge writes at a time. Each takes up to half a core.
 const SNAPSHOTS_MAX: usize = 4;

@@ -1,0 +1,376 @@
+//! Authenticates and dispatches control requests: all client requests but reads, writes, scans and change streams.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use stoa_catalog::{Sight, Who};
+use stoa_env::PeerIdentity;
+use stoa_env::trace::SpanSink;
+use stoa_protocol::added_operations::{AddedKind, AnyKind};
+use stoa_protocol::codec::{Reader, Wire};
+use stoa_protocol::extension::{Extended, ExtensionMap};
+use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FramedBody, decode_frame, seal_frame};
+use stoa_protocol::generation::RESTORE_COUNTS;
+use stoa_protocol::limits::FRAME_BYTES_MAX;
+use stoa_protocol::map::NodeInfo;
+use stoa_protocol::message::{ANSWER, Caller, Empty, KIND_ERROR, Kind, NewestSessionRequest, decode_request};
+use stoa_protocol::operations::{
+    CLIENT_VERSION, ControlKind, DataKind, NodeKind, Operation, REQUEST_ID, Right, Route, of,
+};
+use stoa_protocol::repartition::NewestSessionsRequest;
+use stoa_protocol::tagged::{Tagged, TaggedFields};
+use stoa_protocol::timeline::{TIMELINES, WANTS_TIMELINES};
+use stoa_protocol::zone::{WANTS_ZONE_ALIASES, ZONE_ALIASES, ZoneAliases};
+use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, NodeId, memory_quota};
+use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::{Epochs, answer_bundle};
+
+use super::{LateOptions, decode_control};
+use crate::access::anonymous::AUDIT_NAME;
+use crate::access::audit::describe_changes;
+use crate::access::dropped::check_not_dropped;
+use crate::access::generations::open_group;
+use crate::access::mirrors;
+use crate::context::request_limits::CATALOG_WAIT_MAX;
+use crate::maintenance::erasure::{lists, page, plan};
+use crate::maintenance::federation;
+use crate::metadata::catalog::listing::list;
+use crate::metadata::catalog::older_clients::{
+    ListsDefinitions, check_definitions, check_extensions, encode_group, encode_view,
+};
+use crate::metadata::propose::Attempt;
+use crate::reads::stopped_mirrors::STOPPED_MIRRORS;
+use crate::services::Services;
+
+impl Services {
+    pub(super) async fn handle_control(
+        &self,
+        late: LateOptions<'_>,
+        from: &PeerIdentity,
+        header: &FrameHeader,
+        kind: ControlKind,
+        body: Bytes,
+    ) -> Result<FramedBody, ErrorBody> {
+        let limit = Duration::from_micros(header.remaining_us);
+        let state = self.ctx.state();
+        let catalog = &state.catalog;
+        let mut attempt = Attempt { limit, id: None };
+        macro_rules! request {
+            ($kind:ident) => {{
+                let (_, who, request) = request!($kind, for);
+                (who, request)
+            }};
+            // Also returns the project that the caller names.
+            ($kind:ident, for) => {{
+                let (caller, Tagged { message: request, fields }) = decode_control::<of::$kind>(&body)?;
+                attempt.id = fields.value(REQUEST_ID)?;
+                // Before the checks: the first attempt may have removed what they look for, even the caller's key.
+                if let Some(response) = attempt.id.and_then(|id| state.outcome(id)) {
+                    return Ok(response[..].into());
+                }
+                let who = self.access.gate.who(from, &caller, catalog)?;
+                mirrors::check_kind(&who, kind)?;
+                if of::$kind::KIND.right() == Right::Operate {
+                    catalog.may_operate(&who)?;
+                }
+                (caller.project, who, request)
+            }};
+        }
+        macro_rules! client_version {
+            ($kind:ident) => {
+                decode_control::<of::$kind>(&body)?.1.fields.value(CLIENT_VERSION)?
+            };
+        }
+        let answer = match kind {
+            ControlKind::Ping => Ok(Vec::new()),
+            ControlKind::Map => {
+                let (_, Empty) = request!(Map);
+                self.handle_map(&state, late.zone_aliases, &decode_control::<of::Map>(&body)?.1.fields)
+            }
+            ControlKind::View => {
+                let (who, request) = request!(View);
+                encode_view(catalog.open_view(&who, &request)?, catalog, client_version!(View))
+            }
+            ControlKind::Group => {
+                let (project, who, request) = request!(Group, for);
+                let group = open_group(&state, (project, who.clone(), request))?;
+                Ok(encode_group(group, catalog, &who, client_version!(Group)))
+            }
+            ControlKind::List => {
+                let (who, request) = request!(List);
+                Ok(list(&state, &request, &who).encode_for(catalog, client_version!(List)))
+            }
+            ControlKind::Definitions => {
+                let (who, request) = request!(Definitions);
+                let (page, client_version) =
+                    (self.catalog.definitions(&request, &who).await?, client_version!(Definitions));
+                if request.only.is_empty() {
+                    check_extensions(&page.extensions, client_version)?;
+                } else {
+                    check_definitions(&page.base.definitions, client_version)?;
+                }
+                Ok(page.encode_for(catalog, client_version))
+            }
+            ControlKind::Plan => self.catalog.plan(unextended(request!(Plan)), limit).await,
+            ControlKind::Search => {
+                let (who, request) = request!(Search);
+                Ok(self.catalog.search(request, who, limit).await?.encode_for(catalog, client_version!(Search)))
+            }
+            ControlKind::Lineage => {
+                let (who, request) = request!(Lineage);
+                catalog.lineage(&request, &who).map(|answer| answer.to_bytes())
+            }
+            ControlKind::Facts => {
+                let (who, request) = request!(Facts);
+                self.reads.statistics(&request, &who, &state).await.map(|answer| answer.to_bytes())
+            }
+            ControlKind::Sample => {
+                let (caller, request) = decode_control::<of::Sample>(&body)?;
+                Box::pin(self.reads.sample((from, caller), &request, &state)).await
+            }
+            ControlKind::Examples => {
+                let (who, request) = request!(Examples);
+                self.reads.example_keys(request.group, &who, &state).map(|keys| keys.to_bytes())
+            }
+            ControlKind::Register => Box::pin(self.reads.streams.register(request!(Register), attempt)).await,
+            ControlKind::Followers => self.reads.streams.list_consumers(request!(Followers)),
+            ControlKind::HistoryStart => self.reads.streams.history_start(request!(HistoryStart)),
+            ControlKind::HistoryBacklog => {
+                let (_, Empty) = request!(HistoryBacklog);
+                Ok(self.reads.streams.history_backlog().to_bytes())
+            }
+            ControlKind::Release => self.reads.streams.acknowledge(request!(Release)),
+            ControlKind::Repartition => Box::pin(self.placement.repartition(request!(Repartition), attempt)).await,
+            ControlKind::Repartitions => {
+                let (_, Empty) = request!(Repartitions);
+                Ok(self.placement.list_repartitions())
+            }
+            ControlKind::Traffic => {
+                let (_, Empty) = request!(Traffic);
+                Ok(self.ctx.metrics.traffic().to_bytes())
+            }
+            ControlKind::Keys => {
+                let (who, request) = request!(Keys);
+                self.catalog.keys(request, &who, attempt).await
+            }
+            ControlKind::Open => {
+                let (who, Empty) = request!(Open);
+                Ok(self.metadata.open_projects(&who, &state).to_bytes())
+            }
+            ControlKind::Change => self.catalog.change(unextended(request!(Change)), attempt).await,
+            ControlKind::Fates => {
+                let (project, who, request) = request!(Fates, for);
+                check_not_dropped(&state, request.group)?;
+                catalog.may_read(&who, request.group, &[])?;
+                catalog.check_readable(request.group, &[])?;
+                let _charged = self.access.gate.charge(catalog, &who, &project, request.keys.len(), body.len())?;
+                self.reads.key_status(&request, limit).await.map(|answer| answer.to_bytes())
+            }
+            // These need no permission: they reveal only session IDs that writers chose, and their sequence numbers.
+            ControlKind::Session => {
+                let (_, request) = request!(Session);
+                self.writes.session(request, limit).await.map(|answer| answer.to_bytes())
+            }
+            ControlKind::NewestSession => {
+                let (_, NewestSessionRequest { partition, upper_half }) = request!(NewestSession);
+                let request = NewestSessionsRequest { partition, upper_halves: vec![upper_half] };
+                self.writes.newest_session(request, limit).await.map(|answer| answer.to_bytes())
+            }
+            ControlKind::NewestSessions => {
+                let (_, request) = request!(NewestSessions);
+                self.writes.newest_session(request, limit).await.map(|answer| answer.to_bytes())
+            }
+            ControlKind::Apply => {
+                let (who, request) = request!(Apply);
+                catalog.may_change(&who, &request.definitions, &[])?;
+                self.catalog.check_removed_mirrors(&request.definitions, limit).await?;
+                let changes = describe_changes(catalog, &request.definitions, &ExtensionMap::new(), &[]);
+                let Some(changes) = changes else {
+                    return self.catalog.define(request, attempt).await.map(|body| body[..].into());
+                };
+                let number = self.access.audit(&who, "change", changes).await?;
+                let done = self.catalog.define(request, attempt).await;
+                self.access.audit_outcome(&who, number, &done).await;
+                done
+            }
+            ControlKind::Drop => {
+                let (who, request) = request!(Drop);
+                catalog.may_drop(&who, &request)?;
+                let gone = catalog.ids_of(&request);
+                let changes = describe_changes(catalog, [], &ExtensionMap::new(), &gone);
+                let Some(changes) = changes else {
+                    return self
+                        .metadata
+                        .change_catalog(RootCommand::Drop(request), attempt)
+                        .await
+                        .map(|body| body[..].into());
+                };
+                let number = self.access.audit(&who, "change", changes).await?;
+                let done = self.metadata.change_catalog(RootCommand::Drop(request), attempt).await;
+                self.access.audit_outcome(&who, number, &done).await;
+                done
+            }
+            ControlKind::Status => {
+                let (_, Empty) = request!(Status);
+                Ok(self.maintenance.health.status().to_bytes())
+            }
+            ControlKind::Health => {
+                let (_, Empty) = request!(Health);
+                Box::pin(self.maintenance.health.cluster_health()).await.map(|health| health.to_bytes())
+            }
+            ControlKind::Recover => {
+                self.maintenance.recovery.recover(request!(Recover)).await.map(|plan| plan.to_bytes())
+            }
+            ControlKind::Lifecycle => Box::pin(self.placement.lifecycle(request!(Lifecycle), attempt)).await,
+            ControlKind::CommitIndex => {
+                self.replicas.table.commit_index(request!(CommitIndex).1, limit).await.map(|index| index.to_bytes())
+            }
+            ControlKind::ExportCatalog => {
+                let export = Box::pin(self.maintenance.backups.export_catalog(request!(ExportCatalog))).await?;
+                check_extensions(&export.extensions, client_version!(ExportCatalog))?;
+                Ok(export.encode_for(catalog, client_version!(ExportCatalog)))
+            }
+            ControlKind::Sources => {
+                let fields = decode_control::<of::Sources>(&body)?.1.fields;
+                Box::pin(self.catalog.source_status(request!(Sources), &fields, limit)).await
+            }
+            ControlKind::ReportSources => {
+                let fields = decode_control::<of::ReportSources>(&body)?.1.fields;
+                Box::pin(self.catalog.report_sources(request!(ReportSources), &fields, limit)).await
+            }
+            ControlKind::ControlSource => Box::pin(self.catalog.control_source(request!(ControlSource), attempt)).await,
+            ControlKind::Histories => {
+                Box::pin(self.catalog.histories(&request!(Histories).0, client_version!(Histories), limit)).await
+            }
+            ControlKind::ReportHistory => Box::pin(self.catalog.report_history(request!(ReportHistory), attempt)).await,
+            ControlKind::FlushHistory => Box::pin(self.catalog.flush_history(request!(FlushHistory), attempt)).await,
+            ControlKind::TrainingSets => Box::pin(self.catalog.training_sets(request!(TrainingSets), limit)).await,
+            ControlKind::TrainingExports => {
+                Box::pin(self.catalog.training_exports(request!(TrainingExports), limit)).await
+            }
+            ControlKind::ChangeTraining => {
+                Box::pin(self.catalog.change_training(request!(ChangeTraining), attempt)).await
+            }
+            ControlKind::Backup => {
+                Box::pin(self.maintenance.backups.backup_command(
+                    unextended(request!(Backup)),
+                    client_version!(Backup),
+                    attempt,
+                ))
+                .await
+            }
+            ControlKind::Locate => Ok(federation::locate(catalog, request!(Locate)).to_bytes()),
+            ControlKind::Federation => {
+                Box::pin(self.maintenance.federation.federation_status(&request!(Federation).0, limit)).await
+            }
+            ControlKind::Federate => {
+                Box::pin(self.maintenance.federation.federate(unextended(request!(Federate)), attempt)).await
+            }
+            ControlKind::Sync => {
+                Box::pin(self.maintenance.federation.sync(request!(Sync), client_version!(Sync), limit)).await
+            }
+            ControlKind::Progress => Box::pin(self.maintenance.federation.progress(request!(Progress), attempt)).await,
+            ControlKind::Fence => {
+                Box::pin(self.writes.fence_writes(request!(Fence), limit)).await.map(|index| index.to_bytes())
+            }
+            ControlKind::Restore | ControlKind::Replace => {
+                let requested = request!(Restore, for);
+                // Slows down mirrors, whose threads are charged without waiting.
+                self.ctx.background().pay_cpu(Duration::ZERO).await;
+                // The restore may just have added to the erasure lists.
+                self.ctx.wait_version(header.map_version, (limit / 2).min(CATALOG_WAIT_MAX)).await?;
+                let counts = Box::pin(self.writes.restore_rows(requested, kind, limit)).await?;
+                let mut response = Tagged::from(Empty);
+                response.fields.set(RESTORE_COUNTS, client_version!(Restore).map(|_| &counts));
+                Ok(response.to_bytes())
+            }
+            ControlKind::Erase => Box::pin(self.maintenance.erasure.erase(request!(Erase), attempt)).await,
+            ControlKind::ErasureLists => Ok(lists(&state, &request!(ErasureLists).0).to_bytes()),
+            ControlKind::ErasurePage => page(&state, request!(ErasurePage)).map(|page| page.to_bytes()),
+            ControlKind::ErasurePlan => plan(&state, request!(ErasurePlan)).map(|plan| plan.to_bytes()),
+            ControlKind::Purge => {
+                let requested = request!(Purge);
+                // The rows to delete are those of the list as the caller knows it.
+                self.ctx.wait_version(header.map_version, (limit / 2).min(CATALOG_WAIT_MAX)).await?;
+                Box::pin(self.maintenance.erasure.purge(requested, Kind::Purge, limit))
+                    .await
+                    .map(|purged| purged.to_bytes())
+            }
+            ControlKind::PurgeMirror => {
+                let requested = request!(PurgeMirror);
+                // The rows to delete are those of the list as the caller knows it.
+                self.ctx.wait_version(header.map_version, (limit / 2).min(CATALOG_WAIT_MAX)).await?;
+                Box::pin(self.maintenance.erasure.purge(requested, Kind::PurgeMirror, limit))
+                    .await
+                    .map(|purged| purged.to_bytes())
+            }
+            ControlKind::Memory => {
+                let (who, Empty) = request!(Memory);
+                let mut memory = self.writes.memory.memory();
+                for group in &mut memory.groups {
+                    let known = catalog.stored_group(group.group).map(|known| &known.group);
+                    if known.is_some_and(|known| catalog.sight(&who, known) == Sight::Nothing) {
+                        group.name = format!("group {}", group.group);
+                    } else if catalog.hidden(group.group).is_some() {
+                        group.name += if catalog.is_retired(group.group) { " (previous)" } else { " (staged)" };
+                    }
+                }
+                Ok(memory.to_bytes())
+            }
+            ControlKind::Room => {
+                let ((who, Empty), fields) = (request!(Room), decode_control::<of::Room>(&body)?.1.fields);
+                let mut response =
+                    self.maintenance.health.with_hydration(self.writes.memory.memory_usage(), &fields)?;
+                let wanted = fields.value(memory_quota::WANTS_USAGE)?;
+                let usage = wanted.map(|is_detailed| self.writes.memory.usage_for(&who, is_detailed));
+                response.fields.set(memory_quota::USAGE, usage.as_ref());
+                Ok(response.to_bytes())
+            }
+            ControlKind::Version => {
+                let (_, Empty) = request!(Version);
+                self.metadata.newest_version(limit).await.map(|answer| answer.to_bytes())
+            }
+            ControlKind::Placement => {
+                let (who, request) = request!(Placement);
+                let requested = serde_json::json!({"asked": format!("{request:?}")});
+                let number = self.access.audit(&who, "placement", requested).await?;
+                let done = self.placement.place(request, attempt).await;
+                self.access.audit_outcome(&who, number, &done).await;
+                done
+            }
+            ControlKind::Audit => {
+                let (_, request) = request!(Audit);
+                self.access.read_audit(&request).await.map(|answer| answer.to_bytes())
+            }
+            ControlKind::Digest => {
+                let (_, request) = request!(Digest);
+                let hosted = self.replicas.table.hosted(request.partition).ok_or_else(|| {
+                    let message =
+                        format!("node {} has no replica of partition {}", self.ctx.info.id, request.partition);
+                    ErrorBody::new(ErrorCode::NotHere, message)
+                });
+                hosted.map(|hosted| hosted.view.digest().to_bytes())
+            }
+        };
+        self.metadata.or_earlier_response(answer, attempt).await.map(|body| body[..].into())
+    }
+
+    pub(crate) fn handle_map(
+        &self,
+        state: &RootState,
+        aliases: Option<&ZoneAliases>,
+        requested: &TaggedFields,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let (mut response, mut fields) =
+            (self.maintenance.health.formed_map(state)?.to_bytes(), TaggedFields::default());
+        fields.set(TIMELINES, requested.value(WANTS_TIMELINES)?.map(|Empty| state.timelines()).as_ref());
+        fields.set(ZONE_ALIASES, requested.value(WANTS_ZONE_ALIASES)?.and(aliases));
+        fields.put(&mut response);
+        Ok(response)
+    }
+}
+
+fn unextended<R>((who, request): (Who, R)) -> (Who, Extended<R>) {
+    (who, request.into())
+}

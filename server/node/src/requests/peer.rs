@@ -1,0 +1,134 @@
+//! Dispatches the requests that only the nodes of this cluster may send.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use stoa_catalog::{Sight, Who};
+use stoa_env::PeerIdentity;
+use stoa_env::trace::SpanSink;
+use stoa_protocol::added_operations::{AddedKind, AnyKind};
+use stoa_protocol::codec::{Reader, Wire};
+use stoa_protocol::extension::{Extended, ExtensionMap};
+use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FramedBody, decode_frame, seal_frame};
+use stoa_protocol::generation::RESTORE_COUNTS;
+use stoa_protocol::limits::FRAME_BYTES_MAX;
+use stoa_protocol::map::NodeInfo;
+use stoa_protocol::message::{ANSWER, Caller, Empty, KIND_ERROR, Kind, NewestSessionRequest, decode_request};
+use stoa_protocol::operations::{
+    CLIENT_VERSION, ControlKind, DataKind, NodeKind, Operation, REQUEST_ID, Right, Route, of,
+};
+use stoa_protocol::repartition::NewestSessionsRequest;
+use stoa_protocol::tagged::{Tagged, TaggedFields};
+use stoa_protocol::timeline::{TIMELINES, WANTS_TIMELINES};
+use stoa_protocol::zone::{WANTS_ZONE_ALIASES, ZONE_ALIASES, ZoneAliases};
+use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, NodeId, memory_quota};
+use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::{Epochs, answer_bundle};
+
+use super::decode_control;
+use crate::access::anonymous::AUDIT_NAME;
+use crate::access::audit::describe_changes;
+use crate::access::dropped::check_not_dropped;
+use crate::access::generations::open_group;
+use crate::access::mirrors;
+use crate::context::request_limits::CATALOG_WAIT_MAX;
+use crate::maintenance::erasure::{lists, page, plan};
+use crate::maintenance::federation;
+use crate::metadata::catalog::listing::list;
+use crate::metadata::catalog::older_clients::{
+    ListsDefinitions, check_definitions, check_extensions, encode_group, encode_view,
+};
+use crate::metadata::propose::Attempt;
+use crate::reads::stopped_mirrors::STOPPED_MIRRORS;
+use crate::services::Services;
+
+impl Services {
+    pub(super) async fn handle_peer(
+        &self,
+        from: u64,
+        kind: NodeKind,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        macro_rules! request {
+            ($kind:ident) => {
+                decode_control::<of::$kind>(&body)?.1.message
+            };
+        }
+        match kind {
+            NodeKind::Raft => self.replicas.handle_raft(from, body).await,
+            NodeKind::Bundle => {
+                let one = |call| async move { self.replicas.handle_raft(from, call).await.unwrap_or_default() };
+                Ok(answer_bundle(&body, limit, one).await?)
+            }
+            NodeKind::Claim => {
+                self.placement.handle_transfer_request(NodeId(from), &request!(Claim)).await;
+                Ok(Vec::new())
+            }
+            NodeKind::Pulse => {
+                self.replicas.handle_heartbeat(NodeId(from), &request!(Pulse)).map(|response| response.to_bytes())
+            }
+            NodeKind::Join | NodeKind::JoinPool => {
+                let (request, pool) = match kind {
+                    NodeKind::Join => (request!(Join), None),
+                    _ => {
+                        let (request, pool) = request!(JoinPool);
+                        (request, Some(pool))
+                    }
+                };
+                if request.node.id.0 != from {
+                    let message = format!("node {from} cannot join as node {}", request.node.id);
+                    return Err(ErrorBody::new(ErrorCode::Forbidden, message));
+                }
+                self.metadata.handle_join(&request, pool, limit).await.map(|bytes| bytes.to_vec())
+            }
+            NodeKind::Watch => Ok(self.metadata.handle_watch(request!(Watch), limit).await.to_vec()),
+            NodeKind::Follow => Ok(self.metadata.handle_sync(request!(Follow), limit).await.to_vec()),
+            NodeKind::Barrier => {
+                let request = request!(Barrier);
+                self.ctx.check_confirm_supported(request.by)?;
+                Ok(self.replicas.confirm_read_indexes(&request, limit).await.to_bytes())
+            }
+            NodeKind::Move => self.placement.handle_move_report(&request!(Move)).await.map(|bytes| bytes.to_vec()),
+            NodeKind::Transfer => self
+                .placement
+                .handle_repartition_command(request!(Transfer), limit)
+                .await
+                .map(|response| response.to_bytes()),
+            NodeKind::ReportRepartition => self.placement.handle_repartition_report(request!(ReportRepartition)).await,
+            NodeKind::Witness => Ok(self.replicas.handle_rollback_check(NodeId(from), &request!(Witness)).to_bytes()),
+            NodeKind::Clock => {
+                let Empty = request!(Clock);
+                Ok(self.replicas.clock.handle_clock().to_bytes())
+            }
+            NodeKind::Spare => {
+                let request = request!(Spare);
+                let Some(hosted) = self.replicas.table.hosted(request.partition) else {
+                    let message =
+                        format!("node {} has no replica of partition {}", self.ctx.info.id, request.partition);
+                    return Err(ErrorBody::new(ErrorCode::NotHere, message));
+                };
+                hosted.replica.can_spare(request.replica, limit).await.map(|()| Vec::new())
+            }
+            NodeKind::Probe => Ok(self.maintenance.health.handle_probe(NodeId(from), &request!(Probe)).to_bytes()),
+            NodeKind::Report => {
+                let Tagged { message, fields } = decode_control::<of::Report>(&body)?.1;
+                if let Some(summary) = message {
+                    self.maintenance.health.note_summary(summary);
+                    self.reads.note_stopped_mirrors(fields.value(STOPPED_MIRRORS)?);
+                }
+                Ok(self.maintenance.health.with_hydration(self.maintenance.health.report(), &fields)?.to_bytes())
+            }
+            NodeKind::Rebuild => {
+                let requester = NodeInfo { id: NodeId(from), ..request!(Rebuild) };
+                Box::pin(self.placement.handle_rebuild_request(&requester)).await.map(|()| Vec::new())
+            }
+            NodeKind::Inspect => {
+                Ok(self.maintenance.recovery.handle_inspect(NodeId(from), request!(Inspect)).await.to_bytes())
+            }
+            NodeKind::Epoch => self.metadata.handle_epoch(&decode_control::<of::Epoch>(&body)?.1.fields),
+            NodeKind::Hello => self.metadata.hello(&request!(Hello)).map(|response| response.to_bytes()),
+        }
+    }
+}
