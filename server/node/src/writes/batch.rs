@@ -22,7 +22,7 @@ use stoa_raft::root::RootState;
 use stoa_store::Command;
 
 use super::Writes;
-use super::erasure_filter::Filter;
+use super::erasure_filter::{Divided, Filter};
 use super::generations::{PendingWrite, check_fill};
 use crate::access::dropped::{check_not_dropped, dropped};
 use crate::access::mirrors::mirror_epoch;
@@ -30,6 +30,7 @@ use crate::context::request_limits::CATALOG_WAIT_MAX;
 use crate::replicas::hosted::HostedReplica;
 use crate::replicas::leader::logged_schema;
 use crate::replicas::schemas::{propose_schema, schema_entry};
+use crate::replicas::time::stamps::Stamp;
 use crate::writes::flow_control::rates::Traffic;
 
 /// How long a write waits for an election, which saves the client from polling. It is short because this node may be
@@ -67,11 +68,9 @@ impl Writes {
     ) -> Result<WriteAnswer, ErrorBody> {
         let received = self.ctx.now();
         let end = received.plus(limit);
-        if let Some(hosted) = self.table.hosted(request.partition).filter(|hosted| !hosted.replica.leads()) {
-            let for_many_replicas =
-                (self.table.scan_interval() * ELECTION_WAIT_SCANS).min(self.ctx.options.timing.lease());
-            hosted.replica.wait_for_leader(ELECTION_WAIT_MAX.max(for_many_replicas).min(limit / 2)).await;
-        }
+
+        // 1. Find the leader and the generation, and wait for flow control and for any split or merge.
+        self.await_election(request.partition, limit).await;
         let hosted = self.table.hosted_leader(request.partition)?;
         let mut batch = RowBatch::parse(request.batch.into())?;
         let (project, mark) = WriteMark::split(project);
@@ -91,45 +90,23 @@ impl Writes {
             self.throttle(&hosted, traffic, batch.bytes().len(), end.since(self.ctx.now())).await;
         }
         let is_retired = self.check_seal(&hosted, request.step, end.since(self.ctx.now())).await?;
+
+        // 2. Find the schema, and validate the batch against it.
         let definitions = hosted.view.definitions();
         let (first, entry) = self.first_schema_entry(&hosted, &definitions, &batch, who).unzip();
         let group = match matching_schema(&definitions, &batch).or(first.as_ref()) {
             Some(group) => group,
             None => &Box::pin(self.ensure_schema(&hosted, &batch, who, seen_version, end)).await?,
         };
-        // The partition's log can bring a drop before this node's catalog does.
-        if group.has_ended() {
-            return Err(dropped(group.id));
-        }
-        // After a rollback, a later event of a stream would make aggregates skip the replay of the lost ones.
-        if request.step.is_none() && group.has_aggregates() {
-            self.metadata.check_same_timeline(seen_version)?;
-        }
-        // By now, the local catalog has the feature group.
-        self.ctx.state().catalog.may_write(who, batch.group())?;
-        if epoch.is_none() && self.ctx.state().catalog.is_offline(group) {
-            // The writer may know that the feature group is online again.
-            Box::pin(self.ctx.wait_version(seen_version, limit / 2)).await?;
-            self.ctx.state().catalog.check_online(group)?;
-        }
+        self.check_group(group, request.step, who, epoch, seen_version, limit).await?;
         let _charged =
             self.access.gate.charge(&self.ctx.state().catalog, who, project, batch.rows(), batch.bytes().len())?;
         let limit = end.since(self.ctx.now());
         // The leader's timestamp decides everything that depends on time, once for all replicas.
         let stamp = self.clock.first_stamp(&hosted, limit).await;
-        batch.check(group, stamp.events_until_us).map_err(|error| self.with_time_hint(error))?;
-        if group.event_time.is_none() || (0..batch.rows()).any(|row| batch.op(row) == RowOp::Delete) {
-            self.clock.check_time(&hosted)?;
-            if epoch.is_none() {
-                self.clock.check_jump(group, &batch, stamp.us)?;
-            }
-        }
-        check_json(&batch, group)?;
-        // A restored row cannot be merged with one that has counted other events.
-        if group.has_aggregates() && self.ctx.state().is_restoring(group.id) {
-            let message = format!("{} accepts no events until its restore has finished", group.full_name());
-            return Err(ErrorBody::new(ErrorCode::NotReady, message));
-        }
+        self.check_rows(&hosted, &batch, group, stamp, epoch)?;
+
+        // 3. Admit the rows. A replaced partition applies none, so it needs no admission.
         if !is_retired {
             self.check_range(request.partition, &batch, group)?;
             if epoch.is_none()
@@ -145,6 +122,8 @@ impl Writes {
         }
         let _reserved =
             if is_retired { None } else { self.memory.reserve_for_batch(&hosted, group, &batch, end).await? };
+
+        // 4. Build the command. `_filtered` makes an erasure wait until this write is done.
         let mut span = Span::begin(SpanKind::Internal, || "replicate and apply".into());
         span.iter_mut().for_each(|span| span.attributes.push(("stoa.partition", request.partition.to_string())));
         let rows = batch.rows();
@@ -155,14 +134,7 @@ impl Writes {
         };
         let state = self.ctx.state();
         let divided = Filter::of(&state.erasures, group).and_then(|filter| filter.divide(&batch));
-        let mut command = match divided.as_ref().map(|divided| batch.select(&divided.kept)) {
-            None if sent.is_none() => Command::Write { stamp_us: stamp.us, step: request.step, batch },
-            kept => {
-                let kept = kept.unwrap_or_else(|| Some(batch.clone()));
-                let sent = sent.get_or_insert_with(|| batch.into());
-                Command::rewritten(stamp.us, request.step, sent, kept, None)
-            }
-        };
+        let mut command = write_command(stamp.us, request.step, batch, divided.as_ref(), &mut sent);
         let schema_version = state.catalog.stored_group(group.id).map_or(u32::MAX, |of| of.group.schema_version);
         let mut pending = None;
         if let Some(kept) = command.batch().filter(|_| state.cluster_version >= GENERATIONS_VERSION) {
@@ -175,6 +147,8 @@ impl Writes {
                 command = Command::rewritten(stamp.us, request.step, sent, Some(kept.clone()), Some(copy));
             }
         }
+
+        // 5. Propose it. Before acknowledging, handle any fence or generation that was logged meanwhile.
         let proposed = hosted.replica.propose_write(entry, command, &state, limit).await?;
         self.ctx.metrics.batches_proposed.inc();
         self.ctx.metrics.entries_proposed.inc_by(u64::from(proposed.position == 0));
@@ -191,14 +165,7 @@ impl Writes {
                 }
                 self.ctx.metrics.written(rows, self.ctx.now().since(received));
                 let logged = divided.as_ref().map_or(rows, |divided| divided.kept.len());
-                // A rebuild has removed all duplicates before it fills its generation.
-                let staged = || state.catalog.generations(group.id)?.staged.as_ref().filter(|of| of.id == group.id);
-                if (response.applied as usize) < logged
-                    && group.has_event_id()
-                    && !staged().is_some_and(|of| of.is_rebuild())
-                {
-                    self.ctx.metrics.checked_ids(&group.full_name(), response.older.len(), response.unchecked(logged));
-                }
+                self.count_duplicates(&state, group, &response, logged);
                 Ok(match divided {
                     None => response,
                     Some(divided) => divided.complete(response),
@@ -210,6 +177,77 @@ impl Writes {
             }
             Some(Err(error)) => Err(error),
             None => Err(ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command")),
+        }
+    }
+
+    /// Waits briefly for a leader if the local replica is not one.
+    async fn await_election(&self, partition: PartitionId, limit: Duration) {
+        if let Some(hosted) = self.table.hosted(partition).filter(|hosted| !hosted.replica.leads()) {
+            let for_many_replicas =
+                (self.table.scan_interval() * ELECTION_WAIT_SCANS).min(self.ctx.options.timing.lease());
+            hosted.replica.wait_for_leader(ELECTION_WAIT_MAX.max(for_many_replicas).min(limit / 2)).await;
+        }
+    }
+
+    /// Checks that the feature group accepts writes, and that the caller may write it.
+    async fn check_group(
+        &self,
+        group: &FeatureGroup,
+        step: Option<SessionStep>,
+        who: &Who,
+        epoch: Option<u64>,
+        seen_version: MapVersion,
+        limit: Duration,
+    ) -> Result<(), ErrorBody> {
+        // The partition's log can bring a drop before this node's catalog does.
+        if group.has_ended() {
+            return Err(dropped(group.id));
+        }
+        // After a rollback, a later event of a stream would make aggregates skip the replay of the lost ones.
+        if step.is_none() && group.has_aggregates() {
+            self.metadata.check_same_timeline(seen_version)?;
+        }
+        // By now, the local catalog has the feature group.
+        self.ctx.state().catalog.may_write(who, group.id)?;
+        if epoch.is_none() && self.ctx.state().catalog.is_offline(group) {
+            // The writer may know that the feature group is online again.
+            Box::pin(self.ctx.wait_version(seen_version, limit / 2)).await?;
+            self.ctx.state().catalog.check_online(group)?;
+        }
+        Ok(())
+    }
+
+    /// Checks the values and event times of the rows.
+    fn check_rows(
+        &self,
+        hosted: &HostedReplica,
+        batch: &RowBatch,
+        group: &FeatureGroup,
+        stamp: Stamp,
+        epoch: Option<u64>,
+    ) -> Result<(), ErrorBody> {
+        batch.check(group, stamp.events_until_us).map_err(|error| self.with_time_hint(error))?;
+        if group.event_time.is_none() || (0..batch.rows()).any(|row| batch.op(row) == RowOp::Delete) {
+            self.clock.check_time(hosted)?;
+            if epoch.is_none() {
+                self.clock.check_jump(group, batch, stamp.us)?;
+            }
+        }
+        check_json(batch, group)?;
+        // A restored row cannot be merged with one that has counted other events.
+        if group.has_aggregates() && self.ctx.state().is_restoring(group.id) {
+            let message = format!("{} accepts no events until its restore has finished", group.full_name());
+            return Err(ErrorBody::new(ErrorCode::NotReady, message));
+        }
+        Ok(())
+    }
+
+    /// Counts the events among the `logged` rows that were ignored as duplicates, or could not be checked.
+    fn count_duplicates(&self, state: &RootState, group: &FeatureGroup, response: &WriteAnswer, logged: usize) {
+        // A rebuild has removed all duplicates before it fills its generation.
+        let staged = || state.catalog.generations(group.id)?.staged.as_ref().filter(|of| of.id == group.id);
+        if (response.applied as usize) < logged && group.has_event_id() && !staged().is_some_and(|of| of.is_rebuild()) {
+            self.ctx.metrics.checked_ids(&group.full_name(), response.older.len(), response.unchecked(logged));
         }
     }
 
@@ -342,6 +380,25 @@ impl Writes {
             }
         }
         Ok(())
+    }
+}
+
+/// The command for a batch, without its erased rows. If those rows differ from what the client sent, `sent` holds the
+/// original batch afterwards.
+fn write_command(
+    stamp_us: i64,
+    step: Option<SessionStep>,
+    batch: RowBatch,
+    divided: Option<&Divided>,
+    sent: &mut Option<Box<RowBatch>>,
+) -> Command {
+    match divided.map(|divided| batch.select(&divided.kept)) {
+        None if sent.is_none() => Command::Write { stamp_us, step, batch },
+        kept => {
+            let kept = kept.unwrap_or_else(|| Some(batch.clone()));
+            let sent = sent.get_or_insert_with(|| batch.into());
+            Command::rewritten(stamp_us, step, sent, kept, None)
+        }
     }
 }
 
