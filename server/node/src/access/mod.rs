@@ -21,7 +21,7 @@ use crate::context::NodeContext;
 
 /// Authenticates and authorizes callers, charges their quotas, and keeps the audit log.
 pub(crate) struct Access {
-    pub(crate) ctx: Arc<NodeContext>,
+    ctx: Arc<NodeContext>,
     pub(crate) gate: Gate,
     audit: Audit,
     bulk_audit: BulkAudit,

@@ -14,11 +14,9 @@ use stoa_protocol::data_health::{Coverage, NodeFindings, Problem, RowCounts, kin
 use stoa_protocol::traffic::INTERVAL_US;
 
 use super::NodeContext;
-use super::baseline::{Baseline, threshold};
+use super::baseline::Baseline;
 use super::metrics::{OTHER, register};
 use super::tasks::lock;
-use crate::maintenance::data_health::findings::Findings;
-use crate::maintenance::data_health::percent;
 
 /// The pairs of a view and a feature group that a node watches. Their findings fit one frame.
 const WATCHED_MAX: usize = 20_000;

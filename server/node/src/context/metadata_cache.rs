@@ -26,17 +26,7 @@ impl NodeContext {
     pub(crate) fn map_version(&self) -> MapVersion {
         MapVersion(self.state_version.load(Ordering::Acquire))
     }
-}
 
-/// A request to fetch the metadata even though this node has a metadata replica, which may be stuck.
-#[derive(Debug, Default)]
-pub(crate) struct Fetch {
-    pub wake: Arc<Notify>,
-    /// A node that is known to have a newer version.
-    pub from: Mutex<Option<NodeId>>,
-}
-
-impl NodeContext {
     /// Asks the metadata nodes, and `from` if given, for a newer version.
     pub(crate) fn fetch_metadata(&self, from: Option<NodeId>) {
         if from.is_some() {
@@ -65,4 +55,12 @@ impl NodeContext {
             }
         }
     }
+}
+
+/// A request to fetch the metadata even though this node has a metadata replica, which may be stuck.
+#[derive(Debug, Default)]
+pub(crate) struct Fetch {
+    pub wake: Arc<Notify>,
+    /// A node that is known to have a newer version.
+    pub from: Mutex<Option<NodeId>>,
 }

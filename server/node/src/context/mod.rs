@@ -10,10 +10,10 @@ pub(crate) mod files;
 pub(crate) mod gauges;
 pub mod identity;
 pub(crate) mod idle_backoff;
-pub(crate) mod metadata_cache;
+mod metadata_cache;
 pub mod metrics;
 pub(crate) mod options;
-pub(crate) mod peers;
+mod peers;
 pub(crate) mod request_limits;
 pub(crate) mod tasks;
 
@@ -39,6 +39,14 @@ use self::metadata_cache::Fetch;
 use self::metrics::Metrics;
 use self::options::NodeOptions;
 use self::request_limits::ClientRequests;
+
+/// The timeout of calls between nodes, unless the caller's deadline is shorter.
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The channel for calls that may block at the peer, such as watches, ReadIndex and joins, so that they never delay a
+/// vote.
+pub(crate) const BLOCKING_CHANNEL: Channel = Channel::Client;
+/// The default polling interval of background loops.
+pub(crate) const LOOP_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What all services share: this node's identity and options, its environment, and its copy of the cluster metadata.
 pub(crate) struct NodeContext {
@@ -153,19 +161,7 @@ impl NodeContext {
             first
         });
     }
-}
 
-/// The timeout of calls between nodes, unless the caller's deadline is shorter.
-pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The channel for calls that may block at the peer, such as watches, ReadIndex and joins, so that they never delay a
-/// vote.
-pub(crate) const BLOCKING_CHANNEL: Channel = Channel::Client;
-
-/// The default polling interval of background loops.
-pub(crate) const LOOP_INTERVAL: Duration = Duration::from_millis(50);
-
-impl NodeContext {
     /// Returns an explanation if this node does not support the cluster version in `state`.
     pub(crate) fn version_mismatch(&self, state: &RootState) -> Option<String> {
         let (low, high) = self.options.versions;

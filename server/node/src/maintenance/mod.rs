@@ -3,15 +3,15 @@
 //! Each folder is a service with its own state and loops, and [`Maintenance`] only assembles them. They may use the
 //! read and write paths, but must not know placement or request dispatch.
 
-pub(crate) mod backup;
+mod backup;
 pub(crate) mod data_health;
 pub(crate) mod erasure;
 pub(crate) mod federation;
-pub(crate) mod gc;
-pub(crate) mod generations;
+mod gc;
+mod generations;
 pub(crate) mod health;
-pub(crate) mod recovery;
-pub(crate) mod telemetry;
+mod recovery;
+mod telemetry;
 
 use std::sync::Arc;
 

@@ -70,50 +70,7 @@ impl Metadata {
         let response = self.ctx.env.peers.call(node, Channel::Liveness, Kind::Hello, &body, PEER_TIMEOUT).await?;
         HelloAnswer::from_bytes(&response).map_err(|e| CallError::BadAnswer { node, why: e.to_string() })
     }
-}
 
-/// Forms the cluster and creates its default partition set. Runs on every initial member until that set exists.
-pub(crate) async fn form(metadata: Arc<Metadata>) {
-    loop {
-        if !metadata.ctx.state().map.sets.is_empty() {
-            return;
-        }
-        if let Err(why) = form_step(&metadata).await {
-            tracing::debug!(why, "the cluster is not formed yet");
-        }
-        stoa_env::sleep(LOOP_INTERVAL).await;
-    }
-}
-
-pub(crate) async fn form_step(metadata: &Arc<Metadata>) -> Result<(), String> {
-    let replica = metadata.table.metadata_replica().ok_or("this node has no metadata group replica")?;
-    let first = metadata.ctx.options.root.iter().map(|m| m.node).min() == Some(metadata.ctx.info.id);
-    let state = metadata.ctx.state();
-    if state.map.root.is_empty() {
-        // Every member handshakes, so that one that has lost its data learns of the existing cluster.
-        let infos = metadata.handshake_with_members().await?;
-        if replica.leads() {
-            return metadata.record_members(infos, &replica.voters()).await;
-        }
-        if !first || metadata.ctx.options.nodes_expected == 0 || replica.is_formed().await {
-            return Ok(());
-        }
-        let members: Vec<(ReplicaId, NodeId)> = infos.iter().map(|i| (ReplicaId(i.incarnation), i.id)).collect();
-        return replica.form(&members).await.map_err(|e| e.to_string());
-    }
-    if !replica.leads() {
-        return Ok(());
-    }
-    let enough = state.map.nodes.len() >= metadata.ctx.options.nodes_expected as usize && state.zones().len() >= 3;
-    if enough {
-        let seed = metadata.ctx.env.context.entropy.next_u64();
-        let create = CreateSet { name: DEFAULT_SET.into(), partitions: metadata.ctx.options.partitions, seed };
-        metadata.propose(RootCommand::CreateSet(create), PEER_TIMEOUT).await.map_err(|e| e.to_string())?;
-    }
-    Ok(())
-}
-
-impl Metadata {
     /// Records the initial members in the metadata, if they are exactly the voters of the Raft group.
     async fn record_members(&self, infos: Vec<NodeInfo>, voters: &[(ReplicaId, NodeId)]) -> Result<(), String> {
         let replicas: Vec<ReplicaInfo> =
@@ -189,93 +146,7 @@ impl Metadata {
             versions: self.ctx.options.versions,
         }
     }
-}
 
-/// Joins the cluster, and joins again whenever the metadata has an outdated address, pool or version range for this
-/// node.
-pub(crate) async fn join(metadata: Arc<Metadata>) {
-    let mut has_waited = false;
-    loop {
-        let state = metadata.ctx.state();
-        let (id, pool) = (metadata.ctx.info.id, &metadata.ctx.options.pool);
-        let is_early = pool != SHARED_POOL && !has_pools(&state);
-        if is_early && !std::mem::replace(&mut has_waited, true) {
-            tracing::info!(
-                "this node will join its pool once the nodes of the shared pool have formed a cluster at version \
-                 {CATALOG_VERSION}"
-            );
-        }
-        let known = state.map.node(id) == Some(&metadata.ctx.current_info())
-            && state.spoken_by(id) == Some(metadata.ctx.options.versions)
-            && (is_early || state.pool_of(id) == pool);
-        // A new node that joined too early would be put in the shared pool. A known node must still report its
-        // versions, or the cluster could never be upgraded.
-        let waits =
-            is_early && state.map.node(id).is_none() || !known && state.placement().was_removed(&metadata.ctx.info);
-        if !known
-            && !waits
-            && (!state.map.root.is_empty() || !metadata.ctx.options.root.iter().any(|m| m.node == metadata.ctx.info.id))
-        {
-            join_step(&metadata).await;
-        }
-        let refused = metadata.table.refused.lock().unwrap_or_else(|e| e.into_inner()).is_some();
-        let pause = metadata.ctx.idle_sleep(if refused { REJECTED_RETRY } else { LOOP_INTERVAL });
-        drop(state);
-        pause.await;
-    }
-}
-
-fn has_pools(state: &RootState) -> bool {
-    !state.map.sets.is_empty() && state.cluster_version >= CATALOG_VERSION
-}
-
-async fn join_step(metadata: &Arc<Metadata>) {
-    let (pool, state) = (&metadata.ctx.options.pool, metadata.ctx.state());
-    let request = metadata.join_request();
-    let (kind, body) = match !has_pools(&state) || state.pool_of(metadata.ctx.info.id) == pool {
-        true => (Kind::Join, encode_request(&Caller::default(), &request)),
-        false => (Kind::JoinPool, encode_request(&Caller::default(), &(request.clone(), pool.clone()))),
-    };
-    let mut targets = metadata.table.metadata_nodes();
-    let mut at = 0;
-    // Each node can redirect to another, so the number of attempts is limited to end cycles.
-    while at < targets.len() && at < 8 {
-        let to = targets[at];
-        at += 1;
-        let response = match to == metadata.ctx.info.id {
-            true => metadata.handle_join(&request, None, PEER_TIMEOUT).await.map(drop),
-            false => match metadata.ctx.env.peers.call(to, BLOCKING_CHANNEL, kind, &body, PEER_TIMEOUT).await {
-                Ok(_) => Ok(()),
-                Err(CallError::Refused(error)) if error.code != ErrorCode::WrongCluster => Err(error),
-                Err(error) => {
-                    metadata.identity_check.record_failure(to, &error, metadata.ctx.env.context.clock.boot());
-                    Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string()))
-                }
-            },
-        };
-        match response {
-            Ok(()) => return metadata.identity_check.record_match(to),
-            Err(error) => match error.code {
-                ErrorCode::WrongIdentity => return metadata.table.reject_data_directory(error.message),
-                // A stale DNS record can hold an address that another node has taken over.
-                ErrorCode::Conflict
-                    if metadata.ctx.resolved_addr().is_some()
-                        && error.message.starts_with(&request.node.addr.to_string()) =>
-                {
-                    tracing::warn!(%error, "this node's host name resolves to another node; waiting for DNS to change");
-                    return stoa_env::sleep(REJECTED_RETRY).await;
-                }
-                ErrorCode::WrongVersion | ErrorCode::Conflict => {
-                    return metadata.ctx.fail(format!("the cluster rejected this node: {}", error.message));
-                }
-                ErrorCode::NotLeader => targets.extend(error.leader),
-                _ => tracing::debug!(to = to.0, %error, "join request failed"),
-            },
-        }
-    }
-}
-
-impl Metadata {
     /// Adds a node to the cluster. Only the metadata leader can. The address takes effect only once it is committed, so
     /// that a rejected caller cannot change the address of the node that it claims to be.
     pub(crate) async fn handle_join(
@@ -336,5 +207,129 @@ impl Metadata {
         let node = NodeInfo { addr: nowhere(gone.id), ..gone.clone() };
         let join = stoa_raft::root::command::Join { node, version_min, version_max };
         self.propose(RootCommand::Join(join), limit / 2).await.map(drop)
+    }
+}
+
+/// Forms the cluster and creates its default partition set. Runs on every initial member until that set exists.
+pub(crate) async fn form(metadata: Arc<Metadata>) {
+    loop {
+        if !metadata.ctx.state().map.sets.is_empty() {
+            return;
+        }
+        if let Err(why) = form_step(&metadata).await {
+            tracing::debug!(why, "the cluster is not formed yet");
+        }
+        stoa_env::sleep(LOOP_INTERVAL).await;
+    }
+}
+
+pub(crate) async fn form_step(metadata: &Arc<Metadata>) -> Result<(), String> {
+    let replica = metadata.table.metadata_replica().ok_or("this node has no metadata group replica")?;
+    let first = metadata.ctx.options.root.iter().map(|m| m.node).min() == Some(metadata.ctx.info.id);
+    let state = metadata.ctx.state();
+    if state.map.root.is_empty() {
+        // Every member handshakes, so that one that has lost its data learns of the existing cluster.
+        let infos = metadata.handshake_with_members().await?;
+        if replica.leads() {
+            return metadata.record_members(infos, &replica.voters()).await;
+        }
+        if !first || metadata.ctx.options.nodes_expected == 0 || replica.is_formed().await {
+            return Ok(());
+        }
+        let members: Vec<(ReplicaId, NodeId)> = infos.iter().map(|i| (ReplicaId(i.incarnation), i.id)).collect();
+        return replica.form(&members).await.map_err(|e| e.to_string());
+    }
+    if !replica.leads() {
+        return Ok(());
+    }
+    let enough = state.map.nodes.len() >= metadata.ctx.options.nodes_expected as usize && state.zones().len() >= 3;
+    if enough {
+        let seed = metadata.ctx.env.context.entropy.next_u64();
+        let create = CreateSet { name: DEFAULT_SET.into(), partitions: metadata.ctx.options.partitions, seed };
+        metadata.propose(RootCommand::CreateSet(create), PEER_TIMEOUT).await.map_err(|e| e.to_string())?;
+    }
+    Ok(())
+}
+
+/// Joins the cluster, and joins again whenever the metadata has an outdated address, pool or version range for this
+/// node.
+pub(crate) async fn join(metadata: Arc<Metadata>) {
+    let mut has_waited = false;
+    loop {
+        let state = metadata.ctx.state();
+        let (id, pool) = (metadata.ctx.info.id, &metadata.ctx.options.pool);
+        let is_early = pool != SHARED_POOL && !has_pools(&state);
+        if is_early && !std::mem::replace(&mut has_waited, true) {
+            tracing::info!(
+                "this node will join its pool once the nodes of the shared pool have formed a cluster at version \
+                 {CATALOG_VERSION}"
+            );
+        }
+        let known = state.map.node(id) == Some(&metadata.ctx.current_info())
+            && state.spoken_by(id) == Some(metadata.ctx.options.versions)
+            && (is_early || state.pool_of(id) == pool);
+        // A new node that joined too early would be put in the shared pool. A known node must still report its
+        // versions, or the cluster could never be upgraded.
+        let waits =
+            is_early && state.map.node(id).is_none() || !known && state.placement().was_removed(&metadata.ctx.info);
+        if !known
+            && !waits
+            && (!state.map.root.is_empty() || !metadata.ctx.options.root.iter().any(|m| m.node == metadata.ctx.info.id))
+        {
+            join_step(&metadata).await;
+        }
+        let refused = metadata.table.refused.lock().unwrap_or_else(|e| e.into_inner()).is_some();
+        drop(state);
+        metadata.ctx.idle_sleep(if refused { REJECTED_RETRY } else { LOOP_INTERVAL }).await;
+    }
+}
+
+fn has_pools(state: &RootState) -> bool {
+    !state.map.sets.is_empty() && state.cluster_version >= CATALOG_VERSION
+}
+
+async fn join_step(metadata: &Arc<Metadata>) {
+    let (pool, state) = (&metadata.ctx.options.pool, metadata.ctx.state());
+    let request = metadata.join_request();
+    let (kind, body) = match !has_pools(&state) || state.pool_of(metadata.ctx.info.id) == pool {
+        true => (Kind::Join, encode_request(&Caller::default(), &request)),
+        false => (Kind::JoinPool, encode_request(&Caller::default(), &(request.clone(), pool.clone()))),
+    };
+    let mut targets = metadata.table.metadata_nodes();
+    let mut at = 0;
+    // Each node can redirect to another, so the number of attempts is limited to end cycles.
+    while at < targets.len() && at < 8 {
+        let to = targets[at];
+        at += 1;
+        let response = match to == metadata.ctx.info.id {
+            true => metadata.handle_join(&request, None, PEER_TIMEOUT).await.map(drop),
+            false => match metadata.ctx.env.peers.call(to, BLOCKING_CHANNEL, kind, &body, PEER_TIMEOUT).await {
+                Ok(_) => Ok(()),
+                Err(CallError::Refused(error)) if error.code != ErrorCode::WrongCluster => Err(error),
+                Err(error) => {
+                    metadata.identity_check.record_failure(to, &error, metadata.ctx.env.context.clock.boot());
+                    Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string()))
+                }
+            },
+        };
+        match response {
+            Ok(()) => return metadata.identity_check.record_match(to),
+            Err(error) => match error.code {
+                ErrorCode::WrongIdentity => return metadata.table.reject_data_directory(error.message),
+                // A stale DNS record can hold an address that another node has taken over.
+                ErrorCode::Conflict
+                    if metadata.ctx.resolved_addr().is_some()
+                        && error.message.starts_with(&request.node.addr.to_string()) =>
+                {
+                    tracing::warn!(%error, "this node's host name resolves to another node; waiting for DNS to change");
+                    return stoa_env::sleep(REJECTED_RETRY).await;
+                }
+                ErrorCode::WrongVersion | ErrorCode::Conflict => {
+                    return metadata.ctx.fail(format!("the cluster rejected this node: {}", error.message));
+                }
+                ErrorCode::NotLeader => targets.extend(error.leader),
+                _ => tracing::debug!(to = to.0, %error, "join request failed"),
+            },
+        }
     }
 }

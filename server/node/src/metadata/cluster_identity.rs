@@ -21,7 +21,7 @@ use crate::context::tasks::join_each;
 
 /// How long a node looks for a matching peer after the first mismatch. Nodes that start together find each other within
 /// two seconds, and a restart by the supervisor grants the same time again.
-pub(crate) const MISMATCH_WAIT_MAX: Duration = Duration::from_secs(15);
+const MISMATCH_WAIT_MAX: Duration = Duration::from_secs(15);
 /// The pause between two rounds of pings.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout of a ping.

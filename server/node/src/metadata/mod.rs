@@ -9,19 +9,19 @@
 
 pub mod bootstrap;
 pub(crate) mod catalog;
-pub(crate) mod cluster_identity;
-pub(crate) mod holds;
-pub(crate) mod log_marks;
-pub(crate) mod open_projects;
+mod cluster_identity;
+mod holds;
+mod log_marks;
+mod open_projects;
 pub(crate) mod preflight;
 pub(crate) mod propose;
-pub(crate) mod replica;
+mod replica;
 pub(crate) mod state_file;
-pub(crate) mod sync_client;
-pub(crate) mod sync_server;
-pub(crate) mod timeline;
-pub(crate) mod ttl_grace;
-pub(crate) mod versions;
+mod sync_client;
+mod sync_server;
+mod timeline;
+mod ttl_grace;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -49,11 +49,11 @@ use crate::replicas::time::ClusterTime;
 
 /// Takes part in the metadata group: joins the cluster, keeps the local copy current, and proposes changes.
 pub(crate) struct Metadata {
-    pub(crate) ctx: Arc<NodeContext>,
-    pub(crate) access: Arc<Access>,
-    pub(crate) table: Arc<ReplicaTable>,
-    pub(crate) clock: Arc<ClusterTime>,
-    pub(crate) replicas: Arc<Replicas>,
+    ctx: Arc<NodeContext>,
+    access: Arc<Access>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    replicas: Arc<Replicas>,
     pub(crate) sync_server: SyncServer,
     /// The copy of the metadata on disk.
     state_files: tokio::sync::Mutex<StateFiles>,

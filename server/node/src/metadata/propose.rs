@@ -20,6 +20,9 @@ use crate::context::{BLOCKING_CHANNEL, PEER_TIMEOUT};
 /// How long a catalog change waits for a pending upgrade of the cluster version.
 const UPGRADE_WAIT_MAX: Duration = Duration::from_secs(5);
 
+/// The most nodes that one submission tries. Each can redirect to another.
+const SUBMIT_ATTEMPTS_MAX: usize = 8;
+
 /// One attempt of a client's request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Attempt {
@@ -118,12 +121,7 @@ impl Metadata {
     pub(crate) async fn catch_up_as_leader(&self) -> Result<(), ErrorBody> {
         self.ctx.wait_version(self.newest_version(PEER_TIMEOUT).await?.version, PEER_TIMEOUT).await
     }
-}
 
-/// The most nodes that one submission tries. Each can redirect to another.
-const SUBMIT_ATTEMPTS_MAX: usize = 8;
-
-impl Metadata {
     /// Submits a command to the metadata group. It is proposed locally if this node leads, and otherwise sent to the
     /// leader as `kind` and `body`.
     pub(crate) async fn submit(
@@ -161,7 +159,7 @@ impl Metadata {
     }
 
     /// Adds a metadata node to a `NotLeader` error that names no leader, so that the client knows where to try next.
-    pub(crate) fn with_leader_hint(&self, error: ErrorBody) -> ErrorBody {
+    fn with_leader_hint(&self, error: ErrorBody) -> ErrorBody {
         match error.leader {
             None if error.code == ErrorCode::NotLeader => ErrorBody {
                 leader: self.table.metadata_nodes().first().copied().filter(|id| *id != self.ctx.info.id),

@@ -27,6 +27,10 @@ const PAUSE_PER_NODE: Duration = Duration::from_millis(2);
 /// How long new metadata waits to be saved. A stalled disk must not keep a revoked key valid.
 const SAVE_LIMIT: Duration = Duration::from_secs(1);
 
+/// The pause after metadata that cannot be decoded. It comes from a newer release, so only an upgrade of this node
+/// helps.
+const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
+
 impl Metadata {
     /// A write that takes too long continues in the background. No second one queues behind it.
     async fn save_state(self: &Arc<Self>, state: Arc<RootState>) {
@@ -94,10 +98,6 @@ pub(crate) async fn sync_from_replica(metadata: Arc<Metadata>, mut applied: watc
 
 /// Newer metadata from a peer, `None` if it has none, or an error if it cannot be decoded.
 type WatchResult = Result<Option<RootState>, DecodeError>;
-
-/// The pause after metadata that cannot be decoded. It comes from a newer release, so only an upgrade of this node
-/// helps.
-const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Watches all metadata nodes while this node has no working metadata replica. The first watch that returns newer
 /// metadata cancels the others, and all start again.

@@ -7,11 +7,11 @@
 //! Start at `controller.rs` and `moves.rs`.
 
 pub(crate) mod controller;
-pub(crate) mod empty_disk;
-pub(crate) mod leaders;
-pub(crate) mod lifecycle;
-pub(crate) mod moves;
-pub(crate) mod rebuild;
+mod empty_disk;
+mod leaders;
+mod lifecycle;
+mod moves;
+mod rebuild;
 pub(crate) mod repartition;
 pub(crate) mod scaling;
 

@@ -32,6 +32,7 @@ pub(crate) async fn drive_moves(placement: Arc<Placement>) {
         if let Some(replica) = placement.table.metadata_replica().filter(|replica| replica.leads()) {
             driven.spawn(async move { remove_metadata_learners(&replica).await });
         }
+        // Created first, so that a change of the metadata during the calls ends an idle sleep.
         let pause = placement.ctx.scan_sleep(placement.table.scan_interval());
         join_each(driven, |()| {}).await;
         pause.await;

@@ -3,20 +3,20 @@
 //! This layer owns the batches of ReadIndex requests and the list of stopped mirrors. Its loop refreshes the staleness
 //! of replicas that are being read. It writes no rows, and must not know maintenance or placement.
 //!
-//! Start at [`Reads::handle_read`] in `multi_get.rs`. Most reads take `fast_path.rs` and `multi_partition.rs`.
+//! Start at `Reads::handle_read` in `multi_get.rs`. Most reads take `fast_path.rs` and `multi_partition.rs`.
 
-pub(crate) mod fast_path;
-pub(crate) mod generations;
-pub(crate) mod key_status;
-pub(crate) mod multi_get;
+mod fast_path;
+mod generations;
+mod key_status;
+mod multi_get;
 pub(crate) mod multi_partition;
-pub(crate) mod read_index;
-pub(crate) mod refresh;
-pub(crate) mod sampling;
-pub(crate) mod statistics;
+mod read_index;
+mod refresh;
+mod sampling;
+mod statistics;
 pub(crate) mod stopped_mirrors;
 pub(crate) mod streams;
-pub(crate) mod unwritten;
+mod unwritten;
 
 use std::sync::Arc;
 
@@ -33,11 +33,11 @@ use crate::replicas::time::ClusterTime;
 
 /// Serves multi-gets at the requested consistency level, and samples of the stored rows.
 pub(crate) struct Reads {
-    pub(crate) ctx: Arc<NodeContext>,
-    pub(crate) access: Arc<Access>,
-    pub(crate) table: Arc<ReplicaTable>,
-    pub(crate) clock: Arc<ClusterTime>,
-    pub(crate) replicas: Arc<Replicas>,
+    ctx: Arc<NodeContext>,
+    access: Arc<Access>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    replicas: Arc<Replicas>,
     pub(crate) streams: Arc<ChangeStreams>,
     rounds: ReadIndexBatcher,
     unwritten: EmptyPartition,

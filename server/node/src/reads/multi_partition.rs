@@ -33,6 +33,8 @@ const KEY_BYTES_MAX: usize = FRAME_BYTES_MAX;
 /// How far the time by which rows expire may lag: the resolution of the node's timers.
 const TIME_RESOLUTION: Duration = Duration::from_millis(1);
 
+const ABSENT: u16 = u16::MAX;
+
 /// The state that the reads of one cache window share.
 pub(crate) struct ReadCache<'g, 't> {
     pub table: &'t Table,
@@ -55,8 +57,6 @@ struct CachedGroup<'g> {
     /// The number of sub-requests so far.
     sections: u32,
 }
-
-const ABSENT: u16 = u16::MAX;
 
 /// The state of a partition just before its reader was cached or renewed, so its rows can only be newer.
 struct CachedPartition<'g> {

@@ -20,8 +20,11 @@ pub(crate) async fn refresh_staleness(reads: Arc<Reads>) {
         let heartbeats_suffice = reads.ctx.options.timing.pulse() <= REFRESH_INTERVAL
             && reads.ctx.idle_backoff.is_idle()
             && reads.table.hosted_where(|hosted| hosted.view.expires()).is_empty();
-        let idle_sleep = reads.ctx.idle_sleep(REFRESH_INTERVAL / 2);
-        if heartbeats_suffice { idle_sleep.await } else { stoa_env::sleep(REFRESH_INTERVAL / 2).await }
+        if heartbeats_suffice {
+            reads.ctx.idle_sleep(REFRESH_INTERVAL / 2).await
+        } else {
+            stoa_env::sleep(REFRESH_INTERVAL / 2).await
+        }
     }
 }
 

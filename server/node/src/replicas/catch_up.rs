@@ -1,27 +1,23 @@
 //! Lets a replica serve once it has caught up after its start, and confirms read indexes for the replicas of others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use stoa_env::{BootTime, JoinSet};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::message::{BarrierAnswer, BarrierRequest, Caller, Kind, encode_request};
 use stoa_protocol::read::ConfirmBy;
-use stoa_protocol::versions::CATALOG_VERSION;
-use stoa_protocol::{ErrorBody, ErrorClass, FeatureGroup, LogIndex, MapVersion, NodeId, PartitionId};
-use stoa_raft::root::RootState;
-use stoa_raft::{Replica, partition_entry};
-use stoa_store::Command;
+use stoa_protocol::{LogIndex, NodeId, PartitionId};
+use stoa_raft::Replica;
 
 use super::Replicas;
 use super::hosted::HostedReplica;
 use super::table::ReplicaTable;
+use crate::context::BLOCKING_CHANNEL;
 use crate::context::tasks::join_each;
-use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL, PEER_TIMEOUT};
 
 /// The timeout of a read index request. A replica that gets no index asks again.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(500);
@@ -66,6 +62,7 @@ pub(crate) async fn catch_up(replicas: Arc<Replicas>) {
         for (leader, waiting) in replicas.without_barrier() {
             calls.spawn(replicas.clone().fetch_barriers(leader, waiting));
         }
+        // Created first, so that a change of the metadata during the calls ends an idle sleep.
         let pause = replicas.ctx.scan_sleep(replicas.table.scan_interval());
         join_each(calls, |()| {}).await;
         pause.await;

@@ -27,6 +27,8 @@ const RECENT_READ: Duration = Duration::from_secs(5);
 
 const _: () = assert!(RECENT_READ.as_millis() > REFRESH_INTERVAL.as_millis() * 2);
 
+const NEVER: u64 = 0;
+
 /// What one replica knows about its staleness.
 #[derive(Debug)]
 pub(crate) struct Freshness {
@@ -45,8 +47,6 @@ pub(crate) struct Freshness {
     /// Tracks the length of `awaited`.
     gauge: Gauge,
 }
-
-const NEVER: u64 = 0;
 
 impl Freshness {
     /// The state of a replica whose staleness is still unknown.

@@ -67,15 +67,7 @@ impl ReplicaTable {
             proposed.map_or_else(|error| error.message, |()| "the partition has not logged the schema".to_owned());
         if is_logged() { Ok(()) } else { Err(ErrorBody::new(ErrorCode::SchemaNotReady, why)) }
     }
-}
 
-/// The schema version of a generation in a partition, or 0.
-pub(crate) fn logged_schema(hosted: &HostedReplica, id: FeatureGroupId) -> u32 {
-    let known = hosted.view.definitions();
-    known.binary_search_by_key(&id, |group| group.id).map_or(0, |at| known[at].schema_version)
-}
-
-impl ReplicaTable {
     /// Returns whether a transfer to another voter has started.
     pub(crate) async fn transfer_to_any(&self, replica: &Replica, attempt: usize) -> bool {
         let others = replica.successors(self.ctx.info.id);
@@ -108,4 +100,10 @@ impl ReplicaTable {
         }
         Ok(hosted)
     }
+}
+
+/// The schema version of a generation in a partition, or 0.
+pub(crate) fn logged_schema(hosted: &HostedReplica, id: FeatureGroupId) -> u32 {
+    let known = hosted.view.definitions();
+    known.binary_search_by_key(&id, |group| group.id).map_or(0, |at| known[at].schema_version)
 }

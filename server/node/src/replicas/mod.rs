@@ -8,17 +8,17 @@
 
 pub(crate) mod catch_up;
 pub(crate) mod damage;
-pub(crate) mod disk_faults;
-pub(crate) mod epoch_fence;
+mod disk_faults;
+mod epoch_fence;
 pub(crate) mod failures;
 pub(crate) mod freshness;
-pub(crate) mod heartbeats;
+mod heartbeats;
 pub(crate) mod hosted;
 pub mod hosting;
 pub(crate) mod leader;
-pub(crate) mod metadata_group;
-pub(crate) mod raft_messages;
-pub(crate) mod removed;
+mod metadata_group;
+mod raft_messages;
+mod removed;
 pub(crate) mod restart;
 pub(crate) mod rollback_check;
 pub(crate) mod schemas;

@@ -333,8 +333,7 @@ pub(crate) async fn report_positions(replicas: Arc<Replicas>) {
     replicas.check_for_missed_recovery().await;
     loop {
         let all_passed = replicas.report_to_peers().await;
-        let idle_sleep = replicas.ctx.idle_sleep(REPORT_INTERVAL);
-        if all_passed { idle_sleep.await } else { stoa_env::sleep(LOOP_INTERVAL).await }
+        if all_passed { replicas.ctx.idle_sleep(REPORT_INTERVAL).await } else { stoa_env::sleep(LOOP_INTERVAL).await }
     }
 }
 

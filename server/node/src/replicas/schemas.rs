@@ -5,23 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
-use stoa_env::{BootTime, JoinSet};
-use stoa_protocol::codec::Wire;
-use stoa_protocol::message::{BarrierAnswer, BarrierRequest, Caller, Kind, encode_request};
-use stoa_protocol::read::ConfirmBy;
+use stoa_env::JoinSet;
 use stoa_protocol::versions::CATALOG_VERSION;
-use stoa_protocol::{ErrorBody, ErrorClass, FeatureGroup, LogIndex, MapVersion, NodeId, PartitionId};
+use stoa_protocol::{ErrorBody, ErrorClass, FeatureGroup, MapVersion, PartitionId};
+use stoa_raft::partition_entry;
 use stoa_raft::root::RootState;
-use stoa_raft::{Replica, partition_entry};
 use stoa_store::Command;
 
 use super::Replicas;
 use super::hosted::HostedReplica;
-use super::table::ReplicaTable;
-use crate::context::tasks::join_each;
-use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL, PEER_TIMEOUT};
+use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 
 /// Proposes newer schemas as soon as the catalog has them. Each partition gets its own task, so that one without a
 /// quorum does not delay the others.

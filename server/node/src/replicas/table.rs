@@ -5,8 +5,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use stoa_env::{BootTime, Bounded};
-use stoa_protocol::health::{Cause, Fault};
-use stoa_protocol::{NodeId, PartitionId, ROOT_PARTITION};
+use stoa_protocol::{PartitionId, ROOT_PARTITION};
 use stoa_raft::Replica;
 use stoa_raft::wal::RecoveredGroup;
 
@@ -50,9 +49,7 @@ impl ReplicaTable {
             log_wait: Mutex::default(),
         })
     }
-}
 
-impl ReplicaTable {
     /// Each bounded resource with its limit and its peak since startup. The numbers of replicas, sessions and known
     /// peers are sampled only by this call.
     pub(crate) fn bounds(&self) -> Vec<Bounded> {

@@ -54,15 +54,7 @@ impl Services {
         }
         *refusal = self.error_frame(request_id, too_many_reads()).into();
     }
-}
 
-/// The error for a read that is shed.
-pub fn too_many_reads() -> ErrorBody {
-    let error = ErrorBody::new(ErrorCode::Overloaded, "this node is receiving more reads than it can serve");
-    ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..error }
-}
-
-impl Services {
     fn respond_from_cache(
         &self,
         cache: &mut ReadCache<'_, '_>,
@@ -86,6 +78,12 @@ impl Services {
         };
         Some(self.response_frame(from, &header, &body, response))
     }
+}
+
+/// The error for a read that is shed.
+pub fn too_many_reads() -> ErrorBody {
+    let error = ErrorBody::new(ErrorCode::Overloaded, "this node is receiving more reads than it can serve");
+    ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..error }
 }
 
 fn is_small(ReadBody { request, .. }: &ReadBody<'_>) -> bool {

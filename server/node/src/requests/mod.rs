@@ -4,52 +4,31 @@
 //! continue in `control.rs` and `added.rs`, and requests between nodes in `peer.rs`. Most reads take `fast_path.rs`
 //! instead.
 
-pub(crate) mod added;
+mod added;
 mod control;
 pub(crate) mod fast_path;
 mod peer;
-pub(crate) mod traced;
+mod traced;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use stoa_catalog::{Sight, Who};
 use stoa_env::PeerIdentity;
 use stoa_env::trace::SpanSink;
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::codec::{Reader, Wire};
-use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FramedBody, decode_frame, seal_frame};
-use stoa_protocol::generation::RESTORE_COUNTS;
 use stoa_protocol::limits::FRAME_BYTES_MAX;
-use stoa_protocol::map::NodeInfo;
-use stoa_protocol::message::{ANSWER, Caller, Empty, KIND_ERROR, Kind, NewestSessionRequest, decode_request};
-use stoa_protocol::operations::{
-    CLIENT_VERSION, ControlKind, DataKind, NodeKind, Operation, REQUEST_ID, Right, Route, of,
-};
-use stoa_protocol::repartition::NewestSessionsRequest;
-use stoa_protocol::tagged::{Tagged, TaggedFields};
-use stoa_protocol::timeline::{TIMELINES, WANTS_TIMELINES};
-use stoa_protocol::zone::{WANTS_ZONE_ALIASES, ZONE_ALIASES, ZoneAliases};
-use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, NodeId, memory_quota};
-use stoa_raft::root::{RootCommand, RootState};
-use stoa_raft::{Epochs, answer_bundle};
+use stoa_protocol::message::{ANSWER, Caller, KIND_ERROR, Kind, decode_request};
+use stoa_protocol::operations::{DataKind, Operation, Right, Route};
+use stoa_protocol::tagged::Tagged;
+use stoa_protocol::zone::ZoneAliases;
+use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, memory_quota};
+use stoa_raft::Epochs;
 
 use crate::access::anonymous::AUDIT_NAME;
-use crate::access::audit::describe_changes;
-use crate::access::dropped::check_not_dropped;
-use crate::access::generations::open_group;
-use crate::access::mirrors;
 use crate::context::request_limits::CATALOG_WAIT_MAX;
-use crate::maintenance::erasure::{lists, page, plan};
-use crate::maintenance::federation;
-use crate::metadata::catalog::listing::list;
-use crate::metadata::catalog::older_clients::{
-    ListsDefinitions, check_definitions, check_extensions, encode_group, encode_view,
-};
-use crate::metadata::propose::Attempt;
-use crate::reads::stopped_mirrors::STOPPED_MIRRORS;
 use crate::services::Services;
 
 /// The size of an error besides its message.
@@ -100,7 +79,7 @@ impl Services {
     }
 
     /// Encodes the response to the request with this header and body.
-    pub(crate) fn response_frame(
+    fn response_frame(
         &self,
         from: &PeerIdentity,
         header: &FrameHeader,
@@ -147,7 +126,7 @@ impl Services {
         }
     }
 
-    pub(crate) fn error_frame(&self, request_id: u64, error: ErrorBody) -> Bytes {
+    fn error_frame(&self, request_id: u64, error: ErrorBody) -> Bytes {
         let error = ErrorBody { map_version: self.ctx.map_version(), ..error };
         let mut body = FramedBody::with_capacity(error.message.len() + ERROR_FIELDS_BYTES);
         error.put(body.out());

@@ -3,43 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use stoa_catalog::{Sight, Who};
-use stoa_env::PeerIdentity;
-use stoa_env::trace::SpanSink;
-use stoa_protocol::added_operations::{AddedKind, AnyKind};
-use stoa_protocol::codec::{Reader, Wire};
-use stoa_protocol::extension::{Extended, ExtensionMap};
-use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FramedBody, decode_frame, seal_frame};
-use stoa_protocol::generation::RESTORE_COUNTS;
-use stoa_protocol::limits::FRAME_BYTES_MAX;
+use stoa_protocol::codec::Wire;
 use stoa_protocol::map::NodeInfo;
-use stoa_protocol::message::{ANSWER, Caller, Empty, KIND_ERROR, Kind, NewestSessionRequest, decode_request};
-use stoa_protocol::operations::{
-    CLIENT_VERSION, ControlKind, DataKind, NodeKind, Operation, REQUEST_ID, Right, Route, of,
-};
-use stoa_protocol::repartition::NewestSessionsRequest;
-use stoa_protocol::tagged::{Tagged, TaggedFields};
-use stoa_protocol::timeline::{TIMELINES, WANTS_TIMELINES};
-use stoa_protocol::zone::{WANTS_ZONE_ALIASES, ZONE_ALIASES, ZoneAliases};
-use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, NodeId, memory_quota};
-use stoa_raft::root::{RootCommand, RootState};
-use stoa_raft::{Epochs, answer_bundle};
+use stoa_protocol::message::Empty;
+use stoa_protocol::operations::{NodeKind, of};
+use stoa_protocol::tagged::Tagged;
+use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
+use stoa_raft::answer_bundle;
 
 use super::decode_control;
-use crate::access::anonymous::AUDIT_NAME;
-use crate::access::audit::describe_changes;
-use crate::access::dropped::check_not_dropped;
-use crate::access::generations::open_group;
-use crate::access::mirrors;
-use crate::context::request_limits::CATALOG_WAIT_MAX;
-use crate::maintenance::erasure::{lists, page, plan};
-use crate::maintenance::federation;
-use crate::metadata::catalog::listing::list;
-use crate::metadata::catalog::older_clients::{
-    ListsDefinitions, check_definitions, check_extensions, encode_group, encode_view,
-};
-use crate::metadata::propose::Attempt;
 use crate::reads::stopped_mirrors::STOPPED_MIRRORS;
 use crate::services::Services;
 

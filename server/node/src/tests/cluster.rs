@@ -22,9 +22,9 @@ use stoa_raft::{RaftCall, RaftTiming, Replica};
 
 use crate::access::audit::AuditOptions;
 use crate::context::error::NodeError;
+use crate::context::options::RepartitionOptions;
 use crate::context::options::{NodeOptions, RootMember, World};
 use crate::node::Node;
-use crate::placement::repartition::RepartitionOptions;
 
 pub(crate) type TestNode = Node<RealDisk, MemoryTransport>;
 

@@ -11,13 +11,10 @@ use stoa_protocol::checks::WriteMark;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::frame::{FrameHeader, FramedBody};
 use stoa_protocol::key::{key_prefix, partition_hash};
-use stoa_protocol::message::{
-    NewestSessionAnswer, SessionAnswer, SessionRequest, SessionStep, WriteAnswer, WriteRequest,
-};
-use stoa_protocol::repartition::{NewestSessionsRequest, Repartition};
+use stoa_protocol::message::{SessionStep, WriteAnswer, WriteRequest};
+use stoa_protocol::repartition::Repartition;
 use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureType, MapVersion, PartitionId, RowBatch, RowOp};
-use stoa_raft::PartitionMachine;
 use stoa_raft::root::RootState;
 use stoa_store::Command;
 

@@ -15,7 +15,7 @@ use stoa_protocol::generation::{COPY_SCHEMA, Cause, FILL_SCHEMA};
 use stoa_protocol::source_shape::Explode;
 use stoa_protocol::source_status::SOURCE_PARTITIONS_MAX;
 use stoa_protocol::streams::SourceStreams;
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion, RowBatch};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, MapVersion, RowBatch};
 use stoa_raft::root::RootState;
 use stoa_store::Command;
 
@@ -123,7 +123,7 @@ impl Writes {
             ErrorBody::new(ErrorCode::Conflict, message)
         };
         let staged = catalog.generations(id).and_then(|of| of.staged.as_ref());
-        if staged.is_some_and(|staged| staged.id == to.id && staged.is_rebuild()) && has_origins(batch, from) {
+        if staged.is_some_and(|staged| staged.id == to.id && staged.is_rebuild()) && batch.has_origins(from) {
             // The rebuild takes these events from Kafka or history, in order. They wait while it takes the last ones.
             if !state.is_paused_for(to.id, self.clock.cluster_time_us()) {
                 return Ok(None);
@@ -133,7 +133,7 @@ impl Writes {
         }
         let has_checkpoints = catalog.hidden(to.id).is_some_and(|hidden| !hidden.sources.is_empty());
         let sources_continue = staged.is_some_and(|staged| staged.id == to.id && staged.is_load()) && !has_checkpoints;
-        if has_origins(batch, from) && !sources_continue {
+        if batch.has_origins(from) && !sources_continue {
             // Sources replay these events after the switch. A later offset would make their keys skip that replay.
             let sources = catalog.sources_of(id).chain(catalog.sources_of(to.id));
             let streams = Vec::from_iter(sources.map(|source| {
@@ -161,10 +161,6 @@ impl Writes {
         }
         Ok(Some((retarget, copy)))
     }
-}
-
-fn has_origins(batch: &RowBatch, group: &FeatureGroup) -> bool {
-    batch.has_origins(group)
 }
 
 /// Whether the origins of a batch, which are its last column, are all records of these sources.

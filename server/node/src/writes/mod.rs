@@ -3,20 +3,20 @@
 //! This layer owns the compiled checks and their recent failures, the state of flow control, and the memory accounts.
 //! Its loop polls followers for lag. It must not know the read path, maintenance or placement.
 //!
-//! Start at [`Writes::write`] in `batch.rs`.
+//! Start at `Writes::write` in `batch.rs`.
 
-pub(crate) mod batch;
-pub(crate) mod check_failures;
+mod batch;
+mod check_failures;
 pub(crate) mod checks;
 pub(crate) mod erasure_filter;
-pub(crate) mod event_ids;
-pub(crate) mod federation;
-pub(crate) mod fences;
-pub(crate) mod flow_control;
-pub(crate) mod generations;
+mod event_ids;
+mod federation;
+mod fences;
+mod flow_control;
+mod generations;
 pub(crate) mod memory;
-pub(crate) mod recent;
-pub(crate) mod restore;
+mod recent;
+mod restore;
 mod sessions;
 
 use std::sync::Arc;
@@ -33,11 +33,11 @@ use crate::replicas::time::ClusterTime;
 
 /// Validates batches on the leader of a partition, and proposes them.
 pub(crate) struct Writes {
-    pub(crate) ctx: Arc<NodeContext>,
-    pub(crate) access: Arc<Access>,
-    pub(crate) table: Arc<ReplicaTable>,
-    pub(crate) clock: Arc<ClusterTime>,
-    pub(crate) metadata: Arc<Metadata>,
+    ctx: Arc<NodeContext>,
+    access: Arc<Access>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    metadata: Arc<Metadata>,
     pub(crate) memory: Arc<MemoryAdmission>,
     pub(crate) flow_control: FlowControl,
     compiled_checks: CompiledChecks,

@@ -1,36 +1,13 @@
 //! Reports the progress of writer sessions, from which clients learn the outcome of their batches.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use stoa_catalog::Who;
-use stoa_env::trace::{Span, SpanKind};
-use stoa_env::{BootTime, PeerIdentity};
-use stoa_protocol::checks::WriteMark;
-use stoa_protocol::codec::Wire;
-use stoa_protocol::frame::{FrameHeader, FramedBody};
-use stoa_protocol::key::{key_prefix, partition_hash};
-use stoa_protocol::message::{
-    NewestSessionAnswer, SessionAnswer, SessionRequest, SessionStep, WriteAnswer, WriteRequest,
-};
-use stoa_protocol::repartition::{NewestSessionsRequest, Repartition};
-use stoa_protocol::versions::GENERATIONS_VERSION;
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureType, MapVersion, PartitionId, RowBatch, RowOp};
+use stoa_protocol::message::{NewestSessionAnswer, SessionAnswer, SessionRequest};
+use stoa_protocol::repartition::NewestSessionsRequest;
+use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_raft::PartitionMachine;
-use stoa_raft::root::RootState;
-use stoa_store::Command;
 
 use super::Writes;
-use super::erasure_filter::Filter;
-use super::generations::{PendingWrite, check_fill};
-use crate::access::dropped::{check_not_dropped, dropped};
-use crate::access::mirrors::mirror_epoch;
-use crate::context::request_limits::CATALOG_WAIT_MAX;
-use crate::replicas::hosted::HostedReplica;
-use crate::replicas::leader::logged_schema;
-use crate::replicas::schemas::{propose_schema, schema_entry};
-use crate::writes::flow_control::rates::Traffic;
 
 /// The most session ID prefixes in one request: more than the partition layouts that are remembered for a set.
 const SESSION_PREFIXES_MAX: usize = 4_096;

@@ -58,6 +58,9 @@ const RECORD_BYTES_MAX: usize = 7 * TEXTS_BYTES_MAX;
 /// A caller that is denied continuously must not displace the records of others.
 const DENIALS_PER_SECOND_MAX: u64 = 250;
 
+/// The offset of the hash in a line.
+const HASH_AT: usize = r#"{"hash":""#.len();
+
 /// A file of records.
 #[derive(Debug, Clone)]
 struct Segment {
@@ -191,9 +194,6 @@ impl ChainWriter {
         }
     }
 }
-
-/// The offset of the hash in a line.
-const HASH_AT: usize = r#"{"hash":""#.len();
 
 /// Returns the line for a record, and its hash.
 fn seal(record: &str) -> (String, String) {

@@ -6,13 +6,13 @@
 //!   keys.
 
 pub(crate) mod cache;
-pub(crate) mod claims;
-pub(crate) mod key_fetches;
-pub(crate) mod quotas;
-pub(crate) mod readers;
+mod claims;
+mod key_fetches;
+mod quotas;
+mod readers;
 #[cfg(test)]
 mod tests;
-pub(crate) mod tokens;
+mod tokens;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};

@@ -20,6 +20,8 @@ const REQUEST_DURATION: Duration = Duration::from_millis(5);
 /// Rejecting a request also costs CPU time, so the retries of rejected callers are spread over up to this long.
 const RETRY_STAGGER_MAX: Duration = Duration::from_millis(250);
 
+const UNITS: [(Unit, &str); 3] = [(Unit::Requests, "requests"), (Unit::Rows, "rows"), (Unit::Bytes, "bytes")];
+
 /// A resource with a rate limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Unit {
@@ -27,8 +29,6 @@ enum Unit {
     Rows,
     Bytes,
 }
-
-const UNITS: [(Unit, &str); 3] = [(Unit::Requests, "requests"), (Unit::Rows, "rows"), (Unit::Bytes, "bytes")];
 
 fn per_second(quota: &Quota, unit: Unit) -> u64 {
     match unit {

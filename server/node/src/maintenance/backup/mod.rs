@@ -3,10 +3,10 @@
 //! This service owns only the leases of older clients, and runs no loop. It handles no rows: a backup reads them with
 //! scans (`reads/streams/scan.rs`), and a restore writes them through `writes/restore.rs`. Start at `catalog.rs`.
 
-pub(crate) mod catalog;
-pub(crate) mod destinations;
-pub(crate) mod older_clients;
-pub(crate) mod revocations;
+mod catalog;
+mod destinations;
+mod older_clients;
+mod revocations;
 
 use std::sync::Arc;
 

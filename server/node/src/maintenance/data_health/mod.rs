@@ -4,15 +4,15 @@
 //! report when it is requested or scraped, so an idle cluster does nothing. It only observes, and changes no rows or
 //! metadata. Start at [`DataHealthMonitor::evaluate`].
 
-pub(crate) mod drift;
+mod drift;
 pub(crate) mod findings;
-pub(crate) mod freshness;
-pub(crate) mod local;
-pub(crate) mod metrics;
+mod freshness;
+mod local;
+mod metrics;
 mod missing_rows;
-pub(crate) mod pipelines;
-pub(crate) mod sampling;
-pub(crate) mod scope;
+mod pipelines;
+mod sampling;
+mod scope;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

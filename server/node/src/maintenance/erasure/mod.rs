@@ -5,8 +5,8 @@
 //! `purge/`.
 
 pub(crate) mod purge;
-pub(crate) mod records;
-pub(crate) mod rows;
+mod records;
+mod rows;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,13 +36,13 @@ const EXCLUDED_MAX: usize = 256;
 
 /// Records erasures, deletes their rows, and purges the values from logs and snapshots.
 pub(crate) struct Eraser {
-    pub(crate) ctx: Arc<NodeContext>,
-    pub(crate) access: Arc<Access>,
-    pub(crate) table: Arc<ReplicaTable>,
-    pub(crate) clock: Arc<ClusterTime>,
-    pub(crate) metadata: Arc<Metadata>,
-    pub(crate) writes: Arc<Writes>,
-    pub(crate) streams: Arc<ChangeStreams>,
+    ctx: Arc<NodeContext>,
+    access: Arc<Access>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    metadata: Arc<Metadata>,
+    writes: Arc<Writes>,
+    streams: Arc<ChangeStreams>,
     pub(crate) purging: Purging,
 }
 

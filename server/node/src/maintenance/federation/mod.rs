@@ -4,10 +4,10 @@
 //! and never calls another cluster: the agent outside this crate does that. Start at [`FederationEndpoint::federate`]
 //! and `sync.rs`.
 
-pub(crate) mod consent;
-pub(crate) mod failover;
-pub(crate) mod status;
-pub(crate) mod sync;
+mod consent;
+mod failover;
+mod status;
+mod sync;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -67,24 +67,7 @@ impl FederationEndpoint {
             sync_rounds: Mutex::default(),
         })
     }
-}
 
-/// The primary of a project, if this cluster is federated and knows the project. For no project, a home names itself.
-pub(crate) fn locate(catalog: &Catalog, (who, project): (Who, String)) -> Option<ClusterInfo> {
-    let federation = catalog.federation()?;
-    let is_known = catalog.project(&project).is_some() || (project.is_empty() && federation.is_home());
-    federation.cluster(catalog.primary(&project)).filter(|_| is_known).map(|cluster| shown_to(catalog, &who, cluster))
-}
-
-/// A cluster that must not get the caller's secret is shown without addresses, so that no client sends it there.
-fn shown_to(catalog: &Catalog, who: &Who, cluster: &ClusterInfo) -> ClusterInfo {
-    match catalog.may_present(who, &cluster.name) {
-        true => cluster.clone(),
-        false => ClusterInfo { seeds: Vec::new(), contact: Contact::default(), ..cluster.clone() },
-    }
-}
-
-impl FederationEndpoint {
     /// Where the federation agent reports to this node.
     pub(crate) fn agent_report(&self) -> Arc<Mutex<AgentReport>> {
         self.agent.clone()
@@ -146,6 +129,21 @@ impl FederationEndpoint {
             other => self.metadata.propose_record(RecordChange::Federation(other), attempt).await.map(|_| None)?,
         };
         Ok(checkpoint.to_bytes())
+    }
+}
+
+/// The primary of a project, if this cluster is federated and knows the project. For no project, a home names itself.
+pub(crate) fn locate(catalog: &Catalog, (who, project): (Who, String)) -> Option<ClusterInfo> {
+    let federation = catalog.federation()?;
+    let is_known = catalog.project(&project).is_some() || (project.is_empty() && federation.is_home());
+    federation.cluster(catalog.primary(&project)).filter(|_| is_known).map(|cluster| shown_to(catalog, &who, cluster))
+}
+
+/// A cluster that must not get the caller's secret is shown without addresses, so that no client sends it there.
+fn shown_to(catalog: &Catalog, who: &Who, cluster: &ClusterInfo) -> ClusterInfo {
+    match catalog.may_present(who, &cluster.name) {
+        true => cluster.clone(),
+        false => ClusterInfo { seeds: Vec::new(), contact: Contact::default(), ..cluster.clone() },
     }
 }
 

@@ -17,6 +17,9 @@ use crate::reads::stopped_mirrors::StoppedList;
 /// What other callers see in place of a problem, which may name any project.
 const HIDDEN_PROBLEM: &str = "some changes have not been applied; admin can see the details";
 
+/// A resumed mirror stays listed until its lag is below this.
+const CAUGHT_UP_US: i64 = 5_000_000;
+
 impl FederationEndpoint {
     pub(crate) async fn federation_status(&self, who: &Who, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
         let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
@@ -67,6 +70,22 @@ impl FederationEndpoint {
             denied: if is_operator { federation.denied.clone() } else { Vec::new() },
         }
     }
+
+    /// Updates the list at the metadata leader, and returns it unless it is empty.
+    pub(crate) fn find_stopped_mirrors(&self) -> Option<StoppedList> {
+        let (before, state) = (lock(&self.reads.stopped_mirrors.list).clone(), self.ctx.state());
+        let (reports, now_us) = (lock(&self.agent).mirrors.clone(), self.clock.cluster_time_us());
+        let stopped = |id| {
+            let (report, listed) = (reports.get(&id), before.find(id));
+            let complete_us = report.and_then(|of| of.complete_us).or(listed.flatten());
+            let is_refused = report.and_then(|of| of.problem.as_deref()).is_some_and(mentions_refusal);
+            (is_refused || (listed.is_some() && complete_us < Some(now_us - CAUGHT_UP_US))).then_some((id, complete_us))
+        };
+        let mirrors = Vec::from_iter(state.catalog.mirrored().filter_map(|(group, _)| stopped(group.id)));
+        let list = (!mirrors.is_empty()).then_some(StoppedList { mirrors });
+        self.reads.note_stopped_mirrors(list.clone());
+        list
+    }
 }
 
 fn mirror_status(state: &RootState, agent: &AgentReport, group: &FeatureGroup, now_us: i64) -> MirrorStatus {
@@ -89,26 +108,5 @@ fn mirror_status(state: &RootState, agent: &AgentReport, group: &FeatureGroup, n
         lag_us: report.and_then(|report| report.complete_us).or(saved_us).map(|us| (now_us - us).max(0)),
         scanned_percent: scan_from.map_or(100, |hash| (hash / (u64::MAX / 100)) as u8),
         problem,
-    }
-}
-
-/// A resumed mirror stays listed until its lag is below this.
-const CAUGHT_UP_US: i64 = 5_000_000;
-
-impl FederationEndpoint {
-    /// Updates the list at the metadata leader, and returns it unless it is empty.
-    pub(crate) fn find_stopped_mirrors(&self) -> Option<StoppedList> {
-        let (before, state) = (lock(&self.reads.stopped_mirrors.list).clone(), self.ctx.state());
-        let (reports, now_us) = (lock(&self.agent).mirrors.clone(), self.clock.cluster_time_us());
-        let stopped = |id| {
-            let (report, listed) = (reports.get(&id), before.find(id));
-            let complete_us = report.and_then(|of| of.complete_us).or(listed.flatten());
-            let is_refused = report.and_then(|of| of.problem.as_deref()).is_some_and(mentions_refusal);
-            (is_refused || (listed.is_some() && complete_us < Some(now_us - CAUGHT_UP_US))).then_some((id, complete_us))
-        };
-        let mirrors = Vec::from_iter(state.catalog.mirrored().filter_map(|(group, _)| stopped(group.id)));
-        let list = (!mirrors.is_empty()).then_some(StoppedList { mirrors });
-        self.reads.note_stopped_mirrors(list.clone());
-        list
     }
 }

@@ -74,9 +74,8 @@ pub(crate) async fn sweep(gc: Arc<GarbageCollector>) {
     let mut last = None;
     loop {
         last = gc.sweep_step(&mut passes, last).await;
-        let idle_sleep = gc.ctx.scan_sleep(gc.table.scan_interval());
         let pause = if passes.values().any(|pass| pass.is_freeing) { DROPPED_PAUSE } else { LOOP_INTERVAL };
-        if last.is_some() { stoa_env::sleep(pause).await } else { idle_sleep.await }
+        if last.is_some() { stoa_env::sleep(pause).await } else { gc.ctx.scan_sleep(gc.table.scan_interval()).await }
     }
 }
 

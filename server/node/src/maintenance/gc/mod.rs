@@ -3,9 +3,9 @@
 //! This service has no shared state, and runs three independent loops: `logs.rs` compacts the Raft logs, `expiry.rs`
 //! removes expired rows, and `memory.rs` compacts memory. It serves no requests, and never changes the metadata.
 
-pub(crate) mod expiry;
-pub(crate) mod logs;
-pub(crate) mod memory;
+mod expiry;
+mod logs;
+mod memory;
 
 use std::sync::Arc;
 
@@ -19,10 +19,10 @@ use crate::replicas::time::ClusterTime;
 
 /// Reclaims space: compacts logs and memory, and removes expired rows.
 pub(crate) struct GarbageCollector {
-    pub(crate) ctx: Arc<NodeContext>,
-    pub(crate) table: Arc<ReplicaTable>,
-    pub(crate) clock: Arc<ClusterTime>,
-    pub(crate) streams: Arc<ChangeStreams>,
+    ctx: Arc<NodeContext>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    streams: Arc<ChangeStreams>,
 }
 
 impl GarbageCollector {

@@ -3,8 +3,8 @@
 //! All state is in the metadata. The loop in `cleanup.rs` discards hidden generations. This service does not route rows
 //! between generations; `writes/generations.rs` does. Start at [`GenerationManager::change_generation`].
 
-pub(crate) mod cleanup;
-pub(crate) mod loads;
+mod cleanup;
+mod loads;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,14 +4,14 @@
 //! this node with its peers. [`report`] turns the findings into faults and readiness, and [`survey`] collects the
 //! reports of all nodes. It repairs nothing: placement acts on its reports.
 
-pub(crate) mod backlog;
-pub(crate) mod hydration;
-pub(crate) mod monitor;
-pub(crate) mod older_nodes;
-pub(crate) mod report;
-pub(crate) mod status;
-pub(crate) mod survey;
-pub(crate) mod udp;
+mod backlog;
+mod hydration;
+mod monitor;
+mod older_nodes;
+mod report;
+mod status;
+mod survey;
+mod udp;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

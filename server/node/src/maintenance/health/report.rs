@@ -174,12 +174,7 @@ impl Health {
     }
 
     /// The description is a predicate, such as "is catching up".
-    pub(super) fn replica_fault(
-        &self,
-        partition: PartitionId,
-        id: ReplicaId,
-        running: Option<&Replica>,
-    ) -> Option<Fault> {
+    fn replica_fault(&self, partition: PartitionId, id: ReplicaId, running: Option<&Replica>) -> Option<Fault> {
         let failure =
             running.map_or_else(|| self.table.failure(partition).map(|failure| failure.why), Replica::trouble);
         let replica = match (failure, running) {

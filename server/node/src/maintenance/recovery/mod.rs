@@ -4,8 +4,8 @@
 //! holds, and `coordinator.rs` plans a recovery and commits it to the metadata. It never touches a replica's files:
 //! `replicas/restart.rs` acts on the new metadata, and `replicas/epoch_fence.rs` keeps the lost nodes out.
 
-pub(crate) mod coordinator;
-pub(crate) mod inventory;
+mod coordinator;
+mod inventory;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -2,11 +2,11 @@
 //!
 //! This service has no state and no loop, and changes nothing. Start at [`Telemetry::gather`].
 
-pub(crate) mod background;
-pub(crate) mod federation;
-pub(crate) mod gauges;
-pub(crate) mod histories;
-pub(crate) mod sources;
+mod background;
+mod federation;
+mod gauges;
+mod histories;
+mod sources;
 
 use std::sync::Arc;
 

@@ -30,6 +30,10 @@ const DEFINITIONS_PER_YIELD: u32 = 256;
 /// The size of a log entry besides the change itself.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
+/// A member polls its home once a second. After this long without a request it may be lost.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+const SILENCE_RETRY_MS: u32 = 200;
+
 /// The search index of the catalog. The first search builds it.
 pub(crate) type SharedSearchIndex = Arc<Mutex<SearchIndex>>;
 
@@ -162,43 +166,7 @@ impl CatalogRequests {
         })
         .await
     }
-}
 
-fn check_change(catalog: &Catalog, who: &Who, request: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
-    catalog.may_change(who, &request.base.definitions, &request.base.gone)?;
-    // `may_change` lets anyone repeat an unchanged definition.
-    for project in request.extensions.keys().filter_map(Subject::project) {
-        catalog.may_define(who, project)?;
-    }
-    for (subject, options) in &request.extensions {
-        if matches!(subject, Subject::Project(name) if MemoryQuota::bytes_of(options) != catalog.memory_quota(name)) {
-            catalog.may_operate(who)?;
-        }
-    }
-    check_json_defaults(&request.base.definitions)?;
-    check_size(request)
-}
-
-/// Rejects a change that does not fit in one log entry, and tells the caller to split it.
-fn check_size(request: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
-    let bytes = request.to_bytes().len();
-    if bytes + ENTRY_OVERHEAD_BYTES <= COMMAND_BYTES_MAX {
-        return Ok(());
-    }
-    let message = format!(
-        "the change is {bytes} bytes, but the limit is {}: apply the files in smaller batches, starting with projects \
-         and entities",
-        COMMAND_BYTES_MAX - ENTRY_OVERHEAD_BYTES
-    );
-    Err(ErrorBody::new(ErrorCode::TooLarge, message))
-}
-
-/// A member polls its home once a second. After this long without a request it may be lost.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
-
-const SILENCE_RETRY_MS: u32 = 200;
-
-impl CatalogRequests {
     /// Refuses to remove a mirror while its primary is silent, because the mirror may be the last copy.
     pub(crate) async fn check_removed_mirrors(&self, wanted: &[Definition], limit: Duration) -> Result<(), ErrorBody> {
         let state = self.ctx.state();
@@ -237,4 +205,33 @@ impl CatalogRequests {
             .change_catalog(RootCommand::Define(Definitions { definitions: request.definitions }), attempt)
             .await
     }
+}
+
+fn check_change(catalog: &Catalog, who: &Who, request: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
+    catalog.may_change(who, &request.base.definitions, &request.base.gone)?;
+    // `may_change` lets anyone repeat an unchanged definition.
+    for project in request.extensions.keys().filter_map(Subject::project) {
+        catalog.may_define(who, project)?;
+    }
+    for (subject, options) in &request.extensions {
+        if matches!(subject, Subject::Project(name) if MemoryQuota::bytes_of(options) != catalog.memory_quota(name)) {
+            catalog.may_operate(who)?;
+        }
+    }
+    check_json_defaults(&request.base.definitions)?;
+    check_size(request)
+}
+
+/// Rejects a change that does not fit in one log entry, and tells the caller to split it.
+fn check_size(request: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
+    let bytes = request.to_bytes().len();
+    if bytes + ENTRY_OVERHEAD_BYTES <= COMMAND_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "the change is {bytes} bytes, but the limit is {}: apply the files in smaller batches, starting with projects \
+         and entities",
+        COMMAND_BYTES_MAX - ENTRY_OVERHEAD_BYTES
+    );
+    Err(ErrorBody::new(ErrorCode::TooLarge, message))
 }

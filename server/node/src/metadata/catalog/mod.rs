@@ -4,14 +4,14 @@
 //! rows of feature groups that have become offline-only. It reads no rows. Start at `definitions.rs`.
 
 pub(crate) mod defaults;
-pub(crate) mod definitions;
-pub(crate) mod histories;
+mod definitions;
+mod histories;
 pub mod listing;
-pub(crate) mod loads;
-pub(crate) mod offline;
+mod loads;
+mod offline;
 pub(crate) mod older_clients;
-pub(crate) mod sources;
-pub(crate) mod training;
+mod sources;
+mod training;
 
 use std::sync::Arc;
 
@@ -25,11 +25,11 @@ use crate::replicas::time::ClusterTime;
 
 /// Serves requests about definitions, sources, loads, histories and training sets.
 pub(crate) struct CatalogRequests {
-    pub(crate) ctx: Arc<NodeContext>,
-    pub(crate) access: Arc<Access>,
-    pub(crate) table: Arc<ReplicaTable>,
-    pub(crate) clock: Arc<ClusterTime>,
-    pub(crate) metadata: Arc<Metadata>,
+    ctx: Arc<NodeContext>,
+    access: Arc<Access>,
+    table: Arc<ReplicaTable>,
+    clock: Arc<ClusterTime>,
+    metadata: Arc<Metadata>,
     pub(crate) search_index: SharedSearchIndex,
 }
 

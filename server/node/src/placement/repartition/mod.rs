@@ -7,9 +7,9 @@
 //!
 //! `replicas/removed.rs` erases the partitions that have left the map.
 
-pub(crate) mod copy;
+mod copy;
 pub(crate) mod fit;
-pub(crate) mod intake;
+mod intake;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +20,6 @@ use futures_util::future::join_all;
 use stoa_catalog::Who;
 use stoa_env::{BootTime, JoinSet};
 use stoa_protocol::codec::Wire;
-use stoa_protocol::limits::DEADLINE_US_MAX;
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::repartition::{Repartition, RepartitionReport, RepartitionRequest, RepartitionsAnswer, Stage};
@@ -197,7 +196,7 @@ impl Placement {
         request
     }
 
-    pub(crate) async fn request_repartition(&self, request: RepartitionRequest) -> Result<(), ErrorBody> {
+    async fn request_repartition(&self, request: RepartitionRequest) -> Result<(), ErrorBody> {
         let command = self.repartition_command(request).await;
         self.metadata.submit(Kind::Repartition, &encode_request(&Caller::default(), &request), &command).await
     }
@@ -221,7 +220,7 @@ impl Placement {
         })
     }
 
-    pub(crate) async fn report_stage(
+    async fn report_stage(
         &self,
         id: PartitionSetId,
         source: PartitionId,
@@ -234,11 +233,7 @@ impl Placement {
     }
 
     /// Proposes a step to the log of a source that this node leads.
-    pub(crate) async fn propose_transfer(
-        &self,
-        hosted: &HostedReplica,
-        transfer: Transfer,
-    ) -> Result<LogIndex, ErrorBody> {
+    async fn propose_transfer(&self, hosted: &HostedReplica, transfer: Transfer) -> Result<LogIndex, ErrorBody> {
         let command = Command::Transfer { stamp_us: self.clock.stamp(hosted).us, transfer };
         intake::propose(hosted, command.encode(), PEER_TIMEOUT).await
     }

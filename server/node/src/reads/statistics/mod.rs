@@ -1,9 +1,9 @@
 //! Statistics of a feature group or view on this node. A caller that can see a feature group gets its row count and
 //! freshness, one that may read a feature gets its share of nulls, and owners also get the readers.
 
-pub(crate) mod measures;
-pub(crate) mod row_count;
-pub(crate) mod sample;
+mod measures;
+mod row_count;
+mod sample;
 
 use std::collections::BTreeSet;
 

@@ -4,10 +4,10 @@
 //! This service owns the positions that consumers have acknowledged. It runs no loop and never compacts a log: garbage
 //! collection asks it what to retain. Start at [`ChangeStreams::handle_changes`].
 
-pub(crate) mod consumers;
-pub(crate) mod history;
-pub(crate) mod marks;
-pub(crate) mod scan;
+mod consumers;
+mod history;
+mod marks;
+mod scan;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -42,11 +42,11 @@ const STALENESS_MAX: Duration = Duration::from_secs(3);
 
 /// Serves change streams and scans, and retains the log entries that consumers have not acknowledged.
 pub(crate) struct ChangeStreams {
-    pub(crate) ctx: Arc<NodeContext>,
-    pub(crate) access: Arc<Access>,
-    pub(crate) table: Arc<ReplicaTable>,
-    pub(crate) metadata: Arc<Metadata>,
-    pub(crate) memory: Arc<MemoryAdmission>,
+    ctx: Arc<NodeContext>,
+    access: Arc<Access>,
+    table: Arc<ReplicaTable>,
+    metadata: Arc<Metadata>,
+    memory: Arc<MemoryAdmission>,
     consumers: Consumers,
     /// The IDs of the consumers that the running purge waits for.
     pub(crate) blocking_purge: Mutex<BTreeSet<u64>>,
@@ -175,7 +175,7 @@ impl ChangeStreams {
 
     /// Charges and audits a response as a read of all features of its rows. This happens last, so that a waiting
     /// request does not count toward its project's concurrency limit.
-    pub(crate) fn admit_response(
+    fn admit_response(
         &self,
         (from, caller, who): (&PeerIdentity, &Caller, &Who),
         state: &RootState,

@@ -2,11 +2,11 @@
 //! [`stamps`] timestamps commands, [`skew`] reports and repairs wrong time, and [`jumps`] orders the writes that follow
 //! a repair.
 
-pub(crate) mod cluster_clock;
-pub(crate) mod jumps;
-pub(crate) mod skew;
+mod cluster_clock;
+mod jumps;
+mod skew;
 pub(crate) mod stamps;
-pub(crate) mod sync;
+mod sync;
 
 use std::sync::{Arc, Mutex};
 

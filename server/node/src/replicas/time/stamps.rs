@@ -11,6 +11,9 @@ use crate::replicas::hosted::HostedReplica;
 /// How long the first timestamp of a partition waits for another node's clock.
 const FIRST_STAMP_WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// How far the time in a partition's log may lag cluster time while the partition is being read.
+const STAMP_BEHIND_US_MAX: i64 = 1_000_000;
+
 /// The time of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp {
@@ -40,12 +43,7 @@ impl ClusterTime {
         }
         self.stamp(hosted)
     }
-}
 
-/// How far the time in a partition's log may lag cluster time while the partition is being read.
-const STAMP_BEHIND_US_MAX: i64 = 1_000_000;
-
-impl ClusterTime {
     /// Whether a replica that has just started has a recent partition time. A leader that has not sampled a peer's
     /// clock yet, or whose log is slow, returns a read index without a timestamp. The replica then asks again.
     pub(crate) fn knows_time(&self, hosted: &HostedReplica) -> bool {

@@ -57,11 +57,10 @@ pub(crate) async fn run(clock: Arc<ClusterTime>) {
             clock.update_time(&samples);
             clock.rewind_if_accepted().await;
         }
-        let idle_sleep =
-            (has_peers && clock.ctx.idle_sleep_max() <= IDLE_SYNC_EVERY_MAX).then(|| clock.ctx.idle_sleep(SYNC_EVERY));
-        match idle_sleep {
-            Some(idle_sleep) => idle_sleep.await,
-            None => stoa_env::sleep(if has_peers { SYNC_EVERY } else { LOOP_INTERVAL }).await,
+        if has_peers && clock.ctx.idle_sleep_max() <= IDLE_SYNC_EVERY_MAX {
+            clock.ctx.idle_sleep(SYNC_EVERY).await;
+        } else {
+            stoa_env::sleep(if has_peers { SYNC_EVERY } else { LOOP_INTERVAL }).await;
         }
     }
 }

@@ -7,7 +7,7 @@
 //! writes to its partitions are limited to that rate, starting with bulk writes. No write is rejected, and none waits
 //! longer than `log.hold_ms_max`.
 
-pub(crate) mod lag;
+mod lag;
 pub(crate) mod rates;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,8 +110,7 @@ pub(crate) async fn watch_followers(writes: Arc<Writes>) {
             if !is_heavy {
                 break;
             }
-            let pause = POLL_INTERVAL.max(writes.table.scan_interval());
-            stoa_env::sleep(pause).await;
+            stoa_env::sleep(POLL_INTERVAL.max(writes.table.scan_interval())).await;
         }
     }
 }

@@ -4,9 +4,9 @@
 //! [`MemoryAdmission::note_memory`] periodically. It only rejects writes, and frees nothing. Start at `node_limit.rs`,
 //! then read `quota.rs`.
 
-pub(crate) mod breakdown;
+mod breakdown;
 pub(crate) mod node_limit;
-pub(crate) mod project_usage;
+mod project_usage;
 pub(crate) mod quota;
 
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use crate::replicas::table::ReplicaTable;
 
 /// Measures memory, and decides whether a write fits the limits of its nodes and the quota of its project.
 pub(crate) struct MemoryAdmission {
-    pub(crate) ctx: Arc<NodeContext>,
-    pub(crate) table: Arc<ReplicaTable>,
+    ctx: Arc<NodeContext>,
+    table: Arc<ReplicaTable>,
     pub(crate) node_limit: NodeLimit,
     pub(crate) meter: Meter,
     pub(crate) admission: Admission,

@@ -5,7 +5,7 @@
 //! - `files.rs`: each node removes what it stores from before the marks.
 
 pub(crate) mod files;
-pub(crate) mod marks;
+mod marks;
 pub(crate) mod schedule;
 
 use std::sync::{Mutex, OnceLock};
@@ -59,7 +59,7 @@ impl Eraser {
     }
 
     /// It asks the other nodes only while a purge runs. The reasons name no definitions that a caller may not see.
-    pub(crate) async fn purge_status(&self) -> PurgeStatus {
+    async fn purge_status(&self) -> PurgeStatus {
         let (state, mut status) = (self.ctx.state(), PurgeStatus::default());
         status.purges = state.purges();
         if status.purges.running.is_some() {
@@ -122,7 +122,7 @@ impl Eraser {
     }
 
     /// The nodes that have not found their files purged at a metadata version or later, each with the reason.
-    pub(crate) async fn unpurged_nodes(&self, state: &RootState, version: MapVersion) -> Vec<(NodeId, String)> {
+    async fn unpurged_nodes(&self, state: &RootState, version: MapVersion) -> Vec<(NodeId, String)> {
         let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
         let kind = AnyKind::Added(AddedKind::CheckPurge);
         let mut responses = self.ctx.broadcast::<PurgeProgress>(&nodes, kind, &Empty, CHECK_TIMEOUT).await;
