@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn loops_take_turns_where_many_rest_and_some_do_not() {
+    async fn scans_are_staggered_on_an_active_node_with_many_quiescent_replicas() {
         assert_eq!(polls(64, 0, 0).await, [100; 3]);
         assert_eq!(polls(400, 0, 0).await, [120, 140, 160]);
         assert_eq!(polls(8_000, 0, 0).await, [150, 200, 250]);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn loops_of_a_calm_node_look_together_more_seldom_where_many_rest_and_at_once_when_the_root_state_changes() {
+    async fn loops_on_an_idle_node_run_together_and_rarely_unless_the_metadata_changes() {
         assert_eq!(polls(64, 100, 0).await, [1_600; 3]);
         assert_eq!(polls(1_000, 100, 0).await, [6_400; 3]);
         assert_eq!(polls(8_000, 100, 0).await, [8_000; 3]);

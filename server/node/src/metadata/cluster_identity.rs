@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn one_stranger_is_borne_for_a_while_and_two_are_not() {
+    fn one_mismatch_is_tolerated_for_a_while_and_two_are_fatal() {
         let (start, end) = (BootTime(5), BootTime(5).plus(MISMATCH_WAIT_MAX));
         let identity_check = IdentityCheck::default();
         assert!(
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_neighbour_of_this_cluster_ends_all_doubt() {
+    fn one_matching_peer_passes_the_check() {
         let identity_check = IdentityCheck::default();
         identity_check.record_failure(NodeId(2), &untrusted(), BootTime(0));
         identity_check.record_match(NodeId(3));

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn small_changes_leave_the_whole_as_it_is_and_a_start_finds_the_newest_state() {
+    async fn small_changes_keep_the_base_file_and_loading_finds_the_newest_state() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, cluster) = (BoxedDisk::new(RealDisk::new(dir.path()).unwrap()), ClusterId(1));
         let base = || std::fs::read(dir.path().join(STATE_FILE)).ok();

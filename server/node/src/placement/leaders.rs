@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn homes_are_even_whatever_comes_first_in_the_map() {
+    fn preferred_leaders_are_balanced_whatever_the_replica_order() {
         assert_eq!(led(|_| [0, 1, 2], 3), [20; 3]);
         assert_eq!(led(|n| [0, 1, 2 + n % 2], 4), [15; 4]);
     }

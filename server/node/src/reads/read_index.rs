@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_round_serves_those_alone_who_came_before_it_began() {
+    fn a_round_serves_only_the_reads_that_arrived_before_it_began() {
         let rounds = ReadIndexBatcher::new(&Bounds::default());
         let key = RoundKey { leader: NodeId(1), by: ConfirmBy::ReadIndex, last_failed: false };
         let join = |partition| {
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_wait_than_there_is_room_for() {
+    fn the_waiters_of_a_round_are_limited() {
         let rounds = ReadIndexBatcher::new(&Bounds::default());
         let key = RoundKey { leader: NodeId(1), by: ConfirmBy::Lease, last_failed: false };
         let receivers: Vec<_> = (0..WAITING_MAX + 1)

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn estimates_are_unbiased_for_any_section_size_on_a_coarse_clock() {
+    fn estimates_are_unbiased_for_any_sub_request_size_on_a_coarse_clock() {
         let (sizes, reads) = ([1, 0, 100, 256, 3, 1_000], 200_000);
         let estimates = sizes.map(|_| AtomicU64::new(0));
         for read in 0..reads {

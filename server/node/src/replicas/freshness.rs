@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn an_age_counts_from_the_question_whose_answer_has_been_applied() {
+    fn staleness_counts_from_the_request_whose_index_has_been_applied() {
         let fresh = fresh();
         assert_eq!(reached(&fresh, 100), None, "nobody has asked");
         note(&fresh, 1_000, 7);
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_always_lags_still_learns_its_age() {
+    fn a_replica_that_always_lags_still_learns_its_staleness() {
         let fresh = fresh();
         for round in 1..100 {
             note(&fresh, round * 1_000, round * 10);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_out_of_order_never_make_it_younger_than_it_is() {
+    fn responses_out_of_order_never_understate_staleness() {
         let fresh = fresh();
         note(&fresh, 2_000, 9);
         note(&fresh, 1_000, 7);
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_read_is_kept_fresh() {
+    fn only_replicas_that_are_read_are_refreshed() {
         let fresh = fresh();
         let at = |ms: u64| BootTime(1 << 50).plus(Duration::from_millis(ms));
         assert!(!fresh.is_due(at(0)), "nobody reads it");

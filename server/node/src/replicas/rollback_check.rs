@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn the_greatest_height_of_each_directory_is_remembered_and_the_known_one_is_not_pushed_out() {
+    fn the_highest_position_of_each_directory_is_kept_and_the_registered_one_is_not_evicted() {
         let rollback_check = RollbackCheck::new(BTreeMap::new(), &Bounds::default());
         let observe = |request: WitnessRequest| rollback_check.observe(NodeId(3), &request, Some(7));
         assert_eq!(observe(reported(7, 2, 100)), LogHeight { segment: 2, offset: 100 });
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_has_started_anew_is_told_again() {
+    fn a_restarted_peer_gets_the_position_again() {
         let rollback_check = RollbackCheck::new(BTreeMap::new(), &Bounds::default());
         let report_positions = || rollback_check.lock().reported.insert(NodeId(3), LogHeight::default());
         rollback_check.observe(NodeId(3), &reported(7, 2, 100), None);
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_written_down_is_found_again_and_no_flipped_bit_passes() {
+    async fn saved_positions_are_loaded_and_every_flipped_bit_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
         let rollback_check = RollbackCheck::new(BTreeMap::new(), &Bounds::default());

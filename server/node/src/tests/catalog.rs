@@ -97,7 +97,7 @@ async fn buyer_and_seller_are_both_users_and_each_has_values_of_its_own() {
 }
 
 #[tokio::test]
-async fn what_somebody_reads_is_not_dropped_and_a_namesake_has_none_of_the_old_rows() {
+async fn a_group_in_use_is_not_dropped_and_a_recreated_one_has_no_old_rows() {
     let (cluster, client) = started().await;
     apply(&client, ORDER).await;
     rate(&client, 1, 4.5).await;

@@ -99,7 +99,7 @@ async fn read(
 const STRONG: ReadLevel = ReadLevel::Linearizable { by: ConfirmBy::ReadIndex };
 
 #[tokio::test]
-async fn a_leader_whose_calendar_is_a_year_ahead_expires_nothing_and_takes_no_event_of_next_year() {
+async fn a_leader_whose_clock_is_a_year_ahead_expires_nothing_and_rejects_future_events() {
     let mut cluster = Cluster::new(1, 3);
     cluster.calendars.insert(1, YEAR);
     for node in 1..=3 {
@@ -129,7 +129,7 @@ async fn a_leader_whose_calendar_is_a_year_ahead_expires_nothing_and_takes_no_ev
 }
 
 #[tokio::test]
-async fn a_replica_that_starts_again_comes_to_know_the_time_of_a_leader_whose_calendar_is_a_year_ahead() {
+async fn a_restarted_replica_learns_the_time_from_a_leader_whose_clock_is_a_year_ahead() {
     let mut cluster = Cluster::new(1, 3);
     cluster.calendars.insert(1, YEAR);
     for node in 1..=3 {
@@ -210,7 +210,7 @@ async fn replicas_that_start_again_wait_for_the_time_if_their_leader_cannot_tell
 }
 
 #[tokio::test]
-async fn rows_that_have_had_their_time_are_removed_by_themselves() {
+async fn expired_rows_are_removed_automatically() {
     let cluster = Cluster::formed(1, 3).await;
     let (group, partition) = define(&cluster, "ttl: 1h\nlate_horizon: 1h\n").await;
     for id in 0..20 {

@@ -17,7 +17,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 const CATALOG: &str = shop!("features: [{name: picture, type: Binary}]");
 
 #[tokio::test]
-async fn a_writer_that_outruns_a_follower_is_held_until_that_is_gone() {
+async fn a_writer_that_outruns_a_follower_is_throttled_until_the_follower_is_gone() {
     let cluster = Cluster::formed(1, 3).await;
     let caller = Caller { project: "shop".into(), principal: String::new() };
     let (clock, entropy) = (Arc::new(RealClock), Arc::new(OsEntropy));

@@ -14,7 +14,7 @@ use crate::context::PEER_TIMEOUT;
 use crate::context::options::{NodeOptions, RootMember};
 
 #[tokio::test]
-async fn a_first_member_without_its_data_learns_from_any_other_that_it_must_form_nothing() {
+async fn an_initial_member_without_its_data_learns_from_any_peer_not_to_form_a_cluster() {
     for (wiped, silent) in [(3, None), (1, Some(2))] {
         let mut cluster = Cluster::formed(1, 3).await;
         cluster.wipe(wiped).await;
@@ -57,7 +57,7 @@ async fn a_partition_gets_a_leader_though_the_node_that_formed_it_is_lost_betwee
 }
 
 #[tokio::test]
-async fn a_node_that_was_not_among_the_first_members_joins_without_a_metadata_replica() {
+async fn a_node_that_is_not_an_initial_member_joins_without_a_metadata_replica() {
     let mut cluster = Cluster::formed(1, 3).await;
     cluster.stop(3).await;
     let mut options = cluster.options(6);
@@ -82,7 +82,7 @@ async fn a_join_that_is_refused_changes_no_address() {
 }
 
 #[tokio::test]
-async fn a_node_whose_authority_nobody_else_has_ends_and_says_so() {
+async fn a_node_with_a_different_ca_stops_with_an_error() {
     let mut cluster = Cluster::new(1, 3);
     cluster.net.estrange(3);
     // It starts first, and detects the mismatch when the others start.
@@ -96,7 +96,7 @@ async fn a_node_whose_authority_nobody_else_has_ends_and_says_so() {
 }
 
 #[tokio::test]
-async fn a_stranger_ends_even_if_one_of_its_neighbours_is_silent() {
+async fn a_mismatched_node_stops_even_if_one_peer_is_silent() {
     // Both before it has ever joined and afterwards, only one peer responds.
     let mut new = Cluster::new(1, 3);
     let mut old = Cluster::formed(1, 3).await;
@@ -120,7 +120,7 @@ async fn a_stranger_ends_even_if_one_of_its_neighbours_is_silent() {
 }
 
 #[tokio::test]
-async fn one_stranger_does_not_keep_the_others_apart() {
+async fn one_mismatched_node_does_not_stop_the_others() {
     let mut cluster = Cluster::new(1, 3);
     cluster.net.estrange(3);
     cluster.start(3).await;
@@ -132,7 +132,7 @@ async fn one_stranger_does_not_keep_the_others_apart() {
 }
 
 #[tokio::test]
-async fn a_node_whose_neighbours_are_strangers_touches_no_file() {
+async fn a_node_whose_peers_all_mismatch_changes_no_file() {
     let mut cluster = Cluster::formed(1, 3).await;
     cluster.stop(3).await;
     cluster.net.estrange(3);
@@ -169,7 +169,7 @@ fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[tokio::test]
-async fn nothing_that_is_held_goes_over_the_channel_of_votes() {
+async fn blocking_calls_never_use_the_channel_of_votes() {
     let cluster = Cluster::formed(4, 4).await;
     let held = [Kind::Follow, Kind::Barrier, Kind::Join];
     until("all kinds were sent", || held.iter().all(|kind| !cluster.net.channels_of(*kind).is_empty())).await;

@@ -63,7 +63,7 @@ pub(crate) fn refusal(node: &TestNode) -> String {
 }
 
 #[tokio::test]
-async fn a_node_without_its_data_is_built_anew_by_one_command_the_root_groups_replica_too() {
+async fn one_command_rebuilds_a_node_without_its_data_including_its_metadata_replica() {
     let mut cluster = Cluster::formed(3, 3).await;
     let before = cluster.node(2).info().incarnation;
     let replicas = |node: &TestNode| -> Vec<u64> {
@@ -151,7 +151,7 @@ async fn a_replica_moves_within_its_zone_and_the_old_one_is_erased_for_good() {
 }
 
 #[tokio::test]
-async fn a_start_that_fails_for_a_reason_that_passes_is_tried_again_with_what_it_had() {
+async fn a_transient_start_failure_is_retried_with_the_recovered_log() {
     let mut cluster = Cluster::new(1, 3);
     let node = cluster.start(4).await;
     let state = placed(node.info(), 1);
@@ -222,7 +222,7 @@ fn segments(dir: &Path) -> Vec<std::path::PathBuf> {
 }
 
 #[tokio::test]
-async fn damage_that_no_group_owns_keeps_every_group_out_that_the_log_does_not_know() {
+async fn unattributed_damage_blocks_every_group_that_is_missing_from_the_log() {
     let mut cluster = Cluster::new(1, 3);
     let node = cluster.start(4).await;
     let info = node.info().clone();
@@ -262,7 +262,7 @@ async fn damage_that_no_group_owns_keeps_every_group_out_that_the_log_does_not_k
 }
 
 #[tokio::test]
-async fn a_log_without_segments_is_gone_whatever_else_lies_beside_it() {
+async fn a_log_directory_without_segments_counts_as_missing() {
     let mut cluster = Cluster::new(1, 3);
     cluster.start(4).await;
     cluster.stop(4).await;
@@ -274,7 +274,7 @@ async fn a_log_without_segments_is_gone_whatever_else_lies_beside_it() {
 }
 
 #[tokio::test]
-async fn a_log_without_its_identity_is_nobodys() {
+async fn a_log_without_an_identity_file_is_rejected() {
     let mut cluster = Cluster::new(1, 3);
     let node = cluster.start(4).await;
     node.services.metadata.install_state(Arc::new(placed(node.info(), 1))).await;
@@ -291,7 +291,7 @@ async fn a_log_without_its_identity_is_nobodys() {
 }
 
 #[tokio::test]
-async fn a_barrier_of_one_partition_waits_for_no_dead_one() {
+async fn the_read_index_of_one_partition_does_not_wait_for_dead_ones() {
     let cluster = Cluster::formed(12, 3).await;
     let led = |node: &TestNode| -> Vec<PartitionId> {
         node.services

@@ -32,7 +32,7 @@ async fn define(cluster: &Cluster, nodes: &[u64], name: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn a_root_node_that_is_cut_off_holds_nobody_back() {
+async fn an_isolated_metadata_node_does_not_delay_updates() {
     let cluster = Cluster::formed(1, 4).await;
     // Node 4 is in node 1's zone, so it asks node 1 first, which no longer receives updates.
     cluster.net.cut(1, 2);
@@ -45,7 +45,7 @@ async fn a_root_node_that_is_cut_off_holds_nobody_back() {
 }
 
 #[tokio::test]
-async fn a_node_whose_root_replica_is_out_serves_its_partitions_and_follows_the_others() {
+async fn a_node_with_a_failed_metadata_replica_serves_its_partitions_and_syncs_from_peers() {
     let mut cluster = Cluster::formed(2, 3).await;
     cluster.stop(3).await;
     let snapshot = cluster.dir(3).join("snapshots").join(ROOT_PARTITION.to_string()).join("900000-1-1");

@@ -163,7 +163,7 @@ fn units(rows: &SectionRows) -> Vec<Option<i64>> {
 }
 
 #[tokio::test]
-async fn reads_of_a_turn_find_their_rows_in_partitions_that_all_some_or_none_have_learnt_the_group() {
+async fn reads_find_their_rows_whether_all_some_or_no_partitions_have_the_schema() {
     let shop = Shop::open().await;
     let asked = [0..1, 0..100, 50..53, 0..100];
     let frames = asked.clone().map(|items| shop.frame(&rows(items), ReadLevel::default()));
@@ -194,7 +194,7 @@ async fn reads_of_a_turn_find_their_rows_in_partitions_that_all_some_or_none_hav
 }
 
 #[tokio::test]
-async fn each_partition_has_its_own_age_and_that_of_a_node_that_is_cut_off_grows() {
+async fn each_partition_has_its_own_staleness_which_grows_on_an_isolated_node() {
     let shop = Shop::open().await;
     shop.write(0..100, 0).await;
     let frames = [shop.frame(&rows(0..100), ReadLevel::default())];
@@ -213,7 +213,7 @@ async fn each_partition_has_its_own_age_and_that_of_a_node_that_is_cut_off_grows
 }
 
 #[tokio::test]
-async fn a_client_gets_the_same_rows_and_position_from_mixed_sections_and_by_partitions() {
+async fn multi_partition_and_per_partition_reads_return_the_same_rows_and_position() {
     let shop = Shop::open().await;
     shop.write(0..70, 1).await;
     let read = async |at_least| {
@@ -237,7 +237,7 @@ async fn a_client_gets_the_same_rows_and_position_from_mixed_sections_and_by_par
 }
 
 #[tokio::test]
-async fn what_would_have_to_wait_or_fail_is_declined_and_other_reads_of_its_turn_are_answered() {
+async fn a_read_that_would_wait_or_fail_is_declined_without_affecting_others() {
     let shop = Shop::open().await;
     shop.write(0..100, 0).await;
     let (all, one) = (rows(0..100), rows(0..1));
@@ -272,7 +272,7 @@ async fn what_would_have_to_wait_or_fail_is_declined_and_other_reads_of_its_turn
 }
 
 #[tokio::test]
-async fn rights_and_quotas_hold_for_mixed_sections_and_what_is_declined_costs_no_quota() {
+async fn permissions_and_quotas_apply_to_multi_partition_reads_and_declined_ones_are_refunded() {
     let shop = Shop::open().await;
     let closed = "{kind: project, name: shop, access: {readers: [ranker]}, quota: {rows_per_s: 1}}";
     let definitions = stoa_definitions::parse_definitions("closed", closed).unwrap();
@@ -299,7 +299,7 @@ async fn rights_and_quotas_hold_for_mixed_sections_and_what_is_declined_costs_no
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_finds_what_was_written_since_its_stay_began_and_is_not_declined_for_an_age_of_then() {
+async fn a_read_sees_the_writes_and_staleness_updates_since_its_cache_window_began() {
     let shop = Shop::open().await;
     let any_age = shop.frame(&rows(0..4_000), ReadLevel::default());
     let young = ReadLevel::Local { max_staleness: Some(Duration::from_secs(2)), on_stale: OnStale::Refuse };
@@ -327,7 +327,7 @@ async fn a_read_finds_what_was_written_since_its_stay_began_and_is_not_declined_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rows_expire_during_a_stay() {
+async fn rows_expire_during_a_cache_window() {
     let shop = Shop::open().await;
     let brief = CATALOG.replace("entity: shelf\n", "entity: shelf\nttl: 4s\non_expired: expire\n");
     let definitions = stoa_definitions::parse_definitions("brief", &brief).unwrap();
@@ -348,7 +348,7 @@ async fn rows_expire_during_a_stay() {
 }
 
 #[tokio::test]
-async fn the_thread_for_reads_says_itself_that_a_replica_does_not_serve() {
+async fn the_fast_path_itself_reports_a_replica_that_is_not_serving() {
     let shop = Shop::open().await;
     shop.write(0..100, 0).await;
     shop.cluster.node(1).services.replicas.table.all_hosted()[3].replica.shutdown().await;

@@ -55,7 +55,7 @@ async fn a_process_opens_what_another_one_has_defined_though_its_own_node_has_no
 }
 
 #[tokio::test]
-async fn while_the_root_group_is_down_what_the_nodes_know_is_opened() {
+async fn cached_definitions_are_opened_while_the_metadata_group_is_down() {
     let cluster = Cluster::formed(2, 3).await;
     apply(&process(&cluster, 1).await, CATALOG).await;
     until("all nodes have heard", || (1..=3).all(|node| cluster.node(node).state().catalog.groups().next().is_some()))

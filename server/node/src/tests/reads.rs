@@ -16,7 +16,7 @@ use super::fixture::shop;
 use crate::replicas::schemas::propose_schema;
 
 #[tokio::test]
-async fn a_section_that_is_late_takes_no_other_one_with_it() {
+async fn a_late_sub_request_does_not_fail_the_others() {
     let cluster = Cluster::formed(2, 3).await;
     let node = cluster.node(1);
     until("both replicas serve", || {
@@ -98,7 +98,7 @@ const STRONG: [ReadLevel; 3] = [
 ];
 
 #[tokio::test]
-async fn every_replica_answers_at_every_level_and_says_how_old_it_is() {
+async fn every_replica_serves_every_read_level_and_reports_its_staleness() {
     let (cluster, request) = cluster_with_group().await;
     for node in (1..=3).map(|node| cluster.node(node)) {
         for level in STRONG {
@@ -116,7 +116,7 @@ async fn every_replica_answers_at_every_level_and_says_how_old_it_is() {
 }
 
 #[tokio::test]
-async fn a_replica_without_its_leader_grows_old_says_so_and_refuses_what_it_cannot_promise() {
+async fn a_replica_without_a_leader_reports_its_staleness_and_rejects_stricter_reads() {
     let (cluster, request) = cluster_with_group().await;
     let led = |node: &u64| cluster.node(*node).services.replicas.table.all_hosted()[0].replica.leads();
     until("the partition has a leader", || (1..=3).any(|node| led(&node))).await;
@@ -142,7 +142,7 @@ async fn a_replica_without_its_leader_grows_old_says_so_and_refuses_what_it_cann
 }
 
 #[tokio::test]
-async fn a_leader_that_no_quorum_answers_says_so_and_gives_no_strong_read() {
+async fn a_leader_without_a_quorum_reports_it_and_serves_no_linearizable_read() {
     let (cluster, request) = cluster_with_group().await;
     let led = |node: &u64| cluster.node(*node).services.replicas.table.all_hosted()[0].replica.leads();
     until("the partition has a leader", || (1..=3).any(|node| led(&node))).await;
@@ -159,7 +159,7 @@ async fn a_leader_that_no_quorum_answers_says_so_and_gives_no_strong_read() {
 }
 
 #[tokio::test]
-async fn a_node_says_what_its_memory_is_used_for_by_group_and_by_partition() {
+async fn a_node_reports_its_memory_by_group_and_by_partition() {
     let (cluster, request) = cluster_with_group().await;
     let group = cluster.node(1).state().catalog.groups().next().unwrap().group.clone();
     let known = |node: u64| !cluster.node(node).services.replicas.table.all_hosted()[0].view.definitions().is_empty();

@@ -97,7 +97,7 @@ async fn a_node_that_missed_a_whole_split_erases_the_source_and_serves_the_targe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_root_state_is_older_than_splits_rejects_no_follower_of_a_new_partition() {
+async fn a_node_whose_metadata_predates_splits_rejects_no_consumer_of_a_new_partition() {
     let (cluster, known) = cluster_of_one_partition().await;
     let mut old = (*cluster.node(1).state()).clone();
     old.cluster_version = REPARTITION_VERSION - 1;
@@ -161,7 +161,7 @@ async fn the_stream_of_a_group_that_is_not_written_passes_a_split_without_a_stal
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_partition_is_kept_for_a_stalled_follower_until_one_of_its_nodes_is_full() {
+async fn an_old_partition_is_kept_for_a_stalled_consumer_until_one_of_its_nodes_is_full() {
     let (cluster, source) = cluster_of_one_partition().await;
     let _stalled = split_before_a_follower(&cluster, source).await;
     let nodes = [1, 2, 3].map(|node| cluster.node(node));

@@ -237,7 +237,7 @@ features:
 );
 
 #[tokio::test]
-async fn clients_write_and_read_single_floats_whatever_a_feature_is_kept_as() {
+async fn clients_write_and_read_float32_whatever_the_storage_precision() {
     let cluster = Cluster::formed(2, 3).await;
     let client = client(&cluster).await;
     until("the cluster is raised", || cluster.node(1).state().cluster_version >= STORAGE_VERSION).await;

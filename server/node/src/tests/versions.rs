@@ -74,7 +74,7 @@ async fn aggregates_are_applied_and_restored_only_from_their_cluster_version() {
 }
 
 #[tokio::test]
-async fn a_cluster_is_raised_once_every_node_speaks_the_next_version_and_not_lowered_again() {
+async fn a_cluster_is_upgraded_once_every_node_supports_the_next_version_and_never_downgraded() {
     let mut cluster = Cluster::new(1, 3);
     for node in 1..=3 {
         start(&mut cluster, node, FIRST_VERSION).await.unwrap();
@@ -121,7 +121,7 @@ async fn a_cluster_is_raised_once_every_node_speaks_the_next_version_and_not_low
 }
 
 #[tokio::test]
-async fn a_leader_is_asked_for_what_its_program_knows_as_long_as_the_cluster_has_not_been_raised() {
+async fn a_leader_gets_only_requests_that_its_release_supports_until_the_cluster_is_upgraded() {
     let mut cluster = Cluster::new(1, 3);
     for (node, speaks) in [(1, HEARTBEAT_VERSION - 1), (2, HEARTBEAT_VERSION - 1), (3, HEARTBEAT_VERSION)] {
         start(&mut cluster, node, speaks).await.unwrap();
@@ -173,7 +173,7 @@ async fn a_leader_is_asked_for_what_its_program_knows_as_long_as_the_cluster_has
 }
 
 #[tokio::test]
-async fn a_node_whose_data_is_gone_speaks_for_itself_so_that_it_can_be_replaced() {
+async fn a_node_without_its_data_reports_its_versions_so_that_it_can_be_replaced() {
     let mut cluster = Cluster::new(1, 3);
     for node in 1..=3 {
         start(&mut cluster, node, FIRST_VERSION).await.unwrap();

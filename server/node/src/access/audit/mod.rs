@@ -430,7 +430,7 @@ mod tests {
 
     /// Cancelling the write at a step leaves the same state as a disk failure at that step.
     #[tokio::test]
-    async fn a_record_that_ends_at_any_step_leaves_no_file_open_that_is_no_part() {
+    async fn a_cancelled_append_leaves_no_open_file_that_is_not_a_segment() {
         let options = AuditOptions { keep: Duration::from_secs(1_000), bytes_max: FILE_BYTES_MAX };
         for steps in 0.. {
             let dir = tempfile::tempdir().unwrap();
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_chain_goes_on_after_a_start_shows_what_was_changed_and_stays_in_its_bounds() {
+    async fn the_chain_continues_after_a_restart_reveals_tampering_and_respects_its_limits() {
         let dir = tempfile::tempdir().unwrap();
         let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
         let options = AuditOptions { keep: Duration::from_secs(1_000), bytes_max: 3 * FILE_BYTES_MAX };

@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_are_refused_together_do_not_come_back_together() {
+    fn the_retries_of_rejected_callers_are_staggered() {
         let mut used = Usage::default();
         let mut pause = |ms, now| used.stagger_retry(Duration::from_millis(ms), at(now)).as_millis();
         assert_eq!([100, 100, 100, 900].map(|ms| pause(ms, 0)), [100, 200, 250, 900]);
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_project_gets_what_it_may_have_over_time_and_a_large_request_is_paid_for_later() {
+    fn a_project_gets_its_rate_over_time_and_a_large_request_delays_later_ones() {
         let quota = Quota { requests_per_s: 10, rows_per_s: 100, ..Quota::default() };
         let mut used = Usage::default();
         let taken = (0..30_000).step_by(10).filter(|ms| {
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_under_way_are_counted_and_use_is_told_of_the_last_window() {
+    fn concurrent_requests_are_limited_and_usage_is_reported_for_the_last_window() {
         let quota = Quota { at_once: 2, ..Quota::default() };
         let used: Arc<Mutex<Usage>> = Arc::default();
         let take = || {

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_has_stopped_has_no_pace_and_is_remembered() {
+    fn an_idle_reader_has_a_rate_of_zero_and_is_still_listed() {
         let readers = Readers::default();
         (0..35_000).step_by(100).for_each(|ms| readers.meter(reader("ranker")).count(at(ms)));
         let statistics = |ms| {
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn of_too_many_readers_the_silent_ones_are_forgotten() {
+    fn the_longest_idle_readers_are_evicted_at_the_limit() {
         let (readers, count) = (Readers::default(), READERS_MAX as u64);
         (0..=count).for_each(|ms| readers.meter(reader(ms)).count(at(ms)));
         let statistics = readers.statistics(|_| true, at(count));

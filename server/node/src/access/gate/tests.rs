@@ -91,7 +91,7 @@ impl Fixture {
 }
 
 #[test]
-fn a_view_is_for_its_project_and_its_features_and_without_one_the_features_decide() {
+fn a_view_limits_the_project_and_features_and_otherwise_feature_permissions_decide() {
     let fixture = Fixture::new();
     let (view, none, dropped) = (fixture.by_view(), Caller::default(), Caller::default().by_view(ViewId(999)));
     let table = [
@@ -110,7 +110,7 @@ fn a_view_is_for_its_project_and_its_features_and_without_one_the_features_decid
 }
 
 #[test]
-fn a_group_that_is_to_come_is_worth_another_try_and_one_that_was_dropped_is_not() {
+fn an_unknown_group_is_retryable_and_a_dropped_one_is_not() {
     let mut fixture = Fixture::new();
     let group = FeatureGroupId(fixture.state.next_id);
     for wanted in [ErrorCode::SchemaNotReady, ErrorCode::NotFound] {
@@ -133,7 +133,7 @@ fn a_dropped_view_is_refused_only_to_callers_that_ask_for_it() {
 }
 
 #[test]
-fn a_change_stream_that_is_over_the_quota_keeps_no_read_from_its_project() {
+fn a_change_stream_over_its_quota_does_not_throttle_reads() {
     let mut fixture = Fixture::new();
     fixture.define("{kind: project, name: shop, access: {readers: [ranker]}, quota: {rows_per_s: 10}}");
     let request =
@@ -146,7 +146,7 @@ fn a_change_stream_that_is_over_the_quota_keeps_no_read_from_its_project() {
 }
 
 #[test]
-fn a_pass_ends_with_the_right() {
+fn a_cached_authorization_ends_when_the_permission_is_revoked() {
     let mut fixture = Fixture::new();
     fixture.read("ranker", &fixture.by_view(), AGE).unwrap();
     fixture.define("{kind: project, name: shop, access: {readers: [other]}}");
@@ -154,7 +154,7 @@ fn a_pass_ends_with_the_right() {
 }
 
 #[test]
-fn a_pass_ends_with_its_key() {
+fn a_cached_authorization_ends_when_its_api_key_expires() {
     let mut fixture = Fixture::new();
     let caller = Caller { principal: "stoa_aaaaaaaaaaaa_secret".into(), ..fixture.by_view() };
     let key = ApiKey {
@@ -183,7 +183,7 @@ fn a_read_counts_for_the_project_of_its_view_whatever_the_caller_names() {
 }
 
 #[test]
-fn of_two_who_read_in_turn_each_is_written_down_at_the_share_that_the_project_asks_for() {
+fn alternating_readers_are_each_audited_at_the_configured_rate() {
     let mut fixture = Fixture::new();
     let mut records = Vec::new();
     for (who, caller) in [("ranker", fixture.by_view()), ("analyst", Caller::default())].iter().cycle().take(16) {
@@ -195,7 +195,7 @@ fn of_two_who_read_in_turn_each_is_written_down_at_the_share_that_the_project_as
 }
 
 #[test]
-fn a_pass_ends_with_its_token_and_with_the_key_that_has_signed_that() {
+fn a_cached_authorization_ends_with_its_token_or_signing_key() {
     use tokens::tests::{issuer, token};
     let mut fixture = Fixture::new();
     fixture.define("{kind: project, name: shop, access: {readers: ['group:ranking']}}");

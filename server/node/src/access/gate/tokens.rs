@@ -180,7 +180,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn tokens_are_taken_in_the_forms_that_issuers_give_them() {
+    fn tokens_are_accepted_in_all_forms_that_issuers_use() {
         let anna = Who::Token(vec!["user:anna".into(), "group:ranking".into()]);
         for name in ["RS256", "PS256", "ES256", "EdDSA", "no key named", "two audiences", "one group as text"] {
             assert_eq!(holder(&issuer("keys"), name, 2_000), Ok(anna.clone()), "{name}");
@@ -188,7 +188,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_token_that_is_not_the_issuers_word_to_this_cluster_now_is_refused_with_the_reason() {
+    fn an_invalid_token_is_rejected_with_the_reason() {
         let claim = |name: &str| BadToken::Claim(name.into());
         for (name, second, why) in [
             ("RS256", 969, BadToken::Early),
@@ -209,7 +209,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_address_names_somebody_unless_the_issuer_doubts_it() {
+    fn an_email_address_names_the_user_unless_it_is_unverified() {
         let mut issuer = issuer("keys");
         issuer.config.user_claim = Some("email".into());
         issuer.rules.assume_email_verified = true;

@@ -273,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passes_come_as_often_as_the_shortest_life_asks_for_within_bounds() {
+    fn the_sweep_interval_follows_the_shortest_retention_within_bounds() {
         let group = |late_horizon_us, ttl: Option<i64>| FeatureGroup {
             late_horizon_us,
             ttl: ttl.map(|after_us| Ttl { after_us, on_expired: OnExpired::Expire }),

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn followers_are_waited_for_within_a_quarter_of_the_log_and_not_where_it_has_no_room() {
+    fn followers_get_up_to_a_quarter_of_the_log_and_nothing_when_it_is_nearly_full() {
         let space = WalSpace { live_bytes: 512, live_bytes_max: 1_024, is_full: false, replicas: 64, leaders: 16 };
         assert_eq!(space.bounds(1_000), CutBounds { after_max: 1_000, kept_max: KEPT_BYTES, lagging_max: 16 });
         assert_eq!(space.bounds(15).lagging_max, 15);
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_have_logged_most_take_snapshots_until_all_together_are_below_the_budget() {
+    fn the_longest_logs_take_snapshots_until_the_total_is_within_the_budget() {
         assert_eq!(over(&[(10, 0), (30, 0), (20, 0)], 60), [0; 0]);
         assert_eq!(over(&[(10, 0), (30, 0), (20, 0)], 59), [1]);
         assert_eq!(over(&[(10, 0), (30, 0), (20, 0)], 30), [1]);
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_that_cannot_take_one_take_no_places_and_count_as_before() {
+    fn groups_that_cannot_take_a_snapshot_use_no_slot_but_count_toward_the_budget() {
         let stuck = LogSize { helps: false, ..log(50, 0) };
         let logs = [&[stuck; CONCURRENT_SNAPSHOTS_MAX][..], &[log(20, 0), log(10, 0), log(10, 0)]].concat();
         assert_eq!(over_of(&logs, 430), [8]);

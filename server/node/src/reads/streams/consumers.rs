@@ -312,13 +312,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn held_logs_give_way_to_rows() {
+    fn retained_logs_yield_memory_to_rows() {
         let spare = |used| spare_memory(&RoomAnswer { max: 800, used, log: 100, ..RoomAnswer::default() });
         assert_eq!([200, 800, 950].map(spare), [100, 50, 0]);
     }
 
     #[test]
-    fn a_busy_partition_holds_what_quiet_ones_leave() {
+    fn a_busy_partition_retains_what_idle_ones_leave() {
         assert_eq!(fair_limit(vec![90, 0, 10], 100), None);
         assert_eq!(fair_limit(vec![91, 0, 10], 100), Some(90));
         assert_eq!(fair_limit(vec![500, 60, 10], 100), Some(45));

@@ -92,19 +92,19 @@ mod tests {
     }
 
     #[test]
-    fn one_that_keeps_up_holds_nobody_and_one_that_catches_up_does_until_it_has() {
+    fn a_follower_causes_throttling_only_while_it_catches_up() {
         assert_eq!(held(50, |at| 990 + at * 10), [0; 0]);
         assert_eq!(held(50, |at| (at * 200).min(1_000 + at * 10)), [3, 4]);
     }
 
     #[test]
-    fn one_that_stands_still_holds_nobody_for_long() {
+    fn a_stalled_follower_causes_only_brief_throttling() {
         assert_eq!(held(400, |_| 7), [0; 0]);
         assert_eq!(held(400, |at| at.min(5)), (3..25).collect::<Vec<_>>());
     }
 
     #[test]
-    fn a_replica_that_has_halted_holds_nobody_though_the_others_of_its_node_go_on() {
+    fn a_halted_replica_causes_no_throttling_while_the_others_on_its_node_advance() {
         let mut lag = Lag::default();
         for at in 1..50 {
             let progress_of =
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_back_is_waited_for_before_its_replicas_have_started() {
+    fn a_restarted_node_causes_throttling_before_its_replicas_have_started() {
         let mut lag = Lag::default();
         let progress_of = Progress { partition: PartitionId(2), ours: LogIndex(9), theirs: LogIndex(0) };
         lag.observe([progress_of].into_iter(), BootTime(0));
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_too_slow_is_given_up() {
+    fn throttling_ends_for_a_follower_that_is_too_slow() {
         assert_eq!(held(900, |at| at), (3..300).collect::<Vec<_>>());
     }
 }

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_batch_is_held_until_its_own_voters_keep_up_or_its_time_is_over_unless_too_many_are() {
+    async fn a_batch_waits_for_its_own_voters_up_to_a_timeout_unless_the_queue_is_full() {
         let (flow_control, ms) = (FlowControl::default(), Duration::from_millis);
         flow_control.set_lagging([2, 3].map(NodeId).into());
         let ends = Mutex::new(Vec::new());

@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_rows_gave_back_is_room_whether_the_process_keeps_it_or_not() {
+    fn freed_row_memory_counts_as_free_even_if_the_allocator_keeps_it() {
         let mut in_use = UsageEstimate::default();
         assert_eq!(in_use.note(100, 70), 100);
         assert_eq!(in_use.note(100, 30), 60, "the process has kept all of it");
