@@ -1,4 +1,4 @@
-//! Earlier names of the methods of [`Node`], which existing callers may still use.
+//! Earlier names of public methods, which existing callers may still use.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use stoa_protocol::NodeId;
 use stoa_protocol::message::RoomAnswer;
 use stoa_raft::Replica;
 
+use crate::context::metrics::Metrics;
 use crate::node::Node;
 
 #[doc(hidden)]
@@ -43,5 +44,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     pub fn turn_coverage(&self) -> Option<Vec<u8>> {
         self.end_coverage_interval()
+    }
+}
+
+#[doc(hidden)]
+impl Metrics {
+    pub fn turn(&self, end_us: i64) {
+        self.end_interval(end_us)
     }
 }

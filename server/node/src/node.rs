@@ -117,7 +117,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         })
     }
 
-    /// Reports this node as shutting down, so that no other is told it can stop.
+    /// Reports this node as shutting down, so that no other node is considered safe to stop.
     pub fn note_stopping(&self) {
         self.services.maintenance.health.note_stopping()
     }

@@ -60,7 +60,7 @@ pub struct ViewMetrics {
     pending: Sharded<Mutex<Pending>>,
 }
 
-/// The reads that one thread has counted since the last [`Metrics::flush`].
+/// The reads that one thread has counted since the last `Metrics::flush`.
 #[derive(Debug)]
 struct Pending {
     durations: [Option<LocalHistogram>; LEVELS.len()],
@@ -78,8 +78,8 @@ pub struct Answered {
 }
 
 impl Answered {
-    pub(crate) fn note(&mut self, section: &SectionResult) {
-        match section {
+    pub(crate) fn add(&mut self, sub_response: &SectionResult) {
+        match sub_response {
             SectionResult::Rows(head) | SectionResult::Mixed(head, _) => self.age = self.age.max(head.age),
             SectionResult::Failed(error) => self.failure = Some(error.code),
         }
@@ -243,7 +243,7 @@ impl Metrics {
         self.rows_written.inc_by(rows as u64);
     }
 
-    pub(crate) fn checked_ids(&self, group: &str, duplicates: usize, unchecked: usize) {
+    pub(crate) fn count_event_ids(&self, group: &str, duplicates: usize, unchecked: usize) {
         let mut groups = lock(&self.groups);
         let is_named = groups.contains(group) || (groups.len() < NAMED_MAX && groups.insert(group.into()));
         let label = [if is_named { group } else { OTHER }];
@@ -270,7 +270,7 @@ impl Metrics {
     }
 
     /// Ends a traffic interval, and adds it to the history of the last hour.
-    pub fn turn(&self, end_us: i64) {
+    pub fn end_interval(&self, end_us: i64) {
         self.flush();
         let refusals =
             self.refusals.collect()[0].get_metric().iter().map(|of| of.get_counter().get_value() as u64).sum();
@@ -335,7 +335,7 @@ mod tests {
             std::thread::scope(|scope| drop(scope.spawn(|| read(&metrics, "a/a@1", 70))));
             read(&metrics, "b/b@1", 9_000_000);
             metrics.refused(ErrorCode::Overloaded);
-            metrics.turn(end);
+            metrics.end_interval(end);
         }
         let first = metrics.traffic().intervals.remove(0);
         assert_eq!(

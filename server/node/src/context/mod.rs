@@ -142,7 +142,7 @@ impl NodeContext {
     }
 
     /// Spawns a critical task. If it panics, the node stops with that error.
-    pub(crate) fn spawn_vital<F>(self: &Arc<Self>, name: &'static str, future: F)
+    pub(crate) fn spawn_critical<F>(self: &Arc<Self>, name: &'static str, future: F)
     where
         F: Future<Output = ()> + Send + 'static,
     {

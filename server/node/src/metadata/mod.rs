@@ -89,13 +89,13 @@ impl Metadata {
     /// Starts the replica of the metadata group, if this node has one, and then the background loops.
     pub(crate) async fn start(self: &Arc<Self>) {
         Box::pin(self.host_metadata_replica()).await;
-        self.ctx.spawn_vital("host the metadata replica", host(self.clone()));
-        self.ctx.spawn_vital("advance TTL grace periods", advance(self.clone()));
-        self.ctx.spawn_vital("check the cluster identity", check_peers(self.clone()));
-        self.ctx.spawn_vital("upgrade the cluster version", upgrade_version(self.clone()));
-        self.ctx.spawn_vital("confirm the timeline", run(self.clone()));
-        self.ctx.spawn_vital("join", join(self.clone()));
-        self.ctx.spawn_vital("persist the metadata", persist_changes(self.clone()));
-        self.ctx.spawn_vital("sync the metadata from peers", sync_from_peers(self.clone()));
+        self.ctx.spawn_critical("host the metadata replica", host(self.clone()));
+        self.ctx.spawn_critical("advance TTL grace periods", advance(self.clone()));
+        self.ctx.spawn_critical("check the cluster identity", check_peers(self.clone()));
+        self.ctx.spawn_critical("upgrade the cluster version", upgrade_version(self.clone()));
+        self.ctx.spawn_critical("confirm the timeline", run(self.clone()));
+        self.ctx.spawn_critical("join", join(self.clone()));
+        self.ctx.spawn_critical("persist the metadata", persist_changes(self.clone()));
+        self.ctx.spawn_critical("sync the metadata from peers", sync_from_peers(self.clone()));
     }
 }

@@ -24,9 +24,9 @@ impl Metadata {
     pub(crate) fn open_projects(&self, who: &Who, state: &RootState) -> OpenAnswer {
         let replica = self.table.metadata_replica().filter(|_| self.table.has_working_metadata_replica());
         // A leader without a quorum may have been replaced without knowing it.
-        let of_root =
+        let replica_contact =
             replica.map(|replica| if replica.leads() { replica.quorum_acked() } else { Some(self.ctx.now()) });
-        let seen = of_root.unwrap_or_else(|| Some(BootTime(self.last_contact.load(Ordering::Relaxed))));
+        let seen = replica_contact.unwrap_or_else(|| Some(BootTime(self.last_contact.load(Ordering::Relaxed))));
         let silent = seen.map_or(Duration::ZERO, |seen| self.ctx.now().since(seen));
         OpenAnswer {
             open: state.catalog.open_projects().take(OPEN_NAMED_MAX).map(ToOwned::to_owned).collect(),

@@ -46,9 +46,9 @@ pub(crate) async fn ping(peers: &Peers, node: NodeId, limit: Duration) -> Result
 ///
 /// # Errors
 /// [`NodeError::Strangers`] if two of them belong to another cluster, and none to this one.
-pub(crate) async fn check(peers: &Peers, root: &[RootMember], me: NodeId) -> Result<(), NodeError> {
+pub(crate) async fn check(peers: &Peers, members: &[RootMember], me: NodeId) -> Result<(), NodeError> {
     let mut pings = JoinSet::new();
-    for node in root.iter().map(|member| member.node).filter(|node| *node != me) {
+    for node in members.iter().map(|member| member.node).filter(|node| *node != me) {
         let peers = peers.clone();
         pings.spawn(async move { ping(&peers, node, PREFLIGHT_LIMIT).await });
     }

@@ -98,11 +98,11 @@ impl Metadata {
         })?;
         self.table.forget_recovered(ROOT_PARTITION);
         *self.table.root.write().unwrap_or_else(|e| e.into_inner()) = Some(replica);
-        self.ctx.spawn_vital(
+        self.ctx.spawn_critical(
             "sync the metadata from the replica",
             super::sync_client::sync_from_replica(self.clone(), watch),
         );
-        self.ctx.spawn_vital("form the cluster", bootstrap::form(self.clone()));
+        self.ctx.spawn_critical("form the cluster", bootstrap::form(self.clone()));
         Ok(())
     }
 

@@ -64,7 +64,7 @@ impl Metadata {
             if newer {
                 self.ctx.env.peers.epochs().enter(state.map.version.epoch());
                 self.sync_server.history().note(&state);
-                self.timeline.note(&state);
+                self.timeline.update(&state);
                 *known = state;
                 // Last, because the version implies the epoch and the timeline.
                 self.ctx.state_version.store(known.map.version.0, std::sync::atomic::Ordering::Release);

@@ -48,12 +48,12 @@ impl NodeTimeline {
             |log: &RecoveredGroup| log.entries.keys().next_back().copied().max(log.purged.as_ref().map(|of| of.0));
         let ends = logs.iter().filter_map(|(id, log)| Some((PartitionId(*id), LogIndex(end(log)?))));
         let timeline = Self { ends_at_start: ends.collect(), ..Self::default() };
-        timeline.note(state);
+        timeline.update(state);
         timeline
     }
 
     /// Call before the metadata becomes visible.
-    pub(crate) fn note(&self, state: &RootState) {
+    pub(crate) fn update(&self, state: &RootState) {
         let timelines = state.timelines();
         self.first_version.store(timelines.first_version().0, Ordering::Release);
         self.current.store(timelines.current().bits(), Ordering::Release);
@@ -120,7 +120,7 @@ impl Metadata {
         seen: MapVersion,
         limit: Duration,
     ) -> Result<(), ErrorBody> {
-        let _place = self.ctx.requests.reserve_catalog_wait()?;
+        let _permit = self.ctx.requests.reserve_catalog_wait()?;
         self.ctx.fetch_metadata(None);
         self.wait_while(limit, || self.is_unconfirmed() || self.is_far_behind(seen)).await;
         self.check_timeline(kind, seen)

@@ -45,16 +45,16 @@ impl Placement {
         if let Some(bytes_max) = options.default_split_bytes.filter(|_| self.ctx.options.repartition.fit.is_none()) {
             let fit = Fit { bytes_max, partitions_min: usize::MAX };
             let (placement, mut states) = (self.clone(), self.ctx.subscribe());
-            self.ctx.spawn_vital("split by default", async move {
+            self.ctx.spawn_critical("split by default", async move {
                 if states.wait_for(|state| state.placement().splits_by_default).await.is_ok() {
                     fit::fit(placement, fit).await;
                 }
             });
         }
         if options.rebuild_empty_disk {
-            self.ctx.spawn_vital("rebuild an empty disk", empty_disk::request_rebuild(self.clone()));
+            self.ctx.spawn_critical("rebuild an empty disk", empty_disk::request_rebuild(self.clone()));
         }
-        self.ctx.spawn_vital("plan placement", run(self.clone(), options));
+        self.ctx.spawn_critical("plan placement", run(self.clone(), options));
     }
 }
 
@@ -91,7 +91,7 @@ impl Controller {
         }
         self.advisor.keys_per_core_per_s = placement.scaling().keys_per_core_per_s;
         status.capacity = self.advisor.advise(&survey, &options.capacity, elapsed, placement.clock.cluster_time_us());
-        placement.health.note_summary(ClusterSummary { healthy: survey.assess().is_healthy(), planner: status });
+        placement.health.set_summary(ClusterSummary { healthy: survey.assess().is_healthy(), planner: status });
         if !actions.is_empty() {
             placement.metadata.propose(RootCommand::Plan(Actions { actions: actions.clone() }), PEER_TIMEOUT).await?;
             actions.iter().for_each(log);

@@ -111,9 +111,9 @@ impl LoopState {
 pub(crate) async fn balance_leaders(placement: Arc<Placement>) {
     let (mut loop_state, mut attempts) = (LoopState::default(), 0);
     loop {
-        if let Some(trouble) = placement.table.disk_fault() {
+        if let Some(problem) = placement.table.disk_fault() {
             if attempts == 0 {
-                tracing::warn!("{trouble}: moving all leaders off this node");
+                tracing::warn!("{problem}: moving all leaders off this node");
             }
             loop_state.followed.clear();
             placement.transfer_once(attempts, &mut BTreeSet::new()).await;

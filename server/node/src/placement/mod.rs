@@ -79,14 +79,14 @@ impl Placement {
 
     /// Starts the background loops.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_vital("balance leaders", balance_leaders(self.clone()));
-        self.ctx.spawn_vital("drive moves", drive_moves(self.clone()));
-        self.ctx.spawn_vital("split and merge", drive(self.clone()));
+        self.ctx.spawn_critical("balance leaders", balance_leaders(self.clone()));
+        self.ctx.spawn_critical("drive moves", drive_moves(self.clone()));
+        self.ctx.spawn_critical("split and merge", drive(self.clone()));
         if let Some(settings) = self.ctx.options.repartition.fit {
-            self.ctx.spawn_vital("fit partitions", fit(self.clone(), settings));
+            self.ctx.spawn_critical("fit partitions", fit(self.clone(), settings));
         }
         if let Some(after) = self.ctx.options.rebuild_after {
-            self.ctx.spawn_vital("rebuild replicas", rebuild(self.clone(), after));
+            self.ctx.spawn_critical("rebuild replicas", rebuild(self.clone(), after));
         }
     }
 }

@@ -82,8 +82,13 @@ impl Placement {
         let step = match partition {
             ROOT_PARTITION => match self.table.metadata_replica() {
                 // A metadata leader that is voted out could not record the end of its own move.
-                Some(root) if root.id() == moved.from.id && self.table.transfer_to_any(&root, 0).await => return,
-                Some(root) => root.drive_move(&moved, PEER_TIMEOUT).await,
+                Some(metadata_replica)
+                    if metadata_replica.id() == moved.from.id
+                        && self.table.transfer_to_any(&metadata_replica, 0).await =>
+                {
+                    return;
+                }
+                Some(metadata_replica) => metadata_replica.drive_move(&moved, PEER_TIMEOUT).await,
                 None => return,
             },
             _ => match self.table.hosted(partition) {

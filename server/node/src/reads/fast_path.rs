@@ -33,7 +33,7 @@ impl Reads {
                 Some(ready) => Some(self.read_all(request, counters, ready, form)),
                 None => self.read_multi_partition(cache, request, counters, form),
             };
-            let Some((response, answered)) = response else {
+            let Some((response, summary)) = response else {
                 self.ctx.metrics.declined.inc();
                 admitted.refund(read);
                 return declined(request, form);
@@ -41,7 +41,7 @@ impl Reads {
             self.access.audit_read(&admitted, request.keys.len());
             let now = self.ctx.now();
             self.ctx.background().note_read(now, waited);
-            admitted.count(&self.ctx.metrics, request, answered, now.plus(waited));
+            admitted.count(&self.ctx.metrics, request, summary, now.plus(waited));
             admitted.answered(response.len());
             response
         }))

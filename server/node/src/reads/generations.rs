@@ -11,10 +11,10 @@ impl Reads {
     /// After a linearizable read, waits for any switch that its partitions have logged. The read may lack writes then.
     pub(crate) async fn await_switches(&self, request: &ReadRequest, limit: Duration) -> Result<(), ErrorBody> {
         let (state, end) = (self.ctx.state(), self.ctx.now().plus(limit));
-        for section in &request.sections {
-            let id = request.projections[usize::from(section.projection)].group;
+        for sub_request in &request.sections {
+            let id = request.projections[usize::from(sub_request.projection)].group;
             if state.catalog.other_generations(id).next().is_some()
-                && let Some(hosted) = self.table.hosted(section.partition)
+                && let Some(hosted) = self.table.hosted(sub_request.partition)
             {
                 self.table.catalog_for(&hosted, id, end).await?;
             }

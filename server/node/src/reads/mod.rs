@@ -62,6 +62,6 @@ impl Reads {
 
     /// Starts the background loop.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_vital("refresh staleness", refresh_staleness(self.clone()));
+        self.ctx.spawn_critical("refresh staleness", refresh_staleness(self.clone()));
     }
 }

@@ -115,11 +115,11 @@ impl<'a> ResponseBuilder<'a> {
     /// schema.
     fn read<'r>(&mut self, mut ready: Vec<Ready<'r>>) -> Vec<Ready<'r>> {
         let request = self.request;
-        let section = |ready: &Ready| &request.sections[ready.at];
-        ready.sort_unstable_by_key(|ready| (section(ready).projection, ready.at));
-        for same in ready.chunk_by(|a, b| section(a).projection == section(b).projection) {
+        let sub_request = |ready: &Ready| &request.sections[ready.at];
+        ready.sort_unstable_by_key(|ready| (sub_request(ready).projection, ready.at));
+        for same in ready.chunk_by(|a, b| sub_request(a).projection == sub_request(b).projection) {
             let sources = same.iter().map(|ready| {
-                let ReadSection { at_least, first_key, keys, .. } = *section(ready);
+                let ReadSection { at_least, first_key, keys, .. } = *sub_request(ready);
                 let keys = request.keys.range(first_key as usize, keys as usize);
                 SectionSource {
                     reader: &ready.reader,
@@ -128,9 +128,9 @@ impl<'a> ResponseBuilder<'a> {
                     keys,
                 }
             });
-            let projection = &request.projections[usize::from(section(&same[0]).projection)];
+            let projection = &request.projections[usize::from(sub_request(&same[0]).projection)];
             let heads = read_sections(projection, &sources.collect::<Vec<_>>(), &mut self.writer);
-            self.count_rows(section(&same[0]).projection, &heads);
+            self.count_rows(sub_request(&same[0]).projection, &heads);
             for (ready, head) in same.iter().zip(heads) {
                 let head =
                     head.map(|head| SectionHead { age: ready.age, stale: ready.is_stale(request.level), ..head });
@@ -143,17 +143,17 @@ impl<'a> ResponseBuilder<'a> {
     }
 
     fn finish(self, form: Form, node: impl Fn(&mut ErrorBody)) -> (FramedBody, Answered) {
-        let mut answered = Answered::default();
+        let mut summary = Answered::default();
         let result = |result: Option<SectionResult>| {
             let mut result = result.expect("every section was answered, or failed");
             if let SectionResult::Failed(error) = &mut result {
                 node(error);
             }
-            answered.note(&result);
+            summary.add(&result);
             result
         };
         let results: Vec<_> = self.results.into_iter().map(result).collect();
-        (self.writer.finish_as(form, &results), answered)
+        (self.writer.finish_as(form, &results), summary)
     }
 }
 
@@ -173,7 +173,7 @@ impl Reads {
             ReadLevel::Local { max_staleness, on_stale } => {
                 self.read_local(&mut builder, StalenessBound { max_staleness, on_stale, received }, end).await;
             }
-            ReadLevel::Linearizable { by } => self.read_strong(&mut builder, by, end).await,
+            ReadLevel::Linearizable { by } => self.read_linearizable(&mut builder, by, end).await,
         }
         builder.finish(Form::Full, |error| error.map_version = self.ctx.map_version())
     }
@@ -184,12 +184,12 @@ impl Reads {
         let ReadLevel::Local { max_staleness, on_stale } = request.level else { return None };
         let bound = StalenessBound { max_staleness, on_stale, received: self.ctx.now() };
         let mut all = ReadyBatch { ready: Vec::with_capacity(request.sections.len()), failed: Vec::new() };
-        for (at, section) in request.sections.iter().enumerate() {
-            let ready = match table.get(section.partition) {
+        for (at, sub_request) in request.sections.iter().enumerate() {
+            let ready = match table.get(sub_request.partition) {
                 Some(served) => {
                     self.prepare_with(&served.hosted, Cow::Borrowed(&served.reader), at, Some(bound), bound.received)
                 }
-                None => match self.serving(section) {
+                None => match self.serving(sub_request) {
                     Ok(hosted) => self.prepare(&hosted, at, Some(bound), bound.received),
                     Err(error) => {
                         all.failed.push((at, error));
@@ -197,7 +197,7 @@ impl Reads {
                     }
                 },
             };
-            if ready.exceeds_bound || section.at_least > ready.reader.applied() {
+            if ready.exceeds_bound || sub_request.at_least > ready.reader.applied() {
                 return None;
             }
             all.ready.push(ready);
@@ -231,8 +231,9 @@ impl Reads {
             self.age_stopped_mirrors(builder, &mut ready);
         }
         let mut sampler = KeySampler::new(self.ctx.now());
-        for section in ready.iter().map(|ready| &builder.request.sections[ready.at]) {
-            let sampled = sampler.advance(section.keys as usize).filter_map(|_| self.table.hosted(section.partition));
+        for sub_request in ready.iter().map(|ready| &builder.request.sections[ready.at]) {
+            let sampled =
+                sampler.advance(sub_request.keys as usize).filter_map(|_| self.table.hosted(sub_request.partition));
             sampled.for_each(|hosted| KeySampler::record(&hosted.keys_read));
         }
         let unknown = builder.read(ready);
@@ -245,8 +246,8 @@ impl Reads {
         let sections = &builder.request.sections;
         let mut ready = Vec::with_capacity(sections.len());
         let (mut waiting, mut partitions) = (Vec::new(), BTreeSet::new());
-        for (at, section) in sections.iter().enumerate() {
-            let hosted = match self.serving(section) {
+        for (at, sub_request) in sections.iter().enumerate() {
+            let hosted = match self.serving(sub_request) {
                 Ok(hosted) => hosted,
                 Err(error) => {
                     builder.fail(at, error);
@@ -257,12 +258,12 @@ impl Reads {
             // If the last request to the leader has failed, a caller that accepts stale rows does not wait for another.
             let should_wait =
                 prepared.exceeds_bound && (bound.on_stale == OnStale::Refuse || !hosted.freshness.last_check_failed());
-            if section.at_least > prepared.reader.applied() {
+            if sub_request.at_least > prepared.reader.applied() {
                 waiting.push(at);
-                partitions.extend(bound.max_staleness.map(|_| section.partition));
+                partitions.extend(bound.max_staleness.map(|_| sub_request.partition));
             } else if should_wait {
                 waiting.push(at);
-                partitions.insert(section.partition);
+                partitions.insert(sub_request.partition);
             } else {
                 ready.push(prepared);
             }
@@ -278,9 +279,9 @@ impl Reads {
         let mut ready = Vec::with_capacity(waiting.len());
         // Waiting in sequence takes no longer than in parallel, because all share one deadline.
         for at in waiting {
-            let section = &builder.request.sections[at];
-            let index = confirmed.get(&section.partition).copied().unwrap_or_default();
-            match self.wait_local(at, section, index, bound, end).await {
+            let sub_request = &builder.request.sections[at];
+            let index = confirmed.get(&sub_request.partition).copied().unwrap_or_default();
+            match self.wait_local(at, sub_request, index, bound, end).await {
                 Ok(prepared) => ready.push(prepared),
                 Err(error) => builder.fail(at, error),
             }
@@ -293,19 +294,19 @@ impl Reads {
     async fn wait_local(
         &self,
         at: usize,
-        section: &ReadSection,
+        sub_request: &ReadSection,
         index: LogIndex,
         bound: StalenessBound,
         end: BootTime,
     ) -> Result<Ready<'static>, ErrorBody> {
-        let hosted = self.serving(section)?;
-        let waited = self.wait_applied(&hosted, section.at_least.max(index), end).await;
-        if hosted.view.reader().applied() < section.at_least {
+        let hosted = self.serving(sub_request)?;
+        let waited = self.wait_applied(&hosted, sub_request.at_least.max(index), end).await;
+        if hosted.view.reader().applied() < sub_request.at_least {
             waited?;
         }
         let prepared = self.prepare(&hosted, at, Some(bound), self.ctx.env.context.clock.boot());
         if prepared.exceeds_bound
-            && self.ctx.state().repartition_from(section.partition).is_some_and(Repartition::has_switched)
+            && self.ctx.state().repartition_from(sub_request.partition).is_some_and(Repartition::has_switched)
         {
             hosted.check_not_retired()?;
         }
@@ -321,15 +322,15 @@ impl Reads {
 
     /// Serves a linearizable read: requests read indexes, once per leader, and waits until they are applied. If
     /// confirmation by heartbeat is unavailable, it uses ReadIndex, which is no weaker.
-    async fn read_strong(self: &Arc<Self>, builder: &mut ResponseBuilder<'_>, by: ConfirmBy, end: BootTime) {
+    async fn read_linearizable(self: &Arc<Self>, builder: &mut ResponseBuilder<'_>, by: ConfirmBy, end: BootTime) {
         let by = if by == ConfirmBy::Heartbeat { self.confirms_by() } else { by };
         let sections = &builder.request.sections;
-        let served = sections.iter().filter(|section| self.serving(section).is_ok());
-        let partitions: BTreeSet<_> = served.map(|section| section.partition).collect();
+        let served = sections.iter().filter(|sub_request| self.serving(sub_request).is_ok());
+        let partitions: BTreeSet<_> = served.map(|sub_request| sub_request.partition).collect();
         let confirmed = self.confirmed(partitions, by, end).await;
         let mut ready = Vec::with_capacity(sections.len());
-        for (at, section) in sections.iter().enumerate() {
-            match self.wait_confirmed(at, section, &confirmed, end).await {
+        for (at, sub_request) in sections.iter().enumerate() {
+            match self.wait_confirmed(at, sub_request, &confirmed, end).await {
                 Ok(prepared) => ready.push(prepared),
                 Err(error) => builder.fail(at, error),
             }
@@ -340,17 +341,17 @@ impl Reads {
     async fn wait_confirmed(
         &self,
         at: usize,
-        section: &ReadSection,
+        sub_request: &ReadSection,
         confirmed: &Confirmed,
         end: BootTime,
     ) -> Result<Ready<'static>, ErrorBody> {
-        let hosted = self.serving(section)?;
-        let Some(index) = confirmed.get(&section.partition).copied() else {
+        let hosted = self.serving(sub_request)?;
+        let Some(index) = confirmed.get(&sub_request.partition).copied() else {
             let message =
-                format!("partition {}: leadership could not be confirmed before the deadline", section.partition);
+                format!("partition {}: leadership could not be confirmed before the deadline", sub_request.partition);
             return Err(ErrorBody { leader: hosted.replica.leader(), ..ErrorBody::new(ErrorCode::NoQuorum, message) });
         };
-        let index = index.max(section.at_least);
+        let index = index.max(sub_request.at_least);
         self.wait_applied(&hosted, index, end).await?;
         hosted.check_not_retired()?;
         let prepared = self.prepare(&hosted, at, None, self.ctx.env.context.clock.boot());
@@ -386,7 +387,7 @@ impl Reads {
         bound: Option<StalenessBound>,
         now: BootTime,
     ) -> Ready<'r> {
-        hosted.freshness.note_read(now);
+        hosted.freshness.record_read(now);
         // This precedes reading the rows, so they can only be newer.
         let reached = hosted.reached(&reader, reader.applied());
         Ready {
@@ -410,8 +411,8 @@ impl Reads {
     }
 
     /// The replica for a sub-request, if it is on this node and serving.
-    fn serving(&self, section: &ReadSection) -> Result<Arc<HostedReplica>, ErrorBody> {
-        let partition = section.partition;
+    fn serving(&self, sub_request: &ReadSection) -> Result<Arc<HostedReplica>, ErrorBody> {
+        let partition = sub_request.partition;
         let Some(hosted) = self.table.hosted(partition) else {
             let (code, message) = match self.table.failure(partition) {
                 Some(failure) => (ErrorCode::ReplicaOut, format!("partition {partition}: {}", failure.why)),
@@ -451,8 +452,8 @@ impl Reads {
         }
         let counters = admitted.row_counters(&self.ctx.coverage, &read.request, &state.catalog);
         self.ctx.background().note_read(self.ctx.now(), Duration::ZERO);
-        let (response, answered) = self.read(&read.request, counters, limit).await;
-        admitted.count(&self.ctx.metrics, &read.request, answered, self.ctx.now());
+        let (response, summary) = self.read(&read.request, counters, limit).await;
+        admitted.count(&self.ctx.metrics, &read.request, summary, self.ctx.now());
         admitted.answered(response.len());
         if state.catalog.has_hidden() && matches!(read.request.level, ReadLevel::Linearizable { .. }) {
             Box::pin(self.await_switches(&read.request, limit)).await?;

@@ -69,7 +69,7 @@ struct CachedPartition<'g> {
     /// When the cached reader's time was last set.
     timed: BootTime,
     /// The last sub-request that had a key in this partition.
-    section: u32,
+    sub_request: u32,
 }
 
 /// The partitions of one sub-request's keys.
@@ -122,7 +122,7 @@ impl CachedGroup<'_> {
                     reached: None,
                     is_behind: false,
                     timed: BootTime(0),
-                    section: 0,
+                    sub_request: 0,
                 });
             }
             numbers.push(self.numbers[place]);
@@ -158,16 +158,16 @@ impl CachedGroup<'_> {
         self.sections += 1;
         for number in of_keys {
             distinct[count] = *number;
-            let before = std::mem::replace(&mut self.partitions[usize::from(*number)].section, self.sections);
+            let before = std::mem::replace(&mut self.partitions[usize::from(*number)].sub_request, self.sections);
             count += usize::from(before != self.sections);
         }
         numbers.truncate(keys + count);
     }
 }
 
-fn keys_of<'r>(request: &'r ReadRequest, section: &ReadSection) -> (&'r Projection, KeyRange<'r>) {
-    let keys = request.keys.range(section.first_key as usize, section.keys as usize);
-    (&request.projections[usize::from(section.projection)], keys)
+fn keys_of<'r>(request: &'r ReadRequest, sub_request: &ReadSection) -> (&'r Projection, KeyRange<'r>) {
+    let keys = request.keys.range(sub_request.first_key as usize, sub_request.keys as usize);
+    (&request.projections[usize::from(sub_request.projection)], keys)
 }
 
 /// The response that makes a client retry with one sub-request per partition.
@@ -199,8 +199,8 @@ impl Reads {
             return None;
         }
         let bound = StalenessBound { max_staleness, on_stale, received };
-        let find = |section| {
-            let (projection, keys) = keys_of(request, section);
+        let find = |sub_request| {
+            let (projection, keys) = keys_of(request, sub_request);
             let at = cache.open(projection.group)?;
             let Some(numbers) = self.load_partitions(cache, at, keys, bound.received) else {
                 cache.groups.remove(at);
@@ -232,7 +232,7 @@ impl Reads {
         let mut new = Vec::with_capacity(cached.partitions.len() - known);
         for partition in &mut cached.partitions[known..] {
             let served = cache.table.get(partition.id)?;
-            served.hosted.freshness.note_read(now);
+            served.hosted.freshness.record_read(now);
             (partition.served, partition.applied, partition.timed) = (Some(served), served.reader.applied(), now);
             partition.reached = served.hosted.reached(&served.reader, partition.applied);
             partition.is_behind = served.hosted.behind.load(Ordering::Relaxed);
@@ -277,9 +277,9 @@ impl Reads {
         let found = self.find_partitions(cache, request, now)?;
         let mut sampler = KeySampler::new(now);
         let reaches = found.iter().map(|found| found.reaches.len()).sum();
-        let (mut response, mut answered) = (AnswerWriter::new(found.len()).with_reaches(reaches), Answered::default());
-        let read = |(section, found): (&ReadSection, Routing)| {
-            let (projection, keys) = keys_of(request, section);
+        let (mut response, mut summary) = (AnswerWriter::new(found.len()).with_reaches(reaches), Answered::default());
+        let read = |(sub_request, found): (&ReadSection, Routing)| {
+            let (projection, keys) = keys_of(request, sub_request);
             let cached = &cache.groups[cache.position(projection.group).ok()?];
             let (of_keys, touched) = found.numbers.split_at(keys.len());
             let head = match cached.readers.has_group() {
@@ -292,15 +292,15 @@ impl Reads {
             let stale = found.is_behind && request.level == ReadLevel::REPORT_LAG;
             let head = SectionHead { applied: found.applied, age: found.age, stale, ..head };
             let result = SectionResult::Mixed(head, found.reaches);
-            answered.note(&result);
+            summary.add(&result);
             Some(result)
         };
         let results: Vec<_> = request.sections.iter().zip(found).map(read).collect::<Option<_>>()?;
         // Counted only now, because a read that fails halfway is repeated. Each sub-request has one block.
-        for (section, counts) in request.sections.iter().zip(std::iter::from_fn(|| response.count_block())) {
-            counters[usize::from(section.projection)].add(counts);
+        for (sub_request, counts) in request.sections.iter().zip(std::iter::from_fn(|| response.count_block())) {
+            counters[usize::from(sub_request.projection)].add(counts);
         }
-        Some((response.finish_as(form, &results), answered))
+        Some((response.finish_as(form, &results), summary))
     }
 
     /// Reports all keys as missing, for a feature group that none of their partitions has a schema for.

@@ -120,7 +120,7 @@ impl Reads {
         waiter: Option<Waiter>,
     ) {
         if self.rounds.join(key, partitions, waiter) {
-            self.ctx.spawn_vital("confirm read indexes", run_rounds(self.clone(), key));
+            self.ctx.spawn_critical("confirm read indexes", run_rounds(self.clone(), key));
         }
     }
 
@@ -179,13 +179,13 @@ impl Reads {
 
     /// Updates the staleness of replicas from a round. Lease reads do not count, because staleness must not depend on
     /// another node's clock.
-    fn note_round(&self, key: RoundKey, sent_at: BootTime, wanted: &BTreeSet<PartitionId>, confirmed: &Confirmed) {
+    fn record_round(&self, key: RoundKey, sent_at: BootTime, wanted: &BTreeSet<PartitionId>, confirmed: &Confirmed) {
         for partition in wanted {
             let Some(hosted) = self.table.hosted(*partition) else { continue };
             let index = confirmed.get(partition);
             hosted.freshness.set_check_failed(index.is_none());
             if let Some(index) = index.filter(|_| key.by != ConfirmBy::Lease) {
-                hosted.freshness.note(sent_at, *index);
+                hosted.freshness.record_confirmed(sent_at, *index);
             }
         }
     }
@@ -199,7 +199,7 @@ async fn run_rounds(reads: Arc<Reads>, key: RoundKey) {
         let confirmed = reads.fetch_indexes(key, wanted.clone()).await;
         // The injected bug uses the arrival of the response, which does not show when the index was current.
         let sent_at = if planted!(StalenessByLocalClock) { reads.ctx.env.context.clock.boot() } else { sent_at };
-        reads.note_round(key, sent_at, &wanted, &confirmed);
+        reads.record_round(key, sent_at, &wanted, &confirmed);
         let confirmed = Arc::new(confirmed);
         // A read that has timed out no longer listens.
         waiting.into_iter().for_each(|waiter| drop(waiter.send(confirmed.clone())));

@@ -53,20 +53,20 @@ impl Reads {
     pub(crate) fn read_unwritten(&self, builder: &mut ResponseBuilder<'_>, mut unknown: Vec<Ready>) {
         let state = self.ctx.state();
         let request = builder.request;
-        let section = |ready: &Ready| &request.sections[ready.at];
-        unknown.sort_by_key(|ready| section(ready).projection);
-        for same in unknown.chunk_by(|one, other| section(one).projection == section(other).projection) {
-            let projection = &request.projections[usize::from(section(&same[0]).projection)];
+        let sub_request = |ready: &Ready| &request.sections[ready.at];
+        unknown.sort_by_key(|ready| sub_request(ready).projection);
+        for same in unknown.chunk_by(|one, other| sub_request(one).projection == sub_request(other).projection) {
+            let projection = &request.projections[usize::from(sub_request(&same[0]).projection)];
             let Some(group) = state.catalog.group(projection.group).map(|known| &known.group) else { continue };
             let absent: Vec<(&Ready, LogIndex)> = same
                 .iter()
                 // Load the index first. If the feature group is still unknown afterwards, it was unknown at that index.
                 .map(|ready| (ready, ready.reader.applied()))
                 .filter(|(ready, applied)| {
-                    let wanted = section(ready).at_least.max(ready.confirmed.unwrap_or_default());
+                    let wanted = sub_request(ready).at_least.max(ready.confirmed.unwrap_or_default());
                     !ready.reader.has_group(group.id)
                         && *applied >= wanted
-                        && !lacks_fill(&state, group.id, section(ready).partition, *applied)
+                        && !lacks_fill(&state, group.id, sub_request(ready).partition, *applied)
                 })
                 .collect();
             if absent.is_empty() {
@@ -83,13 +83,13 @@ impl Reads {
             let sources: Vec<SectionSource<'_>> = absent
                 .iter()
                 .map(|(ready, _)| {
-                    let ReadSection { first_key, keys, .. } = *section(ready);
+                    let ReadSection { first_key, keys, .. } = *sub_request(ready);
                     let keys = request.keys.range(first_key as usize, keys as usize);
                     SectionSource { reader: &reader, at_least: LogIndex(0), time_us: ready.time_us, keys }
                 })
                 .collect();
             let heads = read_sections(projection, &sources, &mut builder.writer);
-            builder.count_rows(section(&same[0]).projection, &heads);
+            builder.count_rows(sub_request(&same[0]).projection, &heads);
             for ((ready, applied), head) in absent.iter().zip(heads) {
                 let (applied, age, stale) = (*applied, ready.age, ready.is_stale(request.level));
                 let head = head.map(|head| SectionHead { applied, incarnation, age, stale, ..head });

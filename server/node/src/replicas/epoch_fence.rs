@@ -62,7 +62,7 @@ impl Replicas {
     pub(crate) async fn check_for_missed_recovery(&self) {
         let state = self.ctx.state();
         let others = state.map.nodes.iter().filter(|node| node.id != self.ctx.info.id);
-        let mut responses: FuturesUnordered<_> = others.map(|node| self.ask_checked(node.id)).collect();
+        let mut responses: FuturesUnordered<_> = others.map(|node| self.wait_for_epoch(node.id)).collect();
         let enough = async { while responses.next().await == Some(false) {} };
         if stoa_env::timeout(STARTUP_CHECK_LIMIT, enough).await.is_err() {
             tracing::info!("starting replication although some nodes have not responded");
@@ -70,7 +70,7 @@ impl Replicas {
         self.epoch_checked.store(true, Ordering::Release);
     }
 
-    async fn ask_checked(&self, node: NodeId) -> bool {
+    async fn wait_for_epoch(&self, node: NodeId) -> bool {
         let body = encode_request(&Caller::default(), &Empty);
         loop {
             match self.ctx.env.peers.call(node, Channel::Liveness, Kind::Epoch, &body, ATTEMPT_LIMIT).await {

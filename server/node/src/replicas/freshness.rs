@@ -76,7 +76,7 @@ impl Freshness {
     }
 
     /// Records that the leader has confirmed `index`, for a request sent at `sent_at`.
-    pub(crate) fn note(&self, sent_at: BootTime, index: LogIndex) {
+    pub(crate) fn record_confirmed(&self, sent_at: BootTime, index: LogIndex) {
         self.confirmed_at.fetch_max(sent_at.0, Ordering::Relaxed);
         let mut awaited = self.lock();
         if awaited.back().is_some_and(|(_, newest)| *newest >= sent_at) {
@@ -103,7 +103,7 @@ impl Freshness {
 
     /// Records a read, so that the replica is refreshed for a while.
     #[inline]
-    pub(crate) fn note_read(&self, now: BootTime) {
+    pub(crate) fn record_read(&self, now: BootTime) {
         // Many threads load this value, so it is stored rarely.
         if now.since(BootTime(self.read.load(Ordering::Relaxed))) > RECENT_READ / 8 {
             self.read.store(now.0, Ordering::Relaxed);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     fn note(fresh: &Freshness, sent_at: u64, index: u64) {
-        fresh.note(BootTime(sent_at), LogIndex(index));
+        fresh.record_confirmed(BootTime(sent_at), LogIndex(index));
     }
 
     #[test]
@@ -186,9 +186,9 @@ mod tests {
         let fresh = fresh();
         let at = |ms: u64| BootTime(1 << 50).plus(Duration::from_millis(ms));
         assert!(!fresh.is_due(at(0)), "nobody reads it");
-        fresh.note_read(at(0));
+        fresh.record_read(at(0));
         assert!(fresh.is_due(at(1)));
-        fresh.note(at(1), LogIndex(1));
+        fresh.record_confirmed(at(1), LogIndex(1));
         assert!(!fresh.is_due(at(100)), "asked a moment ago");
         assert!(fresh.is_due(at(300)));
         assert!(!fresh.is_due(at(6_000)), "nobody has read it for a while");

@@ -67,7 +67,7 @@ impl ReplicaList {
         // If rows expire, readers must keep requesting read indexes, because those make the leader advance partition
         // time.
         if echo == Echo::Same && !hosted.view.expires() {
-            hosted.freshness.note(sent_at, beat.index);
+            hosted.freshness.record_confirmed(sent_at, beat.index);
             hosted.freshness.set_check_failed(false);
         }
     }

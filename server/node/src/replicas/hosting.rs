@@ -95,7 +95,7 @@ impl LoopState {
     }
 
     /// Records that an assigned replica has started, as one of `of` in this scan.
-    fn note_start(&mut self, partition: &PartitionInfo, replica: ReplicaId, of: usize, now: BootTime) {
+    fn record_start(&mut self, partition: &PartitionInfo, replica: ReplicaId, of: usize, now: BootTime) {
         self.stopped.remove(&partition.id);
         // Only the initial replicas initialize a group. If one has been replaced, the group already exists, and
         // initializing it with other members would put a different entry at the same log position.
@@ -198,7 +198,7 @@ async fn start_concurrently(replicas: &Arc<Replicas>, state: &Arc<RootState>, lo
     join_each(starts, |()| {}).await;
     begun.retain(|(partition, _)| replicas.table.hosted(partition.id).is_some());
     for (partition, replica) in &begun {
-        loop_state.note_start(partition, *replica, begun.len(), replicas.ctx.now());
+        loop_state.record_start(partition, *replica, begun.len(), replicas.ctx.now());
     }
     !begun.is_empty()
 }
@@ -436,7 +436,7 @@ async fn start_placed(
     replicas.add_hosted(
         start_one(replicas, state, set.incarnation, (partition.id, replica), loop_state.column_orders(state)).await?,
     );
-    loop_state.note_start(partition, replica, 1, replicas.ctx.now());
+    loop_state.record_start(partition, replica, 1, replicas.ctx.now());
     Ok(())
 }
 

@@ -61,19 +61,19 @@ impl Replicas {
 
     /// Starts the background loops.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_vital("host partitions", host_partitions(self.clone()));
-        self.ctx.spawn_vital("propagate schemas", propagate_schemas(self.clone()));
-        self.ctx.spawn_vital("catch up", catch_up(self.clone()));
-        self.ctx.spawn_vital("send heartbeats", send_heartbeats(self.clone()));
+        self.ctx.spawn_critical("host partitions", host_partitions(self.clone()));
+        self.ctx.spawn_critical("propagate schemas", propagate_schemas(self.clone()));
+        self.ctx.spawn_critical("catch up", catch_up(self.clone()));
+        self.ctx.spawn_critical("send heartbeats", send_heartbeats(self.clone()));
         self.clock.start();
     }
 
     /// Starts the loops that must run before any replica does: the disk rollback check, and the watch on the log.
     pub(crate) fn start_checks(self: &Arc<Self>) {
-        self.ctx.spawn_vital("report log positions", report_positions(self.clone()));
-        self.ctx.spawn_vital("save log positions", save_positions(self.clone()));
+        self.ctx.spawn_critical("report log positions", report_positions(self.clone()));
+        self.ctx.spawn_critical("save log positions", save_positions(self.clone()));
         let ctx = self.ctx.clone();
         // A node whose log has failed could still lead, and would reject every write.
-        self.ctx.spawn_vital("watch the log", async move { ctx.fail(ctx.env.wal.ended().await.to_string()) });
+        self.ctx.spawn_critical("watch the log", async move { ctx.fail(ctx.env.wal.ended().await.to_string()) });
     }
 }

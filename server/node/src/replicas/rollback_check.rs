@@ -237,12 +237,12 @@ impl Replicas {
                 nodes.extend(placed);
             }
         }
-        let root: Vec<NodeId> = match state.map.root.is_empty() {
+        let members: Vec<NodeId> = match state.map.root.is_empty() {
             true => self.ctx.options.root.iter().map(|member| member.node).collect(),
             false => state.map.root.iter().map(|replica| replica.node).collect(),
         };
-        if root.contains(&me) || self.table.metadata_replica().is_some() {
-            nodes.extend(root);
+        if members.contains(&me) || self.table.metadata_replica().is_some() {
+            nodes.extend(members);
         }
         // The membership of a group may be newer than the local metadata.
         self.table.all_hosted().iter().for_each(|hosted| hosted.replica.add_nodes_to(&mut nodes));

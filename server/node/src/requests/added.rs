@@ -79,7 +79,7 @@ impl Services {
             }
             AddedKind::HoldGroups => {
                 let request = request!(HoldGroups);
-                self.maintenance.backups.note_older_lease(&request, client_version!(HoldGroups));
+                self.maintenance.backups.record_older_lease(&request, client_version!(HoldGroups));
                 self.metadata.hold_groups(request, limit).await
             }
             AddedKind::FenceGeneration => self.writes.fence_generation(request!(FenceGeneration), limit).await,

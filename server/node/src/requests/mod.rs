@@ -101,14 +101,14 @@ impl Services {
                 let kind = AnyKind::from_number(header.kind);
                 // Nodes also send client requests, for the callers of their HTTP API.
                 if matches!(from, PeerIdentity::Client(_)) || kind.is_some_and(|kind| kind.right() != Right::BeNode) {
-                    self.note_refusal(from, kind, body, &error);
+                    self.record_error(from, kind, body, &error);
                 }
                 self.error_frame(header.request_id, self.access.gate.explain(body, error))
             }
         }
     }
 
-    fn note_refusal(&self, from: &PeerIdentity, kind: Option<AnyKind>, body: &[u8], error: &ErrorBody) {
+    fn record_error(&self, from: &PeerIdentity, kind: Option<AnyKind>, body: &[u8], error: &ErrorBody) {
         // Otherwise one project's quota would raise the alert for a full node.
         if !memory_quota::is_refusal(error) {
             self.ctx.metrics.refused(error.code);
@@ -176,7 +176,7 @@ impl Services {
             && self.ctx.map_version() < header.map_version
             && self.ctx.state().catalog.has_hidden()
         {
-            let _place = self.ctx.requests.reserve_catalog_wait()?;
+            let _permit = self.ctx.requests.reserve_catalog_wait()?;
             self.ctx.wait_version(header.map_version, (limit / 2).min(CATALOG_WAIT_MAX)).await?;
         }
         if (is_of_catalog || kind == Kind::Health) && self.ctx.map_version() < header.map_version {
@@ -190,12 +190,12 @@ impl Services {
                 );
                 return Err(ErrorBody::new(ErrorCode::TooLarge, message));
             }
-            let _place = counted.then(|| self.ctx.requests.reserve_catalog_wait()).transpose()?;
+            let _permit = counted.then(|| self.ctx.requests.reserve_catalog_wait()).transpose()?;
             let _bytes = (counted && may_be_large).then(|| self.ctx.requests.reserve(body.len())).transpose()?;
             // Time out early, so that the error reaches the caller before its deadline.
             self.ctx.wait_version(header.map_version, (limit / 4 * 3).min(CATALOG_WAIT_MAX)).await?;
         }
-        let _place = counted.then(|| self.ctx.requests.reserve(body.len())).transpose()?;
+        let _permit = counted.then(|| self.ctx.requests.reserve(body.len())).transpose()?;
         if self.metadata.check_timeline(kind, header.map_version).is_err() {
             Box::pin(self.metadata.await_timeline(kind, header.map_version, limit)).await?;
         }

@@ -87,8 +87,8 @@ impl Services {
             NodeKind::Report => {
                 let Tagged { message, fields } = decode_control::<of::Report>(&body)?.1;
                 if let Some(summary) = message {
-                    self.maintenance.health.note_summary(summary);
-                    self.reads.note_stopped_mirrors(fields.value(STOPPED_MIRRORS)?);
+                    self.maintenance.health.set_summary(summary);
+                    self.reads.set_stopped_mirrors(fields.value(STOPPED_MIRRORS)?);
                 }
                 Ok(self.maintenance.health.with_hydration(self.maintenance.health.report(), &fields)?.to_bytes())
             }

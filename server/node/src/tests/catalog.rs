@@ -69,9 +69,9 @@ async fn started() -> (Cluster, TestClient) {
 
 async fn read(view: &View<MemoryTransport>, rows: &Rows, at_least: Position) -> Vec<Vec<Value>> {
     let options = ReadOptions { at_least: Some(at_least), deadline: LIMIT, ..ReadOptions::default() };
-    let answer = view.get(rows, &options).await.unwrap();
-    assert!(answer.is_complete());
-    (0..answer.rows()).map(|row| answer.columns().map(|column| column.to_value(row)).collect()).collect()
+    let response = view.get(rows, &options).await.unwrap();
+    assert!(response.is_complete());
+    (0..response.rows()).map(|row| response.columns().map(|column| column.to_value(row)).collect()).collect()
 }
 
 async fn rate(client: &TestClient, user: i64, rating: f64) -> Position {
@@ -131,8 +131,8 @@ async fn a_group_in_use_is_not_dropped_and_a_recreated_one_has_no_old_rows() {
     rows.push(&[1_i64.into(), 2_i64.into()]).unwrap();
     let view = client.view("shop/order@1").await.unwrap();
     let options = ReadOptions { at_least: Some(position), deadline: LIMIT, ..ReadOptions::default() };
-    let answer = view.get(&rows, &options).await.unwrap();
-    let statuses: Vec<ValueStatus> = answer.columns().map(|column| column.status(0)).collect();
+    let response = view.get(&rows, &options).await.unwrap();
+    let statuses: Vec<ValueStatus> = response.columns().map(|column| column.status(0)).collect();
     assert_eq!(statuses, [ValueStatus::Present, ValueStatus::NotFound]);
 }
 

@@ -119,7 +119,7 @@ impl Net {
     }
 
     /// Makes a node and its peers reject each other's certificates.
-    pub(super) fn estrange(&self, node: u64) {
+    pub(super) fn distrust(&self, node: u64) {
         self.lock().strangers.insert(node);
     }
 
@@ -224,7 +224,7 @@ impl Transport for MemoryTransport {
         // As in the real transport, the handler has its own task, so a caller that times out does not cancel it.
         let answering = self.deliver(node, channel, request);
         match tokio::time::timeout(limit, answering).await {
-            Ok(Ok(Some(answer))) if !answer.is_empty() && !self.net.loses_response(&answer) => Ok(answer),
+            Ok(Ok(Some(response))) if !response.is_empty() && !self.net.loses_response(&response) => Ok(response),
             Ok(_) => Err(TransportError::Broken { addr, reason: "no answer".into() }),
             Err(_) => Err(TransportError::TimedOut { addr, limit }),
         }
@@ -249,7 +249,7 @@ pub(crate) struct Cluster {
     pub partitions: u32,
     pub nodes_expected: u32,
     /// How far each node's wall clock is ahead, in microseconds.
-    pub calendars: BTreeMap<u64, i64>,
+    pub clock_offsets: BTreeMap<u64, i64>,
     dirs: BTreeMap<u64, tempfile::TempDir>,
     nodes: BTreeMap<u64, Arc<TestNode>>,
 }
@@ -257,8 +257,8 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// No node runs yet.
     pub(super) fn new(partitions: u32, nodes_expected: u32) -> Self {
-        let (calendars, dirs, nodes) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Self { net: Arc::default(), partitions, nodes_expected, calendars, dirs, nodes }
+        let (clock_offsets, dirs, nodes) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        Self { net: Arc::default(), partitions, nodes_expected, clock_offsets, dirs, nodes }
     }
 
     /// Nodes 1 to `nodes`, formed, and every partition served by all its replicas.
@@ -288,12 +288,13 @@ impl Cluster {
                     .iter()
                     .flat_map(|set| &set.partitions)
                     .filter(|p| p.replicas.iter().any(|replica| replica.node == node.info().id));
-                let told = state.spoken_by(node.info().id) == Some(node.services.ctx.options.versions);
+                let reported = state.spoken_by(node.info().id) == Some(node.services.ctx.options.versions);
                 let has_timeline =
                     !node.services.metadata.needs_timeline() && state.timelines().pending().next().is_none();
-                told && has_timeline && state.version_ahead().is_none() && !state.map.sets.is_empty() && { placed }.all(
-                    |p| node.services.replicas.table.hosted(p.id).is_some_and(|hosted| hosted.replica.is_caught_up()),
-                )
+                reported && has_timeline && state.version_ahead().is_none() && !state.map.sets.is_empty() && { placed }
+                    .all(|p| {
+                        node.services.replicas.table.hosted(p.id).is_some_and(|hosted| hosted.replica.is_caught_up())
+                    })
             })
         })
         .await;
@@ -341,7 +342,7 @@ impl Cluster {
         let world = World {
             disk: RealDisk::new(&self.dir(node)).unwrap(),
             transport: MemoryTransport { net: self.net.clone(), me: node },
-            clock: Arc::new(AheadClock(self.calendars.get(&node).copied().unwrap_or(0))),
+            clock: Arc::new(AheadClock(self.clock_offsets.get(&node).copied().unwrap_or(0))),
             entropy: Arc::new(OsEntropy),
             bounds: Bounds::default(),
         };
@@ -404,7 +405,7 @@ impl Cluster {
     }
 
     /// The running node that leads the metadata group.
-    pub(super) async fn root_leader(&self) -> Arc<TestNode> {
+    pub(super) async fn metadata_leader(&self) -> Arc<TestNode> {
         let leader =
             || self.nodes.values().find(|node| node.metadata_replica().is_some_and(|root| root.leads())).cloned();
         until("the root group has a leader", || leader().is_some()).await;

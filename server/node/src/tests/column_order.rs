@@ -57,9 +57,9 @@ fn answer_bytes(node: &TestNode, group: FeatureGroupId) -> usize {
     let projection = Projection { group, schema_version: 1, features: viewed().collect() };
     let keys = keys.range(0, keys.len());
     let source = SectionSource { reader: &reader, at_least: LogIndex(0), time_us: 0, keys };
-    let mut answer = AnswerWriter::new(1);
-    let head = read_sections(&projection, &[source], &mut answer).remove(0).unwrap();
-    answer.finish(&[SectionResult::Rows(head)]).into_body().len()
+    let mut response = AnswerWriter::new(1);
+    let head = read_sections(&projection, &[source], &mut response).remove(0).unwrap();
+    response.finish(&[SectionResult::Rows(head)]).into_body().len()
 }
 
 fn value(id: i64, feature: u16) -> f32 {
@@ -70,9 +70,9 @@ async fn check_rows(view: &View<MemoryTransport>, position: &Position) {
     let mut keys = Rows::new(&["id"]);
     (0..ROWS).for_each(|id| keys.push(&[id.into()]).unwrap());
     let options = ReadOptions { at_least: Some(position.clone()), deadline: LIMIT, ..ReadOptions::default() };
-    let answer = view.get(&keys, &options).await.unwrap();
-    assert!(answer.is_complete());
-    for (column, feature) in answer.columns().zip(viewed()) {
+    let response = view.get(&keys, &options).await.unwrap();
+    assert!(response.is_complete());
+    for (column, feature) in response.columns().zip(viewed()) {
         for id in 0..ROWS {
             assert_eq!(column.to_value(id as usize), Value::Float32(value(id, feature)), "row {id} feature {feature}");
         }
@@ -98,12 +98,12 @@ async fn a_node_that_starts_again_lays_columns_out_by_the_views_that_came_meanwh
     };
     let mut position = Position::new();
     for result in writer.write_rows(&(0..ROWS).map(row).collect::<Vec<_>>()).await.unwrap() {
-        let answer = result.result.unwrap();
+        let response = result.result.unwrap();
         position.raise(PartitionPosition {
             set: client.map().sets[0].id,
-            incarnation: answer.incarnation,
+            incarnation: response.incarnation,
             partition: result.partition,
-            index: answer.index,
+            index: response.index,
         });
     }
     apply(&view()).await;

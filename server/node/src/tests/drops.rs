@@ -29,8 +29,8 @@ async fn drop_both(client: &TestClient) {
 async fn read(view: &View<MemoryTransport>, options: ReadOptions) -> Result<Option<i64>, ReadError> {
     let mut rows = Rows::new(&["id"]);
     rows.push(&[1_i64.into()]).unwrap();
-    let answer = view.get(&rows, &ReadOptions { deadline: LIMIT, hedging: Hedging::Off, ..options }).await?;
-    Ok(answer.column("number").unwrap().i64(0))
+    let response = view.get(&rows, &ReadOptions { deadline: LIMIT, hedging: Hedging::Off, ..options }).await?;
+    Ok(response.column("number").unwrap().i64(0))
 }
 
 #[tokio::test]
@@ -52,8 +52,9 @@ async fn a_node_whose_catalog_lags_learns_of_a_drop_from_the_partition() {
     let client = client(&cluster).await;
     define(&client, 1).await;
     let group = client.group(GROUP).await.unwrap().definition().id;
-    let root_leader = cluster.root_leader().await.info().id;
-    let follows = |id: &u64| *id != root_leader.0 && cluster.node(*id).services.replicas.table.all_leading().is_empty();
+    let metadata_leader = cluster.metadata_leader().await.info().id;
+    let follows =
+        |id: &u64| *id != metadata_leader.0 && cluster.node(*id).services.replicas.table.all_leading().is_empty();
     let id = (1..=3).find(follows).unwrap();
     let node = cluster.node(id);
     let (transport, clock, entropy) = (cluster.transport(id), Arc::new(RealClock), Arc::new(OsEntropy));

@@ -29,7 +29,7 @@ async fn define(cluster: &Cluster, lines: &str) -> (FeatureGroup, PartitionId) {
     let text = format!("{}event_time: event_time\n{lines}", shop!());
     let definitions = stoa_definitions::parse_definitions("catalog", &text).unwrap();
     let command = RootCommand::Define(Definitions { definitions });
-    cluster.root_leader().await.services.metadata.propose(command, LIMIT).await.unwrap();
+    cluster.metadata_leader().await.services.metadata.propose(command, LIMIT).await.unwrap();
     let known = |node| cluster.node(node).state().catalog.groups().next().map(|known| known.group.clone());
     until("all nodes know the group", || (1..=3).all(|node| known(node).is_some())).await;
     (known(1).unwrap(), cluster.node(1).services.replicas.table.all_hosted()[0].replica.partition())
@@ -50,7 +50,7 @@ async fn leader(cluster: &Cluster) -> Arc<TestNode> {
 }
 
 /// Makes a node the leader of the partition.
-async fn let_lead(cluster: &Cluster, partition: PartitionId, node: &Arc<TestNode>) {
+async fn make_leader(cluster: &Cluster, partition: PartitionId, node: &Arc<TestNode>) {
     let heir = node.services.replicas.table.hosted(partition).unwrap().replica.id();
     loop {
         let leader = leader(cluster).await;
@@ -91,8 +91,9 @@ async fn read(
         keys,
         sections: vec![ReadSection { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 1 }],
     };
-    let answer = node.services.reads.read(&request, &vec![Default::default(); request.projections.len()], LIMIT).await;
-    let rows = parse_answer(answer.0.into_body().into()).unwrap().remove(0).ok()?;
+    let response =
+        node.services.reads.read(&request, &vec![Default::default(); request.projections.len()], LIMIT).await;
+    let rows = parse_answer(response.0.into_body().into()).unwrap().remove(0).ok()?;
     Some((rows.status(0), rows.value(0, 0).is_some()))
 }
 
@@ -101,14 +102,14 @@ const STRONG: ReadLevel = ReadLevel::Linearizable { by: ConfirmBy::ReadIndex };
 #[tokio::test]
 async fn a_leader_whose_clock_is_a_year_ahead_expires_nothing_and_rejects_future_events() {
     let mut cluster = Cluster::new(1, 3);
-    cluster.calendars.insert(1, YEAR);
+    cluster.clock_offsets.insert(1, YEAR);
     for node in 1..=3 {
         cluster.start(node).await;
     }
     cluster.settle().await;
     let (group, partition) = define(&cluster, "ttl: 1h\n").await;
     let wrong = cluster.node(1);
-    let_lead(&cluster, partition, &wrong).await;
+    make_leader(&cluster, partition, &wrong).await;
     write(&cluster, &group, partition, 1, now_us()).await;
     for node in (1..=3).map(|node| cluster.node(node)) {
         assert_eq!(read(&node, &group, partition, 1, STRONG).await, Some((RowStatus::Found, true)));
@@ -131,21 +132,21 @@ async fn a_leader_whose_clock_is_a_year_ahead_expires_nothing_and_rejects_future
 #[tokio::test]
 async fn a_restarted_replica_learns_the_time_from_a_leader_whose_clock_is_a_year_ahead() {
     let mut cluster = Cluster::new(1, 3);
-    cluster.calendars.insert(1, YEAR);
+    cluster.clock_offsets.insert(1, YEAR);
     for node in 1..=3 {
         cluster.start(node).await;
     }
     cluster.settle().await;
     let (group, partition) = define(&cluster, "ttl: 1h\n").await;
     let wrong = cluster.node(1);
-    let_lead(&cluster, partition, &wrong).await;
+    make_leader(&cluster, partition, &wrong).await;
     write(&cluster, &group, partition, 1, now_us()).await;
     cluster.stop(2).await;
     let node = cluster.start(2).await;
     until("the replica starts", || node.services.replicas.table.hosted(partition).is_some()).await;
     let hosted = node.services.replicas.table.hosted(partition).unwrap();
     for _ in 0..1_000 {
-        let_lead(&cluster, partition, &wrong).await;
+        make_leader(&cluster, partition, &wrong).await;
         let leader = hosted.replica.leader().filter(|leader| *leader == wrong.info().id);
         let is_told = leader.is_some() && node.services.replicas.clock.cluster_clock().is_some();
         if is_told && hosted.view.expires() && node.services.replicas.clock.knows_time(&hosted) {
@@ -166,7 +167,7 @@ async fn two_hours_down() -> (Cluster, FeatureGroup, PartitionId) {
     }
     for node in 1..=3 {
         cluster.stop(node).await;
-        cluster.calendars.insert(node, 2 * 3_600 * SECOND);
+        cluster.clock_offsets.insert(node, 2 * 3_600 * SECOND);
     }
     (cluster, group, partition)
 }

@@ -162,7 +162,7 @@ async fn every_added_operation_checks_the_callers_permissions() {
     let (cluster, client, _) = started().await;
     let change = plan(&client, "b").await;
     apply(&client, "{kind: project, name: shop, access: {owners: [anna], writers: [bert], readers: [rita]}}").await;
-    let leader = cluster.root_leader().await;
+    let leader = cluster.metadata_leader().await;
     leader.services.ctx.wait_version(client.catalog_version(), LIMIT).await.unwrap();
     let group = leader.state().catalog.groups().next().unwrap().group.clone();
     let name = stoa_protocol::about::FullName::parse("", &group.full_name()).unwrap();
@@ -238,11 +238,11 @@ async fn every_added_operation_checks_the_callers_permissions() {
             remaining_us: 30_000_000,
         };
         let body = encode_request(&Caller::default(), &Encoded(request));
-        let answer = leader
+        let response = leader
             .services
             .dispatch(Default::default(), &PeerIdentity::Client(caller.into()), &header, body.into())
             .await;
-        assert_eq!(answer.unwrap_err().code, ErrorCode::Forbidden, "{kind:?}");
+        assert_eq!(response.unwrap_err().code, ErrorCode::Forbidden, "{kind:?}");
     }
 }
 
@@ -254,7 +254,7 @@ async fn checks_stop_the_backfill_of_an_older_client() {
     let wanted = parse_extended("", &CATALOG.replace("entity: item\n", options)).unwrap();
     let change = Changes::find_extended(&client, wanted, Delete::Nothing).await.unwrap().request_extended();
     client.change_extended(&change, LIMIT).await.unwrap();
-    let leader = cluster.root_leader().await;
+    let leader = cluster.metadata_leader().await;
     leader.services.ctx.wait_version(client.catalog_version(), LIMIT).await.unwrap();
     let is_served = async |caller: &str, kind: u16, request: Vec<u8>| {
         let header =

@@ -70,7 +70,7 @@ async fn a_node_that_is_not_an_initial_member_joins_without_a_metadata_replica()
 #[tokio::test]
 async fn a_join_that_is_refused_changes_no_address() {
     let cluster = Cluster::formed(1, 3).await;
-    let leader = cluster.root_leader().await;
+    let leader = cluster.metadata_leader().await;
     let other = (1..=3).map(NodeId).find(|id| *id != leader.info().id).unwrap();
     let elsewhere: SocketAddr = ([127, 0, 0, 1], 9_999).into();
     let known = leader.state().map.node(other).cloned().unwrap();
@@ -84,7 +84,7 @@ async fn a_join_that_is_refused_changes_no_address() {
 #[tokio::test]
 async fn a_node_with_a_different_ca_stops_with_an_error() {
     let mut cluster = Cluster::new(1, 3);
-    cluster.net.estrange(3);
+    cluster.net.distrust(3);
     // It starts first, and detects the mismatch when the others start.
     let stranger = cluster.start(3).await;
     for node in 1..=2 {
@@ -104,7 +104,7 @@ async fn a_mismatched_node_stops_even_if_one_peer_is_silent() {
         old.stop(node).await;
     }
     for cluster in [&mut new, &mut old] {
-        cluster.net.estrange(3);
+        cluster.net.distrust(3);
         let stranger = cluster.start(3).await;
         if !cluster.runs(1) {
             cluster.start(1).await;
@@ -122,7 +122,7 @@ async fn a_mismatched_node_stops_even_if_one_peer_is_silent() {
 #[tokio::test]
 async fn one_mismatched_node_does_not_stop_the_others() {
     let mut cluster = Cluster::new(1, 3);
-    cluster.net.estrange(3);
+    cluster.net.distrust(3);
     cluster.start(3).await;
     let good = cluster.start(1).await;
     until("it has met the stranger", || good.services.metadata.identity_check.problem().is_some()).await;
@@ -135,7 +135,7 @@ async fn one_mismatched_node_does_not_stop_the_others() {
 async fn a_node_whose_peers_all_mismatch_changes_no_file() {
     let mut cluster = Cluster::formed(1, 3).await;
     cluster.stop(3).await;
-    cluster.net.estrange(3);
+    cluster.net.distrust(3);
     let before = files(&cluster.dir(3));
     let Err(error) = cluster.try_start(3).await else { panic!("it started") };
     assert!(error.to_string().contains("the same CA (tls)"), "{error}");

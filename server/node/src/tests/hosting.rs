@@ -73,12 +73,12 @@ async fn one_command_rebuilds_a_node_without_its_data_including_its_metadata_rep
     cluster.wipe(2).await;
     let node = cluster.start(2).await;
     until("it is refused", || !refusal(&node).is_empty()).await;
-    let leader = cluster.root_leader().await;
-    let asked = ReplaceNode { node: NodeId(2), incarnation: before };
+    let leader = cluster.metadata_leader().await;
+    let request = ReplaceNode { node: NodeId(2), incarnation: before };
     leader
         .services
         .placement
-        .place(PlacementRequest::Node(asked), Attempt { limit: PEER_TIMEOUT, id: None })
+        .place(PlacementRequest::Node(request), Attempt { limit: PEER_TIMEOUT, id: None })
         .await
         .unwrap();
     until("all has come to its end", || {
@@ -103,17 +103,17 @@ async fn one_command_rebuilds_a_node_without_its_data_including_its_metadata_rep
 #[tokio::test]
 async fn a_replica_moves_within_its_zone_and_the_old_one_is_erased_for_good() {
     let mut cluster = Cluster::formed(2, 4).await;
-    let leader = cluster.root_leader().await;
+    let leader = cluster.metadata_leader().await;
     let state = leader.state();
     let partition = state.map.sets[0].partitions.iter().find(|p| p.replicas.iter().any(|r| r.node.0 == 1)).unwrap();
     let from = *partition.replicas.iter().find(|r| r.node.0 == 1).unwrap();
     let id = partition.id;
     let old = cluster.node(1).services.replicas.table.hosted(id).unwrap();
-    let asked = ReplaceReplica { partition: id, replica: from.id, to: NodeId(4) };
+    let request = ReplaceReplica { partition: id, replica: from.id, to: NodeId(4) };
     leader
         .services
         .placement
-        .place(PlacementRequest::Replica(asked), Attempt { limit: PEER_TIMEOUT, id: None })
+        .place(PlacementRequest::Replica(request), Attempt { limit: PEER_TIMEOUT, id: None })
         .await
         .unwrap();
     until("it has moved", || {
@@ -316,9 +316,9 @@ async fn the_read_index_of_one_partition_does_not_wait_for_dead_ones() {
     let limit = Duration::from_millis(800);
     let to = leader.info().id;
     for _ in 0..20 {
-        let answer = others[0].services.ctx.env.peers.call(to, BLOCKING_CHANNEL, Kind::Barrier, &body, limit).await;
-        let answer = answer.ok().map(|bytes| BarrierAnswer::from_bytes(&bytes).unwrap());
-        let committed = answer.map(|answer| answer.committed).unwrap_or_default();
+        let response = others[0].services.ctx.env.peers.call(to, BLOCKING_CHANNEL, Kind::Barrier, &body, limit).await;
+        let response = response.ok().map(|bytes| BarrierAnswer::from_bytes(&bytes).unwrap());
+        let committed = response.map(|response| response.committed).unwrap_or_default();
         assert!(committed.iter().take(dead.len()).all(Option::is_none), "{committed:?}");
         if committed.last().is_some_and(Option::is_some) {
             return;
@@ -331,7 +331,7 @@ async fn the_read_index_of_one_partition_does_not_wait_for_dead_ones() {
 async fn a_panic_in_a_task_of_the_node_ends_the_node() {
     let mut cluster = Cluster::new(1, 3);
     let node = cluster.start(4).await;
-    node.services.ctx.spawn_vital("count sheep", async { panic!("the wolf") });
+    node.services.ctx.spawn_critical("count sheep", async { panic!("the wolf") });
     let why = end_of(&node).await;
     assert!(why.contains("count sheep") && why.contains("the wolf"), "{why}");
 }

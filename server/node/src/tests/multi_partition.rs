@@ -139,23 +139,23 @@ impl Shop {
 
     /// Node 1's responses within one cache window.
     fn turn(&self, frames: &[Bytes]) -> Vec<Result<SectionRows, ErrorBody>> {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         self.cluster
             .node(1)
-            .during_stay(|answer| answers.extend(frames.iter().map(|frame| ask(answer, frame).remove(0))));
-        answers
+            .during_stay(|response| responses.extend(frames.iter().map(|frame| ask(response, frame).remove(0))));
+        responses
     }
 
     /// Keeps one cache window of node 1 open during `reads`, while the cluster keeps running.
-    fn stay(&self, reads: impl AsyncFnOnce(&mut AnswerNow<'_>)) {
+    fn cache_window(&self, reads: impl AsyncFnOnce(&mut AnswerNow<'_>)) {
         let runtime = tokio::runtime::Handle::current();
-        tokio::task::block_in_place(|| self.cluster.node(1).during_stay(|answer| runtime.block_on(reads(answer))));
+        tokio::task::block_in_place(|| self.cluster.node(1).during_stay(|response| runtime.block_on(reads(response))));
     }
 }
 
-fn ask(answer: &mut AnswerNow<'_>, frame: &Bytes) -> Vec<Result<SectionRows, ErrorBody>> {
-    let answer = answer(&PeerIdentity::Node(9), frame, Duration::ZERO).expect("it is answered at once");
-    parse_answer(decode_frame(&answer).unwrap().1).unwrap()
+fn ask(response: &mut AnswerNow<'_>, frame: &Bytes) -> Vec<Result<SectionRows, ErrorBody>> {
+    let response = response(&PeerIdentity::Node(9), frame, Duration::ZERO).expect("it is answered at once");
+    parse_answer(decode_frame(&response).unwrap().1).unwrap()
 }
 
 fn units(rows: &SectionRows) -> Vec<Option<i64>> {
@@ -165,29 +165,29 @@ fn units(rows: &SectionRows) -> Vec<Option<i64>> {
 #[tokio::test]
 async fn reads_find_their_rows_whether_all_some_or_no_partitions_have_the_schema() {
     let shop = Shop::open().await;
-    let asked = [0..1, 0..100, 50..53, 0..100];
-    let frames = asked.clone().map(|items| shop.frame(&rows(items), ReadLevel::default()));
+    let request = [0..1, 0..100, 50..53, 0..100];
+    let frames = request.clone().map(|items| shop.frame(&rows(items), ReadLevel::default()));
     for (written, more) in [(0, 0), (2, 1_000), (70, 2_000)] {
         shop.write(0..written, more).await;
         let applied =
             |partition| shop.cluster.node(1).services.replicas.table.hosted(partition).unwrap().view.reader().applied();
         let all = shop.client.map().sets[0].partitions.clone().into_iter();
         let before: BTreeMap<_, _> = all.map(|partition| (partition.id, applied(partition.id))).collect();
-        for (items, answer) in asked.clone().into_iter().zip(shop.turn(&frames)) {
-            let answer = answer.unwrap();
+        for (items, response) in request.clone().into_iter().zip(shop.turn(&frames)) {
+            let response = response.unwrap();
             let wanted: Vec<_> = items.clone().map(|item| (item < written).then_some(item + more)).collect();
-            assert_eq!(units(&answer), wanted, "{items:?} of {written}");
+            assert_eq!(units(&response), wanted, "{items:?} of {written}");
             let run_blocking = Split::new(shop.view.plan(), &rows(items), &shop.client.map(), None).unwrap();
-            let mut told: Vec<_> = answer.reaches().map(|reach| reach.partition()).collect();
-            told.sort_unstable();
+            let mut reported: Vec<_> = response.reaches().map(|reach| reach.partition()).collect();
+            reported.sort_unstable();
             assert!(
-                told.into_iter().eq(run_blocking.sections.iter().map(|section| section.partition)),
+                reported.into_iter().eq(run_blocking.sections.iter().map(|section| section.partition)),
                 "each one once"
             );
-            for reach in answer.reaches() {
-                let (least, most) = (before[&reach.partition()].max(answer.head.applied), applied(reach.partition()));
+            for reach in response.reaches() {
+                let (least, most) = (before[&reach.partition()].max(response.head.applied), applied(reach.partition()));
                 assert!((least..=most).contains(&reach.applied()), "{reach:?}, not {least} to {most}");
-                assert!(answer.head.age.is_none_or(|oldest| reach.age().is_some_and(|age| age <= oldest)));
+                assert!(response.head.age.is_none_or(|oldest| reach.age().is_some_and(|age| age <= oldest)));
             }
         }
     }
@@ -205,11 +205,11 @@ async fn each_partition_has_its_own_staleness_which_grows_on_an_isolated_node() 
     let cut = node.services.ctx.now();
     until("time has passed", || node.services.ctx.now().since(cut) > Duration::from_secs(1)).await;
     let fresh = node.services.replicas.table.all_hosted().remove(3);
-    fresh.freshness.note(node.services.ctx.now(), fresh.view.reader().applied());
-    let answer = shop.turn(&frames).remove(0).unwrap();
-    let young = answer.reaches().filter(|reach| reach.age() < Some(Duration::from_secs(1)));
-    assert!(young.map(|reach| reach.partition()).eq([fresh.replica.partition()]), "{answer:?}");
-    assert!(answer.head.age > Some(Duration::from_secs(1)));
+    fresh.freshness.record_confirmed(node.services.ctx.now(), fresh.view.reader().applied());
+    let response = shop.turn(&frames).remove(0).unwrap();
+    let young = response.reaches().filter(|reach| reach.age() < Some(Duration::from_secs(1)));
+    assert!(young.map(|reach| reach.partition()).eq([fresh.replica.partition()]), "{response:?}");
+    assert!(response.head.age > Some(Duration::from_secs(1)));
 }
 
 #[tokio::test]
@@ -223,10 +223,10 @@ async fn multi_partition_and_per_partition_reads_return_the_same_rows_and_positi
             hedging: stoa_client::Hedging::Off,
             ..ReadOptions::default()
         };
-        let answer = shop.view.get(&rows(0..100), &options).await.unwrap();
-        assert_eq!(answer.stats().requests, 1, "nothing is declined");
-        let column = answer.column("units").unwrap();
-        ((0..100).map(|row| (column.status(row), column.i64(row))).collect::<Vec<_>>(), answer.position())
+        let response = shop.view.get(&rows(0..100), &options).await.unwrap();
+        assert_eq!(response.stats().requests, 1, "nothing is declined");
+        let column = response.column("units").unwrap();
+        ((0..100).map(|row| (column.status(row), column.i64(row))).collect::<Vec<_>>(), response.position())
     };
     let (before, mixed, after) =
         (read(Some(Position::new())).await, read(None).await, read(Some(Position::new())).await);
@@ -246,7 +246,7 @@ async fn a_read_that_would_wait_or_fail_is_declined_without_affecting_others() {
     let codes = |frames: &[Bytes]| -> Vec<_> {
         shop.turn(frames)
             .into_iter()
-            .map(|answer| answer.map(|rows| units(&rows)[0]).map_err(|error| error.code))
+            .map(|response| response.map(|rows| units(&rows)[0]).map_err(|error| error.code))
             .collect()
     };
     let (answered, declined) = (Ok(Some(0)), Err(ErrorCode::NotHere));
@@ -283,11 +283,11 @@ async fn permissions_and_quotas_apply_to_multi_partition_reads_and_declined_ones
         let (from, body) =
             (PeerIdentity::Client(who.into()), decode_frame(&shop.frame(&rows(0..100), level)).unwrap().1);
         let read = ReadBody::decode(&body).unwrap();
-        let answer = node
+        let response = node
             .services
             .reads
             .with_cache(|cache| node.services.reads.try_read_fast(cache, &from, &read, Form::Short, Duration::ZERO));
-        answer.unwrap().map(|_| node.metrics.declined.get()).map_err(|error| error.code)
+        response.unwrap().map(|_| node.metrics.declined.get()).map_err(|error| error.code)
     };
     let strong = ReadLevel::Linearizable { by: ConfirmBy::ReadIndex };
     for level in [ReadLevel::default(), strong] {
@@ -303,26 +303,23 @@ async fn a_read_sees_the_writes_and_staleness_updates_since_its_cache_window_beg
     let shop = Shop::open().await;
     let any_age = shop.frame(&rows(0..4_000), ReadLevel::default());
     let young = ReadLevel::Local { max_staleness: Some(Duration::from_secs(2)), on_stale: OnStale::Refuse };
-    shop.stay(async |answer| {
+    shop.cache_window(async |response| {
         // The partitions get the schema, and their indexes grow.
         for (written, more) in [(0, 0), (2, 10_000), (70, 20_000), (4_000, 30_000)] {
             shop.write(0..written, more).await;
             let wanted: Vec<_> = (0..4_000).map(|item| (item < written).then_some(item + more)).collect();
-            assert_eq!(units(&ask(answer, &any_age).remove(0).unwrap()), wanted, "{written} rows");
+            assert_eq!(units(&ask(response, &any_age).remove(0).unwrap()), wanted, "{written} rows");
         }
         let (node, frames) = (shop.cluster.node(1), [shop.frame(&rows(0..100), young)]);
         let stocked = node.services.ctx.now();
         until("the shelf is too old", || node.services.ctx.now().since(stocked) > Duration::from_secs(2)).await;
-        node.services
-            .replicas
-            .table
-            .all_hosted()
-            .iter()
-            .for_each(|hosted| hosted.freshness.note(node.services.ctx.now(), hosted.view.reader().applied()));
-        assert!(ask(answer, &frames[0])[0].is_ok());
-        assert!(ask(answer, &any_age)[0].is_ok());
+        node.services.replicas.table.all_hosted().iter().for_each(|hosted| {
+            hosted.freshness.record_confirmed(node.services.ctx.now(), hosted.view.reader().applied())
+        });
+        assert!(ask(response, &frames[0])[0].is_ok());
+        assert!(ask(response, &any_age)[0].is_ok());
         node.services.replicas.table.all_hosted()[3].view.reader().supersede();
-        assert!(ask(answer, &any_age)[0].is_err(), "the shelf has rows whose place others have taken");
+        assert!(ask(response, &any_age)[0].is_err(), "the shelf has rows whose place others have taken");
     });
 }
 
@@ -337,9 +334,9 @@ async fn rows_expire_during_a_cache_window() {
     until("all expire", || node.services.replicas.table.all_hosted().iter().all(|hosted| hosted.view.expires())).await;
     shop.write(0..100, RealClock.wall().0).await;
     let frame = shop.frame(&rows(0..100), ReadLevel::default());
-    shop.stay(async |answer| {
+    shop.cache_window(async |response| {
         let mut count = |status| {
-            let rows = ask(answer, &frame).remove(0).unwrap();
+            let rows = ask(response, &frame).remove(0).unwrap();
             (0..100).filter(|row| rows.status(*row) == status).count()
         };
         assert_eq!(count(RowStatus::Found) + count(RowStatus::Expired), 100);
@@ -353,8 +350,8 @@ async fn the_fast_path_itself_reports_a_replica_that_is_not_serving() {
     shop.write(0..100, 0).await;
     shop.cluster.node(1).services.replicas.table.all_hosted()[3].replica.shutdown().await;
     let split = Split::new(shop.view.plan(), &rows(0..100), &shop.client.map(), None).unwrap();
-    shop.cluster.node(1).during_stay(|answer| {
-        let sections = ask(answer, &shop.frame_of(&split, ReadLevel::default()));
+    shop.cluster.node(1).during_stay(|response| {
+        let sections = ask(response, &shop.frame_of(&split, ReadLevel::default()));
         let failed = sections.iter().enumerate().filter_map(|(at, section)| Some((at, section.as_ref().err()?.code)));
         assert_eq!((sections.len(), failed.collect()), (PARTITIONS, vec![(3, ErrorCode::Halted)]));
     });
@@ -364,14 +361,14 @@ async fn the_fast_path_itself_reports_a_replica_that_is_not_serving() {
 async fn default_reads_leave_an_isolated_replica_while_another_is_reachable() {
     let shop = Shop::open().await;
     shop.write(0..50, 1_000).await;
-    let (node, asked) = (shop.cluster.node(1), rows(0..50));
-    let run_blocking = Split::new(shop.view.plan(), &asked, &shop.client.map(), None).unwrap();
+    let (node, request) = (shop.cluster.node(1), rows(0..50));
+    let run_blocking = Split::new(shop.view.plan(), &request, &shop.client.map(), None).unwrap();
     let flags = |level| {
-        let answers = shop.turn(&[shop.frame(&asked, level), shop.frame_of(&run_blocking, level)]);
-        Vec::from_iter(answers.into_iter().map(|answer| answer.unwrap().head.stale))
+        let responses = shop.turn(&[shop.frame(&request, level), shop.frame_of(&run_blocking, level)]);
+        Vec::from_iter(responses.into_iter().map(|response| response.unwrap().head.stale))
     };
     assert_eq!(flags(ReadLevel::REPORT_LAG), [false; 2]);
-    let frame = [shop.frame(&asked, ReadLevel::default())];
+    let frame = [shop.frame(&request, ReadLevel::default())];
     until("the staleness is known", || shop.turn(&frame).remove(0).unwrap().head.age.is_some()).await;
 
     (2..=3).for_each(|other| shop.cluster.net.cut(1, other));
@@ -388,9 +385,9 @@ async fn default_reads_leave_an_isolated_replica_while_another_is_reachable() {
         unreachable.iter().for_each(|other| shop.cluster.net.cut(9, *other));
         for at_least in [None, Some(Position::new())] {
             let options = ReadOptions { deadline: Duration::from_secs(30), at_least, ..ReadOptions::default() };
-            let answer = shop.view.get(&asked, &options).await.unwrap();
-            assert_eq!((answer.column("units").unwrap().i64(7), answer.is_stale()), (Some(expected), false));
-            assert!(unreachable.is_empty() || answer.age_max() > Some(Duration::from_secs(3)));
+            let response = shop.view.get(&request, &options).await.unwrap();
+            assert_eq!((response.column("units").unwrap().i64(7), response.is_stale()), (Some(expected), false));
+            assert!(unreachable.is_empty() || response.age_max() > Some(Duration::from_secs(3)));
         }
     }
 }

@@ -92,8 +92,8 @@ async fn reads_follow_new_expressions_and_never_hide_an_outage() {
     rows.push(&[1.into()]).unwrap();
     rows.set_input("n", [Value::Int(5)]);
     let read = async |view: &stoa_client::View<_>, deadline| {
-        let answer = view.get(&rows, &ReadOptions { deadline, ..ReadOptions::default() }).await;
-        answer.map(|answer| Vec::from_iter(answer.columns().skip(1).map(|of| (of.status(0), of.i64(0)))))
+        let response = view.get(&rows, &ReadOptions { deadline, ..ReadOptions::default() }).await;
+        response.map(|response| Vec::from_iter(response.columns().skip(1).map(|of| (of.status(0), of.i64(0)))))
     };
     let present = |value| (ValueStatus::Present, Some(value));
     let view = client.view("shop/priced@1").await.unwrap();

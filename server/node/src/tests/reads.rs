@@ -39,13 +39,13 @@ async fn a_late_sub_request_does_not_fail_the_others() {
         keys: KeyBlock::new(),
         sections: vec![section(0, u64::MAX), section(1, 0), section(1, u64::MAX)],
     };
-    let answer = node
+    let response = node
         .services
         .reads
         .read(&request, &vec![Default::default(); request.projections.len()], Duration::from_millis(200))
         .await;
-    let answer = parse_answer(answer.0.into_body().into()).unwrap();
-    let codes: Vec<_> = answer.into_iter().map(|result| result.expect_err("there are no rows").code).collect();
+    let response = parse_answer(response.0.into_body().into()).unwrap();
+    let codes: Vec<_> = response.into_iter().map(|result| result.expect_err("there are no rows").code).collect();
     assert_eq!(codes, [ErrorCode::NotCaughtUp, ErrorCode::SchemaNotReady, ErrorCode::NotCaughtUp]);
 }
 
@@ -55,7 +55,7 @@ const CATALOG: &str = concat!(shop!(), "event_time: event_time");
 async fn cluster_with_group() -> (Cluster, ReadRequest) {
     let cluster = Cluster::formed(1, 3).await;
     let definitions = stoa_definitions::parse_definitions("catalog", CATALOG).unwrap();
-    let root = cluster.root_leader().await;
+    let root = cluster.metadata_leader().await;
     let command = RootCommand::Define(Definitions { definitions });
     root.services.metadata.propose(command, Duration::from_secs(10)).await.unwrap();
     let known = |node| cluster.node(node).state().catalog.groups().next().map(|known| known.group.id);
@@ -79,12 +79,12 @@ async fn read(
     limit_ms: u64,
 ) -> Result<SectionHead, ErrorBody> {
     let request = ReadRequest { level, ..request.clone() };
-    let answer = node
+    let response = node
         .services
         .reads
         .read(&request, &vec![Default::default(); request.projections.len()], Duration::from_millis(limit_ms))
         .await;
-    parse_answer(answer.0.into_body().into()).unwrap().remove(0).map(|rows| rows.head)
+    parse_answer(response.0.into_body().into()).unwrap().remove(0).map(|rows| rows.head)
 }
 
 fn local(max_ms: u64, on_stale: OnStale) -> ReadLevel {
@@ -102,13 +102,13 @@ async fn every_replica_serves_every_read_level_and_reports_its_staleness() {
     let (cluster, request) = cluster_with_group().await;
     for node in (1..=3).map(|node| cluster.node(node)) {
         for level in STRONG {
-            let answer = read(&node, &request, level, 10_000).await.unwrap();
-            assert_eq!((answer.age, answer.stale), (Some(Duration::ZERO), false));
+            let response = read(&node, &request, level, 10_000).await.unwrap();
+            assert_eq!((response.age, response.stale), (Some(Duration::ZERO), false));
         }
         for (max_ms, on_stale) in [(5_000, OnStale::Refuse), (5_000, OnStale::Serve), (0, OnStale::Refuse)] {
             // No earlier read index satisfies a staleness bound of zero, so the read requests a new one.
-            let answer = read(&node, &request, local(max_ms, on_stale), 10_000).await.unwrap();
-            assert!(!answer.stale && answer.age.is_some(), "{answer:?}");
+            let response = read(&node, &request, local(max_ms, on_stale), 10_000).await.unwrap();
+            assert!(!response.stale && response.age.is_some(), "{response:?}");
         }
         let age = read(&node, &request, ReadLevel::default(), 1_000).await.unwrap().age;
         assert!(age.is_some_and(|age| age > Duration::ZERO && age < Duration::from_secs(10)), "{age:?}");
@@ -130,10 +130,10 @@ async fn a_replica_without_a_leader_reports_its_staleness_and_rejects_stricter_r
         tokio::time::sleep(Duration::from_millis(20)).await;
         last = age().await;
     }
-    let answer = read(&node, &request, local(100, OnStale::Serve), 200).await.unwrap();
-    assert!(answer.stale && answer.age > Some(Duration::from_millis(100)), "{answer:?}");
-    let answer = read(&node, &request, local(3_600_000, OnStale::Refuse), 200).await.unwrap();
-    assert!(!answer.stale, "an hour is allowed");
+    let response = read(&node, &request, local(100, OnStale::Serve), 200).await.unwrap();
+    assert!(response.stale && response.age > Some(Duration::from_millis(100)), "{response:?}");
+    let response = read(&node, &request, local(3_600_000, OnStale::Refuse), 200).await.unwrap();
+    assert!(!response.stale, "an hour is allowed");
     let error = read(&node, &request, local(100, OnStale::Refuse), 200).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::Stale, "{error}");
     for level in STRONG {

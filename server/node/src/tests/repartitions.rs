@@ -32,7 +32,7 @@ async fn cluster_of_one_partition() -> (Cluster, PartitionId) {
 async fn begin_split(cluster: &Cluster, source: PartitionId) {
     let split =
         RootCommand::Repartition(Repartitioning { asked: RepartitionRequest::Split(source), answering: Vec::new() });
-    while cluster.root_leader().await.services.metadata.propose(split.clone(), PEER_TIMEOUT).await.is_err() {}
+    while cluster.metadata_leader().await.services.metadata.propose(split.clone(), PEER_TIMEOUT).await.is_err() {}
 }
 
 /// The error of a read of a partition. No feature group is defined, so a serving replica reports that.
@@ -43,8 +43,8 @@ async fn refusal(node: &Arc<TestNode>, partition: PartitionId) -> ErrorCode {
         keys: KeyBlock::new(),
         sections: vec![ReadSection { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 0 }],
     };
-    let answer = node.services.reads.read(&request, &[std::sync::Arc::default()], PEER_TIMEOUT).await;
-    parse_answer(answer.0.into_body().into()).unwrap().remove(0).expect_err("there are no rows").code
+    let response = node.services.reads.read(&request, &[std::sync::Arc::default()], PEER_TIMEOUT).await;
+    parse_answer(response.0.into_body().into()).unwrap().remove(0).expect_err("there are no rows").code
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,7 +114,7 @@ async fn a_node_whose_metadata_predates_splits_rejects_no_consumer_of_a_new_part
 }
 
 /// Splits a partition. Returns the stream of a registered consumer, positioned before the split.
-async fn split_before_a_follower(cluster: &Cluster, source: PartitionId) -> Changes<MemoryTransport> {
+async fn split_before_a_consumer(cluster: &Cluster, source: PartitionId) -> Changes<MemoryTransport> {
     let client = client(cluster).await;
     apply(&client, CATALOG).await;
     client.register_follower("shop/row@1", "history", 1 << 20, LIMIT).await.unwrap();
@@ -130,16 +130,16 @@ async fn split_before_a_follower(cluster: &Cluster, source: PartitionId) -> Chan
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_passed_the_seal_while_it_waited_is_told_so_and_one_that_begins_there_gets_nothing() {
     let (cluster, source) = cluster_of_one_partition().await;
-    let changes = split_before_a_follower(&cluster, source).await;
+    let changes = split_before_a_consumer(&cluster, source).await;
     let node = cluster.node(1);
     let state = node.state();
     let seal = state.repartition_from(source).unwrap().source(source).unwrap().0.index;
-    let look = |asked| {
+    let look = |request| {
         node.services.reads.streams.changes_of(
             &state,
             changes.definition(),
             (source, Some(seal)),
-            Some(asked),
+            Some(request),
             &mut Scan::default(),
         )
     };
@@ -150,7 +150,7 @@ async fn a_request_that_passed_the_seal_while_it_waited_is_told_so_and_one_that_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_stream_of_a_group_that_is_not_written_passes_a_split_without_a_stall() {
     let (cluster, source) = cluster_of_one_partition().await;
-    let mut changes = split_before_a_follower(&cluster, source).await;
+    let mut changes = split_before_a_consumer(&cluster, source).await;
     let passed = async {
         while changes.position().ranges.len() == 1 {
             let next = changes.next(Duration::from_millis(10)).await;
@@ -163,7 +163,7 @@ async fn the_stream_of_a_group_that_is_not_written_passes_a_split_without_a_stal
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_partition_is_kept_for_a_stalled_consumer_until_one_of_its_nodes_is_full() {
     let (cluster, source) = cluster_of_one_partition().await;
-    let _stalled = split_before_a_follower(&cluster, source).await;
+    let _stalled = split_before_a_consumer(&cluster, source).await;
     let nodes = [1, 2, 3].map(|node| cluster.node(node));
     tokio::time::sleep(cluster.options(1).repartition.keep * 5).await;
     let is_kept = || nodes[0].state().map.partition(source).is_some();

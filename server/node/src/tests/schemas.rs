@@ -107,13 +107,13 @@ pub(crate) async fn write(
 ) -> Position {
     let row = WriteRow { key: vec![id.into()], event_time: time, sequence: 0, values: Some(values) };
     let result = writer.write_rows(&[row]).await.unwrap().remove(0);
-    let answer = result.result.unwrap();
+    let response = result.result.unwrap();
     let mut position = Position::new();
     position.raise(PartitionPosition {
         set: client.map().sets[0].id,
-        incarnation: answer.incarnation,
+        incarnation: response.incarnation,
         partition: result.partition,
-        index: answer.index,
+        index: response.index,
     });
     position
 }
@@ -131,10 +131,10 @@ async fn read(
     at_least: Option<Position>,
 ) -> (u32, Vec<FeatureType>, Vec<Value>) {
     let options = ReadOptions { at_least, deadline: LIMIT, ..ReadOptions::default() };
-    let answer = view.get(&key(id), &options).await.unwrap();
-    assert!(answer.is_complete(), "key {id}");
-    let types = answer.columns().map(|column| column.ty()).collect();
-    (answer.schema_version(0, 0).unwrap(), types, answer.columns().map(|column| column.to_value(0)).collect())
+    let response = view.get(&key(id), &options).await.unwrap();
+    assert!(response.is_complete(), "key {id}");
+    let types = response.columns().map(|column| column.ty()).collect();
+    (response.schema_version(0, 0).unwrap(), types, response.columns().map(|column| column.to_value(0)).collect())
 }
 
 /// Writes and reads by the schema that it was opened with, until told to stop.
@@ -334,9 +334,9 @@ features: [{group: shop/row@2, feature: share}, {group: shop/row@1, feature: sha
     assert_eq!(values, [Value::String("half".into()), Value::Float32(0.5)]);
     let first = client.view("shop/row@1").await.unwrap();
     let options = ReadOptions { at_least: Some(position), deadline: LIMIT, ..ReadOptions::default() };
-    let answer = first.get(&key(1), &options).await.unwrap();
-    assert_eq!(answer.column("number").unwrap().status(0), ValueStatus::Present);
-    assert_eq!(answer.column("number").unwrap().i64(0), Some(5));
+    let response = first.get(&key(1), &options).await.unwrap();
+    assert_eq!(response.column("number").unwrap().status(0), ValueStatus::Present);
+    assert_eq!(response.column("number").unwrap().i64(0), Some(5));
     let missing = client.group("shop/row@3").await.err().unwrap();
     assert!(missing.to_string().contains("shop/row@2"), "{missing}");
 }

@@ -157,7 +157,7 @@ aggregates: [{name: events, function: count, window: 1h}]
     );
     apply(&client, &format!("{counted}---\n{SOURCE}")).await;
     let map_version = send(&client, progress(status(&client).await.epoch, Stop, &[])).await;
-    let leader = cluster.root_leader().await;
+    let leader = cluster.metadata_leader().await;
     leader.services.ctx.wait_version(map_version, LIMIT).await.unwrap();
     let (admin, kind) = (PeerIdentity::Client("admin".into()), Kind::ControlSource as u16);
     let rewind = async |id: u128| {

@@ -171,5 +171,5 @@ async fn a_rolling_restart_keeps_the_timeline() {
         cluster.start(node).await;
         cluster.settle().await;
     }
-    assert_eq!(cluster.root_leader().await.state().timelines(), before);
+    assert_eq!(cluster.metadata_leader().await.state().timelines(), before);
 }

@@ -25,16 +25,16 @@ use crate::context::{BLOCKING_CHANNEL, PEER_TIMEOUT};
 use crate::metadata::propose::Attempt;
 
 /// Starts a node that supports up to this version.
-async fn start(cluster: &mut Cluster, node: u64, speaks: u32) -> Result<std::sync::Arc<TestNode>, NodeError> {
-    let options = NodeOptions { versions: (SPOKEN_VERSIONS.0, speaks), ..cluster.options(node) };
+async fn start(cluster: &mut Cluster, node: u64, version_max: u32) -> Result<std::sync::Arc<TestNode>, NodeError> {
+    let options = NodeOptions { versions: (SPOKEN_VERSIONS.0, version_max), ..cluster.options(node) };
     cluster.start_with(options).await
 }
 
-async fn restart(cluster: &mut Cluster, node: u64, speaks: u32) {
+async fn restart(cluster: &mut Cluster, node: u64, version_max: u32) {
     cluster.stop(node).await;
-    start(cluster, node, speaks).await.unwrap();
+    start(cluster, node, version_max).await.unwrap();
     until("what it speaks is known", || {
-        cluster.node(node).state().spoken_by(NodeId(node)) == Some((SPOKEN_VERSIONS.0, speaks))
+        cluster.node(node).state().spoken_by(NodeId(node)) == Some((SPOKEN_VERSIONS.0, version_max))
     })
     .await;
 }
@@ -83,7 +83,7 @@ async fn a_cluster_is_upgraded_once_every_node_supports_the_next_version_and_nev
     let replace = |cluster: &Cluster| {
         let state = cluster.node(1).state();
         let partition = state.map.sets[0].partitions[0].id;
-        let asked = PlacementRequest::Replica(ReplaceReplica { partition, replica: ReplicaId(77), to: NodeId(1) });
+        let request = PlacementRequest::Replica(ReplaceReplica { partition, replica: ReplicaId(77), to: NodeId(1) });
         let nodes: Vec<_> = (1..=3).map(|node| cluster.node(node)).collect();
         async move {
             let leader = nodes.iter().find(|node| node.metadata_replica().is_some_and(|root| root.leads()));
@@ -91,7 +91,7 @@ async fn a_cluster_is_upgraded_once_every_node_supports_the_next_version_and_nev
                 .expect("somebody leads")
                 .services
                 .placement
-                .place(asked, Attempt { limit: PEER_TIMEOUT, id: None })
+                .place(request, Attempt { limit: PEER_TIMEOUT, id: None })
                 .await
                 .unwrap_err()
         }
@@ -100,8 +100,8 @@ async fn a_cluster_is_upgraded_once_every_node_supports_the_next_version_and_nev
     assert_eq!(refused.code, ErrorCode::WrongVersion);
     assert!(refused.message.contains("1 (up to 1), 2 (up to 1), 3 (up to 1)"), "{}", refused.message);
 
-    for (node, speaks) in [(1, MOVES_VERSION), (2, MOVES_VERSION), (1, FIRST_VERSION), (3, MOVES_VERSION)] {
-        restart(&mut cluster, node, speaks).await;
+    for (node, version_max) in [(1, MOVES_VERSION), (2, MOVES_VERSION), (1, FIRST_VERSION), (3, MOVES_VERSION)] {
+        restart(&mut cluster, node, version_max).await;
     }
     assert_eq!(cluster.node(1).state().cluster_version, FIRST_VERSION, "node 1 has gone back");
     restart(&mut cluster, 1, MOVES_VERSION).await;
@@ -123,8 +123,8 @@ async fn a_cluster_is_upgraded_once_every_node_supports_the_next_version_and_nev
 #[tokio::test]
 async fn a_leader_gets_only_requests_that_its_release_supports_until_the_cluster_is_upgraded() {
     let mut cluster = Cluster::new(1, 3);
-    for (node, speaks) in [(1, HEARTBEAT_VERSION - 1), (2, HEARTBEAT_VERSION - 1), (3, HEARTBEAT_VERSION)] {
-        start(&mut cluster, node, speaks).await.unwrap();
+    for (node, version_max) in [(1, HEARTBEAT_VERSION - 1), (2, HEARTBEAT_VERSION - 1), (3, HEARTBEAT_VERSION)] {
+        start(&mut cluster, node, version_max).await.unwrap();
     }
     cluster.settle().await;
     let node = cluster.node(3);
@@ -143,13 +143,13 @@ async fn a_leader_gets_only_requests_that_its_release_supports_until_the_cluster
     };
     let by_heartbeat = || request(ReadLevel::Linearizable { by: ConfirmBy::Heartbeat });
     until("it knows its age", || {
-        hosted.freshness.note_read(node.services.ctx.now());
+        hosted.freshness.record_read(node.services.ctx.now());
         hosted.freshness.reached(hosted.view.reader().applied()).is_some()
     })
     .await;
     // No feature group is defined, so a confirmed read fails with that error.
-    let answer = node.services.reads.read(&by_heartbeat(), &[std::sync::Arc::default()], PEER_TIMEOUT).await;
-    let error = parse_answer(answer.0.into_body().into()).unwrap().remove(0).expect_err("there are no rows");
+    let response = node.services.reads.read(&by_heartbeat(), &[std::sync::Arc::default()], PEER_TIMEOUT).await;
+    let error = parse_answer(response.0.into_body().into()).unwrap().remove(0).expect_err("there are no rows");
     assert_eq!(error.code, ErrorCode::SchemaNotReady, "{error}");
 
     let asked = BarrierRequest { by: ConfirmBy::Heartbeat, partitions: vec![partition] };
@@ -183,7 +183,7 @@ async fn a_node_without_its_data_reports_its_versions_so_that_it_can_be_replaced
     // Another process uses its ID while it is still running.
     let stray = NodeInfo { incarnation: lost + 1, ..cluster.node(2).info().clone() };
     let stray = JoinRequest { cluster: CLUSTER, node: stray, versions: SPOKEN_VERSIONS };
-    let leader = cluster.root_leader().await;
+    let leader = cluster.metadata_leader().await;
     let refused = leader.services.metadata.handle_join(&stray, None, PEER_TIMEOUT).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::WrongIdentity);
     assert!(refused.message.contains("node 2 is already running at"), "{}", refused.message);
@@ -195,13 +195,13 @@ async fn a_node_without_its_data_reports_its_versions_so_that_it_can_be_replaced
     }
     let node = start(&mut cluster, 2, FIRST_VERSION).await.unwrap();
     until("it is refused", || !refusal(&node).is_empty()).await;
-    let asked = || PlacementRequest::Node(ReplaceNode { node: NodeId(2), incarnation: lost });
+    let request = || PlacementRequest::Node(ReplaceNode { node: NodeId(2), incarnation: lost });
     let refused = cluster
-        .root_leader()
+        .metadata_leader()
         .await
         .services
         .placement
-        .place(asked(), Attempt { limit: PEER_TIMEOUT, id: None })
+        .place(request(), Attempt { limit: PEER_TIMEOUT, id: None })
         .await
         .unwrap_err();
     assert_eq!(refused.code, ErrorCode::WrongVersion);
@@ -213,11 +213,11 @@ async fn a_node_without_its_data_reports_its_versions_so_that_it_can_be_replaced
     until("the cluster is raised", || cluster.node(1).state().cluster_version == MOVES_VERSION).await;
     until("it is refused", || !refusal(&node).is_empty()).await;
     cluster
-        .root_leader()
+        .metadata_leader()
         .await
         .services
         .placement
-        .place(asked(), Attempt { limit: PEER_TIMEOUT, id: None })
+        .place(request(), Attempt { limit: PEER_TIMEOUT, id: None })
         .await
         .unwrap();
     until("it is built anew", || {

@@ -244,7 +244,7 @@ impl Writes {
         // A rebuild has removed all duplicates before it fills its generation.
         let staged = || state.catalog.generations(group.id)?.staged.as_ref().filter(|of| of.id == group.id);
         if (response.applied as usize) < logged && group.has_event_id() && !staged().is_some_and(|of| of.is_rebuild()) {
-            self.ctx.metrics.checked_ids(&group.full_name(), response.older.len(), response.unchecked(logged));
+            self.ctx.metrics.count_event_ids(&group.full_name(), response.older.len(), response.unchecked(logged));
         }
     }
 
@@ -307,7 +307,7 @@ impl Writes {
         };
         if in_catalog().is_none() {
             // The writer has seen a catalog with this schema, and this node may be behind.
-            let _place = self.ctx.requests.reserve_catalog_wait()?;
+            let _permit = self.ctx.requests.reserve_catalog_wait()?;
             self.ctx.wait_version(seen_version, end.since(self.ctx.now()).min(CATALOG_WAIT_MAX)).await?;
         }
         let why = match in_catalog() {

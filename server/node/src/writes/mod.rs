@@ -66,6 +66,6 @@ impl Writes {
 
     /// Starts the background loop.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_vital("watch followers", watch_followers(self.clone()));
+        self.ctx.spawn_critical("watch followers", watch_followers(self.clone()));
     }
 }

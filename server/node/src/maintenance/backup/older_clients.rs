@@ -21,7 +21,7 @@ use crate::context::tasks::lock;
 pub(crate) struct OlderLeases(Mutex<BTreeMap<String, (BootTime, bool)>>);
 
 impl Backups {
-    pub(crate) fn note_older_lease(&self, (who, hold): &(Who, Hold), client_version: Option<u32>) {
+    pub(crate) fn record_older_lease(&self, (who, hold): &(Who, Hold), client_version: Option<u32>) {
         if client_version.is_some() || self.ctx.state().catalog.may_operate(who).is_err() {
             return;
         }

@@ -68,8 +68,8 @@ impl Eraser {
 
     /// Starts the background loops.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_vital("schedule purges", run(self.clone()));
-        self.ctx.spawn_vital("purge files", crate::maintenance::erasure::purge::files::run(self.clone()));
+        self.ctx.spawn_critical("schedule purges", run(self.clone()));
+        self.ctx.spawn_critical("purge files", crate::maintenance::erasure::purge::files::run(self.clone()));
     }
 
     /// Adds to an erasure list. The audit record has neither keys nor hashes.

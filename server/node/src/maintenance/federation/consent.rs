@@ -22,8 +22,8 @@ const REPORT_ROUNDS_MAX: u32 = 5;
 impl FederationEndpoint {
     /// Counts a member's synchronizations since it was last cut off. Call it before its report is stored.
     pub(super) fn count_round(&self, member: &str) {
-        let heard = lock(&self.metadata.member_reports).get(member).map(|(at, _)| *at);
-        let was_cut_off = heard.is_none_or(|at| self.ctx.now().since(at) > CUT_OFF_AFTER);
+        let last_contact = lock(&self.metadata.member_reports).get(member).map(|(at, _)| *at);
+        let was_cut_off = last_contact.is_none_or(|at| self.ctx.now().since(at) > CUT_OFF_AFTER);
         let mut all = lock(&self.sync_rounds);
         let rounds = all.entry(member.to_owned()).or_default();
         *rounds = if was_cut_off { 0 } else { rounds.saturating_add(1) };
@@ -41,9 +41,9 @@ impl FederationEndpoint {
         if !state.refused_takeovers(cluster).contains(project) {
             // Older CLIs fail over in the member even if it can reach home.
             let owner = &known.definition.cluster;
-            let heard = lock(&self.metadata.member_reports).get(owner).map(|(at, _)| *at);
+            let last_contact = lock(&self.metadata.member_reports).get(owner).map(|(at, _)| *at);
             let is_owner_lost = state.catalog.federation().is_some_and(|of| of.home != *owner)
-                && heard.is_none_or(|at| self.ctx.now().since(at) > CUT_OFF_AFTER);
+                && last_contact.is_none_or(|at| self.ctx.now().since(at) > CUT_OFF_AFTER);
             if is_owner_lost || lock(&self.sync_rounds).get(cluster).is_none_or(|rounds| *rounds < REPORT_ROUNDS_MAX) {
                 return Ok(());
             }

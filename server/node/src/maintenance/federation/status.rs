@@ -83,7 +83,7 @@ impl FederationEndpoint {
         };
         let mirrors = Vec::from_iter(state.catalog.mirrored().filter_map(|(group, _)| stopped(group.id)));
         let list = (!mirrors.is_empty()).then_some(StoppedList { mirrors });
-        self.reads.note_stopped_mirrors(list.clone());
+        self.reads.set_stopped_mirrors(list.clone());
         list
     }
 }

@@ -51,7 +51,7 @@ impl FederationEndpoint {
                     self.ctx.wait_version(self.metadata.newest_version(limit).await?.version, limit).await?;
                 }
                 report.problems.splice(..0, problems_of(&self.ctx.state(), member, client_version));
-                self.note_member(member, report, limit).await?;
+                self.record_member_report(member, report, limit).await?;
             }
             (Some(_), None) => {}
             (None, _) => self.access.audit_bulk(&who, "export catalog", "*").await?,
@@ -120,7 +120,12 @@ impl FederationEndpoint {
         .await
     }
 
-    async fn note_member(&self, name: &str, mut report: MemberReport, limit: Duration) -> Result<(), ErrorBody> {
+    async fn record_member_report(
+        &self,
+        name: &str,
+        mut report: MemberReport,
+        limit: Duration,
+    ) -> Result<(), ErrorBody> {
         let state = self.ctx.state();
         let Some((federation, known)) = state.catalog.federation().and_then(|of| Some((of, of.cluster(name)?))) else {
             return Ok(());

@@ -135,14 +135,14 @@ impl GarbageCollector {
     /// Takes one step, and returns whether the pass has completed.
     async fn advance_pass(&self, hosted: &HostedReplica, pass: &mut SweepPass) -> bool {
         pass.is_freeing = false;
-        let Err(error) = self.sweep_on(hosted, pass).await else { return pass.at.is_none() };
+        let Err(error) = self.sweep_next_range(hosted, pass).await else { return pass.at.is_none() };
         tracing::debug!(partition = hosted.replica.partition().0, %error, "expiry sweep failed");
         (pass.due, pass.at) = (self.ctx.now().plus(PASS_EVERY_MIN), None);
         false
     }
 
     /// Examines the next rows of a partition, and proposes to remove those that have expired.
-    async fn sweep_on(&self, hosted: &HostedReplica, pass: &mut SweepPass) -> Result<(), ErrorBody> {
+    async fn sweep_next_range(&self, hosted: &HostedReplica, pass: &mut SweepPass) -> Result<(), ErrorBody> {
         let Some(now_us) = self.clock.cluster_clock().map(|clock| clock.time_us(self.ctx.now())) else {
             pass.due = self.ctx.now().plus(PASS_EVERY_MIN);
             pass.at = None;

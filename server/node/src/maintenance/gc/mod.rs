@@ -37,8 +37,8 @@ impl GarbageCollector {
 
     /// Starts the background loops.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_vital("remove expired rows", sweep(self.clone()));
-        self.ctx.spawn_vital("compact logs", compact_logs(self.clone()));
-        self.ctx.spawn_vital("compact memory", compact_memory(self.clone()));
+        self.ctx.spawn_critical("remove expired rows", sweep(self.clone()));
+        self.ctx.spawn_critical("compact logs", compact_logs(self.clone()));
+        self.ctx.spawn_critical("compact memory", compact_memory(self.clone()));
     }
 }

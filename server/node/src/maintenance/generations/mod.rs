@@ -60,7 +60,7 @@ impl GenerationManager {
 
     /// Starts the background loop.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_vital("discard generations", run(self.clone()));
+        self.ctx.spawn_critical("discard generations", run(self.clone()));
     }
 
     pub(crate) async fn list_generations(

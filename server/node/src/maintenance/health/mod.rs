@@ -84,6 +84,6 @@ impl Health {
 
     /// Starts the background loop.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_vital("check health", run(self.clone()));
+        self.ctx.spawn_critical("check health", run(self.clone()));
     }
 }

@@ -61,12 +61,12 @@ struct Tracked {
 struct Monitor {
     /// The partitions shared with each peer, as of a metadata version.
     shared: (MapVersion, BTreeMap<NodeId, Vec<PartitionId>>),
-    heard: BTreeMap<NodeId, BootTime>,
+    last_contact: BTreeMap<NodeId, BootTime>,
     replicas: BTreeMap<(PartitionId, ReplicaId), Tracked>,
     /// The recovery epoch that `replicas` belongs to.
     epoch: u64,
     metadata: Backlog,
-    metadata_heard: BootTime,
+    metadata_contact: BootTime,
     checked: BootTime,
     checks: usize,
 }
@@ -75,11 +75,11 @@ pub(crate) async fn run(health: Arc<Health>) {
     let now = health.ctx.now();
     let mut monitor = Monitor {
         shared: Default::default(),
-        heard: BTreeMap::new(),
+        last_contact: BTreeMap::new(),
         replicas: BTreeMap::new(),
         epoch: 0,
         metadata: Backlog::default(),
-        metadata_heard: now,
+        metadata_contact: now,
         checked: now,
         checks: 0,
     };
@@ -133,7 +133,7 @@ impl Monitor {
             self.shared = (state.map.version, shared_partitions(&state, health.ctx.info.id));
         }
         let mut peers: BTreeSet<NodeId> = self.shared.1.keys().copied().chain(health.table.metadata_nodes()).collect();
-        if now.since(self.metadata_heard) >= TOLERATED {
+        if now.since(self.metadata_contact) >= TOLERATED {
             // The metadata group may have moved while this node was down. Any node can say where.
             // A removed seed cannot: it may have formed a cluster of its own.
             let removed = state.placement().removed;
@@ -168,13 +168,16 @@ impl Monitor {
     fn evaluate(&mut self, health: &Health, responses: &BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)>) -> Findings {
         let now = health.ctx.now();
         let elapsed = now.since(std::mem::replace(&mut self.checked, now));
-        self.heard.extend(responses.keys().map(|peer| (*peer, now)));
-        self.heard.retain(|_, at| now.since(*at) < TOLERATED);
-        let silent = self.shared.1.keys().filter(|peer| !self.heard.contains_key(peer) && !planted!(IgnoreBrokenLinks));
+        self.last_contact.extend(responses.keys().map(|peer| (*peer, now)));
+        self.last_contact.retain(|_, at| now.since(*at) < TOLERATED);
+        let silent =
+            self.shared.1.keys().filter(|peer| !self.last_contact.contains_key(peer) && !planted!(IgnoreBrokenLinks));
         let needed = self.shared.1.keys().copied().chain(health.table.metadata_nodes());
         let mut findings = Findings {
             unreachable: silent.copied().collect(),
-            silent: needed.filter(|peer| *peer != health.ctx.info.id && !self.heard.contains_key(peer)).collect(),
+            silent: needed
+                .filter(|peer| *peer != health.ctx.info.id && !self.last_contact.contains_key(peer))
+                .collect(),
             probed: !self.shared.1.is_empty(),
             stale_metadata: self.check_metadata(health, responses),
             has_healthy_peer: responses.values().any(|(_, response)| response.healthy),
@@ -212,8 +215,13 @@ impl Monitor {
             findings.replicas.insert(key, Finding { behind, has_caught_up: tracked.has_caught_up, keys_per_s });
             behind.is_some()
         };
-        if let Some(root) = health.table.metadata_replica() {
-            track(&root, root.status().applied.0, root.heard_leader().map(|_| now), 0);
+        if let Some(metadata_replica) = health.table.metadata_replica() {
+            track(
+                &metadata_replica,
+                metadata_replica.status().applied.0,
+                metadata_replica.heard_leader().map(|_| now),
+                0,
+            );
         }
         for hosted in health.table.all_hosted() {
             let followed = BootTime(hosted.followed.load(Ordering::Relaxed));
@@ -231,7 +239,7 @@ impl Monitor {
     ) -> Option<String> {
         let (now, ours) = (health.ctx.now(), health.ctx.map_version());
         if health.table.metadata_nodes().iter().any(|member| responses.contains_key(member)) {
-            self.metadata_heard = now;
+            self.metadata_contact = now;
             health.metadata.record_contact();
         }
         let newest = responses.iter().map(|(peer, (_, response))| (response.map_version, *peer)).max();
@@ -239,7 +247,7 @@ impl Monitor {
             health.ctx.fetch_metadata(Some(peer));
         }
         let lag = self.metadata.observe(ours.0, newest.map_or(0, |(version, _)| version.0), now);
-        match now.since(self.metadata_heard) {
+        match now.since(self.metadata_contact) {
             _ if ours == MapVersion(0) => None,
             _ if lag >= TOLERATED => Some(format!("its metadata and permissions are {} s behind", lag.as_secs())),
             silent => (silent >= TOLERATED).then(|| {
@@ -255,7 +263,7 @@ fn applied(hosted: &HostedReplica) -> u64 {
 
 impl Health {
     pub(crate) fn handle_probe(&self, from: NodeId, request: &ProbeRequest) -> ProbeAnswer {
-        self.recovery.note_sender(from, request.sender);
+        self.recovery.record_sender(from, request.sender);
         if self.ctx.map_version() == MapVersion(0) && self.ctx.env.peers.addr(from).is_none() {
             self.ctx.env.peers.learn(from, request.sender);
         }

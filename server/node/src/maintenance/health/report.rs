@@ -93,7 +93,7 @@ impl Health {
             replicas: self
                 .table
                 .metadata_replica()
-                .and_then(|root| describe(&root, 0))
+                .and_then(|metadata_replica| describe(&metadata_replica, 0))
                 .into_iter()
                 .chain(data)
                 .collect(),
@@ -103,7 +103,7 @@ impl Health {
         }
     }
 
-    /// Reports this node as shutting down, so that no other is told it can stop.
+    /// Reports this node as shutting down, so that no other node is considered safe to stop.
     pub(crate) fn note_stopping(&self) {
         self.stopping.store(true, Ordering::Relaxed);
     }

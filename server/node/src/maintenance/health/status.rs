@@ -23,9 +23,9 @@ impl Health {
     pub(crate) fn status(&self) -> NodeStatus {
         let (state, disk) = (self.ctx.state(), self.table.disk_fault().map(|fault| fault.detail));
         let mut replicas = Vec::new();
-        if let Some(root) = self.table.metadata_replica() {
-            root.set_caught_up();
-            replicas.push(self.replica_status(&root, disk.as_deref()));
+        if let Some(metadata_replica) = self.table.metadata_replica() {
+            metadata_replica.set_caught_up();
+            replicas.push(self.replica_status(&metadata_replica, disk.as_deref()));
         }
         for hosted in self.table.all_hosted() {
             let reader = hosted.view.reader();
@@ -35,13 +35,13 @@ impl Health {
             status.rows = reader.rows();
             status.bytes = reader.memory().total;
             let leaderless = hosted.leaderless_for(self.ctx.env.context.clock.boot());
-            let unheard = hosted.replica.quorum_acked().map(|at| self.ctx.env.context.clock.boot().since(at));
-            if let Some(unheard) =
-                unheard.filter(|unheard| status.trouble.is_empty() && *unheard > self.ctx.leaderless_max())
+            let silence = hosted.replica.quorum_acked().map(|at| self.ctx.env.context.clock.boot().since(at));
+            if let Some(silence) =
+                silence.filter(|silence| status.trouble.is_empty() && *silence > self.ctx.leaderless_max())
             {
                 status.trouble = format!(
                     "is the leader but has had no quorum for {} s; writes are rejected and reads may be that stale",
-                    unheard.as_secs()
+                    silence.as_secs()
                 );
             }
             if status.trouble.is_empty() && leaderless > self.ctx.leaderless_max() {

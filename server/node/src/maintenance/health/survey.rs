@@ -87,7 +87,7 @@ impl Health {
         self.ctx.broadcast(nodes, kind, request, REPORT_LIMIT)
     }
 
-    pub(crate) fn note_summary(&self, summary: ClusterSummary) {
+    pub(crate) fn set_summary(&self, summary: ClusterSummary) {
         *lock(&self.summary) = Some((summary, self.ctx.now()));
     }
 
@@ -109,10 +109,10 @@ impl Health {
             "not all initial members are connected, or fewer than bootstrap.nodes nodes have joined"
         };
         let mut message = format!("the cluster has not been formed yet: {cause}");
-        if let Some(trouble) =
+        if let Some(problem) =
             self.metadata.identity_check.problem().or_else(|| self.udp_fault().map(|fault| fault.detail))
         {
-            message += &format!("; {trouble}");
+            message += &format!("; {problem}");
         }
         Err(ErrorBody { retry_after_ms: 100, ..ErrorBody::new(ErrorCode::NotFormed, message) })
     }

@@ -53,7 +53,7 @@ impl Health {
         let mut peers = lock(&self.tcp_only).clone();
         peers.retain(|peer, _| lock(&self.findings).silent.contains(peer));
         let (peer, addr) = peers.pop_first()?;
-        let response = if peers.is_empty() { "answers".to_owned() } else { format!("and {} more answer", peers.len()) };
-        Some(Fault::new(Cause::Network, format!("node {peer} ({addr}) {response} {BLOCKED}")))
+        let verb = if peers.is_empty() { "answers".to_owned() } else { format!("and {} more answer", peers.len()) };
+        Some(Fault::new(Cause::Network, format!("node {peer} ({addr}) {verb} {BLOCKED}")))
     }
 }

@@ -113,7 +113,7 @@ impl Recovery {
     }
 
     /// Remembers where a possible replacement listens.
-    pub(crate) fn note_sender(&self, node: NodeId, addr: SocketAddr) {
+    pub(crate) fn record_sender(&self, node: NodeId, addr: SocketAddr) {
         let is_known = self.ctx.state().map.node(node).is_some_and(|known| known.addr == addr);
         let mut unregistered = lock(&self.unregistered);
         unregistered.remove(&node);

@@ -119,7 +119,7 @@ impl Telemetry {
     fn of_health(&self, gauges: &Gauges) {
         let (faults, placement) = (self.health.faults(), self.ctx.state().placement());
         gauges.one("stoa_node_healthy", "1 if this node has no faults, otherwise 0.", faults.is_empty().into());
-        // Only an observer of several nodes can tell the others.
+        // The other causes can only be detected by comparing several nodes.
         let local = Cause::ALL.iter().filter(|cause| !matches!(cause, Cause::Unreachable | Cause::Other));
         let names = local.map(|cause| cause.name()).chain([Fault::CLOCK_SKEW]);
         let present = names.map(|name| (name, faults.iter().any(|fault| fault.name() == name).into()));

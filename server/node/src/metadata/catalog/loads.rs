@@ -44,7 +44,7 @@ impl CatalogRequests {
         let group = state.catalog.open_group(&who, &GroupRequest { project, name, version })?;
         state.catalog.may_write(&who, group.id)?;
         check_details(&load)?;
-        // Leaders cannot judge a whole load, and never see the rows that go straight to history.
+        // Leaders cannot check a whole load, and never see the rows that go straight to history.
         let is_offline = load.mode == LoadMode::Backfill || state.catalog.is_offline(&group);
         let mut unchecked = CheckResults::default();
         // This is how older clients name the deletes of an offline-only feature group.

@@ -47,6 +47,6 @@ impl CatalogRequests {
 
     /// Starts the background loop.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_vital("empty offline groups", run(self.clone()));
+        self.ctx.spawn_critical("empty offline groups", run(self.clone()));
     }
 }

@@ -79,7 +79,7 @@ impl ChangeStreams {
         limit: Duration,
     ) -> Result<FramedBody, ErrorBody> {
         let (caller, mut request) = decode_request::<ChangesRequest>(body)?;
-        let _place = self.consumers.reserve_request()?;
+        let _permit = self.consumers.reserve_request()?;
         let wait = Duration::from_millis(request.wait_ms.min(CHANGES_WAIT_MS_MAX).into());
         let end = self.ctx.now().plus(wait.min(limit / 2));
         let start = request.after.clone();
@@ -161,7 +161,7 @@ impl ChangeStreams {
             let is_in_touch = if replica.leads() { replica.quorum_acked().is_some_and(is_recent) } else { follows() };
             return replica.is_caught_up() && is_in_touch;
         }
-        hosted.freshness.note_read(now);
+        hosted.freshness.record_read(now);
         hosted.reached(&reader, applied).is_some_and(is_recent)
     }
 

@@ -24,7 +24,7 @@ use crate::access::visibility::known_group;
 impl ChangeStreams {
     pub(crate) async fn handle_scan(&self, from: &PeerIdentity, body: &[u8]) -> Result<FramedBody, ErrorBody> {
         let (caller, Tagged { message: request, fields }) = decode_request::<Tagged<ScanRequest>>(body)?;
-        let (_place, state) = (self.consumers.reserve_request()?, self.ctx.state());
+        let (_permit, state) = (self.consumers.reserve_request()?, self.ctx.state());
         let who = self.access.gate.who(from, &caller, &state.catalog)?;
         let mut group = Cow::Borrowed(known_group(&state, request.group)?);
         let keys = fields.value(SCAN_KEYS)?;

@@ -30,6 +30,6 @@ impl ClusterTime {
 
     /// Starts the background loop.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_vital("sample clocks", run(self.clone()));
+        self.ctx.spawn_critical("sample clocks", run(self.clone()));
     }
 }

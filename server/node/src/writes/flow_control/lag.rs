@@ -48,7 +48,7 @@ pub(crate) struct Lag {
 impl Lag {
     /// Records a failed poll. The next response counts as progress, because the peer may have restarted and have no
     /// replicas to report yet.
-    pub fn note_silence(&mut self) {
+    pub fn record_failed_poll(&mut self) {
         self.was_silent = true;
     }
 
@@ -118,7 +118,7 @@ mod tests {
         let mut lag = Lag::default();
         let progress_of = Progress { partition: PartitionId(2), ours: LogIndex(9), theirs: LogIndex(0) };
         lag.observe([progress_of].into_iter(), BootTime(0));
-        lag.note_silence();
+        lag.record_failed_poll();
         assert_eq!(
             [3, 12, 13].map(|at| lag.observe([progress_of].into_iter(), BootTime(at * 1_000_000_000))),
             [true, true, false]

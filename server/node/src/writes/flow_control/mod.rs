@@ -70,21 +70,21 @@ impl FlowControl {
     }
 
     /// Delays a batch for up to `wait` while one of these nodes lags. Returns whether it was delayed.
-    async fn hold(&self, nodes: &[NodeId], bytes: usize, wait: Duration) -> bool {
+    async fn delay(&self, nodes: &[NodeId], bytes: usize, wait: Duration) -> bool {
         let Ok(_permit) = self.capacity.try_acquire_many(bytes as u32) else { return false };
-        let mut was_held = false;
+        let mut was_delayed = false;
         let kept_up = async {
             loop {
                 let changed = self.changed.notified();
                 if !nodes.iter().any(|node| self.lags(*node)) {
                     break;
                 }
-                was_held = true;
+                was_delayed = true;
                 changed.await;
             }
         };
         let _goes_anyhow = stoa_env::timeout(wait, kept_up).await;
-        was_held
+        was_delayed
     }
 }
 
@@ -129,7 +129,7 @@ impl Writes {
             return;
         }
         let voters: Vec<_> = hosted.replica.voters().into_iter().map(|(_, node)| node).collect();
-        if self.flow_control.hold(&voters, bytes, wait).await {
+        if self.flow_control.delay(&voters, bytes, wait).await {
             self.ctx.metrics.held.inc();
             self.ctx.metrics.held_bulk.inc_by(u64::from(traffic == Traffic::Bulk));
         }
@@ -152,7 +152,7 @@ impl Writes {
         for ((node, led), response) in led.into_iter().zip(responses) {
             let lag = lags.entry(node).or_default();
             let Ok(Ok(status)) = response.map(|bytes| NodeStatus::from_bytes(&bytes)) else {
-                lag.note_silence();
+                lag.record_failed_poll();
                 continue;
             };
             let applied: BTreeMap<_, _> = status.replicas.iter().map(|of| (of.partition, of.applied)).collect();
@@ -177,9 +177,9 @@ mod tests {
         let (flow_control, ms) = (FlowControl::default(), Duration::from_millis);
         flow_control.set_lagging([2, 3].map(NodeId).into());
         let ends = Mutex::new(Vec::new());
-        let hold = async |name, node, bytes, wait| {
-            let was_held = flow_control.hold(&[NodeId(node)], bytes, ms(wait)).await;
-            lock(&ends).push((name, was_held));
+        let delay = async |name, node, bytes, wait| {
+            let was_delayed = flow_control.delay(&[NodeId(node)], bytes, ms(wait)).await;
+            lock(&ends).push((name, was_delayed));
         };
         let catch_up = async {
             stoa_env::sleep(ms(500)).await;
@@ -187,11 +187,11 @@ mod tests {
         };
         tokio::join!(
             biased;
-            hold("longest", 3, 1, 1_000),
-            hold("let go", 2, 1, 2_000),
-            hold("short", 2, 1, 100),
-            hold("elsewhere", 4, 1, 1_000),
-            hold("no room", 2, THROTTLED_BYTES_MAX, 1_000),
+            delay("longest", 3, 1, 1_000),
+            delay("let go", 2, 1, 2_000),
+            delay("short", 2, 1, 100),
+            delay("elsewhere", 4, 1, 1_000),
+            delay("no room", 2, THROTTLED_BYTES_MAX, 1_000),
             catch_up
         );
         let wanted = [("elsewhere", false), ("no room", false), ("short", true), ("let go", true), ("longest", true)];

@@ -70,7 +70,7 @@ struct UsageEstimate {
 
 impl UsageEstimate {
     /// Records the size of the process, and that of its rows and logs. Returns the estimate.
-    fn note(&mut self, own: u64, counted: u64) -> u64 {
+    fn update(&mut self, own: u64, counted: u64) -> u64 {
         // If the process has grown by more than rows and logs, something else has grown.
         let grown = own.saturating_sub(self.own).saturating_sub(counted.saturating_sub(self.counted));
         let rest = (self.rest + grown).min(own.saturating_sub(counted));
@@ -112,7 +112,7 @@ impl MemoryAdmission {
         let ProcessMemory { max, own, mapped } = process;
         {
             let mut known = self.node_limit.lock();
-            let used = known.in_use.note(own, rows + log);
+            let used = known.in_use.update(own, rows + log);
             let (was, now) = (known.own, RoomAnswer { max, used, own, mapped, rows, log });
             known.own = now;
             self.node_limit.update_full_flag(&known);
@@ -204,13 +204,13 @@ mod tests {
     #[test]
     fn freed_row_memory_counts_as_free_even_if_the_allocator_keeps_it() {
         let mut in_use = UsageEstimate::default();
-        assert_eq!(in_use.note(100, 70), 100);
-        assert_eq!(in_use.note(100, 30), 60, "the process has kept all of it");
-        assert_eq!(in_use.note(101, 30), 61, "and grows a little for something else");
-        assert_eq!(in_use.note(70, 30), 61, "and now has a part");
-        assert_eq!(in_use.note(50, 30), 50, "less than was expected is left");
-        assert_eq!(in_use.note(80, 60), 80);
-        assert_eq!(in_use.note(120, 60), 120, "what else takes memory is not counted by anybody");
-        assert_eq!(in_use.note(120, 10), 70);
+        assert_eq!(in_use.update(100, 70), 100);
+        assert_eq!(in_use.update(100, 30), 60, "the process has kept all of it");
+        assert_eq!(in_use.update(101, 30), 61, "and grows a little for something else");
+        assert_eq!(in_use.update(70, 30), 61, "and now has a part");
+        assert_eq!(in_use.update(50, 30), 50, "less than was expected is left");
+        assert_eq!(in_use.update(80, 60), 80);
+        assert_eq!(in_use.update(120, 60), 120, "what else takes memory is not counted by anybody");
+        assert_eq!(in_use.update(120, 10), 70);
     }
 }

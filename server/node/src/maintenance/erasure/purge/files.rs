@@ -159,8 +159,8 @@ impl Eraser {
     ) -> Step {
         let (key, now) = ((replica.partition(), replica.id()), self.ctx.now());
         let (mark, marked) = *purge.marks.entry(key).or_insert((mark, now));
-        if let Some(trouble) = replica.trouble() {
-            return Err(format!("its replica has halted: {trouble}"));
+        if let Some(problem) = replica.trouble() {
+            return Err(format!("its replica has halted: {problem}"));
         }
         if mark > LogIndex(0) && !replica.is_compacted_through(mark) {
             let lagging = Vec::from_iter(consumers.iter().filter(|(_, index)| *index < mark).map(|(id, _)| *id));
