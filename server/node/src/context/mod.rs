@@ -40,6 +40,8 @@ use self::metrics::Metrics;
 use self::options::NodeOptions;
 use self::request_limits::ClientRequests;
 
+use crate::context::tasks::lock;
+
 /// The timeout of calls between nodes, unless the caller's deadline is shorter.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The channel for calls that may block at the peer, such as watches, ReadIndex and joins, so that they never delay a
@@ -111,11 +113,11 @@ impl NodeContext {
 
     /// Records what this node's advertised host name resolves to. The node registers again if the address has changed.
     pub(crate) fn set_resolved_addr(&self, addr: SocketAddr) {
-        *self.resolved_addr.lock().unwrap_or_else(|e| e.into_inner()) = Some(addr);
+        *lock(&self.resolved_addr) = Some(addr);
     }
 
     pub(crate) fn resolved_addr(&self) -> Option<SocketAddr> {
-        *self.resolved_addr.lock().unwrap_or_else(|e| e.into_inner())
+        *lock(&self.resolved_addr)
     }
 
     /// This node's identity, with the address that it advertises now.

@@ -29,7 +29,7 @@ use stoa_raft::root::{RootCommand, RootState};
 
 use super::Metadata;
 use crate::context::options::RootMember;
-use crate::context::tasks::join_each;
+use crate::context::tasks::{join_each, lock};
 use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL, PEER_TIMEOUT};
 
 /// How long a rejected node waits before it tries again. Each attempt adds an entry to the metadata log.
@@ -278,7 +278,7 @@ pub(crate) async fn join(metadata: Arc<Metadata>) {
         {
             join_step(&metadata).await;
         }
-        let refused = metadata.table.refused.lock().unwrap_or_else(|e| e.into_inner()).is_some();
+        let refused = lock(&metadata.table.refused).is_some();
         drop(state);
         metadata.ctx.idle_sleep(if refused { REJECTED_RETRY } else { LOOP_INTERVAL }).await;
     }

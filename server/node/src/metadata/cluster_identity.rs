@@ -17,7 +17,7 @@ use stoa_raft::CallError;
 use super::Metadata;
 use super::preflight::{mismatch, ping};
 use crate::context::error::NodeError;
-use crate::context::tasks::join_each;
+use crate::context::tasks::{join_each, lock};
 
 /// How long a node looks for a matching peer after the first mismatch. Nodes that start together find each other within
 /// two seconds, and a restart by the supervisor grants the same time again.
@@ -43,7 +43,7 @@ struct Results {
 
 impl IdentityCheck {
     fn lock(&self) -> MutexGuard<'_, Results> {
-        self.0.lock().unwrap_or_else(|e| e.into_inner())
+        lock(&self.0)
     }
 
     /// Records that a peer belongs to this cluster.

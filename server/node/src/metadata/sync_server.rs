@@ -11,6 +11,7 @@ use stoa_protocol::{ClusterId, MapVersion};
 use stoa_raft::root::difference::{History, difference};
 
 use super::Metadata;
+use crate::context::tasks::lock;
 
 /// How long a request waits for a newer version.
 const WATCH_LIMIT: Duration = Duration::from_secs(1);
@@ -43,11 +44,11 @@ impl SyncServer {
     }
 
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(|e| e.into_inner())
+        lock(&self.history)
     }
 
     fn large(&self) -> MutexGuard<'_, VecDeque<Diff>> {
-        self.large.lock().unwrap_or_else(|e| e.into_inner())
+        lock(&self.large)
     }
 
     /// A cached diff to `to`, from `known` or from the empty state.

@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 
 use super::Reads;
 use crate::context::BLOCKING_CHANNEL;
+use crate::context::tasks::lock;
 use crate::replicas::hosted::HostedReplica;
 
 /// The timeout of a round. It normally takes a few milliseconds, and a read that queues behind a round to a dead node
@@ -107,7 +108,7 @@ impl ReadIndexBatcher {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RoundKey, PendingRound>> {
-        self.queues.lock().unwrap_or_else(|e| e.into_inner())
+        lock(&self.queues)
     }
 }
 

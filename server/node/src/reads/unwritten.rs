@@ -14,6 +14,7 @@ use stoa_store::{Command, PartitionReader, SectionSource, StoreOptions, read_sec
 use super::Reads;
 use super::multi_get::{Ready, ResponseBuilder};
 use crate::access::generations::lacks_fill;
+use crate::context::tasks::lock;
 
 /// The empty partition is reset at this many schemas, because each takes a few KiB.
 const GROUPS_MAX: usize = 4_096;
@@ -32,7 +33,7 @@ impl EmptyPartition {
 
     /// Returns a reader that has this schema.
     pub(crate) fn reader(&self, group: &FeatureGroup, cluster_version: u32) -> Result<PartitionReader, ErrorBody> {
-        let mut partition = self.partition.lock().unwrap_or_else(|e| e.into_inner());
+        let mut partition = lock(&self.partition);
         partition.take_if(|(_, view)| view.definitions().len() >= GROUPS_MAX);
         let (machine, view) = partition.get_or_insert_with(|| {
             PartitionMachine::new(StoreOptions::default(), self.supported_version, self.clock.clone())

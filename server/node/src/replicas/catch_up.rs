@@ -17,7 +17,7 @@ use super::Replicas;
 use super::hosted::HostedReplica;
 use super::table::ReplicaTable;
 use crate::context::BLOCKING_CHANNEL;
-use crate::context::tasks::join_each;
+use crate::context::tasks::{join_each, lock};
 
 /// The timeout of a read index request. A replica that gets no index asks again.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(500);
@@ -75,14 +75,14 @@ impl Replicas {
         let mut waiting: BTreeMap<NodeId, Vec<Arc<HostedReplica>>> = BTreeMap::new();
         for hosted in self.table.hosted_where(|hosted| !hosted.replica.is_caught_up() && !hosted.replica.is_out()) {
             let replica: &Replica = &hosted.replica;
-            let barrier = hosted.barrier.lock().unwrap_or_else(|e| e.into_inner()).index;
+            let barrier = lock(&hosted.barrier).index;
             if barrier.is_some_and(|index| hosted.view.reader().applied() >= index) {
                 if self.clock.knows_time(&hosted) || !self.waits_for_time(&hosted) {
                     replica.set_caught_up();
                     continue;
                 }
                 // Another request makes the leader log a timestamp.
-                hosted.barrier.lock().unwrap_or_else(|e| e.into_inner()).index = None;
+                lock(&hosted.barrier).index = None;
             } else if barrier.is_some() {
                 continue;
             }
@@ -95,7 +95,7 @@ impl Replicas {
 
     /// Whether a replica that has reached its barrier should keep waiting for partition time.
     fn waits_for_time(&self, hosted: &HostedReplica) -> bool {
-        let mut barrier = hosted.barrier.lock().unwrap_or_else(|e| e.into_inner());
+        let mut barrier = lock(&hosted.barrier);
         let now = self.ctx.now();
         now.since(*barrier.timeless.get_or_insert(now)) < TIME_WAIT_MAX
     }
@@ -113,7 +113,7 @@ impl Replicas {
             }
         };
         for (hosted, index) in waiting.iter().zip(response.map(|a| a.committed).unwrap_or_default()) {
-            hosted.barrier.lock().unwrap_or_else(|e| e.into_inner()).index = index;
+            lock(&hosted.barrier).index = index;
         }
     }
 

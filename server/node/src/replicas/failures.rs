@@ -7,6 +7,7 @@ use stoa_protocol::{PartitionId, ReplicaId};
 use stoa_raft::wal::RecoveredGroup;
 
 use super::table::ReplicaTable;
+use crate::context::tasks::lock;
 
 /// The pause after a transient failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -66,19 +67,19 @@ impl Failure {
 impl ReplicaTable {
     /// The recovered log of a group, or what an earlier start in this process left of it.
     pub(crate) fn recovered_of(&self, partition: PartitionId) -> RecoveredGroup {
-        let recovered = self.recovered.lock().unwrap_or_else(|e| e.into_inner());
+        let recovered = lock(&self.recovered);
         recovered.get(&partition.0).cloned().unwrap_or_default()
     }
 
     /// Keeps the log of a replica that has failed to start or was stopped, for its next start in this process.
     pub(crate) fn keep_recovered(&self, partition: PartitionId, left: RecoveredGroup) {
-        self.recovered.lock().unwrap_or_else(|e| e.into_inner()).insert(partition.0, left);
+        lock(&self.recovered).insert(partition.0, left);
     }
 
     /// Discards the recovered log and the failure of a group, once it has started or has been erased.
     pub(crate) fn forget_recovered(&self, partition: PartitionId) {
-        self.recovered.lock().unwrap_or_else(|e| e.into_inner()).remove(&partition.0);
-        self.failures.lock().unwrap_or_else(|e| e.into_inner()).remove(&partition);
+        lock(&self.recovered).remove(&partition.0);
+        lock(&self.failures).remove(&partition);
     }
 
     /// Returns the reason if log damage prevents a group from starting. If its previous replica has been `erased`,
@@ -87,23 +88,23 @@ impl ReplicaTable {
         if let Some(failure) = self.failure(partition).filter(|failure| failure.replica.is_none()) {
             return Some(failure.why);
         }
-        let known = self.recovered.lock().unwrap_or_else(|e| e.into_inner()).contains_key(&partition.0);
+        let known = lock(&self.recovered).contains_key(&partition.0);
         if known || erased { None } else { self.lost.clone() }
     }
 
     pub(crate) fn failure(&self, partition: PartitionId) -> Option<Failure> {
-        self.failures.lock().unwrap_or_else(|e| e.into_inner()).get(&partition).cloned()
+        lock(&self.failures).get(&partition).cloned()
     }
 
     pub(crate) fn fail_replica(&self, partition: PartitionId, failure: Failure) {
         let again = failure.retry.is_some();
         tracing::error!(partition = partition.0, why = failure.why, again, "a replica failed to start");
-        self.failures.lock().unwrap_or_else(|e| e.into_inner()).insert(partition, failure);
+        lock(&self.failures).insert(partition, failure);
     }
 
     /// Records that the cluster has registered another data directory for this node, and logs the remedy once.
     pub(crate) fn reject_data_directory(&self, why: String) {
-        let mut refused = self.refused.lock().unwrap_or_else(|e| e.into_inner());
+        let mut refused = lock(&self.refused);
         if refused.is_none() {
             let id = self.ctx.info.id;
             let why = format!(
@@ -117,6 +118,6 @@ impl ReplicaTable {
 
     /// Records that the cluster has registered this data directory.
     pub(crate) fn accept_data_directory(&self) {
-        *self.refused.lock().unwrap_or_else(|e| e.into_inner()) = None;
+        *lock(&self.refused) = None;
     }
 }

@@ -16,6 +16,7 @@ use stoa_env::{BootTime, Gauge, planted};
 use stoa_protocol::LogIndex;
 
 use crate::context::gauges::AWAITED_MAX;
+use crate::context::tasks::lock;
 
 /// How often a replica that is being read requests a read index. With heartbeats of 100 ms, staleness stays below half
 /// a second. Each request costs two small messages per pair of nodes, because the leaders' regular heartbeats confirm
@@ -127,7 +128,7 @@ impl Freshness {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<(LogIndex, BootTime)>> {
-        self.awaited.lock().unwrap_or_else(|e| e.into_inner())
+        lock(&self.awaited)
     }
 }
 

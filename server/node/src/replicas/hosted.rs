@@ -88,7 +88,7 @@ impl HostedReplica {
     /// Whether it has applied what its leader has confirmed since it started.
     #[cfg(test)]
     pub(crate) fn has_reached_barrier(&self) -> bool {
-        self.replica.is_caught_up() || self.barrier.lock().unwrap_or_else(|e| e.into_inner()).timeless.is_some()
+        self.replica.is_caught_up() || crate::context::tasks::lock(&self.barrier).timeless.is_some()
     }
 
     /// The time since it last heard from a leader, or zero if it is the leader.

@@ -39,7 +39,7 @@ use super::hosted::HostedReplica;
 use super::removed::RemovedPartitions;
 use super::restart::forced_membership;
 use crate::context::BLOCKING_CHANNEL;
-use crate::context::tasks::join_each;
+use crate::context::tasks::{join_each, lock};
 
 /// How long a voter other than the preferred leader waits before it initializes a group itself.
 const FORM_DELAY: Duration = Duration::from_secs(3);
@@ -274,7 +274,7 @@ async fn stop_replaced(replicas: &Arc<Replicas>, hosted: &Arc<HostedReplica>, lo
     loop_state.stopped.insert(partition);
     replicas.table.partitions.write().unwrap_or_else(|e| e.into_inner()).remove(&partition);
     // This entry marks its files for erasure, now or in a later scan.
-    replicas.table.recovered.lock().unwrap_or_else(|e| e.into_inner()).entry(partition.0).or_default();
+    lock(&replicas.table.recovered).entry(partition.0).or_default();
     hosted.replica.shutdown().await;
     true
 }
@@ -355,7 +355,7 @@ async fn erase_replaced(
     loop_state: &mut LoopState,
 ) -> std::io::Result<()> {
     let partition = info.id;
-    let found = replicas.table.recovered.lock().unwrap_or_else(|e| e.into_inner()).contains_key(&partition.0);
+    let found = lock(&replicas.table.recovered).contains_key(&partition.0);
     let failed = replicas.table.failure(partition);
     if (!found && failed.is_none())
         || failed.as_ref().is_some_and(|failure| !failure.allows_start(ReplicaId(0), replicas.ctx.now()))
@@ -372,7 +372,7 @@ async fn erase_replaced(
         }
         // No replica has run here. Any log entries can stay until one does.
         None => {
-            replicas.table.recovered.lock().unwrap_or_else(|e| e.into_inner()).remove(&partition.0);
+            lock(&replicas.table.recovered).remove(&partition.0);
             if let Some(failure) = failed {
                 replicas.table.fail_replica(partition, Failure::of_replica(ReplicaId(0), failure.why));
             }

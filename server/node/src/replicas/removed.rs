@@ -11,6 +11,7 @@ use stoa_protocol::{MapVersion, PartitionId, ROOT_PARTITION};
 use stoa_raft::root::RootState;
 
 use super::Replicas;
+use crate::context::tasks::lock;
 
 /// The state that is kept between scans.
 #[derive(Debug, Default)]
@@ -44,10 +45,8 @@ impl RemovedPartitions {
             unknown => unknown.insert(replicas.ctx.env.groups_with_files().await?),
         };
         on_disk.extend(replicas.table.all_hosted().iter().map(|hosted| hosted.replica.partition()));
-        on_disk.extend(
-            replicas.table.recovered.lock().unwrap_or_else(PoisonError::into_inner).keys().map(|id| PartitionId(*id)),
-        );
-        on_disk.extend(replicas.table.failures.lock().unwrap_or_else(PoisonError::into_inner).keys());
+        on_disk.extend(lock(&replicas.table.recovered).keys().map(|id| PartitionId(*id)));
+        on_disk.extend(lock(&replicas.table.failures).keys());
         let mapped: BTreeSet<_> = state.map.sets.iter().flat_map(|set| &set.partitions).map(|of| of.id).collect();
         let is_gone = |id: &&PartitionId| **id != ROOT_PARTITION && id.0 < state.next_id;
         for partition in on_disk.difference(&mapped).filter(is_gone).copied().collect::<Vec<_>>() {

@@ -34,7 +34,7 @@ use super::Replicas;
 use crate::context::LOOP_INTERVAL;
 use crate::context::error::NodeError;
 use crate::context::files::write_atomic;
-use crate::context::tasks::join_each;
+use crate::context::tasks::{join_each, lock};
 
 /// How often an advanced log position is reported to peers.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -148,7 +148,7 @@ impl RollbackCheck {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.known.lock().unwrap_or_else(|e| e.into_inner())
+        lock(&self.known)
     }
 
     /// Records a peer's position, and returns the highest seen for that data directory. `current` is the peer's

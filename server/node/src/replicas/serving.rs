@@ -9,6 +9,7 @@ use stoa_protocol::map::find_partition;
 use stoa_store::PartitionReader;
 
 use super::hosted::HostedReplica;
+use crate::context::tasks::lock;
 
 pub(crate) struct Serving {
     table: RwLock<Table>,
@@ -39,7 +40,7 @@ impl Serving {
     /// Updates the snapshot. `all` must be sorted by partition ID.
     pub fn renew(&self, all: &[Arc<HostedReplica>]) {
         let serving = all.iter().filter(|hosted| hosted.replica.is_caught_up() && !hosted.replica.is_out());
-        let (old, mut replaced) = (self.table(), self.replaced.lock().unwrap_or_else(PoisonError::into_inner));
+        let (old, mut replaced) = (self.table(), lock(&self.replaced));
         let known = old.0.iter().map(|(_, served)| served.reader.is_current().then_some(Arc::as_ptr(&served.hosted)));
         if !known.eq(serving.clone().map(|hosted| Some(Arc::as_ptr(hosted)))) {
             let new = serving.enumerate().map(|(number, hosted)| {

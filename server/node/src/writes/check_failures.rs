@@ -1,7 +1,7 @@
 //! The checks that streams and direct writes have failed recently. Loads have their results in their records.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use stoa_catalog::Who;
@@ -12,6 +12,7 @@ use stoa_protocol::checks::{Check, CheckResult, CheckResults, Checker};
 use stoa_protocol::{ErrorBody, FeatureGroupId};
 
 use super::Writes;
+use crate::context::tasks::lock;
 
 /// How long a failure is reported.
 const KEPT: Duration = Duration::from_secs(15 * 60);
@@ -35,7 +36,7 @@ impl Writes {
     /// The checks that have failed on this node in the last 15 minutes, and are unchanged since.
     pub(crate) fn failing_checks(&self) -> Vec<(FullName, CheckResult)> {
         let (state, now, mut failing) = (self.ctx.state(), self.ctx.now(), Vec::new());
-        self.check_failures.0.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, tallies| {
+        lock(&self.check_failures.0).retain(|id, tallies| {
             let Some(group) = state.catalog.stored_group(*id).map(|known| &known.group) else { return false };
             let Some((checker, _)) = self.compiled_checks.of(&state, *id) else { return false };
             for Tally { check, last_failure, .. } in tallies.iter() {
@@ -79,7 +80,7 @@ impl Writes {
     }
 
     fn update_tallies(&self, id: FeatureGroupId, checker: &Checker, update: impl Fn(usize, &mut Tally)) {
-        let mut all = self.check_failures.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.check_failures.0);
         let (tallies, checks) = (all.entry(id).or_default(), &checker.checks().all);
         if !tallies.iter().map(|tally| &tally.check).eq(checks) {
             let kept = |check: &Check| tallies.iter().find(|tally| tally.check == *check).cloned();

@@ -1,7 +1,7 @@
 //! Enforces [checks](stoa_protocol::checks) before a batch is proposed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use stoa_env::BootTime;
 use stoa_protocol::checks::{Checker, WriteMark};
@@ -11,6 +11,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, MapVersion, PartitionI
 use stoa_raft::root::RootState;
 
 use super::Writes;
+use crate::context::tasks::lock;
 
 /// The checks of the generations that were written under one version of the catalog.
 #[derive(Default)]
@@ -24,7 +25,7 @@ impl CompiledChecks {
         if !state.catalog.has_extensions() {
             return None;
         }
-        let (version, known) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (version, known) = &mut *lock(&self.0);
         if version.replace(state.map.version) != Some(state.map.version) {
             known.clear();
         }

@@ -17,7 +17,7 @@ pub(crate) mod copies;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ring::digest::{SHA256, digest};
@@ -35,6 +35,7 @@ use stoa_protocol::{ErrorBody, ErrorCode};
 use self::copies::Progress;
 use super::Access;
 use crate::access::gate::cache::Admitted;
+use crate::context::tasks::lock;
 
 pub use self::copies::{COPIED, COPIES};
 pub use crate::context::options::AuditOptions;
@@ -265,7 +266,7 @@ impl Access {
     }
 
     fn enqueue_record(&self, record: Value) {
-        let mut pending = self.audit.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = lock(&self.audit.pending);
         match pending.len() < PENDING_MAX {
             true => pending.push(record),
             false => _ = self.audit.lost.fetch_add(1, Ordering::Relaxed),
@@ -295,7 +296,7 @@ impl Access {
 
     /// Writes the queued records of reads and denials.
     async fn flush_pending(&self) {
-        let mut all = std::mem::take(&mut *self.audit.pending.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut all = std::mem::take(&mut *lock(&self.audit.pending));
         let lost = self.audit.lost.swap(0, Ordering::Relaxed);
         if lost > 0 {
             all.push(self.record(&"the node", "not recorded", json!({"records": lost})));

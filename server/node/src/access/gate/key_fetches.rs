@@ -2,10 +2,12 @@
 //! after a fetch that started after the token first arrived has succeeded.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::context::tasks::lock;
 
 /// Remembered tokens. At the limit all are forgotten, which only delays their final rejection.
 const TOKENS_MAX: usize = 1_024;
@@ -61,6 +63,6 @@ impl KeyFetches {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }

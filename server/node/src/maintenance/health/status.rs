@@ -6,6 +6,7 @@ use stoa_protocol::message::{NodeStatus, ReplicaStatus};
 use stoa_raft::Replica;
 
 use super::Health;
+use crate::context::tasks::lock;
 
 impl Health {
     /// Includes lag and disk faults, because earlier releases of the CLI judge health by this text alone.
@@ -54,10 +55,10 @@ impl Health {
             // An identity mismatch overrides whatever the replicas report.
             replicas.iter_mut().for_each(|replica| replica.trouble.clone_from(&mismatch));
         }
-        for (partition, failure) in self.table.failures.lock().unwrap_or_else(|e| e.into_inner()).iter() {
+        for (partition, failure) in lock(&self.table.failures).iter() {
             replicas.push(failed_status(*partition, failure.why.clone()));
         }
-        if let Some(why) = self.table.refused.lock().unwrap_or_else(|e| e.into_inner()).clone() {
+        if let Some(why) = lock(&self.table.refused).clone() {
             replicas.push(failed_status(ROOT_PARTITION, why));
         }
         NodeStatus {

@@ -154,7 +154,7 @@ impl CatalogRequests {
             (self.search_index.clone(), self.ctx.state(), self.ctx.env.context.clock.clone());
         let end = self.ctx.now().plus(limit);
         run_blocking(move || {
-            let mut index = search_index.lock().unwrap_or_else(|e| e.into_inner());
+            let mut index = lock(&search_index);
             if clock.boot() >= end {
                 return Err(ErrorBody::new(
                     ErrorCode::DeadlineExceeded,

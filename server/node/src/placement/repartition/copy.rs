@@ -6,7 +6,7 @@
 //! 3. After a final round, the source retires and reports again. The metadata group then switches to the targets.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use stoa_raft::{COMMAND_BYTES_MAX, CallError, PartitionMachine};
 use stoa_store::{Command, Export, ExportPart, Finish, Round, Transfer};
 
 use super::SEALED_MAX;
+use crate::context::tasks::lock;
 use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 use crate::placement::Placement;
 use crate::replicas::hosted::HostedReplica;
@@ -198,12 +199,12 @@ impl Copier<'_> {
             let to = hint.take().map_or_else(|| self.leader_of(target.partition, attempts), Ok)?;
             let error = match self.call(to, &request).await {
                 Ok(response) => {
-                    self.leaders.lock().unwrap_or_else(PoisonError::into_inner).insert(target.partition, to);
+                    lock(&self.leaders).insert(target.partition, to);
                     return Ok(response);
                 }
                 Err(error) => error,
             };
-            self.leaders.lock().unwrap_or_else(PoisonError::into_inner).remove(&target.partition);
+            lock(&self.leaders).remove(&target.partition);
             let is_final =
                 error.code == ErrorCode::MemoryFull || error.code.class() == stoa_protocol::ErrorClass::Reject;
             if is_final || attempts == ATTEMPTS_MAX || !self.source.replica.leads() {
@@ -219,7 +220,7 @@ impl Copier<'_> {
     /// The known leader of a target, or else each of its replicas in turn.
     fn leader_of(&self, target: PartitionId, attempt: usize) -> Result<NodeId, ErrorBody> {
         active_plan(self.placement, self.plan.id)?;
-        let known = self.leaders.lock().unwrap_or_else(PoisonError::into_inner).get(&target).copied();
+        let known = lock(&self.leaders).get(&target).copied();
         let here = self
             .placement
             .table

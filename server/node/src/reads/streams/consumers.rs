@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use stoa_catalog::Who;
 use stoa_cluster::history_starts::LogMarks;
@@ -23,6 +23,7 @@ use stoa_raft::root::{RootCommand, RootState};
 
 use super::ChangeStreams;
 use crate::access::visibility::{followed, known_group};
+use crate::context::tasks::lock;
 use crate::metadata::propose::Attempt;
 use crate::replicas::hosted::HostedReplica;
 
@@ -72,11 +73,11 @@ impl Consumers {
     }
 
     pub(super) fn stalled_since(&self) -> MutexGuard<'_, BTreeMap<u64, BootTime>> {
-        self.stalled_since.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.stalled_since)
     }
 
     fn acknowledged(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ChangePosition>>> {
-        self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.acknowledged)
     }
 }
 

@@ -18,7 +18,7 @@ use stoa_protocol::message::{Caller, Empty, Kind, RoomAnswer, encode_request};
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, RowBatch, RowOp};
 
 use super::MemoryAdmission;
-use crate::context::tasks::join_each;
+use crate::context::tasks::{join_each, lock};
 use crate::replicas::hosted::HostedReplica;
 
 /// The timeout for a peer's memory report.
@@ -85,7 +85,7 @@ fn is_full(usage: &RoomAnswer) -> bool {
 
 impl NodeLimit {
     fn lock(&self) -> MutexGuard<'_, Readings> {
-        self.known.lock().unwrap_or_else(|e| e.into_inner())
+        lock(&self.known)
     }
 
     fn update_full_flag(&self, known: &Readings) {
