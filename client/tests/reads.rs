@@ -59,7 +59,7 @@ async fn a_read_over_the_in_flight_limit_is_rejected_without_a_request() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let view = client.view("test/rank@1").await.unwrap();
-    let others = client.bounds_registry().node_gauge("client: reads under way", READS_MAX).hold(READS_MAX);
+    let others = client.bounds_registry().node_gauge("client: reads under way", READS_MAX).track(READS_MAX);
     let refused = view.get(&rows([4].into_iter()), &ReadOptions::default()).await.err().unwrap();
     assert_eq!(refused, ReadError::Overloaded { under_way: READS_MAX });
     assert_eq!(refused.class(), ErrorClass::Retry);

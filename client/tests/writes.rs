@@ -48,7 +48,7 @@ async fn a_write_over_the_in_flight_limit_is_rejected_without_a_request() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let (partition, rows) = batch(&cluster, 5);
-    let others = client.bounds_registry().node_gauge("client: writes under way", WRITES_MAX).hold(WRITES_MAX);
+    let others = client.bounds_registry().node_gauge("client: writes under way", WRITES_MAX).track(WRITES_MAX);
     let refused = client.write(partition, &rows, &WriteOptions::default()).await.unwrap_err();
     assert_eq!(refused, WriteError::Overloaded { under_way: WRITES_MAX });
     assert_eq!((refused.class(), refused.may_have_happened()), (ErrorClass::Retry, false));
@@ -118,7 +118,7 @@ async fn a_batch_in_a_session_is_resent_and_applied_once() {
         tokio::time::sleep(Duration::from_millis(400)).await;
         cluster.set(1, NodeBehavior::Healthy);
     };
-    let step = stoa_protocol::message::SessionStep { session: 9, sequence: 1 };
+    let step = stoa_protocol::message::SessionSequence { session: 9, sequence: 1 };
     let options = WriteOptions { step: Some(step), ..WriteOptions::default() };
     let (result, ()) = tokio::join!(client.write(partition, &rows, &options), heal);
     assert!(result.unwrap().repeated);
@@ -136,7 +136,7 @@ async fn a_leader_that_is_slow_to_commit_is_waited_for() {
     cluster.asked(Kind::Write);
     client.write(partition, &rows, &WriteOptions::default()).await.unwrap();
     assert_eq!(cluster.asked(Kind::Write), [1], "it may be sent once, so it is waited for");
-    let step = stoa_protocol::message::SessionStep { session: 9, sequence: 1 };
+    let step = stoa_protocol::message::SessionSequence { session: 9, sequence: 1 };
     let options = WriteOptions { step: Some(step), ..WriteOptions::default() };
     client.write(partition, &rows, &options).await.unwrap();
     let sent = cluster.asked(Kind::Write).into_iter().filter(|node| *node == 1).count();
@@ -147,7 +147,7 @@ async fn a_leader_that_is_slow_to_commit_is_waited_for() {
 async fn a_write_behind_a_burst_of_others_is_waited_for_and_sent_once() {
     let cluster = Cluster::new();
     let (client, (partition, rows)) = (cluster.client().await, batch(&cluster, 5));
-    let _others = client.bounds_registry().node_gauge("client: writes under way", WRITES_MAX).hold(500);
+    let _others = client.bounds_registry().node_gauge("client: writes under way", WRITES_MAX).track(500);
     cluster.set(1, NodeBehavior::Slow(Duration::from_millis(800)));
     cluster.asked(Kind::Write);
     let options = WriteOptions { on_lost_answer: OnLostAnswer::Resend, ..WriteOptions::default() };

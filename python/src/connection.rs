@@ -213,17 +213,17 @@ impl Connection {
     }
 
     fn register_consumer(&self, py: Python<'_>, group: &str, name: &str, retain_bytes: u64) -> PyResult<()> {
-        let call = self.client.register_follower(group, name, retain_bytes, CONSUMER_DEADLINE);
+        let call = self.client.register_consumer(group, name, retain_bytes, CONSUMER_DEADLINE);
         self.engine.wait(py, call)?.map_err(of_admin)
     }
 
     fn remove_consumer(&self, py: Python<'_>, group: &str, name: &str) -> PyResult<()> {
-        self.engine.wait(py, self.client.remove_follower(group, name, CONSUMER_DEADLINE))?.map_err(of_admin)
+        self.engine.wait(py, self.client.remove_consumer(group, name, CONSUMER_DEADLINE))?.map_err(of_admin)
     }
 
     fn acknowledge(&self, py: Python<'_>, name: &str, position: &[u8]) -> PyResult<()> {
         let position = decode("position", position)?;
-        self.engine.wait(py, self.client.release_changes(name, &position, CONSUMER_DEADLINE))?.map_err(of_admin)
+        self.engine.wait(py, self.client.acknowledge_changes(name, &position, CONSUMER_DEADLINE))?.map_err(of_admin)
     }
 
     fn histories(&self, py: Python<'_>) -> PyResult<Vec<History>> {

@@ -58,7 +58,7 @@ impl Group {
 
     fn personal_features(&self, py: Python<'_>) -> PyResult<Vec<&str>> {
         let group = self.group.definition();
-        let about = self.engine.wait(py, self.group.client().group_facts(group))?.map_err(of_admin)?.about;
+        let about = self.engine.wait(py, self.group.client().group_statistics(group))?.map_err(of_admin)?.about;
         let positions = about.iter().flat_map(|about| about.personal_features(group));
         Ok(positions.map(|at| group.features[usize::from(at)].name.as_str()).collect())
     }

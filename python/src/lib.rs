@@ -8,6 +8,7 @@ mod arrow;
 mod backfill;
 mod catalog;
 mod checks;
+mod completions;
 mod connection;
 mod definition;
 mod engine;
@@ -26,7 +27,6 @@ mod load;
 mod load_job;
 mod load_records;
 mod lost_erasures;
-mod mailbox;
 mod on_demand;
 mod plain_rows;
 mod profile;
@@ -51,7 +51,7 @@ mod _native {
     }
 
     #[pymodule_export]
-    use crate::{answer::Answer, connection::Connection, group::Group, mailbox::Mailbox, view::View};
+    use crate::{answer::Answer, completions::CompletionQueue, connection::Connection, group::Group, view::View};
 
     #[pymodule_export]
     use crate::streams::{Changes, Scan};

@@ -11,11 +11,11 @@ use stoa_protocol::limits::READ_ROWS_MAX;
 use stoa_protocol::{KeyColumn, KeyType};
 
 use crate::answer::Answer;
+use crate::completions::CompletionQueue;
 use crate::definition::ViewDefinition;
 use crate::engine::{Engine, ProcessLocal};
 use crate::error::{invalid, of_read};
 use crate::keys::{KeyReader, Keys};
-use crate::mailbox::Mailbox;
 use crate::on_demand::input_values;
 
 /// The staleness bound in seconds, and whether it is there to include the client's own write.
@@ -73,18 +73,18 @@ impl View {
         self.engine.wait(py, read(&self.view, parts, options, freshness.1))?.map_err(of_read)
     }
 
-    /// Gives the number under which the mailbox will have the answer.
-    #[pyo3(signature = (keys, timeout, freshness, mailbox, inputs=None))]
+    /// Gives the number under which the completion queue will have the answer.
+    #[pyo3(signature = (keys, timeout, freshness, completions, inputs=None))]
     fn begin(
         &self,
         keys: Keys<'_>,
         timeout: f64,
         freshness: Freshness,
-        mailbox: &Mailbox,
+        completions: &CompletionQueue,
         inputs: Inputs<'_>,
     ) -> PyResult<u64> {
         let (view, parts, options) = (self.view.clone(), self.parts(&keys, inputs)?, options(timeout, freshness.0)?);
-        Ok(mailbox.expect(&self.engine, async move { read(&view, parts, options, freshness.1).await }))
+        Ok(completions.expect(&self.engine, async move { read(&view, parts, options, freshness.1).await }))
     }
 }
 

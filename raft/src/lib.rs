@@ -21,6 +21,7 @@
 //! three places: a *vote* holds `currentTerm` and `votedFor`, a *log ID* is a term and an index, and to *purge* is to
 //! discard a prefix of the log.
 
+mod compat;
 mod log;
 mod machine;
 mod network;
@@ -31,12 +32,9 @@ mod snapshot;
 mod storage_suite;
 #[cfg(test)]
 mod testing;
-mod transitional;
 pub mod wal;
 
 pub use machine::metadata;
-#[doc(hidden)]
-pub use transitional::*;
 
 pub use log::LogPosition;
 pub use log::group_log::{COMMAND_BYTES_MAX, GroupLog, LogSize};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stoa_env::{Bounds, BoxedDisk, Channel, Clock, OsEntropy, Peer, RealClock, RealDisk, Transport, TransportError};
-use stoa_protocol::{ClusterId, ROOT_PARTITION, ReplicaId};
+use stoa_protocol::{ClusterId, METADATA_PARTITION, ReplicaId};
 use tokio::sync::Semaphore;
 
 use crate::machine::Machine;
@@ -42,9 +42,9 @@ pub(crate) async fn start_with_clock(clock: Arc<dyn Clock>) -> (tempfile::TempDi
 /// Like [`start`], with a recovered log and the given hydration permits.
 pub(crate) async fn start_with(
     recovered: RecoveredGroup,
-    thawing: Arc<Semaphore>,
+    hydration_permits: Arc<Semaphore>,
 ) -> (tempfile::TempDir, Arc<Replica>) {
-    open(root(), RaftTiming::default(), Arc::new(RealClock), recovered, thawing).await
+    open(root(), RaftTiming::default(), Arc::new(RealClock), recovered, hydration_permits).await
 }
 
 /// Like [`start`], with another state machine and timing.
@@ -61,7 +61,7 @@ async fn open(
     timing: RaftTiming,
     clock: Arc<dyn Clock>,
     mut recovered: RecoveredGroup,
-    thawing: Arc<Semaphore>,
+    hydration_permits: Arc<Semaphore>,
 ) -> (tempfile::TempDir, Arc<Replica>) {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::new(dir.path()).unwrap();
@@ -73,14 +73,14 @@ async fn open(
         snapshot_dir: "snapshots".into(),
         wal,
         peers: Peers::new(NoPeers, ClusterId(1)),
-        vouched: RollbackChecks::default(),
+        rollback_checks: RollbackChecks::default(),
         context: NodeContext { clock, entropy: Arc::new(OsEntropy), bounds: Bounds::default() },
         timing,
         budget: NodeBudget::default(),
-        couriers: crate::network::batcher::MessageBatcher::default(),
-        applying: crate::machine::scheduler::ApplyScheduler::default(),
-        thawing,
+        batcher: crate::network::batcher::MessageBatcher::default(),
+        apply_scheduler: crate::machine::scheduler::ApplyScheduler::default(),
+        hydration_permits,
     };
-    let replica = Replica::start(&env, ROOT_PARTITION, ReplicaId(1), machine, &mut recovered).await;
+    let replica = Replica::start(&env, METADATA_PARTITION, ReplicaId(1), machine, &mut recovered).await;
     (dir, replica.unwrap())
 }

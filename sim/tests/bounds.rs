@@ -77,7 +77,7 @@ fn client_that_exceeds_a_bound(world: &mut World) {
     spawn_unwatched(async move {
         tokio::time::sleep(Duration::from_secs(4)).await;
         let client = client_factory.client(1, 7).await.expect("the cluster has been formed");
-        drop(client.bounds_registry().node_gauge("client: reads under way", READS_MAX).hold(READS_MAX + 1));
+        drop(client.bounds_registry().node_gauge("client: reads under way", READS_MAX).track(READS_MAX + 1));
     });
 }
 

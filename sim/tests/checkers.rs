@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use stoa_protocol::ReplicaId;
-use stoa_raft::{LogPlace, Promise};
+use stoa_raft::{DurableAck, LogPosition};
 use stoa_sim::checkers::committed::Committed;
 use stoa_sim::checkers::election_safety::ElectionSafety;
 use stoa_sim::checkers::log_matching::LogMatching;
@@ -131,7 +131,7 @@ fn a_second_vote_in_a_term_is_seen() {
 #[test]
 fn a_promise_that_is_not_on_disk_is_seen() {
     let promised = |log: &GroupLog, promise| durable_promises::check(1, GROUP, promise, log).is_some();
-    let granted = Promise::Vote { term: 4, candidate: ReplicaId(7) };
+    let granted = DurableAck::Vote { term: 4, candidate: ReplicaId(7) };
     let with = |vote| GroupLog { vote: Some(vote), ..GroupLog::default() };
     assert!(promised(&GroupLog::default(), granted), "no vote at all");
     assert!(promised(&with(vote(3, 7)), granted), "an older one");
@@ -139,7 +139,7 @@ fn a_promise_that_is_not_on_disk_is_seen() {
     assert!(!promised(&with(vote(4, 7)), granted));
     assert!(!promised(&with(vote(5, 8)), granted), "a later term's stands in its place");
 
-    let taken = Promise::Entries(LogPlace { index: 3, term: 2 });
+    let taken = DurableAck::Entries(LogPosition { index: 3, term: 2 });
     assert!(promised(&log(&[1, 2]), taken), "the last is missing");
     assert!(promised(&log(&[1, 1, 1]), taken), "it is another one");
     assert!(!promised(&log(&[1, 2, 2]), taken));

@@ -64,7 +64,7 @@ async fn groups_that_take_seconds_to_start_are_each_formed_by_one_election_of_th
         assert_eq!(state.map.sets[0].partitions.len(), 200);
         for partition in &state.map.sets[0].partitions {
             let replica = node.hosted(partition.id).unwrap().replica.clone();
-            let found = (replica.standing().term, replica.leader(), replica.rests());
+            let found = (replica.raft_status().term, replica.leader(), replica.is_quiescent());
             assert_eq!(found, (1, Some(partition.replicas[0].node), true), "partition {}", partition.id);
         }
     }
@@ -78,8 +78,8 @@ async fn a_node_that_joins_last_forms_its_groups_by_one_election_too() {
     world.machines.iter_mut().for_each(|machine| machine.start());
     world.pass(Duration::from_secs(8)).await;
     let hosted = world.machines[3].node().unwrap().all_hosted();
-    let led = hosted.iter().filter(|hosted| hosted.replica.leads());
-    assert_eq!(led.map(|hosted| hosted.replica.standing().term).collect::<Vec<_>>(), [1]);
+    let led = hosted.iter().filter(|hosted| hosted.replica.is_leader());
+    assert_eq!(led.map(|hosted| hosted.replica.raft_status().term).collect::<Vec<_>>(), [1]);
 }
 
 /// A formed cluster, and the header of a read request for it.
@@ -204,7 +204,7 @@ fn downgrade_to_local(bytes: bytes::Bytes) -> bytes::Bytes {
 fn zero_staleness(bytes: bytes::Bytes) -> bytes::Bytes {
     use stoa_protocol::codec::put_list;
     use stoa_protocol::message::ANSWER;
-    use stoa_protocol::read::{Reach, SectionHead, SectionResult};
+    use stoa_protocol::read::{ReplicaProgress, SubResponse, SubResponseHeader};
     use stoa_protocol::row_block::parse_answer;
     let Ok((header, body)) = decode_frame(&bytes) else { return bytes };
     if header.kind != Kind::Read as u16 | ANSWER {
@@ -212,15 +212,12 @@ fn zero_staleness(bytes: bytes::Bytes) -> bytes::Bytes {
     }
     let sections = parse_answer(body.clone()).expect("a node's answer").into_iter().map(|section| match section {
         Ok(rows) => {
-            let head = SectionHead { age: Some(Duration::ZERO), stale: false, ..rows.head };
-            let fresh = rows.reaches().filter_map(|reach| Reach::new(reach.partition(), reach.applied(), head.age));
-            if rows.reaches().len() == 0 {
-                SectionResult::Rows(head)
-            } else {
-                SectionResult::Mixed(head, fresh.collect())
-            }
+            let head = SubResponseHeader { age: Some(Duration::ZERO), stale: false, ..rows.head };
+            let fresh =
+                rows.reaches().filter_map(|reach| ReplicaProgress::new(reach.partition(), reach.applied(), head.age));
+            if rows.reaches().len() == 0 { SubResponse::Rows(head) } else { SubResponse::Mixed(head, fresh.collect()) }
         }
-        Err(error) => SectionResult::Failed(error),
+        Err(error) => SubResponse::Failed(error),
     });
     let sections: Vec<_> = sections.collect();
     // The sub-requests' results follow their rows, and keep their size.

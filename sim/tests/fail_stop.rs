@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use stoa_env::{BootTime, Clock, OsEntropy, PeerIdentity, WallTime};
 use stoa_node::{NodeOptions, RootMember, World};
-use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
 use stoa_protocol::{ClusterId, NodeId};
 use stoa_raft::RaftTiming;
 use stoa_raft::wal::{Wal, WalIdentity, WalOptions};
@@ -45,7 +45,7 @@ fn options() -> NodeOptions {
         root: vec![RootMember { node: NodeId(1), zone, addr: Some(addr) }],
         partitions: 1,
         nodes_expected: 1,
-        versions: SPOKEN_VERSIONS,
+        versions: SUPPORTED_VERSIONS,
         timing: RaftTiming::default(),
         wal: WalOptions { reserve_bytes: 0, ..WalOptions::default() },
         snapshot_log_bytes: 1 << 20,
@@ -69,10 +69,10 @@ async fn start(disk: &SimDisk) -> Arc<SimNode> {
         bounds: stoa_env::Bounds::default(),
     };
     let node = start_node(options(), world).await.unwrap();
-    let root = node.root_replica().unwrap();
-    root.form(&[(root.id(), NodeId(1))]).await.unwrap();
+    let root = node.metadata_replica().unwrap();
+    root.initialize(&[(root.id(), NodeId(1))]).await.unwrap();
     for _ in 0..1_000 {
-        if root.barrier(Duration::from_secs(1)).await.is_ok() {
+        if root.read_index(Duration::from_secs(1)).await.is_ok() {
             return node;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -87,7 +87,7 @@ fn exit_reason(fault: impl FnOnce(&SimDisk)) -> String {
         let node = start(&disk).await;
         fault(&disk);
         // The next write hits the fault.
-        let root = node.root_replica().unwrap();
+        let root = node.metadata_replica().unwrap();
         let written =
             stoa_env::spawn("write", async move { root.propose(Bytes::new(), Duration::from_secs(60)).await });
         let reason = tokio::time::timeout(Duration::from_secs(60), node.wait_fatal()).await.expect("the node must end");

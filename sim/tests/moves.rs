@@ -92,7 +92,10 @@ impl TestCluster {
 
     fn leader(&self) -> Option<(usize, ReplicaId)> {
         let leads = |index: usize| {
-            self.world.machines[index].node().and_then(|n| n.hosted(self.partition)).is_some_and(|h| h.replica.leads())
+            self.world.machines[index]
+                .node()
+                .and_then(|n| n.hosted(self.partition))
+                .is_some_and(|h| h.replica.is_leader())
         };
         self.hosts().into_iter().find(|(index, _)| leads(*index))
     }
@@ -277,7 +280,7 @@ fn a_replica_that_was_replaced_while_it_was_cut_off_disturbs_nobody_and_serves_n
             let node = cluster.world.machines[follower.0].node();
             if let Some(hosted) = node.and_then(|node| node.hosted(cluster.partition)) {
                 assert!(!hosted.replica.is_caught_up(), "it serves, and is no member");
-                assert!(!hosted.replica.leads());
+                assert!(!hosted.replica.is_leader());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -289,7 +292,7 @@ fn a_replica_that_was_replaced_while_it_was_cut_off_disturbs_nobody_and_serves_n
             .await;
         assert_eq!(term(&cluster), before, "nobody campaigned in its favour");
         let left = cluster.world.machines[leader.0].node().unwrap();
-        assert!(left.hosted(cluster.partition).unwrap().replica.leads());
+        assert!(left.hosted(cluster.partition).unwrap().replica.is_leader());
     });
 }
 

@@ -20,6 +20,7 @@
 //! | `memory` | Slabs, the arena and epoch-based reclamation; the only unsafe code |
 
 mod command;
+mod compat;
 mod format;
 mod index;
 mod layout;
@@ -31,7 +32,6 @@ mod partition;
 mod read;
 mod snapshot;
 mod table;
-mod transitional;
 
 pub use command::Command;
 pub use command::pack::Pack;
@@ -55,4 +55,3 @@ pub use read::sweep::SweepEstimate;
 pub use snapshot::export::{Export, ExportPart};
 pub use snapshot::scan::{Scanned, scan_order};
 pub use snapshot::source::{SnapshotPart, SnapshotSource};
-pub use transitional::*;

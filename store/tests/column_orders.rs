@@ -166,8 +166,8 @@ fn orders() -> [Arc<ColumnOrders>; 4] {
     ]
 }
 
-fn options(lane_orders: &Arc<ColumnOrders>) -> StoreOptions {
-    StoreOptions { index_seed: 4, lane_orders: lane_orders.clone(), ..StoreOptions::default() }
+fn options(column_orders: &Arc<ColumnOrders>) -> StoreOptions {
+    StoreOptions { index_seed: 4, column_orders: column_orders.clone(), ..StoreOptions::default() }
 }
 
 /// The log before a schema change, and the rest.

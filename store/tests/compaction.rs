@@ -29,7 +29,7 @@ struct Bench {
 
 impl Bench {
     fn new(key: KeyType, feature: FeatureType) -> Self {
-        let options = StoreOptions { index_seed: 5, tidy_bytes_min: 4 << 10, ..StoreOptions::default() };
+        let options = StoreOptions { index_seed: 5, compaction_bytes_min: 4 << 10, ..StoreOptions::default() };
         let (partition, reader) = Partition::new(options);
         let mut group = FeatureGroup::simple(1, "g", &[("id", key)], &[("value", feature)]);
         group.late_horizon_us = HORIZON_US;
@@ -248,7 +248,7 @@ fn a_restored_index_shrinks_like_any_other() {
     bench.write(0..ROWS, Value::Int);
     let written = bench.partition.memory();
     let chunks: Vec<_> = bench.partition.snapshot().map(|part| part.unwrap().into_chunk().unwrap()).collect();
-    let options = StoreOptions { tidy_bytes_min: 4 << 10, ..StoreOptions::default() };
+    let options = StoreOptions { compaction_bytes_min: 4 << 10, ..StoreOptions::default() };
     (bench.partition, bench.reader) = Partition::restore(options, chunks).unwrap();
     while bench.partition.hydrate(1_000).unwrap() {}
     let restored = bench.partition.memory();

@@ -31,7 +31,7 @@ struct Replica {
 impl Replica {
     fn filled(rows: i64) -> Self {
         let group = FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &[("at", FeatureType::Int64)]);
-        let options = StoreOptions { index_seed: 5, tidy_bytes_min: 1, ..StoreOptions::default() };
+        let options = StoreOptions { index_seed: 5, compaction_bytes_min: 1, ..StoreOptions::default() };
         let (partition, reader) = Partition::new(options);
         let mut replica = Self { group: group.clone(), partition, reader, chunks: Vec::new() };
         replica.apply(&Command::Define(group));

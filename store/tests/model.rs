@@ -415,9 +415,9 @@ impl Bench {
 
     fn with(one_seed: bool, order: &[u16]) -> Self {
         // Column packing, index segmentation and memory compaction must not affect any result.
-        let make = |index_seed, lane_bytes_max, lane_orders, (segment_entries_max, tidy_bytes_min)| {
-            let options = StoreOptions { index_seed, lane_bytes_max, lane_orders, ..StoreOptions::default() };
-            Partition::new(StoreOptions { segment_entries_max, tidy_bytes_min, ..options })
+        let make = |index_seed, column_group_bytes_max, column_orders, (segment_entries_max, compaction_bytes_min)| {
+            let options = StoreOptions { index_seed, column_group_bytes_max, column_orders, ..StoreOptions::default() };
+            Partition::new(StoreOptions { segment_entries_max, compaction_bytes_min, ..options })
         };
         let reversed = orders_for(&order.iter().rev().copied().collect::<Vec<_>>());
         let mut bench = Self {
@@ -523,9 +523,10 @@ impl Bench {
                 assert_eq!(over.collect::<Vec<_>>(), chunks, "what is kept is what would be written");
                 self.add_deltas();
                 let chunks = if self.index.is_multiple_of(3) { chunks } else { self.layered[2].clone() };
-                let lane_orders = self.reversed.clone();
-                let options = StoreOptions { lane_orders, segment_entries_max: 3, ..StoreOptions::default() };
-                self.replicas[2] = Partition::restore(StoreOptions { tidy_bytes_min: 100, ..options }, chunks).unwrap();
+                let column_orders = self.reversed.clone();
+                let options = StoreOptions { column_orders, segment_entries_max: 3, ..StoreOptions::default() };
+                self.replicas[2] =
+                    Partition::restore(StoreOptions { compaction_bytes_min: 100, ..options }, chunks).unwrap();
             }
             Op::Hydrate(rows) => drop(self.replicas[2].0.hydrate(rows).unwrap()),
             Op::Hold(on) => match &mut self.held {

@@ -161,9 +161,9 @@ const GIVEN: [[f32; 3]; 2] = [[0.099_975_586, -0.099_975_586, 0.0], [2_048.0, -0
 
 /// A partition with all cases and three more rows: 1,000 has only the default, 1,001 has an explicit null instead, and
 /// 1,002 has a value instead.
-fn filled(lane_bytes_max: usize) -> (Partition, PartitionReader) {
+fn filled(column_group_bytes_max: usize) -> (Partition, PartitionReader) {
     let (mut partition, reader) =
-        Partition::new(StoreOptions { index_seed: 4, lane_bytes_max, ..StoreOptions::default() });
+        Partition::new(StoreOptions { index_seed: 4, column_group_bytes_max, ..StoreOptions::default() });
     let mut nulls = RowBatchBuilder::new(&group(), &[5]);
     let mut values = RowBatchBuilder::new(&group(), &[5]);
     [1_001, 1_002].iter().for_each(|id| nulls.upsert(&key(*id), 1, 0, &[Value::Null]).unwrap());
@@ -193,11 +193,11 @@ fn values_have_the_same_precision_in_memory_in_snapshots_and_after_a_restore() {
     check_all(&reader, "from memory");
     partition.check();
     let saved = chunks(&partition);
-    for lane_bytes_max in [8, 64, 512] {
-        let (narrower, reader) = filled(lane_bytes_max);
+    for column_group_bytes_max in [8, 64, 512] {
+        let (narrower, reader) = filled(column_group_bytes_max);
         check_all(&reader, "from another layout");
         assert_eq!((narrower.digest(), chunks(&narrower)), (partition.digest(), saved.clone()));
-        let options = StoreOptions { lane_bytes_max, ..StoreOptions::default() };
+        let options = StoreOptions { column_group_bytes_max, ..StoreOptions::default() };
         let (mut restored, reader) = Partition::restore(options, saved.clone()).unwrap();
         assert!(restored.is_hydrating());
         check_all(&reader, "from the chunks of a snapshot");

@@ -80,8 +80,8 @@ impl Replica {
     }
 
     fn transfer(&mut self, transfer: RepartitionStep) -> LogIndex {
-        match self.apply(&Command::Transfer { stamp_us: 0, transfer }) {
-            Outcome::Transferred(answer) => answer,
+        match self.apply(&Command::Repartition { stamp_us: 0, transfer }) {
+            Outcome::Repartitioned(answer) => answer,
             other => panic!("{other:?}"),
         }
     }
@@ -190,7 +190,7 @@ proptest! {
         let (from, to) = if is_split { (&WHOLE[..], &HALVES[..]) } else { (&HALVES[..], &WHOLE[..]) };
         let [mut sources, mut targets] = [from, to].map(|all| all.iter().cloned().map(Replica::new).collect::<Vec<_>>());
         let (mut model, mut now) = (Replica::new(0..=u64::MAX), group(FEATURES.0));
-        sources.iter_mut().for_each(|source| _ = source.transfer(RepartitionStep::Leave(1)));
+        sources.iter_mut().for_each(|source| _ = source.transfer(RepartitionStep::Begin(1)));
         for (sequence, step) in (0..).zip(before) {
             let mut all: Vec<_> = sources.iter_mut().chain(&mut targets).collect();
             match step {
@@ -233,7 +233,7 @@ fn a_round_copies_only_changes_and_the_digests_of_the_halves_add_up() {
     let (mut sources, mut targets, now) = (WHOLE.map(Replica::new), HALVES.map(Replica::new), group(FEATURES.1));
     sources[0].apply(&Command::Define(now.clone()));
     (0..10_000).for_each(|id| _ = sources[0].apply(&write(&now, id, (1, 1), Some(u8::MAX))));
-    sources[0].transfer(RepartitionStep::Leave(1));
+    sources[0].transfer(RepartitionStep::Begin(1));
     let (_, all) = sources[0].copy(&mut targets, usize::MAX);
     (0..100).for_each(|id| _ = sources[0].apply(&write(&now, id, (2, 1), Some(u8::MAX))));
     let (_, changed) = sources[0].copy(&mut targets, usize::MAX);
@@ -256,7 +256,7 @@ fn a_source_skips_sweeps_and_once_sealed_accepts_only_retries_until_aborted() {
     let sweep =
         Command::Sweep(Sweep { stamp_us: 1 << 60, group: now.id, first_hash: 0, last_hash: u64::MAX, rows_max: 9 });
     source.take(&now, &step(1));
-    source.transfer(RepartitionStep::Leave(1));
+    source.transfer(RepartitionStep::Begin(1));
     assert_eq!(source.apply(&sweep), Outcome::Swept(0));
     let sealed = source.transfer(RepartitionStep::Seal(1));
     source.restart();
@@ -269,7 +269,7 @@ fn a_source_skips_sweeps_and_once_sealed_accepts_only_retries_until_aborted() {
     finish(&mut sources, &mut targets);
     assert_eq!((targets[0].partition.newest_session(0), targets[0].partition.session(1).last), (Some(1), 0));
     let [mut source] = sources;
-    source.transfer(RepartitionStep::Stay(1));
+    source.transfer(RepartitionStep::Abort(1));
     assert_eq!(source.apply(&sweep), Outcome::Swept(1));
     assert!(matches!(source.apply(&step(2)), Outcome::Wrote(answer) if !answer.repeated));
 }
@@ -287,7 +287,7 @@ fn corrupt_imports_never_panic_or_break_a_targets_invariants() {
     for bit in 0..whole.rows.len() * 8 {
         let mut rows = whole.rows.to_vec();
         rows[bit / 8] ^= 1 << (bit % 8);
-        target.apply(&Command::Transfer {
+        target.apply(&Command::Repartition {
             stamp_us: 0,
             transfer: RepartitionStep::Rows(Import { rows: rows.into(), ..whole.clone() }),
         });

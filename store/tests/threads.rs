@@ -104,7 +104,7 @@ fn read_until(done: &AtomicBool, reader: &PartitionReader, group: &FeatureGroup,
 #[test]
 fn concurrent_reads_are_untorn_monotonic_and_for_the_right_key() {
     let group = group();
-    let options = StoreOptions { tidy_bytes_min: 1, ..StoreOptions::default() };
+    let options = StoreOptions { compaction_bytes_min: 1, ..StoreOptions::default() };
     let (mut partition, reader) = Partition::new(options);
     partition.apply(LogIndex(1), &Command::Define(group.clone()));
     let done = AtomicBool::new(false);

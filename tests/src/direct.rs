@@ -10,7 +10,7 @@ use stoa_env::{Channel, Clock, Credentials, Peer, QuicOptions, QuicTransport, Re
 use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
 use stoa_protocol::key::KeyBlock;
 use stoa_protocol::message::{Caller, KIND_ERROR, Kind, WriteAnswer, WriteRequest, encode_request};
-use stoa_protocol::read::{Projection, ReadLevel, ReadRequest, ReadSection, RowStatus};
+use stoa_protocol::read::{Projection, ReadLevel, ReadRequest, RowStatus, SubRequest};
 use stoa_protocol::row_block::parse_answer;
 use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, FeatureGroup, LogIndex, MapVersion, PartitionId, Wire};
 
@@ -120,7 +120,7 @@ impl DirectClient {
         keys.push(&key(group, item).map_err(|error| invalid(&error.to_string()))?);
         let features = group.feature("units").into_iter().collect();
         let projection = Projection { group: group.id, schema_version: group.schema_version, features };
-        let section = ReadSection { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 1 };
+        let section = SubRequest { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 1 };
         let request = ReadRequest { level, projections: vec![projection], keys, sections: vec![section] };
         let answer = self.call_for_bytes(Kind::Read, &request, limit).await?;
         let answer = parse_answer(answer).map_err(|error| invalid(&error.to_string()))?.pop();

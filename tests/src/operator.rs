@@ -37,7 +37,7 @@ pub async fn settled(
         ensure!(health.is_healthy() && is_idle, "{health:?}");
         Ok(health)
     });
-    let health = health.await.with_context(|| cluster.last_words())?;
+    let health = health.await.with_context(|| cluster.log_tails())?;
     healthy(cluster).await?;
     Ok(health)
 }
@@ -51,7 +51,7 @@ pub async fn node_command(cluster: &LocalCluster, action: &str, node: u64) -> an
 pub async fn complete(cluster: &LocalCluster, action: &str, node: u64) -> anyhow::Result<()> {
     let args = ["node", action, &node.to_string(), "--wait", &MOVES_LIMIT.as_secs().to_string()];
     let finished = finish_within(command(cluster, ZONES[0], &args), MOVES_LIMIT + LIMIT).await;
-    let context = || format!("stoa {}\n{}", args.join(" "), cluster.last_words());
+    let context = || format!("stoa {}\n{}", args.join(" "), cluster.log_tails());
     finished.and_then(Finished::succeeded).map(drop).with_context(context)
 }
 

@@ -10,7 +10,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-use stoa::local_cluster::{Place, ZONES};
+use stoa::local_cluster::{ZONES, ZoneHost};
 
 /// The prefix of all namespace names. It is followed by the ID of the process that created them.
 const PREFIX: &str = "stoa-test-";
@@ -91,10 +91,10 @@ impl ZoneNetwork {
     }
 
     /// The address and launch command of each zone's nodes.
-    pub fn places(&self) -> BTreeMap<String, Place> {
+    pub fn places(&self) -> BTreeMap<String, ZoneHost> {
         let place = |zone: &str| {
             let launch = ["ip", "netns", "exec", &self.name(zone)].map(str::to_owned).to_vec();
-            (zone.to_owned(), Place { ip: IpAddr::V4(address(zone)), launch })
+            (zone.to_owned(), ZoneHost { ip: IpAddr::V4(address(zone)), launch })
         };
         ZONES.into_iter().map(place).collect()
     }

@@ -2,13 +2,13 @@
 
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::key::{KeyBlock, encode_key};
-use stoa_protocol::read::{Projection, ReadLevel, ReadRequest, ReadSection, SectionResult};
-use stoa_protocol::row_block::{AnswerWriter, SectionRows};
+use stoa_protocol::read::{Projection, ReadLevel, ReadRequest, SubRequest, SubResponse};
+use stoa_protocol::row_block::{AnswerWriter, SubResponseRows};
 use stoa_protocol::{
     FeatureGroup, FeatureGroupId, FeatureType, KeyType, KeyValue, LogIndex, PartitionId, RowBatch, RowBatchBuilder,
     Value,
 };
-use stoa_store::{PartitionReader, SectionSource, read_sections};
+use stoa_store::{PartitionReader, SubRequestSource, read_sub_requests};
 
 /// A feature group of `Float32` features with one integer key.
 pub struct FloatGroup {
@@ -66,15 +66,15 @@ impl PartitionRead {
     #[inline]
     pub fn answer_with(&self, reader: &PartitionReader, inspect: impl FnOnce(&mut AnswerWriter)) -> FramedBody {
         let keys = self.keys.range(0, self.keys.len());
-        let source = SectionSource { reader, at_least: LogIndex(0), time_us: reader.time_us(), keys };
+        let source = SubRequestSource { reader, at_least: LogIndex(0), time_us: reader.time_us(), keys };
         let mut answer = AnswerWriter::new(1);
-        let result = read_sections(&self.projection, &[source], &mut answer).remove(0);
+        let result = read_sub_requests(&self.projection, &[source], &mut answer).remove(0);
         inspect(&mut answer);
-        answer.finish(&[result.map_or_else(SectionResult::Failed, SectionResult::Rows)])
+        answer.finish(&[result.map_or_else(SubResponse::Failed, SubResponse::Rows)])
     }
 
     /// Executes the read and returns the parsed rows.
-    pub fn rows(&self, reader: &PartitionReader) -> Result<SectionRows, String> {
+    pub fn rows(&self, reader: &PartitionReader) -> Result<SubResponseRows, String> {
         reader.read(&self.projection, &self.keys, LogIndex(0)).map_err(|error| error.to_string())
     }
 
@@ -82,7 +82,7 @@ impl PartitionRead {
     pub fn request(self) -> ReadRequest {
         let keys = self.keys.len() as u32;
         let section =
-            ReadSection { partition: PartitionId(2), at_least: LogIndex(0), projection: 0, first_key: 0, keys };
+            SubRequest { partition: PartitionId(2), at_least: LogIndex(0), projection: 0, first_key: 0, keys };
         ReadRequest {
             level: ReadLevel::default(),
             projections: vec![self.projection],

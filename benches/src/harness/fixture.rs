@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use stoa_client::Client;
-use stoa_env::{Bounds, OsEntropy, Over, QuicOptions, QuicTransport, RealClock};
+use stoa_env::{Bounds, ClientProtocol, OsEntropy, QuicOptions, QuicTransport, RealClock};
 use stoa_protocol::message::Caller;
-use stoa_runtime::local_cluster::{LocalCluster, LocalClusterOptions, Place, ZONES};
+use stoa_runtime::local_cluster::{LocalCluster, LocalClusterOptions, ZONES, ZoneHost};
 
 use crate::harness::counting::{CountingTransport, Counts};
 use crate::harness::single_node::SingleNodeTransport;
@@ -75,7 +75,7 @@ pub struct Fixture {
     /// The node processes. Restart nodes with [`start_node`](Self::start_node), which pins them to the server core.
     pub cluster: LocalCluster,
     /// The protocol of clients that are created from now on.
-    pub over: Over,
+    pub over: ClientProtocol,
     plan: ZonePlan,
     cores: Cores,
 }
@@ -87,7 +87,8 @@ impl Fixture {
         let base = LocalClusterOptions::new("bench", program);
         let config = format!("{}{}", base.config, options.config);
         let FixtureOptions { partitions, nodes_per_zone, launch, .. } = options;
-        let places = ZONES.map(|zone| (zone.to_owned(), Place { launch: launch.clone(), ..Place::default() })).into();
+        let places =
+            ZONES.map(|zone| (zone.to_owned(), ZoneHost { launch: launch.clone(), ..ZoneHost::default() })).into();
         let mut cluster =
             LocalCluster::prepare(LocalClusterOptions { partitions, nodes_per_zone, places, config, ..base })?;
         let mut plan = ZonePlan::without_latency();
@@ -103,7 +104,7 @@ impl Fixture {
         let started = cluster.start_all(FORM_LIMIT).await;
         cores.pin_to_load_core()?;
         started?;
-        Ok(Self { cluster, over: Over::default(), plan, cores: cores.clone() })
+        Ok(Self { cluster, over: ClientProtocol::default(), plan, cores: cores.clone() })
     }
 
     /// Starts a cluster, runs `measure` and stops the cluster. On failure, prints the tail of each node's log.
@@ -115,7 +116,7 @@ impl Fixture {
         let mut fixture = Self::start(options, cores).await?;
         let result = measure(&mut fixture).await;
         if result.is_err() {
-            eprintln!("{}", fixture.cluster.last_words());
+            eprintln!("{}", fixture.cluster.log_tails());
         }
         fixture.cluster.stop().await;
         result

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use stoa_protocol::message::ReplicaStatus;
-use stoa_protocol::{NodeId, PartitionId, ROOT_PARTITION};
+use stoa_protocol::{METADATA_PARTITION, NodeId, PartitionId};
 
 use crate::harness::fixture::{BenchClient, Fixture};
 
@@ -83,7 +83,7 @@ impl CommitIndexes {
                 *index = replica.committed.0.max(*index);
             }
         }
-        indexes.remove(&ROOT_PARTITION);
+        indexes.remove(&METADATA_PARTITION);
         Ok(Self(indexes))
     }
 
@@ -99,7 +99,7 @@ async fn find_problem(fixture: &Fixture, client: &BenchClient, allowed: Lag) -> 
         match client.status(NodeId(node), STATUS_LIMIT).await {
             Err(error) => return Some(format!("node {node}: {error}")),
             Ok(status) => {
-                let lacks = stoa_runtime::survey::lacks(&client.map(), NodeId(node), &status);
+                let lacks = stoa_runtime::survey::replica_problems(&client.map(), NodeId(node), &status);
                 for replica in status.replicas {
                     if !replica.trouble.is_empty() {
                         return Some(format!("node {node}, partition {}: {}", replica.partition, replica.trouble));

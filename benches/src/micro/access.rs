@@ -16,8 +16,8 @@ use stoa_protocol::message::{Caller, encode_request};
 use stoa_protocol::read::ReadBody;
 use stoa_protocol::versions::{CATALOG_VERSION, FEDERATION_VERSION};
 use stoa_protocol::{ClusterId, FeatureGroupId, MapVersion, NodeId, PartitionSetId};
-use stoa_raft::root::command::Definitions;
-use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::metadata::command::Definitions;
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 use stoa_runtime::definitions::parse_definitions;
 use stoa_runtime::node::gate::Gate;
 use stoa_runtime::node::metrics::{Answered, Metrics, RowCounters};
@@ -62,9 +62,9 @@ fn gate() -> Gate {
 }
 
 /// Makes the cluster a member that has the project, as a complete mirror unless it is the `primary`.
-fn join(state: &mut RootState, group: FeatureGroupId, primary: &str) {
-    let apply = |state: &mut RootState, command| {
-        state.apply(&RootCommand::Federate(Arc::new(command))).expect("the command is valid");
+fn join(state: &mut ClusterMetadata, group: FeatureGroupId, primary: &str) {
+    let apply = |state: &mut ClusterMetadata, command| {
+        state.apply(&MetadataCommand::Federate(Arc::new(command))).expect("the command is valid");
     };
     let [member, home] = [(MEMBER, 1), (HOME, 2)].map(|(name, id)| ClusterInfo {
         name: name.into(),
@@ -88,10 +88,10 @@ fn join(state: &mut RootState, group: FeatureGroupId, primary: &str) {
 fn reads(gate: Option<Gate>, metrics: Option<Metrics>, primary: Option<&str>) -> Box<dyn Work> {
     let table = Table::filled(FEATURES, SMALL_ROWS);
     let ids: Vec<u64> = (0..KEYS).map(|at| at * 37).collect();
-    let mut state = RootState {
+    let mut state = ClusterMetadata {
         cluster_version: CATALOG_VERSION,
         next_id: table.floats.group.id.0,
-        ..RootState::new(ClusterId(1))
+        ..ClusterMetadata::new(ClusterId(1))
     };
     state.map.sets.push(PartitionSet {
         id: PartitionSetId(1),
@@ -100,7 +100,7 @@ fn reads(gate: Option<Gate>, metrics: Option<Metrics>, primary: Option<&str>) ->
         partitions: vec![],
     });
     let definitions = parse_definitions("", &project("shop", RESTRICTED)).expect("they are right");
-    state.apply(&RootCommand::Define(Definitions { definitions })).expect("they are the first");
+    state.apply(&MetadataCommand::Define(Definitions { definitions })).expect("they are the first");
     if let Some(primary) = primary {
         join(&mut state, table.floats.group.id, primary);
     }

@@ -50,7 +50,7 @@ impl Work for Restore {
         for _ in 0..count {
             let (mut partition, _reader) =
                 Partition::restore(options(), black_box(self.chunks.clone())).expect("the snapshot was just made");
-            assert!(!partition.thaw(usize::MAX).expect("the snapshot was just made"), "all rows are in memory");
+            assert!(!partition.hydrate(usize::MAX).expect("the snapshot was just made"), "all rows are in memory");
             self.restored.push(partition);
         }
     }

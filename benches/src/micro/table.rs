@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use stoa_protocol::LogIndex;
-use stoa_store::{Command, LaneOrders, Outcome, Partition, PartitionReader, StoreOptions};
+use stoa_store::{ColumnOrders, Command, Outcome, Partition, PartitionReader, StoreOptions};
 
 use crate::data::rows::FloatGroup;
 pub use crate::store::BATCH_ROWS;
@@ -42,8 +42,8 @@ impl Table {
     /// Like [`Self::filled`], with the columns ordered for views that read these features.
     pub fn filled_for(views: &[Vec<u16>], features: usize, rows: u64) -> Self {
         let group = FloatGroup::new(features).group.id;
-        let lane_orders = Arc::new(LaneOrders::by_views(views.iter().map(|view| (group, view.clone()))));
-        Self::with(StoreOptions { lane_orders, ..options() }, features).fill(rows)
+        let column_orders = Arc::new(ColumnOrders::by_views(views.iter().map(|view| (group, view.clone()))));
+        Self::with(StoreOptions { column_orders, ..options() }, features).fill(rows)
     }
 
     fn fill(mut self, rows: u64) -> Self {

@@ -104,7 +104,7 @@ impl ChangesBench {
         let (group, mut rounds) = (rows.group.full_name(), Vec::new());
         for _ in 0..self.repetitions {
             let alone = round().await?;
-            client.register_follower(&group, CONSUMER, RETAINED_BYTES, LIMIT).await?;
+            client.register_consumer(&group, CONSUMER, RETAINED_BYTES, LIMIT).await?;
             // Both rounds of a pair start after an idle period.
             tokio::time::sleep(DRAIN_TIMEOUT).await;
             let mut changes = client.changes(&group, After::Now).await?;
@@ -117,7 +117,7 @@ impl ChangesBench {
                 received += batch.rows.rows() as u64;
             }
             ensure!(received == written, "{written} rows were written, and the stream gave {received}");
-            client.remove_follower(&group, CONSUMER, LIMIT).await?;
+            client.remove_consumer(&group, CONSUMER, LIMIT).await?;
             rounds.push([alone, followed]);
         }
         Ok(rounds)

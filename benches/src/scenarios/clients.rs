@@ -61,7 +61,7 @@ impl ClientsBench {
                 ..LocalClusterOptions::new("clients", stoa_program(self.program.as_deref())?)
             };
             let mut cluster = LocalCluster::start(options, START_LIMIT).await?;
-            let outcome = self.measure(&cluster).await.inspect_err(|_| eprintln!("{}", cluster.last_words()));
+            let outcome = self.measure(&cluster).await.inspect_err(|_| eprintln!("{}", cluster.log_tails()));
             cluster.stop().await;
             outcome
         }))

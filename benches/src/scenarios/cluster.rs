@@ -15,7 +15,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 use stoa_client::{Hedging, ReadOptions};
-use stoa_env::Over;
+use stoa_env::ClientProtocol;
 use stoa_runtime::local_cluster::ZONES;
 
 use crate::data::rows::Zipf;
@@ -79,7 +79,7 @@ pub struct ClusterBench {
     no_hedging: bool,
     /// Transport for reads: tcp, quic, or either.
     #[arg(long, default_value = "either", value_parser = parse_over)]
-    over: Over,
+    over: ClientProtocol,
     /// Number of clients, used round-robin. Each has its own connections.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=3_000))]
     clients: u16,
@@ -91,9 +91,12 @@ pub struct ClusterBench {
     json: bool,
 }
 
-fn parse_over(text: &str) -> Result<Over, &'static str> {
-    let is_meant = |over: &Over| format!("{over:?}").eq_ignore_ascii_case(text);
-    [Over::Tcp, Over::Quic, Over::Either].into_iter().find(is_meant).ok_or("it may be tcp, quic or either")
+fn parse_over(text: &str) -> Result<ClientProtocol, &'static str> {
+    let is_meant = |over: &ClientProtocol| format!("{over:?}").eq_ignore_ascii_case(text);
+    [ClientProtocol::Tcp, ClientProtocol::Quic, ClientProtocol::Either]
+        .into_iter()
+        .find(is_meant)
+        .ok_or("it may be tcp, quic or either")
 }
 
 fn parse_theta(text: &str) -> Result<f64, String> {

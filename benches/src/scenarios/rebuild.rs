@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use stoa_protocol::message::ReplicaStatus;
-use stoa_protocol::{NodeId, ROOT_PARTITION};
+use stoa_protocol::{METADATA_PARTITION, NodeId};
 
 use crate::harness::fixture::{Fixture, FixtureOptions, default_partitions};
 use crate::harness::health::{Lag, leaders, wait_until};
@@ -106,7 +106,7 @@ impl RebuildBench {
         let during = async { tokio::join!(rebuilt, leaders(fixture, &dataset.clients[2])) };
         let (rebuilt, leaders) = phases.during("during", during).await;
         rebuilt.context("the rebuild did not finish")?;
-        let led = leaders.iter().filter(|(id, leader)| **id != ROOT_PARTITION && leader.0 == source).count();
+        let led = leaders.iter().filter(|(id, leader)| **id != METADATA_PARTITION && leader.0 == source).count();
         ensure!(led > 0 || !self.isolation.alone, "the isolated node led no partition, so it sent no snapshot");
         let seconds = start.elapsed().as_secs_f64();
         phases.during("after", tokio::time::sleep(idle)).await;
@@ -137,7 +137,7 @@ async fn until(
     while start.elapsed() < limit {
         tokio::time::sleep(POLL).await;
         if let Ok(mut status) = dataset.clients[2].status(NodeId(node), CALL_LIMIT).await {
-            status.replicas.retain(|replica| replica.partition != ROOT_PARTITION);
+            status.replicas.retain(|replica| replica.partition != METADATA_PARTITION);
             if holds(&status.replicas) {
                 return Ok(());
             }

@@ -192,7 +192,8 @@ impl StoreBench {
     }
 
     fn partition(&self, floats: &FloatGroup, layout: &Layout) -> (Partition, PartitionReader) {
-        let options = StoreOptions { index_seed: 7, lane_bytes_max: layout.lane_bytes, ..StoreOptions::default() };
+        let options =
+            StoreOptions { index_seed: 7, column_group_bytes_max: layout.lane_bytes, ..StoreOptions::default() };
         let (mut partition, reader) = Partition::new(options);
         partition.apply(LogIndex(1), &Command::Define(floats.group.clone()));
         (partition, reader)

@@ -103,7 +103,7 @@ fn restart(
     }
     let restart = start.elapsed();
     let start = Instant::now();
-    while restored.thaw(PIECE_ROWS)? {}
+    while restored.hydrate(PIECE_ROWS)? {}
     let hydration = start.elapsed();
     anyhow::ensure!(restored.digest() == saved.digest(), "what was restored is not what was saved");
     Ok((restart, hydration))

@@ -261,7 +261,7 @@ fn frames(
     };
     let routes = Routes::new(ClusterMap::clone(&map), "", 0);
     let frame = |rows| {
-        let split = Split::mixed(view.plan(), rows, &routes)?;
+        let split = Split::multi_partition(view.plan(), rows, &routes)?;
         let mut body =
             Caller { project: fixture.cluster.options().project.clone(), principal: String::new() }.to_bytes();
         split.put_request(

@@ -17,8 +17,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use stoa_env::transport::credentials::ANY_NODE_NAME;
 use stoa_env::transport::quic::provider;
-use stoa_env::transport::tcp::messages::{FRAME, Head, Messages, PING, RESET};
-use stoa_protocol::frame::glance;
+use stoa_env::transport::tcp::messages::{FRAME, Header, MessageDecoder, PING, RESET};
+use stoa_protocol::frame::peek_header;
 use stoa_protocol::message::KIND_ERROR;
 
 use super::offered::{Disposition, Offered};
@@ -43,7 +43,7 @@ pub struct RawRequests {
 
 impl RawRequests {
     fn disposition(&self, answer: &[u8], took: Duration) -> Disposition {
-        match glance(answer) {
+        match peek_header(answer) {
             _ if took > self.deadline => Disposition::Failed,
             Some(header) if header.kind == KIND_ERROR => Disposition::Refused,
             Some(_) if answer.len() > self.values_bytes => Disposition::Answered,
@@ -102,7 +102,7 @@ struct Connection {
     socket: TcpStream,
     tls: ClientConnection,
     unsent: Vec<u8>,
-    messages: Messages,
+    messages: MessageDecoder,
     /// The scheduled send time of each call, indexed by call ID.
     due: Vec<Duration>,
     free: Vec<u16>,
@@ -116,10 +116,11 @@ impl Connection {
         socket.set_read_timeout(Some(LIMIT))?;
         tls.set_buffer_limit(None);
         // The node's first ping confirms that it has accepted the connection.
-        rustls::Stream::new(&mut tls, &mut socket).read_exact(&mut Head { bytes: 0, call: 0, kind: PING }.encode())?;
+        rustls::Stream::new(&mut tls, &mut socket)
+            .read_exact(&mut Header { bytes: 0, call: 0, kind: PING }.encode())?;
         socket.set_nonblocking(true)?;
         let (due, free) = (vec![Duration::ZERO; CALLS.into()], (0..CALLS).collect());
-        Ok(Self { socket, tls, unsent: Vec::new(), messages: Messages::default(), due, free })
+        Ok(Self { socket, tls, unsent: Vec::new(), messages: MessageDecoder::default(), due, free })
     }
 
     fn has_calls_in_flight(&self) -> bool {
@@ -130,7 +131,7 @@ impl Connection {
     fn enqueue(&mut self, frame: &[u8], due: Duration) -> bool {
         let Some(call) = self.free.pop() else { return false };
         self.due[usize::from(call)] = due;
-        self.unsent.extend_from_slice(&Head { bytes: frame.len() as u32, call, kind: FRAME }.encode());
+        self.unsent.extend_from_slice(&Header { bytes: frame.len() as u32, call, kind: FRAME }.encode());
         self.unsent.extend_from_slice(frame);
         true
     }

@@ -19,7 +19,7 @@ use stoa_protocol::operations::CLIENT_VERSION;
 use stoa_protocol::scan::key_hasher;
 use stoa_protocol::stored_rows::{RowHeader, StoredRow, StoredRows};
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
 use stoa_protocol::{DecodeError, ErrorClass, FeatureGroup};
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
@@ -170,7 +170,7 @@ impl<T: Transport> Client<T> {
         };
         let send = |(request, is_counted): (RestoreRows, bool)| async move {
             let mut request = Tagged::from(request);
-            request.fields.set(CLIENT_VERSION, is_counted.then_some(&SPOKEN_VERSIONS.1));
+            request.fields.set(CLIENT_VERSION, is_counted.then_some(&SUPPORTED_VERSIONS.1));
             let partition = request.message.partition;
             (
                 self.ask_leader::<_, Tagged<Empty>>(partition, kind, &request, DEADLINE, resend).await,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use stoa_env::Transport;
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::catalog::{Definition, FeatureGroup, parse_full_name};
-use stoa_protocol::change::{ChangeRequest, Seen};
+use stoa_protocol::change::{ChangeRequest, Precondition};
 use stoa_protocol::drops::{DropAnswer, DropRequest, GrantDrop};
 use stoa_protocol::message::{GroupRequest, Kind, ViewAnswer, ViewRequest};
 use stoa_protocol::tagged::Tagged;
@@ -77,7 +77,8 @@ impl<T: Transport> Client<T> {
             listed => listed?.sources.into_iter().map(|source| Definition::Source(source.definition)).collect(),
         };
         let found = found.into_iter();
-        let seen: Vec<Seen> = found.map(|source| Seen { id: source.id(), fingerprint: source.fingerprint() }).collect();
+        let seen: Vec<Precondition> =
+            found.map(|source| Precondition { id: source.id(), fingerprint: source.fingerprint() }).collect();
         let gone = seen.iter().map(|seen| seen.id.clone()).collect();
         let answer = self.change(&ChangeRequest { definitions: Vec::new(), gone, seen }, deadline).await?;
         Ok(DropAnswer { version: answer.version, dropped: answer.gone })

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use stoa_env::Transport;
 use stoa_protocol::health::ClusterHealth;
 use stoa_protocol::hydration::{HYDRATION, Hydration, WANTS_HYDRATION};
-use stoa_protocol::message::{Empty, Kind, RoomAnswer, VersionAnswer};
+use stoa_protocol::message::{Empty, Kind, MemoryUsageAnswer, VersionAnswer};
 use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{NodeId, Wire};
@@ -66,7 +66,7 @@ impl<T: Transport> Client<T> {
     pub async fn hydration(&self, node: NodeId, deadline: Duration) -> Result<Option<Hydration>, AdminError> {
         let mut request = Tagged::from(Empty);
         request.fields.set(WANTS_HYDRATION, Some(&true));
-        let response: Tagged<RoomAnswer> =
+        let response: Tagged<MemoryUsageAnswer> =
             self.ask("hydration request", self.peer(node)?, Kind::Room, &request, deadline).await?;
         Ok(response.fields.value(HYDRATION)?)
     }

@@ -7,8 +7,8 @@ use stoa_env::{Peer, Transport};
 use stoa_protocol::access::{AuditAnswer, AuditRequest, OpenAnswer};
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::message::{
-    AbortMove, DigestAnswer, DigestRequest, Empty, Kind, NodeMemory, NodeStatus, PlacementAnswer, PlacementRequest,
-    ReplaceNode, ReplaceReplica, RoomAnswer,
+    AbortMove, DigestAnswer, DigestRequest, Empty, Kind, MemoryUsageAnswer, NodeMemory, NodeStatus, PlacementAnswer,
+    PlacementRequest, ReplaceNode, ReplaceReplica,
 };
 use stoa_protocol::traffic::TrafficAnswer;
 use stoa_protocol::{NodeId, PartitionId, Wire};
@@ -90,7 +90,7 @@ impl<T: Transport> Client<T> {
     ///
     /// # Errors
     /// [`AdminError`]: rejected by nodes of earlier releases, which do not support the request.
-    pub async fn memory_usage(&self, node: NodeId, deadline: Duration) -> Result<RoomAnswer, AdminError> {
+    pub async fn memory_usage(&self, node: NodeId, deadline: Duration) -> Result<MemoryUsageAnswer, AdminError> {
         let to = self.peer(node)?;
         self.ask("free memory request", to, Kind::Room, &Empty, deadline).await
     }

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use stoa_env::Transport;
 use stoa_protocol::NodeId;
 use stoa_protocol::memory_quota::{ProjectMemory, USAGE, WANTS_USAGE};
-use stoa_protocol::message::{Empty, Kind, RoomAnswer};
+use stoa_protocol::message::{Empty, Kind, MemoryUsageAnswer};
 use stoa_protocol::tagged::Tagged;
 
 use crate::cluster::client::Client;
@@ -49,10 +49,10 @@ impl<T: Transport> Client<T> {
         &self,
         node: NodeId,
         deadline: Duration,
-    ) -> Result<(RoomAnswer, Option<Vec<ProjectMemory>>), AdminError> {
+    ) -> Result<(MemoryUsageAnswer, Option<Vec<ProjectMemory>>), AdminError> {
         let mut request = Tagged::from(Empty);
         request.fields.set(WANTS_USAGE, Some(&true));
-        let response: Tagged<RoomAnswer> =
+        let response: Tagged<MemoryUsageAnswer> =
             self.ask("memory usage request", self.peer(node)?, Kind::Room, &request, deadline).await?;
         Ok((response.message, response.fields.value(USAGE)?.map(|usage| usage.projects)))
     }

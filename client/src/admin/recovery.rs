@@ -7,7 +7,7 @@ use stoa_env::Transport;
 use stoa_protocol::message::{Empty, Kind, VersionAnswer};
 use stoa_protocol::recovery::{RecoverRequest, RecoveryPlan};
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::{ErrorClass, MapVersion, NodeId, PartitionId, ROOT_PARTITION};
+use stoa_protocol::{ErrorClass, METADATA_PARTITION, MapVersion, NodeId, PartitionId};
 
 use crate::cluster::client::Client;
 use crate::cluster::leader_call::ask_metadata_leader;
@@ -76,7 +76,7 @@ impl<T: Transport> Client<T> {
         let metadata =
             ask_metadata_leader::<_, _, VersionAnswer>(shared, Kind::Version, &Empty, shared.now().plus(CONTACT_LIMIT));
         let (metadata, partitions) = tokio::join!(metadata, join_all(partitions));
-        metadata.is_err().then_some(ROOT_PARTITION).into_iter().chain(partitions.into_iter().flatten()).collect()
+        metadata.is_err().then_some(METADATA_PARTITION).into_iter().chain(partitions.into_iter().flatten()).collect()
     }
 }
 

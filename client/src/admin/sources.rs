@@ -9,7 +9,7 @@ use stoa_protocol::operations::Encoded;
 use stoa_protocol::source_counts::{COUNTS, CountsReport, CountsReports, OPTIONS_VERSION, SourceDetails};
 use stoa_protocol::source_status::{ReportAnswer, SourceControl, SourcesAnswer, SourcesRequest, WorkerReport};
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
 
 use crate::cluster::client::Client;
 use crate::error::AdminError;
@@ -31,7 +31,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// As for [`Self::sources`].
     pub async fn source_details(&self, name: Option<&str>, deadline: Duration) -> Result<SourceDetails, AdminError> {
-        self.source_pages(name, Some(SPOKEN_VERSIONS.1), deadline).await
+        self.source_pages(name, Some(SUPPORTED_VERSIONS.1), deadline).await
     }
 
     /// [`Self::report_sources`] for a worker that applies the options of sources, with increments of their counters.
@@ -46,7 +46,7 @@ impl<T: Transport> Client<T> {
     ) -> Result<ReportAnswer, AdminError> {
         let (mut request, mut reports) = (Tagged::from(Encoded(report.to_bytes())), CountsReports::default());
         reports.all = counts.to_vec();
-        request.fields.set(OPTIONS_VERSION, Some(&SPOKEN_VERSIONS.1));
+        request.fields.set(OPTIONS_VERSION, Some(&SUPPORTED_VERSIONS.1));
         request.fields.set(COUNTS, Some(&reports));
         self.ask_tagged("progress report", Kind::ReportSources.into(), request, deadline).await
     }

@@ -7,10 +7,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use stoa_env::Transport;
 use stoa_protocol::about::{About, FullName, Subject};
-use stoa_protocol::facts::{ExamplesRequest, FactsAnswer, FactsRequest, ReaderFacts, RowFacts};
 use stoa_protocol::key::{KeyBlock, decode_key};
 use stoa_protocol::map::PartitionInfo;
 use stoa_protocol::message::Kind;
+use stoa_protocol::statistics::{
+    ExamplesRequest, ReaderStatistics, RowStatistics, StatisticsAnswer, StatisticsRequest,
+};
 use stoa_protocol::{FeatureGroup, KeyValue, NodeId, PartitionId};
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
@@ -26,9 +28,9 @@ pub struct Statistics {
     /// Its descriptive metadata.
     pub about: Option<About>,
     /// The row statistics of a feature group.
-    pub rows: RowFacts,
+    pub rows: RowStatistics,
     /// Its readers, busiest first.
-    pub readers: Vec<ReaderFacts>,
+    pub readers: Vec<ReaderStatistics>,
     /// Partitions whose rows are not counted, because no replica reported them.
     pub partitions_missing: BTreeSet<PartitionId>,
     /// Nodes whose readers are not counted, because they did not respond.
@@ -83,7 +85,7 @@ impl<T: Transport> Client<T> {
                 }
             }
             let ask = |(node, partitions)| async move {
-                (node, self.statistics_at(node, &FactsRequest { of: of.clone(), partitions }).await)
+                (node, self.statistics_at(node, &StatisticsRequest { of: of.clone(), partitions }).await)
             };
             for (node, answer) in join_all(std::mem::take(&mut asked).into_iter().map(ask)).await {
                 match answer {
@@ -94,17 +96,17 @@ impl<T: Transport> Client<T> {
         }
         match failed.pop_first() {
             Some((_, error)) if statistics.nodes_missing == nodes => Err(error),
-            _ => Ok(Statistics { readers: ReaderFacts::merged(statistics.readers), ..statistics }),
+            _ => Ok(Statistics { readers: ReaderStatistics::merged(statistics.readers), ..statistics }),
         }
     }
 
-    async fn statistics_at(&self, node: NodeId, request: &FactsRequest) -> Result<FactsAnswer, AdminError> {
+    async fn statistics_at(&self, node: NodeId, request: &StatisticsRequest) -> Result<StatisticsAnswer, AdminError> {
         self.ask("statistics request", self.peer(node)?, Kind::Facts, request, NODE_LIMIT).await
     }
 }
 
 impl Statistics {
-    fn take(&mut self, node: NodeId, answer: FactsAnswer) {
+    fn take(&mut self, node: NodeId, answer: StatisticsAnswer) {
         self.about = answer.about;
         self.rows.add(answer.rows);
         answer.partitions.iter().for_each(|partition| _ = self.partitions_missing.remove(partition));

@@ -37,7 +37,7 @@ pub(crate) async fn bootstrap<T: Transport>(
     loop {
         let mut unknown = None;
         for seed in seeds {
-            let found = match stoa_env::timeout(deadline.since(clock.boot()), seed.look_up()).await {
+            let found = match stoa_env::timeout(deadline.since(clock.boot()), seed.resolve()).await {
                 Ok(Ok(found)) => found,
                 Ok(Err(error)) => {
                     unknown = Some(format!("looking up {seed}: {error}"));
@@ -138,7 +138,7 @@ pub(crate) async fn rediscovery_loop<T: Transport>(shared: &Shared<T>, seeds: &[
         }
         let caller = shared.caller.borrow().clone();
         for seed in seeds {
-            for addr in seed.look_up().await.unwrap_or_default() {
+            for addr in seed.resolve().await.unwrap_or_default() {
                 match ask_for_map(&shared.transport, addr, &caller, &*shared.entropy, SEED_LIMIT).await {
                     Ok(map) => shared.take_seed_map(Peer { addr, node: None }, map).await,
                     Err(error) => tracing::debug!(%addr, %error, "could not fetch the partition map from seed"),

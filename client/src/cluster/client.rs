@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use stoa_env::{Address, Bounded, Bounds, Clock, Entropy, TaskGroup, Transport};
+use stoa_env::{Address, BoundStats, Bounds, Clock, Entropy, TaskGroup, Transport};
 use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::message::{Caller, Empty, Kind, VersionAnswer};
 use stoa_protocol::operations::{CLIENT_VERSION, Encoded};
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
 use stoa_protocol::{ClusterMap, ErrorClass, FeatureGroup, MapVersion, PartitionId, Wire};
 use tokio::sync::watch;
 
@@ -155,7 +155,7 @@ impl<T: Transport> Client<T> {
     }
 
     /// The client's limits, each with its high-water mark.
-    pub fn bounds(&self) -> Vec<Bounded> {
+    pub fn bounds(&self) -> Vec<BoundStats> {
         self.bounds_registry().table()
     }
 
@@ -218,7 +218,7 @@ impl<T: Transport> Client<T> {
                 kind,
                 Kind::View | Kind::Group | Kind::List | Kind::Definitions | Kind::Search | Kind::ExportCatalog
             ) {
-                tagged.fields.set(CLIENT_VERSION, Some(&SPOKEN_VERSIONS.1));
+                tagged.fields.set(CLIENT_VERSION, Some(&SUPPORTED_VERSIONS.1));
                 match self.ask_any_node(kind.into(), shared.body(&tagged), decode).await {
                     Err(error) if rejects_tagged_fields(&error) => {}
                     outcome => return outcome,

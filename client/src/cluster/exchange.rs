@@ -182,7 +182,7 @@ mod tests {
         for bytes in [3, most, most + 1] {
             let (body, trace) = (vec![7; bytes], Trace { id: 1, parent: 1, sink: Arc::new(|_| {}) });
             match trace
-                .over(exchange(
+                .scope(exchange(
                     &EarlierNode,
                     to,
                     params,

@@ -7,12 +7,12 @@ use futures_util::future::BoxFuture;
 use stoa_env::{BootTime, Channel, Peer, Transport, TransportError, planted};
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::checks::{CHECKED_AGAINST, WriteMark};
-use stoa_protocol::ids::ROOT_PARTITION;
+use stoa_protocol::ids::METADATA_PARTITION;
 use stoa_protocol::limits::DEADLINE_US_MAX;
 use stoa_protocol::message::{Empty, Kind, encode_request};
 use stoa_protocol::operations::{CLIENT_VERSION, Encoded, REQUEST_ID, Repeat};
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
 use stoa_protocol::{DecodeError, ErrorClass, ErrorCode, MapVersion, NodeId, PartitionId, Wire};
 
 use crate::cluster::client::{Client, NODE_LIMIT};
@@ -101,7 +101,7 @@ impl<T: Transport> Client<T> {
             return Err(WriteError::Deadline { given: deadline });
         }
         let shared = &*self.inner.shared;
-        let _counted = shared.gauges.writes.take(1).ok_or(WriteError::Overloaded { under_way: WRITES_MAX })?;
+        let _counted = shared.gauges.writes.try_reserve(1).ok_or(WriteError::Overloaded { under_way: WRITES_MAX })?;
         let started = shared.now();
         if replicas(shared, partition).is_empty() {
             let map_version = shared.routes().map().version.0;
@@ -174,17 +174,19 @@ fn call_metadata_leader<'a, T: Transport>(
                     | AnyKind::Added(AddedKind::BackupExtended | AddedKind::HoldGroups | AddedKind::ListGenerations)
                     | AnyKind::Added(AddedKind::RecordLoad)
             );
-            tagged.fields.set(CLIENT_VERSION, states_version.then_some(&SPOKEN_VERSIONS.1));
+            tagged.fields.set(CLIENT_VERSION, states_version.then_some(&SUPPORTED_VERSIONS.1));
             if let (AnyKind::Added(AddedKind::ChangeGeneration), Some(WriteMark::Checked(checks))) = (kind, shared.mark)
             {
                 tagged.fields.set(CHECKED_AGAINST, Some(&checks));
             }
-            match search_leader(shared, ROOT_PARTITION, (kind, &shared.body(&tagged)), deadline, resend, decode).await {
+            match search_leader(shared, METADATA_PARTITION, (kind, &shared.body(&tagged)), deadline, resend, decode)
+                .await
+            {
                 Err(failure) if rejects_tagged_fields(&failure.last) => {}
                 outcome => return outcome,
             }
         }
-        search_leader(shared, ROOT_PARTITION, (kind, &shared.body(&tagged.message)), deadline, resend, decode).await
+        search_leader(shared, METADATA_PARTITION, (kind, &shared.body(&tagged.message)), deadline, resend, decode).await
     })
 }
 
@@ -212,10 +214,10 @@ async fn search_leader<T: Transport>(
     let halfway = shared.now().plus(deadline.since(shared.now()) / 2);
     let probe_until = shared.now().plus(PROBE_PERIOD).min(halfway);
     while shared.now() < deadline && backoff.attempt() {
-        shared.gauges.attempts.note(backoff.attempts().into());
+        shared.gauges.attempts.observe(backoff.attempts().into());
         let step = {
             let known = replicas(shared, partition);
-            if known.is_empty() && partition != ROOT_PARTITION {
+            if known.is_empty() && partition != METADATA_PARTITION {
                 break;
             }
             let nodes = shared.nodes();
@@ -243,7 +245,7 @@ async fn search_leader<T: Transport>(
             continue;
         }
         let sent = shared.now();
-        let others = shared.gauges.writes.now().saturating_sub(1) as u32;
+        let others = shared.gauges.writes.value().saturating_sub(1) as u32;
         let default_limit =
             if kind == Kind::Write { shared.write_timeout.limit(others, sent) } else { attempt_limit(kind, resend) };
         // Half of the time is kept for a new leader, in case this one is cut off from its followers.
@@ -415,7 +417,7 @@ fn no_leader(partition: PartitionId) -> CallError {
 fn replicas<T: Transport>(shared: &Shared<T>, partition: PartitionId) -> Vec<NodeId> {
     let routes = shared.routes();
     let map = routes.map();
-    let of = if partition == ROOT_PARTITION {
+    let of = if partition == METADATA_PARTITION {
         &map.root
     } else {
         let Some(info) = map.partition(partition) else { return Vec::new() };

@@ -244,7 +244,7 @@ impl<T: Transport> Client<T> {
             }
         };
         let resolve_and_ask = |seed: Address| async move {
-            let found = stoa_env::timeout(CONNECT_LIMIT, seed.look_up()).await.ok().and_then(Result::ok);
+            let found = stoa_env::timeout(CONNECT_LIMIT, seed.resolve()).await.ok().and_then(Result::ok);
             first_ok(found.into_iter().flatten().map(ask).collect(), no_address()).await
         };
         first_ok(seeds.iter().cloned().map(resolve_and_ask).collect(), no_address()).await

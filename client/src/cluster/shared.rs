@@ -10,7 +10,7 @@ use stoa_env::{BootTime, Bounds, Clock, Entropy, Gauge, Peer, Transport, Transpo
 use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::checks::WriteMark;
 use stoa_protocol::frame::FramedBody;
-use stoa_protocol::ids::ROOT_PARTITION;
+use stoa_protocol::ids::METADATA_PARTITION;
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX};
 use stoa_protocol::message::{Caller, Kind};
 use stoa_protocol::{ClusterId, ClusterMap, MapVersion, NodeId, PartitionId, Wire};
@@ -136,8 +136,8 @@ impl Gauges {
     }
 
     fn note_peers(&self, peers: &Peers) {
-        self.nodes.note_len(peers.known());
-        self.unready.note_len(peers.unready());
+        self.nodes.observe_len(peers.known());
+        self.unready.observe_len(peers.unready());
     }
 }
 
@@ -262,7 +262,7 @@ impl<T: Transport> Shared<T> {
         // This is random enough for jitter, and needs no system call.
         let random = stoa_protocol::key::partition_hash(&(self.salt ^ *steps).to_le_bytes());
         let stepped = step(&mut ReadContext { routes, peers, budget, random });
-        self.gauges.hedges.note(nodes.budget.spent());
+        self.gauges.hedges.observe(nodes.budget.spent());
         self.gauges.note_peers(&nodes.peers);
         stepped
     }
@@ -402,7 +402,7 @@ impl<T: Transport> Shared<T> {
             let map = new.map();
             self.nodes().peers.retain(|node| map.node(node).is_some());
             self.leaders().retain(|partition, node| {
-                (*partition == ROOT_PARTITION || !new.of(*partition).is_empty()) && map.node(*node).is_some()
+                (*partition == METADATA_PARTITION || !new.of(*partition).is_empty()) && map.node(*node).is_some()
             });
         }
     }
@@ -426,7 +426,7 @@ impl<T: Transport> Shared<T> {
     pub(crate) fn set_leader(&self, partition: PartitionId, leader: NodeId) {
         let mut leaders = self.leaders();
         leaders.insert(partition, leader);
-        self.gauges.leaders.note_len(leaders.len());
+        self.gauges.leaders.observe_len(leaders.len());
     }
 }
 

@@ -13,7 +13,9 @@ use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::message::{Empty, Kind};
 use stoa_protocol::position::PartitionPosition;
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::timeline::{SKIPPED_VERSIONS_MIN, TIMELINES, TimelineId, Timelines, Verdict, WANTS_TIMELINES};
+use stoa_protocol::timeline::{
+    PositionStatus, SKIPPED_VERSIONS_MIN, TIMELINES, TimelineId, Timelines, WANTS_TIMELINES,
+};
 use stoa_protocol::{ClusterMap, DecodeError, ErrorBody, ErrorCode, MapVersion, Position, Wire};
 
 use crate::cluster::bootstrap::check_map;
@@ -183,9 +185,9 @@ impl<T: Transport> Shared<T> {
 
     /// Evaluates `status_in` on the known timelines. Unless the verdict is `Kept`, it fetches them again and repeats
     /// that.
-    pub(crate) async fn position_status(&self, status_in: impl Fn(&Timelines) -> Verdict) -> Verdict {
-        if status_in(&self.timelines.all()) == Verdict::Kept {
-            return Verdict::Kept;
+    pub(crate) async fn position_status(&self, status_in: impl Fn(&Timelines) -> PositionStatus) -> PositionStatus {
+        if status_in(&self.timelines.all()) == PositionStatus::Kept {
+            return PositionStatus::Kept;
         }
         let routes = self.routes();
         for node in nodes_by_preference(self, &routes) {
@@ -196,16 +198,17 @@ impl<T: Transport> Shared<T> {
                 return status_in(&known);
             }
         }
-        Verdict::Pending
+        PositionStatus::Pending
     }
 
     /// Fails if a read must include writes that the cluster has lost.
     pub(crate) async fn check_kept(&self, position: &Position, limit: Duration) -> Result<(), ReadError> {
         let parts = position.parts();
-        let of_all =
-            |known: &Timelines| parts.iter().map(|part| status_of_part(known, part)).max().unwrap_or(Verdict::Kept);
+        let of_all = |known: &Timelines| {
+            parts.iter().map(|part| status_of_part(known, part)).max().unwrap_or(PositionStatus::Kept)
+        };
         match stoa_env::timeout(limit, self.position_status(of_all)).await {
-            Ok(Verdict::Lost) => self.check_known(position),
+            Ok(PositionStatus::Lost) => self.check_known(position),
             _ => Ok(()),
         }
     }
@@ -213,10 +216,13 @@ impl<T: Transport> Shared<T> {
     /// Like [`Self::check_kept`], by the known timelines and without a request.
     pub(crate) fn check_known(&self, position: &Position) -> Result<(), ReadError> {
         let known = self.timelines.all();
-        position.parts().iter().find(|part| status_of_part(&known, part) == Verdict::Lost).map_or(Ok(()), |part| {
-            let current = known.current().label(part.incarnation);
-            Err(ReadError::PositionLost { partition: part.partition, given: part.incarnation, current })
-        })
+        position.parts().iter().find(|part| status_of_part(&known, part) == PositionStatus::Lost).map_or(
+            Ok(()),
+            |part| {
+                let current = known.current().label(part.incarnation);
+                Err(ReadError::PositionLost { partition: part.partition, given: part.incarnation, current })
+            },
+        )
     }
 
     /// Fetches a node's timelines and map. Returns the timeline that it has confirmed.
@@ -263,7 +269,7 @@ pub(crate) fn is_version_jump(from: MapVersion, to: MapVersion) -> bool {
     to.0.saturating_sub(from.0) >= SKIPPED_VERSIONS_MIN
 }
 
-fn status_of_part(known: &Timelines, part: &PartitionPosition) -> Verdict {
+fn status_of_part(known: &Timelines, part: &PartitionPosition) -> PositionStatus {
     known.judge(part.timeline(), part.partition, part.index)
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use stoa_protocol::expression::OutputColumn;
 use stoa_protocol::position::PartitionPosition;
-use stoa_protocol::read::{Reach, RowStatus, SectionHead, SectionResult};
-use stoa_protocol::row_block::{AnswerWriter, BlockLayout, SectionRows, number, parse_answer};
+use stoa_protocol::read::{ReplicaProgress, RowStatus, SubResponse, SubResponseHeader};
+use stoa_protocol::row_block::{AnswerWriter, BlockLayout, SubResponseRows, number, parse_answer};
 use stoa_protocol::timeline::TimelineId;
 use stoa_protocol::widen::{widen, widens};
 use stoa_protocol::{ErrorBody, FeatureType, LogIndex, PartitionId, Position, Value, text};
@@ -45,13 +45,13 @@ pub enum ValueStatus {
 pub struct ViewAnswer {
     pub(crate) plan: Arc<ViewPlan>,
     split: Split,
-    responses: Vec<Option<SectionRows>>,
+    responses: Vec<Option<SubResponseRows>>,
     /// The column types of each group, if any is wider than in the plan.
     widened: Option<Vec<Vec<FeatureType>>>,
     rows: usize,
     stats: ReadStats,
     /// The positions and ages in each multi-partition response, sorted by partition. Built on the first call of `age`.
-    progress: OnceLock<Vec<Vec<Reach>>>,
+    progress: OnceLock<Vec<Vec<ReplicaProgress>>>,
     pub(crate) timeline: TimelineId,
     pub(crate) failure: Option<ErrorBody>,
     pub(crate) computed: Option<Box<Computed>>,
@@ -68,7 +68,7 @@ impl ViewAnswer {
     pub(crate) fn new(
         plan: Arc<ViewPlan>,
         mut split: Split,
-        mut responses: Vec<Option<SectionRows>>,
+        mut responses: Vec<Option<SubResponseRows>>,
         rows: usize,
         stats: ReadStats,
     ) -> Self {
@@ -237,8 +237,8 @@ impl ViewAnswer {
         if !self.split.sections[sub_request].is_mixed {
             return head.age;
         }
-        let sorted = |rows: &Option<SectionRows>| {
-            let mut progress: Vec<Reach> = rows.iter().flat_map(SectionRows::reaches).collect();
+        let sorted = |rows: &Option<SubResponseRows>| {
+            let mut progress: Vec<ReplicaProgress> = rows.iter().flat_map(SubResponseRows::reaches).collect();
             progress.sort_unstable_by_key(|reach| reach.partition());
             progress
         };
@@ -303,7 +303,7 @@ impl ViewAnswer {
     }
 
     /// The sub-requests that supply the answer's rows, each with its response if it got one.
-    fn used_responses(&self) -> impl Iterator<Item = (usize, Option<&SectionRows>)> {
+    fn used_responses(&self) -> impl Iterator<Item = (usize, Option<&SubResponseRows>)> {
         self.responses.iter().map(Option::as_ref).enumerate().filter(|(at, _)| !self.split.sections[*at].is_replaced)
     }
 
@@ -334,7 +334,7 @@ impl ViewAnswer {
     }
 
     /// Every sub-request by its index, with `None` for those that have no rows of this group.
-    pub(crate) fn responses_of(&self, group: usize) -> impl Iterator<Item = Option<&SectionRows>> {
+    pub(crate) fn responses_of(&self, group: usize) -> impl Iterator<Item = Option<&SubResponseRows>> {
         let all = self.responses.iter().zip(&self.split.sections);
         all.map(move |(rows, asked)| rows.as_ref().filter(|_| asked.group == group && !asked.is_replaced))
     }
@@ -346,7 +346,7 @@ impl ViewAnswer {
     }
 
     #[inline]
-    pub(crate) fn response(&self, row: usize, group: usize) -> Option<(&SectionRows, usize)> {
+    pub(crate) fn response(&self, row: usize, group: usize) -> Option<(&SubResponseRows, usize)> {
         assert!(row < self.rows, "row {row} of {}", self.rows);
         let (sub_request, at) = self.split.place(&self.plan, group, row);
         self.responses[sub_request].as_ref().map(|answer| (answer, at))
@@ -365,9 +365,13 @@ fn fill_computed(columns: &[Column<'_>], matrix: &mut [f32]) {
 
 /// Converts each column to its widest type in any response. Returns the types, unless all responses have the plan's
 /// schema.
-fn widen_all(plan: &ViewPlan, split: &Split, responses: &mut [Option<SectionRows>]) -> Option<Vec<Vec<FeatureType>>> {
+fn widen_all(
+    plan: &ViewPlan,
+    split: &Split,
+    responses: &mut [Option<SubResponseRows>],
+) -> Option<Vec<Vec<FeatureType>>> {
     let group_of = |at: usize| split.sections[at].group;
-    let is_newer = |(at, response): (usize, &Option<SectionRows>)| {
+    let is_newer = |(at, response): (usize, &Option<SubResponseRows>)| {
         response.as_ref().is_some_and(|rows| rows.head.schema_version > plan.groups[group_of(at)].schema_version)
     };
     if !responses.iter().enumerate().any(is_newer) {
@@ -391,7 +395,7 @@ fn widen_all(plan: &ViewPlan, split: &Split, responses: &mut [Option<SectionRows
 }
 
 /// Re-encodes the rows of a response with wider column types.
-fn widen_response(rows: &SectionRows, types: &[FeatureType]) -> SectionRows {
+fn widen_response(rows: &SubResponseRows, types: &[FeatureType]) -> SubResponseRows {
     let layout = BlockLayout::packed(types.iter().copied());
     let mut answer = AnswerWriter::new(1);
     let (number, mut block) = answer.block(&layout, rows.rows());
@@ -406,9 +410,8 @@ fn widen_response(rows: &SectionRows, types: &[FeatureType]) -> SectionRows {
         }
     }
     block.finish();
-    let head = SectionHead { block: number, first_row: 0, ..rows.head };
-    let parsed =
-        parse_answer(answer.finish(&[SectionResult::Mixed(head, rows.reaches().collect())]).into_body().into());
+    let head = SubResponseHeader { block: number, first_row: 0, ..rows.head };
+    let parsed = parse_answer(answer.finish(&[SubResponse::Mixed(head, rows.reaches().collect())]).into_body().into());
     parsed.expect("what was just written").remove(0).expect("it was written as rows")
 }
 
@@ -528,7 +531,7 @@ impl<'a> Column<'a> {
     }
 
     #[inline]
-    fn find(&self, row: usize) -> Option<(&'a SectionRows, usize, usize)> {
+    fn find(&self, row: usize) -> Option<(&'a SubResponseRows, usize, usize)> {
         let plan = &self.answer.plan.columns[self.at];
         let (response, at) = self.answer.response(row, plan.group)?;
         Some((response, plan.place, at))

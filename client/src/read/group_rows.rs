@@ -2,7 +2,7 @@
 
 use stoa_protocol::expression::Vector;
 use stoa_protocol::read::RowStatus;
-use stoa_protocol::row_block::{BlockColumn, STATUS_AT, SectionRows, VALIDITY_AT};
+use stoa_protocol::row_block::{BlockColumn, STATUS_AT, SubResponseRows, VALIDITY_AT};
 use stoa_protocol::{FeatureType, Width};
 
 use crate::read::answer::{Column, ViewAnswer};
@@ -17,7 +17,7 @@ pub(crate) struct GroupRows<'a> {
 
 impl<'a> GroupRows<'a> {
     pub fn new(answer: &'a ViewAnswer, group: usize) -> Self {
-        let mut layouts = answer.responses_of(group).flatten().map(SectionRows::columns);
+        let mut layouts = answer.responses_of(group).flatten().map(SubResponseRows::columns);
         let layout = layouts.next().filter(|first| layouts.all(|other| std::ptr::eq(*first, other)));
         let responses =
             Vec::from_iter(answer.responses_of(group).map(|rows| rows.map_or((&[][..], 0), |of| of.bytes())));

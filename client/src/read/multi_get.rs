@@ -33,7 +33,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use stoa_env::BootTime;
 use stoa_protocol::limits::DEADLINE_US_MAX;
-use stoa_protocol::row_block::SectionRows;
+use stoa_protocol::row_block::SubResponseRows;
 use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, MapVersion, NodeId, PartitionId};
 
 use self::fresher::Search;
@@ -189,7 +189,7 @@ impl SubRequest {
 
 enum State {
     Open,
-    Answered(SectionRows),
+    Answered(SubResponseRows),
     /// The attempts are used up, or there is no time for another.
     GivenUp,
     /// It is replaced by its parts, which have these indexes. An empty range marks a part whose parent got a response.
@@ -310,7 +310,7 @@ impl MultiGet {
     pub fn on_answer(
         &mut self,
         request: usize,
-        results: Vec<Result<SectionRows, ErrorBody>>,
+        results: Vec<Result<SubResponseRows, ErrorBody>>,
         now: BootTime,
         context: &mut ReadContext<'_>,
     ) {
@@ -489,7 +489,7 @@ impl MultiGet {
         mut self,
         now: BootTime,
         context: &mut ReadContext<'_>,
-    ) -> Result<(Vec<Option<SectionRows>>, ReadStats), ErrorBody> {
+    ) -> Result<(Vec<Option<SubResponseRows>>, ReadStats), ErrorBody> {
         if self.open > 0 {
             (0..self.sub_requests.len()).for_each(|at| self.fall_back(at, now, context));
         }
@@ -558,7 +558,7 @@ impl MultiGet {
         Some(sub_requests)
     }
 
-    fn answered(&mut self, at: usize, answer: SectionRows, now: BootTime, context: &mut ReadContext<'_>) {
+    fn answered(&mut self, at: usize, answer: SubResponseRows, now: BootTime, context: &mut ReadContext<'_>) {
         match &self.sub_requests[at].state {
             State::Answered(_) => return,
             State::Open => self.open -= 1,

@@ -1,4 +1,4 @@
-//! Decides whether a read uses [multi-partition](stoa_protocol::read::MIXED) sub-requests. All reads do until a node
+//! Decides whether a read uses [multi-partition](stoa_protocol::read::MULTI_PARTITION) sub-requests. All reads do until a node
 //! declines one, for example because a replica is catching up or the node runs an earlier release. From then on, one
 //! read per [`PAUSE`] probes, at the cost of a round trip if it is declined too.
 

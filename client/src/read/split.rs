@@ -15,8 +15,8 @@ use smallvec::{SmallVec, smallvec};
 use stoa_protocol::codec::{Wire, put_list};
 use stoa_protocol::key::{encode_key, encode_number, partition_hash};
 use stoa_protocol::map::PartitionSet;
-use stoa_protocol::read::{MIXED, Projection, ReadLevel, ReadSection};
-use stoa_protocol::row_block::SectionRows;
+use stoa_protocol::read::{MULTI_PARTITION, Projection, ReadLevel, SubRequest};
+use stoa_protocol::row_block::SubResponseRows;
 use stoa_protocol::value::check_value;
 use stoa_protocol::widen::widens;
 use stoa_protocol::{ClusterMap, FeatureType, KeyType, KeyValue, LogIndex, PartitionId, Position};
@@ -209,7 +209,7 @@ impl Split {
 
     /// Decides for each divided sub-request whether its own response is used, or those of its parts.
     /// In a chained read both can: the parts that were answered first keep their rows.
-    pub(crate) fn choose_responses(&mut self, answers: &[Option<SectionRows>]) {
+    pub(crate) fn choose_responses(&mut self, answers: &[Option<SubResponseRows>]) {
         for (parent, parts) in self.divided.iter().enumerate().filter(|(_, parts)| !parts.is_empty()) {
             let replaced = if answers[parent].is_some() { parts.clone() } else { parent..parent + 1 };
             replaced.for_each(|at| self.sections[at].is_replaced = answers[at].is_none());
@@ -288,8 +288,8 @@ impl Split {
                 count += keys.len() as u32;
                 count - keys.len() as u32
             });
-            let partition = if is_mixed { MIXED } else { partition };
-            asked.push(ReadSection { partition, at_least, projection, first_key, keys: keys.len() as u32 });
+            let partition = if is_mixed { MULTI_PARTITION } else { partition };
+            asked.push(SubRequest { partition, at_least, projection, first_key, keys: keys.len() as u32 });
         }
         level.put(out);
         (groups.len() as u32).put(out);
@@ -306,7 +306,7 @@ impl Split {
     /// Checks that a response matches a sub-request: the same number of rows, the same column types, and the requested
     /// schema version or a newer one. A newer schema has the requested features at the same positions, possibly with
     /// wider types, and applies to the whole response.
-    pub fn fits(&self, plan: &ViewPlan, sub_request: usize, answer: &SectionRows) -> Result<(), String> {
+    pub fn fits(&self, plan: &ViewPlan, sub_request: usize, answer: &SubResponseRows) -> Result<(), String> {
         let asked = &self.sections[sub_request];
         let group = &plan.groups[asked.group];
         if answer.head.schema_version < group.schema_version {
@@ -381,7 +381,7 @@ fn keys_max(plan: &ViewPlan, entity: usize) -> usize {
 }
 
 /// Whether the rows have a newer schema, in which each requested column has the same type or a wider one.
-fn is_widened(group: &GroupPlan, rows: &SectionRows) -> bool {
+fn is_widened(group: &GroupPlan, rows: &SubResponseRows) -> bool {
     let fits = |(found, asked): (FeatureType, &FeatureType)| found == *asked || widens(*asked, found);
     rows.head.schema_version > group.schema_version
         && rows.types().len() == group.types.len()
@@ -543,7 +543,7 @@ fn cut_into_chunks(keys: Vec<Key>, parts: Parts<'_>, keys_max: usize) -> EntityS
 #[cfg(test)]
 mod tests {
     use stoa_protocol::map::NodeInfo;
-    use stoa_protocol::read::{SectionHead, SectionResult};
+    use stoa_protocol::read::{SubResponse, SubResponseHeader};
     use stoa_protocol::row_block::{AnswerWriter, BlockLayout, parse_answer};
     use stoa_protocol::{NodeId, PartitionSetId};
 
@@ -686,7 +686,7 @@ mod tests {
             let (block, writer) = answer.block(&layout, 1);
             writer.finish();
             let schema_version = plan.groups[1].schema_version + newer_by;
-            let head = SectionHead {
+            let head = SubResponseHeader {
                 schema_version,
                 block,
                 first_row: 0,
@@ -696,7 +696,7 @@ mod tests {
                 age: None,
                 stale: false,
             };
-            let answer = parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into()).unwrap();
+            let answer = parse_answer(answer.finish(&[SubResponse::Rows(head)]).into_body().into()).unwrap();
             split.fits(&plan, sub_request, answer[0].as_ref().unwrap()).is_ok()
         };
         assert!(fits(&[Float32, Text], 0) && fits(&[Float32, Text], 1) && fits(&[Float64, Text], 1));

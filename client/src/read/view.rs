@@ -11,7 +11,7 @@ use stoa_protocol::lookup::HIDDEN;
 use stoa_protocol::message::{Kind, ViewAnswer as ViewDefinition};
 use stoa_protocol::on_demand::{ON_DEMAND, OnDemand};
 use stoa_protocol::read::{ConfirmBy, DEADLINE_URGENT_MAX, OnStale, ReadLevel};
-use stoa_protocol::row_block::{SectionRows, parse_answer};
+use stoa_protocol::row_block::{SubResponseRows, parse_answer};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, MapVersion, Position, ViewId, Wire};
 
@@ -162,7 +162,7 @@ struct Message {
     merged: Option<Box<Merged>>,
 }
 
-type Outcome = (usize, Result<Vec<Result<SectionRows, ErrorBody>>, CallError>);
+type Outcome = (usize, Result<Vec<Result<SubResponseRows, ErrorBody>>, CallError>);
 
 impl<T: Transport> View<T> {
     pub(crate) fn new(inner: Arc<Inner<T>>, id: ViewId, plan: ViewPlan) -> Self {
@@ -290,7 +290,7 @@ impl<T: Transport> View<T> {
         ticket: Option<Ticket<'_>>,
     ) -> Result<ViewAnswer, ReadError> {
         let shared = &*self.inner.shared;
-        let _counted = shared.gauges.reads.take(1).ok_or(ReadError::Overloaded { under_way: READS_MAX })?;
+        let _counted = shared.gauges.reads.try_reserve(1).ok_or(ReadError::Overloaded { under_way: READS_MAX })?;
         let (mut routes, stamp) = (shared.routes(), shared.timelines.stamp());
         if let Some(position) = &options.at_least {
             check_position(position, routes.map())?;
@@ -323,7 +323,7 @@ impl<T: Transport> View<T> {
                 break now;
             }
         };
-        shared.gauges.sub_request_attempts.note(machine.attempts_worst().into());
+        shared.gauges.sub_request_attempts.observe(machine.attempts_worst().into());
         read.ticket
             .take_if(|_| now >= started.plus(options.deadline))
             .into_iter()
@@ -568,7 +568,7 @@ impl<T: Transport> View<T> {
         });
     }
 
-    fn validate_results(&self, split: &Split, asked: &[u32], results: &mut [Result<SectionRows, ErrorBody>]) {
+    fn validate_results(&self, split: &Split, asked: &[u32], results: &mut [Result<SubResponseRows, ErrorBody>]) {
         for (&at, result) in asked.iter().zip(results) {
             match result {
                 Ok(rows) => {

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use stoa_env::Transport;
 use stoa_protocol::NodeId;
 use stoa_protocol::change_position::ChangePosition;
-use stoa_protocol::change_stream::{Follower, FollowersAnswer, RegisterRequest, ReleaseRequest};
+use stoa_protocol::change_stream::{AcknowledgeRequest, Consumer, ConsumersAnswer, RegisterRequest};
 use stoa_protocol::message::Kind;
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
@@ -44,9 +44,9 @@ impl<T: Transport> Client<T> {
     ///
     /// # Errors
     /// [`AdminError`]: rejected without permission to consume or change the feature group.
-    pub async fn consumers(&self, group: &str) -> Result<Vec<Follower>, AdminError> {
+    pub async fn consumers(&self, group: &str) -> Result<Vec<Consumer>, AdminError> {
         let group = self.definition_of(group).await?.id;
-        let answer = self.fetch_as_seen::<_, FollowersAnswer>(Kind::Followers, &group).await;
+        let answer = self.fetch_as_seen::<_, ConsumersAnswer>(Kind::Followers, &group).await;
         Ok(answer.map_err(|error| admin_error("consumer listing", error, OPEN_DEADLINE, 1))?.followers)
     }
 
@@ -64,7 +64,7 @@ impl<T: Transport> Client<T> {
         check_deadline(deadline)?;
         let shared = &*self.inner.shared;
         let (routes, started) = (shared.routes(), shared.now());
-        let body = shared.body(&ReleaseRequest { name: name.to_owned(), position: position.clone() });
+        let body = shared.body(&AcknowledgeRequest { name: name.to_owned(), position: position.clone() });
         let mut nodes: BTreeSet<NodeId> =
             position.ranges.iter().flat_map(|range| routes.of(range.partition)).map(|route| route.node).collect();
         // An ejected node would use up the whole deadline on every call.
@@ -94,7 +94,7 @@ impl<T: Transport> Client<T> {
         let started = shared.now();
         let request = RegisterRequest { group: self.definition_of(group).await?.id, name: name.to_owned(), hold_bytes };
         let result = ask_metadata_leader(shared, Kind::Register, &request, started.plus(deadline)).await;
-        let answer: FollowersAnswer = result.map_err(|failure| {
+        let answer: ConsumersAnswer = result.map_err(|failure| {
             admin_error("consumer update", failure.last, shared.now().since(started), failure.attempts)
         })?;
         shared.observe_version(answer.version);

@@ -13,7 +13,7 @@ use stoa_protocol::scan::{
     HashRange, KeyList, SCAN_KEYS, SCAN_TIMES_ONLY, ScanCursor, ScanPage, ScanRequest, key_hasher,
 };
 use stoa_protocol::tagged::{Tagged, TaggedFields};
-use stoa_protocol::timeline::Verdict;
+use stoa_protocol::timeline::PositionStatus;
 use stoa_protocol::{
     DecodeError, ErrorBody, ErrorClass, ErrorCode, FeatureGroup, MapVersion, NodeId, PartitionId, Wire,
 };
@@ -276,14 +276,14 @@ impl<T: Transport> Scan<T> {
 
     /// Whether a rebuild or rollback has erased the position at which the scan began.
     pub(crate) fn is_lost(&self) -> bool {
-        self.client.inner.shared.timelines.all().judge_position(self.position()) == Verdict::Lost
+        self.client.inner.shared.timelines.all().judge_position(self.position()) == PositionStatus::Lost
     }
 
     async fn check_timeline(&self) -> Result<(), ScanError> {
         let shared = &self.client.inner.shared;
         match shared.position_status(|known| known.judge_position(self.position())).await {
-            Verdict::Kept if !shared.is_rolled_back(self.defined_at) => Ok(()),
-            Verdict::Pending => {
+            PositionStatus::Kept if !shared.is_rolled_back(self.defined_at) => Ok(()),
+            PositionStatus::Pending => {
                 Err(ScanError::Unavailable(PartitionId(0), local_error("the cluster is starting".into()).into()))
             }
             _ => {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use stoa_env::{Transport, planted};
 use stoa_protocol::checks::CheckResults;
 use stoa_protocol::key::{key_prefix, partition_hash};
-use stoa_protocol::message::{SessionStep, WriteAnswer};
+use stoa_protocol::message::{SessionSequence, WriteAnswer};
 use stoa_protocol::timeline::TimelineId;
 use stoa_protocol::value::ValueError;
 use stoa_protocol::{
@@ -332,7 +332,7 @@ impl<T: Transport> GroupWriter<T> {
         // This runs at most twice: a number is contested only until it is used, and a conflict on an uncontested one is
         // not retried.
         loop {
-            let step = Some(SessionStep { session, sequence: state.next() });
+            let step = Some(SessionSequence { session, sequence: state.next() });
             state.on_send(batch);
             let result =
                 self.group.client.write(partition, batch, &WriteOptions { deadline, step, on_lost_answer }).await;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_env::Transport;
-use stoa_protocol::fate::{FatesAnswer, FatesRequest, KeyFate};
 use stoa_protocol::key::{KeyBlock, encode_key, key_prefix, partition_hash};
+use stoa_protocol::key_status::{KeyStatus, KeyStatusAnswer, KeyStatusRequest};
 use stoa_protocol::limits::READ_ROWS_MAX;
 use stoa_protocol::message::Kind;
 use stoa_protocol::{ClusterMap, ErrorClass, FeatureGroup, KeyValue, PartitionId};
@@ -65,7 +65,7 @@ impl<T: Transport> Group<T> {
     ///
     /// # Errors
     /// [`WriteError`] as for a write, but never with an unknown outcome. Nodes of earlier releases reject the request.
-    pub async fn key_statuses(&self, keys: &[Vec<u8>], deadline: Duration) -> Result<Vec<KeyFate>, WriteError> {
+    pub async fn key_statuses(&self, keys: &[Vec<u8>], deadline: Duration) -> Result<Vec<KeyStatus>, WriteError> {
         let map = self.client.map();
         match self.ask_key_statuses(keys, deadline).await {
             // Partitions may have split or merged.
@@ -76,12 +76,12 @@ impl<T: Transport> Group<T> {
         }
     }
 
-    async fn ask_key_statuses(&self, keys: &[Vec<u8>], deadline: Duration) -> Result<Vec<KeyFate>, WriteError> {
+    async fn ask_key_statuses(&self, keys: &[Vec<u8>], deadline: Duration) -> Result<Vec<KeyStatus>, WriteError> {
         let parts = divide_keys(self.definition(), &self.client.map(), keys)?;
         let group = self.definition().id;
         let asked = parts.into_iter().map(|(partition, Part { indexes, keys, .. })| async move {
-            let request = FatesRequest { partition, group, keys };
-            let answer: FatesAnswer = self
+            let request = KeyStatusRequest { partition, group, keys };
+            let answer: KeyStatusAnswer = self
                 .client
                 .ask_leader(partition, Kind::Fates, &request, deadline, Resend::Always)
                 .await
@@ -89,7 +89,7 @@ impl<T: Transport> Group<T> {
             Ok::<_, WriteError>((indexes, answer.fates))
         });
         let answers: Vec<_> = stream::iter(asked).buffer_unordered(PARTITIONS_IN_FLIGHT_MAX).try_collect().await?;
-        let mut statuses = vec![KeyFate::None; keys.len()];
+        let mut statuses = vec![KeyStatus::None; keys.len()];
         for (index, status) in answers.into_iter().flat_map(|(indexes, statuses)| indexes.into_iter().zip(statuses)) {
             statuses[index] = status;
         }

@@ -86,8 +86,8 @@ where
                 self.sending.push(join(ready(ticket), (self.send)(ticket.0, job)));
             }
             let in_flight = self.queues.in_flight();
-            self.gauges[0].note_len(in_flight.batches);
-            self.gauges[1].note_len(in_flight.bytes);
+            self.gauges[0].observe_len(in_flight.batches);
+            self.gauges[1].observe_len(in_flight.bytes);
             if let Some(ended) = self.queues.poll_ended() {
                 return Some(ended);
             }

@@ -113,7 +113,7 @@ impl SessionStates {
     pub fn of(&self, partition: PartitionId) -> LockedState {
         let mut states = self.states.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         let state = states.entry(partition).or_default().clone();
-        self.gauge.note_len(states.len());
+        self.gauge.observe_len(states.len());
         state
     }
 

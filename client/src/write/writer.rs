@@ -6,7 +6,7 @@ use std::time::Duration;
 use stoa_env::Transport;
 use stoa_protocol::catalog::parse_full_name;
 use stoa_protocol::checks::{Checker, GROUP_CHECKS};
-use stoa_protocol::message::{GroupRequest, Kind, SessionStep, WriteAnswer, WriteRequest};
+use stoa_protocol::message::{GroupRequest, Kind, SessionSequence, WriteAnswer, WriteRequest};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorClass, ErrorCode, FeatureGroup, PartitionId, RowBatch};
 
@@ -33,7 +33,7 @@ pub struct WriteOptions {
     /// The time allowed for the write: 5 s by default, up to 60 s.
     pub deadline: Duration,
     /// The batch's writer session and sequence number, if it has them.
-    pub step: Option<SessionStep>,
+    pub step: Option<SessionSequence>,
     /// What to do when the response is lost.
     pub on_lost_answer: OnLostAnswer,
 }

@@ -15,7 +15,9 @@ use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
 use stoa_protocol::key::{encode_key, partition_hash};
 use stoa_protocol::map::{ClusterMap, NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo};
 use stoa_protocol::message::*;
-use stoa_protocol::read::{MIXED, Reach, ReadLevel, ReadRequest, ReadSection, RowStatus, SectionHead, SectionResult};
+use stoa_protocol::read::{
+    MULTI_PARTITION, ReadLevel, ReadRequest, ReplicaProgress, RowStatus, SubRequest, SubResponse, SubResponseHeader,
+};
 use stoa_protocol::row_block::{AnswerWriter, BlockLayout};
 use stoa_protocol::*;
 
@@ -435,18 +437,21 @@ impl State {
         &mut self,
         node: u64,
         request: &ReadRequest,
-        section: &ReadSection,
+        section: &SubRequest,
         answer: &mut AnswerWriter,
-    ) -> SectionResult {
+    ) -> SubResponse {
         if self.behind == Some(node) && section.at_least.0 > 0 {
-            return SectionResult::Failed(ErrorBody::new(ErrorCode::NotCaughtUp, "as the test says"));
+            return SubResponse::Failed(ErrorBody::new(ErrorCode::NotCaughtUp, "as the test says"));
         }
         if self.hide_from == Some(node) {
-            return SectionResult::Failed(ErrorBody::new(ErrorCode::NotHere, "it has moved"));
+            return SubResponse::Failed(ErrorBody::new(ErrorCode::NotHere, "it has moved"));
         }
         let keys = request.keys.range(section.first_key as usize, section.keys as usize);
-        if self.is_repartitioned && section.partition != MIXED && self.map().partition(section.partition).is_none() {
-            return SectionResult::Failed(ErrorBody::new(ErrorCode::NotHere, "the partition was replaced"));
+        if self.is_repartitioned
+            && section.partition != MULTI_PARTITION
+            && self.map().partition(section.partition).is_none()
+        {
+            return SubResponse::Failed(ErrorBody::new(ErrorCode::NotHere, "the partition was replaced"));
         }
         let set = self.map().sets.remove(0);
         let partitions: BTreeSet<_> =
@@ -457,13 +462,13 @@ impl State {
             "node {node} lacks a partition"
         );
         if self.failing.is_some_and(|failing| partitions.contains(&failing)) {
-            return SectionResult::Failed(ErrorBody::new(ErrorCode::NoQuorum, "as the test says"));
+            return SubResponse::Failed(ErrorBody::new(ErrorCode::NoQuorum, "as the test says"));
         }
         let widened = !partitions.is_disjoint(&self.widened);
-        if section.partition != MIXED {
+        if section.partition != MULTI_PARTITION {
             assert_eq!(partitions, BTreeSet::from([section.partition]));
         } else if self.declining.contains(&node) || (widened && !partitions.is_subset(&self.widened)) {
-            return SectionResult::Failed(ErrorBody::new(ErrorCode::NotHere, "ask partition by partition"));
+            return SubResponse::Failed(ErrorBody::new(ErrorCode::NotHere, "ask partition by partition"));
         }
         self.keys_read += keys.len();
         let projection = &request.projections[usize::from(section.projection)];
@@ -494,11 +499,11 @@ impl State {
         let reach = |partition: PartitionId| {
             let more = self.is_uneven.then_some(partition.0);
             let age = lag.map(Duration::from_secs).or(more.map(Duration::from_millis));
-            Reach::new(partition, LogIndex(self.index + more.unwrap_or(0) - lag.unwrap_or(0)), age).unwrap()
+            ReplicaProgress::new(partition, LogIndex(self.index + more.unwrap_or(0) - lag.unwrap_or(0)), age).unwrap()
         };
         // Descending, because the client must not rely on their order.
-        let reaches: Vec<Reach> = partitions.into_iter().rev().map(reach).collect();
-        let head = SectionHead {
+        let reaches: Vec<ReplicaProgress> = partitions.into_iter().rev().map(reach).collect();
+        let head = SubResponseHeader {
             schema_version: if widened { self.widened_as } else { self.schema_version },
             applied: reaches.last().unwrap().applied(),
             incarnation: 0,
@@ -508,7 +513,7 @@ impl State {
             first_row: 0,
             rows: keys.len() as u32,
         };
-        if section.partition == MIXED { SectionResult::Mixed(head, reaches) } else { SectionResult::Rows(head) }
+        if section.partition == MULTI_PARTITION { SubResponse::Mixed(head, reaches) } else { SubResponse::Rows(head) }
     }
 
     fn write(&mut self, node: u64, request: WriteRequest) -> Result<Vec<u8>, ErrorBody> {

@@ -18,7 +18,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
 use ring::rand::{SecureRandom, SystemRandom};
 use ring::{hkdf, pbkdf2};
 use stoa_protocol::requirements::backup_format;
-use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use crate::Error;
@@ -107,7 +107,7 @@ pub(crate) fn open(name: &str, mut file: Vec<u8>, key: Option<&Key>) -> Result<V
     let length = check(name, &file)?;
     let header = file[..length].split_first_chunk_mut::<9>().filter(|(header, _)| header.starts_with(MAGIC));
     let (&mut [.., version, cipher], rest) = header.ok_or_else(|| damaged("it has no header"))?;
-    if !(FIRST_FORMAT..=backup_format(SPOKEN_VERSIONS.1)).contains(&version) {
+    if !(FIRST_FORMAT..=backup_format(SUPPORTED_VERSIONS.1)).contains(&version) {
         return Err(unreadable(&format!("has format version {version}; read it with a newer release of Stoa")));
     }
     let compressed = match (cipher, key) {

@@ -8,7 +8,7 @@ use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
-use stoa_protocol::change::{ChangeRequest, Seen};
+use stoa_protocol::change::{ChangeRequest, Precondition};
 use stoa_protocol::extension::options::{AllowOverlap, Documentation, OfflineOnly, StreamName};
 use stoa_protocol::extension::{Extended, Extension, Extensions, replacements};
 use stoa_protocol::history::{HistoryDefinition, HistorySetting};
@@ -203,7 +203,7 @@ impl Changes {
         let (mut seen, mut resets) = (Vec::new(), Vec::new());
         for (id, Pair { before, after, .. }) in changing() {
             let mut note = |id, known: Option<Definition>| {
-                seen.push(Seen { id, fingerprint: known.as_ref().map_or(0, Definition::fingerprint) });
+                seen.push(Precondition { id, fingerprint: known.as_ref().map_or(0, Definition::fingerprint) });
             };
             note(id.clone(), before.definition.clone());
             if let DefinitionId::Of(Subject::Group(name)) = id

@@ -1,6 +1,6 @@
 //! Tests the catalog's validation of views with chained lookups and hidden features.
 
-use stoa_catalog::{Around, Catalog, version_of};
+use stoa_catalog::{ApplyContext, Catalog, version_of};
 use stoa_protocol::PartitionSetId;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::on_demand::{OnDemand, OnDemandFeature};
@@ -49,7 +49,7 @@ fn view(entities: &str, features: &str) -> Vec<Definition> {
 
 fn apply(definitions: &[Definition]) -> Result<Catalog, String> {
     let (mut catalog, sets) = (Catalog::default(), [("shared", PartitionSetId(1))].into());
-    let mut around = Around { cluster_version: RANKING_VERSION, sets, next_id: &mut 1 };
+    let mut around = ApplyContext { cluster_version: RANKING_VERSION, sets, next_id: &mut 1 };
     catalog.define(&parse_definitions("", CATALOG).unwrap(), &mut around).unwrap();
     catalog.define(definitions, &mut around).map_err(|error| error.message)?;
     Ok(catalog)

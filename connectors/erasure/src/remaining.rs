@@ -199,7 +199,7 @@ async fn consumers(
 ) -> anyhow::Result<Items> {
     let mut items = Items::new();
     for group in &forgotten.plan.groups {
-        let all = client.followers(group).await?;
+        let all = client.consumers(group).await?;
         for consumer in all.into_iter().filter(|of| of.name != HISTORY_CONSUMER && !mirrors.contains(&of.name)) {
             items.push(Holder::Consumer { group: group.clone(), name: consumer.name, owner: consumer.owner }.into());
         }

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, bail, ensure};
 use stoa_catalog::federation::{JoinPlan, JoinSide, Relocations};
-use stoa_catalog::{Around, Catalog};
+use stoa_catalog::{ApplyContext, Catalog};
 use stoa_env::transport::share_authority;
 use stoa_env::{Entropy, OsEntropy};
 use stoa_protocol::MapVersion;
@@ -23,7 +23,7 @@ use stoa_protocol::failover::{Assignment, FailoverCommand};
 use stoa_protocol::federation::{CLUSTERS_MAX, ClusterInfo, FederationCommand, Location, Membership, Steps};
 use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::scan::HashRange;
-use stoa_protocol::versions::{GENERATIONS_VERSION, LOADS_VERSION, MEMBER_ROLLBACK_VERSION, SPOKEN_VERSIONS};
+use stoa_protocol::versions::{GENERATIONS_VERSION, LOADS_VERSION, MEMBER_ROLLBACK_VERSION, SUPPORTED_VERSIONS};
 
 pub use self::losses::{Loss, Losses};
 use crate::promotion::DEADLINE;
@@ -280,7 +280,7 @@ impl Join {
         let shared = map.sets.first().map(|set| (SHARED_POOL, set.id));
         let sets = map.sets.iter().map(|set| (set.name.as_str(), set.id)).chain(shared).collect();
         let mut next_id = REHEARSAL_ID;
-        let mut around = Around { cluster_version: SPOKEN_VERSIONS.1, sets, next_id: &mut next_id };
+        let mut around = ApplyContext { cluster_version: SUPPORTED_VERSIONS.1, sets, next_id: &mut next_id };
         catalog.federate(&FederationCommand::Create((0, home.clone())), &none, &mut around)?;
         for step in &self.plan.imports {
             let steps = Steps { federation: 0, revision: MapVersion(0), steps: vec![step.clone()] };

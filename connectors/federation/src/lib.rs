@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 pub use stoa_catalog::federation::extends;
-use stoa_cluster::RootState;
+use stoa_cluster::ClusterMetadata;
 pub use stoa_cluster::federation::AgentReport;
 use stoa_env::{Clock, Entropy, RealTransport, Transport};
 use tokio::sync::watch;
@@ -50,7 +50,7 @@ pub struct Agent<T: Transport> {
     /// Another one for rows, so that a revocation never waits behind them.
     pub data: Client<T>,
     /// The node's copy of the metadata.
-    pub states: watch::Receiver<Arc<RootState>>,
+    pub states: watch::Receiver<Arc<ClusterMetadata>>,
     /// Where the node reads the agent's status.
     pub report: Arc<Mutex<AgentReport>>,
     /// The node's clock.
@@ -77,7 +77,7 @@ impl<T: Transport> Agent<T> {
         tokio::join!(catalog, self.run_mirrors(replacements.subscribe()), self.finish_promotions());
     }
 
-    fn state(&self) -> Arc<RootState> {
+    fn state(&self) -> Arc<ClusterMetadata> {
         self.states.borrow().clone()
     }
 

@@ -52,8 +52,9 @@ impl Share {
             ensure!(page.from == known, "the catalog changed too often while it was read");
             let mut changes = Reader::new(&page.changes);
             while changes.left() > 0 {
-                self.catalog
-                    .take(Change::get(&mut changes).context("reading the catalog; this cluster may need an upgrade")?);
+                self.catalog.apply_difference(
+                    Change::get(&mut changes).context("reading the catalog; this cluster may need an upgrade")?,
+                );
             }
             self.revision = page.to;
             let Some(next) = page.next else { return Ok(()) };
@@ -200,7 +201,7 @@ impl<T: Transport> Agent<T> {
         local.check_revision(theirs.id, share.revision)?;
         for _ in 0..ROUNDS_MAX {
             failures.clear();
-            let outdated = self.outdated_mirrors(local.losing_marks(&share.catalog)).await?;
+            let outdated = self.outdated_mirrors(local.losing_personal_marks(&share.catalog)).await?;
             let (mut steps, replacements) = local.plan_sync(&share.catalog, &outdated, self.state().cluster_version);
             replacing.send_replace(Some(replacements));
             if self.state().cluster_version >= GENERATIONS_VERSION {

@@ -58,8 +58,6 @@ mod row;
 mod source;
 #[cfg(feature = "readers")]
 mod table;
-#[cfg(feature = "readers")]
-mod transitional;
 pub mod value_format;
 
 #[cfg(feature = "readers")]
@@ -89,8 +87,6 @@ pub use source::{
 };
 #[cfg(feature = "readers")]
 pub use table::{RELOAD_TABLE, Since, Table, TableRead};
-#[cfg(feature = "readers")]
-pub use transitional::*;
 pub use value_format::{
     DateOrder, DecimalSign, Number, Sample, TimesOf, UnitInference, UnitProblem, digits_us, parse_key, parse_value,
 };

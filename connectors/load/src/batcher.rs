@@ -160,7 +160,7 @@ impl Batcher {
             }
         }
         (0..self.open.len()).for_each(|at| self.copy_pending(at, &chunk.rows));
-        self.gauge.iter().for_each(|gauge| gauge.note_len(most_open));
+        self.gauge.iter().for_each(|gauge| gauge.observe_len(most_open));
         ready
     }
 

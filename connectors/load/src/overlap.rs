@@ -78,7 +78,7 @@ async fn check_ids<T: Transport>(input: &OpenLoad<T>, progress: Arc<dyn Progress
     let checks = batches.map(|ReadyBatch { partition, batch, .. }| async move {
         match group.newest_forgotten(partition, &batch, BATCH_DEADLINE).await {
             // The write reports such an error, or else the events that it could not check.
-            Err(error) if error.class() == ErrorClass::Reject || group.client().has_left(partition) => Ok(None),
+            Err(error) if error.class() == ErrorClass::Reject || group.client().is_retired(partition) => Ok(None),
             found => found,
         }
     });

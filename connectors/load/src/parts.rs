@@ -147,7 +147,7 @@ impl Part {
         let Ticket { current, target, set, session, is_resumed, now_us, mut check, checks, .. } = self.ticket.clone();
         self.output = Some(output);
         async move {
-            if target.has_aggregates() && set.partitions.iter().any(|partition| client.has_left(partition.id)) {
+            if target.has_aggregates() && set.partitions.iter().any(|partition| client.is_retired(partition.id)) {
                 if !can_repeat_by_id(&target) {
                     return Err(unsafe_repeat(&target, "its partitions were split or merged since then"));
                 }

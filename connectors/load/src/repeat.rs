@@ -53,7 +53,7 @@ impl Repeat<'_> {
         let (found, is_kept) = find_kept(client, identity, schemas.clone(), generations.as_ref()).await?;
         let mut doubt = None;
         if identity.group.has_aggregates() {
-            if is_kept && found.set.partitions.iter().any(|partition| client.has_left(partition.id)) {
+            if is_kept && found.set.partitions.iter().any(|partition| client.is_retired(partition.id)) {
                 doubt = doubt.or(Some("its partitions were split or merged since then"));
             }
             // A recovery raises the incarnation, which gives the same load a new session.
@@ -216,6 +216,6 @@ async fn is_unchanged<T: Transport>(
         None => !recent.has_session && (has_fixed_times || recent.written_us < found.session.at_us()),
     };
     !renews_ttl(identity.group, identity.at_us)
-        && !found.set.partitions.iter().any(|partition| group.client().has_left(partition.id))
+        && !found.set.partitions.iter().any(|partition| group.client().is_retired(partition.id))
         && group.recent_writes(found.session.id).await.is_some_and(|all| all.iter().all(is_unchanged))
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use stoa_client::{BatchResult, Client, Group, GroupWriter, WriteError, WriteOptions, WriterOptions};
 use stoa_env::{Transport, planted};
 use stoa_protocol::memory_quota::mentions_refusal;
-use stoa_protocol::message::{SessionAnswer, SessionStep, WriteAnswer};
+use stoa_protocol::message::{SessionAnswer, SessionSequence, WriteAnswer};
 use stoa_protocol::{ErrorCode, LogIndex, PartitionId, RowBatch};
 use tokio::sync::OnceCell;
 
@@ -99,14 +99,14 @@ impl<'a, T: Transport> SessionWriter<'a, T> {
         ready: &ReadyBatch,
     ) -> Result<WriteAnswer, WriteError> {
         let ReadyBatch { partition, sequence, .. } = *ready;
-        if !self.client.has_left(partition) {
+        if !self.client.is_retired(partition) {
             let sent = self.send(ready).await;
             if let Some(error) = sent.as_ref().err().filter(|error| error.may_have_happened()) {
                 let mut in_doubt = progress.in_doubt.lock().unwrap_or_else(PoisonError::into_inner);
                 *in_doubt =
                     in_doubt.take().filter(|(last, _)| *last > sequence).or_else(|| Some((sequence, error.clone())));
             }
-            if sent.is_ok() || !self.client.has_left(partition) {
+            if sent.is_ok() || !self.client.is_retired(partition) {
                 return sent;
             }
         }
@@ -136,7 +136,7 @@ impl<'a, T: Transport> SessionWriter<'a, T> {
         &self,
         &ReadyBatch { partition, sequence, ref batch, .. }: &ReadyBatch,
     ) -> Result<WriteAnswer, WriteError> {
-        let step = Some(SessionStep { session: self.session, sequence });
+        let step = Some(SessionSequence { session: self.session, sequence });
         let options = WriteOptions { deadline: BATCH_DEADLINE, step, ..WriteOptions::default() };
         let error = loop {
             match self.client.write(partition, batch, &options).await {

@@ -334,7 +334,7 @@ async fn a_peer_that_restarts_at_its_port_is_reached_before_the_idle_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forgotten_peer_fails_its_calls_and_is_dialled_anew() {
+async fn a_forgotten_peer_fails_its_calls_and_is_dialled_again() {
     let ca = Ca::new("one");
     let (node, anna) = (node(&ca, 1), client(ca.client("anna")));
     let forget = async {

@@ -22,6 +22,7 @@
 //! `yaml.rs` formats definitions as YAML.
 
 mod access;
+mod compat;
 mod context;
 mod definitions;
 mod error;
@@ -33,7 +34,6 @@ mod sources;
 mod state;
 #[cfg(test)]
 mod test_support;
-mod transitional;
 mod yaml;
 
 pub use access::permissions::{ADMINISTRATOR, Principal, Visibility};
@@ -55,6 +55,3 @@ pub use yaml::{
     append_extensions, json_as_yaml, write_aggregate, write_aggregate_as, write_definition, write_document,
     write_documents, write_event_id, write_extended, write_extensions, write_period,
 };
-
-#[doc(hidden)]
-pub use transitional::*;

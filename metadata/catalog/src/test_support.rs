@@ -7,7 +7,7 @@ use stoa_protocol::catalog::{
 use stoa_protocol::drops::DropRequest;
 use stoa_protocol::message::ViewAnswer;
 use stoa_protocol::requirements::version_of;
-use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureType, KeyType, PartitionSetId, Reader};
 
 use crate::context::ApplyContext;
@@ -47,7 +47,7 @@ impl TestCatalog {
 
 /// A catalog with the projects shop and crm, and the entity customer.
 pub(crate) fn state() -> TestCatalog {
-    let mut state = TestCatalog { catalog: Catalog::default(), cluster_version: SPOKEN_VERSIONS.1, next_id: 7 };
+    let mut state = TestCatalog { catalog: Catalog::default(), cluster_version: SUPPORTED_VERSIONS.1, next_id: 7 };
     for name in ["shop", "crm"] {
         let project = ProjectDefinition { name: name.into(), description: String::new() };
         define(&mut state, &[Definition::Project(project)]).unwrap();

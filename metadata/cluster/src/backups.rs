@@ -9,7 +9,7 @@ use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
-use crate::{RootState, reject};
+use crate::{ClusterMetadata, reject};
 
 pub(crate) const BACKUPS: Tag<Backups> = Tag::new(3);
 pub(crate) const DESTINATIONS: Tag<BackupDestinations> = Tag::new(28);
@@ -34,7 +34,7 @@ pub struct Backups {
 }
 stoa_protocol::wire_struct!(Backups { last_us, restoring: list });
 
-impl RootState {
+impl ClusterMetadata {
     /// The last backup and the restores in progress.
     pub fn backups(&self) -> Backups {
         let mut backups: Backups = self.fields.value(BACKUPS).ok().flatten().unwrap_or_default();
@@ -106,7 +106,7 @@ impl RootState {
             self.place_pools(&Vec::from_iter(entry.about.clone().map(Definition::About)))?;
             let (catalog, mut context) = self.catalog_and_context();
             catalog.restore(entry, &mut context)?;
-            catalog.extend_restored(&entry.definition, extensions)?;
+            catalog.set_restored_extensions(&entry.definition, extensions)?;
             catalog.check_stream(&entry.definition)?;
             if let Definition::Group(group) = &entry.definition {
                 let created = catalog.find_group(&group.project, &group.name, group.version)?;

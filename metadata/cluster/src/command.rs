@@ -37,11 +37,10 @@ use super::outcomes::Once;
 use super::records::{Record, RecordChange};
 use super::repartitions::Repartitioning;
 use super::sources::StampedReport;
-pub use crate::transitional::{FIRST_REPLICA, FIRST_REPLICAS};
 
 /// A command in the metadata group's Raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RootCommand {
+pub enum MetadataCommand {
     /// Records the initial members of the metadata group, as known to its first leader.
     Form(Form),
     /// Registers a node, or updates its address and supported versions.
@@ -125,7 +124,7 @@ pub enum RootCommand {
     /// Changes the locations of projects after the loss of a cluster.
     Failover(Arc<FailoverCommand>),
 }
-stoa_protocol::wire_enum!(RootCommand {
+stoa_protocol::wire_enum!(MetadataCommand {
     1 => Form(x), 2 => Join(x), 3 => CreateSet(x), 4 => Define(x), 5 => RaiseVersion(x),
     6 => ReplaceReplica(x), 7 => ReplaceNode(x), 8 => AbortMove(x), 9 => ReportMove(x), 10 => Drop(x),
     11 => Change(x), 12 => Keys(x), 13 => JoinPool(x), 14 => Register(x), 15 => Repartition(x),
@@ -146,7 +145,7 @@ stoa_protocol::wire_enum!(RootCommand {
     78 => EmptyGroup(x), 79 => FinishRefill(x),
 });
 
-impl RootCommand {
+impl MetadataCommand {
     /// Whether it can add or remove a feature group, a view or a history.
     pub(crate) fn changes_definitions(&self) -> bool {
         matches!(

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 
 use stoa_catalog::KnownHistory;
 use stoa_protocol::change_stream::{
-    FOLLOWERS_MAX, Follower, FollowersAnswer, GROUP_FOLLOWERS_MAX, HOLD_BYTES_MAX, RegisterRequest,
+    CONSUMERS_MAX, Consumer, ConsumersAnswer, GROUP_CONSUMERS_MAX, RETAINED_BYTES_MAX, RegisterRequest,
 };
 use stoa_protocol::codec::{Wire, check_name};
 use stoa_protocol::history::HISTORY_CONSUMER;
 use stoa_protocol::versions::HISTORY_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, MapVersion};
 
-use super::{RootState, reject};
+use super::{ClusterMetadata, reject};
 
 /// The owner of the consumers that the cluster registers for history.
 const HISTORY_OWNER: &str = "the cluster";
@@ -29,19 +29,19 @@ pub struct Register {
 }
 stoa_protocol::wire_struct!(Register { request, by, owns_project });
 
-impl RootState {
+impl ClusterMetadata {
     /// The consumers of a feature group.
-    pub fn consumers_of(&self, group: FeatureGroupId) -> impl Iterator<Item = &Follower> {
+    pub fn consumers_of(&self, group: FeatureGroupId) -> impl Iterator<Item = &Consumer> {
         self.followers.iter().filter(move |consumer| consumer.group == group)
     }
 
     pub(crate) fn register(&mut self, request: &Register) -> Result<Vec<u8>, ErrorBody> {
         let RegisterRequest { group, name, hold_bytes } = &request.request;
         check_name("the consumer name", name)?;
-        if let Some(bytes) = hold_bytes.filter(|bytes| !(1..=HOLD_BYTES_MAX).contains(bytes)) {
+        if let Some(bytes) = hold_bytes.filter(|bytes| !(1..=RETAINED_BYTES_MAX).contains(bytes)) {
             return reject(
                 ErrorCode::BadRequest,
-                format!("a consumer's retention limit must be between 1 and {HOLD_BYTES_MAX} bytes, not {bytes}"),
+                format!("a consumer's retention limit must be between 1 and {RETAINED_BYTES_MAX} bytes, not {bytes}"),
             );
         }
         let place = self.followers.iter().position(|known| known.group == *group && known.name == *name);
@@ -64,7 +64,7 @@ impl RootState {
             (None, None) => {}
         }
         let version = MapVersion(self.map.version.0 + u64::from(changes));
-        Ok(FollowersAnswer { version, followers: self.consumers_of(*group).cloned().collect() }.to_bytes())
+        Ok(ConsumersAnswer { version, followers: self.consumers_of(*group).cloned().collect() }.to_bytes())
     }
 
     /// Gives each feature group with history its consumer, and removes those of the others.
@@ -77,7 +77,7 @@ impl RootState {
         let owners: BTreeMap<_, _> = named.map(|consumer| (consumer.group, consumer.owner.clone())).collect();
         for history in catalog.histories().filter(is_local) {
             let added = match owners.get(&history.group) {
-                None => self.add_consumer(history.group, HISTORY_CONSUMER, HISTORY_OWNER, HOLD_BYTES_MAX),
+                None => self.add_consumer(history.group, HISTORY_CONSUMER, HISTORY_OWNER, RETAINED_BYTES_MAX),
                 Some(owner) if owner == HISTORY_OWNER => Ok(()),
                 Some(owner) => {
                     reject(ErrorCode::Conflict, format!("{owner} has a consumer with that name; remove it first"))
@@ -104,16 +104,16 @@ impl RootState {
         // In a federation, another cluster has already accepted the definition or handed over the project.
         let is_exempt = owner == HISTORY_OWNER && self.catalog.federation().is_some();
         if !is_exempt
-            && (self.followers.len() >= FOLLOWERS_MAX || self.consumers_of(group).count() >= GROUP_FOLLOWERS_MAX)
+            && (self.followers.len() >= CONSUMERS_MAX || self.consumers_of(group).count() >= GROUP_CONSUMERS_MAX)
         {
             let message = format!(
-                "too many consumers: the limit is {GROUP_FOLLOWERS_MAX} per feature group and {FOLLOWERS_MAX} per \
+                "too many consumers: the limit is {GROUP_CONSUMERS_MAX} per feature group and {CONSUMERS_MAX} per \
                  cluster"
             );
             return reject(ErrorCode::TooLarge, message);
         }
         let id = self.issue_id();
-        self.followers.push(Follower { id, group, name: name.to_owned(), owner: owner.to_owned(), hold_bytes });
+        self.followers.push(Consumer { id, group, name: name.to_owned(), owner: owner.to_owned(), hold_bytes });
         Ok(())
     }
 
@@ -123,6 +123,6 @@ impl RootState {
     }
 }
 
-fn is_for_history(consumer: &Follower) -> bool {
+fn is_for_history(consumer: &Consumer) -> bool {
     consumer.name == HISTORY_CONSUMER && consumer.owner == HISTORY_OWNER
 }

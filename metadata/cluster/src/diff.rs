@@ -12,8 +12,7 @@ use stoa_catalog::{Catalog, Change};
 use stoa_protocol::codec::{DecodeError, Reader, Wire, put_bytes};
 use stoa_protocol::{ClusterId, MapVersion};
 
-use super::state::RootState;
-pub use crate::transitional::REMEMBERED_MAX;
+use super::state::ClusterMetadata;
 
 /// The approximate number of bytes to encode or apply before the caller can yield.
 const PIECE_BYTES: usize = 64 << 10;
@@ -22,12 +21,12 @@ const PIECE_BYTES: usize = 64 << 10;
 pub const HISTORY_MAX: usize = 64;
 
 /// The bytes that turn `before` into `after`, in pieces, so that the caller can yield between them.
-pub fn pieces<'a>(before: &'a RootState, after: &'a RootState) -> impl Iterator<Item = Vec<u8>> + 'a {
+pub fn pieces<'a>(before: &'a ClusterMetadata, after: &'a ClusterMetadata) -> impl Iterator<Item = Vec<u8>> + 'a {
     let erasures = after.erasures.since(&before.erasures);
-    let rest = RootState { catalog: Catalog::default(), erasures, ..after.versioned() };
+    let rest = ClusterMetadata { catalog: Catalog::default(), erasures, ..after.versioned() };
     let mut out = Vec::new();
     put_bytes(&rest.to_bytes(), &mut out);
-    let mut changes = after.catalog.changes_since(&before.catalog).fuse();
+    let mut changes = after.catalog.diff_since(&before.catalog).fuse();
     std::iter::from_fn(move || {
         let start = out.len();
         while out.len() - start <= PIECE_BYTES
@@ -43,24 +42,24 @@ pub fn pieces<'a>(before: &'a RootState, after: &'a RootState) -> impl Iterator<
 #[derive(Debug)]
 pub struct Patch<'a> {
     input: Reader<'a>,
-    state: RootState,
+    state: ClusterMetadata,
 }
 
 impl<'a> Patch<'a> {
     /// Applies everything except the catalog changes.
-    pub fn new(before: &RootState, bytes: &'a [u8]) -> Result<Self, DecodeError> {
+    pub fn new(before: &ClusterMetadata, bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes);
         let rest: Vec<u8> = Wire::get(&mut input)?;
-        let rest = RootState::from_bytes(&rest)?;
+        let rest = ClusterMetadata::from_bytes(&rest)?;
         let erasures = before.erasures.clone().with(rest.erasures.clone());
-        Ok(Self { input, state: RootState { catalog: before.catalog.clone(), erasures, ..rest } })
+        Ok(Self { input, state: ClusterMetadata { catalog: before.catalog.clone(), erasures, ..rest } })
     }
 
     /// Applies the next piece, and returns the new state after the last one.
-    pub fn step(&mut self) -> Result<Option<RootState>, DecodeError> {
+    pub fn step(&mut self) -> Result<Option<ClusterMetadata>, DecodeError> {
         let start = self.input.position();
         while self.input.left() > 0 && self.input.position() - start <= PIECE_BYTES {
-            self.state.catalog.take(Change::get(&mut self.input)?);
+            self.state.catalog.apply_difference(Change::get(&mut self.input)?);
         }
         Ok((self.input.left() == 0).then(|| self.state.clone()))
     }
@@ -69,18 +68,18 @@ impl<'a> Patch<'a> {
 /// The most recent versions of the cluster metadata.
 #[derive(Debug)]
 pub struct History {
-    empty: Arc<RootState>,
-    states: VecDeque<Arc<RootState>>,
+    empty: Arc<ClusterMetadata>,
+    states: VecDeque<Arc<ClusterMetadata>>,
 }
 
 impl History {
     /// Creates an empty history.
     pub fn new(cluster: ClusterId) -> Self {
-        Self { empty: Arc::new(RootState::new(cluster)), states: VecDeque::new() }
+        Self { empty: Arc::new(ClusterMetadata::new(cluster)), states: VecDeque::new() }
     }
 
     /// Adds a state, which must be newer than all earlier ones. Evicts the oldest if the history is full.
-    pub fn push(&mut self, state: &Arc<RootState>) {
+    pub fn push(&mut self, state: &Arc<ClusterMetadata>) {
         if self.states.len() == HISTORY_MAX {
             self.states.pop_front();
         }
@@ -88,13 +87,13 @@ impl History {
     }
 
     /// The state at `version`, if it is still kept.
-    pub fn get(&self, version: MapVersion) -> Option<&Arc<RootState>> {
+    pub fn get(&self, version: MapVersion) -> Option<&Arc<ClusterMetadata>> {
         let known = self.states.binary_search_by_key(&version, |state| state.map.version);
         known.ok().map(|at| &self.states[at])
     }
 
     /// Like [`Self::get`], but falls back to the state of an unformed cluster, which is a valid base for every node.
-    pub fn get_or_empty(&self, version: MapVersion) -> &Arc<RootState> {
+    pub fn get_or_empty(&self, version: MapVersion) -> &Arc<ClusterMetadata> {
         self.get(version).unwrap_or(&self.empty)
     }
 }

@@ -17,7 +17,7 @@ use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, Wire};
 
 pub use self::status::ErasureView;
-use crate::{RootState, reject};
+use crate::{ClusterMetadata, reject};
 
 const ABANDONED: &str = "the request stopped before all its keys were recorded; repeat it with the same keys";
 
@@ -33,7 +33,7 @@ pub struct ErasureCommand {
 }
 stoa_protocol::wire_struct!(ErasureCommand { update, by, period_us });
 
-impl RootState {
+impl ClusterMetadata {
     /// The pending erasures that have missed their deadline, oldest first.
     pub fn overdue_erasures(&self, now_us: i64) -> impl Iterator<Item = ErasureStatus> {
         let view = ErasureView::new(self, now_us);

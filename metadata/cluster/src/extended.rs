@@ -7,14 +7,14 @@ use stoa_protocol::codec::{DecodeError, Reader, Wire};
 use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::{RootCommand, reject};
+use crate::{MetadataCommand, reject};
 
-/// The tags of [`RootCommand::Change`], [`RootCommand::Backup`] and [`RootCommand::Federate`].
+/// The tags of [`MetadataCommand::Change`], [`MetadataCommand::Backup`] and [`MetadataCommand::Federate`].
 const EXTENSIBLE: [u8; 3] = [11, 20, 44];
 
-/// The command inside [`RootCommand::Extended`]. It cannot wrap another, which bounds the decoder's recursion.
+/// The command inside [`MetadataCommand::Extended`]. It cannot wrap another, which bounds the decoder's recursion.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BaseCommand(Box<RootCommand>);
+pub struct BaseCommand(Box<MetadataCommand>);
 
 impl Wire for BaseCommand {
     fn put(&self, out: &mut Vec<u8>) {
@@ -29,7 +29,7 @@ impl Wire for BaseCommand {
     }
 }
 
-impl RootCommand {
+impl MetadataCommand {
     /// Adds extensions. Without any, the command keeps its encoding and its cluster version.
     ///
     /// # Panics

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use stoa_catalog::{Catalog, Who};
+use stoa_catalog::{Catalog, Principal};
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::failover::FailoverCommand;
@@ -12,7 +12,7 @@ use stoa_protocol::versions::{GENERATIONS_VERSION, LOADS_VERSION};
 use stoa_protocol::{ErrorBody, FeatureGroupId, MapVersion, Wire};
 
 use crate::member_checks::MemberCheck;
-use crate::{RootCommand, RootState};
+use crate::{ClusterMetadata, MetadataCommand};
 
 /// The progress of synchronization and mirrors. It is stored every few seconds and does not raise the metadata version.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub struct MirrorReport {
     pub drained: Option<u64>,
 }
 
-impl RootState {
+impl ClusterMetadata {
     /// How other clusters reach this one.
     pub fn contact(&self, authorities: Vec<Vec<u8>>) -> Contact {
         let nodes = self.map.root.iter().filter_map(|replica| self.map.node(replica.node));
@@ -99,7 +99,7 @@ impl RootState {
     }
 
     /// Applies the federation's rules after a command has changed the catalog from `before`.
-    pub(crate) fn settle_federation(&mut self, command: &RootCommand, before: &Catalog) -> Result<(), ErrorBody> {
+    pub(crate) fn settle_federation(&mut self, command: &MetadataCommand, before: &Catalog) -> Result<(), ErrorBody> {
         if before.federation().or(self.catalog.federation()).is_none() {
             return Ok(());
         }
@@ -111,23 +111,26 @@ impl RootState {
         let (catalog, mut context) = self.catalog_and_context();
         if matches!(
             command,
-            RootCommand::Define(_) | RootCommand::Change(_) | RootCommand::Drop(_) | RootCommand::Keys(_)
+            MetadataCommand::Define(_)
+                | MetadataCommand::Change(_)
+                | MetadataCommand::Drop(_)
+                | MetadataCommand::Keys(_)
         ) {
             catalog.check_edit(before, revision)?;
             if context.cluster_version < GENERATIONS_VERSION && catalog != before {
                 catalog.check_aggregates_unmirrored()?;
             }
         }
-        if matches!(command, RootCommand::Generation(_)) {
+        if matches!(command, MetadataCommand::Generation(_)) {
             catalog.record_replacements(before, revision);
         }
-        catalog.settle(before, &mut context)?;
+        catalog.reconcile(before, &mut context)?;
 
         let catalog = &self.catalog;
         self.followers.retain(|consumer| {
             let Some(known) = catalog.group(consumer.group) else { return false };
             let cluster = consumer.name.strip_prefix(&mirror_consumer(""));
-            let cluster = cluster.filter(|name| consumer.owner == Who::Cluster((*name).to_owned()).to_string());
+            let cluster = cluster.filter(|name| consumer.owner == Principal::Cluster((*name).to_owned()).to_string());
             cluster.is_none_or(|name| {
                 catalog.is_primary(&known.group.project) && !catalog.features_at(name, &known.group).is_empty()
             })
@@ -141,7 +144,7 @@ impl RootState {
             match history.map(|history| &history.definition.group.project) {
                 Some(project) if before.is_primary(project) => catalog.is_primary(project),
                 Some(project) if catalog.is_primary(project) => {
-                    matches!(command, RootCommand::Federate(_))
+                    matches!(command, MetadataCommand::Federate(_))
                         && before.promotion(project).is_some_and(|promotion| promotion.to == federation.name)
                 }
                 _ => federation.mirror(checkpoint.group).is_some(),

@@ -6,13 +6,13 @@ use stoa_protocol::generation::{Cause, GenerationCommand};
 use stoa_protocol::source::StartPosition;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
-use crate::RootState;
+use crate::ClusterMetadata;
 use crate::backups::BACKUPS;
 
 const UNSAFE_CHECKPOINTS: &str = "a rollback returned to checkpoints from before a recovery, or at which the source \
     had stopped; rewind it to a time before that, or resume it to accept missing rows";
 
-impl RootState {
+impl ClusterMetadata {
     pub(crate) fn change_generation(&mut self, command: &GenerationCommand, now_us: i64) -> Result<(), ErrorBody> {
         let before = self.clone();
         let sources = |group| before.catalog.sources_of(group).map(|of| before.saved_source(of, now_us)).collect();

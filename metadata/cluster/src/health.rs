@@ -8,9 +8,9 @@ use stoa_protocol::hydration::Hydration;
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::{MoveInfo, MoveStage};
 use stoa_protocol::placement::{MoveProgress, MoveReason, NodeState};
-use stoa_protocol::{NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
+use stoa_protocol::{METADATA_PARTITION, NodeId, PartitionId, ReplicaId};
 
-use crate::RootState;
+use crate::ClusterMetadata;
 use crate::lifecycle::Placement;
 
 /// Each node's report, or why there is none.
@@ -47,7 +47,7 @@ impl Group<'_> {
 #[derive(Debug)]
 pub struct Survey<'a> {
     /// The metadata.
-    pub state: &'a RootState,
+    pub state: &'a ClusterMetadata,
     /// Its placement section.
     pub placement: Placement,
     reports: &'a Reports,
@@ -58,7 +58,7 @@ pub struct Survey<'a> {
 
 impl<'a> Survey<'a> {
     /// `state` should be at least as new as the metadata of every report.
-    pub fn new(state: &'a RootState, reports: &'a Reports) -> Self {
+    pub fn new(state: &'a ClusterMetadata, reports: &'a Reports) -> Self {
         let moves: BTreeMap<_, _> = state.moves.iter().map(|moved| (moved.partition, *moved)).collect();
         let group = |id, replicas: &'a [ReplicaInfo], in_use| {
             let reported = replicas.iter().filter_map(|replica| reports.get(&replica.node)?.as_ref().ok()?.replica(id));
@@ -66,12 +66,13 @@ impl<'a> Survey<'a> {
             let keys_per_s = reported.map(|replica| replica.keys_per_s).sum();
             Group { id, replicas, moving: moves.get(&id).copied(), in_use, bytes, keys_per_s }
         };
-        let mut groups = vec![group(ROOT_PARTITION, &state.map.root, true)];
+        let mut groups = vec![group(METADATA_PARTITION, &state.map.root, true)];
         for set in &state.map.sets {
             groups.extend(set.partitions.iter().map(|of| group(of.id, &of.replicas, !set.is_aside())));
         }
         let mut retired: BTreeSet<_> = state.retired.iter().copied().collect();
-        retired.extend(state.map.root.iter().filter(|of| state.has_lost_disk(of)).map(|of| (ROOT_PARTITION, of.id)));
+        retired
+            .extend(state.map.root.iter().filter(|of| state.has_lost_disk(of)).map(|of| (METADATA_PARTITION, of.id)));
         Self { state, placement: state.placement(), reports, groups, retired }
     }
 
@@ -174,7 +175,7 @@ impl<'a> Survey<'a> {
     }
 
     fn describe_blocker(&self, node: NodeId, groups: &BTreeSet<PartitionId>) -> String {
-        let metadata = groups.contains(&ROOT_PARTITION);
+        let metadata = groups.contains(&METADATA_PARTITION);
         let partitions = match groups.len() - usize::from(metadata) {
             0 => None,
             1 => groups.last().map(|partition| format!("partition {partition}")),

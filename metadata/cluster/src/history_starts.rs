@@ -17,7 +17,7 @@ use stoa_protocol::map::PartitionSet;
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{FeatureGroupId, LogIndex, PartitionId, PartitionSetId};
 
-use crate::RootState;
+use crate::ClusterMetadata;
 
 pub(crate) const LOG_MARKS: Tag<LogMarks> = Tag::new(16);
 
@@ -57,7 +57,7 @@ impl LogMarks {
     }
 }
 
-impl RootState {
+impl ClusterMetadata {
     /// The start positions of history. Each call decodes them.
     pub fn log_marks(&self) -> LogMarks {
         self.fields.value(LOG_MARKS).ok().flatten().unwrap_or_default()

@@ -1,12 +1,13 @@
 //! Cluster metadata: nodes, zones, partition sets, replicas, the catalog and the cluster version, as a deterministic
 //! state machine. It has no I/O, clock or Raft; `stoa-raft` replicates it.
 //!
-//! Start at [`state`] and [`command`]. Most other modules add the methods of [`RootState`] for one family of commands.
+//! Start at [`state`] and [`command`]. Most other modules add the methods of [`ClusterMetadata`] for one family of commands.
 //! [`health`], [`planner`] and [`capacity`] are pure functions of this state and node reports.
 
 pub mod backups;
 pub mod capacity;
 pub mod command;
+mod compat;
 pub mod consumers;
 pub mod diff;
 pub mod erasures;
@@ -33,15 +34,12 @@ pub mod sizing;
 pub mod sources;
 pub mod state;
 pub mod timelines;
-mod transitional;
 pub mod ttl_grace;
 
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-pub use command::RootCommand;
-pub use state::RootState;
-#[doc(hidden)]
-pub use transitional::{difference, followers};
+pub use command::MetadataCommand;
+pub use state::ClusterMetadata;
 
 pub(crate) fn reject<T>(code: ErrorCode, message: impl Into<String>) -> Result<T, ErrorBody> {
     Err(ErrorBody::new(code, message))

@@ -10,7 +10,7 @@ use stoa_protocol::placement::{LifecycleRequest, MoveReason};
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, ReplicaId};
 
-use crate::{RootState, reject};
+use crate::{ClusterMetadata, reject};
 
 pub(crate) const PLACEMENT: Tag<Placement> = Tag::new(1);
 
@@ -89,7 +89,7 @@ pub(crate) fn set_member(nodes: &mut Vec<NodeId>, node: NodeId, member: bool) {
     }
 }
 
-impl RootState {
+impl ClusterMetadata {
     /// The placement metadata. Each call decodes it.
     pub fn placement(&self) -> Placement {
         // The field was validated when the state was decoded.

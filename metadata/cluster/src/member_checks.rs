@@ -6,7 +6,7 @@ use stoa_protocol::failover::Takeover;
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::versions::LOADS_VERSION;
 
-use crate::RootState;
+use crate::ClusterMetadata;
 
 pub(crate) const MEMBER_CHECKS: Tag<MemberChecks> = Tag::new(60);
 
@@ -29,7 +29,7 @@ pub enum MemberCheck {
 }
 stoa_protocol::wire_enum!(MemberCheck { 1 => Passed(x), 2 => Refused(x) });
 
-impl RootState {
+impl ClusterMetadata {
     /// If a member has not been checked since a restart, the highest revision that it can have without a rollback.
     pub fn unchecked_since(&self, member: &str) -> Option<MapVersion> {
         self.member_checks().unchecked.into_iter().find(|(name, _)| name == member).map(|(_, revision)| revision)

@@ -7,12 +7,12 @@
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::{MoveInfo, MoveStage};
 use stoa_protocol::versions::PLACEMENT_VERSION;
-use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ROOT_PARTITION, ReplicaId};
+use stoa_protocol::{ErrorBody, ErrorCode, METADATA_PARTITION, NodeId, ReplicaId};
 
 use crate::moves::NO_INCARNATION;
-use crate::{RootState, reject};
+use crate::{ClusterMetadata, reject};
 
-impl RootState {
+impl ClusterMetadata {
     /// The data directory that a metadata replica belongs to.
     pub fn metadata_disk(&self, replica: ReplicaId) -> u64 {
         self.placement().metadata_disks.iter().find(|(id, _)| *id == replica).map_or(replica.0, |(_, disk)| *disk)
@@ -29,7 +29,7 @@ impl RootState {
 
     /// The metadata replica that a node with this data directory should run.
     pub fn metadata_replica_on(&self, node: &NodeInfo) -> Option<ReplicaId> {
-        let incoming = self.move_of(ROOT_PARTITION).map(|moved| &moved.to);
+        let incoming = self.move_of(METADATA_PARTITION).map(|moved| &moved.to);
         let here = incoming.into_iter().chain(&self.map.root).filter(|replica| replica.node == node.id);
         here.map(|replica| replica.id).find(|id| self.metadata_disk(*id) == node.incarnation)
     }
@@ -48,7 +48,7 @@ impl RootState {
     pub(crate) fn rebuild_lost_metadata_replica(&mut self) {
         let returned =
             |replica: &&ReplicaInfo| self.has_lost_disk(replica) && self.incarnation_of(replica.node) != NO_INCARNATION;
-        if self.move_of(ROOT_PARTITION).is_none()
+        if self.move_of(METADATA_PARTITION).is_none()
             && let Some(from) = self.map.root.iter().find(returned).copied()
         {
             self.begin_metadata_move(from, from.node);
@@ -64,7 +64,7 @@ impl RootState {
         if self.incarnation_of(to) == NO_INCARNATION {
             return reject(ErrorCode::Conflict, format!("node {to} has not rejoined since its data was given up"));
         }
-        match self.move_of(ROOT_PARTITION) {
+        match self.move_of(METADATA_PARTITION) {
             Some(moved) if moved.from == from && moved.to.node == to => return Ok((*moved, false)),
             Some(moved) if moved.from != from || moved.stage != MoveStage::Adding || !self.has_lost_disk(&from) => {
                 let message = format!("the metadata replica on node {} is already being replaced", moved.from.node);
@@ -75,7 +75,7 @@ impl RootState {
                                node, or restart the node with an empty data directory";
                 return reject(ErrorCode::BadRequest, message);
             }
-            _ => self.moves.retain(|moved| moved.partition != ROOT_PARTITION),
+            _ => self.moves.retain(|moved| moved.partition != METADATA_PARTITION),
         }
         Ok((self.begin_metadata_move(from, to), true))
     }
@@ -88,14 +88,14 @@ impl RootState {
             self.update_placement(|placement| placement.metadata_disks.push((id, disk)));
         }
         let moved =
-            MoveInfo { partition: ROOT_PARTITION, from, to: ReplicaInfo { id, node }, stage: MoveStage::Adding };
+            MoveInfo { partition: METADATA_PARTITION, from, to: ReplicaInfo { id, node }, stage: MoveStage::Adding };
         self.moves.push(moved);
         moved
     }
 
     /// Rejects discarding the data of a metadata voter while another voter has lost its data.
     pub(crate) fn check_no_second_metadata_loss(&self, node: NodeId) -> Result<(), ErrorBody> {
-        let switching = self.move_of(ROOT_PARTITION).filter(|moved| moved.stage == MoveStage::Switching);
+        let switching = self.move_of(METADATA_PARTITION).filter(|moved| moved.stage == MoveStage::Switching);
         let incoming = switching.filter(|moved| moved.to.node != moved.from.node).map(|moved| &moved.to);
         let voters = || self.map.root.iter().chain(incoming);
         if voters().any(|voter| voter.node == node)

@@ -3,7 +3,7 @@
 //! progress that the group's leader has reported.
 //!
 //! Every step of a move can be interrupted and repeated:
-//! 1. [`RootState::replace_replica`] issues the ID of the new replica. Its node starts it empty, and the partition's
+//! 1. [`ClusterMetadata::replace_replica`] issues the ID of the new replica. Its node starts it empty, and the partition's
 //!    leader adds it as a learner. The move can still be aborted: the leader removes a learner that belongs to no move.
 //! 2. The leader reports that the learner has caught up, and the stage becomes [`MoveStage::Switching`]. The move can
 //!    no longer be aborted, so a leader with outdated metadata never carries out an aborted membership change.
@@ -28,11 +28,10 @@ use stoa_protocol::message::{
     AbortMove, MoveInfo, MoveReport, MoveStage, MoveStep, PlacementAnswer, ReplaceNode, ReplaceReplica,
 };
 use stoa_protocol::versions::PLACEMENT_VERSION;
-use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
+use stoa_protocol::{ErrorBody, ErrorCode, METADATA_PARTITION, MapVersion, NodeId, PartitionId, ReplicaId};
 
 use super::reject;
-use super::state::RootState;
-pub use crate::transitional::MOVES_AT_ONCE;
+use super::state::ClusterMetadata;
 
 /// The incarnation of a node whose data was discarded. The next data directory that joins with its ID is accepted.
 pub const NO_INCARNATION: u64 = 0;
@@ -40,7 +39,7 @@ pub const NO_INCARNATION: u64 = 0;
 /// The maximum number of active moves to one node. Each may transfer a whole snapshot.
 pub const MOVES_PER_NODE_MAX: usize = 4;
 
-impl RootState {
+impl ClusterMetadata {
     /// The move of a partition, if one is under way.
     pub fn move_of(&self, partition: PartitionId) -> Option<&MoveInfo> {
         self.moves.iter().find(|moved| moved.partition == partition)
@@ -53,7 +52,7 @@ impl RootState {
         for moved in &self.moves {
             // A move that has begun to change voters never waits, and neither does a move of a metadata replica.
             let full = busy.iter().filter(|node| **node == moved.to.node).count() >= MOVES_PER_NODE_MAX;
-            if moved.stage == MoveStage::Switching || moved.partition == ROOT_PARTITION || !full {
+            if moved.stage == MoveStage::Switching || moved.partition == METADATA_PARTITION || !full {
                 busy.push(moved.to.node);
                 active.push(*moved);
             }
@@ -81,7 +80,7 @@ impl RootState {
 
     pub(crate) fn replace_replica(&mut self, request: &ReplaceReplica) -> Result<Vec<u8>, ErrorBody> {
         let ReplaceReplica { partition, replica, to } = *request;
-        if partition == ROOT_PARTITION && self.cluster_version < PLACEMENT_VERSION {
+        if partition == METADATA_PARTITION && self.cluster_version < PLACEMENT_VERSION {
             let message = format!(
                 "metadata replicas can only move from cluster version {PLACEMENT_VERSION}; to rebuild one that has \
                  lost its data, replace the node"
@@ -116,7 +115,7 @@ impl RootState {
         if to != from.node && !self.placement().is_active(to) {
             return reject(ErrorCode::Conflict, format!("node {to} is draining or lost, and cannot receive replicas"));
         }
-        if partition == ROOT_PARTITION {
+        if partition == METADATA_PARTITION {
             let (moved, changed) = self.move_metadata_replica(from, to)?;
             return Ok(self.placement_response(vec![moved], changed));
         }
@@ -177,10 +176,11 @@ impl RootState {
     pub(crate) fn discard_node_data(&mut self, node: NodeId) {
         let at = self.map.nodes.binary_search_by_key(&node, |n| n.id).expect("the node is known");
         self.map.nodes[at].incarnation = NO_INCARNATION;
-        self.moves.retain(|m| m.partition != ROOT_PARTITION || m.to.node != node || m.stage == MoveStage::Switching);
+        self.moves
+            .retain(|m| m.partition != METADATA_PARTITION || m.to.node != node || m.stage == MoveStage::Switching);
         for at in 0..self.moves.len() {
             let moved = self.moves[at];
-            if moved.to.node != node || moved.partition == ROOT_PARTITION {
+            if moved.to.node != node || moved.partition == METADATA_PARTITION {
                 continue;
             }
             match moved.stage {
@@ -238,7 +238,7 @@ impl RootState {
             return reject(ErrorCode::NotFound, message);
         };
         let moved = self.moves[at];
-        if moved.stage != MoveStage::Adding || partition == ROOT_PARTITION && moved.from.node == moved.to.node {
+        if moved.stage != MoveStage::Adding || partition == METADATA_PARTITION && moved.from.node == moved.to.node {
             let message = format!(
                 "cannot abort: the membership change of partition {partition} has already started; the move will \
                  complete automatically"
@@ -284,7 +284,7 @@ impl RootState {
 
     /// Starts to rebuild a retired replica of the partition, unless a move is in progress.
     fn rebuild_retired_replica(&mut self, partition: PartitionId) {
-        if partition == ROOT_PARTITION {
+        if partition == METADATA_PARTITION {
             return self.rebuild_lost_metadata_replica();
         }
         let lost = self.replicas_of(partition).and_then(|all| all.iter().find(|r| self.is_retired(partition, r.id)));
@@ -299,7 +299,7 @@ impl RootState {
         let MoveInfo { partition, from, to, .. } = self.moves.remove(at);
         let sets = self.map.sets.iter_mut().flat_map(|set| &mut set.partitions);
         let replicas = match partition {
-            ROOT_PARTITION => Some(&mut self.map.root),
+            METADATA_PARTITION => Some(&mut self.map.root),
             _ => sets.filter(|info| info.id == partition).map(|info| &mut info.replicas).next(),
         };
         let place = replicas.and_then(|all| all.iter_mut().find(|replica| replica.id == from.id));
@@ -307,7 +307,7 @@ impl RootState {
         *place.expect("the replica that goes is in the map until it has gone") = to;
         self.retired.retain(|gone| *gone != (partition, from.id));
         // A directory that handed its metadata replica to another node stays valid.
-        if partition == ROOT_PARTITION && (self.cluster_version < PLACEMENT_VERSION || self.has_lost_disk(&from)) {
+        if partition == METADATA_PARTITION && (self.cluster_version < PLACEMENT_VERSION || self.has_lost_disk(&from)) {
             self.root_gone.push(ReplicaId(self.metadata_disk(from.id)));
         }
         self.rebuild_retired_replica(partition);
@@ -331,7 +331,7 @@ impl RootState {
 
     fn replicas_of(&self, partition: PartitionId) -> Option<&[ReplicaInfo]> {
         match partition {
-            ROOT_PARTITION => Some(&self.map.root),
+            METADATA_PARTITION => Some(&self.map.root),
             _ => self.map.partition(partition).map(|info| &info.replicas[..]),
         }
     }
@@ -356,7 +356,7 @@ impl RootState {
             assert!(replicas.iter().all(|replica| replica.id != to.id), "what comes is not: {moved:?}");
             let zone = |node| self.map.node(node).map(|node| &node.zone);
             assert!(zone(to.node).is_some() && zone(from.node) == zone(to.node), "in one zone: {moved:?}");
-            let in_place = from.node == to.node && *partition != ROOT_PARTITION;
+            let in_place = from.node == to.node && *partition != METADATA_PARTITION;
             assert!(!in_place || self.is_retired(*partition, from.id), "two replicas on one node: {moved:?}");
         }
         for (at, (partition, replica)) in self.retired.iter().enumerate() {

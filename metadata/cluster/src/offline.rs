@@ -9,7 +9,7 @@ use stoa_protocol::offline::{EMPTY_INPUT, Unserved};
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
-use crate::{RootCommand, RootState, reject};
+use crate::{ClusterMetadata, MetadataCommand, reject};
 
 pub(crate) const TRANSITIONS: Tag<Transitions> = Tag::new(52);
 
@@ -20,7 +20,7 @@ pub(crate) struct Transitions {
 }
 stoa_protocol::wire_struct!(Transitions { all: list });
 
-impl RootState {
+impl ClusterMetadata {
     /// Why a generation serves no reads, or `None` if it does.
     pub fn unserved(&self, group: &FeatureGroup) -> Option<Unserved> {
         let has_rows = self.catalog.is_primary(&group.project)
@@ -47,7 +47,7 @@ impl RootState {
     }
 
     /// Starts and ends transitions after a command has changed the catalog from `before`.
-    pub(crate) fn settle_offline(&mut self, command: &RootCommand, before: &Catalog) -> Result<(), ErrorBody> {
+    pub(crate) fn settle_offline(&mut self, command: &MetadataCommand, before: &Catalog) -> Result<(), ErrorBody> {
         let catalog = self.catalog.clone();
         for (id, transition) in self.transitions() {
             let old = before.group(id).map(|known| &known.group);
@@ -69,7 +69,7 @@ impl RootState {
             let changed = offline.offline_groups().filter(|of| online.group(of.id).is_some() && !online.is_offline(of));
             changed.for_each(|group| self.set_transition(group.id, Some(transition)));
         }
-        if matches!(command, RootCommand::Define(_) | RootCommand::Change(_)) {
+        if matches!(command, MetadataCommand::Define(_) | MetadataCommand::Change(_)) {
             catalog.check_offline_groups(before)?;
             self.check_unfilled_aggregates(before)?;
         }

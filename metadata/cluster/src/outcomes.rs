@@ -5,7 +5,7 @@ use stoa_protocol::ErrorBody;
 use stoa_protocol::codec::{DecodeError, Reader, Wire};
 use stoa_protocol::tagged::Tag;
 
-use crate::{RootCommand, RootState};
+use crate::{ClusterMetadata, MetadataCommand};
 
 pub(crate) const OUTCOMES: Tag<Outcomes> = Tag::new(2);
 
@@ -13,7 +13,7 @@ pub(crate) const OUTCOMES: Tag<Outcomes> = Tag::new(2);
 const OUTCOMES_MAX: usize = 128;
 const OUTCOME_BYTES_MAX: usize = 64 << 10;
 
-/// The tag of [`RootCommand::Once`].
+/// The tag of [`MetadataCommand::Once`].
 const ONCE: u8 = 19;
 
 #[derive(Debug, Default)]
@@ -28,8 +28,8 @@ stoa_protocol::wire_struct!(Outcomes { responses: list });
 pub struct Once {
     /// Random, and the same in every retry.
     pub id: u128,
-    /// Any command other than [`RootCommand::Once`].
-    pub command: Box<RootCommand>,
+    /// Any command other than [`MetadataCommand::Once`].
+    pub command: Box<MetadataCommand>,
 }
 
 impl Wire for Once {
@@ -42,12 +42,12 @@ impl Wire for Once {
         let id = Wire::get(input)?;
         match input.take(input.left(), "a command")? {
             [ONCE, ..] => Err(DecodeError::invalid("a command", "nested", "one request ID")),
-            command => Ok(Self { id, command: Box::new(RootCommand::from_bytes(command)?) }),
+            command => Ok(Self { id, command: Box::new(MetadataCommand::from_bytes(command)?) }),
         }
     }
 }
 
-impl RootState {
+impl ClusterMetadata {
     fn outcomes(&self) -> Outcomes {
         self.fields.value(OUTCOMES).ok().flatten().unwrap_or_default()
     }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use stoa_catalog::pools_named;
+use stoa_catalog::assigned_pools;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::codec::check_name;
 use stoa_protocol::limits::SET_PARTITIONS_MAX;
@@ -13,9 +13,9 @@ use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 
 use super::command::{CreateSet, INITIAL_REPLICAS, Join};
 use super::reject;
-use super::state::RootState;
+use super::state::ClusterMetadata;
 
-impl RootState {
+impl ClusterMetadata {
     /// The pool of a node.
     pub fn pool_of(&self, node: NodeId) -> &str {
         self.pools.get(&node).map_or(SHARED_POOL, String::as_str)
@@ -63,7 +63,7 @@ impl RootState {
 
     /// Creates a partition set for each pool that the definitions name and that has none yet.
     pub(crate) fn place_pools(&mut self, definitions: &[Definition]) -> Result<(), ErrorBody> {
-        for pool in pools_named(definitions).into_values() {
+        for pool in assigned_pools(definitions).into_values() {
             if pool != SHARED_POOL && !self.map.sets.iter().any(|set| set.name == pool) {
                 self.place_pool(pool)?;
             }
@@ -105,26 +105,28 @@ mod tests {
     use stoa_protocol::{ClusterId, Wire};
 
     use super::*;
-    use crate::RootCommand;
+    use crate::MetadataCommand;
     use crate::command::Definitions;
     use crate::state::tests::node;
 
-    fn join(id: u64, pool: &str) -> RootCommand {
+    fn join(id: u64, pool: &str) -> MetadataCommand {
         let node = node(id, ["c", "a", "b"][id as usize % 3]);
-        RootCommand::JoinPool((Join { node, version_min: 1, version_max: CATALOG_VERSION }, pool.to_owned()))
+        MetadataCommand::JoinPool((Join { node, version_min: 1, version_max: CATALOG_VERSION }, pool.to_owned()))
     }
 
-    fn project_in(pool: &str) -> RootCommand {
+    fn project_in(pool: &str) -> MetadataCommand {
         let project = Definition::Project(ProjectDefinition { name: "shop".into(), description: String::new() });
         let about = About { pool: Some(pool.into()), ..About::nothing(Subject::Project("shop".into())) };
-        RootCommand::Define(Definitions { definitions: vec![project, Definition::About(about)] })
+        MetadataCommand::Define(Definitions { definitions: vec![project, Definition::About(about)] })
     }
 
     /// Nodes 1 to 3 are in the shared pool, and 4 to 6 in the pool `fast`.
-    fn cluster() -> RootState {
-        let mut state = RootState { cluster_version: CATALOG_VERSION, ..RootState::new(ClusterId(1)) };
+    fn cluster() -> ClusterMetadata {
+        let mut state = ClusterMetadata { cluster_version: CATALOG_VERSION, ..ClusterMetadata::new(ClusterId(1)) };
         (1..=6).for_each(|id| _ = state.apply(&join(id, if id <= 3 { SHARED_POOL } else { "fast" })).unwrap());
-        state.apply(&RootCommand::CreateSet(CreateSet { name: SHARED_POOL.into(), partitions: 8, seed: 7 })).unwrap();
+        state
+            .apply(&MetadataCommand::CreateSet(CreateSet { name: SHARED_POOL.into(), partitions: 8, seed: 7 }))
+            .unwrap();
         state
     }
 
@@ -139,10 +141,10 @@ mod tests {
             .iter()
             .map(|set| set.partitions.iter().flat_map(|p| &p.replicas).map(|r| r.node.0).collect());
         assert_eq!(nodes.collect::<Vec<BTreeSet<u64>>>(), [[1, 2, 3].into(), [4, 5, 6].into()]);
-        assert_eq!(RootState::from_bytes(&state.to_bytes()).unwrap(), state);
+        assert_eq!(ClusterMetadata::from_bytes(&state.to_bytes()).unwrap(), state);
 
         let first = &state.map.sets[0].partitions[0];
-        let to_pool = RootCommand::ReplaceReplica(ReplaceReplica {
+        let to_pool = MetadataCommand::ReplaceReplica(ReplaceReplica {
             partition: first.id,
             replica: first.replicas[0].id,
             to: NodeId(4),

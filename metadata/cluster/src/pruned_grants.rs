@@ -7,7 +7,7 @@ use stoa_protocol::drops::DropRequest;
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::versions::LOADS_VERSION;
 
-use crate::{RootCommand, RootState};
+use crate::{ClusterMetadata, MetadataCommand};
 
 pub(crate) const PRUNED_GRANTS: Tag<PrunedGrants> = Tag::new(61);
 
@@ -18,9 +18,9 @@ pub(crate) struct PrunedGrants {
 }
 stoa_protocol::wire_struct!(PrunedGrants { all: list });
 
-impl RootState {
+impl ClusterMetadata {
     /// Saves, restores and drops pruned grants. Call it after a command has changed the catalog from `before`.
-    pub(crate) fn settle_pruned_grants(&mut self, command: &RootCommand, before: &Catalog) {
+    pub(crate) fn settle_pruned_grants(&mut self, command: &MetadataCommand, before: &Catalog) {
         if self.cluster_version < LOADS_VERSION {
             return;
         }
@@ -29,7 +29,7 @@ impl RootState {
         match command {
             // A member takes its grants from home.
             _ if catalog.federation().is_some_and(|federation| !federation.is_home()) => all.clear(),
-            RootCommand::Generation(_) => {
+            MetadataCommand::Generation(_) => {
                 let previous = catalog.all_generations().filter_map(|of| before.group(of.previous.as_ref()?.id));
                 for group in previous.map(|known| &known.group) {
                     all.extend(
@@ -38,11 +38,11 @@ impl RootState {
                 }
                 for (id, grant) in &all {
                     if catalog.group(*id).is_some() {
-                        catalog.revive_grant(grant, before);
+                        catalog.restore_grant(grant, before);
                     }
                 }
             }
-            RootCommand::Drop(DropRequest::Grant(dropped)) => all.retain(|(id, grant)| {
+            MetadataCommand::Drop(DropRequest::Grant(dropped)) => all.retain(|(id, grant)| {
                 grant.to != dropped.to || catalog.generations(*id).is_none_or(|of| of.current.id != dropped.group)
             }),
             _ => {}

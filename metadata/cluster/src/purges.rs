@@ -6,7 +6,7 @@ use stoa_protocol::purge::{PurgeRound, Purges};
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{ErrorBody, MapVersion};
 
-use crate::RootState;
+use crate::ClusterMetadata;
 
 const PURGES: Tag<Purges> = Tag::new(100);
 /// While a purge runs, the version at which it started or its replicas last changed.
@@ -28,7 +28,7 @@ pub enum PurgeCommand {
 }
 stoa_protocol::wire_enum!(PurgeCommand { 1 => Schedule(x), 2 => Request, 3 => Start(x), 4 => Finish(x), 5 => Repeat(x) });
 
-impl RootState {
+impl ClusterMetadata {
     /// The state of purges. Each call decodes it.
     pub fn purges(&self) -> Purges {
         self.fields.value(PURGES).ok().flatten().unwrap_or_default()
@@ -123,31 +123,31 @@ mod tests {
 
     use super::PurgeCommand::{Finish, Repeat, Schedule, Start};
     use super::*;
-    use crate::RootCommand;
+    use crate::MetadataCommand;
     use crate::command::Join;
 
     const SALT: Salt = Salt { bits: 1 };
 
-    fn erase(state: &mut RootState, at_us: i64) {
+    fn erase(state: &mut ClusterMetadata, at_us: i64) {
         let list = ListId { salt: SALT, scope: ErasureScope { columns: vec![], excluded: vec![] } };
         let erased = vec![(KeyHash::default(), Erasure { erased_us: at_us, until_us: at_us, lifted: false })];
         state.cluster_version = QUALITY_VERSION;
-        commit(state, &RootCommand::Erase(ErasureChange { list, erased, lifted: vec![] }));
+        commit(state, &MetadataCommand::Erase(ErasureChange { list, erased, lifted: vec![] }));
     }
 
-    fn commit(state: &mut RootState, command: &RootCommand) {
+    fn commit(state: &mut ClusterMetadata, command: &MetadataCommand) {
         state.apply(command).unwrap();
         state.raise_version();
     }
 
-    fn apply(state: &mut RootState, command: PurgeCommand) -> Purges {
-        commit(state, &RootCommand::Purge(command));
+    fn apply(state: &mut ClusterMetadata, command: PurgeCommand) -> Purges {
+        commit(state, &MetadataCommand::Purge(command));
         state.purges()
     }
 
     #[test]
     fn a_purge_covers_earlier_erasures_and_finishes_only_on_unchanged_replicas() {
-        let state = &mut RootState::new(ClusterId(1));
+        let state = &mut ClusterMetadata::new(ClusterId(1));
         erase(state, 1);
         apply(state, Schedule(100));
         apply(state, Start((50, 150)));
@@ -156,7 +156,7 @@ mod tests {
         let purges = apply(state, Schedule(200));
         assert_eq!([1, 2].map(|revision| purges.deadline_us(SALT, revision)), [Some(100), Some(200)]);
         let node = NodeInfo { id: NodeId(4), zone: "a".into(), addr: ([127, 0, 0, 1], 4).into(), incarnation: 4 };
-        commit(state, &RootCommand::Join(Join { node, version_min: 1, version_max: QUALITY_VERSION }));
+        commit(state, &MetadataCommand::Join(Join { node, version_min: 1, version_max: QUALITY_VERSION }));
         assert!(apply(state, Finish((checked, 60))).is_purging(SALT, 1));
         let checked = state.map.version;
         erase(state, 3);
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn late_deletes_get_another_purge_which_keeps_the_earlier_deadline() {
-        let state = &mut RootState::new(ClusterId(1));
+        let state = &mut ClusterMetadata::new(ClusterId(1));
         erase(state, 1);
         apply(state, Start((50, 100)));
         let before = state.erasures.clone();
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn a_request_that_is_still_deleting_starts_no_purge() {
-        let state = &mut RootState::new(ClusterId(1));
+        let state = &mut ClusterMetadata::new(ClusterId(1));
         erase(state, 1);
         state.erasure_log.update_all(|_| true, |of| of.progress.rows_deleted = false);
         apply(state, Start((50, 100)));

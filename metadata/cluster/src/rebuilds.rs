@@ -7,7 +7,7 @@ use stoa_protocol::rebuild::{Handover, PAUSE_MARGIN_US, PAUSE_US_MAX, RebuildCom
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
-use crate::{RootState, reject};
+use crate::{ClusterMetadata, reject};
 
 pub(crate) const REBUILDS: Tag<Rebuilds> = Tag::new(80);
 
@@ -28,7 +28,7 @@ struct Rebuild {
 }
 stoa_protocol::wire_struct!(Rebuild { id, sources, basis, paused_until_us });
 
-impl RootState {
+impl ClusterMetadata {
     /// Whether events with origins have to wait for the switch to this staged generation.
     pub fn is_paused_for(&self, staged: FeatureGroupId, now_us: i64) -> bool {
         self.rebuild(staged).is_some_and(|rebuild| now_us < rebuild.paused_until_us)
@@ -159,14 +159,14 @@ mod tests {
     use stoa_protocol::{ClusterId, MapVersion, OnExpired, Ttl};
 
     use super::*;
-    use crate::RootCommand;
+    use crate::MetadataCommand;
     use crate::command::Definitions;
     use crate::sources::tests::{status, with_source};
 
     const TTL: Ttl = Ttl { after_us: 1_000_000, on_expired: OnExpired::Expire };
 
     /// Changes the source's event time in a rebuild, and then adds a TTL. Returns the previous generation.
-    fn rebuild(state: &mut RootState) -> FeatureGroupId {
+    fn rebuild(state: &mut ClusterMetadata) -> FeatureGroupId {
         let known = state.catalog.groups().next().unwrap().clone();
         let (old, mut change) = (known.group.id, Redefinition::default());
         let source = SourceDefinition { event_time: Some("sold_at".into()), ..status(state).definition };
@@ -181,16 +181,16 @@ mod tests {
         let start = ChangePosition::start(state.map.cluster, id, &state.map.sets[0]);
         state.switch_to_rebuilt(id, Some(start), 0).unwrap();
         let definitions = vec![Definition::Group(GroupDefinition { ttl: Some(TTL), ..known.definition })];
-        state.apply(&RootCommand::Define(Definitions { definitions })).unwrap();
+        state.apply(&MetadataCommand::Define(Definitions { definitions })).unwrap();
         old
     }
 
-    fn join(state: &mut RootState) {
+    fn join(state: &mut ClusterMetadata) {
         let info = |name: &str, id| ClusterInfo { name: name.into(), id, seeds: vec![], contact: Contact::default() };
         let (home, member) = (info("home", ClusterId(77)), info("ranking", state.map.cluster));
         let locations = vec![LocationDefinition { project: "shop".into(), cluster: "ranking".into(), mirrors: vec![] }];
         let membership = Membership { federation: 9, home, member, revision: MapVersion(0), locations };
-        state.apply(&RootCommand::Federate(FederationCommand::Join(membership).into())).unwrap();
+        state.apply(&MetadataCommand::Federate(FederationCommand::Join(membership).into())).unwrap();
     }
 
     #[test]
@@ -199,12 +199,12 @@ mod tests {
         for (cluster_version, is_member, keeps) in
             [(version, true, true), (version - 1, true, false), (version, false, false)]
         {
-            let mut state = RootState { cluster_version, ..with_source(StartPosition::Latest) };
+            let mut state = ClusterMetadata { cluster_version, ..with_source(StartPosition::Latest) };
             let old = rebuild(&mut state);
             if is_member {
                 join(&mut state);
             }
-            state.apply(&RootCommand::Generation((GenerationCommand::Rollback(old), 100))).unwrap();
+            state.apply(&MetadataCommand::Generation((GenerationCommand::Rollback(old), 100))).unwrap();
 
             let group = &state.catalog.group(old).unwrap().group;
             assert_eq!(group.ttl, keeps.then_some(TTL));

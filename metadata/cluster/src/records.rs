@@ -6,7 +6,7 @@ use stoa_protocol::training::TrainingChange;
 use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, Wire};
 
-use crate::{RootState, reject};
+use crate::{ClusterMetadata, reject};
 
 /// A change of the records, with what the leader adds to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +42,7 @@ stoa_protocol::wire_enum!(RecordChange {
     1 => Report(x), 2 => Flush(x), 3 => Training(x), 4 => Federation(x), 5 => Load(x), 6 => Table(x), 116 => Erasure(x)
 });
 
-impl RootState {
+impl ClusterMetadata {
     /// Applies a change and returns the response. It changes only unversioned state, and nothing if it fails.
     pub fn record(&mut self, Record { now_us, request, change }: &Record) -> Result<Vec<u8>, ErrorBody> {
         match change {
@@ -89,14 +89,14 @@ mod tests {
     use stoa_protocol::backup::{BackupCommand, CatalogEntry, RestoreCatalog};
     use stoa_protocol::catalog::{Definition, ViewDefinition, ViewEntity, ViewFeatureDefinition};
     use stoa_protocol::change::ChangeRequest;
-    use stoa_protocol::change_stream::{GROUP_FOLLOWERS_MAX, HOLD_BYTES_MAX, RegisterRequest};
+    use stoa_protocol::change_stream::{GROUP_CONSUMERS_MAX, RETAINED_BYTES_MAX, RegisterRequest};
     use stoa_protocol::history::{HISTORY_CONSUMER, HistoryDefinition, HistorySetting};
     use stoa_protocol::source::StartPosition;
     use stoa_protocol::training::{EXPORTS_MAX, PROFILE_BYTES_MAX, PROFILES_BYTES_MAX, TrainingExport, TrainingSet};
     use stoa_protocol::versions::HISTORY_VERSION;
 
     use super::*;
-    use crate::RootCommand;
+    use crate::MetadataCommand;
     use crate::command::Definitions;
     use crate::consumers::Register;
     use crate::diff::{Patch, pieces};
@@ -110,13 +110,13 @@ mod tests {
         Definition::History(HistoryDefinition { group: name(), setting })
     }
 
-    fn define(definition: Definition) -> RootCommand {
-        RootCommand::Define(Definitions { definitions: vec![definition] })
+    fn define(definition: Definition) -> MetadataCommand {
+        MetadataCommand::Define(Definitions { definitions: vec![definition] })
     }
 
-    fn restore(definition: Definition) -> RootCommand {
+    fn restore(definition: Definition) -> MetadataCommand {
         let entries = vec![CatalogEntry { definition, group: None, about: None, grants: vec![], keys: vec![] }];
-        RootCommand::Backup(BackupCommand::RestoreCatalog(RestoreCatalog { backup: 1, overwrite: true, entries }))
+        MetadataCommand::Backup(BackupCommand::RestoreCatalog(RestoreCatalog { backup: 1, overwrite: true, entries }))
     }
 
     fn view(alias: &str) -> Definition {
@@ -128,20 +128,20 @@ mod tests {
         Definition::View(ViewDefinition { project, name, version, entities, features, description: String::new() })
     }
 
-    fn register(group: FeatureGroupId, name: &str, hold_bytes: Option<u64>) -> RootCommand {
+    fn register(group: FeatureGroupId, name: &str, hold_bytes: Option<u64>) -> MetadataCommand {
         let request = RegisterRequest { group, name: name.into(), hold_bytes };
-        RootCommand::Register(Register { request, by: "anna".into(), owns_project: true })
+        MetadataCommand::Register(Register { request, by: "anna".into(), owns_project: true })
     }
 
     /// A cluster with the feature group and the view `shop/prices@1`.
-    fn cluster() -> (RootState, FeatureGroupId) {
-        let mut state = RootState { cluster_version: HISTORY_VERSION, ..with_source(StartPosition::Earliest) };
+    fn cluster() -> (ClusterMetadata, FeatureGroupId) {
+        let mut state = ClusterMetadata { cluster_version: HISTORY_VERSION, ..with_source(StartPosition::Earliest) };
         state.apply(&define(view("x"))).unwrap();
         let group = state.catalog.groups().next().unwrap().group.id;
         (state, group)
     }
 
-    fn record(state: &mut RootState, now_us: i64, change: RecordChange) -> Result<Vec<u8>, ErrorBody> {
+    fn record(state: &mut ClusterMetadata, now_us: i64, change: RecordChange) -> Result<Vec<u8>, ErrorBody> {
         state.record(&Record { now_us, request: Some(now_us as u128), change })
     }
 
@@ -168,14 +168,14 @@ mod tests {
     #[test]
     fn every_command_that_names_a_history_needs_its_cluster_version() {
         let on = history(HistorySetting::On);
-        let change = |definitions, gone| RootCommand::Change(ChangeRequest { definitions, gone, seen: vec![] });
+        let change = |definitions, gone| MetadataCommand::Change(ChangeRequest { definitions, gone, seen: vec![] });
         let flush = Record { now_us: 0, request: None, change: RecordChange::Flush(FeatureGroupId(1)) };
         for command in [
             define(on.clone()),
             change(vec![on.clone()], vec![]),
             change(vec![], vec![on.id()]),
             restore(on),
-            RootCommand::Record(flush),
+            MetadataCommand::Record(flush),
         ] {
             assert_eq!(command.version(), HISTORY_VERSION, "{command:?}");
         }
@@ -184,22 +184,23 @@ mod tests {
     #[test]
     fn the_consumer_comes_and_goes_with_the_history_and_is_reserved() {
         let (mut state, group) = cluster();
-        let refused = |state: &RootState, command| state.clone().apply(&command).unwrap_err().message;
+        let refused = |state: &ClusterMetadata, command| state.clone().apply(&command).unwrap_err().message;
         assert!(refused(&state, register(group, HISTORY_CONSUMER, Some(1))).contains("reserved"));
         state.apply(&define(history(HistorySetting::On))).unwrap();
-        let consumers = |state: &RootState| Vec::from_iter(state.followers.iter().map(|of| (of.group, of.hold_bytes)));
-        assert_eq!(consumers(&state), [(group, HOLD_BYTES_MAX)]);
+        let consumers =
+            |state: &ClusterMetadata| Vec::from_iter(state.followers.iter().map(|of| (of.group, of.hold_bytes)));
+        assert_eq!(consumers(&state), [(group, RETAINED_BYTES_MAX)]);
         assert!(refused(&state, register(group, HISTORY_CONSUMER, None)).contains("reserved"));
 
         let definition = state.catalog.group(group).unwrap().definition.clone();
         state.apply(&restore(Definition::Group(definition))).unwrap();
         let replaced = state.catalog.histories().next().unwrap().clone();
         assert!(replaced.group != group && !replaced.from_creation);
-        assert_eq!(consumers(&state), [(replaced.group, HOLD_BYTES_MAX)]);
+        assert_eq!(consumers(&state), [(replaced.group, RETAINED_BYTES_MAX)]);
         state.apply(&define(history(HistorySetting::Off))).unwrap();
         assert_eq!(consumers(&state), []);
 
-        for number in 0..GROUP_FOLLOWERS_MAX {
+        for number in 0..GROUP_CONSUMERS_MAX {
             state.apply(&register(replaced.group, &format!("c{number}"), Some(1))).unwrap();
         }
         assert!(refused(&state, define(history(HistorySetting::On))).contains("stoa_history: too many consumers"));
@@ -224,7 +225,7 @@ mod tests {
         let (mut state, group) = cluster();
         let flush =
             |state: &mut _, now_us| u64::from_bytes(&record(state, now_us, RecordChange::Flush(group)).unwrap());
-        let report = |state: &mut RootState, flush_done| {
+        let report = |state: &mut ClusterMetadata, flush_done| {
             record(state, 0, RecordChange::Report((group, HistoryReport { flush_done, ..Default::default() })))
                 .unwrap();
             state.records.status(state.catalog.history(group).unwrap(), 0).report.flush_done
@@ -247,7 +248,7 @@ mod tests {
         for change in [RecordChange::Flush(group), save("a", 9), export("shop", 1, 1)] {
             record(&mut state, 1, change).unwrap();
         }
-        assert_eq!(RootState::from_bytes(&state.to_bytes()).unwrap(), state);
+        assert_eq!(ClusterMetadata::from_bytes(&state.to_bytes()).unwrap(), state);
         for (from, to) in [(&before, &state), (&state.versioned(), &before)] {
             let difference: Vec<u8> = pieces(from, to).flatten().collect();
             assert_eq!(Patch::new(from, &difference).unwrap().step(), Ok(Some(to.versioned())));

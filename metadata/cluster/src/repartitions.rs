@@ -12,8 +12,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, MapVersion, NodeId, Partitio
 
 use super::command::INITIAL_REPLICA_ID;
 use super::moves::NO_INCARNATION;
-use super::{RootState, reject};
-pub use crate::transitional::UNENDED_MAX;
+use super::{ClusterMetadata, reject};
 
 /// The maximum number of unfinished splits and merges in a partition set. Each stores its rows twice.
 pub const UNFINISHED_MAX: usize = 8;
@@ -32,7 +31,7 @@ pub struct Repartitioning {
 }
 stoa_protocol::wire_struct!(Repartitioning { asked, answering: list });
 
-impl RootState {
+impl ClusterMetadata {
     /// Looks up a split or merge by its ID.
     pub fn repartition(&self, id: PartitionSetId) -> Option<&Repartition> {
         self.repartitions.binary_search_by_key(&id, |of| of.id).ok().map(|at| &self.repartitions[at])
@@ -292,46 +291,46 @@ mod tests {
     use stoa_protocol::versions::REPARTITION_VERSION;
 
     use super::*;
-    use crate::RootCommand;
+    use crate::MetadataCommand;
     use crate::command::{CreateSet, Join};
     use crate::state::tests::node;
 
-    fn cluster(partitions: u32) -> RootState {
-        let mut state = RootState { cluster_version: REPARTITION_VERSION, ..RootState::new(ClusterId(1)) };
+    fn cluster(partitions: u32) -> ClusterMetadata {
+        let mut state = ClusterMetadata { cluster_version: REPARTITION_VERSION, ..ClusterMetadata::new(ClusterId(1)) };
         for id in 1..=6 {
             let join = Join {
                 node: node(id, ["c", "a", "b"][id as usize % 3]),
                 version_min: 1,
                 version_max: REPARTITION_VERSION,
             };
-            state.apply(&RootCommand::Join(join)).unwrap();
+            state.apply(&MetadataCommand::Join(join)).unwrap();
         }
-        state.apply(&RootCommand::CreateSet(CreateSet { name: "shared".into(), partitions, seed: 7 })).unwrap();
+        state.apply(&MetadataCommand::CreateSet(CreateSet { name: "shared".into(), partitions, seed: 7 })).unwrap();
         state
     }
 
-    fn apply(state: &mut RootState, command: &RootCommand) -> Result<Vec<u8>, ErrorCode> {
+    fn apply(state: &mut ClusterMetadata, command: &MetadataCommand) -> Result<Vec<u8>, ErrorCode> {
         let mut next = state.clone();
         let answer = next.apply(command).map_err(|error| error.code)?;
         next.check();
-        *state = RootState::from_bytes(&next.to_bytes()).unwrap();
+        *state = ClusterMetadata::from_bytes(&next.to_bytes()).unwrap();
         assert_eq!(*state, next);
         Ok(answer)
     }
 
-    fn ask(state: &mut RootState, asked: RepartitionRequest) -> Result<Option<Repartition>, ErrorCode> {
-        apply(state, &RootCommand::Repartition(Repartitioning { asked, answering: vec![NodeId(4), NodeId(5)] }))
+    fn ask(state: &mut ClusterMetadata, asked: RepartitionRequest) -> Result<Option<Repartition>, ErrorCode> {
+        apply(state, &MetadataCommand::Repartition(Repartitioning { asked, answering: vec![NodeId(4), NodeId(5)] }))
             .map(|bytes| RepartitionsAnswer::from_bytes(&bytes).unwrap().repartitions.pop())
     }
 
-    fn report(state: &mut RootState, of: &Repartition, source: usize, stage: Stage) -> Result<(), ErrorCode> {
+    fn report(state: &mut ClusterMetadata, of: &Repartition, source: usize, stage: Stage) -> Result<(), ErrorCode> {
         let indices =
             vec![LogIndex(9 - source as u64); if stage == Stage::Switched { 1 + of.targets.len() } else { 0 }];
         let report = RepartitionReport { id: of.id, source: of.sources[source].0.partition, stage, indices };
-        apply(state, &RootCommand::ReportRepartition(report)).map(drop)
+        apply(state, &MetadataCommand::ReportRepartition(report)).map(drop)
     }
 
-    fn in_use(state: &RootState) -> Vec<PartitionInfo> {
+    fn in_use(state: &ClusterMetadata) -> Vec<PartitionInfo> {
         state.map.partitions_in_use().cloned().collect()
     }
 
@@ -377,10 +376,10 @@ mod tests {
         let target = state.map.partition(merge.targets[0].partition).unwrap();
         let rebuild =
             ReplaceReplica { partition: target.id, replica: target.replicas[0].id, to: target.replicas[0].node };
-        apply(&mut aborted, &RootCommand::ReplaceReplica(rebuild)).unwrap();
+        apply(&mut aborted, &MetadataCommand::ReplaceReplica(rebuild)).unwrap();
         (0..2).for_each(|_| assert_eq!(ask(&mut aborted, RepartitionRequest::Abort(merge.id)), Ok(None)));
         assert_eq!(report(&mut aborted, &merge, 1, Stage::Switched), Err(ErrorCode::NotFound));
-        assert_eq!(aborted, RootState { next_id: aborted.next_id, ..cluster(3) });
+        assert_eq!(aborted, ClusterMetadata { next_id: aborted.next_id, ..cluster(3) });
 
         report(&mut state, &merge, 1, Stage::Switched).unwrap();
         assert_eq!(

@@ -13,7 +13,7 @@ use stoa_protocol::repartition::RepartitionRequest;
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{NodeId, PartitionId};
 
-use crate::RootState;
+use crate::ClusterMetadata;
 use crate::health::Survey;
 use crate::repartitions::nodes_of;
 
@@ -50,7 +50,7 @@ pub fn default_partitions(nodes_per_zone: usize) -> usize {
     PARTITIONS_DEFAULT * needed.div_ceil(PARTITIONS_DEFAULT).next_power_of_two()
 }
 
-impl RootState {
+impl ClusterMetadata {
     /// Whether the cluster was created at version 20 or later. Older clusters keep their defaults.
     pub fn has_large_partitions(&self) -> bool {
         self.fields.value(LARGE_PARTITIONS).ok().flatten().unwrap_or_default()
@@ -127,7 +127,7 @@ pub struct Sizing<'a> {
 
 impl<'a> Sizing<'a> {
     /// `load` is that of the deciding node.
-    pub fn new(state: &RootState, set: &'a PartitionSet, settings: SizeSettings, load: &Load) -> Self {
+    pub fn new(state: &ClusterMetadata, set: &'a PartitionSet, settings: SizeSettings, load: &Load) -> Self {
         let SizeSettings { split_bytes, partitions_min, .. } = settings;
         let mut sizing = Self {
             set,

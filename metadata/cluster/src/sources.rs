@@ -7,9 +7,9 @@ use stoa_protocol::backup::RestoreSource;
 use stoa_protocol::message::VersionAnswer;
 use stoa_protocol::source_counts::CountsReports;
 use stoa_protocol::source_status::{ReportAnswer, SourceAction, SourceControl, WorkerReport};
-use stoa_protocol::{ErrorBody, MapVersion, PartitionId, ROOT_PARTITION, Wire};
+use stoa_protocol::{ErrorBody, METADATA_PARTITION, MapVersion, PartitionId, Wire};
 
-use crate::RootState;
+use crate::ClusterMetadata;
 
 const CHECKPOINTS_LOST: &str = "a recovery lost the checkpoints, and possibly rows; rewind the source to a time before the \
     failure. Resuming it starts over, which can skip records or revive deleted rows";
@@ -26,7 +26,7 @@ pub struct StampedReport {
 }
 stoa_protocol::wire_struct!(StampedReport { now_us, report });
 
-impl RootState {
+impl ClusterMetadata {
     /// The state without source progress and records: the part that the version identifies, and that every node copies.
     #[must_use]
     pub fn versioned(&self) -> Self {
@@ -81,7 +81,7 @@ impl RootState {
                     && of.partitions.iter().any(|partition| affected.contains(&partition.id))
             });
             let (catalog, mut context) = self.catalog_and_context();
-            if affected.contains(&ROOT_PARTITION) {
+            if affected.contains(&METADATA_PARTITION) {
                 // The new metadata group starts without checkpoints. A new epoch makes running workers start over.
                 let name = source.definition.full_name();
                 let epoch = catalog.control_source(&name, SourceAction::Rewind(source.start), &mut context)?;
@@ -106,7 +106,7 @@ pub(crate) mod tests {
     use stoa_protocol::versions::SOURCES_VERSION;
 
     use super::*;
-    use crate::RootCommand;
+    use crate::MetadataCommand;
     use crate::command::Definitions;
     use crate::recovery::tests::cluster;
 
@@ -115,19 +115,19 @@ pub(crate) mod tests {
         Definition::Source(SourceDefinition::new("prices", "prices", RecordFormat::Json, group))
     }
 
-    fn define(definitions: Vec<Definition>) -> RootCommand {
-        RootCommand::Define(Definitions { definitions })
+    fn define(definitions: Vec<Definition>) -> MetadataCommand {
+        MetadataCommand::Define(Definitions { definitions })
     }
 
-    fn restore(start: StartPosition) -> RootCommand {
+    fn restore(start: StartPosition) -> MetadataCommand {
         let checkpoints = vec![Checkpoint { partition: 2, next_offset: 17, ..Checkpoint::default() }];
         let backup = RestoreSource { name: "shop/prices".into(), start, paused: true, taken_us: 5, checkpoints };
-        RootCommand::Backup(BackupCommand::RestoreSource(backup))
+        MetadataCommand::Backup(BackupCommand::RestoreSource(backup))
     }
 
     /// A cluster with a paused source that has one checkpoint.
-    pub(crate) fn with_source(start: StartPosition) -> RootState {
-        let mut state = RootState { cluster_version: SOURCES_VERSION, ..cluster() };
+    pub(crate) fn with_source(start: StartPosition) -> ClusterMetadata {
+        let mut state = ClusterMetadata { cluster_version: SOURCES_VERSION, ..cluster() };
         let like =
             FeatureGroup::simple(1, "prices", &[("id", KeyType::Int64)], &[("a", stoa_protocol::FeatureType::Int8)]);
         let group = GroupDefinition {
@@ -150,25 +150,25 @@ pub(crate) mod tests {
         state
     }
 
-    pub(crate) fn status(state: &RootState) -> SourceStatus {
+    pub(crate) fn status(state: &ClusterMetadata) -> SourceStatus {
         state.progress.status(state.catalog.source("shop/prices").unwrap(), 0)
     }
 
     #[test]
     fn every_command_that_names_a_source_needs_its_cluster_version() {
         let entry = CatalogEntry { definition: source(), group: None, about: None, grants: vec![], keys: vec![] };
-        let change = |definitions, gone| RootCommand::Change(ChangeRequest { definitions, gone, seen: vec![] });
+        let change = |definitions, gone| MetadataCommand::Change(ChangeRequest { definitions, gone, seen: vec![] });
         for command in [
             define(vec![source()]),
             change(vec![source()], vec![]),
             change(vec![], vec![source().id()]),
-            RootCommand::Backup(BackupCommand::RestoreCatalog(RestoreCatalog {
+            MetadataCommand::Backup(BackupCommand::RestoreCatalog(RestoreCatalog {
                 backup: 1,
                 overwrite: false,
                 entries: vec![entry],
             })),
             restore(StartPosition::Earliest),
-            RootCommand::StopSource((1, String::new())),
+            MetadataCommand::StopSource((1, String::new())),
         ] {
             assert_eq!(
                 cluster().apply(&command).unwrap_err().code,
@@ -189,9 +189,9 @@ pub(crate) mod tests {
             state.progress.add_counts(worker, &CountsReport::new(epoch, id, counts.clone()), 0);
         }
         assert_eq!(state.progress.counts(epoch).rows, 3);
-        assert_eq!(RootState::from_bytes(&state.to_bytes()).as_ref(), Ok(&state));
+        assert_eq!(ClusterMetadata::from_bytes(&state.to_bytes()).as_ref(), Ok(&state));
         state.apply(&restore(StartPosition::Earliest)).unwrap();
-        assert!(state.progress.count_pieces().is_none());
+        assert!(state.progress.count_chunks().is_none());
     }
 
     #[test]
@@ -199,13 +199,13 @@ pub(crate) mod tests {
         let mut state = with_source(StartPosition::Latest);
         let restored = status(&state);
         assert_eq!((restored.paused, restored.partitions[0].progress.checkpoint.next_offset), (true, 17));
-        assert_eq!(RootState::from_bytes(&state.to_bytes()).as_ref(), Ok(&state));
+        assert_eq!(ClusterMetadata::from_bytes(&state.to_bytes()).as_ref(), Ok(&state));
         let before = cluster();
         let difference: Vec<u8> = crate::diff::pieces(&before, &state).flatten().collect();
         assert_eq!(crate::diff::Patch::new(&before, &difference).unwrap().step(), Ok(Some(state.versioned())));
 
         let drop = ChangeRequest { definitions: vec![], gone: vec![source().id()], seen: vec![] };
-        state.apply(&RootCommand::Change(drop)).unwrap();
+        state.apply(&MetadataCommand::Change(drop)).unwrap();
         assert_eq!(state, state.versioned());
         assert_eq!(state.to_bytes()[..2], before.to_bytes()[..2], "the earlier format");
     }

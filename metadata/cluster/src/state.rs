@@ -1,12 +1,14 @@
-//! [`RootState`], the state machine of the metadata group. It depends only on the commands applied to it.
+//! [`ClusterMetadata`], the state machine of the metadata group. It depends only on the commands applied to it.
 
 mod encoding;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_catalog::{Around, Catalog, Changed, ErasureLog, Erasures, LoadRecords, Records, SourceProgress};
+use stoa_catalog::{
+    ApplyContext, Catalog, ErasureLog, Erasures, LoadRecords, Records, SourceProgress, TransactionCounts,
+};
 use stoa_protocol::change::ChangeAnswer;
-use stoa_protocol::change_stream::Follower;
+use stoa_protocol::change_stream::Consumer;
 use stoa_protocol::codec::{Wire, check_name};
 use stoa_protocol::drops::DropAnswer;
 use stoa_protocol::erasure::ErasureChanged;
@@ -18,17 +20,16 @@ use stoa_protocol::repartition::Repartition;
 use stoa_protocol::tagged::TaggedFields;
 use stoa_protocol::versions::{FIRST_VERSION, GENERATIONS_VERSION, PACKING_VERSION, PLACEMENT_VERSION};
 use stoa_protocol::{
-    ClusterId, ClusterMap, ErrorBody, ErrorCode, FeatureGroupId, MapVersion, NodeId, PartitionId, PartitionSetId,
-    ROOT_PARTITION, ReplicaId,
+    ClusterId, ClusterMap, ErrorBody, ErrorCode, FeatureGroupId, METADATA_PARTITION, MapVersion, NodeId, PartitionId,
+    PartitionSetId, ReplicaId,
 };
 
-use super::command::{CreateSet, Form, INITIAL_REPLICA_ID, INITIAL_REPLICAS, Join, RootCommand};
+use super::command::{CreateSet, Form, INITIAL_REPLICA_ID, INITIAL_REPLICAS, Join, MetadataCommand};
 use super::moves::NO_INCARNATION;
 use super::outcomes::OUTCOMES;
 use super::reject;
 use crate::backups::BACKUPS;
 use crate::federation::FederationProgress;
-pub use crate::transitional::nowhere;
 
 /// The maximum number of zones in a cluster. Three hold voters; the others are reserved for learners.
 pub const ZONES_MAX: usize = 16;
@@ -37,7 +38,7 @@ const LISTED_NODES_MAX: usize = 8;
 
 /// The cluster metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RootState {
+pub struct ClusterMetadata {
     /// The nodes, metadata replicas and partition sets. This part is also sent to clients.
     pub map: ClusterMap,
     /// A version that every node supports. Commands that need a later one are rejected. It never decreases.
@@ -61,7 +62,7 @@ pub struct RootState {
     /// The pool of each node that is not in the shared pool.
     pub pools: BTreeMap<NodeId, String>,
     /// The change stream consumers for which logs are retained, ordered by ID.
-    pub followers: Vec<Follower>,
+    pub followers: Vec<Consumer>,
     /// The splits and merges in progress and the most recent finished ones, ordered by ID.
     pub repartitions: Vec<Repartition>,
     /// The checkpoints of sources. They change without a new version, and are empty in a node's
@@ -86,7 +87,7 @@ pub fn placeholder_addr(node: NodeId) -> std::net::SocketAddr {
     (std::net::Ipv6Addr::from_bits((0x100_u128 << 112) | u128::from(node.0)), 9).into()
 }
 
-impl RootState {
+impl ClusterMetadata {
     /// The state of a cluster that has not been formed.
     pub fn new(cluster: ClusterId) -> Self {
         Self {
@@ -101,7 +102,7 @@ impl RootState {
             erasures: Erasures::default(),
             erasure_log: ErasureLog::default(),
             seeds: vec![],
-            next_id: ROOT_PARTITION.0 + 1,
+            next_id: METADATA_PARTITION.0 + 1,
             moves: vec![],
             retired: vec![],
             root_gone: vec![],
@@ -114,18 +115,18 @@ impl RootState {
 
     /// Applies a command and returns the encoded response. After an error, the state may be partly changed and must be
     /// discarded.
-    pub fn apply(&mut self, command: &RootCommand) -> Result<Vec<u8>, ErrorBody> {
+    pub fn apply(&mut self, command: &MetadataCommand) -> Result<Vec<u8>, ErrorBody> {
         self.check_version(command)?;
         command.check_envelope()?;
         let (command, extensions) = command.split();
         let (first_id, replicas) = (self.next_id, self.replicas_to_purge());
-        let before =
-            (command.changes_definitions() || matches!(command, RootCommand::Keys(_))).then(|| self.catalog.clone());
+        let before = (command.changes_definitions() || matches!(command, MetadataCommand::Keys(_)))
+            .then(|| self.catalog.clone());
         let response = self.dispatch(command, extensions)?;
         before.iter().for_each(|before| self.settle_pruned_grants(command, before));
         if let Some(before) = &before
             && self.cluster_version >= GENERATIONS_VERSION
-            && !matches!(command, RootCommand::Revoke(_))
+            && !matches!(command, MetadataCommand::Revoke(_))
         {
             self.catalog.record_revocations(before);
         }
@@ -150,99 +151,103 @@ impl RootState {
         Ok(response)
     }
 
-    fn dispatch(&mut self, command: &RootCommand, extensions: &ExtensionMap) -> Result<Vec<u8>, ErrorBody> {
+    fn dispatch(&mut self, command: &MetadataCommand, extensions: &ExtensionMap) -> Result<Vec<u8>, ErrorBody> {
         match command {
-            RootCommand::Extended(_) => unreachable!("envelopes cannot be nested"),
-            RootCommand::Once(once) => self.apply_once(once),
-            RootCommand::BeginTimeline(begin) => self.begin_timeline(begin).map(|()| Vec::new()),
-            RootCommand::RecordLogEnds(ends) => self.record_log_ends(ends).map(|()| Vec::new()),
-            RootCommand::Recover(command) => {
+            MetadataCommand::Extended(_) => unreachable!("envelopes cannot be nested"),
+            MetadataCommand::Once(once) => self.apply_once(once),
+            MetadataCommand::BeginTimeline(begin) => self.begin_timeline(begin).map(|()| Vec::new()),
+            MetadataCommand::RecordLogEnds(ends) => self.record_log_ends(ends).map(|()| Vec::new()),
+            MetadataCommand::Recover(command) => {
                 self.recover(command)?;
-                self.catalog.distrust_hidden();
-                self.loads.distrust_tables(|_| true);
+                self.catalog.invalidate_hidden();
+                self.loads.invalidate_tables(|_| true);
                 Ok(Vec::new())
             }
-            RootCommand::Generation((command, now_us)) => self.change_generation(command, *now_us).map(|()| Vec::new()),
-            RootCommand::Backup(command) => self.apply_backup(command, extensions).map(|()| Vec::new()),
-            RootCommand::ReportSources(report) => Ok(self.record_progress(report)),
-            RootCommand::ReportCounts((report, counts)) => Ok(self.record_counts(report, counts)),
-            RootCommand::StopSource((epoch, reason)) => {
+            MetadataCommand::Generation((command, now_us)) => {
+                self.change_generation(command, *now_us).map(|()| Vec::new())
+            }
+            MetadataCommand::Backup(command) => self.apply_backup(command, extensions).map(|()| Vec::new()),
+            MetadataCommand::ReportSources(report) => Ok(self.record_progress(report)),
+            MetadataCommand::ReportCounts((report, counts)) => Ok(self.record_counts(report, counts)),
+            MetadataCommand::StopSource((epoch, reason)) => {
                 self.catalog.stop_source(*epoch, reason);
                 Ok(Vec::new())
             }
-            RootCommand::Erase(change) => {
+            MetadataCommand::Erase(change) => {
                 let changed = self.erase(change)?;
                 let version = MapVersion(self.map.version.0 + u64::from(changed > 0));
                 Ok(ErasureChanged { version, changed }.to_bytes())
             }
-            RootCommand::Federate(command) => self.federate(command, extensions),
-            RootCommand::Revoke((page, effect)) => {
+            MetadataCommand::Federate(command) => self.federate(command, extensions),
+            MetadataCommand::Revoke((page, effect)) => {
                 self.catalog.merge_revocations(&page.records, *effect).map(|()| Vec::new())
             }
-            RootCommand::AddBackupDestination(location) => self.add_backup_destination(location).map(|()| Vec::new()),
-            RootCommand::Failover(command) => self.failover(command).map(|()| Vec::new()),
-            RootCommand::CheckMember(check) => {
+            MetadataCommand::AddBackupDestination(location) => {
+                self.add_backup_destination(location).map(|()| Vec::new())
+            }
+            MetadataCommand::Failover(command) => self.failover(command).map(|()| Vec::new()),
+            MetadataCommand::CheckMember(check) => {
                 self.record_member_check(check);
                 Ok(Vec::new())
             }
-            RootCommand::EmptyGroup((id, now_us)) => self.empty_group(*id, *now_us).map(|()| Vec::new()),
-            RootCommand::FinishRefill(id) => self.finish_refill(*id).map(|()| Vec::new()),
-            RootCommand::Record(record) => self.record(record),
-            RootCommand::ControlSource(control) => self.control_source(control),
-            RootCommand::MarkLogs(applied) => {
+            MetadataCommand::EmptyGroup((id, now_us)) => self.empty_group(*id, *now_us).map(|()| Vec::new()),
+            MetadataCommand::FinishRefill(id) => self.finish_refill(*id).map(|()| Vec::new()),
+            MetadataCommand::Record(record) => self.record(record),
+            MetadataCommand::ControlSource(control) => self.control_source(control),
+            MetadataCommand::MarkLogs(applied) => {
                 self.mark_logs(applied);
                 Ok(Vec::new())
             }
-            RootCommand::AdvanceGraces(now_us) => {
+            MetadataCommand::AdvanceGraces(now_us) => {
                 self.advance_graces(*now_us);
                 Ok(Vec::new())
             }
-            RootCommand::Purge(command) => self.change_purges(*command).map(|()| Vec::new()),
-            RootCommand::Lifecycle(request) => self.lifecycle(*request),
-            RootCommand::Plan(plan) => {
+            MetadataCommand::Purge(command) => self.change_purges(*command).map(|()| Vec::new()),
+            MetadataCommand::Lifecycle(request) => self.lifecycle(*request),
+            MetadataCommand::Plan(plan) => {
                 self.apply_actions(&plan.actions);
                 Ok(Vec::new())
             }
-            RootCommand::Form(form) => self.form(form).map(|()| Vec::new()),
-            RootCommand::Join(join) => self.join(join).map(|()| Vec::new()),
-            RootCommand::JoinPool((join, pool)) => self.join_pool(join, pool).map(|()| Vec::new()),
-            RootCommand::CreateSet(create) => self.create_set(create).map(|()| Vec::new()),
-            RootCommand::Define(definitions) => {
+            MetadataCommand::Form(form) => self.form(form).map(|()| Vec::new()),
+            MetadataCommand::Join(join) => self.join(join).map(|()| Vec::new()),
+            MetadataCommand::JoinPool((join, pool)) => self.join_pool(join, pool).map(|()| Vec::new()),
+            MetadataCommand::CreateSet(create) => self.create_set(create).map(|()| Vec::new()),
+            MetadataCommand::Define(definitions) => {
                 self.place_pools(&definitions.definitions)?;
                 let (catalog, mut context) = self.catalog_and_context();
                 let before = catalog.clone();
                 let (created, unchanged) = catalog.define(&definitions.definitions, &mut context)?;
                 for definition in &definitions.definitions {
-                    catalog.extend(definition, extensions)?;
+                    catalog.set_extensions(definition, extensions)?;
                 }
                 catalog.assign_streams(&before, &definitions.definitions, &mut context)?;
                 let raised = MapVersion(self.map.version.0 + u64::from(created > 0));
                 Ok(ApplyAnswer { version: raised, created, unchanged }.to_bytes())
             }
-            RootCommand::Change(request) => {
+            MetadataCommand::Change(request) => {
                 self.place_pools(&request.definitions)?;
                 let (catalog, mut context) = self.catalog_and_context();
-                let Changed { changed, unchanged, gone } =
+                let TransactionCounts { changed, unchanged, gone } =
                     catalog.change_extended(request, extensions, &mut context)?;
                 self.prune_consumers();
                 let version = MapVersion(self.map.version.0 + u64::from(changed + gone > 0));
                 Ok(ChangeAnswer { version, changed, unchanged, gone }.to_bytes())
             }
-            RootCommand::Keys(request) => Ok(self.catalog.change_keys(request)?.to_bytes()),
-            RootCommand::Register(request) => self.register(request),
-            RootCommand::Repartition(request) => self.apply_repartition(request),
-            RootCommand::ReportRepartition(report) => self.report_repartition(report).map(|()| Vec::new()),
-            RootCommand::Drop(request) => {
+            MetadataCommand::Keys(request) => Ok(self.catalog.change_keys(request)?.to_bytes()),
+            MetadataCommand::Register(request) => self.register(request),
+            MetadataCommand::Repartition(request) => self.apply_repartition(request),
+            MetadataCommand::ReportRepartition(report) => self.report_repartition(report).map(|()| Vec::new()),
+            MetadataCommand::Drop(request) => {
                 let dropped = self.catalog.drop_one(request, self.next_id)?;
                 self.prune_consumers();
                 let version = MapVersion(self.map.version.0 + u64::from(dropped > 0));
                 Ok(DropAnswer { version, dropped }.to_bytes())
             }
-            RootCommand::RaiseVersion(version) => self.raise_cluster_version(*version).map(|()| Vec::new()),
-            RootCommand::ReplaceReplica(request) => self.replace_replica(request),
-            RootCommand::ReplaceNode(request) => self.replace_node(request),
-            RootCommand::AbortMove(request) => self.abort_move(request),
-            RootCommand::ReportMove(report) => self.report_move(report).map(|()| Vec::new()),
+            MetadataCommand::RaiseVersion(version) => self.raise_cluster_version(*version).map(|()| Vec::new()),
+            MetadataCommand::ReplaceReplica(request) => self.replace_replica(request),
+            MetadataCommand::ReplaceNode(request) => self.replace_node(request),
+            MetadataCommand::AbortMove(request) => self.abort_move(request),
+            MetadataCommand::ReportMove(report) => self.report_move(report).map(|()| Vec::new()),
         }
     }
 
@@ -259,12 +264,12 @@ impl RootState {
         comparable(self) == comparable(other)
     }
 
-    pub(crate) fn catalog_and_context(&mut self) -> (&mut Catalog, Around<'_>) {
+    pub(crate) fn catalog_and_context(&mut self) -> (&mut Catalog, ApplyContext<'_>) {
         let Self { catalog, cluster_version, next_id, map, .. } = self;
         let shared = map.sets.first().map(|set| (SHARED_POOL, set.id));
         let pools = map.sets.iter().skip(1).filter(|set| !set.is_aside());
         let sets = pools.map(|set| (set.name.as_str(), set.id)).chain(shared).collect();
-        (catalog, Around { cluster_version: *cluster_version, sets, next_id })
+        (catalog, ApplyContext { cluster_version: *cluster_version, sets, next_id })
     }
 
     /// Increments the metadata version. The caller does this once after each command that changed the state.
@@ -339,7 +344,7 @@ impl RootState {
     /// If `node` has a metadata replica, returns another node whose current or incoming metadata replica has `node`'s
     /// incarnation as its ID. Incarnations are random, so one of the two data directories is a copy.
     fn copied_from(&self, node: &NodeInfo) -> Option<NodeId> {
-        let incoming = self.move_of(ROOT_PARTITION).map(|moved| moved.to);
+        let incoming = self.move_of(METADATA_PARTITION).map(|moved| moved.to);
         let mut others = self.map.root.iter().copied().chain(incoming).filter(|replica| replica.node != node.id);
         let is_member = self.map.root.iter().any(|replica| replica.node == node.id);
         others.find(|replica| is_member && replica.id.0 == node.incarnation).map(|replica| replica.node)
@@ -459,7 +464,7 @@ impl RootState {
     /// Rejects a command that needs a later cluster version. Callers also check this before they propose, because nodes
     /// that do not support that version could not decode the entry. The cluster version never decreases, so an accepted
     /// command stays valid.
-    pub fn check_version(&self, command: &RootCommand) -> Result<(), ErrorBody> {
+    pub fn check_version(&self, command: &MetadataCommand) -> Result<(), ErrorBody> {
         let needed = command.version();
         if needed <= self.cluster_version {
             return Ok(());
@@ -531,7 +536,7 @@ impl RootState {
         assert!(self.map.nodes.windows(2).all(|pair| pair[0].id < pair[1].id), "nodes are sorted, each once");
         assert_eq!(self.versions.len(), self.map.nodes.len());
         assert!(self.map.sets.iter().map(|set| set.id).eq(self.seeds.iter().map(|(id, _)| *id)), "a seed for each set");
-        let mut partitions = BTreeSet::from([ROOT_PARTITION]);
+        let mut partitions = BTreeSet::from([METADATA_PARTITION]);
         for set in &self.map.sets {
             assert!(set.partitions[0].first_hash == 0 || set.is_aside(), "the first range begins at 0");
             assert!(set.partitions.windows(2).all(|pair| pair[0].first_hash < pair[1].first_hash));
@@ -567,8 +572,8 @@ pub(crate) mod tests {
         }
     }
 
-    fn joined(nodes: &[(u64, &str)]) -> RootState {
-        let mut state = RootState::new(ClusterId(1));
+    fn joined(nodes: &[(u64, &str)]) -> ClusterMetadata {
+        let mut state = ClusterMetadata::new(ClusterId(1));
         for (id, zone) in nodes {
             state.join(&Join { node: node(*id, zone), version_min: 1, version_max: 1 }).unwrap();
         }
@@ -581,7 +586,7 @@ pub(crate) mod tests {
         let mut after = before.clone();
         after.fields.set(stoa_protocol::tagged::Tag::new(900), Some(&7_u8));
         assert_eq!(after.to_bytes(), [before.to_bytes(), vec![0x84, 3, 1, 0, 0, 0, 7]].concat());
-        assert_eq!(RootState::from_bytes(&after.to_bytes()).unwrap(), after);
+        assert_eq!(ClusterMetadata::from_bytes(&after.to_bytes()).unwrap(), after);
         let diff: Vec<u8> = crate::diff::pieces(&before, &after).flatten().collect();
         assert_eq!(crate::diff::Patch::new(&before, &diff).unwrap().step(), Ok(Some(after)));
     }
@@ -598,7 +603,7 @@ pub(crate) mod tests {
             assert!((7..=9).contains(&hosted), "node {node} hosts {hosted} of 48 replicas");
             assert!((1..=4).contains(&led), "node {node} leads {led} of 16 partitions");
         }
-        assert_eq!(RootState::from_bytes(&state.to_bytes()).unwrap(), state);
+        assert_eq!(ClusterMetadata::from_bytes(&state.to_bytes()).unwrap(), state);
     }
 
     #[test]
@@ -610,7 +615,7 @@ pub(crate) mod tests {
             state
         };
         let state = set(seed);
-        let copy = RootState::from_bytes(&state.to_bytes()).unwrap();
+        let copy = ClusterMetadata::from_bytes(&state.to_bytes()).unwrap();
         let partitions: Vec<_> = state.map.sets[0].partitions.iter().map(|p| p.id).collect();
         let seeds: BTreeSet<_> = partitions.iter().map(|p| state.index_seed(*p).unwrap()).collect();
         assert_eq!(seeds.len(), 4, "each partition has its own");
@@ -650,8 +655,8 @@ pub(crate) mod tests {
     #[test]
     fn a_command_is_accepted_once_every_node_supports_its_version_and_the_version_never_decreases() {
         let mut state = joined(&[(1, "a"), (2, "b"), (3, "c")]);
-        let replace = RootCommand::AbortMove(AbortMove { partition: ROOT_PARTITION, replica: ReplicaId(9) });
-        let upgrade = |state: &mut RootState, id, zone, high| {
+        let replace = MetadataCommand::AbortMove(AbortMove { partition: METADATA_PARTITION, replica: ReplicaId(9) });
+        let upgrade = |state: &mut ClusterMetadata, id, zone, high| {
             state.join(&Join { node: node(id, zone), version_min: 1, version_max: high }).unwrap();
         };
         for (id, zone) in [(1, "a"), (3, "c")] {
@@ -661,19 +666,19 @@ pub(crate) mod tests {
         let error = state.apply(&replace).unwrap_err();
         assert_eq!(error.code, ErrorCode::WrongVersion);
         assert!(error.message.contains("upgrade these nodes first: 2 (up to 1)"), "{}", error.message);
-        assert_eq!(state.apply(&RootCommand::RaiseVersion(2)).unwrap_err().code, ErrorCode::Conflict);
+        assert_eq!(state.apply(&MetadataCommand::RaiseVersion(2)).unwrap_err().code, ErrorCode::Conflict);
         let bytes = state.to_bytes();
         assert_eq!(bytes[..2], FORMAT_WITHOUT_MOVES.to_le_bytes(), "node 2 reads this format alone");
-        assert_eq!(RootState::from_bytes(&bytes).unwrap(), state);
+        assert_eq!(ClusterMetadata::from_bytes(&bytes).unwrap(), state);
 
         upgrade(&mut state, 2, "b", 3);
         assert_eq!(state.upgradable_version(), Some(2));
-        state.apply(&RootCommand::RaiseVersion(2)).unwrap();
+        state.apply(&MetadataCommand::RaiseVersion(2)).unwrap();
         assert_eq!((state.upgradable_version(), state.cluster_version), (None, 2));
         assert_eq!(state.apply(&replace).unwrap_err().code, ErrorCode::NotFound, "taken, and there is no such move");
-        assert_eq!(state.apply(&RootCommand::RaiseVersion(1)).unwrap_err().code, ErrorCode::Conflict);
+        assert_eq!(state.apply(&MetadataCommand::RaiseVersion(1)).unwrap_err().code, ErrorCode::Conflict);
         let old = Join { node: node(2, "b"), version_min: 1, version_max: 1 };
         assert_eq!(state.join(&old).unwrap_err().code, ErrorCode::WrongVersion);
-        assert_eq!(RootState::from_bytes(&state.to_bytes()).unwrap(), state);
+        assert_eq!(ClusterMetadata::from_bytes(&state.to_bytes()).unwrap(), state);
     }
 }

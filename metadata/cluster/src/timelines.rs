@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use stoa_protocol::timeline::{SKIPPED_IDS_MIN, SKIPPED_VERSIONS_MIN, TIMELINES, TimelineId, Timelines};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, MapVersion, NodeId, PartitionId};
 
-use crate::{RootState, reject};
+use crate::{ClusterMetadata, reject};
 
 /// A timeline skips up to one in this many of the remaining IDs and map versions, so they never run out.
 const SKIPPED_SHARE: u64 = 1_024;
@@ -34,7 +34,7 @@ pub struct LogEnds {
 }
 stoa_protocol::wire_struct!(LogEnds { before, ends: list });
 
-impl RootState {
+impl ClusterMetadata {
     /// The recent timelines. Each call decodes them.
     pub fn timelines(&self) -> Timelines {
         // The field was validated when the state was decoded.
@@ -90,33 +90,33 @@ impl RootState {
 
 #[cfg(test)]
 mod tests {
-    use stoa_protocol::timeline::Verdict::{Kept, Lost, Pending};
+    use stoa_protocol::timeline::PositionStatus::{Kept, Lost, Pending};
     use stoa_protocol::{ClusterId, Wire};
 
     use super::*;
-    use crate::RootCommand;
+    use crate::MetadataCommand;
     use crate::command::{CreateSet, Join};
     use crate::state::tests::node;
 
     const PARTITION: PartitionId = PartitionId(3);
 
-    fn formed() -> RootState {
-        let mut state = RootState::new(ClusterId(1));
+    fn formed() -> ClusterMetadata {
+        let mut state = ClusterMetadata::new(ClusterId(1));
         for (id, zone) in [(1, "a"), (2, "b"), (3, "c")] {
             state.join(&Join { node: node(id, zone), version_min: 1, version_max: 1 }).unwrap();
         }
-        state.apply(&RootCommand::CreateSet(CreateSet { name: "shared".into(), partitions: 1, seed: 7 })).unwrap();
+        state.apply(&MetadataCommand::CreateSet(CreateSet { name: "shared".into(), partitions: 1, seed: 7 })).unwrap();
         state
     }
 
-    fn begin(state: &mut RootState, id: u64) -> TimelineId {
+    fn begin(state: &mut ClusterMetadata, id: u64) -> TimelineId {
         let (id, random) = (TimelineId::from_bits(id), xxhash_rust::xxh3::xxh3_64(&id.to_le_bytes()));
         state.begin_timeline(&BeginTimeline { after: state.timelines().current(), id, random }).unwrap();
         state.raise_version();
         id
     }
 
-    fn report(state: &mut RootState, ends: &[(u64, u64)]) {
+    fn report(state: &mut ClusterMetadata, ends: &[(u64, u64)]) {
         let reports = ends.iter().map(|(node, end)| ((PARTITION, NodeId(*node)), LogIndex(*end))).collect();
         state.record_log_ends(&state.settle_log_ends(&reports)).unwrap();
     }
@@ -125,7 +125,8 @@ mod tests {
     fn a_position_is_kept_up_to_the_longest_log_of_a_quorum() {
         let mut state = formed();
         let (old, new) = (begin(&mut state, 1), begin(&mut state, 2));
-        let judge = |state: &RootState, id| [9, 10].map(|at| state.timelines().judge(id, PARTITION, LogIndex(at)));
+        let judge =
+            |state: &ClusterMetadata, id| [9, 10].map(|at| state.timelines().judge(id, PARTITION, LogIndex(at)));
         report(&mut state, &[(1, 7)]);
         assert_eq!(judge(&state, old), [Pending; 2]);
         report(&mut state, &[(1, 7), (3, 9)]);
@@ -135,7 +136,7 @@ mod tests {
         assert_eq!(judge(&state, old), [Kept, Lost], "also after the log has overtaken it");
         assert_eq!([new, TimelineId::NONE].map(|id| judge(&state, id)), [[Kept; 2]; 2]);
         assert_eq!(judge(&state, TimelineId::from_bits(99)), [Lost; 2]);
-        assert_eq!(RootState::from_bytes(&state.to_bytes()).unwrap(), state);
+        assert_eq!(ClusterMetadata::from_bytes(&state.to_bytes()).unwrap(), state);
     }
 
     #[test]

@@ -1,14 +1,14 @@
 //! For an hour after a TTL is shortened, sweeps keep using the previous one, so that the change can be undone.
 //!
 //! Commands that change definitions carry no time. A grace period therefore starts without a deadline, and the leader
-//! adds one with its next [`RootCommand::AdvanceGraces`](crate::RootCommand::AdvanceGraces).
+//! adds one with its next [`MetadataCommand::AdvanceGraces`](crate::MetadataCommand::AdvanceGraces).
 
 use stoa_catalog::{Catalog, Change, Item};
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::versions::{GENERATIONS_VERSION, MEMBER_ROLLBACK_VERSION};
 use stoa_protocol::{FeatureGroup, FeatureGroupId};
 
-use crate::RootState;
+use crate::ClusterMetadata;
 
 pub(crate) const TTL_GRACES: Tag<TtlGraces> = Tag::new(40);
 
@@ -43,7 +43,7 @@ impl TtlGraces {
     }
 }
 
-impl RootState {
+impl ClusterMetadata {
     /// The grace periods of shortened TTLs. Each call decodes them.
     pub fn ttl_graces(&self) -> TtlGraces {
         self.fields.value(TTL_GRACES).ok().flatten().unwrap_or_default()
@@ -55,7 +55,7 @@ impl RootState {
             return;
         }
         let TtlGraces { mut graces } = self.ttl_graces();
-        for change in self.catalog.changes_since(before) {
+        for change in self.catalog.diff_since(before) {
             let Change::Put(Item::Group(new)) = change else { continue };
             let (group, new_us) = (new.group.id, ttl_us(&new.group));
             // A rollback in a member can shorten the TTL of the generation that it activates.
@@ -103,23 +103,23 @@ mod tests {
     use stoa_protocol::{OnExpired, Ttl, Wire};
 
     use super::*;
-    use crate::RootCommand;
+    use crate::MetadataCommand;
     use crate::command::Definitions;
     use crate::sources::tests::with_source;
 
     const DAY: i64 = 24 * GRACE_US;
 
     /// Returns the extension, as read back from a snapshot.
-    fn apply(state: &mut RootState, command: &RootCommand) -> i64 {
+    fn apply(state: &mut ClusterMetadata, command: &MetadataCommand) -> i64 {
         state.apply(command).unwrap();
-        let graces = RootState::from_bytes(&state.to_bytes()).unwrap().ttl_graces();
+        let graces = ClusterMetadata::from_bytes(&state.to_bytes()).unwrap().ttl_graces();
         graces.extension_us(&state.catalog.groups().next().unwrap().group)
     }
 
-    fn set_ttl(state: &mut RootState, days: i64) -> i64 {
+    fn set_ttl(state: &mut ClusterMetadata, days: i64) -> i64 {
         let ttl = Some(Ttl { after_us: days * DAY, on_expired: OnExpired::Expire });
         let group = GroupDefinition { ttl, ..state.catalog.groups().next().unwrap().definition.clone() };
-        apply(state, &RootCommand::Define(Definitions { definitions: vec![Definition::Group(group)] }))
+        apply(state, &MetadataCommand::Define(Definitions { definitions: vec![Definition::Group(group)] }))
     }
 
     #[test]
@@ -128,10 +128,10 @@ mod tests {
         assert_eq!(set_ttl(state, 30), 0, "older nodes would not record it");
         state.cluster_version = GENERATIONS_VERSION;
         assert_eq!(set_ttl(state, 10), 20 * DAY);
-        assert_eq!(apply(state, &RootCommand::AdvanceGraces(0)), 20 * DAY);
+        assert_eq!(apply(state, &MetadataCommand::AdvanceGraces(0)), 20 * DAY);
         assert_eq!([GRACE_US - 1, GRACE_US].map(|now_us| state.ttl_graces().is_due(now_us)), [false, true]);
         assert_eq!(set_ttl(state, 1), 29 * DAY);
-        let extensions = [5, GRACE_US + 4, GRACE_US + 5].map(|us| apply(state, &RootCommand::AdvanceGraces(us)));
+        let extensions = [5, GRACE_US + 4, GRACE_US + 5].map(|us| apply(state, &MetadataCommand::AdvanceGraces(us)));
         assert_eq!(extensions, [29 * DAY, 29 * DAY, 0]);
         assert_eq!((set_ttl(state, 2), state.ttl_graces().is_due(i64::MAX)), (0, false));
     }

@@ -82,7 +82,7 @@ class View(Handle[_native.View]):
         reads = _reads.get(id(loop)) or _reads.setdefault(id(loop), _Reads(loop))
         request = None if inputs is None and now is None else self._request(keys, inputs, now)
         number = native.begin(
-            key_lists(keys, self.keys), timeout, self._link.freshness(max_age), reads.mailbox, request
+            key_lists(keys, self.keys), timeout, self._link.freshness(max_age), reads.completions, request
         )
         found = await reads.wait(number)
         return Answer(self.name, found if partial else self._require_complete(found), index_of(keys))
@@ -172,11 +172,11 @@ class _Reads:
     """The pending reads of one event loop. The loop keeps this object alive until it is closed."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.mailbox = _native.Mailbox()
+        self.completions = _native.CompletionQueue()
         self._loop = loop
         self._process = os.getpid()
         self._waiting: dict[int, asyncio.Future[_native.Answer | Exception]] = {}
-        loop.add_reader(self.mailbox.fileno(), self._deliver)
+        loop.add_reader(self.completions.fileno(), self._deliver)
 
     async def wait(self, number: int) -> _native.Answer:
         self._waiting[number] = self._loop.create_future()
@@ -185,13 +185,13 @@ class _Reads:
         finally:
             # A forked child gets here when it collects the coroutines of its parent.
             if self._waiting.pop(number, None) and self._process == os.getpid():
-                self.mailbox.cancel(number)
+                self.completions.cancel(number)
         if isinstance(outcome, Exception):
             raise outcome
         return outcome
 
     def _deliver(self) -> None:
-        for number, outcome in self.mailbox.take():
+        for number, outcome in self.completions.take():
             if (future := self._waiting.pop(number, None)) and not future.done():
                 future.set_result(outcome)
 

@@ -120,7 +120,7 @@ mod tests {
     use stoa_store::StoreOptions;
 
     use super::*;
-    use crate::machine::metadata::{MetadataMachine, RootCommand};
+    use crate::machine::metadata::{MetadataCommand, MetadataMachine};
     use crate::machine::partition::PartitionMachine;
 
     #[test]
@@ -133,7 +133,7 @@ mod tests {
             assert!(!error.is_deterministic(), "{error}");
         }
         assert_eq!((view.digest(), state.borrow().clone()), before, "nothing was applied");
-        let refused = root.apply(LogIndex(1), &RootCommand::RaiseVersion(0).to_bytes().into());
+        let refused = root.apply(LogIndex(1), &MetadataCommand::RaiseVersion(0).to_bytes().into());
         assert!(refused.unwrap_err().is_deterministic());
     }
 }

@@ -52,7 +52,7 @@ fn version_of(command: &Command) -> u32 {
         Command::WriteRemainder { .. } => stoa_protocol::versions::HISTORY_VERSION,
         Command::Replace { .. } => stoa_protocol::versions::FEDERATION_VERSION,
         Command::Restore { .. } => BACKUP_VERSION,
-        Command::Transfer { .. } => REPARTITION_VERSION,
+        Command::Repartition { .. } => REPARTITION_VERSION,
         Command::Define(group) if stoa_protocol::aggregate::has_options(&group.features) => {
             stoa_protocol::versions::STREAMS_VERSION
         }
@@ -186,7 +186,7 @@ impl PartitionMachine {
         // The time of the last write is unknown after a start from a snapshot.
         let is_empty = recent.has_only_fill || self.partition.groups().all(|known| known.id != group);
         let at_most_us = if is_empty { i64::MIN } else { self.partition.time_us() };
-        recent.written_us = self.view.reader().facts(group, 0).written_us.unwrap_or(at_most_us);
+        recent.written_us = self.view.reader().statistics(group, 0).written_us.unwrap_or(at_most_us);
         recent.has_session = self.session(session).last > 0;
         recent
     }
@@ -204,7 +204,7 @@ impl PartitionMachine {
                 Ok(Bytes::new())
             }
             Outcome::Swept(removed) => Ok(removed.to_bytes().into()),
-            Outcome::Transferred(index) => Ok(index.to_bytes().into()),
+            Outcome::Repartitioned(index) => Ok(index.to_bytes().into()),
             Outcome::Restored(counts) => Ok(counts.to_bytes().into()),
             Outcome::Wrote(answer) => Ok(WriteAnswer::to_bytes(&answer).into()),
             Outcome::Packed(outcomes) => {
@@ -304,7 +304,7 @@ impl Machine for PartitionMachine {
     }
 
     fn compact_memory(&mut self) -> bool {
-        self.partition.tidy(COMPACTION_ROWS)
+        self.partition.compact_memory(COMPACTION_ROWS)
     }
 
     fn verify_next_chunk(&mut self) -> bool {
@@ -312,12 +312,12 @@ impl Machine for PartitionMachine {
     }
 
     fn hydrate(&mut self, rows: usize) -> io::Result<bool> {
-        match self.partition.thaw(rows) {
+        match self.partition.hydrate(rows) {
             Ok(false) => {
                 self.files = Vec::new();
                 Ok(false)
             }
-            thawed => thawed.map_err(|error| damage(&self.files, &error)),
+            hydrated => hydrated.map_err(|error| damage(&self.files, &error)),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use stoa_protocol::generation::FILL_SCHEMA;
-use stoa_protocol::message::SessionStep;
+use stoa_protocol::message::SessionSequence;
 use stoa_protocol::recent_writes::RecentWrites;
 use stoa_protocol::{FeatureGroupId, RowBatch};
 use stoa_store::{Command, Outcome};
@@ -45,7 +45,7 @@ impl RecentWriters {
             (Command::Restore { group, .. } | Command::Replace { group, .. } | Command::Insert { group, .. }, _) => {
                 _ = self.0.remove(group)
             }
-            (Command::Rewind { .. } | Command::RewindClock { .. } | Command::Transfer { .. }, _) => self.0.clear(),
+            (Command::Rewind { .. } | Command::RewindClock { .. } | Command::Repartition { .. }, _) => self.0.clear(),
             (Command::Define(group), _) if group.has_ended() => _ = self.0.remove(&group.id),
             (Command::Define(group), Outcome::Defined) => {
                 let (known, recent) = (view.definitions(), self.0.entry(group.id).or_default());
@@ -59,11 +59,11 @@ impl RecentWriters {
         }
     }
 
-    fn write(&mut self, batch: &RowBatch, step: Option<SessionStep>) {
+    fn write(&mut self, batch: &RowBatch, step: Option<SessionSequence>) {
         let RecentWrites { sessions, has_only_fill, .. } = self.0.entry(batch.group()).or_default();
         *has_only_fill &= step.is_some() && batch.schema_version() == FILL_SCHEMA;
         match step {
-            Some(SessionStep { session, sequence: 1 }) => {
+            Some(SessionSequence { session, sequence: 1 }) => {
                 sessions.drain(..sessions.len().saturating_sub(SESSIONS_MAX - 1));
                 sessions.push(session);
             }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use stoa_env::task::Gatherer;
+use stoa_env::task::BatchWaiter;
 use stoa_env::{Channel, TaskGroup};
 use stoa_protocol::NodeId;
 use stoa_protocol::frame::FramedBody;
@@ -206,7 +206,7 @@ fn is_full(requests: usize, bytes: usize) -> bool {
 
 async fn run_lane(peers: Peers, lane: Lane, queue: Arc<LaneQueue>, extra_us: Arc<AtomicU64>) {
     let unacked = AtomicUsize::new(0);
-    let (mut in_flight, mut gatherer) = (FuturesUnordered::new(), Gatherer::default());
+    let (mut in_flight, mut gatherer) = (FuturesUnordered::new(), BatchWaiter::default());
     loop {
         tokio::select! {
             biased;
@@ -216,12 +216,12 @@ async fn run_lane(peers: Peers, lane: Lane, queue: Arc<LaneQueue>, extra_us: Arc
         tokio::select! {
             biased;
             // Let runnable groups add their requests.
-            _ = in_flight.next() => stoa_env::task::let_others_run().await,
+            _ = in_flight.next() => stoa_env::task::yield_to_ready_tasks().await,
             _ = stoa_env::timeout(LINGER, queue.wait_until(is_full)) => {}
         }
         // Heartbeats and votes must not wait for a larger batch.
         if lane.channel == Channel::Append {
-            gatherer.gather(|| queue.pending()).await;
+            gatherer.wait_for_batch(|| queue.pending()).await;
         }
         in_flight.push(send_batch(&peers, lane.with_extra_timeout(&extra_us), queue.take(), &unacked));
     }

@@ -96,7 +96,7 @@ pub enum RaftResponse {
     /// To [`RaftRequest::Transfer`].
     Transfer(TransferLeaderResponse<StoaTypes>),
     /// To [`RaftRequest::SnapshotBegin`], [`RaftRequest::SnapshotChunk`] and [`RaftRequest::SnapshotSlice`].
-    SnapshotGoOn {
+    SnapshotContinue {
         /// The number of the next chunk to send.
         next: u32,
     },
@@ -107,7 +107,7 @@ pub enum RaftResponse {
     Refused(String),
     /// To [`RaftRequest::Append`]: the receiver's WAL is temporarily full, for this reason. Nothing was appended, and
     /// the leader should retry soon.
-    NoRoom(String),
+    WalFull(String),
     /// To [`RaftRequest::Reserve`]: whether the bytes may be sent. If not, ask again.
     Reserved(bool),
 }

@@ -316,7 +316,7 @@ impl ReplicaLink {
         let meta = encode_snapshot_meta(&handle.meta);
         let begin = RaftRequest::SnapshotBegin { transfer, vote, meta, chunks: handle.chunks.to_vec() };
         let mut next = match self.call_with_retries(&begin).await? {
-            RaftResponse::SnapshotGoOn { next } => next as usize,
+            RaftResponse::SnapshotContinue { next } => next as usize,
             RaftResponse::SnapshotInstalled(response) => return Ok(response),
             other => return Err(network_error(format!("unexpected response: {other:?}"))),
         };
@@ -456,7 +456,7 @@ impl ReplicaLink {
             // Boxed to keep the futures of voters' links small.
             Box::pin(self.pace(schedule, bytes, bytes)).await;
         }
-        self.appended.note_len(bytes);
+        self.appended.observe_len(bytes);
         let last = rpc.entries.last().map(|entry| entry.log_id);
         let (term, before) = (rpc.vote.leader_id.term, rpc.prev_log_id);
         let sent = self.probe_and_send(rpc, heartbeat).await;
@@ -467,7 +467,7 @@ impl ReplicaLink {
                 self.window.grow();
                 self.check_response(response, term, before, last)
             }
-            Ok(RaftResponse::NoRoom(why)) => {
+            Ok(RaftResponse::WalFull(why)) => {
                 // The peer is healthy but its WAL is full. Send less, after a delay.
                 self.window.shrink();
                 stoa_env::sleep(WAL_FULL_PAUSE).await;

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use openraft::Snapshot;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
-use stoa_env::{BootTime, Bounds, Gauge, Hold};
+use stoa_env::{BootTime, Bounds, Gauge, GaugeGuard};
 use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
 use crate::log::group_log::GroupLog;
@@ -51,7 +51,7 @@ struct RequestLimit {
 
 /// Counts one request until it is dropped.
 // Only held. The gauge falls before the permit is released.
-struct RequestPermit(#[allow(dead_code)] (Hold, OwnedSemaphorePermit));
+struct RequestPermit(#[allow(dead_code)] (GaugeGuard, OwnedSemaphorePermit));
 
 impl RequestLimit {
     fn new(bounds: &Bounds) -> Self {
@@ -63,7 +63,7 @@ impl RequestLimit {
         let refused =
             |_| format!("{REQUESTS_MAX} snapshot transfer requests are already in progress; retry the request");
         let permit = self.permits.clone().try_acquire_owned().map_err(refused)?;
-        Ok(RequestPermit((self.gauge.hold(1), permit)))
+        Ok(RequestPermit((self.gauge.track(1), permit)))
     }
 }
 
@@ -115,13 +115,13 @@ impl SnapshotReceiver {
         let same = |t: &&mut Transfer| *t.writer.meta() == begin.meta && t.chunks == begin.chunks;
         if let Some(transfer) = slot.as_mut().filter(same) {
             (transfer.number, transfer.touched) = (begin.transfer, now);
-            return Ok(RaftResponse::SnapshotGoOn { next: transfer.writer.chunks().len() as u32 });
+            return Ok(RaftResponse::SnapshotContinue { next: transfer.writer.chunks().len() as u32 });
         }
         drop_transfer(&mut slot).await?;
         let writer = self.snapshots.create(begin.meta).await.map_err(|e| e.to_string())?;
         *slot =
             Some(Transfer { number: begin.transfer, writer, chunks: begin.chunks, partial: Vec::new(), touched: now });
-        Ok(RaftResponse::SnapshotGoOn { next: 0 })
+        Ok(RaftResponse::SnapshotContinue { next: 0 })
     }
 
     /// Accepts the next chunk or a slice of it. Repeating a request whose response was lost is harmless.
@@ -140,7 +140,7 @@ impl SnapshotReceiver {
         incoming.touched = now;
         let written = incoming.writer.chunks().len();
         if number as usize + 1 == written {
-            return Ok(RaftResponse::SnapshotGoOn { next: written as u32 });
+            return Ok(RaftResponse::SnapshotContinue { next: written as u32 });
         }
         let info = *incoming.chunks.get(written).ok_or("more chunks than were announced")?;
         let invalid = || format!("chunk {number} is damaged or out of order (expected chunk {written})");
@@ -152,7 +152,7 @@ impl SnapshotReceiver {
             partial.reserve_exact(length - partial.len());
             partial.extend_from_slice(bytes.get(partial.len() - offset..).unwrap_or_default());
             if partial.len() < length {
-                return Ok(RaftResponse::SnapshotGoOn { next: number });
+                return Ok(RaftResponse::SnapshotContinue { next: number });
             }
         }
         let assembled = std::mem::take(partial);
@@ -165,7 +165,7 @@ impl SnapshotReceiver {
             drop_transfer(&mut slot).await?;
             return Err(error.to_string());
         }
-        Ok(RaftResponse::SnapshotGoOn { next: written as u32 + 1 })
+        Ok(RaftResponse::SnapshotContinue { next: written as u32 + 1 })
     }
 
     /// Installs a completely received snapshot.

@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::EntryPayload;
 use openraft::async_runtime::watch::WatchReceiver;
-use stoa_protocol::change_stream::{CHANGES_BYTES_MAX, LoggedBatch, PartitionChanges, Stretch};
+use stoa_protocol::change_stream::{CHANGES_BYTES_MAX, LogRange, LoggedBatch, PartitionChanges};
 use stoa_protocol::{FeatureGroup, LogIndex, RowBatch};
 use stoa_store::Command;
 
@@ -40,7 +40,7 @@ impl Replica {
         // Use Raft's applied index, which advances after the apply result is recorded. The partition's own index
         // advances before that.
         let applied = self.metrics().last_applied.map_or(0, |id| id.index);
-        let mut stretch = Stretch { through: after, batches: Vec::new() };
+        let mut stretch = LogRange { through: after, batches: Vec::new() };
         while stretch.through.0 < applied && !scan.is_exhausted() {
             let index = LogIndex(stretch.through.0 + 1);
             match self.change_at(group, index, scan) {

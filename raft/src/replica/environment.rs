@@ -26,9 +26,9 @@ pub struct ReplicaEnvironment {
     /// The RPC client for other nodes.
     pub peers: Peers,
     /// Batches the Raft requests of all groups.
-    pub couriers: MessageBatcher,
+    pub batcher: MessageBatcher,
     /// The peers that have checked this node for a disk rollback. Raft messages go to no others.
-    pub vouched: RollbackChecks,
+    pub rollback_checks: RollbackChecks,
     /// The node's clock and randomness.
     pub context: NodeContext,
     /// The timing of heartbeats and elections.
@@ -36,9 +36,9 @@ pub struct ReplicaEnvironment {
     /// The limits on proposals and background work, over all groups.
     pub budget: NodeBudget,
     /// One permit for each replica that may hydrate at once.
-    pub thawing: Arc<Semaphore>,
+    pub hydration_permits: Arc<Semaphore>,
     /// Schedules the groups that apply large entries.
-    pub applying: ApplyScheduler,
+    pub apply_scheduler: ApplyScheduler,
 }
 
 impl ReplicaEnvironment {

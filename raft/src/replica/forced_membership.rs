@@ -16,7 +16,7 @@ use stoa_protocol::{LogIndex, ReplicaId};
 
 use crate::log::group_log::GroupLog;
 use crate::log::types::{Entry, SnapshotMeta, StoredMembership, Vote, log_id};
-use crate::machine::metadata::{MetadataMachine, RootState};
+use crate::machine::metadata::{ClusterMetadata, MetadataMachine};
 use crate::machine::{Machine, SnapshotPart};
 use crate::replica::Replica;
 use crate::replica::first_entry::membership_of;
@@ -34,7 +34,7 @@ pub struct ForcedMembership {
     /// The new voters.
     pub voters: Vec<ReplicaInfo>,
     /// For an empty replica of the metadata group: its first snapshot. It must be the same on all voters.
-    pub metadata: Option<Arc<RootState>>,
+    pub metadata: Option<Arc<ClusterMetadata>>,
 }
 
 impl ForcedMembership {
@@ -102,7 +102,7 @@ impl Replica {
 
     /// For a metadata replica: the state after all entries of its log, committed or not. Returns `committed`, a state
     /// known from elsewhere, if the log does not lead through it.
-    pub async fn replay_metadata(&self, committed: &RootState) -> RootState {
+    pub async fn replay_metadata(&self, committed: &ClusterMetadata) -> ClusterMetadata {
         let applied = self.with_machine(|of| {
             let machine: &dyn std::any::Any = of.machine();
             (machine.downcast_ref().map(|root: &MetadataMachine| MetadataMachine::of(root.state())), of.next_index())
@@ -120,7 +120,11 @@ impl Replica {
     }
 }
 
-fn replay(mut machine: MetadataMachine, commands: impl Iterator<Item = Bytes>, committed: &RootState) -> RootState {
+fn replay(
+    mut machine: MetadataMachine,
+    commands: impl Iterator<Item = Bytes>,
+    committed: &ClusterMetadata,
+) -> ClusterMetadata {
     let version = committed.map.version;
     let mut newest = (machine.state().map.version >= version).then(|| machine.state().versioned());
     for command in commands {
@@ -142,21 +146,21 @@ mod tests {
     use stoa_protocol::{ClusterId, NodeId, Wire};
 
     use super::*;
-    use crate::machine::metadata::RootCommand;
+    use crate::machine::metadata::MetadataCommand;
     use crate::machine::metadata::command::Join;
 
-    fn after_joins(nodes: &[u16], committed: &RootState) -> RootState {
+    fn after_joins(nodes: &[u16], committed: &ClusterMetadata) -> ClusterMetadata {
         let join = |&id: &u16| {
             let addr = ([127, 0, 0, 1], id).into();
             let node = NodeInfo { id: NodeId(id.into()), zone: "a".into(), addr, incarnation: id.into() };
-            RootCommand::Join(Join { node, version_min: 1, version_max: 1 }).to_bytes().into()
+            MetadataCommand::Join(Join { node, version_min: 1, version_max: 1 }).to_bytes().into()
         };
-        replay(MetadataMachine::of(&RootState::new(ClusterId(1))), nodes.iter().map(join), committed)
+        replay(MetadataMachine::of(&ClusterMetadata::new(ClusterId(1))), nodes.iter().map(join), committed)
     }
 
     #[test]
     fn uncommitted_metadata_is_kept_unless_it_contradicts_committed_metadata() {
-        let committed = after_joins(&[1, 2], &RootState::new(ClusterId(1)));
+        let committed = after_joins(&[1, 2], &ClusterMetadata::new(ClusterId(1)));
         assert_eq!(committed.map.nodes.len(), 2);
         assert_eq!(after_joins(&[1, 2, 3], &committed).map.nodes.len(), 3);
         assert_eq!(after_joins(&[1], &committed), committed);

@@ -32,7 +32,7 @@ impl Replica {
         Ok(match request {
             RaftRequest::Append(mut request) => {
                 if let Err(error) = self.reserve_space(&mut request.entries) {
-                    return Ok(RaftResponse::NoRoom(error.to_string()));
+                    return Ok(RaftResponse::WalFull(error.to_string()));
                 }
                 let last = request.last_log_id();
                 RaftResponse::Append(AppendResponse::of(

@@ -42,19 +42,19 @@ const FILE_BYTES_MAX: usize = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaMarker {
     /// The files belong to this replica.
-    Lives(ReplicaId),
+    Active(ReplicaId),
     /// The files will belong to this replica once its predecessor's are erased. It has sent no message yet.
-    Begins(ReplicaId),
+    Initializing(ReplicaId),
     /// This replica was removed, and no replica owns the files.
-    Gone(ReplicaId),
+    Removed(ReplicaId),
 }
-stoa_protocol::wire_enum!(ReplicaMarker { 1 => Lives(id), 2 => Begins(id), 3 => Gone(id) });
+stoa_protocol::wire_enum!(ReplicaMarker { 1 => Active(id), 2 => Initializing(id), 3 => Removed(id) });
 
 impl ReplicaMarker {
     /// The replica that the marker names.
     pub fn id(self) -> ReplicaId {
         match self {
-            Self::Lives(id) | Self::Begins(id) | Self::Gone(id) => id,
+            Self::Active(id) | Self::Initializing(id) | Self::Removed(id) => id,
         }
     }
 }
@@ -62,9 +62,9 @@ impl ReplicaMarker {
 impl fmt::Display for ReplicaMarker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Lives(id) => write!(f, "replica {id}"),
-            Self::Begins(id) => write!(f, "replica {id} (not yet initialized)"),
-            Self::Gone(id) => write!(f, "replica {id} (removed)"),
+            Self::Active(id) => write!(f, "replica {id}"),
+            Self::Initializing(id) => write!(f, "replica {id} (not yet initialized)"),
+            Self::Removed(id) => write!(f, "replica {id} (removed)"),
         }
     }
 }
@@ -78,18 +78,18 @@ impl ReplicaEnvironment {
     /// Erases the files of a group's previous replica, so that replica `id` can start. The previous replica must have
     /// no running task, and must never be started again.
     pub async fn prepare_replica(&self, partition: PartitionId, id: ReplicaId) -> io::Result<()> {
-        self.erase(partition, ReplicaMarker::Begins(id)).await
+        self.erase(partition, ReplicaMarker::Initializing(id)).await
     }
 
     /// Erases the files of a replica that was permanently removed. It must have no running task.
     pub async fn remove_replica(&self, partition: PartitionId, id: ReplicaId) -> io::Result<()> {
-        self.erase(partition, ReplicaMarker::Gone(id)).await
+        self.erase(partition, ReplicaMarker::Removed(id)).await
     }
 
     /// Erases a group that no longer exists, so that no replica of it can start here again. It must have no running
     /// task.
     pub async fn remove_group(&self, partition: PartitionId) -> io::Result<()> {
-        self.erase(partition, ReplicaMarker::Gone(ReplicaId(u64::MAX))).await
+        self.erase(partition, ReplicaMarker::Removed(ReplicaId(u64::MAX))).await
     }
 
     /// The groups whose directory holds files other than the marker.
@@ -155,7 +155,7 @@ pub(crate) async fn read_marker_file(
         let of = PartitionId::get(&mut input).ok()?;
         let marker = match magic {
             magic if magic == MAGIC => ReplicaMarker::get(&mut input).ok()?,
-            magic if magic == MAGIC_V1 => ReplicaMarker::Lives(ReplicaId::get(&mut input).ok()?),
+            magic if magic == MAGIC_V1 => ReplicaMarker::Active(ReplicaId::get(&mut input).ok()?),
             _ => return None,
         };
         input.finish().ok()?;
@@ -201,9 +201,9 @@ mod tests {
         let here = Path::new("");
         assert_eq!(read_marker_file(&disk, here, PARTITION).await.unwrap(), None);
         for marker in [
-            ReplicaMarker::Lives(ReplicaId(3)),
-            ReplicaMarker::Begins(ReplicaId(4)),
-            ReplicaMarker::Gone(ReplicaId(u64::MAX)),
+            ReplicaMarker::Active(ReplicaId(3)),
+            ReplicaMarker::Initializing(ReplicaId(4)),
+            ReplicaMarker::Removed(ReplicaId(u64::MAX)),
         ] {
             write_marker_file(&disk, here, PARTITION, marker).await.unwrap();
             assert_eq!(read_marker_file(&disk, here, PARTITION).await.unwrap(), Some(marker));
@@ -214,7 +214,7 @@ mod tests {
         ReplicaId(3).put(&mut old);
         crc32fast::hash(&old).put(&mut old);
         std::fs::write(dir.path().join(FILE), &old).unwrap();
-        assert_eq!(read_marker_file(&disk, here, PARTITION).await.unwrap(), Some(ReplicaMarker::Lives(ReplicaId(3))));
+        assert_eq!(read_marker_file(&disk, here, PARTITION).await.unwrap(), Some(ReplicaMarker::Active(ReplicaId(3))));
         for bit in 0..old.len() * 8 {
             let mut bytes = old.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);

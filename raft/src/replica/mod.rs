@@ -168,10 +168,11 @@ impl Replica {
         let apply_results = machine.apply_results();
         let background = env.budget.background.clone();
         let machine =
-            StateMachine::open(machine, snapshots.clone(), newest, env.applying.clone(), background.clone()).await?;
+            StateMachine::open(machine, snapshots.clone(), newest, env.apply_scheduler.clone(), background.clone())
+                .await?;
         let (restored, builds, apply_time) = (machine.restored(), machine.builds(), machine.apply_time.clone());
         let pacing = Arc::new(Pacing::new(env.budget.throttle.clone(), env.context.clock.clone(), log.clone()));
-        let (peers, batcher, checks) = (env.peers.clone(), env.couriers.clone(), env.vouched.clone());
+        let (peers, batcher, checks) = (env.peers.clone(), env.batcher.clone(), env.rollback_checks.clone());
         let network = GroupNetwork::new(partition, id, peers, batcher, checks, pacing.clone(), &env.context.bounds);
         let backoff = network.backoff.clone();
         let config = env.timing.openraft_config(partition).validate().map_err(std::io::Error::other)?;
@@ -221,9 +222,10 @@ impl Replica {
         replica.tasks.spawn("propose", async move { context.run(proposer.run()).await });
         replica.tasks.spawn("campaign after silence", enable_elections_after_delay(Arc::downgrade(&replica)));
         replica.tasks.spawn("watch for a halt", watch_for_halt(Arc::downgrade(&replica)));
-        replica
-            .tasks
-            .spawn("thaw the machine", hydrate(Arc::downgrade(&replica), restored, env.thawing.clone(), is_pristine));
+        replica.tasks.spawn(
+            "thaw the machine",
+            hydrate(Arc::downgrade(&replica), restored, env.hydration_permits.clone(), is_pristine),
+        );
         Ok(replica)
     }
 
@@ -438,7 +440,7 @@ mod tests {
         replica.initialize(&[(replica.id(), NodeId(1))]).await.unwrap();
         assert!(replica.wait_until(limit, || replica.is_leader()).await);
         let propose =
-            || replica.propose(crate::machine::metadata::RootCommand::RaiseVersion(1).to_bytes().into(), limit);
+            || replica.propose(crate::machine::metadata::MetadataCommand::RaiseVersion(1).to_bytes().into(), limit);
         let timely = propose().await.unwrap();
         let mut late = std::pin::pin!(propose());
         assert!(late.as_mut().now_or_never().is_none());

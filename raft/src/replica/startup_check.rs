@@ -120,9 +120,9 @@ pub(crate) async fn check_stored_state(
     let bounds = log.bounds(covered);
     let stored_marker = read_marker_file(disk, dir, partition).await?;
     let has_run = match stored_marker {
-        Some(ReplicaMarker::Lives(other)) if other == id => true,
+        Some(ReplicaMarker::Active(other)) if other == id => true,
         // Its files should be empty, and are checked below.
-        Some(ReplicaMarker::Begins(other)) if other == id => false,
+        Some(ReplicaMarker::Initializing(other)) if other == id => false,
         None => false,
         Some(marker) => return Err(refused(&format!("the files belong to {marker}, but this is replica {id}"))),
     };
@@ -142,7 +142,7 @@ pub(crate) async fn check_stored_state(
     }
     match has_run {
         true => Ok(()),
-        false => write_marker_file(disk, dir, partition, ReplicaMarker::Lives(id)).await,
+        false => write_marker_file(disk, dir, partition, ReplicaMarker::Active(id)).await,
     }
 }
 

@@ -54,7 +54,7 @@ impl RaftTiming {
     }
 
     /// The interval between coalesced heartbeats, which a node sends to each peer for all its quiescent groups.
-    pub fn pulse(&self) -> Duration {
+    pub fn tick(&self) -> Duration {
         // Short enough that the loss of one does not outlast a lease.
         (self.heartbeat * 2).min(self.lease() / 3)
     }

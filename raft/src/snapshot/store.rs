@@ -618,14 +618,14 @@ impl SnapshotWriter {
             // The snapshot may not be durable, so it must not be used. Otherwise it would stay until the next start.
             inventory.superseded.push(handle);
             store.sweep(&mut inventory).await;
-            inventory.gauge.note_len(inventory.superseded.len());
+            inventory.gauge.observe_len(inventory.superseded.len());
             return Err(error);
         }
         if let Some(replaced) = inventory.newest.replace(handle.clone()) {
             inventory.superseded.push(replaced);
         }
         store.sweep(&mut inventory).await;
-        inventory.gauge.note_len(inventory.superseded.len());
+        inventory.gauge.observe_len(inventory.superseded.len());
         Ok(handle)
     }
 

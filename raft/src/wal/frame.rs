@@ -4,7 +4,7 @@
 //! The header contains the frame's own segment and offset. A frame found anywhere else, after a misdirected write or on
 //! a recycled block, counts as damage even if its checksum is valid.
 
-use stoa_protocol::message::LogHeight;
+use stoa_protocol::message::WalPosition;
 
 use super::options::PAYLOAD_BYTES_MAX;
 
@@ -27,8 +27,8 @@ pub(super) struct Position {
 
 impl Position {
     /// Converts to the public form of a position.
-    pub(super) fn height(self) -> LogHeight {
-        LogHeight { segment: self.segment, offset: self.offset }
+    pub(super) fn height(self) -> WalPosition {
+        WalPosition { segment: self.segment, offset: self.offset }
     }
 }
 

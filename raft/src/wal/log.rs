@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use stoa_env::{Bounded, Bounds, BoxedDisk, Clock, Disk, Gauge};
+use stoa_env::{BoundStats, Bounds, BoxedDisk, Clock, Disk, Gauge};
 use stoa_protocol::limits::FRAME_BYTES_MAX;
-use stoa_protocol::message::LogHeight;
+use stoa_protocol::message::WalPosition;
 use tokio::sync::oneshot;
 
 use super::frame::frame_bytes;
@@ -79,7 +79,7 @@ pub struct Wal {
 
 struct Handle {
     queue: Arc<Queue>,
-    found: LogHeight,
+    found: WalPosition,
     bounds: Bounds,
     /// Counts the bytes of the entries that groups keep in memory.
     memory: Gauge,
@@ -277,32 +277,32 @@ impl Wal {
 
     /// The durable end of the log. Every acknowledged record is before it. It advances with each acknowledgement and
     /// each start.
-    pub fn height(&self) -> LogHeight {
+    pub fn height(&self) -> WalPosition {
         self.stats().height
     }
 
     /// The end of the log as recovery found it. Unless data was lost, it is at least as high as any earlier
     /// [`Wal::height`].
-    pub fn found_height(&self) -> LogHeight {
+    pub fn found_height(&self) -> WalPosition {
         self.handle.found
     }
 
     /// The log's limits, each with its high-water mark since the log was opened.
-    pub fn bounded(&self) -> Vec<Bounded> {
+    pub fn bounded(&self) -> Vec<BoundStats> {
         let (limits, stats) = (Limits::of(self.handle.queue.options()), self.stats());
         let mut table = self.handle.bounds.table();
         table.extend([
-            Bounded { name: "log: bytes admitted", bound: limits.admitted, high: stats.admitted_bytes_worst },
-            Bounded { name: "log: bytes in the queue", bound: limits.queue, high: stats.queue_bytes_worst },
-            Bounded { name: "log: bytes of segments", bound: limits.live, high: stats.live_bytes_worst },
-            Bounded { name: "log: groups", bound: GROUPS_MAX as u64, high: stats.groups_worst },
+            BoundStats { name: "log: bytes admitted", bound: limits.admitted, high: stats.admitted_bytes_worst },
+            BoundStats { name: "log: bytes in the queue", bound: limits.queue, high: stats.queue_bytes_worst },
+            BoundStats { name: "log: bytes of segments", bound: limits.live, high: stats.live_bytes_worst },
+            BoundStats { name: "log: groups", bound: GROUPS_MAX as u64, high: stats.groups_worst },
         ]);
         table
     }
 
     /// The bytes of the entries that all groups keep in memory.
     pub fn bytes_in_memory(&self) -> u64 {
-        self.handle.memory.now()
+        self.handle.memory.value()
     }
 
     /// The gauge behind [`Wal::bytes_in_memory`].

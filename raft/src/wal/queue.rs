@@ -235,7 +235,7 @@ impl Queue {
             self.wait().await;
         }
         // Let runnable groups add their entries.
-        stoa_env::task::let_others_run().await;
+        stoa_env::task::yield_to_ready_tasks().await;
     }
 
     /// Records that the writer has finished with `bytes` of the requests that it took.

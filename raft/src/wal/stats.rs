@@ -1,6 +1,6 @@
 //! The statistics of the log.
 
-use stoa_protocol::message::LogHeight;
+use stoa_protocol::message::WalPosition;
 
 /// The log's statistics. Counters and maximums start when it is opened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,5 +38,5 @@ pub struct WalStats {
     /// Whether the disk is full, so that entries are rejected.
     pub full: bool,
     /// The durable end of the log.
-    pub height: LogHeight,
+    pub height: WalPosition,
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use super::timeout_disk::{WalDisk, WalFile};
 use bytes::Bytes;
-use stoa_env::task::Gatherer;
+use stoa_env::task::BatchWaiter;
 use stoa_env::{Clock, Disk, DiskFile, planted};
 
 use self::buffer::FrameBuffer;
@@ -207,11 +207,11 @@ impl Writer {
     /// Runs until the log is closed, fails, or has no handles left.
     pub(super) async fn run(mut self) {
         let _end = EndOnDrop(self.queue.clone());
-        let mut gatherer = Gatherer::default();
+        let mut gatherer = BatchWaiter::default();
         loop {
             let _timed_out = stoa_env::timeout(COMMITTED_LINGER, self.queue.gather()).await;
             let queue = &self.queue;
-            gatherer.gather(|| queue.pending()).await;
+            gatherer.wait_for_batch(|| queue.pending()).await;
             match self.queue.take() {
                 Taken::Ops(ops) => {
                     let bytes = ops.iter().map(|op| op.bytes).sum();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use stoa_env::{BoxedDisk, BoxedTransport, Disk};
 use stoa_raft::wal::{RecoveredGroup, Wal, WalIdentity};
-use stoa_raft::{NodeBudget, Peers, ReplicaEnvironment, Vouched};
+use stoa_raft::{NodeBudget, Peers, ReplicaEnvironment, RollbackChecks};
 use tokio::sync::Semaphore;
 
 use crate::context::NodeContext;
@@ -71,14 +71,14 @@ impl DataDirectory {
             snapshot_dir: PathBuf::from("snapshots"),
             wal,
             peers,
-            vouched: Vouched::default(),
+            rollback_checks: RollbackChecks::default(),
             budget: NodeBudget::new(stoa_env::Background::new(clock.clone())),
             context: stoa_raft::NodeContext { clock, entropy, bounds },
             timing: options.timing,
-            couriers: stoa_raft::Couriers::default(),
-            applying: stoa_raft::ApplyTurns::default(),
+            batcher: stoa_raft::MessageBatcher::default(),
+            apply_scheduler: stoa_raft::ApplyScheduler::default(),
             // Hydration gets its permits once the replicas have caught up.
-            thawing: Arc::new(Semaphore::new(0)),
+            hydration_permits: Arc::new(Semaphore::new(0)),
         };
         let ctx = NodeContext::new(options, identity.incarnation, env, cached);
         Ok(Self { ctx, recovered: recovered.groups, damage, rollback_check })

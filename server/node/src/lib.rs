@@ -53,4 +53,4 @@ pub use stoa_store::reserve_readers;
 pub use writes::memory::node_limit::ProcessMemory;
 
 /// The highest cluster version that this release supports.
-pub const CLUSTER_VERSION: u32 = stoa_protocol::versions::SPOKEN_VERSIONS.1;
+pub const CLUSTER_VERSION: u32 = stoa_protocol::versions::SUPPORTED_VERSIONS.1;

@@ -12,19 +12,21 @@ use futures_util::future::BoxFuture;
 use prometheus::proto::MetricFamily;
 use stoa_cluster::federation::AgentReport;
 use stoa_env::trace::SpanSink;
-use stoa_env::{AnswerNow, Bounded, BoxedDisk, BoxedTransport, Channel, Disk, Handler, Haste, PeerIdentity, Transport};
+use stoa_env::{
+    BoundStats, BoxedDisk, BoxedTransport, Channel, Disk, FastPath, Handler, PeerIdentity, Transport, Urgency,
+};
 use stoa_protocol::about::FullName;
 use stoa_protocol::checks::CheckResult;
 use stoa_protocol::data_health::Problem;
 use stoa_protocol::health::{ClusterHealth, Fault, Load, NodeReport};
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::memory_quota::ProjectMemory;
-use stoa_protocol::message::{NodeMemory, NodeStatus, RoomAnswer};
+use stoa_protocol::message::{MemoryUsageAnswer, NodeMemory, NodeStatus};
 use stoa_protocol::source_status::SourcesAnswer;
 use stoa_protocol::training::TrainingSet;
 use stoa_protocol::zone::ZoneAliases;
 use stoa_protocol::{ErrorBody, MapVersion, NodeId, PartitionId};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 use stoa_raft::{PartitionView, Replica};
 use tokio::sync::watch;
 
@@ -189,12 +191,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// The local copy of the cluster metadata.
-    pub fn state(&self) -> Arc<RootState> {
+    pub fn state(&self) -> Arc<ClusterMetadata> {
         self.services.ctx.state()
     }
 
     /// Subscribes to changes of the cluster metadata.
-    pub fn subscribe(&self) -> watch::Receiver<Arc<RootState>> {
+    pub fn subscribe(&self) -> watch::Receiver<Arc<ClusterMetadata>> {
         self.services.ctx.subscribe()
     }
 
@@ -284,7 +286,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 /// Memory.
 impl<D: Disk, T: Transport> Node<D, T> {
     /// This node's memory usage and limit, as of the last [`Node::note_memory`].
-    pub fn memory_usage(&self) -> RoomAnswer {
+    pub fn memory_usage(&self) -> MemoryUsageAnswer {
         self.services.writes.memory.memory_usage()
     }
 
@@ -313,7 +315,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Each bounded resource with its limit and its peak since startup. The numbers of replicas, sessions and known
     /// peers are sampled only by this call.
-    pub fn bounds(&self) -> Vec<Bounded> {
+    pub fn bounds(&self) -> Vec<BoundStats> {
         self.services.replicas.table.bounds()
     }
 }
@@ -393,8 +395,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// On the metadata leader, finishes the erasures that are done. Returns the metadata with its records, and the
     /// cluster time, if others are pending.
-    pub async fn pending_erasures(&self) -> Option<(RootState, i64)> {
-        compiled_here!(self, |services| -> Option<(RootState, i64)> {
+    pub async fn pending_erasures(&self) -> Option<(ClusterMetadata, i64)> {
+        compiled_here!(self, |services| -> Option<(ClusterMetadata, i64)> {
             services.maintenance.erasure.pending_erasures().await
         })
     }
@@ -419,8 +421,8 @@ impl<D: Disk, T: Transport> Handler for Node<D, T> {
         self.services.access.authenticate_connection(request)
     }
 
-    fn haste(&self, request: &[u8]) -> Option<Haste> {
-        fast_path::haste(request)
+    fn haste(&self, request: &[u8]) -> Option<Urgency> {
+        fast_path::urgency(request)
     }
 
     fn shares_task(&self, request: &[u8]) -> bool {
@@ -439,7 +441,7 @@ impl<D: Disk, T: Transport> Handler for Node<D, T> {
         self.services.answer_now(from, request, waited)
     }
 
-    fn during_stay(&self, stay: impl FnOnce(&mut AnswerNow<'_>)) {
+    fn during_stay(&self, stay: impl FnOnce(&mut FastPath<'_>)) {
         self.services.during_stay(stay);
     }
 

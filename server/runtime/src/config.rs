@@ -33,11 +33,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::Deserialize;
-use stoa_env::{Address, NoAddress};
+use stoa_env::{Address, InvalidAddress};
 use stoa_protocol::codec::{DecodeError, check_name};
 use stoa_protocol::limits::SET_PARTITIONS_MAX;
 use stoa_protocol::map::SHARED_POOL;
-use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
 use stoa_protocol::zone::stored_name;
 use stoa_protocol::{ClusterId, NodeId};
 use stoa_raft::{RaftTiming, TimingError};
@@ -553,7 +553,7 @@ impl Config {
     /// Checks every relation between the values.
     pub fn check(&self) -> Result<(), ConfigProblem> {
         check_name("cluster.name", &self.cluster_name)?;
-        let (low, high) = SPOKEN_VERSIONS;
+        let (low, high) = SUPPORTED_VERSIONS;
         check_range("cluster.version_max", self.version_max.into(), low.into(), high.into())?;
         check_name("zone", &self.zone)?;
         if self.node.0 == 0 {
@@ -717,9 +717,9 @@ struct RootFile {
 struct AdvertisedAddr(Address);
 
 impl TryFrom<String> for AdvertisedAddr {
-    type Error = NoAddress;
+    type Error = InvalidAddress;
 
-    fn try_from(text: String) -> Result<Self, NoAddress> {
+    fn try_from(text: String) -> Result<Self, InvalidAddress> {
         text.parse().map(Self)
     }
 }
@@ -751,7 +751,7 @@ impl ConfigFile {
         Ok(Config {
             cluster_name: self.cluster.name,
             cluster,
-            version_max: self.cluster.version_max.unwrap_or(SPOKEN_VERSIONS.1),
+            version_max: self.cluster.version_max.unwrap_or(SUPPORTED_VERSIONS.1),
             node: NodeId(self.node),
             zone: stored_name(&self.zone),
             pool: self.pool.unwrap_or_else(|| SHARED_POOL.to_owned()),

@@ -2,7 +2,7 @@
 //! group with the number of each change, so their tags must always be equal.
 
 use stoa_protocol::about::{FullName, Subject};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 /// The name of the tagged project.
 pub const PROJECT: &str = "secret";
@@ -10,7 +10,7 @@ pub const PROJECT: &str = "secret";
 pub const GROUP: &str = "profile";
 
 /// Checks the catalog of `node`.
-pub fn check(node: u64, state: &RootState) -> Option<String> {
+pub fn check(node: u64, state: &ClusterMetadata) -> Option<String> {
     let group = Subject::Group(FullName { project: PROJECT.into(), name: GROUP.into(), version: 1 });
     let tags = |subject| state.catalog.about(&subject).map(|about| about.tags.clone()).unwrap_or_default();
     let (project, group) = (tags(Subject::Project(PROJECT.into())), tags(group));
@@ -27,7 +27,7 @@ mod tests {
 
     #[test]
     fn half_of_a_change_is_seen() {
-        let mut state = RootState::new(stoa_protocol::ClusterId(1));
+        let mut state = ClusterMetadata::new(stoa_protocol::ClusterId(1));
         let group = Subject::Group(FullName { project: PROJECT.into(), name: GROUP.into(), version: 1 });
         for (subject, tag, is_atomic) in [
             (Subject::Project(PROJECT.into()), "change_1", false),
@@ -35,7 +35,7 @@ mod tests {
             (group, "change_2", false),
         ] {
             let about = About { tags: vec![tag.into()], ..About::nothing(subject) };
-            state.catalog.take(Change::Put(Item::About(about.into())));
+            state.catalog.apply_difference(Change::Put(Item::About(about.into())));
             assert_eq!(check(1, &state).is_none(), is_atomic, "{tag}");
         }
     }

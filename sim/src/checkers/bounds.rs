@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use stoa_env::Bounded;
+use stoa_env::BoundStats;
 
 /// The limit and high-water mark of each bounded resource, over all node processes and clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -12,8 +12,8 @@ pub struct HighWater {
 
 impl HighWater {
     /// Records the gauges of one node or client, and reports the first that has exceeded its limit.
-    pub fn check(&mut self, owner: &str, table: &[Bounded]) -> Option<String> {
-        for Bounded { name, bound, high } in table {
+    pub fn check(&mut self, owner: &str, table: &[BoundStats]) -> Option<String> {
+        for BoundStats { name, bound, high } in table {
             let (known, highest) = self.by_name.entry(name).or_insert((*bound, 0));
             (*known, *highest) = ((*known).max(*bound), (*highest).max(*high));
         }
@@ -42,7 +42,7 @@ mod tests {
     #[test]
     fn an_exceeded_bound_is_reported_and_the_high_water_mark_is_kept() {
         let mut marks = HighWater::default();
-        let of = |high| [Bounded { name: "proposals", bound: 8, high }];
+        let of = |high| [BoundStats { name: "proposals", bound: 8, high }];
         assert_eq!(marks.check("node 1", &of(8)), None);
         assert_eq!(marks.check("node 2", &of(3)), None);
         assert!(marks.check("node 3", &of(9)).unwrap().contains("node 3: proposals: 9 of at most 8"));

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use stoa_protocol::catalog::{Feature, FeatureView};
 use stoa_protocol::generation::Switch;
 use stoa_protocol::{FeatureGroup, FeatureGroupId, FeatureType};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 /// The catalogs seen so far.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ struct Last {
 
 impl Catalogs {
     /// Checks the metadata of `node`, whose process has started `start_count` times.
-    pub fn check(&mut self, node: u64, start_count: u64, state: &RootState) -> Option<String> {
+    pub fn check(&mut self, node: u64, start_count: u64, state: &ClusterMetadata) -> Option<String> {
         let version = state.map.version.0;
         let before = self.last.get_mut(&node).filter(|last| last.start_count == start_count);
         if before.as_ref().is_some_and(|last| last.version == version) {
@@ -105,11 +105,11 @@ mod tests {
     use stoa_protocol::catalog::{EarlierType, GroupDefinition};
     use stoa_protocol::{ClusterId, KeyType, Storage};
 
-    fn put(state: &mut RootState, known: KnownGroup) {
-        state.catalog.take(Change::Put(Item::Group(known.into())));
+    fn put(state: &mut ClusterMetadata, known: KnownGroup) {
+        state.catalog.apply_difference(Change::Put(Item::Group(known.into())));
     }
 
-    fn state(features: &[&str], schema_version: u32) -> RootState {
+    fn state(features: &[&str], schema_version: u32) -> ClusterMetadata {
         let features: Vec<_> = features.iter().map(|name| (*name, FeatureType::Int64)).collect();
         let mut group = FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &features);
         group.schema_version = schema_version;
@@ -125,7 +125,7 @@ mod tests {
             features: group.features.clone(),
             description: String::new(),
         };
-        let mut state = RootState::new(ClusterId(1));
+        let mut state = ClusterMetadata::new(ClusterId(1));
         (0..schema_version).for_each(|_| state.raise_version());
         put(&mut state, KnownGroup { definition, group });
         state

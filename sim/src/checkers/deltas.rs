@@ -35,7 +35,7 @@ impl Deltas {
         self.merges += u64::from(before.iter().zip(&deltas).any(|(before, now)| now < before));
         self.added_up += u64::from(deltas.iter().any(|count| *count > 0));
         let restored = Partition::restore(StoreOptions::default(), chunks);
-        let error = restored.and_then(|(mut partition, _)| partition.thaw(usize::MAX)).err()?;
+        let error = restored.and_then(|(mut partition, _)| partition.hydrate(usize::MAX)).err()?;
         Some(format!("node {node}, group {group}: the snapshot at {index}, with {deltas:?} deltas: {error}"))
     }
 }

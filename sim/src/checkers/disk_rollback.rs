@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use stoa_raft::Promise;
+use stoa_raft::DurableAck;
 
 /// Checks that `node`, which is sending `promise`, is not among the `old` nodes, whose disks were rolled back.
-pub fn check(node: u64, group: u64, promise: Promise, old: &BTreeSet<u64>) -> Option<String> {
+pub fn check(node: u64, group: u64, promise: DurableAck, old: &BTreeSet<u64>) -> Option<String> {
     old.contains(&node)
         .then(|| format!("node {node}, group {group}: it answers with {promise:?} on an old image of its disk"))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use stoa_protocol::codec::Wire;
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The hash of each metadata version seen so far.
@@ -18,7 +18,7 @@ pub struct MetadataAgreement {
 
 impl MetadataAgreement {
     /// Checks the metadata of `node`.
-    pub fn check(&mut self, node: u64, state: &RootState) -> Option<String> {
+    pub fn check(&mut self, node: u64, state: &ClusterMetadata) -> Option<String> {
         let version = state.map.version.0;
         if self.last.insert(node, version) == Some(version) {
             return None;
@@ -38,7 +38,7 @@ mod tests {
     #[test]
     fn states_that_differ_at_one_version_are_seen() {
         let mut states = MetadataAgreement::default();
-        let mut one = RootState::new(ClusterId(1));
+        let mut one = ClusterMetadata::new(ClusterId(1));
         one.raise_version();
         let mut other = one.clone();
         assert_eq!(states.check(1, &one), None);

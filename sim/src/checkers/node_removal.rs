@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use stoa_protocol::NodeId;
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 /// The checker's name.
 pub const NAME: &str = "a removed node stays out";
@@ -39,19 +39,19 @@ impl Removals {
     }
 
     /// Checks a change of the newest metadata.
-    pub fn check(&mut self, before: &RootState, after: &RootState) -> Option<String> {
+    pub fn check(&mut self, before: &ClusterMetadata, after: &ClusterMetadata) -> Option<String> {
         self.left.extend(before.map.nodes.iter().map(|node| node.id).filter(|node| after.map.node(*node).is_none()));
         let unasked = self.left.difference(&self.requested).next();
         unasked.map(|node| format!("node {node} has left the map without a request")).or(present(&self.left, after))
     }
 
     /// Checks metadata that is newer than every response. A node may have left and returned between two samples.
-    pub fn check_final(&self, state: &RootState) -> Option<String> {
+    pub fn check_final(&self, state: &ClusterMetadata) -> Option<String> {
         present(&self.acknowledged, state)
     }
 }
 
-fn present(removed: &BTreeSet<NodeId>, state: &RootState) -> Option<String> {
+fn present(removed: &BTreeSet<NodeId>, state: &ClusterMetadata) -> Option<String> {
     let node = removed.iter().find(|node| state.map.node(**node).is_some() || state.replica_count(**node) > 0)?;
     Some(format!("node {node} was removed, but metadata version {} refers to it", state.map.version))
 }
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn a_node_that_returns_or_leaves_without_a_request_is_reported() {
-        let (id, without) = (NodeId(4), RootState::new(ClusterId(1)));
+        let (id, without) = (NodeId(4), ClusterMetadata::new(ClusterId(1)));
         let mut with = without.clone();
         with.map.nodes.push(NodeInfo { id, zone: "a".into(), addr: ([10, 0, 0, 4], 7000).into(), incarnation: 1 });
         assert!(Removals::default().check(&with, &without).is_some());

@@ -2,13 +2,13 @@
 
 use stoa_protocol::NodeId;
 use stoa_protocol::health::ClusterHealth;
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 /// The checker's name.
 pub const NAME: &str = "placement converges";
 
 /// Why placement has not converged. `lost` are the nodes that the simulator has destroyed.
-pub fn check(state: &RootState, lost: &[NodeId], health: &ClusterHealth) -> Option<String> {
+pub fn check(state: &ClusterMetadata, lost: &[NodeId], health: &ClusterHealth) -> Option<String> {
     let placement = state.placement();
     let mut replicas = state
         .map
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn a_replica_on_a_lost_node_and_an_unfinished_plan_are_reported() {
-        let mut state = RootState::new(ClusterId(1));
+        let mut state = ClusterMetadata::new(ClusterId(1));
         state.map.root.push(ReplicaInfo { id: ReplicaId(7), node: NodeId(1) });
         let health = |moves_left| {
             let planner = Some(PlannerStatus { moves_left, ..PlannerStatus::default() });

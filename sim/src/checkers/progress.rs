@@ -3,21 +3,21 @@
 
 use std::collections::BTreeMap;
 
-use stoa_raft::Standing;
+use stoa_raft::RaftStatus;
 
 /// The last status of each replica and the start count of its process, by node and Raft group.
 #[derive(Debug, Default)]
 pub struct Progress {
-    last: BTreeMap<(u64, u64), (u64, Standing)>,
+    last: BTreeMap<(u64, u64), (u64, RaftStatus)>,
 }
 
 impl Progress {
     /// Checks the status of a replica on `node`, whose process has started `start_count` times.
-    pub fn check(&mut self, node: u64, start_count: u64, standing: &Standing) -> Option<String> {
+    pub fn check(&mut self, node: u64, start_count: u64, standing: &RaftStatus) -> Option<String> {
         let group = standing.partition.0;
         let before = self.last.insert((node, group), (start_count, *standing));
         let describe = |message: String| Some(format!("node {node}, group {group}: {message}: {standing:?}"));
-        let index = |place: Option<stoa_raft::LogPlace>| place.map(|place| place.index);
+        let index = |place: Option<stoa_raft::LogPosition>| place.map(|place| place.index);
         let order = [
             ("purged", index(standing.purged)),
             ("snapshot", index(standing.snapshot)),
@@ -47,12 +47,12 @@ impl Progress {
 mod tests {
     use super::*;
     use stoa_protocol::{PartitionId, ReplicaId};
-    use stoa_raft::LogPlace;
+    use stoa_raft::LogPosition;
 
     #[test]
     fn a_decrease_within_a_process_and_positions_out_of_order_are_reported() {
-        let place = |index| Some(LogPlace { index, term: 2 });
-        let good = Standing {
+        let place = |index| Some(LogPosition { index, term: 2 });
+        let good = RaftStatus {
             partition: PartitionId(2),
             replica: ReplicaId(1),
             term: 2,
@@ -66,12 +66,12 @@ mod tests {
         };
         let mut progress = Progress::default();
         assert_eq!(progress.check(1, 1, &good), None);
-        let falls: [(&str, Standing); 5] = [
-            ("the term", Standing { term: 1, ..good }),
-            ("committed", Standing { committed: place(7), applied: place(7), ..good }),
-            ("applied", Standing { applied: place(7), ..good }),
-            ("snapshot", Standing { snapshot: place(4), ..good }),
-            ("purged", Standing { purged: None, ..good }),
+        let falls: [(&str, RaftStatus); 5] = [
+            ("the term", RaftStatus { term: 1, ..good }),
+            ("committed", RaftStatus { committed: place(7), applied: place(7), ..good }),
+            ("applied", RaftStatus { applied: place(7), ..good }),
+            ("snapshot", RaftStatus { snapshot: place(4), ..good }),
+            ("purged", RaftStatus { purged: None, ..good }),
         ];
         for (message, standing) in falls {
             let mut progress = Progress::default();
@@ -83,10 +83,10 @@ mod tests {
             assert_eq!(progress.check(1, 2, &standing), None, "another life begins where its disk ends");
         }
         let orders = [
-            Standing { purged: place(6), ..good },
-            Standing { snapshot: place(9), ..good },
-            Standing { applied: place(9), ..good },
-            Standing { committed: place(10), ..good },
+            RaftStatus { purged: place(6), ..good },
+            RaftStatus { snapshot: place(9), ..good },
+            RaftStatus { applied: place(9), ..good },
+            RaftStatus { committed: place(10), ..good },
         ];
         for standing in orders {
             assert!(Progress::default().check(1, 1, &standing).unwrap().contains("is beyond"));

@@ -567,7 +567,7 @@ impl Machine {
         self.paused = self.is_up();
         if let Some(process) = &self.process {
             self.trace.note(format_args!("hold n{}", self.id()));
-            process.hold();
+            process.pause();
         }
     }
 
@@ -588,7 +588,7 @@ impl Machine {
         }
         if let Some(process) = &self.process {
             self.trace.note(format_args!("go on n{}", self.id()));
-            process.go_on();
+            process.resume();
         }
     }
 
@@ -598,7 +598,7 @@ impl Machine {
         spawn_unwatched(async move {
             tokio::time::sleep_until(at).await;
             trace.note(format_args!("go on n{id}"));
-            process.iter().for_each(Process::go_on);
+            process.iter().for_each(Process::resume);
         })
     }
 

@@ -1,6 +1,6 @@
 //! What an operator does to machines after a fault: replace a disk, or complete an upgrade.
 
-use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
 
 use super::machine::Crash;
 use super::world::World;
@@ -34,9 +34,9 @@ pub(crate) fn replace_disk(world: &mut World, index: usize) {
 
 /// Completes an interrupted upgrade, as an operator would.
 pub(crate) fn finish_upgrade(world: &mut World) {
-    for machine in world.machines.iter_mut().filter(|machine| machine.max_version() < SPOKEN_VERSIONS.1) {
+    for machine in world.machines.iter_mut().filter(|machine| machine.max_version() < SUPPORTED_VERSIONS.1) {
         machine.crash(Crash::Process);
-        machine.set_max_version(SPOKEN_VERSIONS.1);
+        machine.set_max_version(SUPPORTED_VERSIONS.1);
         machine.start();
     }
 }

@@ -12,9 +12,9 @@ use stoa_env::task::spawn_unwatched;
 use stoa_env::{Bounds, Clock, PeerIdentity};
 use stoa_node::{NodeOptions, RootMember};
 use stoa_protocol::message::Caller;
-use stoa_protocol::versions::SPOKEN_VERSIONS;
-use stoa_protocol::{ClusterId, NodeId, PartitionId, ROOT_PARTITION};
-use stoa_raft::root::RootState;
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
+use stoa_protocol::{ClusterId, METADATA_PARTITION, NodeId, PartitionId};
+use stoa_raft::metadata::ClusterMetadata;
 use stoa_raft::wal::WalOptions;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -140,7 +140,7 @@ impl World {
         let last = self.machines.last().map_or(0, Machine::id);
         let id = (last + 1..=last + 3).find(|id| zone(*id) == in_zone).expect("zones take turns");
         let mut machine = self.new_machine(id);
-        machine.set_max_version(SPOKEN_VERSIONS.1);
+        machine.set_max_version(SUPPORTED_VERSIONS.1);
         machine.set_seeds(self.seeds_for(id));
         machine.start();
         self.machines.push(machine);
@@ -162,7 +162,7 @@ impl World {
     }
 
     /// The newest metadata on any running node.
-    pub fn newest_metadata(&self) -> Option<Arc<RootState>> {
+    pub fn newest_metadata(&self) -> Option<Arc<ClusterMetadata>> {
         self.machines.iter().filter_map(Machine::node).map(|node| node.state()).max_by_key(|state| state.map.version)
     }
 
@@ -325,7 +325,7 @@ impl World {
         let mut found = Vec::new();
         for node in self.machines.iter().filter_map(Machine::node) {
             let groups = node.all_hosted().into_iter().map(|h| (h.replica.partition(), h.replica.members()));
-            let root = node.root_replica().map(|root| (ROOT_PARTITION, root.members()));
+            let root = node.metadata_replica().map(|root| (METADATA_PARTITION, root.members()));
             for (partition, members) in groups.chain(root) {
                 found.extend(voter_sets::check(partition, &members, zone_of));
             }
@@ -351,20 +351,20 @@ impl World {
                     Some(format!(
                         "node {}: replica {replica}, leads {}, {members:?}",
                         machine.id(),
-                        hosted.replica.leads()
+                        hosted.replica.is_leader()
                     ))
                 });
                 let hosts: Vec<_> = hosts.collect();
                 return Some(format!("node {} knows of {moved:?}; {}", machine.id(), hosts.join("; ")));
             }
-            if let Some(repartition) = state.unended().find(|repartition| !repartition.has_switched()) {
+            if let Some(repartition) = state.unfinished_repartitions().find(|repartition| !repartition.has_switched()) {
                 return Some(format!("node {} knows of {repartition:?}", machine.id()));
             }
             if state.map.node(node.info().id) != Some(node.info()) {
                 return Some(format!("node {} is known with other data", machine.id()));
             }
             let groups = node.all_hosted().into_iter().map(|h| (h.replica.partition(), h.replica.members()));
-            let root = node.root_replica().map(|root| (ROOT_PARTITION, root.members()));
+            let root = node.metadata_replica().map(|root| (METADATA_PARTITION, root.members()));
             if state.map.root.iter().any(|replica| replica.node == node.info().id) && root.is_none() {
                 return Some(format!("node {} has no replica of the root group", machine.id()));
             }
@@ -402,7 +402,9 @@ impl World {
             };
             let partitions = node.all_hosted();
             descriptions.extend(
-                partitions.iter().map(|h| describe(h.replica.standing(), h.replica.members(), h.replica.trouble())),
+                partitions
+                    .iter()
+                    .map(|h| describe(h.replica.raft_status(), h.replica.members(), h.replica.halt_reason())),
             );
             let status = node.status();
             let failed = status.replicas.iter().filter(|replica| !replica.trouble.is_empty());
@@ -411,8 +413,9 @@ impl World {
                     format!("node {}, group {}: {}", node.info().id, replica.partition, replica.trouble)
                 }),
             );
-            descriptions
-                .extend(node.root_replica().map(|root| describe(root.standing(), root.members(), root.trouble())));
+            descriptions.extend(
+                node.metadata_replica().map(|root| describe(root.raft_status(), root.members(), root.halt_reason())),
+            );
         }
         descriptions.join("; ")
     }
@@ -422,8 +425,8 @@ impl World {
         let (mut groups, mut led) = (BTreeSet::new(), BTreeSet::new());
         for node in self.members().filter_map(Machine::node) {
             let hosted = node.all_hosted();
-            let partitions = hosted.iter().map(|hosted| hosted.replica.standing());
-            let root = node.root_replica().map(|root| root.standing());
+            let partitions = hosted.iter().map(|hosted| hosted.replica.raft_status());
+            let root = node.metadata_replica().map(|root| root.raft_status());
             for standing in partitions.chain(root) {
                 groups.insert(standing.partition);
                 led.extend(standing.leads.then_some(standing.partition));
@@ -435,11 +438,11 @@ impl World {
     /// Describes a difference between the metadata replicas or the nodes' copies of the metadata, if there is one.
     fn metadata_difference(&self) -> Option<String> {
         let nodes: Vec<_> = self.members().filter_map(Machine::node).collect();
-        let roots: Vec<_> = nodes.iter().filter_map(|node| node.root_replica()).collect();
-        if let Some(reason) = roots.iter().find_map(|root| root.trouble()) {
+        let roots: Vec<_> = nodes.iter().filter_map(|node| node.metadata_replica()).collect();
+        if let Some(reason) = roots.iter().find_map(|root| root.halt_reason()) {
             return Some(format!("a replica of the root group is in trouble: {reason}"));
         }
-        let applied: Vec<_> = roots.iter().map(|root| root.standing().applied).collect();
+        let applied: Vec<_> = roots.iter().map(|root| root.raft_status().applied).collect();
         let versions: Vec<_> = nodes.iter().map(|node| node.map_version()).collect();
         let equal = applied.windows(2).all(|pair| pair[0] == pair[1])
             && nodes.windows(2).all(|pair| pair[0].state() == pair[1].state());
@@ -456,7 +459,7 @@ impl World {
                 return Some(format!("node {}, partition {}: {}", machine.id(), replica.partition, replica.trouble));
             }
             for hosted in node.all_hosted() {
-                if let Some(reason) = hosted.replica.trouble() {
+                if let Some(reason) = hosted.replica.halt_reason() {
                     return Some(format!("node {}: {reason}", machine.id()));
                 }
                 if !hosted.replica.is_caught_up() {
@@ -535,7 +538,7 @@ fn options(plan: &Plan, id: u64) -> NodeOptions {
         root: (1..=3).map(root_member).collect(),
         partitions: plan.partitions,
         nodes_expected: plan.nodes as u32,
-        versions: (SPOKEN_VERSIONS.0, if plan.upgrades() { SPOKEN_VERSIONS.0 } else { SPOKEN_VERSIONS.1 }),
+        versions: (SUPPORTED_VERSIONS.0, if plan.upgrades() { SUPPORTED_VERSIONS.0 } else { SUPPORTED_VERSIONS.1 }),
         timing: plan.timing,
         wal: WalOptions {
             segment_bytes: plan.sizes.segment_bytes,

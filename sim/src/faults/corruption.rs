@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use stoa_protocol::message::ReplicaStatus;
-use stoa_protocol::{PartitionId, ROOT_PARTITION};
+use stoa_protocol::{METADATA_PARTITION, PartitionId};
 
 use super::Step;
 use super::lost_disk::machine_to_damage;
@@ -187,7 +187,8 @@ fn restart_and_inspect(index: usize, duration: Duration) -> Vec<Step> {
         polls += 1;
         let (id, corrupt) = (world.machines[index].id(), corrupt.borrow());
         let is_of_rows = |corrupt: &CorruptFile| {
-            corrupt.group != ROOT_PARTITION.0 && corrupt.file.extension().is_some_and(|extension| extension == "chunk")
+            corrupt.group != METADATA_PARTITION.0
+                && corrupt.file.extension().is_some_and(|extension| extension == "chunk")
         };
         let is_unseen = |corrupt: &CorruptFile| {
             let runs =
@@ -233,8 +234,9 @@ fn is_catching_up(world: &World, index: usize) -> bool {
     let state = node.state();
     let partitions = state.map.sets.iter().flat_map(|set| &set.partitions);
     let ours = partitions.filter(|partition| partition.replicas.iter().any(|replica| replica.node == node.info().id));
-    ours.map(|partition| node.hosted(partition.id))
-        .any(|hosted| hosted.is_none_or(|hosted| !hosted.replica.is_caught_up() && hosted.replica.trouble().is_none()))
+    ours.map(|partition| node.hosted(partition.id)).any(|hosted| {
+        hosted.is_none_or(|hosted| !hosted.replica.is_caught_up() && hosted.replica.halt_reason().is_none())
+    })
 }
 
 /// Whether the node is running and has no problem with its data. Being isolated or behind does not count as one.
@@ -247,11 +249,11 @@ fn is_healthy(world: &World, index: usize) -> bool {
 /// The ID of the machine's replica of `group`, if it is running and healthy.
 fn running(world: &World, index: usize, group: u64) -> Option<u64> {
     let node = world.machines[index].node()?;
-    if group == ROOT_PARTITION.0 {
-        return node.root_replica().filter(|root| root.trouble().is_none()).map(|root| root.id().0);
+    if group == METADATA_PARTITION.0 {
+        return node.metadata_replica().filter(|root| root.halt_reason().is_none()).map(|root| root.id().0);
     }
     let hosted = node.hosted(PartitionId(group))?;
-    hosted.replica.trouble().is_none().then(|| hosted.replica.id().0)
+    hosted.replica.halt_reason().is_none().then(|| hosted.replica.id().0)
 }
 
 /// The newest log segment and its number of durable bytes.

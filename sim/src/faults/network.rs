@@ -50,7 +50,7 @@ pub fn cut_pair(world: &mut World, kind: FaultKind, rng: &Rng, duration: Duratio
 /// Cuts the link between two followers of a partition. Raft does not use that link until the next election.
 pub fn cut_followers(world: &mut World, kind: FaultKind, rng: &Rng, duration: Duration) -> Option<Vec<Step>> {
     let node = world.machines[leader(world, rng)?].node()?;
-    let voters = node.all_hosted().iter().find(|hosted| hosted.replica.leads())?.replica.voters();
+    let voters = node.all_hosted().iter().find(|hosted| hosted.replica.is_leader())?.replica.voters();
     let mut followers = voters
         .iter()
         .filter(|(_, voter_node)| *voter_node != node.info().id)
@@ -156,7 +156,7 @@ fn process(world: &World, index: usize) -> Selector {
 /// A random machine that leads a partition, if there is one.
 fn leader(world: &World, rng: &Rng) -> Option<usize> {
     random_machine(world, rng, |machine| {
-        machine.runs() && machine.node().is_some_and(|node| node.all_hosted().iter().any(|h| h.replica.leads()))
+        machine.runs() && machine.node().is_some_and(|node| node.all_hosted().iter().any(|h| h.replica.is_leader()))
     })
 }
 

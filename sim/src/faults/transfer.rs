@@ -20,11 +20,11 @@ pub fn transfer_leader(world: &mut World, kind: FaultKind, rng: &Rng, duration: 
 
 fn request_transfer(world: &mut World, kind: FaultKind, rng: &Rng) {
     let leads = |machine: &crate::cluster::machine::Machine| {
-        machine.runs() && machine.node().is_some_and(|node| node.all_hosted().iter().any(|h| h.replica.leads()))
+        machine.runs() && machine.node().is_some_and(|node| node.all_hosted().iter().any(|h| h.replica.is_leader()))
     };
     let Some(index) = random_machine(world, rng, leads) else { return };
     let Some(node) = world.machines[index].node() else { return };
-    let hosted: Vec<_> = node.all_hosted().into_iter().filter(|hosted| hosted.replica.leads()).collect();
+    let hosted: Vec<_> = node.all_hosted().into_iter().filter(|hosted| hosted.replica.is_leader()).collect();
     let replica = rng.pick(&hosted).replica.clone();
     let others: Vec<_> = replica.voters().into_iter().filter(|(id, _)| *id != replica.id()).collect();
     if others.is_empty() {
@@ -34,7 +34,11 @@ fn request_transfer(world: &mut World, kind: FaultKind, rng: &Rng) {
     let holds_proposals = rng.below(2) == 0;
     let (trace, asked) = (world.trace.clone(), world.transfers_started.clone());
     world.machines[index].spawn("transfer", async move {
-        let ready = if holds_proposals { replica.hand_over(to).await } else { replica.transfer_leader(to).await };
+        let ready = if holds_proposals {
+            replica.transfer_leadership(to).await
+        } else {
+            replica.start_leadership_transfer(to).await
+        };
         trace.note(format_args!("transfer of {} to {to} {ready}", replica.partition()));
         if ready {
             *asked.lock().unwrap_or_else(|e| e.into_inner()).entry(kind).or_default() += 1;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
 
 use super::Step;
 use crate::cluster::machine::Crash;
@@ -17,7 +17,7 @@ const DOWN: Duration = Duration::from_millis(200);
 /// Restarts all nodes in order with the new release. In half of the upgrades, some nodes are first upgraded and rolled
 /// back. The last node is never among them, so the cluster version cannot rise before a rollback.
 pub fn upgrade(world: &mut World, _: FaultKind, rng: &Rng, duration: Duration) -> Option<Vec<Step>> {
-    let (low, high) = SPOKEN_VERSIONS;
+    let (low, high) = SUPPORTED_VERSIONS;
     if world.machines.iter().all(|machine| machine.max_version() == high) {
         return None;
     }

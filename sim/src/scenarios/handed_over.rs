@@ -30,7 +30,7 @@ pub fn run(seed: u64) -> Vec<Violation> {
         let first = replica.successors(node.info().id)[0];
         let (_, dead) = replica.voters().into_iter().find(|(id, _)| *id == first).ok_or("a successor is no voter")?;
         cluster.world.machines[dead.0 as usize - 1].crash(Crash::Process);
-        cluster.world.machines[preferred].spawn("hand over", async move { node.hand_over_all(STEADY).await });
+        cluster.world.machines[preferred].spawn("hand over", async move { node.transfer_all_leadership(STEADY).await });
         write_until(cluster, preferred, |cluster| cluster.leader().is_some_and(|leader| leader != preferred)).await?;
         cluster.read(preferred, BY_READ_INDEX, STEADY).await;
         Ok(())

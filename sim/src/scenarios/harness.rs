@@ -124,7 +124,7 @@ impl ScenarioCluster {
                 Some(leader) => {
                     let hosted = self.world.machines[leader].node().and_then(|node| node.all_hosted().pop());
                     if let Some(hosted) = hosted {
-                        hosted.replica.transfer_leader(to).await;
+                        hosted.replica.start_leadership_transfer(to).await;
                     }
                 }
                 None => {}
@@ -146,7 +146,7 @@ impl ScenarioCluster {
     /// Whether the machine's replica believes that it is the leader.
     pub(super) fn leads(&self, index: usize) -> bool {
         let node = self.world.machines[index].node();
-        node.is_some_and(|node| node.all_hosted().iter().any(|hosted| hosted.replica.leads()))
+        node.is_some_and(|node| node.all_hosted().iter().any(|hosted| hosted.replica.is_leader()))
     }
 
     /// The index of the leader's machine, if there is exactly one leader.

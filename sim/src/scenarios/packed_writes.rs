@@ -8,7 +8,7 @@ use std::time::Duration;
 use stoa_client::{After, Change, WriteOptions};
 use stoa_env::task::spawn_unwatched;
 use stoa_protocol::key::encode_number;
-use stoa_protocol::message::SessionStep;
+use stoa_protocol::message::SessionSequence;
 use stoa_protocol::versions::PACKING_VERSION;
 use stoa_protocol::{ErrorCode, KeyType, LogIndex, PartitionId, RowBatchBuilder, Value};
 use stoa_raft::RaftTiming;
@@ -78,7 +78,7 @@ pub fn run(seed: u64) -> Vec<Violation> {
 async fn write(client: &SimClient, partition: PartitionId) -> Result<Rows, Box<dyn Error>> {
     client.apply(stoa_definitions::parse_definitions("clicks", CLICKS)?, FORM_LIMIT).await?;
     let group = client.group(GROUP).await?;
-    client.register_follower(GROUP, "history", 1 << 20, FORM_LIMIT).await?;
+    client.register_consumer(GROUP, "history", 1 << 20, FORM_LIMIT).await?;
     tokio::time::sleep(SETTLE).await;
     let key = encode_number(KeyType::Int64, 1).ok_or("1 is no key")?;
     let batch_of = |session| -> Result<_, Box<dyn Error>> {
@@ -92,7 +92,7 @@ async fn write(client: &SimClient, partition: PartitionId) -> Result<Rows, Box<d
     for session in 1..=SESSIONS {
         for sequence in [1, 1, 3].into_iter().flat_map(|sequence: u64| [Some(sequence), None, None, None]) {
             let (client, batch) = (client.clone(), batch_of(session)?);
-            let step = sequence.map(|sequence| SessionStep { session: session.into(), sequence });
+            let step = sequence.map(|sequence| SessionSequence { session: session.into(), sequence });
             let options = WriteOptions { step, ..WriteOptions::default() };
             let call = spawn_unwatched(async move { client.write(partition, &batch, &options).await });
             calls.push((session, sequence, call));

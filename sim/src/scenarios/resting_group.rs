@@ -30,7 +30,7 @@ pub fn run(seed: u64) -> Vec<Violation> {
             cluster.cut(roles.leader, roles.voter);
             cluster.write(roles.leader).await?;
             // The voter is still quiescent, and asks the other follower how fresh its data is.
-            cluster.world.pass(timing.pulse() * 2).await;
+            cluster.world.pass(timing.tick() * 2).await;
             cluster.read(roles.voter, ReadLevel::default(), QUIESCE_TIME).await;
             await_quiescence(cluster, &[roles.leader, roles.successor]).await?;
             cluster.world.net.links(Links::heal);
@@ -76,8 +76,9 @@ async fn await_quiescence(cluster: &mut ScenarioCluster, indexes: &[usize]) -> R
     let mut term = 0;
     for index in indexes {
         let hosted = cluster.world.machines[*index].node().and_then(|node| node.all_hosted().pop());
-        let quiescent = hosted.filter(|hosted| hosted.replica.rests());
-        term = quiescent.ok_or(format!("of the machines {indexes:?}, {index} does not rest"))?.replica.standing().term;
+        let quiescent = hosted.filter(|hosted| hosted.replica.is_quiescent());
+        term =
+            quiescent.ok_or(format!("of the machines {indexes:?}, {index} does not rest"))?.replica.raft_status().term;
     }
     Ok(term)
 }
@@ -91,7 +92,7 @@ async fn check_idle_consumer(cluster: &mut ScenarioCluster) -> Result<(), String
         let change = cluster.world.pass_while(changes.next(QUIESCE_TIME / 10)).await;
         let mut hosted =
             cluster.world.machines.iter().filter_map(|machine| machine.node()).flat_map(|node| node.all_hosted());
-        if !matches!(change, Ok(None)) || !hosted.all(|hosted| hosted.replica.rests()) {
+        if !matches!(change, Ok(None)) || !hosted.all(|hosted| hosted.replica.is_quiescent()) {
             return Err(format!("a group that is followed does not rest: {change:?}"));
         }
     }

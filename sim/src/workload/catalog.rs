@@ -15,7 +15,7 @@ use stoa_protocol::catalog::{Definition, Feature, GroupDefinition, ViewDefinitio
 use stoa_protocol::position::PartitionPosition;
 use stoa_protocol::widen::widen;
 use stoa_protocol::{ErrorClass, ErrorCode, FeatureType, ItemType, MapVersion, Position, Storage, Value};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::{CATALOG, NAME, Shared};
 use crate::checkers::{Violation, atomic_changes};
@@ -124,7 +124,7 @@ impl CatalogEditor {
     }
 
     /// Checks a node's catalog at the end of the run.
-    pub fn check(&self, node: u64, state: &RootState) -> Option<String> {
+    pub fn check(&self, node: u64, state: &ClusterMetadata) -> Option<String> {
         let projects = state.catalog.projects().cloned().map(Definition::Project);
         let entities = state.catalog.entities().cloned().map(Definition::Entity);
         let groups = state.catalog.groups().map(|known| Definition::Group(known.definition.clone()));

@@ -58,7 +58,7 @@ impl ChangeConsumer {
                     self.take(&mut changes).await;
                 }
                 self.kept = Some(changes.position().to_bytes());
-                let _may_be_lost = self.client.release_changes(FOLLOWER, changes.position(), WAIT).await;
+                let _may_be_lost = self.client.acknowledge_changes(FOLLOWER, changes.position(), WAIT).await;
             }
             let end = now() + self.rng.between(WAIT, PHASE_MAX);
             while continues(end) {
@@ -96,7 +96,7 @@ impl ChangeConsumer {
             let position = ChangePosition::from_bytes(kept).expect("these are the bytes of one");
             return self.client.changes(NAME, After::Position(position)).await.ok();
         }
-        self.client.register_follower(NAME, FOLLOWER, self.retention_bytes, CALL_LIMIT).await.ok()?;
+        self.client.register_consumer(NAME, FOLLOWER, self.retention_bytes, CALL_LIMIT).await.ok()?;
         let changes = self.client.changes(NAME, After::Now).await.ok()?;
         self.shared.lock().change_stream.begin(changes.position());
         Some(changes)

@@ -1,5 +1,5 @@
 //! The `loads` workload runs bulk loads under faults. Each load has a file's worth of rows with distinct keys, and goes
-//! through the code that `stoa load` runs after reading its file ([`find_session`], [`Batcher`], [`Lanes`]). The file
+//! through the code that `stoa load` runs after reading its file ([`find_session`], [`Batcher`], [`BatchSender`]). The file
 //! reader is left out because it uses its own threads.
 //!
 //! An attempt succeeds, reports what it did not load, or is interrupted. The same load is repeated until all its rows
@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use stoa_client::ReadLevel;
 use stoa_load::{
-    Batcher, ColumnChunk, LaneFailure, Lanes, LoadIdentity, LoadReport, LoadRow, ReadyBatch, Silent, TextOptions,
-    find_session,
+    BatchFailure, BatchSender, Batcher, ColumnChunk, LoadIdentity, LoadReport, LoadRow, ReadyBatch, Silent,
+    TextOptions, find_session,
 };
 use stoa_protocol::key::{encode_key, partition_hash};
 use stoa_protocol::{FeatureType, KeyType, KeyValue, PartitionId};
@@ -203,7 +203,7 @@ async fn run(client: &SimClient, shared: &Shared, load: &mut Load) {
             return;
         }
     };
-    let mut lanes = Lanes::new(group, session, Arc::new(Silent), None);
+    let mut lanes = BatchSender::new(group, session, Arc::new(Silent), None);
     let batcher = Batcher::new(&definition, &load.features, &set, load.rows_per_batch).expect("the set is its own");
     let mut batcher = batcher.counted(client.bounds_registry());
     let partition_of = |row: &LoadRow| set.partition_of(partition_hash(&row.key)).map(|partition| partition.id);
@@ -263,7 +263,7 @@ async fn run(client: &SimClient, shared: &Shared, load: &mut Load) {
 fn report_errors(
     load: &Load,
     report: &LoadReport,
-    failure: Option<&LaneFailure>,
+    failure: Option<&BatchFailure>,
     acknowledged_rows: usize,
 ) -> Vec<String> {
     let LoadReport { rows_acknowledged, rows_older, acknowledged, .. } = report;

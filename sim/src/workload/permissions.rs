@@ -12,7 +12,7 @@ use std::time::Duration;
 use stoa_client::{GroupWriter, ReadError, ReadOptions, Rows, ValueStatus, View, WriteRow, WriterOptions};
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
-use stoa_protocol::change::{ChangeRequest, Seen};
+use stoa_protocol::change::{ChangeRequest, Precondition};
 use stoa_protocol::{ErrorClass, ErrorCode, MapVersion, Value};
 
 use super::{CALL_LIMIT, Shared};
@@ -100,7 +100,7 @@ impl PermissionsWorkload {
         let definitions = stoa_definitions::parse_definitions("teams", &text).expect("definitions of our own");
         let id = DefinitionId::About(Subject::Project(PROJECT.into()));
         let new_fingerprint = definitions.iter().find(|definition| definition.id() == id).map(Definition::fingerprint);
-        let seen = vec![Seen { id, fingerprint: self.fingerprint }];
+        let seen = vec![Precondition { id, fingerprint: self.fingerprint }];
         let request = ChangeRequest { definitions, gone: Vec::new(), seen };
         while !stop.load(Ordering::Relaxed) {
             self.shared.trace.note(format_args!("teams: change {number}, {READER} may read: {may_read}"));

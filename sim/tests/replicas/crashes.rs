@@ -51,8 +51,8 @@ fn a_first_start_that_a_failed_sync_ends_is_made_again_by_the_same_process() {
             }
             again += 1;
             let member = process.start_on(1, &mut group).await.unwrap_or_else(|e| panic!("sync {nth}: {e}"));
-            member.form(&[(ReplicaId(1), NodeId(1))]).await.unwrap();
-            until("it leads", || member.leads()).await;
+            member.initialize(&[(ReplicaId(1), NodeId(1))]).await.unwrap();
+            until("it leads", || member.is_leader()).await;
             write(&member, "one").await;
         });
     }
@@ -69,7 +69,7 @@ fn lagging(with_tail: bool) -> (Vec<SimDisk>, usize) {
         for (_, member) in &all {
             applied(member, 1).await;
         }
-        let (_, late) = all.iter().find(|(_, member)| member.leads() == with_tail).unwrap();
+        let (_, late) = all.iter().find(|(_, member)| member.is_leader() == with_tail).unwrap();
         net.cut(late.id().0, true);
         if with_tail {
             // Make the tail longer than the others' progress, so that their snapshot ends within it.
@@ -79,9 +79,9 @@ fn lagging(with_tail: bool) -> (Vec<SimDisk>, usize) {
             assert!(late.status().last.0 > 70, "{:?}", late.status());
         }
         let others = || all.iter().map(|(_, member)| member).filter(|member| member.id() != late.id());
-        until("a leader of the others", || others().any(|member| member.leads())).await;
-        let leader = others().find(|member| member.leads()).unwrap();
-        while leader.barrier(LIMIT).await.is_err() {
+        until("a leader of the others", || others().any(|member| member.is_leader())).await;
+        let leader = others().find(|member| member.is_leader()).unwrap();
+        while leader.read_index(LIMIT).await.is_err() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         for n in 0..50u8 {
@@ -121,13 +121,13 @@ fn a_crash_at_any_step_of_replacing_a_snapshot_leaves_one_that_starts() {
         let disk = disks[0].copy();
         run_process(async {
             let (_process, member) = start(&disk, &net, 1, wal_options()).await.unwrap();
-            until("a leader", || member.leads()).await;
+            until("a leader", || member.is_leader()).await;
             for n in 0..40u8 {
                 write(&member, vec![b'B', 5, n]).await;
             }
             disk.halt_after(steps);
             for _ in 0..3 {
-                member.cut_log(bounds(0, 0)).await;
+                member.compact_log(bounds(0, 0)).await;
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         });
@@ -135,7 +135,7 @@ fn a_crash_at_any_step_of_replacing_a_snapshot_leaves_one_that_starts() {
         replaced += usize::from(!snapshots(&disk).contains(&before[0]));
         run_process(async {
             let (_process, member) = start(&disk, &Net::default(), 1, wal_options()).await.unwrap();
-            until("a leader", || member.leads()).await;
+            until("a leader", || member.is_leader()).await;
             applied(&member, 140).await;
             assert_eq!(snapshots(&disk).len(), 1, "nothing is left lying: {:?}", snapshots(&disk));
         });

@@ -16,8 +16,9 @@ use stoa_protocol::message::ANSWER;
 use stoa_protocol::{ClusterId, LogIndex, MapVersion, NodeId, PartitionId, ReplicaId};
 use stoa_raft::wal::{Wal, WalIdentity, WalOptions};
 use stoa_raft::{
-    ApplyError, CutBounds, Envelope, Machine, NodeBudget, NodeContext, Peers, RaftCall, RaftTiming, Replica,
-    ReplicaEnvironment, Reply, SnapshotChunk, SnapshotEnds, SnapshotPart, Vouched, open_envelope, open_message, seal,
+    ApplyError, CompactionLimits, Envelope, Machine, NodeBudget, NodeContext, Peers, RaftRequest, RaftTiming, Replica,
+    ReplicaEnvironment, Reply, RollbackChecks, SnapshotChunk, SnapshotEnds, SnapshotPart, decode_envelope,
+    decode_message, encode_message,
 };
 use stoa_sim::environment::disk::SimDisk;
 
@@ -132,18 +133,18 @@ pub struct Net {
     state: Arc<Mutex<State>>,
 }
 
-fn name(call: &RaftCall) -> &'static str {
+fn name(call: &RaftRequest) -> &'static str {
     match call {
-        RaftCall::Append(request) if request.entries.is_empty() => "heartbeat",
-        RaftCall::Append(_) => "append",
-        RaftCall::Vote(_) => "vote",
-        RaftCall::PreVote(_) => "pre-vote",
-        RaftCall::Transfer(_) => "transfer",
-        RaftCall::SnapshotBegin { .. } => "begin",
-        RaftCall::SnapshotChunk { .. } => "chunk",
-        RaftCall::SnapshotEnd { .. } => "end",
-        RaftCall::SnapshotSlice { .. } => "slice",
-        RaftCall::Reserve(_) => "reserve",
+        RaftRequest::Append(request) if request.entries.is_empty() => "heartbeat",
+        RaftRequest::Append(_) => "append",
+        RaftRequest::Vote(_) => "vote",
+        RaftRequest::PreVote(_) => "pre-vote",
+        RaftRequest::Transfer(_) => "transfer",
+        RaftRequest::SnapshotBegin { .. } => "begin",
+        RaftRequest::SnapshotChunk { .. } => "chunk",
+        RaftRequest::SnapshotEnd { .. } => "end",
+        RaftRequest::SnapshotSlice { .. } => "slice",
+        RaftRequest::Reserve(_) => "reserve",
     }
 }
 
@@ -180,8 +181,8 @@ impl Net {
 
     async fn carry(&self, to: u64, request: &Bytes) -> Option<Bytes> {
         let (header, body) = decode_frame(request).unwrap();
-        let (envelope, message) = open_envelope(&body).unwrap();
-        let call: RaftCall = open_message(&message).unwrap();
+        let (envelope, message) = decode_envelope(&body).unwrap();
+        let call: RaftRequest = decode_message(&message).unwrap();
         let name = name(&call);
         let (replica, speed) = {
             let mut state = self.state.lock().unwrap();
@@ -214,7 +215,7 @@ impl Net {
             map_version: MapVersion(0),
             remaining_us: 0,
         };
-        Some(encode_frame(&header, &seal(&back, &answer)))
+        Some(encode_frame(&header, &encode_message(&back, &answer)))
     }
 }
 
@@ -242,8 +243,8 @@ pub fn wal_options() -> WalOptions {
 }
 
 /// Compaction bounds with the given sizes after and before the snapshot, and no allowance for lagging followers.
-pub fn bounds(after_max: u64, kept_max: u64) -> CutBounds {
-    CutBounds { after_max, kept_max, lagging_max: 0 }
+pub fn bounds(after_max: u64, kept_max: u64) -> CompactionLimits {
+    CompactionLimits { after_max, kept_max, lagging_max: 0 }
 }
 
 /// The process of one node.
@@ -266,23 +267,23 @@ impl Process {
             .await
             .map_err(std::io::Error::other)?;
         let peers = Peers::new(net.clone(), CLUSTER);
-        let vouched = Vouched::default();
+        let rollback_checks = RollbackChecks::default();
         for other in 1..=3u64 {
             peers.learn(NodeId(other), SocketAddr::from(([127, 0, 0, 1], other as u16)));
-            vouched.add(NodeId(other));
+            rollback_checks.record_pass(NodeId(other));
         }
         let env = ReplicaEnvironment {
             disk: stoa_env::BoxedDisk::new(disk.clone()),
             snapshot_dir: PathBuf::from("snapshots"),
             wal: wal.clone(),
             peers,
-            vouched,
+            rollback_checks,
             context: context(node),
             timing: RaftTiming::default(),
             budget: NodeBudget::default(),
-            couriers: stoa_raft::Couriers::default(),
-            applying: stoa_raft::ApplyTurns::default(),
-            thawing: std::sync::Arc::new(tokio::sync::Semaphore::new(1)),
+            batcher: stoa_raft::MessageBatcher::default(),
+            apply_scheduler: stoa_raft::ApplyScheduler::default(),
+            hydration_permits: std::sync::Arc::new(tokio::sync::Semaphore::new(1)),
         };
         Ok((Self { disk: disk.clone(), wal, env }, recovered))
     }
@@ -314,10 +315,10 @@ pub async fn group(disks: &[SimDisk], net: &Net, options: &WalOptions) -> Vec<(P
         all.push(start(disk, net, node, options.clone()).await.unwrap());
     }
     let members: Vec<_> = (1..=disks.len() as u64).map(|n| (ReplicaId(n), NodeId(n))).collect();
-    all[0].1.form(&members).await.unwrap();
-    until("a leader", || all.iter().any(|(_, member)| member.leads())).await;
+    all[0].1.initialize(&members).await.unwrap();
+    until("a leader", || all.iter().any(|(_, member)| member.is_leader())).await;
     // The leader accepts proposals once a quorum has acknowledged it.
-    while leader(&all).barrier(LIMIT).await.is_err() {
+    while leader(&all).read_index(LIMIT).await.is_err() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     all
@@ -335,7 +336,7 @@ pub async fn until(description: &str, mut condition: impl FnMut() -> bool) {
 }
 
 pub fn leader(all: &[(Process, Member)]) -> Member {
-    all.iter().map(|(_, member)| member).find(|member| member.leads()).expect("there is a leader").clone()
+    all.iter().map(|(_, member)| member).find(|member| member.is_leader()).expect("there is a leader").clone()
 }
 
 /// Proposes a command, retrying for up to a minute.
@@ -353,7 +354,7 @@ pub async fn write(member: &Member, command: impl Into<Bytes>) -> Reply {
 }
 
 pub async fn tape(member: &Member) -> Tape {
-    member.ask_machine(|tape: &Tape| tape.clone()).await.unwrap()
+    member.query_machine(|tape: &Tape| tape.clone()).await.unwrap()
 }
 
 /// Waits until a replica has applied `count` commands.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use harness::*;
 use stoa_env::Disk;
 use stoa_protocol::ErrorCode;
-use stoa_raft::CutBounds;
+use stoa_raft::CompactionLimits;
 use stoa_raft::wal::WalOptions;
 use stoa_sim::environment::disk::SimDisk;
 
@@ -43,7 +43,7 @@ async fn compact(member: &Member) {
         if member.log_size().entries == 0 {
             return;
         }
-        member.cut_log(bounds(0, 0)).await;
+        member.compact_log(bounds(0, 0)).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     panic!("the log was never cut: {:?}", member.log_size());
@@ -57,7 +57,7 @@ fn a_follower_with_a_full_disk_rejects_entries_and_catches_up_when_space_is_free
         let all = group(&disks, &net, &options).await;
         let leader = leader(&all);
         write(&leader, "one").await;
-        let (process, full) = all.iter().find(|(_, member)| !member.leads()).unwrap();
+        let (process, full) = all.iter().find(|(_, member)| !member.is_leader()).unwrap();
         applied(full, 1).await;
         let term = leader.status().term;
         process.disk.set_capacity(Some(process.disk.used()));
@@ -66,7 +66,7 @@ fn a_follower_with_a_full_disk_rejects_entries_and_catches_up_when_space_is_free
         }
         assert!(process.disk.stats().full > 0, "the device was never full");
         assert!(process.wal.stats().full);
-        assert_eq!(full.trouble(), None);
+        assert_eq!(full.halt_reason(), None);
         assert!(tape(full).await.count < 51, "it took everything: it refused nothing");
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(leader.status().term, term, "heartbeats went through, so nobody campaigned");
@@ -90,7 +90,7 @@ fn a_leader_whose_device_is_full_says_so_and_halts_nothing() {
             refused.extend(leader.propose(bytes("full", 10_000).into(), LIMIT).await.err());
         }
         assert!(refused.len() >= 4 && refused.iter().all(|error| error.code == ErrorCode::DiskFull), "{refused:?}");
-        assert_eq!(leader.trouble(), None);
+        assert_eq!(leader.halt_reason(), None);
         process.disk.set_capacity(None);
         write(leader, "two").await;
     });
@@ -121,7 +121,7 @@ fn excess_proposals_are_rejected_but_admitted_ones_are_always_appended() {
         assert!((10..100).contains(&taken), "{taken} were taken");
         for (process, member) in &all {
             applied(member, taken as u64).await;
-            assert_eq!(member.trouble(), None);
+            assert_eq!(member.halt_reason(), None);
             let stats = process.wal.stats();
             assert!(stats.admitted_bytes_worst <= 300 << 10, "{stats:?}");
             assert_eq!(stats.admitted_bytes, 0, "room that was taken comes back");
@@ -149,7 +149,7 @@ fn a_log_that_stays_at_its_maximum_refuses_and_halts_nobody() {
         let count = tape(&leader).await.count;
         tokio::time::sleep(Duration::from_secs(2)).await;
         for (_, member) in &all {
-            assert_eq!(member.trouble(), None);
+            assert_eq!(member.halt_reason(), None);
             compact(member).await;
         }
         write(&leader, "there is room again").await;
@@ -192,7 +192,7 @@ fn a_machines_chunk_of_any_size_is_written_restored_and_sent() {
     run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let leader = leader(&all);
-        let (_, late) = all.iter().find(|(_, member)| !member.leads()).unwrap();
+        let (_, late) = all.iter().find(|(_, member)| !member.is_leader()).unwrap();
         net.cut(late.id().0, true);
         for n in 0..100u8 {
             write(&leader, vec![b'B', 9, n]).await;
@@ -222,7 +222,7 @@ fn an_interrupted_transfer_goes_on_where_it_stopped() {
     run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let leader = leader(&all);
-        let (_, late) = all.iter().find(|(_, member)| !member.leads()).unwrap();
+        let (_, late) = all.iter().find(|(_, member)| !member.is_leader()).unwrap();
         net.cut(late.id().0, true);
         for n in 0..100u8 {
             write(&leader, vec![b'B', 40, n]).await;
@@ -250,19 +250,19 @@ fn a_follower_does_not_acknowledge_a_snapshot_of_entries_that_it_has_applied_but
     run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let leader = leader(&all);
-        let (process, hung) = all.iter().find(|(_, member)| !member.leads()).unwrap();
+        let (process, hung) = all.iter().find(|(_, member)| !member.is_leader()).unwrap();
         write(&leader, "one").await;
-        until("all have the first entry", || leader.followers_lack() == 0).await;
+        until("all have the first entry", || leader.follower_lag() == 0).await;
         process.disk.set_hung(true);
         write(&leader, "two").await;
         applied(hung, 2).await;
         compact(&leader).await;
         until("a snapshot is offered", || net.calls("begin") > 0).await;
         tokio::time::sleep(Duration::from_secs(5)).await;
-        assert_eq!(leader.followers_lack(), 1, "the entry is only in the follower's memory");
+        assert_eq!(leader.follower_lag(), 1, "the entry is only in the follower's memory");
 
         process.disk.set_hung(false);
-        until("the follower acknowledges the snapshot", || leader.followers_lack() == 0).await;
+        until("the follower acknowledges the snapshot", || leader.follower_lag() == 0).await;
         assert_eq!(net.calls("chunk"), 0, "it needs none of the snapshot's data");
     });
 }
@@ -273,7 +273,7 @@ fn a_follower_that_loses_a_snapshot_it_has_acknowledged_does_not_halt_the_leader
     run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let leader = leader(&all);
-        let (process, late) = all.iter().find(|(_, member)| !member.leads()).unwrap();
+        let (process, late) = all.iter().find(|(_, member)| !member.is_leader()).unwrap();
         let node = late.id().0;
         net.cut(node, true);
         write(&leader, "one").await;
@@ -282,13 +282,13 @@ fn a_follower_that_loses_a_snapshot_it_has_acknowledged_does_not_halt_the_leader
         // Only the response to the snapshot tells the leader what the follower has.
         net.lose("heartbeat", 0, u32::MAX);
         net.cut(node, false);
-        until("the follower acknowledges the snapshot", || leader.followers_lack() == 0).await;
+        until("the follower acknowledges the snapshot", || leader.follower_lag() == 0).await;
 
         late.shutdown().await;
         let _restarted = start(&rolled_back, &net, node, wal_options()).await.unwrap();
         net.lose("heartbeat", 0, 0);
         tokio::time::sleep(Duration::from_secs(5)).await;
-        assert_eq!(leader.trouble(), None);
+        assert_eq!(leader.halt_reason(), None);
         write(&leader, "two").await;
     });
 }
@@ -303,7 +303,7 @@ fn entries_kept_behind_a_snapshot_do_not_ask_for_another() {
             write(leader, bytes(&n.to_string(), 10_000)).await;
         }
         for _ in 0..100 {
-            leader.cut_log(bounds(100_000, 100_000)).await;
+            leader.compact_log(bounds(100_000, 100_000)).await;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         assert!(snapshots(&process.disk)[0].ends_with("-1"), "more than one was taken: {:?}", snapshots(&process.disk));
@@ -313,10 +313,10 @@ fn entries_kept_behind_a_snapshot_do_not_ask_for_another() {
 
 /// Takes a snapshot of everything applied, and purges the entries that the bounds do not retain.
 async fn compact_within(member: &Member, lagging_max: u64) {
-    let within = CutBounds { lagging_max, ..bounds(0, 50_000) };
+    let within = CompactionLimits { lagging_max, ..bounds(0, 50_000) };
     for _ in 0..1_000 {
         let covered = !member.can_snapshot();
-        member.cut_log(within).await;
+        member.compact_log(within).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
         if covered {
             return;
@@ -340,7 +340,7 @@ fn the_log_is_retained_for_a_lagging_follower_only_up_to_the_limit() {
         let mut all = group(&disks, &net, &wal_options()).await;
         let leader = leader(&all);
         write(&leader, "one").await;
-        let at = all.iter().position(|(_, member)| !member.leads()).unwrap();
+        let at = all.iter().position(|(_, member)| !member.is_leader()).unwrap();
         let (process, late) = all.remove(at);
         applied(&late, 1).await;
         late.shutdown().await;
@@ -377,7 +377,7 @@ fn a_follower_that_installs_a_snapshot_continues_from_the_log_despite_newer_snap
     run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let leader = leader(&all);
-        let (_, late) = all.iter().find(|(_, member)| !member.leads()).unwrap();
+        let (_, late) = all.iter().find(|(_, member)| !member.is_leader()).unwrap();
         net.cut(late.id().0, true);
         write(&leader, vec![b'B', 9]).await;
         compact(&leader).await;
@@ -405,15 +405,15 @@ fn an_idle_group_purges_its_entire_log_when_the_wal_needs_space() {
         for n in 0..40 {
             write(leader, n.to_string()).await;
         }
-        leader.cut_log(bounds(0, u64::MAX)).await;
+        leader.compact_log(bounds(0, u64::MAX)).await;
         until("a snapshot", || snapshots(&disks[0]).len() == 1).await;
         while leader.log_size().entries > 32 {
-            leader.cut_log(bounds(u64::MAX, u64::MAX)).await;
+            leader.compact_log(bounds(u64::MAX, u64::MAX)).await;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        leader.cut_log(bounds(u64::MAX, u64::MAX)).await;
+        leader.compact_log(bounds(u64::MAX, u64::MAX)).await;
         assert_eq!(leader.log_size().entries, 32, "kept for followers that lag");
-        leader.cut_log(bounds(u64::MAX, 0)).await;
+        leader.compact_log(bounds(u64::MAX, 0)).await;
         until("all to go", || leader.log_size().entries == 0).await;
         write(leader, "and on").await;
     });
@@ -428,17 +428,17 @@ fn a_snapshot_on_a_full_disk_is_aborted_and_halts_nothing() {
         let (process, leader) = &all[0];
         write(leader, vec![b'B', 8]).await;
         process.disk.set_capacity(Some(process.disk.used() + (5 << 20)));
-        leader.cut_log(bounds(0, u64::MAX)).await;
+        leader.compact_log(bounds(0, u64::MAX)).await;
         assert!(leader.can_snapshot());
         until("a full device", || process.disk.stats().full > 0).await;
         until("a pause", || !leader.can_snapshot()).await;
         write(leader, "the group goes on").await;
-        assert_eq!(leader.trouble(), None);
+        assert_eq!(leader.halt_reason(), None);
         assert!(snapshots(&process.disk).is_empty(), "its files are gone: {:?}", snapshots(&process.disk));
         process.disk.set_capacity(None);
         // Retry as often as a node does, because a failure is followed by a backoff.
         while snapshots(&process.disk).len() != 1 {
-            leader.cut_log(bounds(0, u64::MAX)).await;
+            leader.compact_log(bounds(0, u64::MAX)).await;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         until("all to be covered", || !leader.can_snapshot()).await;
@@ -452,7 +452,7 @@ fn what_the_last_snapshot_wrote_is_known_after_an_install_and_after_a_start() {
     run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let leader = leader(&all);
-        let (_, late) = all.iter().find(|(_, member)| !member.leads()).unwrap();
+        let (_, late) = all.iter().find(|(_, member)| !member.is_leader()).unwrap();
         net.cut(late.id().0, true);
         write(&leader, vec![b'B', 5]).await;
         compact(&leader).await;
@@ -485,7 +485,7 @@ fn a_replica_whose_log_is_lost_or_belongs_to_another_replica_does_not_start() {
         run_process(async {
             if with_snapshot {
                 let (_process, member) = start(&disk, &net, 1, wal_options()).await.unwrap();
-                until("a leader", || member.leads()).await;
+                until("a leader", || member.is_leader()).await;
                 applied(&member, 50).await;
                 compact(&member).await;
             }
@@ -509,7 +509,7 @@ fn a_replica_whose_log_is_lost_or_belongs_to_another_replica_does_not_start() {
     let disk = disks[0].copy();
     run_process(async {
         let (_process, member) = start(&disk, &net, 1, wal_options()).await.unwrap();
-        until("a leader", || member.leads()).await;
+        until("a leader", || member.is_leader()).await;
         applied(&member, 50).await;
         compact(&member).await;
         drop(member);

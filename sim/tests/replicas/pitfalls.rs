@@ -28,15 +28,15 @@ fn heartbeats_that_are_answered_after_their_interval_count_only_with_slack() {
     run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let (leader, timing) = (leader(&all), all[0].0.env.timing);
-        let set_slack = |slack| all.iter().for_each(|(process, _)| process.env.couriers.set_slack(slack));
+        let set_slack = |slack| all.iter().for_each(|(process, _)| process.env.batcher.set_extra_timeout(slack));
         set_slack(timing.crowd_slack());
         // A heartbeat now takes between one and three intervals.
         net.set_speed(Some(600));
         pause(3_000).await;
-        leader.barrier(timing.lease()).await.unwrap();
+        leader.read_index(timing.lease()).await.unwrap();
         set_slack(Duration::ZERO);
         pause(500).await;
-        leader.barrier(timing.lease()).await.unwrap_err();
+        leader.read_index(timing.lease()).await.unwrap_err();
     });
 }
 
@@ -66,19 +66,19 @@ fn a_leader_that_has_just_been_elected_takes_two_commands_in_their_order_with_on
     let net = Net::default();
     run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
-        let successor = all.iter().map(|(_, member)| member).find(|member| !member.leads()).unwrap();
+        let successor = all.iter().map(|(_, member)| member).find(|member| !member.is_leader()).unwrap();
         pause(100).await;
         net.set_speed(Some(10_000));
-        assert!(leader(&all).transfer_leader(successor.id()).await);
-        until("it is elected", || successor.leads()).await;
-        assert_eq!(successor.standing().quorum_age, None, "Raft would refuse a proposal");
+        assert!(leader(&all).start_leadership_transfer(successor.id()).await);
+        until("it is elected", || successor.is_leader()).await;
+        assert_eq!(successor.raft_status().quorum_age, None, "Raft would refuse a proposal");
         successor.propose("first".into(), LIMIT).await.unwrap();
         pause(100).await;
         let before = net.calls("append");
         successor.propose_behind(Some("a".into()), "b".into(), LIMIT).await.unwrap();
         assert_eq!(net.calls("append") - before, 2, "one for each follower");
         let sum = b"firstab".iter().fold(0, |sum, byte| sum * 31 + u64::from(*byte));
-        assert_eq!(successor.ask_machine(|tape: &Tape| (tape.count, tape.sum)).await.unwrap(), (3, sum));
+        assert_eq!(successor.query_machine(|tape: &Tape| (tape.count, tape.sum)).await.unwrap(), (3, sum));
     });
 }
 
@@ -89,7 +89,7 @@ fn a_replica_that_started_a_moment_ago_grants_no_vote_and_does_not_campaign() {
     run_process(async {
         let mut all = group(&disks, &net, &wal_options()).await;
         write(&leader(&all), "one").await;
-        let at = all.iter().position(|(_, member)| member.leads()).unwrap();
+        let at = all.iter().position(|(_, member)| member.is_leader()).unwrap();
         let (_old, old_leader) = all.swap_remove(at);
         for (_, member) in &all {
             applied(member, 1).await;
@@ -102,10 +102,10 @@ fn a_replica_that_started_a_moment_ago_grants_no_vote_and_does_not_campaign() {
         let node = member.id().0;
         let restarted = restart(process, member, &net, node).await;
         for ms in 0..600 {
-            assert!(!all[0].1.leads() && !restarted.1.leads(), "a leader {ms} ms after the start");
+            assert!(!all[0].1.is_leader() && !restarted.1.is_leader(), "a leader {ms} ms after the start");
             pause(1).await;
         }
-        until("a leader once the silence is over", || all[0].1.leads() || restarted.1.leads()).await;
+        until("a leader once the silence is over", || all[0].1.is_leader() || restarted.1.is_leader()).await;
     });
 }
 
@@ -119,7 +119,7 @@ fn a_command_that_panics_or_cannot_be_read_halts_that_group_loudly_and_nothing_e
             let (process, member) = &all[0];
             write(member, "one").await;
             assert!(member.propose(poison.into(), LIMIT).await.is_err(), "{poison}");
-            until("the halt to be seen", || member.trouble().is_some()).await;
+            until("the halt to be seen", || member.halt_reason().is_some()).await;
             assert_eq!(member.propose("two".into(), LIMIT).await.unwrap_err().code, ErrorCode::ReplicaOut);
             process.wal.save_vote(99, "another group's".into()).await.unwrap();
         });
@@ -133,21 +133,21 @@ fn leadership_goes_to_a_voter_that_has_caught_up_and_to_no_other() {
     run_process(async {
         let all = group(&disks, &net, &wal_options()).await;
         let old = leader(&all);
-        let (_, to) = all.iter().find(|(_, member)| !member.leads()).unwrap();
+        let (_, to) = all.iter().find(|(_, member)| !member.is_leader()).unwrap();
         net.cut(to.id().0, true);
         write(&old, "what the target lacks").await;
-        assert!(!old.transfer_leader(to.id()).await, "it lags");
-        assert!(!old.transfer_leader(stoa_protocol::ReplicaId(9)).await, "it is no voter");
+        assert!(!old.start_leadership_transfer(to.id()).await, "it lags");
+        assert!(!old.start_leadership_transfer(stoa_protocol::ReplicaId(9)).await, "it is no voter");
         write(&old, "and the leader leads on").await;
         net.cut(to.id().0, false);
         applied(to, 2).await;
         for _ in 0..100 {
-            if old.transfer_leader(to.id()).await {
+            if old.start_leadership_transfer(to.id()).await {
                 break;
             }
             pause(10).await;
         }
-        until("the target to lead", || to.leads() && !old.leads()).await;
+        until("the target to lead", || to.is_leader() && !old.is_leader()).await;
     });
 }
 
@@ -163,9 +163,9 @@ fn a_transfer_whose_target_dies_costs_an_election_and_no_more() {
             applied(member, 1).await;
         }
         pause(200).await;
-        let (_, to) = all.iter().find(|(_, member)| !member.leads()).unwrap();
+        let (_, to) = all.iter().find(|(_, member)| !member.is_leader()).unwrap();
         net.cut(to.id().0, true);
-        assert!(old.transfer_leader(to.id()).await);
+        assert!(old.start_leadership_transfer(to.id()).await);
         let others = || all.iter().map(|(_, member)| member).filter(|member| member.id() != to.id());
         let mut took = 0;
         'write: loop {

@@ -7,7 +7,7 @@ use stoa_protocol::map::ReplicaInfo;
 use stoa_protocol::message::{MoveInfo, MoveStage};
 use stoa_protocol::{NodeId, PartitionId, ReplicaId};
 use stoa_raft::wal::RecoveredGroup;
-use stoa_raft::{CutBounds, Replica};
+use stoa_raft::{CompactionLimits, Replica};
 
 use super::harness::*;
 use super::{bytes, compact, disks};
@@ -50,8 +50,8 @@ impl Nodes {
             started.inspect(|member| self.net.add(member)).unwrap()
         };
         let (leader, learner) = (start(from).await, start(to).await);
-        leader.form(&[(leader.id(), NodeId(from))]).await.unwrap();
-        until("a leader", || leader.leads()).await;
+        leader.initialize(&[(leader.id(), NodeId(from))]).await.unwrap();
+        until("a leader", || leader.is_leader()).await;
         Move { leader, learner }
     }
 }
@@ -155,12 +155,12 @@ fn a_learner_catches_up_with_writes_above_the_limit_and_the_log_stays_bounded() 
     run_process(async {
         let nodes = Nodes::new(&[MIB; 2]).await;
         let moved = nodes.group(7, 1, 2).await.with_snapshot(12).await;
-        let bounds = CutBounds { after_max: 2 * MIB, kept_max: 0, lagging_max: 4 * MIB };
-        moved.leader.cut_log(bounds).await;
+        let bounds = CompactionLimits { after_max: 2 * MIB, kept_max: 0, lagging_max: 4 * MIB };
+        moved.leader.compact_log(bounds).await;
         moved.drive(MoveStage::Adding).await;
         for _ in 0..120 {
             write(&moved.leader, bytes("3 MiB/s", 64 << 10)).await;
-            moved.leader.cut_log(bounds).await;
+            moved.leader.compact_log(bounds).await;
             assert!(moved.leader.log_size().bytes <= bounds.lagging_max);
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -191,7 +191,7 @@ fn voters_replicate_and_recover_without_the_limit() {
             process.env.limit_transfers(1 << 10);
             process.env.enable_flow_control();
         }
-        let (leader, (_, late)) = (leader(&all), all.iter().find(|(_, member)| !member.leads()).unwrap());
+        let (leader, (_, late)) = (leader(&all), all.iter().find(|(_, member)| !member.is_leader()).unwrap());
         net.cut(late.id().0, true);
         let writes = async {
             for _ in 0..20 {

@@ -155,7 +155,7 @@ pub enum Command {
         groups: Vec<FeatureGroupId>,
     },
     /// A step of a split or merge.
-    Transfer {
+    Repartition {
         /// The source leader's time when it sent the step, in microseconds since 1970.
         stamp_us: i64,
         /// The step.
@@ -331,7 +331,7 @@ impl Command {
                 (*stamp_us, *group).put(out);
                 rows.put(out);
             }
-            Self::Transfer { stamp_us, transfer } => {
+            Self::Repartition { stamp_us, transfer } => {
                 put_head(KIND_TRANSFER, 0, out);
                 stamp_us.put(out);
                 transfer.put(out);
@@ -427,7 +427,7 @@ impl Command {
             }
             KIND_TRANSFER => {
                 let (stamp_us, transfer) = Wire::get(&mut input)?;
-                input.finish().map(|()| Self::Transfer { stamp_us, transfer })
+                input.finish().map(|()| Self::Repartition { stamp_us, transfer })
             }
             KIND_RESTORE | KIND_REPLACE | KIND_INSERT => {
                 let ((stamp_us, group), rows) = Wire::get(&mut input)?;
@@ -477,7 +477,7 @@ mod tests {
                 sweep: Sweep { stamp_us: 11, group: id, first_hash: 0, last_hash: 9, rows_max: 7 },
                 schema_version: 2,
             },
-            Command::Transfer { stamp_us: 10, transfer: RepartitionStep::Seal(4) },
+            Command::Repartition { stamp_us: 10, transfer: RepartitionStep::Seal(4) },
             Command::Sweep(Sweep { stamp_us: 11, group: id, first_hash: 1 << 63, last_hash: u64::MAX, rows_max: 7 }),
         ]
     }

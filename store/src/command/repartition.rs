@@ -14,14 +14,14 @@ const SOURCES_MAX: usize = 2;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RepartitionStep {
     /// Makes the partition a source. Sweeps remove nothing from here on, because the targets would not learn of it.
-    Leave(u64),
+    Begin(u64),
     /// Makes the source reject writes. Returns the log index from which it does.
     Seal(u64),
     /// Records that the source's last rows are copied. The targets may take over at any moment, so the source can no
     /// longer bound the staleness of its rows.
     Retire(u64),
     /// Aborts the repartition and returns the source to normal operation.
-    Stay(u64),
+    Abort(u64),
     /// Replaces rows of a target with rows from a source.
     Rows(Import),
     /// Records that a target has all rows of a source as of an index, and returns the highest such index. With index 0,
@@ -31,7 +31,7 @@ pub enum RepartitionStep {
     /// the target's writes.
     Finish(Finish),
 }
-stoa_protocol::wire_enum!(RepartitionStep { 1 => Leave(x), 2 => Seal(x), 3 => Stay(x), 4 => Rows(x), 5 => Mark(x), 6 => Finish(x), 7 => Retire(x) });
+stoa_protocol::wire_enum!(RepartitionStep { 1 => Begin(x), 2 => Seal(x), 3 => Abort(x), 4 => Rows(x), 5 => Mark(x), 6 => Finish(x), 7 => Retire(x) });
 
 /// One round of copying: the rows of a source as of one log index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,7 +120,7 @@ impl RepartitionState {
     /// Applies the step at `index`, except for importing its rows, and returns its result.
     pub fn apply(&mut self, index: LogIndex, step: &RepartitionStep) -> Result<LogIndex, ErrorBody> {
         match *step {
-            RepartitionStep::Leave(id) => {
+            RepartitionStep::Begin(id) => {
                 if self.source_of < Some(id) {
                     (self.source_of, self.sealed, self.retired) = (Some(id), None, None);
                 }
@@ -128,7 +128,7 @@ impl RepartitionState {
             }
             RepartitionStep::Seal(id) => self.check_source_of(id).map(|()| *self.sealed.get_or_insert(index)),
             RepartitionStep::Retire(id) => self.check_source_of(id).map(|()| *self.retired.get_or_insert(index)),
-            RepartitionStep::Stay(id) => {
+            RepartitionStep::Abort(id) => {
                 if self.source_of == Some(id) {
                     (self.source_of, self.sealed, self.retired) = (None, None, None);
                 }
@@ -210,14 +210,14 @@ mod tests {
 
     #[test]
     fn delayed_steps_of_an_aborted_repartition_do_not_unseal_the_next() {
-        use RepartitionStep::{Leave, Seal, Stay};
+        use RepartitionStep::{Abort, Begin, Seal};
         let mut repartition = RepartitionState::default();
         let given_up =
-            vec![(Seal(7), None), (Leave(7), Some(2)), (Seal(7), Some(3)), (Stay(7), Some(4)), (Seal(7), None)];
+            vec![(Seal(7), None), (Begin(7), Some(2)), (Seal(7), Some(3)), (Abort(7), Some(4)), (Seal(7), None)];
         play(&mut repartition, given_up);
         assert!(repartition.is_empty());
         let next =
-            vec![(Leave(9), Some(1)), (Seal(9), Some(2)), (Leave(9), Some(3)), (Leave(7), None), (Stay(7), Some(5))];
+            vec![(Begin(9), Some(1)), (Seal(9), Some(2)), (Begin(9), Some(3)), (Begin(7), None), (Abort(7), Some(5))];
         play(&mut repartition, [next, vec![(Seal(9), Some(2))]].concat());
     }
 

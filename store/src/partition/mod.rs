@@ -173,7 +173,7 @@ impl Partition {
                 };
                 self.restore_rows(index, *group, rows, existing).map_or_else(Outcome::Refused, Outcome::Restored)
             }
-            Command::Transfer { stamp_us, transfer } => {
+            Command::Repartition { stamp_us, transfer } => {
                 self.raise_time(*stamp_us);
                 self.apply_repartition_step(index, transfer)
             }
@@ -277,11 +277,11 @@ impl Partition {
     /// hashes up to the end of its range.
     fn hydrate_for(&mut self, command: &Command) -> Result<(), RestoreError> {
         match command {
-            Command::Transfer { transfer: RepartitionStep::Rows(import), .. } => self.hydrate_imported(import),
+            Command::Repartition { transfer: RepartitionStep::Rows(import), .. } => self.hydrate_imported(import),
             Command::Restore { group, rows, .. }
             | Command::Replace { group, rows, .. }
             | Command::Insert { group, rows, .. } => self.hydrate_restored(*group, rows),
-            Command::Noop | Command::Stamp { .. } | Command::Transfer { .. } | Command::Purge { .. } => Ok(()),
+            Command::Noop | Command::Stamp { .. } | Command::Repartition { .. } | Command::Purge { .. } => Ok(()),
             Command::WriteRemainder { batch: None, .. } => Ok(()),
             Command::Packed(pack) => pack.writes().iter().try_for_each(|write| self.hydrate_for(write)),
             Command::Define(group) | Command::DefineByRow(group) if self.changes_schema(group) => {

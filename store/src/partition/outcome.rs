@@ -20,7 +20,7 @@ pub enum Outcome {
     /// The number of rows and tombstones removed.
     Swept(u32),
     /// A [split or merge step](crate::RepartitionStep) was applied and returned this index.
-    Transferred(LogIndex),
+    Repartitioned(LogIndex),
     /// Rows were restored. Replaced rows are not counted.
     Restored(RestoreCounts),
     /// The command was rejected and changed at most the partition time. The reason depends only on the log, so it can

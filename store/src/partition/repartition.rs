@@ -19,7 +19,7 @@ impl Partition {
             }
             _ => Ok(answer),
         });
-        done.map_or_else(Outcome::Refused, Outcome::Transferred)
+        done.map_or_else(Outcome::Refused, Outcome::Repartitioned)
     }
 
     /// Hydrates the rows that an import replaces.

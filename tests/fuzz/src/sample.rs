@@ -2,7 +2,7 @@
 
 use stoa_protocol::catalog::EarlierType;
 use stoa_protocol::key::encode_key;
-use stoa_protocol::message::SessionStep;
+use stoa_protocol::message::SessionSequence;
 use stoa_protocol::{
     Feature, FeatureGroup, FeatureType, ItemType, KeyType, KeyValue, LogIndex, RowBatch, RowBatchBuilder, Storage,
     Value,
@@ -181,7 +181,7 @@ pub fn commands() -> Vec<Command> {
     let row = |key, time, values| Row { key, time, sequence: 0, values };
     let write = |stamp_us, session: u128, batch: Option<RowBatch>| Command::Write {
         stamp_us,
-        step: (session > 0).then_some(SessionStep { session, sequence: 1 }),
+        step: (session > 0).then_some(SessionSequence { session, sequence: 1 }),
         batch: batch.expect("it has rows"),
     };
     let places: Vec<u16> = (0..visitor.features.len() as u16).collect();

@@ -54,5 +54,5 @@ fn main() -> ExitCode {
             std::thread::sleep(POLL_INTERVAL);
         }
     });
-    stoa::cli::logged(|| node.run_by(clock, |_, transport| Ok(transport)))
+    stoa::cli::logged(|| node.run_with_clock(clock, |_, transport| Ok(transport)))
 }

@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
 use stoa_client::Client;
-use stoa_env::transport::Over;
+use stoa_env::transport::ClientProtocol;
 use stoa_env::{Channel, Clock, Credentials, Peer, QuicOptions, RealClock, RealTransport, Transport};
 use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
 use stoa_protocol::key::KeyBlock;
@@ -24,7 +24,7 @@ struct Connection {
 }
 
 impl Connection {
-    fn new(cluster: &LocalCluster, credentials: &Credentials, over: Over) -> anyhow::Result<Self> {
+    fn new(cluster: &LocalCluster, credentials: &Credentials, over: ClientProtocol) -> anyhow::Result<Self> {
         let options = QuicOptions { over, connect_within: LIMIT, ..QuicOptions::default() };
         let transport = RealTransport::client_only(credentials.clone(), options)?;
         Ok(Self { transport, peer: Peer { addr: cluster.addr(1)?, node: Some(1) } })
@@ -73,7 +73,7 @@ async fn a_client_without_a_certificate_needs_the_setting_and_a_valid_key() -> a
     let key = run(&cluster, &["key", "create", "app", "--project", "shop", "--role", "writer"]).await?.succeeded()?.out;
     let key = key.trim();
     let ca = Credentials::from_ca_pem(std::fs::read(cluster.certs().join("ca.pem"))?, RealClock.wall())?;
-    for over in [Over::Tcp, Over::Quic] {
+    for over in [ClientProtocol::Tcp, ClientProtocol::Quic] {
         let error = Connection::new(&cluster, &ca, over)?.ping(key).await.err().context("off by default")?;
         ensure!(error.to_string().contains("tls.client_certificates: optional"), "{over:?}: {error}");
     }
@@ -91,7 +91,7 @@ async fn a_client_without_a_certificate_needs_the_setting_and_a_valid_key() -> a
     let written = items::writer(&client).await?.write_rows(&items::rows(0..5_000, 1)).await?;
     assert_eq!(items::read(&client, &[7], Some(&items::position(&client, &written)?)).await?[&7], 1);
 
-    for over in [Over::Tcp, Over::Quic] {
+    for over in [ClientProtocol::Tcp, ClientProtocol::Quic] {
         checks_every_request(&Connection::new(&cluster, &ca, over)?, client.map().cluster, key).await?;
         let guessing = Connection::new(&cluster, &ca, over)?;
         let mut closed = false;
@@ -100,7 +100,7 @@ async fn a_client_without_a_certificate_needs_the_setting_and_a_valid_key() -> a
         }
         ensure!(closed, "{over:?}: the connection survived too many failed attempts");
     }
-    let Connection { transport, peer } = Connection::new(&cluster, &ca, Over::Quic)?;
+    let Connection { transport, peer } = Connection::new(&cluster, &ca, ClientProtocol::Quic)?;
     for channel in [Channel::Liveness, Channel::Append, Channel::Snapshot] {
         let error = transport.call(peer, channel, "request".into(), LIMIT).await.unwrap_err();
         ensure!(error.to_string().contains("restricted to nodes"), "{error}");
@@ -113,7 +113,8 @@ async fn a_client_without_a_certificate_needs_the_setting_and_a_valid_key() -> a
 async fn reloads_the_ca(cluster: &LocalCluster, key: &str) -> anyhow::Result<()> {
     let file = cluster.dir().join("other-ca.pem");
     std::fs::write(&file, rcgen::generate_simple_self_signed(["other".to_owned()])?.cert.pem())?;
-    let connection = Connection::new(cluster, &Credentials::from_ca_file(&file, RealClock.wall())?, Over::Tcp)?;
+    let connection =
+        Connection::new(cluster, &Credentials::from_ca_file(&file, RealClock.wall())?, ClientProtocol::Tcp)?;
     let Err(error) = connection.ping(key).await else { anyhow::bail!("a node of another CA was trusted") };
     ensure!(error.to_string().contains("not signed by this cluster's CA"), "{error}");
     std::fs::copy(cluster.certs().join("ca.pem"), file)?;
@@ -145,7 +146,7 @@ async fn checks_every_request(connection: &Connection, cluster: ClusterId, key: 
 
 async fn limits_unauthenticated_connections(cluster: &LocalCluster, ca: &Credentials, key: &str) -> anyhow::Result<()> {
     let (mut valid, mut idle) = (Vec::new(), Vec::new());
-    for over in [Over::Tcp, Over::Quic] {
+    for over in [ClientProtocol::Tcp, ClientProtocol::Quic] {
         for (connections, principal) in [(&mut valid, key), (&mut idle, "")] {
             let connection = Connection::new(cluster, ca, over)?;
             connection.ping(principal).await?;
@@ -154,17 +155,17 @@ async fn limits_unauthenticated_connections(cluster: &LocalCluster, ca: &Credent
     }
     loop {
         ensure!(idle.len() < 200, "unauthenticated connections are not limited");
-        let connection = Connection::new(cluster, ca, Over::Quic)?;
+        let connection = Connection::new(cluster, ca, ClientProtocol::Quic)?;
         match connection.ping("").await {
             Err(error) if error.to_string().contains("too many unauthenticated") => break,
             _ => idle.push(connection),
         }
     }
-    assert_eq!(Connection::new(cluster, &cluster.client_credentials()?, Over::Quic)?.ping("").await?, None);
+    assert_eq!(Connection::new(cluster, &cluster.client_credentials()?, ClientProtocol::Quic)?.ping("").await?, None);
     let is_open = |connection: &Connection| connection.transport.is_connected(connection.peer, Channel::Client);
     until("idle connections to close", async || (!idle.iter().any(is_open)).then_some(()).context("still open"))
         .await?;
     ensure!(valid.iter().all(is_open), "an authenticated connection was closed");
-    assert_eq!(Connection::new(cluster, ca, Over::Quic)?.ping(key).await?, None);
+    assert_eq!(Connection::new(cluster, ca, ClientProtocol::Quic)?.ping(key).await?, None);
     Ok(())
 }

@@ -8,7 +8,7 @@ use stoa::definitions::parse_definitions;
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
 use stoa_client::{After, Change, ChangePosition, Changes, ChangesError, Droppable, WriteOptions};
 use stoa_env::QuicTransport;
-use stoa_protocol::message::SessionStep;
+use stoa_protocol::message::SessionSequence;
 use stoa_protocol::{FeatureGroup, LogIndex, PartitionId, RowBatch, RowBatchBuilder, Value, Wire};
 use stoa_tests::command::{command, finish};
 use stoa_tests::items::{FIRST_EVENT_US, GROUP, define, key, partition_of};
@@ -60,7 +60,7 @@ impl Writer {
             let step = *self.steps.entry(partition).and_modify(|step| *step += 1).or_insert(1);
             let at = |sequence| WriteOptions {
                 deadline: LIMIT,
-                step: Some(SessionStep { session: 1, sequence }),
+                step: Some(SessionSequence { session: 1, sequence }),
                 ..WriteOptions::default()
             };
             let index = self.client.write(partition, &batch, &at(step)).await?.index;
@@ -92,7 +92,7 @@ async fn expect_batches(changes: &mut Changes<QuicTransport>, mut written: Writt
 async fn every_batch_comes_once_through_the_death_of_a_leader_and_a_restart_of_all() -> anyhow::Result<()> {
     let (mut cluster, client) = start("changes_once", 2).await?;
     define(&client).await?;
-    client.register_follower(GROUP, CONSUMER, 64 << 20, LIMIT).await?;
+    client.register_consumer(GROUP, CONSUMER, 64 << 20, LIMIT).await?;
     let mut writer = Writer::open(&client).await?;
     let killed = leader(&client, partitions(&client).pop_first().context("a partition")?).await?;
     let mut changes = cluster.client(cluster.zone(killed)?).await?.changes(GROUP, After::Now).await?;
@@ -100,7 +100,7 @@ async fn every_batch_comes_once_through_the_death_of_a_leader_and_a_restart_of_a
     cluster.kill(&[killed]).await?;
     expect_batches(&mut changes, writer.write(5).await?).await?;
     let kept = changes.position().to_bytes();
-    client.release_changes(CONSUMER, changes.position(), LIMIT / 20).await?;
+    client.acknowledge_changes(CONSUMER, changes.position(), LIMIT / 20).await?;
 
     cluster.start_node(killed)?;
     equal_digests(&client).await?;
@@ -141,22 +141,22 @@ async fn gap(client: &Client, written: &Written, least: LogIndex) -> anyhow::Res
 async fn acknowledged_or_excess_changes_are_compacted_and_reported_as_a_gap() -> anyhow::Result<()> {
     let (cluster, client) = start("changes_gap", 1).await?;
     define(&client).await?;
-    client.register_follower(GROUP, CONSUMER, 64 << 20, LIMIT).await?;
+    client.register_consumer(GROUP, CONSUMER, 64 << 20, LIMIT).await?;
     let written = Writer::open(&client).await?.write(MANY).await?;
     let mut changes = client.changes(GROUP, After::Start).await?;
     expect_batches(&mut changes, written.clone().into_iter().take(10).collect()).await?;
     // Use a new client, which does not avoid any node yet.
-    cluster.client(ZONES[0]).await?.release_changes(CONSUMER, changes.position(), LIMIT).await?;
+    cluster.client(ZONES[0]).await?.acknowledge_changes(CONSUMER, changes.position(), LIMIT).await?;
     let released = changes.position().ranges[0].index;
     ensure!(gap(&client, &written, released).await? == released);
 
     // This retention limit holds 80 entries, but not 81.
-    client.register_follower(GROUP, CONSUMER, 4_040_000, LIMIT).await?;
+    client.register_consumer(GROUP, CONSUMER, 4_040_000, LIMIT).await?;
     let beyond = LogIndex(released.0 + 1);
     let last = gap(&client, &written, beyond).await?;
     ensure!(written.keys().next_back().is_some_and(|(_, end)| end.0 - last.0 >= 80), "{last}");
-    client.remove_follower(GROUP, CONSUMER, LIMIT).await?;
-    ensure!(client.followers(GROUP).await?.is_empty());
+    client.remove_consumer(GROUP, CONSUMER, LIMIT).await?;
+    ensure!(client.consumers(GROUP).await?.is_empty());
     gap(&client, &written, LogIndex(last.0 + 1)).await.map(drop)
 }
 
@@ -203,19 +203,19 @@ async fn changes_have_the_permissions_quota_and_audit_of_reads() -> anyhow::Resu
     let written = Writer::open(&owner).await?.write(3).await?;
     let (plain, anna) = (client_of(&cluster, "plain").await?, client_of(&cluster, "anna").await?);
     ensure!(is_refused(plain.changes(GROUP, After::Start).await?.next(LIMIT).await, "personal"));
-    ensure!(is_refused(plain.register_follower(GROUP, CONSUMER, 1, LIMIT).await, "personal"));
+    ensure!(is_refused(plain.register_consumer(GROUP, CONSUMER, 1, LIMIT).await, "personal"));
     ensure!(is_refused(admin.changes(GROUP, After::Now).await, "consume the change stream"));
 
-    anna.register_follower(GROUP, CONSUMER, 1, LIMIT).await?;
+    anna.register_consumer(GROUP, CONSUMER, 1, LIMIT).await?;
     ensure!(is_refused(
-        anna.register_follower(GROUP, CONSUMER, u64::MAX, LIMIT).await,
+        anna.register_consumer(GROUP, CONSUMER, u64::MAX, LIMIT).await,
         "retention limit must be between 1 and"
     ));
     let mut changes = anna.changes(GROUP, After::Start).await?;
     expect_batches(&mut changes, written.clone()).await?;
     let bert = client_of(&cluster, "bert").await?;
-    ensure!(is_refused(bert.remove_follower(GROUP, CONSUMER, LIMIT).await, "belongs to anna"));
-    ensure!(is_refused(bert.release_changes(CONSUMER, changes.position(), LIMIT).await, "belongs to anna"));
+    ensure!(is_refused(bert.remove_consumer(GROUP, CONSUMER, LIMIT).await, "belongs to anna"));
+    ensure!(is_refused(bert.acknowledge_changes(CONSUMER, changes.position(), LIMIT).await, "belongs to anna"));
     let before = over_quota(&admin).await?;
     until("a consumer that waits for its quota", async || {
         expect_batches(&mut bert.changes(GROUP, After::Start).await?, written.clone()).await?;

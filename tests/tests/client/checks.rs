@@ -6,7 +6,7 @@ use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::ChangeRequest;
 use stoa_protocol::checks::{Check, Checks};
 use stoa_protocol::extension::{Extended, Extensions};
-use stoa_protocol::message::SessionStep;
+use stoa_protocol::message::SessionSequence;
 use stoa_protocol::{ErrorCode, RowBatchBuilder, Value};
 use stoa_tests::items::{FIRST_EVENT_US, GROUP, define};
 use stoa_tests::wait::LIMIT;
@@ -23,7 +23,7 @@ async fn a_new_check_rejects_new_batches_but_not_the_retry_of_an_applied_one() -
     let batch = builder.finish().context("it has a row")?;
     let step = |sequence| WriteOptions {
         deadline: LIMIT,
-        step: Some(SessionStep { session: 7, sequence }),
+        step: Some(SessionSequence { session: 7, sequence }),
         ..WriteOptions::default()
     };
     client.write(partition, &batch, &step(1)).await?;

@@ -87,7 +87,7 @@ async fn handles_of_a_dropped_group_fail_at_once_and_recover_when_it_is_defined_
         }
         position(&service, &writer.write_rows(&rows([1], 3)).await?)?;
         assert_eq!(units(&view, linearizable()).await, Ok(Some(3)), "a writer follows the name");
-        assert_eq!(group.fates(&[key(group.definition(), 1)?], LIMIT).await.unwrap_err().code(), NOT_FOUND);
+        assert_eq!(group.key_statuses(&[key(group.definition(), 1)?], LIMIT).await.unwrap_err().code(), NOT_FOUND);
         assert_eq!(scan.next().await.err().and_then(|error| error.code()), NOT_FOUND);
         let Err(ChangesError::Rejected(refusal)) = changes.next(LIMIT).await else { panic!("the stream goes on") };
         assert_eq!(refusal.refusal().map(|error| error.code), NOT_FOUND);

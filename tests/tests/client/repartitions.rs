@@ -92,7 +92,7 @@ async fn no_read_fails_and_no_write_is_lost_or_doubled_while_partitions_split_an
 -> anyhow::Result<()> {
     let (mut cluster, client) = start("repartitions", 1, "").await?;
     let (reading, idle) = (cluster.client(ZONES[1]).await?, cluster.client(ZONES[2]).await?);
-    client.register_follower(GROUP, "history", 256 << 20, LIMIT).await?;
+    client.register_consumer(GROUP, "history", 256 << 20, LIMIT).await?;
     let kept = client.changes(GROUP, After::Now).await?.position().to_bytes();
     let stop = Cell::new(false);
     let changes = async {
@@ -175,7 +175,7 @@ impl Progress for Interrupt {
 async fn an_interrupted_named_load_resumes_after_a_split_and_applies_once() -> anyhow::Result<()> {
     const UNITS: i64 = 10;
     let (cluster, client) = start("repartitions_resume", 1, "").await?;
-    client.register_follower(GROUP, "history", 256 << 20, LIMIT).await?;
+    client.register_consumer(GROUP, "history", 256 << 20, LIMIT).await?;
     let kept = client.changes(GROUP, After::Now).await?.position().to_bytes();
     let mut file = "item_id,event_time,units,note\n".to_owned();
     for units in 1..=UNITS {

@@ -174,7 +174,7 @@ async fn a_scan_and_the_changes_since_its_start_give_the_final_state() -> anyhow
         truth.borrow_mut().set(item, 0, (FIRST_EVENT_US + 1, 0), Value::Int(1));
         truth.borrow_mut().set(item, 1, (FIRST_EVENT_US + 1, 0), Value::String(note(item, 1)));
     }
-    client.register_follower(GROUP, "mirror", 256 << 20, LIMIT).await?;
+    client.register_consumer(GROUP, "mirror", 256 << 20, LIMIT).await?;
     let write = async {
         while !stop.get() {
             write_round(&client, rounds.get() + 1, &truth).await?;

@@ -82,7 +82,11 @@ async fn wait_for_stage(
     files: &BTreeSet<PathBuf>,
 ) -> anyhow::Result<()> {
     until("a stage of startup", async || {
-        ensure!(cluster.runs(node)?, "node {node} has ended by itself: {}", cluster.log(node)?.split_off(log_start));
+        ensure!(
+            cluster.is_running(node)?,
+            "node {node} has ended by itself: {}",
+            cluster.log(node)?.split_off(log_start)
+        );
         let log = cluster.log(node)?.split_off(log_start);
         let reached = match stage {
             0 => true,

@@ -99,7 +99,7 @@ async fn one_full_disk_moves_leaders_and_three_block_writes_until_space_is_freed
     tracker.wait_for_batches(&all, BATCHES).await?;
     writers.abort_all();
     for node in cluster.nodes() {
-        ensure!(cluster.runs(node)?, "node {node} ended: {}", cluster.log(node)?);
+        ensure!(cluster.is_running(node)?, "node {node} ended: {}", cluster.log(node)?);
     }
     reporting::recovered(&cluster).await?;
     key.rejected_by(&cluster, full).await?;

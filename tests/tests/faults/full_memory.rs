@@ -42,7 +42,7 @@ async fn rows_are_rejected_at_the_memory_limit_and_deletes_free_memory() -> anyh
     let mut cluster = LocalCluster::start(options, LIMIT).await?;
     define(&cluster.client(ZONES[0]).await?).await?;
     let own_mib = process(&cluster, SMALL).await?["own"].as_u64().context("a process has memory")? >> 20;
-    ensure!(cluster.terminate(SMALL, LIMIT).await?.success(), "{}", cluster.last_words());
+    ensure!(cluster.terminate(SMALL, LIMIT).await?.success(), "{}", cluster.log_tails());
     let config = cluster.config(SMALL)?.to_owned();
     let text = std::fs::read_to_string(&config)?
         + &format!("memory: {{max_mib: {}}}\n", (own_mib + HEADROOM_MIB).max(BUDGET_MIB_MIN));
@@ -64,7 +64,7 @@ async fn rows_are_rejected_at_the_memory_limit_and_deletes_free_memory() -> anyh
     ensure!(refusal.contains("node 2 uses") && refusal.contains("MemoryFull"), "{refusal}");
     let status = run(&cluster, &["status"]).await?;
     ensure!(status.out.contains("full: "), "{}", status.out);
-    ensure!(cluster.runs(SMALL)?, "{}", cluster.last_words());
+    ensure!(cluster.is_running(SMALL)?, "{}", cluster.log_tails());
     until("a reported fault", async || {
         // The node regains some memory whenever it truncates its log.
         if write(&writer, written - 1, true).await?.is_none() {

@@ -67,7 +67,7 @@ async fn a_leader_whose_disk_hangs_blocks_no_writes() -> anyhow::Result<()> {
     let deletes: Vec<_> = rows(-50..0, 1).into_iter().map(|row| WriteRow { values: None, ..row }).collect();
     position(&new, &once.write_rows(&deletes).await?)?;
     disk.unfreeze()?;
-    if !cluster.runs(leads)? {
+    if !cluster.is_running(leads)? {
         cluster.start_node(leads)?;
     }
     serving(&cluster, &clients[0], leads).await?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use stoa::local_cluster::{LocalCluster, LocalClusterOptions, Place, ZONES};
+use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES, ZoneHost};
 use stoa_client::{Client, OnLostAnswer, ReadOptions, Rows, ValueStatus, WriteRow, WriterOptions};
 use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_protocol::Value;
@@ -55,7 +55,7 @@ async fn wall_clocks_that_differ_and_jump_reject_nothing_and_expire_nothing() ->
     for zone in ZONES {
         set(zone, 0)?;
         let clock = format!("STOA_TEST_CLOCK={}", file(zone).display());
-        places.insert(zone.to_owned(), Place { launch: vec!["env".to_owned(), clock], ..Place::default() });
+        places.insert(zone.to_owned(), ZoneHost { launch: vec!["env".to_owned(), clock], ..ZoneHost::default() });
     }
     // One clock is two hours behind from the start.
     set(ZONES[0], -2 * HOUR_S)?;

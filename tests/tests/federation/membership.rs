@@ -204,12 +204,12 @@ async fn a_member_leaves(home: &LocalCluster, people: &LocalCluster) -> anyhow::
     let (leave, client) = (["federation", "leave", "people", "--yes"], home.client("a").await?);
     fails(run(home, &leave).await?.succeeded(), "grant of crm/item_stock@1")?;
     let (ranking, own) = (client.for_project("shop").await?, people.client("a").await?);
-    ensure!(own.followers("crm/item_stock@1").await?.len() == 1);
+    ensure!(own.consumers("crm/item_stock@1").await?.len() == 1);
     run(home, &["drop", "view", "shop/shared@1"]).await?.succeeded()?;
     run(home, &["drop", "grant", "crm/item_stock@1", "--to", "shop"]).await?.succeeded()?;
     synchronized(home).await?;
     fails(ranking.group("crm/item_stock@1").await, "NotFound")?;
-    ensure!(own.followers("crm/item_stock@1").await?.is_empty());
+    ensure!(own.consumers("crm/item_stock@1").await?.is_empty());
 
     let entry = client.federation().await?.clusters.pop().context("no clusters")?;
     run(home, &leave).await?.succeeded()?;

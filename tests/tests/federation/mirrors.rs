@@ -9,7 +9,7 @@ use stoa_client::{After, Change, WriteRow};
 use stoa_protocol::erasure::ErasurePlanRequest;
 use stoa_protocol::federation::FederationCommand;
 use stoa_protocol::key::partition_hash;
-use stoa_protocol::{ROOT_PARTITION, Value};
+use stoa_protocol::{METADATA_PARTITION, Value};
 use stoa_tests::command::run;
 use stoa_tests::federation::{Client, READ_ITEMS, Readers, apply, join, project, start, streaming, units, write};
 use stoa_tests::items::{FIRST_EVENT_US, GROUP, VIEW, key, rows};
@@ -97,7 +97,7 @@ async fn a_mirror_equals_its_source_after_kills_splits_an_erasure_and_a_gap() ->
 
     let faults = async {
         for (cluster, client) in [(&mut ranking, &mirror), (&mut home, &source)] {
-            let agent = leader(client, ROOT_PARTITION).await?;
+            let agent = leader(client, METADATA_PARTITION).await?;
             cluster.kill(&[agent]).await?;
             until("another metadata leader", async || Ok(client.federation().await?)).await?;
             cluster.start_node(agent)?;
@@ -107,7 +107,7 @@ async fn a_mirror_equals_its_source_after_kills_splits_an_erasure_and_a_gap() ->
                 if client.repartitions().await?.is_empty() {
                     client.split(partition, LIMIT).await?;
                 }
-                client.has_left(partition).then_some(()).context("still copying")
+                client.is_retired(partition).then_some(()).context("still copying")
             })
             .await?;
         }
@@ -124,7 +124,7 @@ async fn a_mirror_equals_its_source_after_kills_splits_an_erasure_and_a_gap() ->
 
     // While the mirror is down, rows change without a newer event, others vanish, and the log is compacted.
     ranking.kill(&ranking.nodes()).await?;
-    source.remove_follower(GROUP, "stoa_mirror_ranking", LIMIT).await?;
+    source.remove_consumer(GROUP, "stoa_mirror_ranking", LIMIT).await?;
     let changed = |items, values: Option<Vec<Value>>| {
         Vec::from_iter(rows(items, 1).into_iter().map(|row| WriteRow { values: values.clone(), ..row }))
     };

@@ -41,7 +41,7 @@ async fn a_node_with_a_bad_configuration_exits_and_changes_nothing() -> anyhow::
         batch.result?;
     }
     let before = equal_digests(&client).await?;
-    ensure!(cluster.terminate(STOPPED, LIMIT).await?.success(), "{}", cluster.last_words());
+    ensure!(cluster.terminate(STOPPED, LIMIT).await?.success(), "{}", cluster.log_tails());
     let others = cluster.nodes().into_iter().filter(|node| *node != STOPPED).map(NodeId).collect();
     let (names, bytes) = (files(&cluster)?, contents(&cluster.data_dir(STOPPED))?);
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 use rustix::fs::{CWD, FileType, Mode, OFlags, mknodat};
-use stoa::local_cluster::{LocalCluster, LocalClusterOptions, Place, ZONES};
+use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES, ZoneHost};
 use stoa_tests::items::define;
 use stoa_tests::replicas::{partitions, serving};
 use stoa_tests::wait::LIMIT;
@@ -33,7 +33,7 @@ async fn a_node_with_blocked_standard_error_serves_and_exits() -> anyhow::Result
     let launch = ["sh", "-c", &script, "sh"].map(str::to_owned).to_vec();
     let options = LocalClusterOptions {
         partitions: PARTITIONS,
-        places: [(UNREAD.0.to_owned(), Place { launch, ..Place::default() })].into(),
+        places: [(UNREAD.0.to_owned(), ZoneHost { launch, ..ZoneHost::default() })].into(),
         ..LocalClusterOptions::new("blocked_stderr", PROGRAM)
     };
     let mut cluster = LocalCluster::start(options, LIMIT).await?;

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use stoa::local_cluster::{LocalCluster, LocalClusterOptions, Place, ZONES};
+use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES, ZoneHost};
 use stoa_tests::items::define;
 use stoa_tests::replicas::serving;
 use stoa_tests::wait::{LIMIT, until};
@@ -17,7 +17,7 @@ use crate::PROGRAM;
 
 /// Prepares a cluster whose node 1 starts through the command `launch`.
 fn prepare(name: &str, launch: &[&str]) -> anyhow::Result<LocalCluster> {
-    let place = Place { launch: launch.iter().map(|word| (*word).to_owned()).collect(), ..Place::default() };
+    let place = ZoneHost { launch: launch.iter().map(|word| (*word).to_owned()).collect(), ..ZoneHost::default() };
     LocalCluster::prepare(LocalClusterOptions {
         partitions: 2,
         places: [(ZONES[0].to_owned(), place)].into(),
@@ -63,10 +63,10 @@ async fn a_node_expands_variables_and_logs_only_json() -> anyhow::Result<()> {
     edit_config(&cluster, "node: 1", "node: ${NODE_ID}")?;
     edit_config(&cluster, "127.0.0.1", "${POD_IP}")?;
     cluster.start_all(LIMIT).await?;
-    ensure!(cluster.terminate(1, LIMIT).await?.success(), "{}", cluster.last_words());
+    ensure!(cluster.terminate(1, LIMIT).await?.success(), "{}", cluster.log_tails());
     edit_config(&cluster, "NODE_ID", "STOA_TEST_UNSET")?;
     cluster.start_node(1)?;
-    assert_eq!(cluster.ended(1, LIMIT).await?.code(), Some(1));
+    assert_eq!(cluster.wait_for_exit(1, LIMIT).await?.code(), Some(1));
 
     let log = cluster.log(1)?;
     let lines = log.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>().context(log.clone())?;
@@ -116,7 +116,7 @@ async fn pid_1_stops_on_a_signal_during_startup() -> anyhow::Result<()> {
             .find(|entry| fs::read_to_string(entry.path().join("status")).is_ok_and(|status| status.contains(&parent)))
             .and_then(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
         kill_process(child.context("unshare has no child")?, signal)?;
-        ensure!(cluster.ended(1, LIMIT).await?.success(), "{}", cluster.log(1)?);
+        ensure!(cluster.wait_for_exit(1, LIMIT).await?.success(), "{}", cluster.log(1)?);
     }
     Ok(())
 }

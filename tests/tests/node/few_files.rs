@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 use anyhow::ensure;
-use stoa::local_cluster::{LocalCluster, LocalClusterOptions, Place, ZONES};
+use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES, ZoneHost};
 use stoa_tests::items::{define, position, read, rows, writer};
 use stoa_tests::replicas::files_in;
 use stoa_tests::wait::{LIMIT, until};
@@ -21,7 +21,7 @@ async fn a_node_needs_few_open_files() -> anyhow::Result<()> {
     if !Command::new("prlimit").arg("--version").output().is_ok_and(|output| output.status.success()) {
         return stoa_tests::skip("there is no prlimit; it is in the package util-linux");
     }
-    let place = Place { launch: vec!["prlimit".to_owned(), FILES.to_owned()], ..Place::default() };
+    let place = ZoneHost { launch: vec!["prlimit".to_owned(), FILES.to_owned()], ..ZoneHost::default() };
     let options = LocalClusterOptions {
         partitions: PARTITIONS,
         places: ZONES.map(|zone| (zone.to_owned(), place.clone())).into_iter().collect::<BTreeMap<_, _>>(),

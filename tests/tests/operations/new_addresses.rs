@@ -90,7 +90,7 @@ fn change(config: &Path, how: impl Fn(&str) -> String) -> anyhow::Result<()> {
 
 async fn stop(cluster: &mut LocalCluster, nodes: &[u64]) -> anyhow::Result<()> {
     for node in nodes {
-        ensure!(cluster.terminate(*node, LIMIT).await?.success(), "{}", cluster.last_words());
+        ensure!(cluster.terminate(*node, LIMIT).await?.success(), "{}", cluster.log_tails());
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
-use stoa_protocol::ROOT_PARTITION;
+use stoa_protocol::METADATA_PARTITION;
 use stoa_tests::command::run;
 use stoa_tests::items::{define, position, rows, writer};
 use stoa_tests::replicas::{equal_digests, files_in};
@@ -44,7 +44,7 @@ async fn a_damaged_replica_is_reported_once_and_rebuilt() -> anyhow::Result<()> 
         Ok(())
     })
     .await?;
-    ensure!(cluster.terminate(NODE, LIMIT).await?.success(), "{}", cluster.last_words());
+    ensure!(cluster.terminate(NODE, LIMIT).await?.success(), "{}", cluster.log_tails());
     for path in chunks(&cluster)?.into_values().flat_map(BTreeMap::into_values) {
         let mut bytes = std::fs::read(&path)?;
         let middle = bytes.len() / 2;
@@ -80,7 +80,9 @@ fn chunks(cluster: &LocalCluster) -> anyhow::Result<BTreeMap<PathBuf, BTreeMap<u
     for path in files_in(&snapshots)? {
         let Some([partition, snapshot, _]) = parts(path.strip_prefix(&snapshots)?) else { continue };
         let is_complete = !snapshot.starts_with("new-") && !snapshot.starts_with("old-");
-        if is_complete && partition != ROOT_PARTITION.to_string() && path.extension().is_some_and(|end| end == "chunk")
+        if is_complete
+            && partition != METADATA_PARTITION.to_string()
+            && path.extension().is_some_and(|end| end == "chunk")
         {
             found.entry(partition.into()).or_default().insert(std::fs::metadata(&path)?.ino(), path);
         }

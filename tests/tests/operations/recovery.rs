@@ -51,7 +51,7 @@ async fn reads(client: &Client<QuicTransport>, is_right: impl Fn(i64, i64) -> bo
 async fn recover(cluster: &LocalCluster, args: &[&str]) -> anyhow::Result<Value> {
     let args = [&["recover", "--json", "--lost"], args].concat();
     let output = until("stoa recover", async || run(cluster, &args).await?.succeeded()?.json());
-    output.await.with_context(|| cluster.last_words())
+    output.await.with_context(|| cluster.log_tails())
 }
 
 async fn expect_output(cluster: &LocalCluster, args: &[&str], code: i32, texts: &[&str]) -> anyhow::Result<()> {
@@ -76,7 +76,7 @@ async fn add_group(
 }
 
 async fn exits_fenced(cluster: &mut LocalCluster, node: u64, text: &str) -> anyhow::Result<()> {
-    ensure!(!cluster.ended(node, LIMIT).await?.success());
+    ensure!(!cluster.wait_for_exit(node, LIMIT).await?.success());
     let log = cluster.log(node)?;
     ensure!(log.contains("is fenced") && log.contains(text), "{log}");
     Ok(())
@@ -152,7 +152,7 @@ async fn old_nodes_stay_out(
                 return Ok(true);
             }
         }
-        ensure!(!cluster.runs(1)? && !cluster.runs(2)?);
+        ensure!(!cluster.is_running(1)? && !cluster.is_running(2)?);
         Ok(false)
     });
     ensure!(!served.await?, "an old node served a request");

@@ -187,7 +187,7 @@ async fn in_every_map(cluster: &LocalCluster, what: &str, has: impl Fn(&ClusterM
 }
 
 async fn upgrade(cluster: &mut LocalCluster, node: u64) -> anyhow::Result<()> {
-    ensure!(cluster.terminate(node, LIMIT).await?.success(), "{}", cluster.last_words());
+    ensure!(cluster.terminate(node, LIMIT).await?.success(), "{}", cluster.log_tails());
     if let Some(at) = INITIAL.iter().position(|initial| *initial == node) {
         let other = INITIAL[(at + 1) % INITIAL.len()];
         let refused = node_command(cluster, "can-stop", other).await?;

@@ -22,7 +22,7 @@ impl BenchNode {
     pub fn run(self) -> ExitCode {
         stoa_runtime::cli::logged(|| {
             let plan = ZonePlan::load(&self.zones)?;
-            self.node.run_over(|config, transport| Ok(DelayedTransport::new(transport, plan, &config.zone)?))
+            self.node.run_with_transport(|config, transport| Ok(DelayedTransport::new(transport, plan, &config.zone)?))
         })
     }
 }

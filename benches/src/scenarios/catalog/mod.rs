@@ -168,11 +168,11 @@ impl CatalogBench {
 
         let mut memory: f64 = 0.0;
         for node in 1..=3 {
-            memory = memory.max(client.room(NodeId(node), LIMIT).await?.own as f64 / f64::from(1 << 20));
+            memory = memory.max(client.memory_usage(NodeId(node), LIMIT).await?.own as f64 / f64::from(1 << 20));
         }
         let noisy = noisy_neighbor::measure(&cluster, &client, &view).await?;
         let version = client.map().version;
-        ensure!(cluster.terminate(3, LIMIT).await?.success(), "{}", cluster.last_words());
+        ensure!(cluster.terminate(3, LIMIT).await?.success(), "{}", cluster.log_tails());
         let start = Instant::now();
         cluster.start_node(3)?;
         while !serves(&client, version).await {

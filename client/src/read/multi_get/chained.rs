@@ -1,7 +1,7 @@
 //! Support for chained reads: access to responses before the read ends, and adding sub-requests after it has started.
 
 use stoa_protocol::PartitionId;
-use stoa_protocol::row_block::SectionRows;
+use stoa_protocol::row_block::SubResponseRows;
 
 use super::{MultiGet, State, SubRequest};
 use crate::read::split::SubRequestWeight;
@@ -20,7 +20,7 @@ impl MultiGet {
 
     /// The response to a sub-request, if it has arrived.
     #[inline]
-    pub(crate) fn answer(&self, sub_request: usize) -> Option<&SectionRows> {
+    pub(crate) fn answer(&self, sub_request: usize) -> Option<&SubResponseRows> {
         if let State::Answered(rows) = &self.sub_requests.get(sub_request)?.state { Some(rows) } else { None }
     }
 

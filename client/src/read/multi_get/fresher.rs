@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use stoa_env::BootTime;
 use stoa_protocol::NodeId;
-use stoa_protocol::read::Reach;
-use stoa_protocol::row_block::SectionRows;
+use stoa_protocol::read::ReplicaProgress;
+use stoa_protocol::row_block::SubResponseRows;
 
 use super::{MultiGet, ReadContext, Reason, SUB_REQUEST_ATTEMPTS_MAX, State, SubRequest};
 
@@ -29,7 +29,7 @@ pub(super) struct Search {
 
 enum Fallback {
     /// The freshest response so far, and the node that sent it.
-    Rows(NodeId, SectionRows),
+    Rows(NodeId, SubResponseRows),
     /// The fallback of the multi-partition sub-request that this one was divided from.
     Parent(usize),
 }
@@ -56,7 +56,7 @@ impl MultiGet {
         &mut self,
         at: usize,
         request: usize,
-        mut rows: SectionRows,
+        mut rows: SubResponseRows,
         now: BootTime,
         context: &mut ReadContext<'_>,
     ) {
@@ -72,7 +72,7 @@ impl MultiGet {
         if let Some(Fallback::Rows(mut loser, kept)) = sub_request.search.take().map(|search| search.fallback) {
             // A merged sub-request also reports the partitions of other replica sets.
             let own = context.routes.of(sub_request.partition);
-            let is_own = |reach: &Reach| {
+            let is_own = |reach: &ReplicaProgress| {
                 let routes = context.routes.of(reach.partition());
                 routes == own || routes.is_empty() || own.is_empty()
             };
@@ -159,10 +159,15 @@ impl MultiGet {
 
 /// Compares two responses to a sub-request by applied log entries; ages are only upper bounds. `None` if they come from
 /// different logs, as after a split.
-fn compare_positions(one: &SectionRows, other: &SectionRows, is_own: impl Fn(&Reach) -> bool) -> Option<Ordering> {
-    let logs = |rows: &SectionRows| BTreeSet::from_iter(rows.reaches().filter(&is_own).map(Reach::partition));
+fn compare_positions(
+    one: &SubResponseRows,
+    other: &SubResponseRows,
+    is_own: impl Fn(&ReplicaProgress) -> bool,
+) -> Option<Ordering> {
+    let logs =
+        |rows: &SubResponseRows| BTreeSet::from_iter(rows.reaches().filter(&is_own).map(ReplicaProgress::partition));
     let same_logs = one.head.incarnation == other.head.incarnation && logs(one) == logs(other);
-    let applied = |rows: &SectionRows| {
+    let applied = |rows: &SubResponseRows| {
         let indexes = || rows.reaches().filter(&is_own).map(|reach| reach.applied().0);
         let lowest = if rows.reaches().len() == 0 { Some(rows.head.applied.0) } else { indexes().min() };
         (indexes().map(u128::from).sum::<u128>(), lowest)

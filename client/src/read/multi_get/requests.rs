@@ -2,7 +2,7 @@
 
 use stoa_env::BootTime;
 use stoa_protocol::NodeId;
-use stoa_protocol::limits::{FRAME_BYTES_MAX, READ_SECTIONS_MAX};
+use stoa_protocol::limits::{FRAME_BYTES_MAX, READ_SUB_REQUESTS_MAX};
 
 use super::{Action, Indexes, MultiGet, ReadContext, Reason, Request, State, WAITING_HEDGE_DELAY};
 
@@ -36,7 +36,7 @@ impl MultiGet {
             answer += weight.answer_bytes;
             request <= REQUEST_BYTES_MAX && answer <= REQUEST_BYTES_MAX
         };
-        sub_requests.iter().take(READ_SECTIONS_MAX).take_while(fits).count().max(1)
+        sub_requests.iter().take(READ_SUB_REQUESTS_MAX).take_while(fits).count().max(1)
     }
 
     fn send(

@@ -1,7 +1,7 @@
 //! Scripted reads of partitions 2, 3, … on three nodes, one per zone. The client is in zone a, with node 1.
 
 use stoa_protocol::LogIndex;
-use stoa_protocol::read::{SectionHead, SectionResult};
+use stoa_protocol::read::{SubResponse, SubResponseHeader};
 use stoa_protocol::row_block::{AnswerWriter, BlockLayout, parse_answer};
 
 use super::*;
@@ -24,14 +24,22 @@ struct Script {
     maps_wanted: Vec<MapVersion>,
 }
 
-fn answer_of(index: u64) -> SectionRows {
+fn answer_of(index: u64) -> SubResponseRows {
     let (layout, mut writer) = (BlockLayout::packed(std::iter::empty()), AnswerWriter::default());
     let (block, rows) = writer.block(&layout, 1);
     rows.finish();
     let (schema_version, applied, incarnation) = (1, LogIndex(index), 0);
-    let head =
-        SectionHead { schema_version, applied, incarnation, age: None, stale: false, block, first_row: 0, rows: 1 };
-    parse_answer(writer.finish(&[SectionResult::Rows(head)]).into_body().into()).unwrap().remove(0).unwrap()
+    let head = SubResponseHeader {
+        schema_version,
+        applied,
+        incarnation,
+        age: None,
+        stale: false,
+        block,
+        first_row: 0,
+        rows: 1,
+    };
+    parse_answer(writer.finish(&[SubResponse::Rows(head)]).into_body().into()).unwrap().remove(0).unwrap()
 }
 
 impl Script {
@@ -427,7 +435,7 @@ fn a_read_that_is_told_to_retry_after_its_deadline_ends_immediately() {
 }
 
 #[test]
-fn a_stale_map_is_asked_for_anew_and_the_new_one_is_followed() {
+fn a_stale_map_is_fetched_again_and_the_new_one_is_followed() {
     let mut script = Script::new(1);
     for request in 0..3 {
         script.refuse(request, ErrorCode::NotHere);

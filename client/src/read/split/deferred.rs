@@ -18,8 +18,8 @@ use smallvec::smallvec;
 use stoa_env::BootTime;
 use stoa_protocol::key::{encode_key, encode_number, encode_slice, partition_hash};
 use stoa_protocol::limits::KEY_BYTES_MAX;
-use stoa_protocol::read::{RowStatus, SectionHead, SectionResult};
-use stoa_protocol::row_block::{AnswerWriter, BlockLayout, SectionRows, parse_answer};
+use stoa_protocol::read::{RowStatus, SubResponse, SubResponseHeader};
+use stoa_protocol::row_block::{AnswerWriter, BlockLayout, SubResponseRows, parse_answer};
 use stoa_protocol::{KeyType, KeyValue, LogIndex, PartitionId, Position};
 
 use super::{Chunk, EntitySlots, Few, Key, Parts, Split, assign_to_parts, keys_max};
@@ -136,7 +136,7 @@ impl<'a> Deferred<'a> {
     }
 
     /// Makes rows without a key `NotFound`, and rows that still wait for a link `Unavailable`.
-    pub fn finish(&self, split: &mut Split, answers: &mut Vec<Option<SectionRows>>) {
+    pub fn finish(&self, split: &mut Split, answers: &mut Vec<Option<SubResponseRows>>) {
         let plan = self.source.plan;
         for entity in self.entities.iter().map(|entity| entity.group.entity) {
             if split.entities[entity].key_of_row.iter().min().is_none_or(|key| *key >= FIRST_KEY) {
@@ -330,15 +330,23 @@ fn encode_value(ty: KeyType, value: &KeyValue, out: &mut Vec<u8>) -> Option<()> 
 }
 
 /// A sub-request with one row that is not found. It has no columns, because readers check the status first.
-fn missing_row(group: &GroupPlan) -> SectionRows {
-    static ROW: LazyLock<SectionRows> = LazyLock::new(|| {
+fn missing_row(group: &GroupPlan) -> SubResponseRows {
+    static ROW: LazyLock<SubResponseRows> = LazyLock::new(|| {
         let (layout, mut answer) = (BlockLayout::packed(std::iter::empty()), AnswerWriter::new(1));
         let (block, writer) = answer.block(&layout, 1);
         writer.finish();
         let (applied, age) = (LogIndex(0), Some(Duration::ZERO));
-        let head =
-            SectionHead { schema_version: 0, applied, incarnation: 0, age, stale: false, block, first_row: 0, rows: 1 };
-        let parsed = parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into());
+        let head = SubResponseHeader {
+            schema_version: 0,
+            applied,
+            incarnation: 0,
+            age,
+            stale: false,
+            block,
+            first_row: 0,
+            rows: 1,
+        };
+        let parsed = parse_answer(answer.finish(&[SubResponse::Rows(head)]).into_body().into());
         parsed.expect("it was just encoded").remove(0).expect("it was encoded as rows")
     });
     let mut row = ROW.clone();

@@ -6,14 +6,14 @@
 
 use stoa_protocol::ErrorBody;
 use stoa_protocol::codec::{Wire, put_list};
-use stoa_protocol::read::{MIXED, Projection, ReadLevel, ReadSection};
-use stoa_protocol::row_block::SectionRows;
+use stoa_protocol::read::{MULTI_PARTITION, Projection, ReadLevel, SubRequest};
+use stoa_protocol::row_block::SubResponseRows;
 use stoa_protocol::{ErrorCode, LogIndex};
 
 use super::{Few, SUB_REQUEST_KEY_BYTES_MAX, SUB_RESPONSE_BYTES_MAX, Split, SubRequestWeight};
 use crate::read::plan::ViewPlan;
 
-type Results = Vec<Result<SectionRows, ErrorBody>>;
+type Results = Vec<Result<SubResponseRows, ErrorBody>>;
 
 /// The merged sub-requests of one request.
 pub(crate) struct Merged {
@@ -73,7 +73,7 @@ impl Merged {
         let chunks = |number| members(number).map(|at| (split.sections[at].slots, split.sections[at].chunk));
         // The sub-requests whose keys are sent. Other feature groups of the entity refer to the same keys.
         let (mut with_keys, mut count) = (Few::<usize>::new(), 0);
-        let (mut groups, mut asked) = (Few::new(), Few::<ReadSection>::new());
+        let (mut groups, mut asked) = (Few::new(), Few::<SubRequest>::new());
         for (number, &MergedSubRequest { group, rows, .. }) in self.sub_requests.iter().enumerate() {
             let projection = groups.iter().position(|known| *known == group).unwrap_or_else(|| {
                 groups.push(group);
@@ -85,7 +85,13 @@ impl Merged {
                 with_keys.push(number);
                 count += rows;
             }
-            asked.push(ReadSection { partition: MIXED, at_least: LogIndex(0), projection, first_key, keys: rows });
+            asked.push(SubRequest {
+                partition: MULTI_PARTITION,
+                at_least: LogIndex(0),
+                projection,
+                first_key,
+                keys: rows,
+            });
         }
         level.put(out);
         (groups.len() as u32).put(out);

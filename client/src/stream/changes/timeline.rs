@@ -2,7 +2,7 @@
 
 use stoa_env::Transport;
 use stoa_protocol::change_position::ChangePosition;
-use stoa_protocol::timeline::Verdict;
+use stoa_protocol::timeline::PositionStatus;
 use stoa_protocol::{FeatureGroup, LogIndex, PartitionId};
 
 use super::{Change, Changes, ChangesError, MAP_PAUSE, NOW_LIMIT};
@@ -30,9 +30,9 @@ impl<T: Transport> Client<T> {
         let end = shared.now().plus(NOW_LIMIT);
         loop {
             match shared.position_status(|known| known.judge_position(given)).await {
-                Verdict::Pending if shared.now() < end => stoa_env::sleep(MAP_PAUSE).await,
-                Verdict::Pending => return Err(ChangesError::Unavailable(partitions(given))),
-                verdict => return Ok(verdict == Verdict::Lost),
+                PositionStatus::Pending if shared.now() < end => stoa_env::sleep(MAP_PAUSE).await,
+                PositionStatus::Pending => return Err(ChangesError::Unavailable(partitions(given))),
+                verdict => return Ok(verdict == PositionStatus::Lost),
             }
         }
     }
@@ -69,13 +69,13 @@ impl<T: Transport> Changes<T> {
         let (timeline, position) = (shared.timelines.current(), &self.position);
         let verdict = shared.position_status(|known| known.judge_position(position)).await;
         let mut definition = self.definition.clone();
-        if verdict == Verdict::Lost || shared.is_rolled_back(self.defined_at) {
+        if verdict == PositionStatus::Lost || shared.is_rolled_back(self.defined_at) {
             definition = self.client.definition_of(&definition.full_name()).await?;
         }
-        if verdict == Verdict::Pending || timeline != shared.timelines.current() {
+        if verdict == PositionStatus::Pending || timeline != shared.timelines.current() {
             return Ok(false);
         }
-        if verdict == Verdict::Lost || definition.id != self.position.group {
+        if verdict == PositionStatus::Lost || definition.id != self.position.group {
             let Some(position) = self.client.timeline_start(&definition) else { return Ok(false) };
             self.restart = Some(Restart { position, delivered: 0 });
         } else {

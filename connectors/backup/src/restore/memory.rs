@@ -7,7 +7,7 @@ use futures_util::future::{join_all, try_join};
 use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::generation::{EVICT_AT_PERCENT, Generations};
-use stoa_protocol::message::{MemoryUse, NodeMemory, RoomAnswer};
+use stoa_protocol::message::{MemoryUsageAnswer, MemoryUse, NodeMemory};
 use stoa_protocol::{FeatureGroup, NodeId, Width};
 
 use crate::verify::SavedGroup;
@@ -45,7 +45,7 @@ pub(super) async fn check<T: Transport>(
     let map = &client.map();
     let on_node = |node| async move {
         // A node that is down has the same rows as those of the other zones.
-        let (room, memory) = try_join(client.room(node, DEADLINE), client.memory(node, DEADLINE)).await.ok()?;
+        let (room, memory) = try_join(client.memory_usage(node, DEADLINE), client.memory(node, DEADLINE)).await.ok()?;
         let mut demand = Demand::default();
         for (saved, live) in groups {
             let set = live.map_or(map.sets.first(), |live| map.set(live.set));
@@ -67,7 +67,7 @@ pub(super) async fn check<T: Transport>(
     join_all(map.nodes.iter().map(|node| on_node(node.id))).await.into_iter().flatten().max().unwrap_or(Fit::Beside)
 }
 
-fn decide(node: NodeId, room: RoomAnswer, demand: Demand, can_stage: bool) -> Fit {
+fn decide(node: NodeId, room: MemoryUsageAnswer, demand: Demand, can_stage: bool) -> Fit {
     let Demand { needed: (low, high), replaced, staged, previous } = demand;
     let fits = |needed: u64, freed: u64| {
         (room.used + needed).saturating_sub(staged + freed) < room.max / 100 * EVICT_AT_PERCENT
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn live_rows_are_deleted_first_only_if_nothing_else_fits_and_the_high_estimate_does() {
-        let room = RoomAnswer { max: 1_000, used: 800, ..RoomAnswer::default() };
+        let room = MemoryUsageAnswer { max: 1_000, used: 800, ..MemoryUsageAnswer::default() };
         let fit = |needed, replaced, staged, previous| {
             decide(NodeId(1), room, Demand { needed, replaced, staged, previous }, true)
         };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stoa_catalog::federation::extends;
-use stoa_catalog::{Around, Catalog};
+use stoa_catalog::{ApplyContext, Catalog};
 use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::backup::{CatalogEntry, CatalogExport};
 use stoa_protocol::catalog::{Definition, GrantDefinition};
@@ -13,7 +13,7 @@ use stoa_protocol::extension::{ExtensionMap, Extensions, replacements};
 use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::memory_quota::MemoryQuota;
 use stoa_protocol::on_demand::OnDemandView;
-use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
 use stoa_protocol::{ErrorBody, PartitionSetId};
 
 use super::sources::placeholder;
@@ -306,7 +306,7 @@ impl<'a> Rehearsal<'a> {
 
     fn apply(&mut self, entry: &CatalogEntry) -> Result<(), ErrorBody> {
         let mut around =
-            Around { cluster_version: SPOKEN_VERSIONS.1, sets: self.sets.clone(), next_id: &mut self.next_id };
+            ApplyContext { cluster_version: SUPPORTED_VERSIONS.1, sets: self.sets.clone(), next_id: &mut self.next_id };
         let mut changed = self.catalog.clone();
         changed.restore(entry, &mut around).map(|()| self.catalog = changed)
     }

@@ -102,7 +102,7 @@ impl<'a, T: Transport> Rows<'a, T> {
                     let ttls = [live.ttl, new.ttl].map(|ttl| ttl.map(|ttl| ttl.after_us));
                     outcome.ttl_change = (ttls[0] != ttls[1]).then_some(ttls);
                 }
-                let facts = client.group_facts(live).await?;
+                let facts = client.group_statistics(live).await?;
                 outcome.replaced = Some((facts.rows.rows, facts.partitions_missing.is_empty()));
                 if let Some(previous) = generations.and_then(|of| of.previous.as_ref()) {
                     outcome.discarded = Some(client.fence_generation(&live.full_name(), previous.id).await?.rows);

@@ -104,7 +104,7 @@ impl<T: Transport> Agent<T> {
             });
             let partitions = state.map.set(set).map_or(&[][..], |set| &set.partitions);
             let nodes = BTreeSet::from_iter(partitions.iter().flat_map(|of| &of.replicas).map(|replica| replica.node));
-            let rooms = join_all(nodes.into_iter().map(|node| self.control.room(node, ROOM_LIMIT))).await;
+            let rooms = join_all(nodes.into_iter().map(|node| self.control.memory_usage(node, ROOM_LIMIT))).await;
             if !can_evict && rooms.iter().flatten().any(|of| of.max > 0 && of.used >= of.max / 100 * EVICT_AT_PERCENT) {
                 return;
             }

@@ -66,7 +66,7 @@ impl<T: Transport> Agent<T> {
                 if problem.is_none() {
                     let (tasks, agent) = (TaskGroup::new(), self.clone());
                     let on_panic = move |why| agent.update_mirror(id, |report| report.problem = Some(why));
-                    tasks.spawn_vital("mirror", self.clone().run_mirror(job.clone(), scans.clone()), on_panic);
+                    tasks.spawn_critical("mirror", self.clone().run_mirror(job.clone(), scans.clone()), on_panic);
                     running.insert(id, (job, tasks));
                 }
                 self.report().mirrors.insert(id, MirrorReport { scan_from: Some(0), problem, ..Default::default() });

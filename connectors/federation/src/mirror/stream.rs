@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use stoa_client::{After, Change, ChangePosition, Changes, ChangesError, GroupWriter, WriterOptions};
 use stoa_env::{BootTime, Transport, planted};
-use stoa_protocol::change_stream::HOLD_BYTES_MAX;
+use stoa_protocol::change_stream::RETAINED_BYTES_MAX;
 use stoa_protocol::federation::{FederationCommand, MirrorCheckpoint, ProgressRequest, mirror_consumer};
 use stoa_protocol::message::Caller;
 use stoa_protocol::offline::Unserved;
@@ -59,7 +59,7 @@ impl<'a, T: Transport> Stream<'a, T> {
         let (state, name) = (agent.state(), &job.name);
         let cluster = &state.catalog.federation().context("the cluster has left its federation")?.name;
         let consumer = mirror_consumer(cluster);
-        source.register_follower(name, &consumer, HOLD_BYTES_MAX, DEADLINE).await?;
+        source.register_consumer(name, &consumer, RETAINED_BYTES_MAX, DEADLINE).await?;
         let scan = source.scan(name).await?;
         let now = scan.position().clone();
         Box::pin(agent.protect_last_copy(job, &source, &scan)).await?;
@@ -245,7 +245,7 @@ impl<'a, T: Transport> Stream<'a, T> {
         self.save_locally().await?;
         self.saved = (self.agent.clock.boot(), self.checkpoint.position.clone());
         // If this fails, the source retains more of its log until the next checkpoint.
-        _ = self.source.release_changes(&self.consumer, &self.checkpoint.position, PAUSE).await;
+        _ = self.source.acknowledge_changes(&self.consumer, &self.checkpoint.position, PAUSE).await;
         Ok(())
     }
 
@@ -287,7 +287,7 @@ impl<'a, T: Transport> Stream<'a, T> {
         ensure!(!self.is_offline, "the feature group is no longer offline-only");
         self.source.scan(&self.job.name).await?.next().await?;
         let end = self.source.committed_position(self.changes.definition()).await?;
-        self.changes.hurry_to(end.clone());
+        self.changes.catch_up_to(end.clone());
         while !self.checkpoint.position.has_reached(&end) {
             self.apply_changes(ROUND_LIMIT).await?;
         }
@@ -307,7 +307,7 @@ impl<'a, T: Transport> Stream<'a, T> {
     async fn drain(&mut self, promotion: u64) -> anyhow::Result<()> {
         let partitions = self.source.committed_position(self.changes.definition()).await?;
         let end = self.source.fence(partitions, promotion).await.context("fencing the source")?;
-        self.changes.hurry_to(end.clone());
+        self.changes.catch_up_to(end.clone());
         while !self.checkpoint.position.has_reached(&end) && !planted!(PromoteWithoutDrain) {
             // The home cluster cancels a promotion that takes too long.
             ensure!(self.promotion() == Some(promotion), "the promotion was cancelled");

@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, EvictParams, Patch, PatchParams, Preconditions};
 use serde_json::json;
-use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
 
 use super::machines::{ZONE_LABEL, tolerates_removal};
 use super::{INSTANCE_LABEL, Kind, Kubernetes, object};
@@ -121,7 +121,7 @@ fn set(set: &StatefulSet, settings: &Settings) -> anyhow::Result<Option<Set>> {
         replicas: spec.replicas.unwrap_or(1).try_into()?,
         revision: status.and_then(|status| status.update_revision.clone()),
         // The image may be older than the chart. The controller runs from the same image as the nodes.
-        cluster_version: SPOKEN_VERSIONS.1.min(field(template.unwrap_or(&Data::new()), "cluster-version")?),
+        cluster_version: SUPPORTED_VERSIONS.1.min(field(template.unwrap_or(&Data::new()), "cluster-version")?),
         changed_at: changed_at(set),
         certified: 0,
         pods: Vec::new(),

@@ -40,7 +40,7 @@ pub enum Principal {
     /// A node of this cluster, acting on its own behalf. It may do everything.
     Node,
     /// The holder of a client certificate, with the name in it.
-    Principal(String),
+    Certificate(String),
     /// The holder of a token, with all names that access rules can match: `user:NAME` first, then `group:NAME` for each
     /// group.
     Token(Vec<String>),
@@ -62,7 +62,7 @@ impl std::fmt::Display for Principal {
         match self {
             Self::Node => f.write_str("a node"),
             Self::Cluster(name) => write!(f, "cluster {name}"),
-            Self::Principal(name) => f.write_str(name),
+            Self::Certificate(name) => f.write_str(name),
             Self::Token(names) => f.write_str(names.first().map_or("a token", String::as_str)),
             Self::Key { name, project, .. } => write!(f, "API key {name} of project {project}"),
         }
@@ -73,14 +73,15 @@ impl Principal {
     /// The names that access rules are matched against.
     fn names(&self) -> impl Iterator<Item = &str> {
         let names = match self {
-            Self::Principal(name) => std::slice::from_ref(name),
+            Self::Certificate(name) => std::slice::from_ref(name),
             Self::Token(names) => names,
             Self::Node | Self::Key { .. } | Self::Cluster(_) => &[],
         };
         // A certificate must not impersonate a token's user or group. Such a name is replaced by "", which matches only
         // `*`.
-        let is_impersonating =
-            move |name: &str| matches!((self, name.split_once(':')), (Self::Principal(_), Some(("user" | "group", _))));
+        let is_impersonating = move |name: &str| {
+            matches!((self, name.split_once(':')), (Self::Certificate(_), Some(("user" | "group", _))))
+        };
         names.iter().map(move |name| if is_impersonating(name) { "" } else { name })
     }
 
@@ -98,7 +99,7 @@ impl Principal {
 
     /// Whether this is the administrator or a node.
     pub fn is_administrator(&self) -> bool {
-        matches!(self, Self::Node) || matches!(self, Self::Principal(name) if name == ADMINISTRATOR)
+        matches!(self, Self::Node) || matches!(self, Self::Certificate(name) if name == ADMINISTRATOR)
     }
 }
 
@@ -130,7 +131,7 @@ impl Catalog {
             Principal::Node => Some(Role::Owner),
             Principal::Cluster(_) => None,
             Principal::Key { project: of, role, .. } => (of == project).then_some(*role),
-            Principal::Principal(_) | Principal::Token(_) => self
+            Principal::Certificate(_) | Principal::Token(_) => self
                 .access(project)
                 .map_or(Some(Role::Owner), |access| principal.names().filter_map(|name| access.role(name)).max()),
         }
@@ -208,7 +209,7 @@ impl Catalog {
         match principal {
             Principal::Node | Principal::Cluster(_) => None,
             Principal::Key { project, .. } => self.quotas.get_key_value(project),
-            Principal::Principal(_) | Principal::Token(_) => {
+            Principal::Certificate(_) | Principal::Token(_) => {
                 let lists_caller = |project: &str| {
                     self.access(project).is_some_and(|access| principal.names().any(|name| access.names(name)))
                 };
@@ -353,7 +354,7 @@ impl Catalog {
     fn check_unknown_group(&self, principal: &Principal, id: FeatureGroupId) -> Result<(), ErrorBody> {
         match principal {
             Principal::Node => Ok(()),
-            Principal::Principal(_) | Principal::Token(_) if self.is_open() => Ok(()),
+            Principal::Certificate(_) | Principal::Token(_) if self.is_open() => Ok(()),
             _ => reject(
                 ErrorCode::SchemaNotReady,
                 format!("feature group {id} and its permissions are unknown to this node"),

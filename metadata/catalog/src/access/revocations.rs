@@ -227,7 +227,7 @@ mod tests {
         for readers in [&["anna"][..], &[], &["anna"], &[]] {
             states.push(with_readers(states.last().unwrap(), readers));
         }
-        let reads = |catalog: &Catalog| catalog.role(&crate::Principal::Principal("anna".into()), "crm").is_some();
+        let reads = |catalog: &Catalog| catalog.role(&crate::Principal::Certificate("anna".into()), "crm").is_some();
         for (our_age, ours) in states.iter().enumerate() {
             for (their_age, theirs) in states.iter().enumerate() {
                 // As after a restore, which merges the list and then creates the definitions.

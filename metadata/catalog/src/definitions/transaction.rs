@@ -269,7 +269,7 @@ fn check_unused(id: &DefinitionId, relation: &str, others: Vec<String>) -> Resul
 mod tests {
     use stoa_protocol::PartitionSetId;
     use stoa_protocol::about::FullName;
-    use stoa_protocol::change::Seen;
+    use stoa_protocol::change::Precondition;
 
     use super::*;
     use crate::test_support::{TestCatalog, group, state, view};
@@ -337,7 +337,7 @@ mod tests {
         let definitions = all();
         change(&mut state, &request_for(definitions.clone(), vec![])).unwrap();
         let id = definitions[0].id();
-        let mut seen = Seen { id: id.clone(), fingerprint: definitions[0].fingerprint() };
+        let mut seen = Precondition { id: id.clone(), fingerprint: definitions[0].fingerprint() };
         let wider = Definition::Group(group(&["age", "income", "size"]));
         let mut request = ChangeRequest { definitions: vec![wider.clone()], gone: vec![], seen: vec![seen.clone()] };
         assert_eq!(change(&mut state, &request).unwrap().changed, 1);
@@ -351,7 +351,7 @@ mod tests {
         let unknown = DefinitionId::Of(Subject::View(FullName { project: "crm".into(), name: "x".into(), version: 1 }));
         request.seen = vec![seen];
         assert_eq!(change(&mut state, &request).unwrap().unchanged, 1);
-        request.seen.push(Seen { id: unknown, fingerprint: 0 });
+        request.seen.push(Precondition { id: unknown, fingerprint: 0 });
         assert_eq!(
             change(&mut state, &request).unwrap_err().code,
             ErrorCode::BadRequest,

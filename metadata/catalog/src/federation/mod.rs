@@ -67,7 +67,7 @@ impl Federation {
     pub fn denies(&self, principal: &Principal) -> bool {
         match principal {
             _ if self.denied.is_empty() => false,
-            Principal::Principal(name) => self.denied.contains(name),
+            Principal::Certificate(name) => self.denied.contains(name),
             Principal::Token(names) => names.iter().any(|name| self.denied.contains(name)),
             Principal::Key { name, project, .. } => self.denied.contains(&format!("key:{project}/{name}")),
             Principal::Cluster(name) => self.denied.contains(&format!("cluster:{name}")),

@@ -181,7 +181,7 @@ fn search_and_lineage_show_a_source_to_its_project_but_not_through_a_grant() {
             .unwrap()
             .total
     };
-    let [anna, bert] = ["anna", "bert"].map(|name| Principal::Principal(name.into()));
+    let [anna, bert] = ["anna", "bert"].map(|name| Principal::Certificate(name.into()));
     let all = [
         "topic signups > source crm/people",
         "source crm/people > group crm/profile@1",

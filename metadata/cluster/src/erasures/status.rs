@@ -11,7 +11,7 @@ use stoa_protocol::history::{HistoryState, HistoryStatus};
 use stoa_protocol::purge::Purges;
 use stoa_protocol::text::timestamp;
 
-use crate::RootState;
+use crate::ClusterMetadata;
 
 /// The maximum number of history tables in one status, so that a page of statuses fits in a frame.
 const TABLE_WAITS_MAX: usize = 20;
@@ -21,7 +21,7 @@ const STALLED: &str = "its archiver has reported a problem; see `stoa history st
 /// The erasures of a cluster at one time.
 #[derive(Debug)]
 pub struct ErasureView<'a> {
-    state: &'a RootState,
+    state: &'a ClusterMetadata,
     now_us: i64,
     purges: Purges,
     /// The tables in the scope of each list that has pending erasures.
@@ -36,7 +36,7 @@ pub struct ErasureView<'a> {
 
 impl<'a> ErasureView<'a> {
     /// `state` must be that of a metadata replica, since other copies have no records.
-    pub fn new(state: &'a RootState, now_us: i64) -> Self {
+    pub fn new(state: &'a ClusterMetadata, now_us: i64) -> Self {
         let (log, catalog, mut tables) = (&state.erasure_log, &state.catalog, BTreeMap::new());
         for record in log.pending() {
             tables.entry(record.list.salt).or_insert_with(|| {

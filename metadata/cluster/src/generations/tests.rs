@@ -1,4 +1,4 @@
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::about::{About, AboutFeature, Subject};
 use stoa_protocol::access::Access;
 use stoa_protocol::backup::CatalogEntry;
@@ -12,41 +12,41 @@ use stoa_protocol::{ErrorCode, Feature, FeatureType, OnExpired, Ttl, Wire};
 
 use super::*;
 use crate::sources::tests::{status, with_source};
-use crate::{RootCommand, diff};
+use crate::{MetadataCommand, diff};
 
 /// A cluster, and a backup of its feature group's definition.
-fn cluster() -> (RootState, CatalogEntry) {
-    let state = RootState { cluster_version: GENERATIONS_VERSION, ..with_source(StartPosition::Latest) };
+fn cluster() -> (ClusterMetadata, CatalogEntry) {
+    let state = ClusterMetadata { cluster_version: GENERATIONS_VERSION, ..with_source(StartPosition::Latest) };
     let definition = state.catalog.group(current(&state)).unwrap().definition.clone();
     let entry = state.catalog.export(Definition::Group(definition)).unwrap();
     (state, entry)
 }
 
-fn current(state: &RootState) -> FeatureGroupId {
+fn current(state: &ClusterMetadata) -> FeatureGroupId {
     state.catalog.find_group("shop", "prices", 1).unwrap().id
 }
 
 /// Also checks that the result survives a snapshot and a diff.
-fn apply(state: &mut RootState, command: &RootCommand) -> Result<(), ErrorCode> {
+fn apply(state: &mut ClusterMetadata, command: &MetadataCommand) -> Result<(), ErrorCode> {
     let mut next = state.clone();
-    next.apply(&RootCommand::from_bytes(&command.to_bytes()).unwrap()).map_err(|error| error.code)?;
-    assert_eq!(RootState::from_bytes(&next.to_bytes()).unwrap(), next);
+    next.apply(&MetadataCommand::from_bytes(&command.to_bytes()).unwrap()).map_err(|error| error.code)?;
+    assert_eq!(ClusterMetadata::from_bytes(&next.to_bytes()).unwrap(), next);
     let diff: Vec<u8> = diff::pieces(state, &next).flatten().collect();
     assert_eq!(diff::Patch::new(state, &diff).unwrap().step(), Ok(Some(next.versioned())));
     *state = next;
     Ok(())
 }
 
-fn change(state: &mut RootState, command: GenerationCommand) -> Result<(), ErrorCode> {
-    apply(state, &RootCommand::Generation((command, 100)))
+fn change(state: &mut ClusterMetadata, command: GenerationCommand) -> Result<(), ErrorCode> {
+    apply(state, &MetadataCommand::Generation((command, 100)))
 }
 
-fn stage(state: &mut RootState, entry: &CatalogEntry, backup: u64) -> FeatureGroupId {
+fn stage(state: &mut ClusterMetadata, entry: &CatalogEntry, backup: u64) -> FeatureGroupId {
     change(state, Stage((entry.clone().into(), Fill::new(Cause::Restore, backup, 50)))).unwrap();
     state.catalog.successor(current(state)).unwrap().id
 }
 
-fn restore(state: &mut RootState, entry: &CatalogEntry, in_place: bool) -> FeatureGroupId {
+fn restore(state: &mut ClusterMetadata, entry: &CatalogEntry, in_place: bool) -> FeatureGroupId {
     let (id, mut activation) = (stage(state, entry, 1), Activation::default());
     let start = ChangePosition::start(state.map.cluster, id, &state.map.sets[0]);
     activation.generations.push((id, (!in_place).then_some(start)));
@@ -73,14 +73,14 @@ fn a_fill_resumes_only_with_the_same_input_and_leaves_the_live_generation_alone(
     assert_eq!(status(&state), source);
 
     let gone = vec![Definition::Source(source.definition).id(), entry.definition.id()];
-    apply(&mut state, &RootCommand::Change(ChangeRequest { definitions: vec![], gone, seen: vec![] })).unwrap();
+    apply(&mut state, &MetadataCommand::Change(ChangeRequest { definitions: vec![], gone, seen: vec![] })).unwrap();
     assert!(state.was_dropped(second) && !state.catalog.has_hidden());
 }
 
 #[test]
 fn a_rollback_brings_back_checkpoints_and_personal_marks_and_can_itself_be_rolled_back() {
     let (mut state, entry) = cluster();
-    let (old, reader) = (current(&state), Who::Principal("reader".into()));
+    let (old, reader) = (current(&state), Principal::Certificate("reader".into()));
     let mut wider = state.catalog.group(old).unwrap().definition.clone();
     wider.features.push(Feature::new("salary", FeatureType::Int64));
     let access = Some(Access { readers: vec!["reader".into()], ..Access::default() });
@@ -90,8 +90,8 @@ fn a_rollback_brings_back_checkpoints_and_personal_marks_and_can_itself_be_rolle
         Definition::About(About { features, ..About::nothing(entry.definition.subject().unwrap()) }),
         Definition::About(About { access, ..About::nothing(Subject::Project("shop".into())) }),
     ];
-    apply(&mut state, &RootCommand::Change(ChangeRequest { definitions, gone: vec![], seen: vec![] })).unwrap();
-    let readable = |state: &RootState| [0, 1].map(|at| state.catalog.may_read(&reader, old, &[at]).is_ok());
+    apply(&mut state, &MetadataCommand::Change(ChangeRequest { definitions, gone: vec![], seen: vec![] })).unwrap();
+    let readable = |state: &ClusterMetadata| [0, 1].map(|at| state.catalog.may_read(&reader, old, &[at]).is_ok());
 
     let new = restore(&mut state, &entry, false);
     assert_eq!((current(&state), readable(&state)), (new, [true, false]));
@@ -101,7 +101,7 @@ fn a_rollback_brings_back_checkpoints_and_personal_marks_and_can_itself_be_rolle
     assert_eq!(status(&state).partitions[0].progress.checkpoint.next_offset, 17);
     assert_eq!(change(&mut state, Rollback(old)), Err(ErrorCode::NotFound), "a repeat must not swap them again");
     assert!(status(&state).stopped.is_none());
-    state.catalog.distrust_hidden();
+    state.catalog.invalidate_hidden();
     change(&mut state, Rollback(new)).unwrap();
     assert!(status(&state).stopped.is_some());
     assert_eq!((current(&state), status(&state).start), (new, StartPosition::Earliest));
@@ -118,13 +118,13 @@ fn a_partly_restored_generation_is_never_kept_for_a_rollback() {
     assert!(state.was_dropped(partial) && !state.is_restoring(whole));
 }
 
-fn replace(state: &mut RootState, input: u64, now_us: i64) -> Result<FeatureGroupId, ErrorCode> {
+fn replace(state: &mut ClusterMetadata, input: u64, now_us: i64) -> Result<FeatureGroupId, ErrorCode> {
     let stage = StageLoad((current(state), Fill::new(Cause::Replace, input, 0)));
-    apply(state, &RootCommand::Generation((stage, now_us)))?;
+    apply(state, &MetadataCommand::Generation((stage, now_us)))?;
     let (id, mut activation) = (state.catalog.successor(current(state)).unwrap().id, Activation::default());
     activation.generations.push((id, Some(ChangePosition::start(state.map.cluster, id, &state.map.sets[0]))));
     change(state, Seal(id))?;
-    apply(state, &RootCommand::Generation((Switch(activation), now_us))).map(|()| id)
+    apply(state, &MetadataCommand::Generation((Switch(activation), now_us))).map(|()| id)
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn a_mirror_keeps_the_grace_period_of_its_ttl_when_it_switches() {
         let Definition::Group(group) = &mut entry.definition else { unreachable!() };
         group.ttl = Some(Ttl { after_us: 1_000_000, on_expired: OnExpired::Expire });
         let definitions = vec![entry.definition.clone()];
-        apply(&mut state, &RootCommand::Change(ChangeRequest { definitions, gone: vec![], seen: vec![] })).unwrap();
+        apply(&mut state, &MetadataCommand::Change(ChangeRequest { definitions, gone: vec![], seen: vec![] })).unwrap();
         // Only a mirror can stage a generation with that cause, so a restore stands in for it.
         stage(&mut state, &entry, 1);
         let before = state.catalog.clone();

@@ -14,7 +14,7 @@ use stoa_protocol::health::Cause;
 use stoa_protocol::map::ReplicaInfo;
 use stoa_protocol::message::{AbortMove, MoveInfo, MoveStage, ReplaceReplica};
 use stoa_protocol::placement::{MoveReason, PlannerStatus};
-use stoa_protocol::{ErrorBody, ErrorCode, NodeId, PartitionId, ROOT_PARTITION};
+use stoa_protocol::{ErrorBody, ErrorCode, METADATA_PARTITION, NodeId, PartitionId};
 
 pub use history::History;
 use zone::Zone;
@@ -183,7 +183,7 @@ impl<'a> Run<'a> {
 
     /// A failed data replica is rebuilt in place by its node. A failed metadata replica needs another node.
     fn has_failed(&self, group: &Group<'_>, node: NodeId) -> bool {
-        let report = self.survey.report(node).filter(|_| group.id == ROOT_PARTITION && self.is_settled(node));
+        let report = self.survey.report(node).filter(|_| group.id == METADATA_PARTITION && self.is_settled(node));
         report.is_some_and(|report| {
             report.replica(group.id).is_none() && report.faults.iter().any(|of| of.cause == Cause::ReplicaFailed)
         })
@@ -208,12 +208,12 @@ impl<'a> Run<'a> {
                     Some(_) => continue,
                     None => (replica, self.has_failed(group, *node).then_some(MoveReason::Repair).or(eviction)),
                 };
-                let skipped = group.id == ROOT_PARTITION && planted!(MetadataNeverMoves);
+                let skipped = group.id == METADATA_PARTITION && planted!(MetadataNeverMoves);
                 due.extend((why == Some(reason) && !skipped).then_some((group, from, *node)));
             }
         }
         // Metadata first. Large replicas before small ones, which then even out the result.
-        due.sort_by_key(|(group, ..)| (group.id != ROOT_PARTITION, std::cmp::Reverse(group.bytes)));
+        due.sort_by_key(|(group, ..)| (group.id != METADATA_PARTITION, std::cmp::Reverse(group.bytes)));
         for (group, from, node) in due {
             let redirects = node != from.node || group.moving.is_some_and(|moved| moved.from == from);
             if !redirects {

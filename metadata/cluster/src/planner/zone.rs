@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use stoa_protocol::map::ReplicaInfo;
-use stoa_protocol::{NodeId, ROOT_PARTITION};
+use stoa_protocol::{METADATA_PARTITION, NodeId};
 
 use super::{History, Policy};
 use crate::health::{Group, Survey};
@@ -32,7 +32,7 @@ fn add(a: Weight, b: Weight, factor: f64) -> Weight {
 }
 
 fn raw_weight(group: &Group<'_>) -> Weight {
-    match group.in_use && group.id != ROOT_PARTITION {
+    match group.in_use && group.id != METADATA_PARTITION {
         true => [(group.bytes + BASE_BYTES) as f64, (group.keys_per_s + BASE_KEYS_PER_S) as f64],
         false => [0.0; 2],
     }

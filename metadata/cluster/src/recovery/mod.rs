@@ -17,12 +17,12 @@ use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::MoveStage;
 use stoa_protocol::repartition::Stage;
 use stoa_protocol::tagged::Tag;
-use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
+use stoa_protocol::{ErrorBody, ErrorCode, METADATA_PARTITION, MapVersion, NodeId, PartitionId, ReplicaId};
 
 use crate::command::Join;
 use crate::lifecycle::set_member;
 use crate::moves::NO_INCARNATION;
-use crate::{RootState, reject};
+use crate::{ClusterMetadata, reject};
 
 pub(crate) const RECOVERIES: Tag<Recoveries> = Tag::new(4);
 
@@ -92,7 +92,7 @@ pub struct NewVoters {
 }
 stoa_protocol::wire_struct!(NewVoters { partition, seed, voters: list });
 
-impl RootState {
+impl ClusterMetadata {
     /// The record of recoveries. Each call decodes it.
     pub fn recoveries(&self) -> Recoveries {
         // The field was validated when the state was decoded.
@@ -121,7 +121,7 @@ impl RootState {
         self.map.version = MapVersion::of_epoch(epoch);
         let affected: BTreeSet<PartitionId> = command.groups.iter().map(|group| group.partition).collect();
         let mut record = Recoveries { lost: command.lost.clone(), ..self.recoveries() };
-        if affected.contains(&ROOT_PARTITION) {
+        if affected.contains(&METADATA_PARTITION) {
             self.next_id += SKIPPED_IDS;
             // Like every change, this one raises the version by one afterwards.
             record.metadata_seed = Some(MapVersion(self.map.version.0 + 1));
@@ -141,7 +141,7 @@ impl RootState {
         for group in command.groups.iter().filter(|group| !group.voters.is_empty()) {
             let first = self.set_voters(group)?;
             let seed = Seed { partition: group.partition, replica: group.seed.unwrap_or(first), epoch };
-            record.seeds.extend((group.partition != ROOT_PARTITION).then_some(seed));
+            record.seeds.extend((group.partition != METADATA_PARTITION).then_some(seed));
         }
         self.fields.set(RECOVERIES, Some(&record));
         Ok(())
@@ -204,7 +204,7 @@ impl RootState {
         for &(node, kept) in &group.voters {
             let NodeInfo { zone, incarnation, .. } = self.known_node(node)?.clone();
             let id = kept.unwrap_or_else(|| ReplicaId(self.issue_id()));
-            if group.partition == ROOT_PARTITION {
+            if group.partition == METADATA_PARTITION {
                 self.update_placement(|placement| placement.metadata_disks.push((id, incarnation)));
             }
             voters.push(ReplicaInfo { id, node });
@@ -212,7 +212,7 @@ impl RootState {
         }
         let mut partitions = self.map.sets.iter_mut().flat_map(|set| &mut set.partitions);
         let replicas = match group.partition {
-            ROOT_PARTITION => Some(&mut self.map.root),
+            METADATA_PARTITION => Some(&mut self.map.root),
             id => partitions.find(|of| of.id == id).map(|of| &mut of.replicas),
         };
         let Some(replicas) = replicas.filter(|_| (voters.len(), zones.len()) == (3, 3)) else {

@@ -2,23 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_catalog::{Sight, Who};
+use stoa_catalog::{Principal, Visibility};
 use stoa_protocol::catalog::FeatureGroup;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::map::{ReplicaInfo, find_partition};
 use stoa_protocol::message::MoveStage;
 use stoa_protocol::recovery::{Inventory, LostQuorum, NAMED_GROUPS_MAX, RecoveryPlan, Remedy, Survivor};
-use stoa_protocol::{FeatureGroupId, NodeId, PartitionId, ROOT_PARTITION};
+use stoa_protocol::{FeatureGroupId, METADATA_PARTITION, NodeId, PartitionId};
 
 use super::{NewVoters, Recover};
-use crate::RootState;
+use crate::ClusterMetadata;
 use crate::command::{INITIAL_REPLICAS, Join};
 
 /// The input of a plan.
 #[derive(Debug, Clone, Copy)]
 pub struct Situation<'a> {
     /// Metadata that is at least as new as that of every survivor.
-    pub state: &'a RootState,
+    pub state: &'a ClusterMetadata,
     /// The nodes whose data is lost, sorted.
     pub lost: &'a [NodeId],
     /// All other members.
@@ -29,7 +29,7 @@ pub struct Situation<'a> {
 
 impl<'a> Situation<'a> {
     /// The plan as `who` may see it, and the command that applies it if it has no blockers.
-    pub fn plan(&self, who: &Who) -> (RecoveryPlan, Recover) {
+    pub fn plan(&self, who: &Principal) -> (RecoveryPlan, Recover) {
         let state = self.state;
         let mut plan = RecoveryPlan {
             epoch: state.map.version.epoch() + 1,
@@ -49,7 +49,7 @@ impl<'a> Situation<'a> {
         };
         let mut targets = Targets::new(self);
         let data = state.map.sets.iter().flat_map(|set| &set.partitions).map(|of| (of.id, &of.replicas));
-        for (partition, replicas) in std::iter::once((ROOT_PARTITION, &state.map.root)).chain(data) {
+        for (partition, replicas) in std::iter::once((METADATA_PARTITION, &state.map.root)).chain(data) {
             let survivor = self.survivor(partition, replicas);
             if !self.has_lost_quorum(partition, replicas) {
                 let adding = state.move_of(partition).filter(|moved| moved.stage == MoveStage::Adding);
@@ -62,7 +62,7 @@ impl<'a> Situation<'a> {
             let voters = replicas.iter().filter(|_| remedy != Remedy::Discard).map(|old| {
                 match self.kept(partition, *old, seed) {
                     // The metadata group starts from a snapshot, with three new replicas.
-                    Some(kept) => (kept.node, (partition != ROOT_PARTITION).then_some(kept.id)),
+                    Some(kept) => (kept.node, (partition != METADATA_PARTITION).then_some(kept.id)),
                     None => (targets.replacement_for(old.node), None),
                 }
             });
@@ -137,7 +137,7 @@ impl<'a> Situation<'a> {
                 && state.recoveries().seeds.iter().all(|seed| seed.partition != partition)
         };
         match survivor {
-            _ if partition == ROOT_PARTITION => Remedy::Continue,
+            _ if partition == METADATA_PARTITION => Remedy::Continue,
             _ if state.map.partitions_in_use().all(|of| of.id != partition) => Remedy::Discard,
             None => Remedy::RecreateEmpty,
             Some(survivor) if !survivor.opened && awaits_rows() => Remedy::Incomplete,
@@ -160,15 +160,15 @@ impl<'a> Situation<'a> {
         xxhash_rust::xxh3::xxh3_64(&bytes)
     }
 
-    fn name_feature_groups(&self, plan: &mut RecoveryPlan, who: &Who) {
-        let RootState { map, catalog, .. } = self.state;
+    fn name_feature_groups(&self, plan: &mut RecoveryPlan, who: &Principal) {
+        let ClusterMetadata { map, catalog, .. } = self.state;
         let partitions: BTreeSet<_> = plan.groups.iter().map(|group| group.partition).collect();
         let sets = map.sets.iter().filter(|set| set.partitions.iter().any(|of| partitions.contains(&of.id)));
         let sets: BTreeSet<_> = sets.map(|set| set.id).collect();
         let newer = self.newer_schemas();
         for group in catalog.groups().map(|known| &known.group) {
-            let name = || match catalog.sight(who, group) {
-                Sight::Nothing => format!("group {}", group.id),
+            let name = || match catalog.visibility(who, group) {
+                Visibility::Nothing => format!("group {}", group.id),
                 _ => group.full_name(),
             };
             if sets.contains(&group.set) && plan.feature_groups.len() < NAMED_GROUPS_MAX {
@@ -183,7 +183,7 @@ impl<'a> Situation<'a> {
 
 /// Chooses the nodes for new replicas.
 struct Targets<'a> {
-    state: &'a RootState,
+    state: &'a ClusterMetadata,
     /// Running nodes and their numbers of replicas.
     nodes: Vec<(&'a Inventory, usize)>,
     draining: Vec<NodeId>,

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::message::{MoveReport, MoveStep, ReplaceReplica};
 use stoa_protocol::recovery::{Inventory, Remedy, Survivor};
 use stoa_protocol::repartition::{RepartitionReport, RepartitionRequest};
 use stoa_protocol::source::StartPosition;
-use stoa_protocol::versions::{BACKUP_VERSION, SPOKEN_VERSIONS};
+use stoa_protocol::versions::{BACKUP_VERSION, SUPPORTED_VERSIONS};
 use stoa_protocol::{ClusterId, LogIndex, Wire};
 
 use super::plan::Situation;
 use super::*;
-use crate::RootCommand;
+use crate::MetadataCommand;
 use crate::command::{CreateSet, Form};
 use crate::repartitions::Repartitioning;
 use crate::sources::tests::{status, with_source};
@@ -26,29 +26,30 @@ fn info(id: u64) -> NodeInfo {
     NodeInfo { id: NodeId(id), zone: ["c", "a", "b"][id as usize % 3].into(), addr, incarnation: 1 << 63 | id }
 }
 
-fn apply(state: &mut RootState, command: &RootCommand) {
-    state.apply(&RootCommand::from_bytes(&command.to_bytes()).unwrap()).unwrap();
+fn apply(state: &mut ClusterMetadata, command: &MetadataCommand) {
+    state.apply(&MetadataCommand::from_bytes(&command.to_bytes()).unwrap()).unwrap();
     state.raise_version();
     state.check();
 }
 
-pub(crate) fn cluster() -> RootState {
-    let (mut state, nodes) = (RootState::new(ClusterId(1)), [1, 2, 3].map(info).to_vec());
+pub(crate) fn cluster() -> ClusterMetadata {
+    let (mut state, nodes) = (ClusterMetadata::new(ClusterId(1)), [1, 2, 3].map(info).to_vec());
     let replicas = nodes.iter().map(|node| ReplicaInfo { id: ReplicaId(node.incarnation), node: node.id }).collect();
-    apply(&mut state, &RootCommand::Form(Form { replicas, nodes }));
+    apply(&mut state, &MetadataCommand::Form(Form { replicas, nodes }));
     for node in (1..=6).map(info) {
-        apply(&mut state, &RootCommand::Join(Join { node, version_min: 1, version_max: BACKUP_VERSION }));
+        apply(&mut state, &MetadataCommand::Join(Join { node, version_min: 1, version_max: BACKUP_VERSION }));
     }
-    apply(&mut state, &RootCommand::RaiseVersion(BACKUP_VERSION));
-    apply(&mut state, &RootCommand::CreateSet(CreateSet { name: SHARED_POOL.into(), partitions: 1, seed: 1 }));
+    apply(&mut state, &MetadataCommand::RaiseVersion(BACKUP_VERSION));
+    apply(&mut state, &MetadataCommand::CreateSet(CreateSet { name: SHARED_POOL.into(), partitions: 1, seed: 1 }));
     state
 }
 
-fn inventory(state: &RootState, node: &NodeInfo, edit: &impl Fn(&mut Survivor)) -> Inventory {
+fn inventory(state: &ClusterMetadata, node: &NodeInfo, edit: &impl Fn(&mut Survivor)) -> Inventory {
     let data = state.map.sets.iter().flat_map(|set| &set.partitions);
     let data = data.map(|of| (of.id, state.replica_on(of, node.id), &of.replicas));
     let mut replicas = BTreeMap::new();
-    for (partition, id, voters) in data.chain([(ROOT_PARTITION, state.metadata_replica_on(node), &state.map.root)]) {
+    for (partition, id, voters) in data.chain([(METADATA_PARTITION, state.metadata_replica_on(node), &state.map.root)])
+    {
         let Some(id) = id else { continue };
         let mut survivor = Survivor {
             replica: ReplicaInfo { id, node: node.id },
@@ -61,7 +62,7 @@ fn inventory(state: &RootState, node: &NodeInfo, edit: &impl Fn(&mut Survivor)) 
             voters: voters.clone(),
             outgoing: Vec::new(),
         };
-        if partition != ROOT_PARTITION {
+        if partition != METADATA_PARTITION {
             edit(&mut survivor);
         }
         replicas.insert(partition, survivor);
@@ -69,7 +70,7 @@ fn inventory(state: &RootState, node: &NodeInfo, edit: &impl Fn(&mut Survivor)) 
     Inventory {
         node: node.clone(),
         pool: SHARED_POOL.into(),
-        versions: SPOKEN_VERSIONS,
+        versions: SUPPORTED_VERSIONS,
         map_version: state.map.version,
         is_empty: false,
         starting: None,
@@ -79,29 +80,29 @@ fn inventory(state: &RootState, node: &NodeInfo, edit: &impl Fn(&mut Survivor)) 
 }
 
 /// The recovered state, and the remedies for its partitions.
-fn recover(state: &RootState, lost: &[u64], edit: impl Fn(&mut Survivor)) -> (RootState, Vec<Remedy>) {
+fn recover(state: &ClusterMetadata, lost: &[u64], edit: impl Fn(&mut Survivor)) -> (ClusterMetadata, Vec<Remedy>) {
     let lost: Vec<_> = lost.iter().copied().map(NodeId).collect();
     let running = state.map.nodes.iter().filter(|node| !lost.contains(&node.id));
     let survivors = running.map(|node| (node.id, inventory(state, node, &edit))).collect();
     let situation = Situation { state, lost: &lost, survivors: &survivors, replacements: &[] };
-    let (plan, command) = situation.plan(&Who::Node);
+    let (plan, command) = situation.plan(&Principal::Node);
     assert!(plan.blockers.is_empty(), "{plan:?}");
-    let (mut after, command) = (state.clone(), RootCommand::Recover(command));
+    let (mut after, command) = (state.clone(), MetadataCommand::Recover(command));
     apply(&mut after, &command);
     assert_eq!(after.clone().apply(&command).unwrap_err().code, ErrorCode::NotReady);
-    assert_eq!(RootState::from_bytes(&after.to_bytes()).unwrap(), after);
-    (after, plan.groups.iter().filter(|of| of.partition != ROOT_PARTITION).map(|of| of.remedy).collect())
+    assert_eq!(ClusterMetadata::from_bytes(&after.to_bytes()).unwrap(), after);
+    (after, plan.groups.iter().filter(|of| of.partition != METADATA_PARTITION).map(|of| of.remedy).collect())
 }
 
-fn nodes(state: &RootState) -> Vec<u64> {
+fn nodes(state: &ClusterMetadata) -> Vec<u64> {
     state.map.partition(PARTITION).unwrap().replicas.iter().map(|replica| replica.node.0).collect()
 }
 
 /// The replica on node 1 is moving to node 4.
-fn moving() -> (RootState, ReplicaInfo) {
+fn moving() -> (ClusterMetadata, ReplicaInfo) {
     let mut state = cluster();
     let request = ReplaceReplica { partition: PARTITION, replica: ReplicaId(1), to: NodeId(4) };
-    apply(&mut state, &RootCommand::ReplaceReplica(request));
+    apply(&mut state, &MetadataCommand::ReplaceReplica(request));
     let to = state.moves[0].to;
     (state, to)
 }
@@ -111,9 +112,9 @@ fn lost_nodes_and_nodes_whose_registration_was_lost_are_fenced() {
     let mut before = cluster();
     let (after, _) = recover(&before, &[1, 2], |_| {});
     assert_eq!(after.recoveries().metadata_seed, Some(after.map.version));
-    apply(&mut before, &RootCommand::Join(Join { node: info(7), version_min: 1, version_max: BACKUP_VERSION }));
+    apply(&mut before, &MetadataCommand::Join(Join { node: info(7), version_min: 1, version_max: BACKUP_VERSION }));
     assert_eq!((1..=8).filter(|id| after.fences(&info(*id), &before)).collect::<Vec<_>>(), [1, 2, 7]);
-    assert!(after.fences(&info(1), &RootState::new(ClusterId(1))));
+    assert!(after.fences(&info(1), &ClusterMetadata::new(ClusterId(1))));
 }
 
 #[test]
@@ -131,7 +132,7 @@ fn a_survivor_that_was_still_being_filled_is_incomplete() {
     let (mut state, to) = moving();
     assert_eq!(recover(&state, &[1, 2, 3], |_| {}).1, [Remedy::Incomplete]);
     let report = MoveReport { partition: PARTITION, replica: to.id, step: MoveStep::CaughtUp };
-    apply(&mut state, &RootCommand::ReportMove(report));
+    apply(&mut state, &MetadataCommand::ReportMove(report));
     assert_eq!(recover(&state, &[1, 2, 3], |_| {}).1, [Remedy::Continue]);
 
     // The seed of a recovery is lost after it has sent only the start of its log.
@@ -145,7 +146,7 @@ fn a_move_that_can_no_longer_be_aborted_needs_a_quorum_of_its_new_voters() {
     let (mut state, to) = moving();
     assert_eq!(recover(&state, &[2, 4], |_| {}).1, []);
     let report = MoveReport { partition: PARTITION, replica: to.id, step: MoveStep::CaughtUp };
-    apply(&mut state, &RootCommand::ReportMove(report));
+    apply(&mut state, &MetadataCommand::ReportMove(report));
     let (after, remedies) = recover(&state, &[2, 4], |_| {});
     assert_eq!((nodes(&after), remedies), (vec![1, 5, 3], vec![Remedy::Continue]));
 }
@@ -162,13 +163,16 @@ fn voters_that_changed_after_the_surviving_metadata_are_reconciled() {
 fn a_split_is_aborted_before_its_cutover_and_ended_after_it() {
     let mut state = cluster();
     let asked = RepartitionRequest::Split(PARTITION);
-    apply(&mut state, &RootCommand::Repartition(Repartitioning { asked, answering: Vec::new() }));
+    apply(&mut state, &MetadataCommand::Repartition(Repartitioning { asked, answering: Vec::new() }));
     let id = state.repartitions[0].id;
     for (stage, indices) in [(Stage::Sealing, vec![]), (Stage::Switched, vec![LogIndex(9); 3])] {
         let (after, remedies) = recover(&state, &[1, 2], |_| {});
         assert_eq!(remedies, [Remedy::Continue, Remedy::Discard, Remedy::Discard]);
         assert!(after.was_aborted(id));
-        apply(&mut state, &RootCommand::ReportRepartition(RepartitionReport { id, source: PARTITION, stage, indices }));
+        apply(
+            &mut state,
+            &MetadataCommand::ReportRepartition(RepartitionReport { id, source: PARTITION, stage, indices }),
+        );
     }
     let (after, remedies) = recover(&state, &[1, 2], |_| {});
     assert_eq!(remedies, [Remedy::Continue, Remedy::Continue, Remedy::Discard]);

@@ -7,7 +7,7 @@ use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use stoa_protocol::tagged::TaggedFields;
 use stoa_protocol::versions::{CATALOG_VERSION, MOVES_VERSION};
 
-use super::RootState;
+use super::ClusterMetadata;
 use crate::backups::BACKUPS;
 use crate::federation::FederationProgress;
 use crate::lifecycle::PLACEMENT;
@@ -44,7 +44,7 @@ const HAS_LOADS: u16 = 1 << 13;
 /// Set in the format number if the counters of sources follow their checkpoints.
 const HAS_SOURCE_COUNTS: u16 = 1 << 15;
 
-impl RootState {
+impl ClusterMetadata {
     /// Encodes the state in small pieces, so that the caller can yield between them. Encoding a large catalog at once
     /// would block the thread for too long.
     pub fn pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
@@ -52,25 +52,25 @@ impl RootState {
         self.put_head_and_tail(&mut head, &mut tail);
         let format = self.format();
         let with_abouts = format > FORMAT_WITHOUT_ABOUTS;
-        let counts = self.progress.count_pieces();
+        let counts = self.progress.count_chunks();
         let sources = (format > FORMAT_WITHOUT_SOURCES)
-            .then(|| self.catalog.clone().source_pieces().chain(self.progress.pieces()));
+            .then(|| self.catalog.clone().source_chunks().chain(self.progress.chunks()));
         let histories = (format > FORMAT_WITHOUT_HISTORIES)
-            .then(|| self.catalog.clone().history_pieces().chain(self.records.pieces()));
+            .then(|| self.catalog.clone().history_chunks().chain(self.records.chunks()));
         let federation = self
             .catalog
             .federation()
-            .map(|_| self.catalog.clone().federation_pieces().chain([self.mirroring.to_bytes()]));
-        let extensions = self.catalog.has_extensions().then(|| self.catalog.clone().extension_pieces());
-        let generations = self.catalog.all_generations().next().map(|_| self.catalog.clone().generation_pieces());
-        let revocations = self.catalog.has_revocations().then(|| self.catalog.clone().revocation_pieces());
-        let catalog = self.catalog.pieces(with_abouts).chain(revocations.into_iter().flatten());
+            .map(|_| self.catalog.clone().federation_chunks().chain([self.mirroring.to_bytes()]));
+        let extensions = self.catalog.has_extensions().then(|| self.catalog.clone().extension_chunks());
+        let generations = self.catalog.all_generations().next().map(|_| self.catalog.clone().generation_chunks());
+        let revocations = self.catalog.has_revocations().then(|| self.catalog.clone().revocation_chunks());
+        let catalog = self.catalog.chunks(with_abouts).chain(revocations.into_iter().flatten());
         let catalog = catalog.chain(sources.into_iter().flatten()).chain(counts.into_iter().flatten());
         let catalog = catalog.chain(histories.into_iter().flatten()).chain(federation.into_iter().flatten());
         let catalog = catalog.chain(extensions.into_iter().flatten()).chain(generations.into_iter().flatten());
-        let catalog = catalog.chain((!self.loads.is_empty()).then(|| self.loads.pieces()).into_iter().flatten());
-        let erasures = (!self.erasures.is_empty()).then(|| self.erasures.pieces()).into_iter().flatten();
-        let log = (self.erasure_log != ErasureLog::default()).then(|| self.erasure_log.pieces()).into_iter().flatten();
+        let catalog = catalog.chain((!self.loads.is_empty()).then(|| self.loads.chunks()).into_iter().flatten());
+        let erasures = (!self.erasures.is_empty()).then(|| self.erasures.chunks()).into_iter().flatten();
+        let log = (self.erasure_log != ErasureLog::default()).then(|| self.erasure_log.chunks()).into_iter().flatten();
         std::iter::once(head).chain(erasures).chain(log).chain(catalog).chain(std::iter::once(tail))
     }
 
@@ -99,7 +99,7 @@ impl RootState {
         let revocations = if self.catalog.has_revocations() { HAS_REVOCATIONS } else { 0 };
         let loads = if self.loads.is_empty() { 0 } else { HAS_LOADS };
         (format
-            | self.progress.count_pieces().map_or(0, |_| HAS_SOURCE_COUNTS)
+            | self.progress.count_chunks().map_or(0, |_| HAS_SOURCE_COUNTS)
             | loads
             | federation
             | revocations
@@ -131,7 +131,7 @@ impl RootState {
     }
 }
 
-impl Wire for RootState {
+impl Wire for ClusterMetadata {
     fn put(&self, out: &mut Vec<u8>) {
         self.clone().pieces().for_each(|piece| out.extend_from_slice(&piece));
     }

@@ -3,7 +3,7 @@ use stoa_protocol::health::{Cause, Fault};
 use stoa_protocol::hydration::Hydration;
 use stoa_protocol::message::MoveStep;
 use stoa_protocol::placement::LifecycleRequest::Drain;
-use stoa_protocol::{NodeId, ROOT_PARTITION};
+use stoa_protocol::{METADATA_PARTITION, NodeId};
 
 use crate::model::Model;
 
@@ -16,7 +16,7 @@ fn hydrating(model: &Model, nodes: &[u64]) -> Hydrations {
     let of = |node: NodeId| {
         let mut hydration = Hydration::default();
         let replicas = model.reports()[&node].clone().unwrap().replicas;
-        hydration.partitions = replicas.iter().map(|of| of.partition).filter(|id| *id != ROOT_PARTITION).collect();
+        hydration.partitions = replicas.iter().map(|of| of.partition).filter(|id| *id != METADATA_PARTITION).collect();
         (node, hydration)
     };
     nodes.iter().copied().map(NodeId).map(of).collect()

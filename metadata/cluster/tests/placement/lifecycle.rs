@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use stoa_cluster::outcomes::Once;
-use stoa_cluster::{RootCommand, RootState};
+use stoa_cluster::{ClusterMetadata, MetadataCommand};
 use stoa_protocol::message::{MoveStep, ReplaceNode};
 use stoa_protocol::placement::LifecycleRequest::{self, Drain, Remove, Undrain};
 use stoa_protocol::{ClusterId, ErrorCode, NodeId, Wire};
@@ -54,8 +54,8 @@ fn a_metadata_replica_that_returns_to_a_node_has_a_new_id() {
 
 #[test]
 fn a_retry_is_not_applied_again() {
-    let once = |id, command| RootCommand::Once(Once { id, command: Box::new(command) });
-    let drain = |id| once(id, RootCommand::Lifecycle(Drain(NodeId(1))));
+    let once = |id, command| MetadataCommand::Once(Once { id, command: Box::new(command) });
+    let drain = |id| once(id, MetadataCommand::Lifecycle(Drain(NodeId(1))));
     let mut model = Model::new(4, 1);
     let first = model.apply(drain(7)).unwrap();
     model.request(Undrain, 1).unwrap();
@@ -67,14 +67,14 @@ fn a_retry_is_not_applied_again() {
         model.request(Undrain, 1).unwrap();
     }
     assert_eq!([7, 100].map(|id| model.state.outcome(id).is_some()), [false, true]);
-    assert!(RootCommand::from_bytes(&once(1, drain(2)).to_bytes()).is_err());
+    assert!(MetadataCommand::from_bytes(&once(1, drain(2)).to_bytes()).is_err());
 }
 
 #[test]
 fn only_new_clusters_split_by_default() {
     assert!(Model::new(3, 1).state.placement().splits_by_default);
-    let mut upgraded = RootState::new(ClusterId(1));
-    for command in [join(1, 0), RootCommand::RaiseVersion(8), RootCommand::RaiseVersion(9)] {
+    let mut upgraded = ClusterMetadata::new(ClusterId(1));
+    for command in [join(1, 0), MetadataCommand::RaiseVersion(8), MetadataCommand::RaiseVersion(9)] {
         upgraded.apply(&command).unwrap();
     }
     assert!(!upgraded.placement().splits_by_default);
@@ -94,7 +94,7 @@ proptest! {
                 3 => _ = model.down.remove(&node) || model.down.insert(node),
                 4 => {
                     let incarnation = model.state.map.node(NodeId(node)).map_or(0, |known| known.incarnation);
-                    drop(model.apply(RootCommand::ReplaceNode(ReplaceNode { node: NodeId(node), incarnation })));
+                    drop(model.apply(MetadataCommand::ReplaceNode(ReplaceNode { node: NodeId(node), incarnation })));
                     drop(model.apply(join(node, disk)));
                 }
                 5 => model.advance(&[MoveStep::CaughtUp]),

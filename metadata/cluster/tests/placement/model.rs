@@ -7,19 +7,19 @@ use stoa_cluster::command::{CreateSet, Form, Join};
 use stoa_cluster::health::{Reports, Survey};
 use stoa_cluster::lifecycle::{Action, Actions};
 use stoa_cluster::planner::{History, Plan, Policy, plan};
-use stoa_cluster::{RootCommand, RootState};
+use stoa_cluster::{ClusterMetadata, MetadataCommand};
 use stoa_protocol::health::{ClusterHealth, NodeReport, ReplicaReport};
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::{MoveReport, MoveStep};
 use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::versions::{PACKING_VERSION, PLACEMENT_VERSION};
-use stoa_protocol::{ClusterId, ErrorBody, NodeId, PartitionId, ROOT_PARTITION, ReplicaId, Wire};
+use stoa_protocol::{ClusterId, ErrorBody, METADATA_PARTITION, NodeId, PartitionId, ReplicaId, Wire};
 
 pub const STEP: Duration = Duration::from_secs(10);
 pub const MIB: u64 = 1 << 20;
 
 pub struct Model {
-    pub state: RootState,
+    pub state: ClusterMetadata,
     pub policy: Policy,
     pub history: History,
     pub down: BTreeSet<u64>,
@@ -38,8 +38,8 @@ pub fn info(node: u64, disk: u64) -> NodeInfo {
     }
 }
 
-pub fn join(node: u64, disk: u64) -> RootCommand {
-    RootCommand::Join(Join { node: info(node, disk), version_min: 1, version_max: PACKING_VERSION })
+pub fn join(node: u64, disk: u64) -> MetadataCommand {
+    MetadataCommand::Join(Join { node: info(node, disk), version_min: 1, version_max: PACKING_VERSION })
 }
 
 impl Model {
@@ -48,13 +48,13 @@ impl Model {
     }
 
     pub fn created_at(version: u32, nodes: u64, partitions: u32) -> Self {
-        let mut state = RootState::new(ClusterId(1));
+        let mut state = ClusterMetadata::new(ClusterId(1));
         let replicas =
             (1..=3).map(|n| ReplicaInfo { id: ReplicaId(info(n, 0).incarnation), node: NodeId(n) }).collect();
         for command in (1..=nodes).map(|node| join(node, 0)).chain([
-            RootCommand::Form(Form { replicas, nodes: vec![] }),
-            RootCommand::RaiseVersion(version),
-            RootCommand::CreateSet(CreateSet { name: "shared".into(), partitions, seed: 7 }),
+            MetadataCommand::Form(Form { replicas, nodes: vec![] }),
+            MetadataCommand::RaiseVersion(version),
+            MetadataCommand::CreateSet(CreateSet { name: "shared".into(), partitions, seed: 7 }),
         ]) {
             state.apply(&command).unwrap();
         }
@@ -64,11 +64,11 @@ impl Model {
     }
 
     /// Applies a command as a replica does: from its bytes, and completely or not at all.
-    pub fn apply(&mut self, command: RootCommand) -> Result<Vec<u8>, ErrorBody> {
+    pub fn apply(&mut self, command: MetadataCommand) -> Result<Vec<u8>, ErrorBody> {
         let mut next = self.state.clone();
-        let response = next.apply(&RootCommand::from_bytes(&command.to_bytes())?)?;
+        let response = next.apply(&MetadataCommand::from_bytes(&command.to_bytes())?)?;
         next.check();
-        self.state = RootState::from_bytes(&next.to_bytes())?;
+        self.state = ClusterMetadata::from_bytes(&next.to_bytes())?;
         Ok(response)
     }
 
@@ -79,7 +79,7 @@ impl Model {
     }
 
     pub fn request(&mut self, request: fn(NodeId) -> LifecycleRequest, node: u64) -> Result<(), ErrorBody> {
-        self.apply(RootCommand::Lifecycle(request(NodeId(node)))).map(drop)
+        self.apply(MetadataCommand::Lifecycle(request(NodeId(node)))).map(drop)
     }
 
     pub fn node(&mut self, node: u64) -> &mut NodeReport {
@@ -100,7 +100,7 @@ impl Model {
         };
         let mut reports: Reports = self.state.map.nodes.iter().map(|node| (node.id, report(node))).collect();
         let data = self.state.map.sets.iter().flat_map(|set| &set.partitions).map(|of| (of.id, &of.replicas));
-        for (partition, replicas) in [(ROOT_PARTITION, &self.state.map.root)].into_iter().chain(data) {
+        for (partition, replicas) in [(METADATA_PARTITION, &self.state.map.root)].into_iter().chain(data) {
             let (bytes, keys_per_s) = self.sizes.get(&partition).copied().unwrap_or_default();
             let incoming = self.state.move_of(partition).map(|moved| moved.to);
             let staying = replicas.iter().filter(|replica| incoming.is_none_or(|new| new.node != replica.node));
@@ -132,7 +132,7 @@ impl Model {
         let mut survey = Survey::new(&self.state, &reports);
         self.history.observe(&mut survey, STEP);
         let planned = plan(&survey, &self.history, &self.policy);
-        self.apply(RootCommand::Plan(Actions { actions: planned.actions.clone() })).unwrap();
+        self.apply(MetadataCommand::Plan(Actions { actions: planned.actions.clone() })).unwrap();
         planned
     }
 
@@ -141,7 +141,7 @@ impl Model {
         for moved in self.state.moves.clone().into_iter().filter(|moved| !self.down.contains(&moved.to.node.0)) {
             for &step in steps {
                 let report = MoveReport { partition: moved.partition, replica: moved.to.id, step };
-                self.state.apply(&RootCommand::ReportMove(report)).unwrap();
+                self.state.apply(&MetadataCommand::ReportMove(report)).unwrap();
             }
         }
     }

@@ -1,4 +1,4 @@
-use stoa_cluster::RootCommand;
+use stoa_cluster::MetadataCommand;
 use stoa_cluster::health::Survey;
 use stoa_cluster::lifecycle::Action;
 use stoa_cluster::planner::{History, check_drain};
@@ -138,11 +138,11 @@ fn a_pause_stops_moves_and_keeps_the_estimate() {
     let mut model = Model::new(3, 8);
     model.policy.transfer_bytes_per_s = 10 * MIB;
     model.add([4]);
-    model.apply(RootCommand::Lifecycle(Pause)).unwrap();
+    model.apply(MetadataCommand::Lifecycle(Pause)).unwrap();
     assert_eq!(model.settle(), 0);
     let status = model.plan().status;
     assert_eq!((status.moves_left, status.bytes_left, status.seconds_left), (4, 400 * MIB, 41));
-    model.apply(RootCommand::Lifecycle(Resume)).unwrap();
+    model.apply(MetadataCommand::Lifecycle(Resume)).unwrap();
     assert_eq!((model.settle(), model.plan().status.moves_left), (4, 0));
 }
 
@@ -164,7 +164,7 @@ fn a_rebuild_in_place_is_redirected_when_its_node_is_lost() {
     let mut model = Model::new(3, 3);
     model.policy.lost_after = STEP;
     model
-        .apply(RootCommand::ReplaceNode(ReplaceNode { node: NodeId(1), incarnation: info(1, 0).incarnation }))
+        .apply(MetadataCommand::ReplaceNode(ReplaceNode { node: NodeId(1), incarnation: info(1, 0).incarnation }))
         .unwrap();
     model.apply(join(1, 1)).unwrap();
     model.down.insert(1);
@@ -195,7 +195,7 @@ fn a_split_starts_during_other_moves_and_is_left_alone() {
     model.plan();
     let idle = *model.sizes.keys().find(|id| model.state.move_of(**id).is_none()).unwrap();
     let split = Repartitioning { asked: RepartitionRequest::Split(idle), answering: vec![NodeId(4)] };
-    model.apply(RootCommand::Repartition(split)).unwrap();
+    model.apply(MetadataCommand::Repartition(split)).unwrap();
     model.settle();
     assert_eq!(model.count(1), 2, "the source and its first target");
 }
@@ -217,7 +217,7 @@ fn a_metadata_move_returns_to_its_emptied_source_when_the_target_is_lost() {
     model.plan();
     model.request(Undrain, 1).unwrap();
     model
-        .apply(RootCommand::ReplaceNode(ReplaceNode { node: NodeId(1), incarnation: info(1, 0).incarnation }))
+        .apply(MetadataCommand::ReplaceNode(ReplaceNode { node: NodeId(1), incarnation: info(1, 0).incarnation }))
         .unwrap();
     model.apply(join(1, 1)).unwrap();
     model.down.insert(4);

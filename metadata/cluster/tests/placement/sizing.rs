@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use stoa_cluster::RootCommand;
+use stoa_cluster::MetadataCommand;
 use stoa_cluster::capacity::{Advisor, CapacityPolicy};
 use stoa_cluster::health::Survey;
 use stoa_cluster::repartitions::Repartitioning;
@@ -27,7 +27,7 @@ struct Scenario {
 impl Scenario {
     fn new(version: u32, partitions: u32, mib: u64) -> Self {
         let mut model = Model::created_at(version, 3, partitions);
-        model.apply(RootCommand::RaiseVersion(PACKING_VERSION)).unwrap();
+        model.apply(MetadataCommand::RaiseVersion(PACKING_VERSION)).unwrap();
         model.sizes.values_mut().for_each(|size| size.0 = mib * MIB);
         let node = Load { memory_limit_bytes: 200 << 30, cpu_limit_millis: 64_000, ..Load::default() };
         Self { model, settings: DEFAULTS, node, first_load: Some(0.0) }
@@ -49,7 +49,7 @@ impl Scenario {
     fn execute(&mut self, asked: RepartitionRequest, until: Stage) {
         let Model { state, sizes, .. } = &mut self.model;
         let answering = state.map.nodes.iter().map(|node| node.id).collect();
-        state.apply(&RootCommand::Repartition(Repartitioning { asked, answering })).unwrap();
+        state.apply(&MetadataCommand::Repartition(Repartitioning { asked, answering })).unwrap();
         let plan = state.repartitions.last().unwrap().clone();
         let bytes: u64 = plan.source_parts().map(|of| sizes[&of.partition].0).sum();
         sizes.extend(plan.targets.iter().map(|of| (of.partition, (bytes / plan.targets.len() as u64, 0))));
@@ -57,7 +57,7 @@ impl Scenario {
             for source in plan.source_parts().map(|of| of.partition) {
                 let indices = vec![LogIndex(1); if stage == Stage::Switched { 1 + plan.targets.len() } else { 0 }];
                 let report = RepartitionReport { id: plan.id, source, stage, indices };
-                state.apply(&RootCommand::ReportRepartition(report)).unwrap();
+                state.apply(&MetadataCommand::ReportRepartition(report)).unwrap();
             }
         }
     }

@@ -1,12 +1,12 @@
 //! Runs [`stoa_cluster::diff`] without blocking the runtime on a large catalog.
 
-use stoa_cluster::RootState;
+use stoa_cluster::ClusterMetadata;
 pub use stoa_cluster::diff::History;
 use stoa_cluster::diff::{Patch, pieces};
 use stoa_protocol::codec::DecodeError;
 
 /// The bytes that turn `before` into `after`.
-pub async fn encode_diff(before: &RootState, after: &RootState) -> Vec<u8> {
+pub async fn encode_diff(before: &ClusterMetadata, after: &ClusterMetadata) -> Vec<u8> {
     let mut pieces = pieces(before, after);
     let mut out = pieces.next().unwrap_or_default();
     for piece in pieces {
@@ -20,7 +20,7 @@ pub async fn encode_diff(before: &RootState, after: &RootState) -> Vec<u8> {
 ///
 /// # Errors
 /// If this release cannot decode them.
-pub async fn apply_diff(before: &RootState, bytes: &[u8]) -> Result<RootState, DecodeError> {
+pub async fn apply_diff(before: &ClusterMetadata, bytes: &[u8]) -> Result<ClusterMetadata, DecodeError> {
     let mut patch = Patch::new(before, bytes)?;
     loop {
         match patch.step()? {
@@ -40,12 +40,12 @@ mod tests {
     use stoa_protocol::{ClusterId, MapVersion, NodeId};
 
     use super::*;
-    use crate::machine::metadata::RootCommand;
+    use crate::machine::metadata::MetadataCommand;
     use crate::machine::metadata::command::{Definitions, Join};
 
     #[tokio::test]
     async fn a_diff_updates_a_copy_and_an_evicted_version_gets_the_full_state() {
-        let mut state = RootState::new(ClusterId(1));
+        let mut state = ClusterMetadata::new(ClusterId(1));
         let mut history = History::new(ClusterId(1));
         let mut all = vec![Arc::new(state.clone())];
         for at in 1..=HISTORY_MAX as u64 + 3 {
@@ -53,11 +53,11 @@ mod tests {
                 0 => {
                     let addr = ([127, 0, 0, 1], at as u16).into();
                     let node = NodeInfo { id: NodeId(at), zone: "a".into(), addr, incarnation: at };
-                    RootCommand::Join(Join { node, version_min: 1, version_max: 1 })
+                    MetadataCommand::Join(Join { node, version_min: 1, version_max: 1 })
                 }
                 _ => {
                     let project = ProjectDefinition { name: format!("p{}", at % 50), description: at.to_string() };
-                    RootCommand::Define(Definitions { definitions: vec![Definition::Project(project)] })
+                    MetadataCommand::Define(Definitions { definitions: vec![Definition::Project(project)] })
                 }
             };
             state.apply(&command).unwrap();

@@ -11,7 +11,7 @@ use stoa_protocol::codec::{DecodeError, Wire};
 use stoa_protocol::{ClusterId, LogIndex};
 use tokio::sync::watch;
 
-pub use stoa_cluster::{RootCommand, RootState, command, consumers, moves, repartitions, state};
+pub use stoa_cluster::{ClusterMetadata, MetadataCommand, command, consumers, moves, repartitions, state};
 
 use crate::machine::{ApplyError, Machine, SnapshotPart};
 use crate::snapshot::store::CHUNK_BYTES_MAX;
@@ -22,28 +22,28 @@ const CHUNK_BYTES_MIN: usize = 1 << 20;
 
 /// Applies log entries to the cluster metadata, and publishes each new version.
 pub struct MetadataMachine {
-    state: RootState,
+    state: ClusterMetadata,
     /// The highest cluster version that this node supports.
     version_max: u32,
-    publish: watch::Sender<Arc<RootState>>,
+    publish: watch::Sender<Arc<ClusterMetadata>>,
 }
 
 impl MetadataMachine {
     /// Creates the state machine of an unformed cluster, and a receiver for its future states. Commands and snapshots
     /// that need a cluster version above `version_max` halt the replica.
-    pub fn new(cluster: ClusterId, version_max: u32) -> (Self, watch::Receiver<Arc<RootState>>) {
-        let state = RootState::new(cluster);
+    pub fn new(cluster: ClusterId, version_max: u32) -> (Self, watch::Receiver<Arc<ClusterMetadata>>) {
+        let state = ClusterMetadata::new(cluster);
         let (publish, watch) = watch::channel(Arc::new(state.clone()));
         (Self { state, version_max, publish }, watch)
     }
 
     /// A state machine with this state that belongs to no replica.
-    pub(crate) fn of(state: &RootState) -> Self {
-        Self { state: state.clone(), ..Self::new(state.map.cluster, stoa_protocol::versions::SPOKEN_VERSIONS.1).0 }
+    pub(crate) fn of(state: &ClusterMetadata) -> Self {
+        Self { state: state.clone(), ..Self::new(state.map.cluster, stoa_protocol::versions::SUPPORTED_VERSIONS.1).0 }
     }
 
     /// The applied state.
-    pub fn state(&self) -> &RootState {
+    pub fn state(&self) -> &ClusterMetadata {
         &self.state
     }
 
@@ -62,16 +62,16 @@ impl MetadataMachine {
 
 impl Machine for MetadataMachine {
     fn apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Bytes, ApplyError> {
-        let command = RootCommand::from_bytes(command).map_err(ApplyError::Unreadable)?;
+        let command = MetadataCommand::from_bytes(command).map_err(ApplyError::Unreadable)?;
         self.check_supported(command.version()).map_err(ApplyError::Unreadable)?;
-        if let RootCommand::ReportSources(report) = &command {
+        if let MetadataCommand::ReportSources(report) = &command {
             // Reports are frequent and cannot fail, so the state is not copied, versioned or published.
             return Ok(self.state.record_progress(report).into());
         }
-        if let RootCommand::ReportCounts((report, counts)) = &command {
+        if let MetadataCommand::ReportCounts((report, counts)) = &command {
             return Ok(self.state.record_counts(report, counts).into());
         }
-        if let RootCommand::Record(record) = &command {
+        if let MetadataCommand::Record(record) = &command {
             // The same holds for records, except that they can be rejected. A rejected record changes nothing.
             self.state.check_version(&command)?;
             return Ok(self.state.record(record)?.into());
@@ -114,7 +114,7 @@ impl Machine for MetadataMachine {
                 format!("cannot load the cluster metadata snapshot: {why}"),
             )
         };
-        let state = RootState::from_bytes(&all).map_err(|error| bad(error.to_string()))?;
+        let state = ClusterMetadata::from_bytes(&all).map_err(|error| bad(error.to_string()))?;
         if state.map.cluster != self.state.map.cluster {
             return Err(bad(format!("it belongs to cluster {}, not {}", state.map.cluster, self.state.map.cluster)));
         }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_env::{Background, Bounds, Gauge, Hold};
+use stoa_env::{Background, Bounds, Gauge, GaugeGuard};
 use stoa_protocol::{ErrorBody, ErrorCode, PartitionId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -73,7 +73,7 @@ pub(crate) struct GroupBudget {
 
 /// The budget that one proposal uses. Dropping it returns the budget.
 // Only held, never read. Each gauge is decremented before its permit is released, so no gauge exceeds its bound.
-pub(crate) struct ProposalPermit(#[allow(dead_code)] [(Hold, OwnedSemaphorePermit); 3]);
+pub(crate) struct ProposalPermit(#[allow(dead_code)] [(GaugeGuard, OwnedSemaphorePermit); 3]);
 
 /// Counts a group as waking until it is dropped.
 pub(crate) type WakePermit = OwnedSemaphorePermit;
@@ -122,7 +122,7 @@ impl GroupBudget {
                     format!("{whose} has reached its limit of {limit} {what} waiting to commit; back off and retry");
                 return Err(ErrorBody { retry_after_ms: RETRY_MS, ..ErrorBody::new(ErrorCode::Overloaded, message) });
             };
-            Ok((self.gauges[at].hold(wanted as u64), permit))
+            Ok((self.gauges[at].track(wanted as u64), permit))
         };
         Ok(ProposalPermit([admit(0)?, admit(1)?, admit(2)?]))
     }

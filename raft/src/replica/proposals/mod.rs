@@ -21,7 +21,7 @@ pub(crate) use self::proposer::Proposer;
 use self::queue::Content;
 pub(crate) use self::queue::Queue;
 use crate::log::types::Reply;
-use crate::machine::metadata::RootState;
+use crate::machine::metadata::ClusterMetadata;
 use crate::machine::partition::partition_entry;
 use crate::replica::Replica;
 
@@ -62,7 +62,7 @@ impl Replica {
         &self,
         first: Option<Bytes>,
         write: Command,
-        metadata: &RootState,
+        metadata: &ClusterMetadata,
         limit: Duration,
     ) -> impl Future<Output = Result<Proposed, ErrorBody>> {
         let proposal =

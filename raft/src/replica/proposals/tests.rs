@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use stoa_env::RealClock;
 use stoa_protocol::change_stream::PartitionChanges;
-use stoa_protocol::message::{SessionStep, WriteAnswer};
+use stoa_protocol::message::{SessionSequence, WriteAnswer};
 use stoa_protocol::{ClusterId, FeatureGroup, FeatureType, KeyType, LogIndex, NodeId, RowBatchBuilder, Value, Wire};
 use stoa_store::StoreOptions;
 
@@ -17,7 +17,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 
 struct Leader {
     replica: Arc<Replica>,
-    metadata: RootState,
+    metadata: ClusterMetadata,
     /// The last index before the test's writes.
     start: LogIndex,
     _dir: tempfile::TempDir,
@@ -35,7 +35,7 @@ impl Leader {
         let [first, second] = [1, 2].map(|id| Command::Define(group(id)).encode());
         let start = replica.propose_behind(Some(first), second, LIMIT).await.unwrap().index;
         let mut metadata =
-            RootState::clone(&crate::machine::metadata::MetadataMachine::new(ClusterId(1), 1).1.borrow());
+            ClusterMetadata::clone(&crate::machine::metadata::MetadataMachine::new(ClusterId(1), 1).1.borrow());
         metadata.cluster_version = PACKING_VERSION;
         Self { replica, metadata, start, _dir }
     }
@@ -70,7 +70,7 @@ fn group(id: u64) -> FeatureGroup {
 fn row(id: u64, event_us: i64, sequence: Option<u64>) -> Command {
     let mut batch = RowBatchBuilder::new(&group(id), &[0]);
     batch.upsert(&[0x10, 1], event_us, 0, &[Value::Int(7)]).unwrap();
-    let step = sequence.map(|sequence| SessionStep { session: 1, sequence });
+    let step = sequence.map(|sequence| SessionSequence { session: 1, sequence });
     Command::Write { stamp_us: event_us, step, batch: batch.finish().unwrap() }
 }
 

@@ -14,8 +14,8 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use stoa_env::{BootTime, planted};
-use stoa_protocol::pulse::{Beat, Echo};
-use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, NodeId, ROOT_PARTITION};
+use stoa_protocol::heartbeat::{GroupHeartbeat, HeartbeatReply};
+use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, METADATA_PARTITION, NodeId};
 
 use crate::log::LogPosition;
 use crate::network::envelope::RaftResponse;
@@ -24,7 +24,7 @@ use crate::replica::proposals::budget::WakePermit;
 use crate::replica::quiescence::state::{IdleGroup, Mode, Quiescence};
 
 /// One replica's entries for the coalesced heartbeats of one tick, each with its destination.
-pub(crate) type Heartbeats = std::iter::Take<std::array::IntoIter<(NodeId, Beat), 2>>;
+pub(crate) type Heartbeats = std::iter::Take<std::array::IntoIter<(NodeId, GroupHeartbeat), 2>>;
 
 /// See [`Replica::await_heartbeat`].
 pub(crate) struct HeartbeatWaiter<'a>(&'a Replica);
@@ -41,7 +41,7 @@ impl Replica {
         self.with_quiescence(|quiescence, _| !quiescence.is_awake())
     }
 
-    /// Advances quiescence by one [tick](crate::RaftTiming::pulse), and returns this group's entries for the coalesced
+    /// Advances quiescence by one [tick](crate::RaftTiming::tick), and returns this group's entries for the coalesced
     /// heartbeats, if it has any.
     ///
     /// A follower whose leader has timed out wakes and campaigns if `may_campaign` allows its rank: 0 for the
@@ -78,18 +78,19 @@ impl Replica {
             Some((quiescence.state()?, quiescence.voters_to_query(now)))
         })?;
         let (partition, leads) = (self.partition(), !matches!(mode, Mode::Follower { .. }));
-        let heartbeat = |(to, node)| (node, Beat { partition, to, term: at.term, index: LogIndex(at.index), leads });
+        let heartbeat =
+            |(to, node)| (node, GroupHeartbeat { partition, to, term: at.term, index: LogIndex(at.index), leads });
         Some(others.map(heartbeat).into_iter().take(count))
     }
 
     /// Replies to this group's entry in a coalesced heartbeat from node `from`. A follower becomes quiescent if the
     /// entry is from its leader and matches the end of its log.
-    pub fn handle_coalesced_heartbeat(&self, from: NodeId, heartbeat: &Beat) -> Echo {
+    pub fn handle_coalesced_heartbeat(&self, from: NodeId, heartbeat: &GroupHeartbeat) -> HeartbeatReply {
         if heartbeat.to != self.id() || self.is_halted() {
-            return Echo::Absent;
+            return HeartbeatReply::Absent;
         }
         if !self.log.ends_at(position_of(heartbeat)) && !planted!(EchoWithoutLooking) {
-            return Echo::Differs;
+            return HeartbeatReply::Differs;
         }
         let stays_quiescent = |quiescence: &mut Quiescence, now| {
             let follows = matches!(quiescence.state(), Some((Mode::Follower { .. }, group)) if group.at == position_of(heartbeat));
@@ -101,25 +102,27 @@ impl Replica {
         if heartbeat.leads && !self.with_quiescence(stays_quiescent) {
             let group =
                 self.idle_group().filter(|group| group.at == position_of(heartbeat) && self.leader() == Some(from));
-            let Some(mut group) = group else { return Echo::Differs };
+            let Some(mut group) = group else { return HeartbeatReply::Differs };
             group.others.sort_by_key(|(_, node)| *node != from);
             let rank = u32::from(self.successors(from).first() != Some(&self.id()));
             self.with_quiescence(|quiescence, now| quiescence.quiesce_as_follower(group, rank, now));
         }
-        Echo::Same
+        HeartbeatReply::Same
     }
 
     /// Handles the reply to an entry of a coalesced heartbeat that was sent at `sent_at`.
-    pub fn on_heartbeat_reply(&self, heartbeat: &Beat, reply: Echo, sent_at: BootTime) {
+    pub fn on_heartbeat_reply(&self, heartbeat: &GroupHeartbeat, reply: HeartbeatReply, sent_at: BootTime) {
         let last = position_of(heartbeat);
         self.with_quiescence(|quiescence, now| {
             let Some((_, group)) = quiescence.state().filter(|(_, group)| group.at == last) else {
                 return;
             };
             match (heartbeat.leads, reply) {
-                (true, Echo::Same) => quiescence.on_follower_quiesced(sent_at),
-                (true, Echo::Differs) => quiescence.wake(now),
-                (false, Echo::Same) if group.others[0].0 == heartbeat.to => quiescence.on_leader_answered(sent_at),
+                (true, HeartbeatReply::Same) => quiescence.on_follower_quiesced(sent_at),
+                (true, HeartbeatReply::Differs) => quiescence.wake(now),
+                (false, HeartbeatReply::Same) if group.others[0].0 == heartbeat.to => {
+                    quiescence.on_leader_answered(sent_at)
+                }
                 _ => {}
             }
         });
@@ -169,7 +172,7 @@ impl Replica {
     /// permit.
     async fn wait_to_wake(&self, limit: Duration) -> Result<Option<WakePermit>, ErrorBody> {
         let woken = self.woken.notified();
-        if !self.is_quiescent() || !self.is_leader() || self.partition() == ROOT_PARTITION {
+        if !self.is_quiescent() || !self.is_leader() || self.partition() == METADATA_PARTITION {
             return Ok(None);
         }
         // Keep later proposals behind this one.
@@ -265,6 +268,6 @@ impl Replica {
     }
 }
 
-fn position_of(heartbeat: &Beat) -> LogPosition {
+fn position_of(heartbeat: &GroupHeartbeat) -> LogPosition {
     LogPosition { index: heartbeat.index.0, term: heartbeat.term }
 }

@@ -151,8 +151,8 @@ impl Quiescence {
         let passed = now.since(self.since);
         let quiesces_early = is_overloaded || self.is_rarely_woken;
         let idle_min = match (quiesces_early, self.skips_heartbeats) {
-            (_, true) => self.timing.pulse() / 4,
-            (true, _) => self.timing.pulse() / 2,
+            (_, true) => self.timing.tick() / 4,
+            (true, _) => self.timing.tick() / 2,
             _ => self.timing.rest_after(),
         };
         self.skips_heartbeats &= self.woke_at.is_some_and(|woke_at| now.since(woke_at) < idle_min);
@@ -167,7 +167,7 @@ impl Quiescence {
             (None, Some(group)) => (self.state, self.since) = (Some((first, group)), now),
             (Some(_), Some(_)) if passed > self.timing.lease() => self.wake(now),
             // The first tick after a node has become idle comes early.
-            (Some(_), Some(_)) if self.waiting > 0 && passed < self.timing.pulse() * 7 / 8 => {}
+            (Some(_), Some(_)) if self.waiting > 0 && passed < self.timing.tick() * 7 / 8 => {}
             (Some((_, group)), Some(_)) if self.confirmed >= Some(self.since) => {
                 self.state = Some((Mode::Leader, group))
             }
@@ -214,7 +214,7 @@ impl Quiescence {
 
     /// Whether the leader's next coalesced heartbeat is overdue.
     pub fn is_leader_overdue(&self, now: BootTime) -> bool {
-        self.leader_contact.is_some_and(|(heard_at, _)| now.since(heard_at) > self.timing.pulse() * 3 / 2)
+        self.leader_contact.is_some_and(|(heard_at, _)| now.since(heard_at) > self.timing.tick() * 3 / 2)
     }
 
     /// The leader has replied to the coalesced heartbeat sent at `sent_at`, and its log ends at the same entry.
@@ -226,7 +226,7 @@ impl Quiescence {
     /// only its leader if that answered last time.
     pub fn voters_to_query(&self, now: BootTime) -> usize {
         let follows = matches!(self.state, Some((Mode::Follower { .. }, _)));
-        let is_recent = |sent_at| now.since(sent_at) <= self.timing.pulse() * 3 / 2;
+        let is_recent = |sent_at| now.since(sent_at) <= self.timing.tick() * 3 / 2;
         if follows && self.answered.is_some_and(is_recent) { 1 } else { 2 }
     }
 
@@ -255,8 +255,8 @@ impl Quiescence {
     pub fn election_due(&self, now: BootTime) -> Option<u32> {
         let (Mode::Follower { rank }, _) = self.state? else { return None };
         // On average this waits as long as Raft's minimum election timeout, although it is checked only once per tick.
-        let first = self.timing.lease() + self.timing.election_min - self.timing.pulse() / 2;
-        (now.since(self.since) > first + self.timing.pulse() * 2 * rank).then_some(rank)
+        let first = self.timing.lease() + self.timing.election_min - self.timing.tick() / 2;
+        (now.since(self.since) > first + self.timing.tick() * 2 * rank).then_some(rank)
     }
 
     /// Whether coalesced heartbeats show that the leader is alive. Raft cannot know that, because it sees no

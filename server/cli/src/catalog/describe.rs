@@ -7,7 +7,7 @@ use clap::Args;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa_client::plan::ViewPlan;
-use stoa_client::{AdminError, Client, Facts, View, WriteError};
+use stoa_client::{AdminError, Client, Statistics, View, WriteError};
 use stoa_definitions::{write_aggregate_as, write_definition, write_event_id, write_extensions};
 use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
@@ -16,7 +16,7 @@ use stoa_protocol::checks::Checks;
 use stoa_protocol::drift::{DriftInterval, IgnoreDrift};
 use stoa_protocol::expression::Program;
 use stoa_protocol::extension::Extension;
-use stoa_protocol::facts::RowFacts;
+use stoa_protocol::statistics::RowStatistics;
 use stoa_protocol::{ErrorCode, Feature, FeatureGroup, FeatureView, OnExpired, Storage, Value};
 use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::REQUEST_LIMIT;
@@ -74,9 +74,9 @@ impl DescribeCommand {
         group: &FeatureGroup,
         checks: &Checks,
     ) -> anyhow::Result<u8> {
-        let (mut as_text, mut as_json) = (text(group, &RowFacts::default()), json(group));
+        let (mut as_text, mut as_json) = (text(group, &RowStatistics::default()), json(group));
         let targets = stoa_runtime::operator::data_health::freshness(client, group);
-        let (found, targets) = futures_util::future::join(client.group_facts(group), targets).await;
+        let (found, targets) = futures_util::future::join(client.group_statistics(group), targets).await;
         if let Some(found) = or_warn(found) {
             let now_us = RealClock.wall().0;
             as_text = [
@@ -160,7 +160,7 @@ impl DescribeCommand {
         if let Some(program) = on_demand {
             add_on_demand(program, &mut as_text, &mut as_json);
         }
-        if let Some(found) = or_warn(client.view_facts(FullName::parse("a view", &view.name)?).await) {
+        if let Some(found) = or_warn(client.view_statistics(FullName::parse("a view", &view.name)?).await) {
             as_text += &(usage::about(&found, None) + &usage::readers(&found));
             usage::add_json(&mut as_json, &found);
         }
@@ -229,11 +229,11 @@ fn add_on_demand(program: &Program, as_text: &mut String, as_json: &mut serde_js
 }
 
 /// Older nodes have no statistics, so a failure only prints a warning and the definition is still shown.
-fn or_warn(facts: Result<Facts, AdminError>) -> Option<Facts> {
+fn or_warn(facts: Result<Statistics, AdminError>) -> Option<Statistics> {
     facts.inspect_err(|error| eprintln!("stoa: row and reader statistics are unavailable: {error}")).ok()
 }
 
-fn text(group: &FeatureGroup, rows: &RowFacts) -> String {
+fn text(group: &FeatureGroup, rows: &RowStatistics) -> String {
     let keys: Vec<String> = group.entity.keys.iter().map(|key| format!("{} {}", key.name, key.ty)).collect();
     let event_time = group.event_time.as_deref().unwrap_or("none (uses the load time)");
     let ttl_text = match group.ttl {
@@ -314,7 +314,7 @@ mod tests {
 
     #[test]
     fn a_description_shows_the_ttl_storage_and_defaults() {
-        let text = |group: &FeatureGroup| text(group, &RowFacts::default());
+        let text = |group: &FeatureGroup| text(group, &RowStatistics::default());
         let mut group = FeatureGroup::simple(1, "sales", &[("id", KeyType::Int64)], &[("units", FeatureType::Int32)]);
         assert!(text(&group).contains("ttl          none\nlate horizon 7d"), "{}", text(&group));
         assert_eq!(json(&group)["ttl_us"], serde_json::Value::Null);

@@ -10,7 +10,7 @@ use stoa_client::Client;
 use stoa_env::QuicTransport;
 use stoa_protocol::health::Cause;
 use stoa_protocol::message::{AbortMove, MoveInfo, PlacementAnswer, ReplaceNode, ReplaceReplica};
-use stoa_protocol::{ClusterMap, ErrorCode, MapVersion, NodeId, PartitionId, ROOT_PARTITION};
+use stoa_protocol::{ClusterMap, ErrorCode, METADATA_PARTITION, MapVersion, NodeId, PartitionId};
 use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::{Wait, rejection, stage_name};
 use stoa_runtime::survey::Overview;
@@ -160,10 +160,10 @@ impl AbortCommand {
 
 fn replacement(map: &ClusterMap, partition: PartitionId, node: NodeId, to: NodeId) -> anyhow::Result<ReplaceReplica> {
     let replicas = match partition {
-        ROOT_PARTITION if to == node => {
+        METADATA_PARTITION if to == node => {
             bail!("a metadata group replica can only be rebuilt with its whole node; omit --partition, or use --to")
         }
-        ROOT_PARTITION => &map.root,
+        METADATA_PARTITION => &map.root,
         _ => &map.partition(partition).with_context(|| format!("partition {partition} does not exist"))?.replicas,
     };
     let replica = replicas.iter().find(|replica| replica.node == node);
@@ -219,7 +219,7 @@ fn describe(moved: &MoveInfo) -> String {
 /// A move as a table row: partition, replica IDs, source node, destination node and stage.
 pub fn row_of(moved: &MoveInfo) -> [String; 5] {
     let partition = match moved.partition {
-        ROOT_PARTITION => "root".into(),
+        METADATA_PARTITION => "root".into(),
         partition => partition.to_string(),
     };
     let replica = format!("{} → {}", moved.from.id, moved.to.id);

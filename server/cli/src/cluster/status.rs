@@ -13,9 +13,9 @@ use stoa_protocol::NodeId;
 use stoa_protocol::access::OpenAnswer;
 use stoa_protocol::health::Cause;
 use stoa_protocol::hydration::Hydration;
-use stoa_protocol::ids::ROOT_PARTITION;
+use stoa_protocol::ids::METADATA_PARTITION;
 use stoa_protocol::map::SHARED_POOL;
-use stoa_protocol::message::RoomAnswer;
+use stoa_protocol::message::MemoryUsageAnswer;
 use stoa_protocol::placement::NodeState;
 use stoa_protocol::versions::PLACEMENT_VERSION;
 use stoa_runtime::cli::Connect;
@@ -38,7 +38,7 @@ Exit status: 0 if every node responds and has no fault, and any one node can sto
 nodes without replicas do not count.";
 
 /// The memory usage of the nodes that report it.
-type MemoryUsages = BTreeMap<NodeId, RoomAnswer>;
+type MemoryUsages = BTreeMap<NodeId, MemoryUsageAnswer>;
 
 /// The progress of the nodes that report hydration.
 type Hydrations = BTreeMap<NodeId, Hydration>;
@@ -81,7 +81,7 @@ impl StatusCommand {
             let ids: Vec<NodeId> = client.map().nodes.iter().map(|node| node.id).collect();
             let answers = join5(
                 Overview::collect(&client, STATUS_DEADLINE),
-                ask_each(&ids, |node| client.room(node, STATUS_DEADLINE)),
+                ask_each(&ids, |node| client.memory_usage(node, STATUS_DEADLINE)),
                 ask_each(&ids, |node| client.open_projects(node, STATUS_DEADLINE)),
                 ask_each(if self.memory { &ids } else { &[] }, |node| client.memory(node, STATUS_DEADLINE)),
                 hydrations(&client, STATUS_DEADLINE),
@@ -245,7 +245,7 @@ fn text(overview: &Overview, usages: &MemoryUsages) -> String {
             let trouble = if r.trouble.is_empty() { String::new() } else { format!(" ({})", r.trouble) };
             format!("{node}: {lag}{trouble}")
         });
-        let name = if partition == ROOT_PARTITION { "root".into() } else { partition.to_string() };
+        let name = if partition == METADATA_PARTITION { "root".into() } else { partition.to_string() };
         let term = newest.map_or(0, |(_, r)| r.term).to_string();
         table.add_row([name, leader, term, committed.to_string(), each.collect::<Vec<_>>().join(", ")]);
     }

@@ -72,7 +72,7 @@ impl LeaveCommand {
         let name = &status.name;
         for mirror in &status.mirrors {
             let (group, project) = (mirror.group.to_string(), &mirror.group.project);
-            let facts = client.group_facts(client.group(&group).await?.definition()).await?;
+            let facts = client.group_statistics(client.group(&group).await?.definition()).await?;
             let (rows, bound) = (facts.rows.rows, if facts.partitions_missing.is_empty() { "" } else { "at least " });
             note(&format!(
                 "Cluster {name} will drop its mirror of {group} ({bound}{rows} rows) and the views that read it."

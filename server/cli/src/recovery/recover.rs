@@ -10,7 +10,7 @@ use stoa_client::Client;
 use stoa_env::QuicTransport;
 use stoa_protocol::recovery::{LostQuorum, RecoverRequest, RecoveryPlan, Remedy};
 use stoa_protocol::text::timestamp;
-use stoa_protocol::{NodeId, ROOT_PARTITION};
+use stoa_protocol::{METADATA_PARTITION, NodeId};
 use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::Wait;
 
@@ -139,11 +139,11 @@ impl RecoverCommand {
 }
 
 fn metadata(plan: &RecoveryPlan) -> Option<&LostQuorum> {
-    plan.groups.first().filter(|group| group.partition == ROOT_PARTITION)
+    plan.groups.first().filter(|group| group.partition == METADATA_PARTITION)
 }
 
 fn partitions(plan: &RecoveryPlan) -> impl Iterator<Item = &LostQuorum> {
-    plan.groups.iter().filter(|group| group.partition != ROOT_PARTITION)
+    plan.groups.iter().filter(|group| group.partition != METADATA_PARTITION)
 }
 
 fn misses_rows(plan: &RecoveryPlan) -> bool {

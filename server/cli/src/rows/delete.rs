@@ -6,7 +6,7 @@ use anyhow::Context;
 use clap::Args;
 use stoa_client::{Group, Rows, WriteRow, WriterOptions};
 use stoa_env::{Entropy, OsEntropy, QuicTransport};
-use stoa_protocol::fate::{Deletion, KeyFate};
+use stoa_protocol::key_status::{Deletion, KeyStatus};
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{KeyType, KeyValue};
 use stoa_runtime::cli::Connect;
@@ -55,7 +55,7 @@ enum Outcome {
 struct Row {
     key: Vec<KeyValue>,
     outcome: Outcome,
-    status: Option<KeyFate>,
+    status: Option<KeyStatus>,
 }
 
 impl DeleteCommand {
@@ -114,7 +114,7 @@ fn distinct_keys(group: &Group<QuicTransport>, rows: &Rows) -> Vec<Vec<KeyValue>
 async fn delete(group: &Group<QuicTransport>, keys: Vec<Vec<KeyValue>>, event_time: i64) -> anyhow::Result<Vec<Row>> {
     let canonical: Vec<Vec<u8>> = keys.iter().map(|key| group.key(key)).collect::<Result<_, _>>()?;
     // The key status only improves the message, and older nodes cannot report it, so a failure is ignored.
-    let before = group.fates(&canonical, DELETE_DEADLINE).await.ok();
+    let before = group.key_statuses(&canonical, DELETE_DEADLINE).await.ok();
     // With a session, a batch whose response is lost is resent and applied once.
     let session = Some(OsEntropy.next_u128());
     let writer = group.writer(&[], WriterOptions { deadline: DELETE_DEADLINE, session, ..WriterOptions::default() })?;
@@ -124,11 +124,11 @@ async fn delete(group: &Group<QuicTransport>, keys: Vec<Vec<KeyValue>>, event_ti
         let answer = batch.result.context("some rows may not have been deleted; it is safe to retry the command")?;
         answer.older.iter().for_each(|at| newer[batch.rows[*at as usize] as usize] = true);
     }
-    let after = group.fates(&canonical, DELETE_DEADLINE).await.ok();
+    let after = group.key_statuses(&canonical, DELETE_DEADLINE).await.ok();
     let rows = keys.into_iter().enumerate().map(|(at, key)| {
-        let existed = before.as_ref().is_none_or(|before| matches!(before[at], KeyFate::Row(_)));
+        let existed = before.as_ref().is_none_or(|before| matches!(before[at], KeyStatus::Row(_)));
         // A delete can be older than some values of a row and newer than others, so check whether the row remains.
-        let remains = after.as_ref().is_some_and(|after| matches!(after[at], KeyFate::Row(_)));
+        let remains = after.as_ref().is_some_and(|after| matches!(after[at], KeyStatus::Row(_)));
         let outcome = match existed {
             _ if newer[at] || remains => Outcome::Newer,
             true => Outcome::Deleted,
@@ -149,7 +149,7 @@ fn line(group: &Group<QuicTransport>, row: &Row) -> String {
     let key =
         columns.zip(&row.key).map(|(column, value)| format!("{}={value}", column.name)).collect::<Vec<_>>().join(" ");
     let until = match row.status {
-        Some(KeyFate::Deleted(deletion)) => {
+        Some(KeyStatus::Deleted(deletion)) => {
             format!("; {}", describe_block(deletion))
         }
         _ => String::new(),
@@ -157,7 +157,7 @@ fn line(group: &Group<QuicTransport>, row: &Row) -> String {
     match (row.outcome, row.status) {
         (Outcome::Deleted, _) => format!("{key}: deleted{until}"),
         (Outcome::NotFound, _) => format!("{key}: row not found{until}"),
-        (Outcome::Newer, Some(KeyFate::Row(event_time))) => {
+        (Outcome::Newer, Some(KeyStatus::Row(event_time))) => {
             format!("{key}: not deleted: the row has a newer event time, {}; use a later --at", timestamp(event_time))
         }
         (Outcome::Newer, _) => format!("{key}: nothing to do: a newer write or delete exists{until}"),
@@ -168,7 +168,7 @@ fn json(group: &Group<QuicTransport>, rows: &[Row], event_time: i64) -> serde_js
     let columns = &group.definition().entity.keys;
     let row = |row: &Row| {
         let until = match row.status {
-            Some(KeyFate::Deleted(deletion)) => Some(deletion.until_us),
+            Some(KeyStatus::Deleted(deletion)) => Some(deletion.until_us),
             _ => None,
         };
         let outcome = match row.outcome {

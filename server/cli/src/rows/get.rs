@@ -10,7 +10,7 @@ use stoa_client::plan::KeyPart;
 use stoa_client::{Client, Column, ConfirmBy, OnStale, ReadLevel, ReadOptions, Rows, ValueStatus, View, ViewAnswer};
 use stoa_env::QuicTransport;
 use stoa_protocol::KeyValue;
-use stoa_protocol::fate::KeyFate;
+use stoa_protocol::key_status::KeyStatus;
 use stoa_protocol::text::timestamp;
 use stoa_runtime::cli::Connect;
 use stoa_runtime::cli::keys::{KEYS_HELP, parse_inputs, parse_key, parse_nullable_keys};
@@ -214,9 +214,9 @@ async fn reasons(
         }
         let Ok(opened) = client.group(&group.name).await else { continue };
         let Ok(keys) = missing.iter().map(|key| opened.key(key)).collect::<Result<Vec<_>, _>>() else { continue };
-        let Ok(statuses) = opened.fates(&keys, REASON_LIMIT).await else { continue };
+        let Ok(statuses) = opened.key_statuses(&keys, REASON_LIMIT).await else { continue };
         reasons.extend(missing.iter().zip(statuses).filter_map(|(key, status)| {
-            let KeyFate::Deleted(deletion) = status else { return None };
+            let KeyStatus::Deleted(deletion) = status else { return None };
             let key = key.iter().map(ToString::to_string).collect::<Vec<_>>().join(" / ");
             let at = timestamp(deletion.event_time);
             Some(format!(

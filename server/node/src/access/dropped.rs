@@ -3,10 +3,10 @@
 
 use stoa_protocol::message::Caller;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 /// Rejects a feature group that was dropped. One that is newer than this catalog passes.
-pub(crate) fn check_not_dropped(state: &RootState, group: FeatureGroupId) -> Result<(), ErrorBody> {
+pub(crate) fn check_not_dropped(state: &ClusterMetadata, group: FeatureGroupId) -> Result<(), ErrorBody> {
     if state.was_dropped(group) { Err(dropped(group)) } else { Ok(()) }
 }
 
@@ -17,7 +17,7 @@ pub(crate) fn dropped(group: FeatureGroupId) -> ErrorBody {
 
 /// Rejects a read through a dropped view if the caller asks for that, with a plus sign before the view's ID. It then
 /// looks the view's name up again. Other callers keep reading while the feature groups exist.
-pub(crate) fn check_view_not_dropped(state: &RootState, caller: &Caller) -> Result<(), ErrorBody> {
+pub(crate) fn check_view_not_dropped(state: &ClusterMetadata, caller: &Caller) -> Result<(), ErrorBody> {
     let (_, view) = caller.behalf();
     match view.filter(|id| caller.project.contains("#+") && id.0 < state.next_id && state.catalog.view(*id).is_none()) {
         Some(id) => Err(ErrorBody::new(ErrorCode::NotFound, format!("view {id} was dropped"))),

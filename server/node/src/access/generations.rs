@@ -1,10 +1,10 @@
 //! Keeps readers away from generations that are retired or incomplete.
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::message::{Caller, GroupRequest};
 use stoa_protocol::read::Projection;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, PartitionId, ViewId};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::dropped::dropped;
 
@@ -15,7 +15,7 @@ pub(crate) fn replaced(group: &FeatureGroup) -> ErrorBody {
 
 /// Retiring a generation raises its schema version. A reader with the latest version of a hidden one has therefore seen
 /// a switch to it that this node has not, and is served.
-pub(crate) fn check_read(state: &RootState, projection: &Projection) -> Result<(), ErrorBody> {
+pub(crate) fn check_read(state: &ClusterMetadata, projection: &Projection) -> Result<(), ErrorBody> {
     match state.catalog.hidden(projection.group).map(|hidden| &hidden.known.group) {
         Some(group) if projection.schema_version < group.schema_version + u32::from(group.is_filling()) => {
             Err(replaced(group))
@@ -25,7 +25,7 @@ pub(crate) fn check_read(state: &RootState, projection: &Projection) -> Result<(
 }
 
 /// Scans and change streams of a hidden generation must name it in place of a view.
-pub(crate) fn check_scan(state: &RootState, caller: &Caller, group: &FeatureGroup) -> Result<(), ErrorBody> {
+pub(crate) fn check_scan(state: &ClusterMetadata, caller: &Caller, group: &FeatureGroup) -> Result<(), ErrorBody> {
     match state.catalog.hidden(group.id).filter(|_| caller.behalf().1 != Some(ViewId(group.id.0))) {
         None => Ok(()),
         Some(_) if state.catalog.is_retired(group.id) => Err(replaced(group)),
@@ -34,13 +34,18 @@ pub(crate) fn check_scan(state: &RootState, caller: &Caller, group: &FeatureGrou
 }
 
 /// A discarded generation that the caller names in place of a view, and the current one. Its changes are still in the logs.
-pub(crate) fn discarded(state: &RootState, (caller, who): (&Caller, &Who)) -> Option<(FeatureGroup, FeatureGroupId)> {
+pub(crate) fn discarded(
+    state: &ClusterMetadata,
+    (caller, who): (&Caller, &Principal),
+) -> Option<(FeatureGroup, FeatureGroupId)> {
     let found = state.catalog.discarded(FeatureGroupId(caller.behalf().1?.0));
-    found.filter(|(_, current)| !matches!(who, Who::Cluster(_)) && state.catalog.may_archive(who, *current).is_ok())
+    found.filter(|(_, current)| {
+        !matches!(who, Principal::Cluster(_)) && state.catalog.may_archive(who, *current).is_ok()
+    })
 }
 
 /// A row that a restore has not written yet must not look as if it did not exist.
-pub(crate) fn check_complete(state: &RootState, id: FeatureGroupId) -> Result<(), ErrorBody> {
+pub(crate) fn check_complete(state: &ClusterMetadata, id: FeatureGroupId) -> Result<(), ErrorBody> {
     let Some(known) = state.is_restoring(id).then(|| state.catalog.group(id)).flatten() else { return Ok(()) };
     let message =
         format!("{} is unavailable until its restore has finished; see `stoa status`", known.group.full_name());
@@ -48,15 +53,20 @@ pub(crate) fn check_complete(state: &RootState, id: FeatureGroupId) -> Result<()
 }
 
 /// Whether a replica at this index has not applied the rows that a current generation was filled with.
-pub(crate) fn lacks_fill(state: &RootState, id: FeatureGroupId, partition: PartitionId, applied: LogIndex) -> bool {
+pub(crate) fn lacks_fill(
+    state: &ClusterMetadata,
+    id: FeatureGroupId,
+    partition: PartitionId,
+    applied: LogIndex,
+) -> bool {
     let start = state.catalog.generations(id).and_then(|of| of.current.start.as_ref());
     start.is_some_and(|start| start.ranges.iter().any(|range| range.partition == partition && applied < range.index))
 }
 
 /// The current generation of a feature group, or the one that the caller names in place of a view.
 pub(crate) fn open_group(
-    state: &RootState,
-    (project, who, request): (String, Who, GroupRequest),
+    state: &ClusterMetadata,
+    (project, who, request): (String, Principal, GroupRequest),
 ) -> Result<FeatureGroup, ErrorBody> {
     let (current, caller) = (state.catalog.open_group(&who, &request)?, Caller { project, ..Caller::default() });
     let named = caller.behalf().1.map(|id| FeatureGroupId(id.0));
@@ -65,5 +75,5 @@ pub(crate) fn open_group(
         return Ok(group);
     }
     let found = state.catalog.other_generations(current.id).find(|group| group.id == id);
-    found.and_then(|group| state.catalog.seen_by(&who, group)).ok_or_else(|| dropped(id))
+    found.and_then(|group| state.catalog.redacted_for(&who, group)).ok_or_else(|| dropped(id))
 }

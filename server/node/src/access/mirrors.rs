@@ -2,13 +2,13 @@
 
 use std::borrow::Cow;
 
-use stoa_catalog::{Catalog, Who};
+use stoa_catalog::{Catalog, Principal};
 use stoa_protocol::aggregate::{Layout, State};
 use stoa_protocol::message::Caller;
 use stoa_protocol::operations::ControlKind;
 use stoa_protocol::stored_rows::{Cell, StoredRows};
 use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::generations::check_scan;
 use super::visibility::{followed, known_group};
@@ -27,37 +27,37 @@ pub(crate) fn backed_up<'c>(catalog: &Catalog, group: &'c FeatureGroup) -> Resul
 }
 
 /// Limits other clusters to the requests that their agents need.
-pub(crate) fn check_kind(who: &Who, kind: ControlKind) -> Result<(), ErrorBody> {
+pub(crate) fn check_kind(who: &Principal, kind: ControlKind) -> Result<(), ErrorBody> {
     use ControlKind as K;
     let for_sync = matches!(kind, K::Map | K::Version | K::Sync);
     let for_mirrors = matches!(kind, K::Group | K::CommitIndex | K::Repartitions | K::Register | K::Release);
     let for_moves = matches!(kind, K::Fence | K::Sources | K::ErasureLists | K::ErasurePage | K::Federate);
     let for_records = matches!(kind, K::TrainingSets | K::TrainingExports | K::Histories | K::FlushHistory);
-    match !matches!(who, Who::Cluster(_)) || for_sync || for_mirrors || for_moves || for_records {
+    match !matches!(who, Principal::Cluster(_)) || for_sync || for_mirrors || for_moves || for_records {
         true => Ok(()),
         false => Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not send {kind:?} requests"))),
     }
 }
 
 /// The writer of a mirror is a node that sends its epoch in place of a project.
-pub(crate) fn mirror_epoch(who: &Who, project: &str) -> Option<u64> {
-    if matches!(who, Who::Node) { project.parse().ok() } else { None }
+pub(crate) fn mirror_epoch(who: &Principal, project: &str) -> Option<u64> {
+    if matches!(who, Principal::Node) { project.parse().ok() } else { None }
 }
 
 /// A feature group as the caller may scan or stream it. For a mirror, features without a grant count as dropped.
 pub(crate) fn streamed<'s>(
-    state: &'s RootState,
-    (caller, who): (&Caller, &Who),
+    state: &'s ClusterMetadata,
+    (caller, who): (&Caller, &Principal),
     id: FeatureGroupId,
 ) -> Result<Cow<'s, FeatureGroup>, ErrorBody> {
     let (catalog, group) = (&state.catalog, known_group(state, id)?);
     check_scan(state, caller, group)?;
     let allowed = match who {
-        Who::Cluster(name) if catalog.may_mirror(who, group) => catalog.features_at(name, group),
+        Principal::Cluster(name) if catalog.may_mirror(who, group) => catalog.features_at(name, group),
         _ => return followed(state, who, id).map(Cow::Borrowed),
     };
     catalog.check_primary(&group.project)?;
-    if let Who::Cluster(name) = who {
+    if let Principal::Cluster(name) = who {
         catalog.check_replacement_confirmed(name, group)?;
     }
     if group.has_aggregates() && allowed.fingerprint() == caller.project {

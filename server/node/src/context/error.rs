@@ -1,7 +1,7 @@
 //! The reasons why a node does not start, or stops.
 
 use stoa_protocol::NodeId;
-use stoa_protocol::message::LogHeight;
+use stoa_protocol::message::WalPosition;
 
 use super::identity::IdentityError;
 
@@ -62,9 +62,9 @@ pub enum NodeError {
         /// The peer that detected the rollback.
         by: NodeId,
         /// The highest log position that the peer has seen.
-        seen: LogHeight,
+        seen: WalPosition,
         /// The log position at startup.
-        found: LogHeight,
+        found: WalPosition,
     },
     /// This node does not support the cluster version.
     #[error("{why}")]

@@ -21,7 +21,7 @@ pub(crate) struct NodeGauges {
     /// Nodes whose addresses are known.
     pub addresses: Gauge,
     /// Peers with which the disk rollback check has passed.
-    pub vouched: Gauge,
+    pub rollback_checks: Gauge,
 }
 
 impl NodeGauges {
@@ -32,7 +32,7 @@ impl NodeGauges {
             watches: bounds.node_gauge("watches of the root state at other nodes", NODES_MAX as u64),
             replicas: bounds.node_gauge("replicas of partitions", SET_PARTITIONS_MAX as u64),
             addresses: bounds.node_gauge("addresses of other nodes", NODES_MAX as u64),
-            vouched: bounds.node_gauge("nodes that vouch for this one", NODES_MAX as u64),
+            rollback_checks: bounds.node_gauge("nodes that vouch for this one", NODES_MAX as u64),
         }
     }
 }

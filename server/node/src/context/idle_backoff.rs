@@ -99,7 +99,7 @@ impl NodeContext {
 
     /// The longest duration of [`Self::idle_sleep`] on an idle node.
     pub(crate) fn idle_sleep_max(&self) -> Duration {
-        self.options.timing.pulse() * IDLE_POLL_HEARTBEATS as u32
+        self.options.timing.tick() * IDLE_POLL_HEARTBEATS as u32
     }
 
     /// Like [`Self::idle_sleep`], for a loop that scans all replicas and can be delayed if many are quiescent.

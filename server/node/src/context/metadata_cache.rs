@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 use tokio::sync::{Notify, watch};
 
 use super::NodeContext;
@@ -13,12 +13,12 @@ use super::tasks::lock;
 
 impl NodeContext {
     /// The local copy of the cluster metadata.
-    pub(crate) fn state(&self) -> Arc<RootState> {
+    pub(crate) fn state(&self) -> Arc<ClusterMetadata> {
         self.state.borrow().clone()
     }
 
     /// Subscribes to changes of the cluster metadata.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<RootState>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<ClusterMetadata>> {
         self.state.subscribe()
     }
 

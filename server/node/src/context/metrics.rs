@@ -11,7 +11,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, Registry};
 use stoa_env::Sharded;
 use stoa_protocol::ErrorCode;
-use stoa_protocol::read::{ReadLevel, ReadRequest, SectionResult};
+use stoa_protocol::read::{ReadLevel, ReadRequest, SubResponse};
 use stoa_protocol::traffic::{AGES_S, DURATIONS_S, INTERVALS_MAX, Interval, TrafficAnswer};
 
 use super::tasks::lock;
@@ -78,10 +78,10 @@ pub struct Answered {
 }
 
 impl Answered {
-    pub(crate) fn add(&mut self, sub_response: &SectionResult) {
+    pub(crate) fn add(&mut self, sub_response: &SubResponse) {
         match sub_response {
-            SectionResult::Rows(head) | SectionResult::Mixed(head, _) => self.age = self.age.max(head.age),
-            SectionResult::Failed(error) => self.failure = Some(error.code),
+            SubResponse::Rows(head) | SubResponse::Mixed(head, _) => self.age = self.age.max(head.age),
+            SubResponse::Failed(error) => self.failure = Some(error.code),
         }
     }
 }

@@ -29,7 +29,7 @@ use stoa_protocol::read::ConfirmBy;
 use stoa_protocol::versions::HEARTBEAT_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 use stoa_raft::ReplicaEnvironment;
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 use tokio::sync::watch;
 
 use self::coverage::CoverageTable;
@@ -59,7 +59,7 @@ pub(crate) struct NodeContext {
     resolved_addr: Mutex<Option<SocketAddr>>,
     pub env: ReplicaEnvironment,
     /// The local copy of the cluster metadata. Only the metadata service changes it.
-    pub state: watch::Sender<Arc<RootState>>,
+    pub state: watch::Sender<Arc<ClusterMetadata>>,
     /// The map version of `state`, which reads load without its lock.
     pub state_version: AtomicU64,
     pub fetch: Fetch,
@@ -74,7 +74,12 @@ pub(crate) struct NodeContext {
 }
 
 impl NodeContext {
-    pub(crate) fn new(options: NodeOptions, incarnation: u64, env: ReplicaEnvironment, state: RootState) -> Arc<Self> {
+    pub(crate) fn new(
+        options: NodeOptions,
+        incarnation: u64,
+        env: ReplicaEnvironment,
+        state: ClusterMetadata,
+    ) -> Arc<Self> {
         let (metrics, bounds) = (Metrics::default(), &env.context.bounds);
         let syncs = metrics.syncs.clone();
         env.wal.on_sync(move |took| syncs.observe(took.as_secs_f64()));
@@ -149,7 +154,7 @@ impl NodeContext {
         F: Future<Output = ()> + Send + 'static,
     {
         let ctx = self.clone();
-        self.tasks.spawn_vital(name, future, move |why| ctx.fail(why));
+        self.tasks.spawn_critical(name, future, move |why| ctx.fail(why));
     }
 
     /// Stops the node with a fatal error. Only the first reason is kept.
@@ -165,7 +170,7 @@ impl NodeContext {
     }
 
     /// Returns an explanation if this node does not support the cluster version in `state`.
-    pub(crate) fn version_mismatch(&self, state: &RootState) -> Option<String> {
+    pub(crate) fn version_mismatch(&self, state: &ClusterMetadata) -> Option<String> {
         let (low, high) = self.options.versions;
         let formed = !state.map.root.is_empty();
         (formed && !(low..=high).contains(&state.cluster_version)).then(|| {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use stoa_env::{Bounds, Gauge, Taken};
+use stoa_env::{Bounds, Gauge, Reservation};
 use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_raft::NODE_BYTES_MAX;
@@ -50,24 +50,24 @@ impl ClientRequests {
     }
 
     /// Reserves capacity for a request of this size, until the result is dropped.
-    pub(crate) fn reserve(&self, bytes: usize) -> Result<(Taken<'_>, Taken<'_>), ErrorBody> {
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<(Reservation<'_>, Reservation<'_>), ErrorBody> {
         let (count, sum) = &self.in_progress;
         let what = "client requests in progress";
         Ok((
-            count.take(1).ok_or_else(|| overloaded(&format!("{REQUESTS_MAX} {what}")))?,
-            sum.take(bytes as u64).ok_or_else(|| overloaded(&format!("{REQUEST_BYTES_MAX} bytes of {what}")))?,
+            count.try_reserve(1).ok_or_else(|| overloaded(&format!("{REQUESTS_MAX} {what}")))?,
+            sum.try_reserve(bytes as u64).ok_or_else(|| overloaded(&format!("{REQUEST_BYTES_MAX} bytes of {what}")))?,
         ))
     }
 
     /// Whether no request is in progress.
     pub(crate) fn is_empty(&self) -> bool {
-        self.in_progress.0.now() == 0
+        self.in_progress.0.value() == 0
     }
 
     /// Reserves capacity for a request that waits for the catalog.
-    pub(crate) fn reserve_catalog_wait(&self) -> Result<Taken<'_>, ErrorBody> {
+    pub(crate) fn reserve_catalog_wait(&self) -> Result<Reservation<'_>, ErrorBody> {
         let full = || overloaded(&format!("{CATALOG_WAITERS_MAX} client requests waiting for a catalog update"));
-        self.behind.take(1).ok_or_else(full)
+        self.behind.try_reserve(1).ok_or_else(full)
     }
 }
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_cluster::state::nowhere;
+use stoa_cluster::state::placeholder_addr;
 use stoa_env::{Channel, JoinSet};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::map::{NodeInfo, ReplicaInfo, SHARED_POOL};
@@ -24,8 +24,8 @@ use stoa_protocol::message::{Caller, HelloAnswer, HelloRequest, JoinRequest, Kin
 use stoa_protocol::versions::CATALOG_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ReplicaId};
 use stoa_raft::CallError;
-use stoa_raft::root::command::{CreateSet, Form};
-use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::metadata::command::{CreateSet, Form};
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::Metadata;
 use crate::context::options::RootMember;
@@ -78,7 +78,7 @@ impl Metadata {
         if !replicas.iter().all(|replica| voters.contains(&(replica.id, replica.node))) {
             return Err("a metadata group member differs from the initial member".into());
         }
-        let form = RootCommand::Form(Form { replicas, nodes: infos });
+        let form = MetadataCommand::Form(Form { replicas, nodes: infos });
         self.propose(form, PEER_TIMEOUT).await.map(drop).map_err(|e| e.to_string())
     }
 
@@ -162,14 +162,14 @@ impl Metadata {
             );
             return Err(ErrorBody::new(ErrorCode::WrongCluster, message));
         }
-        let join = stoa_raft::root::command::Join {
+        let join = stoa_raft::metadata::command::Join {
             node: request.node.clone(),
             version_min: request.versions.0,
             version_max: request.versions.1,
         };
         let state = self.ctx.state();
-        if state.has_other_data(&request.node)
-            && state.spoken_by(request.node.id) != Some(request.versions)
+        if state.has_different_disk(&request.node)
+            && state.supported_versions(request.node.id) != Some(request.versions)
             && let Some(known) = state.map.node(request.node.id)
             && let Ok(Ok(response)) = stoa_env::timeout(limit, self.handshake_boxed(known.id)).await
             && response.node.incarnation == known.incarnation
@@ -182,8 +182,8 @@ impl Metadata {
         }
         self.free_address(&request.node, limit).await?;
         let command = match pool {
-            Some(pool) => RootCommand::JoinPool((join, pool)),
-            None => RootCommand::Join(join),
+            Some(pool) => MetadataCommand::JoinPool((join, pool)),
+            None => MetadataCommand::Join(join),
         };
         self.propose(command, limit).await
     }
@@ -199,14 +199,14 @@ impl Metadata {
         let Some(gone) = state.map.nodes.iter().find(|other| other.addr == node.addr && other.id != node.id) else {
             return Ok(());
         };
-        let Some((version_min, version_max)) = state.spoken_by(gone.id) else { return Ok(()) };
+        let Some((version_min, version_max)) = state.supported_versions(gone.id) else { return Ok(()) };
         let is_here = node.id == self.ctx.info.id || is_at(node.id, node.addr).await;
         if !is_here {
             return Ok(());
         }
-        let node = NodeInfo { addr: nowhere(gone.id), ..gone.clone() };
-        let join = stoa_raft::root::command::Join { node, version_min, version_max };
-        self.propose(RootCommand::Join(join), limit / 2).await.map(drop)
+        let node = NodeInfo { addr: placeholder_addr(gone.id), ..gone.clone() };
+        let join = stoa_raft::metadata::command::Join { node, version_min, version_max };
+        self.propose(MetadataCommand::Join(join), limit / 2).await.map(drop)
     }
 }
 
@@ -230,23 +230,23 @@ pub(crate) async fn form_step(metadata: &Arc<Metadata>) -> Result<(), String> {
     if state.map.root.is_empty() {
         // Every member handshakes, so that one that has lost its data learns of the existing cluster.
         let infos = metadata.handshake_with_members().await?;
-        if replica.leads() {
+        if replica.is_leader() {
             return metadata.record_members(infos, &replica.voters()).await;
         }
-        if !first || metadata.ctx.options.nodes_expected == 0 || replica.is_formed().await {
+        if !first || metadata.ctx.options.nodes_expected == 0 || replica.is_initialized().await {
             return Ok(());
         }
         let members: Vec<(ReplicaId, NodeId)> = infos.iter().map(|i| (ReplicaId(i.incarnation), i.id)).collect();
-        return replica.form(&members).await.map_err(|e| e.to_string());
+        return replica.initialize(&members).await.map_err(|e| e.to_string());
     }
-    if !replica.leads() {
+    if !replica.is_leader() {
         return Ok(());
     }
     let enough = state.map.nodes.len() >= metadata.ctx.options.nodes_expected as usize && state.zones().len() >= 3;
     if enough {
         let seed = metadata.ctx.env.context.entropy.next_u64();
         let create = CreateSet { name: DEFAULT_SET.into(), partitions: metadata.ctx.options.partitions, seed };
-        metadata.propose(RootCommand::CreateSet(create), PEER_TIMEOUT).await.map_err(|e| e.to_string())?;
+        metadata.propose(MetadataCommand::CreateSet(create), PEER_TIMEOUT).await.map_err(|e| e.to_string())?;
     }
     Ok(())
 }
@@ -266,7 +266,7 @@ pub(crate) async fn join(metadata: Arc<Metadata>) {
             );
         }
         let known = state.map.node(id) == Some(&metadata.ctx.current_info())
-            && state.spoken_by(id) == Some(metadata.ctx.options.versions)
+            && state.supported_versions(id) == Some(metadata.ctx.options.versions)
             && (is_early || state.pool_of(id) == pool);
         // A new node that joined too early would be put in the shared pool. A known node must still report its
         // versions, or the cluster could never be upgraded.
@@ -284,7 +284,7 @@ pub(crate) async fn join(metadata: Arc<Metadata>) {
     }
 }
 
-fn has_pools(state: &RootState) -> bool {
+fn has_pools(state: &ClusterMetadata) -> bool {
     !state.map.sets.is_empty() && state.cluster_version >= CATALOG_VERSION
 }
 

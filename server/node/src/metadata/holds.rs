@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use stoa_catalog::{CATALOG_ITEMS_MAX, Who};
+use stoa_catalog::{CATALOG_ITEMS_MAX, Principal};
 use stoa_env::BootTime;
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::generation::{HOLD_US, Hold};
 use stoa_protocol::{ErrorBody, ErrorCode};
-use stoa_raft::root::RootCommand;
+use stoa_raft::metadata::MetadataCommand;
 
 use super::Metadata;
 use crate::context::tasks::lock;
@@ -19,7 +19,11 @@ use crate::context::tasks::lock;
 pub(crate) struct Holds(Mutex<BTreeMap<FullName, (u64, BootTime)>>);
 
 impl Metadata {
-    pub(crate) async fn hold_groups(&self, (who, hold): (Who, Hold), limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) async fn hold_groups(
+        &self,
+        (who, hold): (Principal, Hold),
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
         self.newest_version(limit).await?;
         let (state, now) = (self.ctx.state(), self.ctx.now());
         for FullName { project, name, version } in &hold.groups {
@@ -45,10 +49,10 @@ impl Metadata {
     }
 
     /// Refuses a command that would drop a held feature group.
-    pub(crate) fn check_holds(&self, command: &RootCommand) -> Result<(), ErrorBody> {
+    pub(crate) fn check_holds(&self, command: &MetadataCommand) -> Result<(), ErrorBody> {
         let gone = match command.split().0 {
-            RootCommand::Drop(request) => &self.ctx.state().catalog.ids_of(request),
-            RootCommand::Change(change) => &change.gone,
+            MetadataCommand::Drop(request) => &self.ctx.state().catalog.ids_of(request),
+            MetadataCommand::Change(change) => &change.gone,
             _ => return Ok(()),
         };
         gone.iter().try_for_each(|id| match id {

@@ -10,7 +10,7 @@ use stoa_protocol::health::{ProbeAnswer, ProbeRequest};
 use stoa_protocol::history::HistorySetting;
 use stoa_protocol::message::Kind;
 use stoa_protocol::{ErrorBody, LogIndex};
-use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::Metadata;
 use super::propose::Attempt;
@@ -20,9 +20,11 @@ const PROBE_LIMIT: Duration = Duration::from_millis(500);
 
 impl Metadata {
     /// Commits a [mark](stoa_cluster::history_starts) if `command` would enable the history of a feature group.
-    pub(crate) async fn mark_logs_before(&self, command: &RootCommand, limit: Duration) -> Result<(), ErrorBody> {
+    pub(crate) async fn mark_logs_before(&self, command: &MetadataCommand, limit: Duration) -> Result<(), ErrorBody> {
         let definitions: Vec<&Definition> = match command.split().0 {
-            RootCommand::Define(_) | RootCommand::Change(_) | RootCommand::Federate(_) => command.definitions(),
+            MetadataCommand::Define(_) | MetadataCommand::Change(_) | MetadataCommand::Federate(_) => {
+                command.definitions()
+            }
             _ => return Ok(()),
         };
         let state = self.ctx.state();
@@ -37,10 +39,10 @@ impl Metadata {
             return Ok(());
         }
         let applied = self.applied_indexes(&state, PROBE_LIMIT.min(limit / 4)).await;
-        self.propose_once(RootCommand::MarkLogs(applied), Attempt { limit, id: None }).await.map(drop)
+        self.propose_once(MetadataCommand::MarkLogs(applied), Attempt { limit, id: None }).await.map(drop)
     }
 
-    async fn applied_indexes(&self, state: &RootState, limit: Duration) -> AppliedIndexes {
+    async fn applied_indexes(&self, state: &ClusterMetadata, limit: Duration) -> AppliedIndexes {
         let sets = state.map.sets.iter().filter(|set| !set.is_aside());
         let partitions = sets.clone().flat_map(|set| &set.partitions).map(|partition| partition.id).collect();
         let request = ProbeRequest { sender: self.ctx.current_info().addr, partitions };
@@ -60,8 +62,8 @@ impl Metadata {
 
 /// Whether a command may complete the move of a project with history to this cluster. The writes of its mirror are
 /// before the mark.
-fn brings_history(state: &RootState, command: &RootCommand) -> bool {
-    let (RootCommand::Federate(command), Some(federation)) = (command.split().0, state.catalog.federation()) else {
+fn brings_history(state: &ClusterMetadata, command: &MetadataCommand) -> bool {
+    let (MetadataCommand::Federate(command), Some(federation)) = (command.split().0, state.catalog.federation()) else {
         return false;
     };
     let arrives = |project: &String| {

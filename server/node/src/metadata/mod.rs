@@ -69,7 +69,7 @@ pub(crate) struct Metadata {
 impl Metadata {
     pub(crate) fn new(access: &Arc<Access>, replicas: &Arc<Replicas>) -> Arc<Self> {
         let (state, sync_server) = (replicas.ctx.state(), SyncServer::new(replicas.ctx.options.cluster));
-        sync_server.history().note(&state);
+        sync_server.history().push(&state);
         Arc::new(Self {
             ctx: replicas.ctx.clone(),
             access: access.clone(),

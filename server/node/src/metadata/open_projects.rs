@@ -4,10 +4,10 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::BootTime;
 use stoa_protocol::access::OpenAnswer;
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::Metadata;
 
@@ -21,11 +21,11 @@ impl Metadata {
     }
 
     /// Lists the projects that are open to everyone, and says how old that information may be.
-    pub(crate) fn open_projects(&self, who: &Who, state: &RootState) -> OpenAnswer {
+    pub(crate) fn open_projects(&self, who: &Principal, state: &ClusterMetadata) -> OpenAnswer {
         let replica = self.table.metadata_replica().filter(|_| self.table.has_working_metadata_replica());
         // A leader without a quorum may have been replaced without knowing it.
         let replica_contact =
-            replica.map(|replica| if replica.leads() { replica.quorum_acked() } else { Some(self.ctx.now()) });
+            replica.map(|replica| if replica.is_leader() { replica.quorum_acked() } else { Some(self.ctx.now()) });
         let seen = replica_contact.unwrap_or_else(|| Some(BootTime(self.last_contact.load(Ordering::Relaxed))));
         let silent = seen.map_or(Duration::ZERO, |seen| self.ctx.now().since(seen));
         OpenAnswer {

@@ -12,7 +12,7 @@ use stoa_protocol::message::VersionAnswer;
 use stoa_protocol::versions::{FIRST_VERSION, PLACEMENT_VERSION};
 use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode};
 use stoa_raft::CallError;
-use stoa_raft::root::{RootCommand, RootMachine, RootState};
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand, MetadataMachine};
 
 use super::Metadata;
 use crate::context::{BLOCKING_CHANNEL, PEER_TIMEOUT};
@@ -33,21 +33,23 @@ pub(crate) struct Attempt {
 
 impl Metadata {
     /// Waits until the cluster version allows a command, if an upgrade is imminent.
-    pub(crate) async fn wait_for_upgrade(&self, command: &RootCommand, limit: Duration) {
+    pub(crate) async fn wait_for_upgrade(&self, command: &MetadataCommand, limit: Duration) {
         // A cluster is upgraded within two seconds after it forms or its last node is upgraded. A node that has not
         // joined yet counts as supporting only the first version.
-        let joins = |state: &RootState, node| state.spoken_by(node).is_some_and(|(_, high)| high == FIRST_VERSION);
-        let is_final = |state: &RootState| {
-            state.version_ahead().is_none() && !state.map.nodes.iter().any(|node| joins(state, node.id))
+        let joins = |state: &ClusterMetadata, node| {
+            state.supported_versions(node).is_some_and(|(_, high)| high == FIRST_VERSION)
         };
-        let is_ready = |state: &RootState| state.check_version(command).is_ok() || is_final(state);
+        let is_final = |state: &ClusterMetadata| {
+            state.upgradable_version().is_none() && !state.map.nodes.iter().any(|node| joins(state, node.id))
+        };
+        let is_ready = |state: &ClusterMetadata| state.check_version(command).is_ok() || is_final(state);
         let mut state = self.ctx.state.subscribe();
         let _ = stoa_env::timeout(limit.min(UPGRADE_WAIT_MAX), state.wait_for(|state| is_ready(state))).await;
     }
 
     pub(crate) async fn change_catalog(
         &self,
-        command: RootCommand,
+        command: MetadataCommand,
         Attempt { limit, id }: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let end = self.ctx.now().plus(limit);
@@ -61,11 +63,11 @@ impl Metadata {
     /// Proposes a command so that it is applied at most once, however many attempts arrive.
     pub(crate) async fn propose_once(
         &self,
-        command: RootCommand,
+        command: MetadataCommand,
         Attempt { limit, id }: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let command = match id.filter(|_| self.ctx.state().cluster_version >= PLACEMENT_VERSION) {
-            Some(id) => RootCommand::Once(Once { id, command: Box::new(command) }),
+            Some(id) => MetadataCommand::Once(Once { id, command: Box::new(command) }),
             None => command,
         };
         let answer = Box::pin(self.propose(command, limit)).await;
@@ -84,7 +86,7 @@ impl Metadata {
         // Checks read the node's copy or the state machine, and either can be ahead.
         let mut earlier = self.ctx.state().outcome(id);
         if let (None, Some(replica)) = (&earlier, self.table.metadata_replica()) {
-            let lookup = replica.ask_machine(move |machine: &RootMachine| machine.state().outcome(id));
+            let lookup = replica.query_machine(move |machine: &MetadataMachine| machine.state().outcome(id));
             earlier = stoa_env::timeout(attempt.limit, lookup).await.ok().and_then(Result::ok).flatten();
         }
         earlier.map_or(response, Ok)
@@ -100,21 +102,21 @@ impl Metadata {
     pub(crate) async fn read_metadata<V: Send + 'static>(
         &self,
         limit: Duration,
-        read: fn(&RootMachine) -> V,
+        read: fn(&MetadataMachine) -> V,
     ) -> Result<V, ErrorBody> {
         let Some(replica) = self.table.metadata_replica() else {
             let message = format!("node {} has no metadata replica", self.ctx.info.id);
             return Err(self.with_leader_hint(ErrorBody::new(ErrorCode::NotLeader, message)));
         };
-        let index = replica.barrier(limit).await.map_err(|error| self.with_leader_hint(error))?;
+        let index = replica.read_index(limit).await.map_err(|error| self.with_leader_hint(error))?;
         replica.wait_applied(index, limit).await?;
-        replica.ask_machine(read).await
+        replica.query_machine(read).await
     }
 
-    /// Does not use [`RootCommand::Once`], which would raise the version. Every record can be applied twice.
+    /// Does not use [`MetadataCommand::Once`], which would raise the version. Every record can be applied twice.
     pub(crate) async fn propose_record(&self, change: RecordChange, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
         let record = Record { now_us: self.clock.cluster_time_us(), request: attempt.id, change };
-        self.change_catalog(RootCommand::Record(record), Attempt { id: None, ..attempt }).await
+        self.change_catalog(MetadataCommand::Record(record), Attempt { id: None, ..attempt }).await
     }
 
     /// Brings this node's copy of the metadata up to date; fails unless it leads the metadata group.
@@ -128,7 +130,7 @@ impl Metadata {
         &self,
         kind: impl Into<AnyKind>,
         body: &[u8],
-        command: &RootCommand,
+        command: &MetadataCommand,
     ) -> Result<(), ErrorBody> {
         let kind: AnyKind = kind.into();
         let mut targets = self.table.metadata_nodes();
@@ -170,22 +172,22 @@ impl Metadata {
     }
 
     /// Proposes a command to the local metadata replica. Fails with `NotLeader` unless that is the leader.
-    pub(crate) async fn propose(&self, command: RootCommand, limit: Duration) -> Result<Bytes, ErrorBody> {
+    pub(crate) async fn propose(&self, command: MetadataCommand, limit: Duration) -> Result<Bytes, ErrorBody> {
         let Some(replica) = self.table.metadata_replica() else {
             return Err(ErrorBody::new(ErrorCode::NotLeader, "this node has no metadata group replica"));
         };
         if self.ctx.state().check_version(&command).is_err() && !planted!(ProposeUngated) {
             // The local copy may be outdated, so the committed state decides.
-            let applied = replica.barrier(limit).await?;
+            let applied = replica.read_index(limit).await?;
             replica.wait_applied(applied, limit).await?;
             let checked = command.clone();
-            replica.ask_machine(move |machine: &RootMachine| machine.state().check_version(&checked)).await??;
+            replica.query_machine(move |machine: &MetadataMachine| machine.state().check_version(&checked)).await??;
         }
         Box::pin(self.ensure_timeline(limit)).await?;
         let command = command.to_bytes();
         // A committed command that cannot be decoded would halt every replica, so one that exceeds a format limit is
         // rejected here.
-        RootCommand::from_bytes(&command)?;
+        MetadataCommand::from_bytes(&command)?;
         let reply = replica.propose(command.into(), limit).await?;
         reply.outcome.unwrap_or(Ok(Bytes::new()))
     }

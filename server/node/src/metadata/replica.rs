@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_protocol::{ROOT_PARTITION, ReplicaId};
-use stoa_raft::root::RootMachine;
-use stoa_raft::{Life, Replica};
+use stoa_protocol::{METADATA_PARTITION, ReplicaId};
+use stoa_raft::metadata::MetadataMachine;
+use stoa_raft::{Replica, ReplicaMarker};
 
 use super::{Metadata, bootstrap};
 use crate::context::tasks::lock;
@@ -21,7 +21,7 @@ pub(crate) async fn host(metadata: Arc<Metadata>) {
     let mut settled = None;
     loop {
         let state = states.borrow_and_update().clone();
-        let assignment = (state.cluster_version, state.map.root.clone(), state.move_of(ROOT_PARTITION).copied());
+        let assignment = (state.cluster_version, state.map.root.clone(), state.move_of(METADATA_PARTITION).copied());
         if settled.as_ref() != Some(&assignment) || metadata.table.metadata_replica().is_some() {
             settled = metadata.host_metadata_replica().await.then_some(assignment);
         }
@@ -41,9 +41,9 @@ impl Metadata {
             tracing::error!(
                 "this node's metadata group replica has failed; the node continues to serve its partitions"
             );
-            self.table.fail_replica(ROOT_PARTITION, failure);
+            self.table.fail_replica(METADATA_PARTITION, failure);
         }
-        !self.table.failure(ROOT_PARTITION).is_some_and(|failure| failure.is_transient())
+        !self.table.failure(METADATA_PARTITION).is_some_and(|failure| failure.is_transient())
     }
 
     async fn reconcile_metadata_replica(self: &Arc<Self>) -> Result<(), Failure> {
@@ -60,43 +60,44 @@ impl Metadata {
         let failed = |error| Failure::of_start(assigned.unwrap_or_default(), &error, self.ctx.now());
         // Issued IDs rise, and all of them come after the initial one.
         let order = |id: ReplicaId| if id == initial { 0 } else { id.0 };
-        let follows = |marker: Life, id| marker == Life::Begins(id) || order(marker.id()) < order(id);
-        match (self.ctx.env.life_of(ROOT_PARTITION).await.map_err(failed)?, assigned) {
+        let follows =
+            |marker: ReplicaMarker, id| marker == ReplicaMarker::Initializing(id) || order(marker.id()) < order(id);
+        match (self.ctx.env.read_marker(METADATA_PARTITION).await.map_err(failed)?, assigned) {
             // The files may be newer than this node's copy of the metadata.
-            (Some(Life::Lives(id)), _) if !is_obsolete(id) => self.start_metadata_replica(id, false).await,
+            (Some(ReplicaMarker::Active(id)), _) if !is_obsolete(id) => self.start_metadata_replica(id, false).await,
             (None, Some(id)) => self.start_metadata_replica(id, false).await,
             (Some(marker), Some(id)) if follows(marker, id) => {
-                self.ctx.env.begin_life(ROOT_PARTITION, id).await.map_err(failed)?;
-                self.table.forget_recovered(ROOT_PARTITION);
+                self.ctx.env.prepare_replica(METADATA_PARTITION, id).await.map_err(failed)?;
+                self.table.forget_recovered(METADATA_PARTITION);
                 self.start_metadata_replica(id, true).await
             }
             (marker, _) => {
-                if let Some(id) = marker.map(Life::id).filter(|id| is_obsolete(*id)) {
-                    self.ctx.env.end_life(ROOT_PARTITION, id).await.map_err(failed)?;
-                    self.table.forget_recovered(ROOT_PARTITION);
+                if let Some(id) = marker.map(ReplicaMarker::id).filter(|id| is_obsolete(*id)) {
+                    self.ctx.env.remove_replica(METADATA_PARTITION, id).await.map_err(failed)?;
+                    self.table.forget_recovered(METADATA_PARTITION);
                 }
-                lock(&self.table.failures).retain(|id, of| *id != ROOT_PARTITION || !of.is_transient());
+                lock(&self.table.failures).retain(|id, of| *id != METADATA_PARTITION || !of.is_transient());
                 Ok(())
             }
         }
     }
 
     async fn start_metadata_replica(self: &Arc<Self>, id: ReplicaId, erased: bool) -> Result<(), Failure> {
-        if self.table.failure(ROOT_PARTITION).is_some_and(|failure| !failure.allows_start(id, self.ctx.now())) {
+        if self.table.failure(METADATA_PARTITION).is_some_and(|failure| !failure.allows_start(id, self.ctx.now())) {
             return Ok(());
         }
-        if let Some(why) = self.table.damaged(ROOT_PARTITION, erased) {
+        if let Some(why) = self.table.damaged(METADATA_PARTITION, erased) {
             return Err(Failure::of_replica(id, why));
         }
-        let (machine, watch) = RootMachine::new(self.ctx.options.cluster, self.ctx.options.versions.1);
-        let mut recovered = self.table.recovered_of(ROOT_PARTITION);
-        let forced = forced_membership(&self.ctx.state(), ROOT_PARTITION, id);
-        let started = Replica::start_with(&self.ctx.env, ROOT_PARTITION, id, machine, &mut recovered, forced).await;
+        let (machine, watch) = MetadataMachine::new(self.ctx.options.cluster, self.ctx.options.versions.1);
+        let mut recovered = self.table.recovered_of(METADATA_PARTITION);
+        let forced = forced_membership(&self.ctx.state(), METADATA_PARTITION, id);
+        let started = Replica::start_with(&self.ctx.env, METADATA_PARTITION, id, machine, &mut recovered, forced).await;
         let replica = started.map_err(|error| {
-            self.table.keep_recovered(ROOT_PARTITION, recovered);
+            self.table.keep_recovered(METADATA_PARTITION, recovered);
             Failure::of_start(id, &error, self.ctx.now())
         })?;
-        self.table.forget_recovered(ROOT_PARTITION);
+        self.table.forget_recovered(METADATA_PARTITION);
         *self.table.root.write().unwrap_or_else(|e| e.into_inner()) = Some(replica);
         self.ctx.spawn_critical(
             "sync the metadata from the replica",

@@ -13,8 +13,8 @@ use stoa_env::{BoxedDisk, Disk};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::versions::CATALOG_VERSION;
 use stoa_protocol::{ClusterId, MapVersion};
-use stoa_raft::root::RootState;
-use stoa_raft::root::difference::{apply_difference, difference};
+use stoa_raft::metadata::ClusterMetadata;
+use stoa_raft::metadata::diff::{apply_diff, encode_diff};
 
 use super::Metadata;
 use crate::context::LOOP_INTERVAL;
@@ -42,7 +42,7 @@ const PAUSE_SHARE: u32 = 100;
 pub(crate) struct StateFiles {
     version: MapVersion,
     /// The last state that this process wrote to the base file, and its size.
-    base: Option<(RootState, usize)>,
+    base: Option<(ClusterMetadata, usize)>,
 }
 
 impl StateFiles {
@@ -50,7 +50,7 @@ impl StateFiles {
         Self { version, base: None }
     }
 
-    async fn write(&mut self, disk: &BoxedDisk, state: &RootState) -> std::io::Result<()> {
+    async fn write(&mut self, disk: &BoxedDisk, state: &ClusterMetadata) -> std::io::Result<()> {
         match self.changes(state).await {
             Some(changes) => write_chunks_atomic(disk, CHANGES_FILE, std::iter::once(changes)).await?,
             None => {
@@ -68,13 +68,13 @@ impl StateFiles {
 
     /// Encodes the changes file, or returns `None` if the base file must be rewritten. Placement, and everything that
     /// an earlier release reads, is always in the base file.
-    async fn changes(&self, state: &RootState) -> Option<Vec<u8>> {
+    async fn changes(&self, state: &ClusterMetadata) -> Option<Vec<u8>> {
         let (base, bytes) = self.base.as_ref()?;
         if state.cluster_version < CATALOG_VERSION || !state.has_same_cluster(base) {
             return None;
         }
         let mut file = changes_header(base);
-        file.extend(difference(base, state).await);
+        file.extend(encode_diff(base, state).await);
         crc32fast::hash(&file).put(&mut file);
         (file.len() < bytes / CHANGES_SHARE).then_some(file)
     }
@@ -88,27 +88,27 @@ async fn remove_changes(disk: &BoxedDisk) -> std::io::Result<()> {
     }
 }
 
-fn changes_header(base: &RootState) -> Vec<u8> {
+fn changes_header(base: &ClusterMetadata) -> Vec<u8> {
     [&CHANGES_MAGIC[..], &(base.map.cluster, base.map.version).to_bytes()].concat()
 }
 
 /// Loads the saved metadata. If it is missing or damaged, returns the empty state, and the node fetches it again.
-pub(crate) async fn load_state(disk: &BoxedDisk, cluster: ClusterId) -> Result<RootState, NodeError> {
-    let Some(bytes) = read(disk, STATE_FILE).await? else { return Ok(RootState::new(cluster)) };
+pub(crate) async fn load_state(disk: &BoxedDisk, cluster: ClusterId) -> Result<ClusterMetadata, NodeError> {
+    let Some(bytes) = read(disk, STATE_FILE).await? else { return Ok(ClusterMetadata::new(cluster)) };
     let changes = read(disk, CHANGES_FILE).await?;
     let state = async {
-        let base = RootState::from_bytes(verify_checksum(&bytes)?.strip_prefix(STATE_MAGIC)?).ok()?;
+        let base = ClusterMetadata::from_bytes(verify_checksum(&bytes)?.strip_prefix(STATE_MAGIC)?).ok()?;
         let Some(changes) = &changes else { return Some(base) };
         // Without its changes, the base would restore revoked permissions, so damaged changes invalidate it. Changes to
         // an earlier base are already included.
         match verify_checksum(changes)?.strip_prefix(&changes_header(&base)[..]) {
-            Some(changes) => apply_difference(&base, changes).await.ok(),
+            Some(changes) => apply_diff(&base, changes).await.ok(),
             None => Some(base),
         }
     };
     Ok(state.await.filter(|state| state.map.cluster == cluster).unwrap_or_else(|| {
         tracing::warn!("the local copy of the cluster metadata is corrupt and will be fetched again");
-        RootState::new(cluster)
+        ClusterMetadata::new(cluster)
     }))
 }
 
@@ -144,7 +144,7 @@ pub(crate) async fn persist_changes(metadata: Arc<Metadata>) {
 
 impl Metadata {
     /// Saves a state, unless the files are at least as new. Returns false if the write failed.
-    pub(crate) async fn write_state(&self, state: &RootState) -> bool {
+    pub(crate) async fn write_state(&self, state: &ClusterMetadata) -> bool {
         let mut files = self.state_files.lock().await;
         if state.map.version <= files.version {
             return true;
@@ -161,7 +161,7 @@ impl Metadata {
 }
 
 /// Writes the base file in chunks, so that other tasks are not delayed. Returns its size.
-async fn write_base(disk: &BoxedDisk, state: &RootState) -> std::io::Result<usize> {
+async fn write_base(disk: &BoxedDisk, state: &ClusterMetadata) -> std::io::Result<usize> {
     let mut pieces = state.clone().pieces();
     let (mut chunk, mut crc) = (STATE_MAGIC.to_vec(), crc32fast::Hasher::new());
     let (mut is_done, mut bytes) = (false, 0);
@@ -190,16 +190,16 @@ async fn write_base(disk: &BoxedDisk, state: &RootState) -> std::io::Result<usiz
 mod tests {
     use stoa_env::RealDisk;
     use stoa_protocol::catalog::{Definition, ProjectDefinition};
-    use stoa_raft::root::RootCommand;
-    use stoa_raft::root::command::Definitions;
+    use stoa_raft::metadata::MetadataCommand;
+    use stoa_raft::metadata::command::Definitions;
 
     use super::*;
 
-    fn describe(state: &mut RootState, projects: std::ops::Range<u32>) {
+    fn describe(state: &mut ClusterMetadata, projects: std::ops::Range<u32>) {
         let description = format!("as of version {}", state.map.version);
         let project =
             |at| Definition::Project(ProjectDefinition { name: format!("p{at}"), description: description.clone() });
-        state.apply(&RootCommand::Define(Definitions { definitions: projects.map(project).collect() })).unwrap();
+        state.apply(&MetadataCommand::Define(Definitions { definitions: projects.map(project).collect() })).unwrap();
         state.raise_version();
     }
 
@@ -208,7 +208,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (disk, cluster) = (BoxedDisk::new(RealDisk::new(dir.path()).unwrap()), ClusterId(1));
         let base = || std::fs::read(dir.path().join(STATE_FILE)).ok();
-        let mut state = RootState { cluster_version: CATALOG_VERSION, ..RootState::new(cluster) };
+        let mut state = ClusterMetadata { cluster_version: CATALOG_VERSION, ..ClusterMetadata::new(cluster) };
         let mut files = StateFiles::of(MapVersion(0));
         for (projects, writes_base) in [(0..1_000, true), (0..1, false), (1..2, false), (0..500, true), (7..8, false)] {
             let before = base();

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use stoa_env::JoinSet;
 use stoa_protocol::codec::Wire;
-use stoa_protocol::message::{Caller, FollowAnswer, FollowRequest, Kind, WatchRequest, encode_request};
+use stoa_protocol::message::{Caller, Kind, MetadataSyncAnswer, MetadataSyncRequest, WatchRequest, encode_request};
 use stoa_protocol::{DecodeError, ErrorCode, NodeId};
-use stoa_raft::root::RootState;
-use stoa_raft::root::difference::apply_difference;
+use stoa_raft::metadata::ClusterMetadata;
+use stoa_raft::metadata::diff::apply_diff;
 use stoa_raft::{CallError, Peers};
 use tokio::sync::{oneshot, watch};
 
@@ -33,7 +33,7 @@ const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 
 impl Metadata {
     /// A write that takes too long continues in the background. No second one queues behind it.
-    async fn save_state(self: &Arc<Self>, state: Arc<RootState>) {
+    async fn save_state(self: &Arc<Self>, state: Arc<ClusterMetadata>) {
         let saved = async {
             drop(self.state_files.lock().await);
             let (metadata, (done, wait)) = (self.clone(), oneshot::channel());
@@ -45,7 +45,7 @@ impl Metadata {
 
     /// Installs newer metadata: updates the peer addresses, saves it if nodes or placement have changed, and then
     /// notifies subscribers. The addresses of members change only here, so they are always committed ones.
-    pub(crate) async fn install_state(self: &Arc<Self>, state: Arc<RootState>) {
+    pub(crate) async fn install_state(self: &Arc<Self>, state: Arc<ClusterMetadata>) {
         if state.map.version <= self.ctx.map_version() {
             return;
         }
@@ -63,7 +63,7 @@ impl Metadata {
             let newer = state.map.version > known.map.version;
             if newer {
                 self.ctx.env.peers.epochs().enter(state.map.version.epoch());
-                self.sync_server.history().note(&state);
+                self.sync_server.history().push(&state);
                 self.timeline.update(&state);
                 *known = state;
                 // Last, because the version implies the epoch and the timeline.
@@ -75,7 +75,7 @@ impl Metadata {
         });
     }
 
-    fn learn_addresses(&self, state: &RootState) {
+    fn learn_addresses(&self, state: &ClusterMetadata) {
         state
             .map
             .nodes
@@ -86,7 +86,7 @@ impl Metadata {
 }
 
 /// Installs each state that the local metadata replica applies.
-pub(crate) async fn sync_from_replica(metadata: Arc<Metadata>, mut applied: watch::Receiver<Arc<RootState>>) {
+pub(crate) async fn sync_from_replica(metadata: Arc<Metadata>, mut applied: watch::Receiver<Arc<ClusterMetadata>>) {
     loop {
         let state = applied.borrow_and_update().clone();
         metadata.install_state(state).await;
@@ -97,7 +97,7 @@ pub(crate) async fn sync_from_replica(metadata: Arc<Metadata>, mut applied: watc
 }
 
 /// Newer metadata from a peer, `None` if it has none, or an error if it cannot be decoded.
-type WatchResult = Result<Option<RootState>, DecodeError>;
+type WatchResult = Result<Option<ClusterMetadata>, DecodeError>;
 
 /// Watches all metadata nodes while this node has no working metadata replica. The first watch that returns newer
 /// metadata cancels the others, and all start again.
@@ -123,7 +123,7 @@ pub(crate) async fn sync_from_peers(metadata: Arc<Metadata>) {
             {
                 if watched.insert(to) {
                     watches.spawn(watch_one(metadata.ctx.env.peers.clone(), to, metadata.ctx.state()));
-                    metadata.ctx.gauges.watches.note_len(watches.len());
+                    metadata.ctx.gauges.watches.observe_len(watches.len());
                 }
             }
         }
@@ -164,7 +164,7 @@ pub(crate) async fn sync_from_peers(metadata: Arc<Metadata>) {
 }
 
 /// Watches one node for metadata that is newer than `known`. Returns `None` if the node did not respond.
-async fn watch_one(peers: Peers, to: NodeId, known: Arc<RootState>) -> (NodeId, Option<WatchResult>) {
+async fn watch_one(peers: Peers, to: NodeId, known: Arc<ClusterMetadata>) -> (NodeId, Option<WatchResult>) {
     match fetch(&peers, to, &known).await {
         Ok(newer) => (to, Some(newer)),
         Err(error) => {
@@ -176,25 +176,26 @@ async fn watch_one(peers: Peers, to: NodeId, known: Arc<RootState>) -> (NodeId, 
 }
 
 /// Fetches the diff to newer metadata in chunks, and applies it.
-async fn fetch(peers: &Peers, to: NodeId, known: &RootState) -> Result<WatchResult, CallError> {
+async fn fetch(peers: &Peers, to: NodeId, known: &ClusterMetadata) -> Result<WatchResult, CallError> {
     let version = known.map.version;
     let bad = |error: DecodeError| CallError::BadAnswer { node: to, why: error.to_string() };
     let (mut piece, mut current_diff, mut received) = (None, None, Vec::new());
     loop {
-        let body = encode_request(&Caller::default(), &FollowRequest { known: version, piece });
+        let body = encode_request(&Caller::default(), &MetadataSyncRequest { known: version, piece });
         let response = match peers.call(to, BLOCKING_CHANNEL, Kind::Follow, &body, WATCH_CALL_LIMIT).await {
             // An earlier release does not know this request, and sends the whole state instead.
             Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => {
                 let body = encode_request(&Caller::default(), &WatchRequest { known: version });
                 let whole = peers.call(to, BLOCKING_CHANNEL, Kind::Watch, &body, WATCH_CALL_LIMIT).await?;
-                return Ok((!whole.is_empty()).then(|| RootState::from_bytes(&whole)).transpose());
+                return Ok((!whole.is_empty()).then(|| ClusterMetadata::from_bytes(&whole)).transpose());
             }
             response => response?,
         };
         if response.is_empty() {
             return Ok(Ok(None));
         }
-        let FollowAnswer { from, to: newest, total, at, bytes } = FollowAnswer::from_bytes(&response).map_err(bad)?;
+        let MetadataSyncAnswer { from, to: newest, total, at, bytes } =
+            MetadataSyncAnswer::from_bytes(&response).map_err(bad)?;
         // The peer has started over, or this chunk belongs to another diff than those received so far.
         let of = (from, newest, total);
         if at == 0 || current_diff != Some(of) {
@@ -214,11 +215,11 @@ async fn fetch(peers: &Peers, to: NodeId, known: &RootState) -> Result<WatchResu
             let before = match from == version {
                 true => known,
                 false => {
-                    empty = RootState::new(known.map.cluster);
+                    empty = ClusterMetadata::new(known.map.cluster);
                     &empty
                 }
             };
-            return Ok(apply_difference(before, &received).await.map(Some));
+            return Ok(apply_diff(before, &received).await.map(Some));
         }
         piece = Some((newest, received.len() as u64));
     }

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stoa_protocol::codec::Wire;
-use stoa_protocol::message::{FollowAnswer, FollowRequest, WatchRequest};
+use stoa_protocol::message::{MetadataSyncAnswer, MetadataSyncRequest, WatchRequest};
 use stoa_protocol::{ClusterId, MapVersion};
-use stoa_raft::root::difference::{History, difference};
+use stoa_raft::metadata::diff::{History, encode_diff};
 
 use super::Metadata;
 use crate::context::tasks::lock;
@@ -71,7 +71,7 @@ impl SyncServer {
             (history.get_or_empty(known).clone(), history.get(to)?.clone())
         };
         let from = before.map.version;
-        let diff = Diff { from, to, bytes: Bytes::from(difference(&before, &after).await) };
+        let diff = Diff { from, to, bytes: Bytes::from(encode_diff(&before, &after).await) };
         if diff.bytes.len() > CHUNK_BYTES_MAX {
             let mut large = self.large();
             if large.len() == LARGE_DIFFS_MAX {
@@ -94,8 +94,8 @@ impl Metadata {
     }
 
     /// Returns a chunk of the diff to newer metadata, or nothing if there is none before the timeout.
-    pub(crate) async fn handle_sync(&self, request: FollowRequest, limit: Duration) -> Bytes {
-        let FollowRequest { known, piece } = request;
+    pub(crate) async fn handle_sync(&self, request: MetadataSyncRequest, limit: Duration) -> Bytes {
+        let MetadataSyncRequest { known, piece } = request;
         let (mut diff, mut at) = (None, 0);
         if let Some((to, next)) = piece {
             (diff, at) = (self.sync_server.difference(known, to).await, next);
@@ -111,7 +111,7 @@ impl Metadata {
             self.sync_server.large().retain(|large| (large.from, large.to) != (from, to));
         }
         let total = bytes.len() as u64;
-        FollowAnswer { from, to, total, at, bytes: bytes[at as usize..end].to_vec() }.to_bytes().into()
+        MetadataSyncAnswer { from, to, total, at, bytes: bytes[at as usize..end].to_vec() }.to_bytes().into()
     }
 
     async fn newer_than(&self, known: MapVersion, limit: Duration) -> Option<MapVersion> {

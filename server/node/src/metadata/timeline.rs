@@ -10,12 +10,12 @@ use stoa_cluster::timelines::{BeginTimeline, LogEnds};
 use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::message::{Empty, Kind};
-use stoa_protocol::operations::Right;
+use stoa_protocol::operations::Permission;
 use stoa_protocol::tagged::{Tag, Tagged, TaggedFields};
-use stoa_protocol::timeline::{SKIPPED_VERSIONS_MIN, TimelineId, Verdict};
+use stoa_protocol::timeline::{PositionStatus, SKIPPED_VERSIONS_MIN, TimelineId};
 use stoa_protocol::versions::{FIRST_VERSION, GENERATIONS_VERSION};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, MapVersion, PartitionId, Wire};
-use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 use stoa_raft::wal::RecoveredGroup;
 
 use super::Metadata;
@@ -43,7 +43,7 @@ pub(crate) struct NodeTimeline {
 }
 
 impl NodeTimeline {
-    pub(crate) fn new(state: &RootState, logs: &BTreeMap<u64, RecoveredGroup>) -> Self {
+    pub(crate) fn new(state: &ClusterMetadata, logs: &BTreeMap<u64, RecoveredGroup>) -> Self {
         let end =
             |log: &RecoveredGroup| log.entries.keys().next_back().copied().max(log.purged.as_ref().map(|of| of.0));
         let ends = logs.iter().filter_map(|(id, log)| Some((PartitionId(*id), LogIndex(end(log)?))));
@@ -53,7 +53,7 @@ impl NodeTimeline {
     }
 
     /// Call before the metadata becomes visible.
-    pub(crate) fn update(&self, state: &RootState) {
+    pub(crate) fn update(&self, state: &ClusterMetadata) {
         let timelines = state.timelines();
         self.first_version.store(timelines.first_version().0, Ordering::Release);
         self.current.store(timelines.current().bits(), Ordering::Release);
@@ -86,7 +86,8 @@ impl Metadata {
         let has_positions =
             matches!(kind, AnyKind::Base(Kind::Changes | Kind::Scan | Kind::CommitIndex | Kind::ReportSources));
         // The survivors of a lost quorum may have missed a timeline.
-        let is_change = matches!(kind.right(), Right::Write | Right::Define | Right::Operate) && kind != Kind::Recover;
+        let is_change = matches!(kind.right(), Permission::Write | Permission::Define | Permission::Operate)
+            && kind != Kind::Recover;
         if !has_positions && !is_change {
             return Ok(());
         }
@@ -138,7 +139,7 @@ impl Metadata {
     /// Whether a position is known not to come from a lost history.
     pub(crate) fn keeps_position(&self, position: &ChangePosition) -> bool {
         [TimelineId::NONE, self.confirmed_timeline()].contains(&position.timeline())
-            || (!self.is_unconfirmed() && self.ctx.state().timelines().judge_position(position) == Verdict::Kept)
+            || (!self.is_unconfirmed() && self.ctx.state().timelines().judge_position(position) == PositionStatus::Kept)
     }
 
     /// Starts a timeline unless one is confirmed. It precedes every metadata command, so none reuses an ID or a version.
@@ -154,7 +155,7 @@ impl Metadata {
             let (entropy, state) = (&self.ctx.env.context.entropy, self.ctx.state());
             let (after, id) = (state.timelines().current(), TimelineId::from_bits(entropy.next_u64()));
             self.timeline.proposed.store(id.bits(), Ordering::Release);
-            let command = RootCommand::BeginTimeline(BeginTimeline { after, id, random: entropy.next_u64() });
+            let command = MetadataCommand::BeginTimeline(BeginTimeline { after, id, random: entropy.next_u64() });
             replica.propose(command.to_bytes().into(), limit).await?.outcome.transpose()?;
             tracing::info!(timeline = id.bits(), "started a timeline");
             self.ctx.wait_version(MapVersion(state.map.version.0 + 1), limit).await
@@ -185,7 +186,7 @@ impl Metadata {
         LogEnds { before, ends: ends.into_iter().collect() }
     }
 
-    async fn record_log_ends(&self, state: &RootState) -> Result<(), ErrorBody> {
+    async fn record_log_ends(&self, state: &ClusterMetadata) -> Result<(), ErrorBody> {
         let (before, mut request) = (state.timelines().current(), Tagged::from(Empty));
         request.fields.set(WANTS_LOG_ENDS, Some(&before));
         let nodes: Vec<_> = state.map.nodes.iter().map(|node| node.id).collect();
@@ -201,11 +202,11 @@ impl Metadata {
             stoa_env::sleep(WAIT_MAX).await;
             return Ok(());
         }
-        self.propose(RootCommand::RecordLogEnds(settled), PEER_TIMEOUT).await.map(drop)
+        self.propose(MetadataCommand::RecordLogEnds(settled), PEER_TIMEOUT).await.map(drop)
     }
 
     async fn advance_timeline(&self) -> Result<(), ErrorBody> {
-        if self.table.metadata_replica().is_some_and(|replica| replica.leads()) {
+        if self.table.metadata_replica().is_some_and(|replica| replica.is_leader()) {
             self.ensure_timeline(PEER_TIMEOUT).await?;
             let state = self.ctx.state();
             if state.timelines().pending().next().is_some() {

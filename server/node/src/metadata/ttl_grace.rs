@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_raft::root::RootCommand;
+use stoa_raft::metadata::MetadataCommand;
 
 use super::Metadata;
 use crate::context::PEER_TIMEOUT;
@@ -14,7 +14,7 @@ pub(crate) async fn advance(metadata: Arc<Metadata>) {
     loop {
         if let Some(now_us) = metadata.clock.settled_time_us().filter(|_| metadata.table.leads_metadata())
             && metadata.ctx.state().ttl_graces().is_due(now_us)
-            && let Err(error) = metadata.propose(RootCommand::AdvanceGraces(now_us), PEER_TIMEOUT).await
+            && let Err(error) = metadata.propose(MetadataCommand::AdvanceGraces(now_us), PEER_TIMEOUT).await
         {
             tracing::debug!(%error, "cannot advance the grace periods of shortened TTLs");
         }

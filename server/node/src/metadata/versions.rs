@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use stoa_raft::root::RootCommand;
+use stoa_raft::metadata::MetadataCommand;
 
 use super::Metadata;
 use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
@@ -18,10 +18,10 @@ pub(crate) async fn upgrade_version(metadata: Arc<Metadata>) {
         if let Some(version) = metadata
             .ctx
             .state()
-            .version_ahead()
-            .filter(|_| metadata.table.metadata_replica().is_some_and(|r| r.leads()))
+            .upgradable_version()
+            .filter(|_| metadata.table.metadata_replica().is_some_and(|r| r.is_leader()))
         {
-            match metadata.propose(RootCommand::RaiseVersion(version), PEER_TIMEOUT).await {
+            match metadata.propose(MetadataCommand::RaiseVersion(version), PEER_TIMEOUT).await {
                 Ok(_) => tracing::info!(version, "raised the cluster version; all nodes support it"),
                 Err(error) => tracing::debug!(version, %error, "cannot raise the cluster version"),
             }

@@ -11,7 +11,7 @@ use stoa_env::BootTime;
 use stoa_protocol::ErrorBody;
 use stoa_protocol::health::ClusterSummary;
 use stoa_protocol::versions::PLACEMENT_VERSION;
-use stoa_raft::root::RootCommand;
+use stoa_raft::metadata::MetadataCommand;
 
 use super::repartition::fit;
 use super::{Placement, empty_disk};
@@ -93,7 +93,10 @@ impl Controller {
         status.capacity = self.advisor.advise(&survey, &options.capacity, elapsed, placement.clock.cluster_time_us());
         placement.health.set_summary(ClusterSummary { healthy: survey.assess().is_healthy(), planner: status });
         if !actions.is_empty() {
-            placement.metadata.propose(RootCommand::Plan(Actions { actions: actions.clone() }), PEER_TIMEOUT).await?;
+            placement
+                .metadata
+                .propose(MetadataCommand::Plan(Actions { actions: actions.clone() }), PEER_TIMEOUT)
+                .await?;
             actions.iter().for_each(log);
             // The next run must see these moves.
             placement.metadata.catch_up_as_leader().await?;

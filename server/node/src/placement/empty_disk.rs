@@ -8,7 +8,7 @@ use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::{Caller, Kind, ReplaceNode, encode_request};
 use stoa_protocol::{ErrorBody, ErrorCode, ReplicaId};
 use stoa_raft::CallError;
-use stoa_raft::root::RootCommand;
+use stoa_raft::metadata::MetadataCommand;
 
 use super::Placement;
 use crate::context::tasks::lock;
@@ -30,7 +30,7 @@ pub(crate) async fn request_rebuild(placement: Arc<Placement>) {
         {
             return;
         }
-        if state.has_other_data(&placement.ctx.info) && placement.table.is_empty() {
+        if state.has_different_disk(&placement.ctx.info) && placement.table.is_empty() {
             let body = encode_request(&Caller::default(), &placement.ctx.current_info());
             for to in placement.table.metadata_nodes().into_iter().filter(|to| *to != placement.ctx.info.id) {
                 match placement.ctx.env.peers.call(to, BLOCKING_CHANNEL, Kind::Rebuild, &body, PEER_TIMEOUT * 2).await {
@@ -63,7 +63,9 @@ impl Placement {
         let (state, reports) = self.health.survey(None).await?;
         let survey = Survey::new(&state, &reports);
         let health = survey.assess();
-        let Some(known) = health.node(requester.id).filter(|_| state.has_other_data(requester)) else { return Ok(()) };
+        let Some(known) = health.node(requester.id).filter(|_| state.has_different_disk(requester)) else {
+            return Ok(());
+        };
         // Twice, because a busy node can miss one survey.
         if survey.report(requester.id).is_some()
             || Survey::new(&state, &self.health.survey(None).await?.1).report(requester.id).is_some()
@@ -85,7 +87,7 @@ impl Placement {
             return Err(ErrorBody::new(ErrorCode::Conflict, why));
         }
         let request = ReplaceNode { node: requester.id, incarnation: known.info.incarnation };
-        self.metadata.propose(RootCommand::ReplaceNode(request), PEER_TIMEOUT).await?;
+        self.metadata.propose(MetadataCommand::ReplaceNode(request), PEER_TIMEOUT).await?;
         tracing::warn!(
             rebuilt = requester.id.0,
             "a node has returned with an empty data directory; rebuilding its replicas"

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use stoa_env::BootTime;
+use stoa_protocol::heartbeat::TransferLeadershipRequest;
 use stoa_protocol::map::PartitionInfo;
 use stoa_protocol::message::{Caller, Kind, encode_request};
-use stoa_protocol::pulse::ClaimRequest;
 use stoa_protocol::{MapVersion, NodeId, PartitionId};
 use stoa_raft::Replica;
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::Placement;
 use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL, PEER_TIMEOUT};
@@ -32,7 +32,7 @@ const CONCURRENT_TRANSFERS_MAX: usize = 128;
 
 /// The preferred leader of each partition: the node of its first replica, unless another would lead at least two fewer
 /// partitions. Draining and lost nodes are chosen only if there is no other.
-fn preferred_leaders(state: &RootState) -> BTreeMap<PartitionId, NodeId> {
+fn preferred_leaders(state: &ClusterMetadata) -> BTreeMap<PartitionId, NodeId> {
     let (partitions, placement) =
         (state.map.partitions_in_use().filter(|of| !of.replicas.is_empty()), state.placement());
     let candidates = |partition: &PartitionInfo| {
@@ -88,7 +88,7 @@ impl LoopState {
         };
         for &partition in self.preferred_here.1.iter().filter(is_settled) {
             let serves =
-                placement.table.hosted(partition).filter(|of| of.replica.is_caught_up() && !of.replica.is_out());
+                placement.table.hosted(partition).filter(|of| of.replica.is_caught_up() && !of.replica.is_halted());
             let Some(leader) = serves.and_then(|of| of.replica.leader()).filter(|at| *at != placement.ctx.info.id)
             else {
                 continue;
@@ -127,7 +127,7 @@ pub(crate) async fn balance_leaders(placement: Arc<Placement>) {
             if *is_leaving {
                 return;
             }
-            let body = encode_request(&Caller::default(), &ClaimRequest { partitions });
+            let body = encode_request(&Caller::default(), &TransferLeadershipRequest { partitions });
             if let Err(error) =
                 placement.ctx.env.peers.call(leader, BLOCKING_CHANNEL, Kind::Claim, &body, PEER_TIMEOUT).await
             {
@@ -140,11 +140,11 @@ pub(crate) async fn balance_leaders(placement: Arc<Placement>) {
 
 impl Placement {
     /// Transfers the requested partitions that this node leads to the requesting node.
-    pub(crate) async fn handle_transfer_request(&self, to: NodeId, request: &ClaimRequest) {
+    pub(crate) async fn handle_transfer_request(&self, to: NodeId, request: &TransferLeadershipRequest) {
         let grant = async |partition: PartitionId| {
             let replica = &self.table.hosted(partition)?.replica;
             let (voter, _) = replica.voters().into_iter().find(|(_, node)| *node == to)?;
-            Some(replica.hand_over(voter).await)
+            Some(replica.transfer_leadership(voter).await)
         };
         join_all(request.partitions.iter().take(REQUESTED_TRANSFERS_MAX).copied().map(grant)).await;
     }
@@ -168,7 +168,7 @@ impl Placement {
 
     fn led(&self) -> Vec<Arc<Replica>> {
         let hosted = self.table.all_hosted().into_iter().map(|hosted| hosted.replica.clone());
-        hosted.chain(self.table.metadata_replica()).filter(|replica| replica.leads()).collect()
+        hosted.chain(self.table.metadata_replica()).filter(|replica| replica.is_leader()).collect()
     }
 
     /// Starts a transfer for each group that this node leads. Each attempt begins with a different voter, because one
@@ -176,11 +176,11 @@ impl Placement {
     /// against the first.
     async fn transfer_once(&self, attempt: usize, begun: &mut BTreeSet<(PartitionId, u64)>) {
         let to_any = async |replica: Arc<Replica>| {
-            let term = replica.standing().term;
+            let term = replica.raft_status().term;
             self.table.transfer_to_any(&replica, attempt).await.then_some((replica.partition(), term))
         };
         let mut led = self.led();
-        led.retain(|replica| !begun.contains(&(replica.partition(), replica.standing().term)));
+        led.retain(|replica| !begun.contains(&(replica.partition(), replica.raft_status().term)));
         for some in led.chunks(CONCURRENT_TRANSFERS_MAX) {
             begun.extend(join_all(some.iter().cloned().map(to_any)).await.into_iter().flatten());
         }

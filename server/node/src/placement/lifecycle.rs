@@ -1,14 +1,14 @@
 //! Drain, remove and pause requests: the checks that need live reports. The metadata group checks the rest.
 
 use serde_json::json;
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_cluster::command::Join;
 use stoa_cluster::health::Survey;
 use stoa_cluster::planner::check_drain;
 use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::versions::PLACEMENT_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
-use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::Placement;
 use crate::context::PEER_TIMEOUT;
@@ -17,7 +17,7 @@ use crate::metadata::propose::Attempt;
 impl Placement {
     pub(crate) async fn lifecycle(
         &self,
-        (who, request): (Who, LifecycleRequest),
+        (who, request): (Principal, LifecycleRequest),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         self.metadata.catch_up_as_leader().await?;
@@ -31,16 +31,16 @@ impl Placement {
                 LifecycleRequest::Remove(node) => Box::pin(self.prepare_removal(&who, node)).await?,
                 LifecycleRequest::Undrain(_) | LifecycleRequest::Pause | LifecycleRequest::Resume => {}
             }
-            self.metadata.change_catalog(RootCommand::Lifecycle(request), attempt).await
+            self.metadata.change_catalog(MetadataCommand::Lifecycle(request), attempt).await
         };
         let done = done.await;
         self.access.audit_outcome(&who, number, &done).await;
         done
     }
 
-    async fn prepare_removal(&self, who: &Who, node: NodeId) -> Result<(), ErrorBody> {
+    async fn prepare_removal(&self, who: &Principal, node: NodeId) -> Result<(), ErrorBody> {
         self.unblock_upgrade(node).await?;
-        let status = |state: &RootState| {
+        let status = |state: &ClusterMetadata| {
             state.map.node(node).map(|info| (info.incarnation, state.placement().draining.contains(&node)))
         };
         let before = status(&self.ctx.state());
@@ -56,7 +56,9 @@ impl Placement {
     /// Removing a node needs cluster version 9, which a dead node with an older release would block for ever. If only
     /// dead nodes without replicas are in the way, they are recorded as supporting it.
     async fn unblock_upgrade(&self, node: NodeId) -> Result<(), ErrorBody> {
-        let is_old = |state: &RootState, node| state.spoken_by(node).is_some_and(|(_, high)| high < PLACEMENT_VERSION);
+        let is_old = |state: &ClusterMetadata, node| {
+            state.supported_versions(node).is_some_and(|(_, high)| high < PLACEMENT_VERSION)
+        };
         if !is_old(&self.ctx.state(), node) {
             return Ok(());
         }
@@ -66,14 +68,14 @@ impl Placement {
         {
             for node in old {
                 let join = Join { node, version_min: state.cluster_version, version_max: PLACEMENT_VERSION };
-                self.metadata.propose(RootCommand::Join(join), PEER_TIMEOUT).await?;
+                self.metadata.propose(MetadataCommand::Join(join), PEER_TIMEOUT).await?;
             }
         }
         self.metadata.catch_up_as_leader().await
     }
 
     /// Copies the log of a node that can be removed. A node that is down is skipped, because it may never return.
-    pub(crate) async fn copy_audit_log(&self, who: &Who, node: NodeId) -> Result<(), ErrorBody> {
+    pub(crate) async fn copy_audit_log(&self, who: &Principal, node: NodeId) -> Result<(), ErrorBody> {
         let state = self.ctx.state();
         let is_removable = state.cluster_version >= PLACEMENT_VERSION && state.replica_count(node) == 0;
         let Some(incarnation) = state.map.node(node).filter(|_| is_removable).map(|info| info.incarnation) else {

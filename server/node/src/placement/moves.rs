@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use stoa_env::JoinSet;
 use stoa_protocol::message::{Caller, Kind, MoveInfo, MoveReport, PlacementRequest, encode_request};
-use stoa_protocol::{ErrorBody, ROOT_PARTITION, ReplicaId};
+use stoa_protocol::{ErrorBody, METADATA_PARTITION, ReplicaId};
 use stoa_raft::Replica;
-use stoa_raft::root::{RootCommand, RootMachine, RootState};
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand, MetadataMachine};
 
 use super::Placement;
 use crate::context::PEER_TIMEOUT;
@@ -29,7 +29,7 @@ pub(crate) async fn drive_moves(placement: Arc<Placement>) {
                 driven.spawn(async move { remove_learner(&hosted.replica, learner).await });
             }
         }
-        if let Some(replica) = placement.table.metadata_replica().filter(|replica| replica.leads()) {
+        if let Some(replica) = placement.table.metadata_replica().filter(|replica| replica.is_leader()) {
             driven.spawn(async move { remove_metadata_learners(&replica).await });
         }
         // Created first, so that a change of the metadata during the calls ends an idle sleep.
@@ -40,7 +40,7 @@ pub(crate) async fn drive_moves(placement: Arc<Placement>) {
 }
 
 /// The learners of aborted moves: their IDs are known to the metadata, but no move has them as its target.
-fn unknown_learners(replica: &Replica, state: &RootState) -> Vec<ReplicaId> {
+fn unknown_learners(replica: &Replica, state: &ClusterMetadata) -> Vec<ReplicaId> {
     let coming = state.move_of(replica.partition()).map(|moved| moved.to.id);
     let learners = replica.members().learners.into_iter().map(|(id, _)| id);
     learners.filter(|id| Some(*id) != coming && state.knows_replica(*id)).collect()
@@ -59,10 +59,10 @@ async fn remove_metadata_learners(replica: &Replica) {
         return;
     }
     let removed: Result<(), ErrorBody> = async {
-        let index = replica.barrier(PEER_TIMEOUT).await?;
+        let index = replica.read_index(PEER_TIMEOUT).await?;
         replica.wait_applied(index, PEER_TIMEOUT).await?;
         let coming = replica
-            .ask_machine(|machine: &RootMachine| machine.state().move_of(ROOT_PARTITION).map(|m| m.to.id))
+            .query_machine(|machine: &MetadataMachine| machine.state().move_of(METADATA_PARTITION).map(|m| m.to.id))
             .await?;
         for (learner, _) in replica.members().learners.into_iter().filter(|(id, _)| Some(*id) != coming) {
             replica.remove_learner(learner, PEER_TIMEOUT).await?;
@@ -80,7 +80,7 @@ impl Placement {
     async fn drive(self: Arc<Self>, moved: MoveInfo) {
         let partition = moved.partition;
         let step = match partition {
-            ROOT_PARTITION => match self.table.metadata_replica() {
+            METADATA_PARTITION => match self.table.metadata_replica() {
                 // A metadata leader that is voted out could not record the end of its own move.
                 Some(metadata_replica)
                     if metadata_replica.id() == moved.from.id
@@ -108,20 +108,20 @@ impl Placement {
     /// Reports a finished step to the metadata group.
     async fn report_move(&self, report: &MoveReport) -> Result<(), ErrorBody> {
         let body = encode_request(&Caller::default(), report);
-        self.metadata.submit(Kind::Move, &body, &RootCommand::ReportMove(*report)).await
+        self.metadata.submit(Kind::Move, &body, &MetadataCommand::ReportMove(*report)).await
     }
 
     /// Commits the report of a step. Fails unless this node leads the metadata group.
     pub(crate) async fn handle_move_report(&self, report: &MoveReport) -> Result<Bytes, ErrorBody> {
-        self.metadata.propose(RootCommand::ReportMove(*report), PEER_TIMEOUT).await
+        self.metadata.propose(MetadataCommand::ReportMove(*report), PEER_TIMEOUT).await
     }
 
     /// Commits an operator's request to start or abort a move. Fails unless this node leads the metadata group.
     pub(crate) async fn place(&self, request: PlacementRequest, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
         let command = match request {
-            PlacementRequest::Replica(asked) => RootCommand::ReplaceReplica(asked),
-            PlacementRequest::Node(asked) => RootCommand::ReplaceNode(asked),
-            PlacementRequest::Abort(asked) => RootCommand::AbortMove(asked),
+            PlacementRequest::Replica(asked) => MetadataCommand::ReplaceReplica(asked),
+            PlacementRequest::Node(asked) => MetadataCommand::ReplaceNode(asked),
+            PlacementRequest::Abort(asked) => MetadataCommand::AbortMove(asked),
         };
         self.metadata.propose_once(command, attempt).await
     }

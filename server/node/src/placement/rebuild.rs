@@ -12,7 +12,7 @@ use stoa_env::BootTime;
 use stoa_protocol::map::PartitionInfo;
 use stoa_protocol::message::{Caller, Kind, PlacementRequest, ReplaceReplica, encode_request};
 use stoa_protocol::{PartitionId, ReplicaId};
-use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::Placement;
 
@@ -50,7 +50,7 @@ pub(crate) async fn rebuild(placement: Arc<Placement>, after: Duration) {
 
 impl Placement {
     /// The replicas assigned to this node that neither retrying nor waiting can repair.
-    fn lost_replicas<'a>(&self, state: &'a RootState) -> Vec<(&'a PartitionInfo, Lost)> {
+    fn lost_replicas<'a>(&self, state: &'a ClusterMetadata) -> Vec<(&'a PartitionInfo, Lost)> {
         let is_ours =
             state.map.node(self.ctx.info.id).is_some_and(|known| known.incarnation == self.ctx.info.incarnation);
         let partitions = state.map.sets.iter().flat_map(|set| &set.partitions).filter(|_| is_ours);
@@ -64,14 +64,14 @@ impl Placement {
 
     fn is_lost(&self, partition: PartitionId, replica: ReplicaId) -> bool {
         match self.table.hosted(partition) {
-            Some(hosted) => hosted.replica.id() == replica && hosted.replica.trouble().is_some(),
+            Some(hosted) => hosted.replica.id() == replica && hosted.replica.halt_reason().is_some(),
             None => self.table.failure(partition).is_some_and(|failure| failure.is_permanent(replica)),
         }
     }
 
     /// Requests a new replica in place of a failed one, if its group does not need it. Returns whether the rebuild has
     /// started.
-    async fn replace_here(&self, state: &RootState, partition: &PartitionInfo, replica: ReplicaId) -> bool {
+    async fn replace_here(&self, state: &ClusterMetadata, partition: &PartitionInfo, replica: ReplicaId) -> bool {
         let id = partition.id;
         if !self.replicas.is_removable_voter(state, partition, replica).await {
             tracing::debug!(partition = id.0, replica = replica.0, "a failed replica cannot be safely discarded yet");
@@ -79,7 +79,7 @@ impl Placement {
         }
         let request = ReplaceReplica { partition: id, replica, to: self.ctx.info.id };
         let body = encode_request(&Caller::default(), &PlacementRequest::Replica(request));
-        match self.metadata.submit(Kind::Placement, &body, &RootCommand::ReplaceReplica(request)).await {
+        match self.metadata.submit(Kind::Placement, &body, &MetadataCommand::ReplaceReplica(request)).await {
             Ok(()) => {
                 tracing::warn!(partition = id.0, replica = replica.0, "rebuilding a failed replica");
                 true

@@ -14,12 +14,12 @@ use stoa_env::{BootTime, PeerIdentity, planted};
 use stoa_protocol::data_health::RowCounts;
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::read::{
-    ConfirmBy, OnStale, ReadBody, ReadLevel, ReadRequest, ReadSection, SectionHead, SectionResult,
+    ConfirmBy, OnStale, ReadBody, ReadLevel, ReadRequest, SubRequest, SubResponse, SubResponseHeader,
 };
 use stoa_protocol::repartition::Repartition;
 use stoa_protocol::row_block::{AnswerWriter, Form};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
-use stoa_store::{PartitionReader, SectionSource, read_sections};
+use stoa_store::{PartitionReader, SubRequestSource, read_sub_requests};
 
 use super::Reads;
 use super::read_index::Confirmed;
@@ -86,7 +86,7 @@ pub(crate) struct ResponseBuilder<'a> {
     /// By projection.
     counters: &'a [Arc<RowCounters>],
     pub writer: AnswerWriter,
-    pub results: Vec<Option<SectionResult>>,
+    pub results: Vec<Option<SubResponse>>,
 }
 
 impl<'a> ResponseBuilder<'a> {
@@ -96,11 +96,11 @@ impl<'a> ResponseBuilder<'a> {
     }
 
     pub(crate) fn fail(&mut self, at: usize, error: ErrorBody) {
-        self.results[at] = Some(SectionResult::Failed(error));
+        self.results[at] = Some(SubResponse::Failed(error));
     }
 
     /// Counts the rows of one projection that were just read.
-    pub(crate) fn count_rows(&mut self, projection: u16, heads: &[Result<SectionHead, ErrorBody>]) {
+    pub(crate) fn count_rows(&mut self, projection: u16, heads: &[Result<SubResponseHeader, ErrorBody>]) {
         let mut counts = RowCounts::default();
         std::iter::from_fn(|| self.writer.count_block()).for_each(|block| counts += block);
         // The rows of a failed sub-request look like missing ones.
@@ -119,9 +119,9 @@ impl<'a> ResponseBuilder<'a> {
         ready.sort_unstable_by_key(|ready| (sub_request(ready).projection, ready.at));
         for same in ready.chunk_by(|a, b| sub_request(a).projection == sub_request(b).projection) {
             let sources = same.iter().map(|ready| {
-                let ReadSection { at_least, first_key, keys, .. } = *sub_request(ready);
+                let SubRequest { at_least, first_key, keys, .. } = *sub_request(ready);
                 let keys = request.keys.range(first_key as usize, keys as usize);
-                SectionSource {
+                SubRequestSource {
                     reader: &ready.reader,
                     at_least: at_least.max(ready.confirmed.unwrap_or_default()),
                     time_us: ready.time_us,
@@ -129,24 +129,24 @@ impl<'a> ResponseBuilder<'a> {
                 }
             });
             let projection = &request.projections[usize::from(sub_request(&same[0]).projection)];
-            let heads = read_sections(projection, &sources.collect::<Vec<_>>(), &mut self.writer);
+            let heads = read_sub_requests(projection, &sources.collect::<Vec<_>>(), &mut self.writer);
             self.count_rows(sub_request(&same[0]).projection, &heads);
             for (ready, head) in same.iter().zip(heads) {
                 let head =
-                    head.map(|head| SectionHead { age: ready.age, stale: ready.is_stale(request.level), ..head });
-                self.results[ready.at] = Some(head.map_or_else(SectionResult::Failed, SectionResult::Rows));
+                    head.map(|head| SubResponseHeader { age: ready.age, stale: ready.is_stale(request.level), ..head });
+                self.results[ready.at] = Some(head.map_or_else(SubResponse::Failed, SubResponse::Rows));
             }
         }
-        let is_unknown = |at: usize| matches!(&self.results[at], Some(SectionResult::Failed(error)) if error.code == ErrorCode::SchemaNotReady);
+        let is_unknown = |at: usize| matches!(&self.results[at], Some(SubResponse::Failed(error)) if error.code == ErrorCode::SchemaNotReady);
         ready.retain(|ready| is_unknown(ready.at));
         ready
     }
 
     fn finish(self, form: Form, node: impl Fn(&mut ErrorBody)) -> (FramedBody, Answered) {
         let mut summary = Answered::default();
-        let result = |result: Option<SectionResult>| {
+        let result = |result: Option<SubResponse>| {
             let mut result = result.expect("every section was answered, or failed");
-            if let SectionResult::Failed(error) = &mut result {
+            if let SubResponse::Failed(error) = &mut result {
                 node(error);
             }
             summary.add(&result);
@@ -294,7 +294,7 @@ impl Reads {
     async fn wait_local(
         &self,
         at: usize,
-        sub_request: &ReadSection,
+        sub_request: &SubRequest,
         index: LogIndex,
         bound: StalenessBound,
         end: BootTime,
@@ -341,7 +341,7 @@ impl Reads {
     async fn wait_confirmed(
         &self,
         at: usize,
-        sub_request: &ReadSection,
+        sub_request: &SubRequest,
         confirmed: &Confirmed,
         end: BootTime,
     ) -> Result<Ready<'static>, ErrorBody> {
@@ -411,7 +411,7 @@ impl Reads {
     }
 
     /// The replica for a sub-request, if it is on this node and serving.
-    fn serving(&self, sub_request: &ReadSection) -> Result<Arc<HostedReplica>, ErrorBody> {
+    fn serving(&self, sub_request: &SubRequest) -> Result<Arc<HostedReplica>, ErrorBody> {
         let partition = sub_request.partition;
         let Some(hosted) = self.table.hosted(partition) else {
             let (code, message) = match self.table.failure(partition) {
@@ -422,7 +422,7 @@ impl Reads {
             };
             return Err(ErrorBody::new(code, message));
         };
-        if let Some(why) = hosted.replica.trouble() {
+        if let Some(why) = hosted.replica.halt_reason() {
             return Err(ErrorBody::new(ErrorCode::Halted, format!("partition {partition}: {why}")));
         }
         if !hosted.replica.is_caught_up() || !hosted.is_open(&hosted.view.reader()) {

@@ -13,11 +13,13 @@ use stoa_protocol::frame::FramedBody;
 use stoa_protocol::key::{KeyRange, key_prefix, partition_hash};
 use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_protocol::map::PartitionSet;
-use stoa_protocol::read::{MIXED, Projection, Reach, ReadLevel, ReadRequest, ReadSection, SectionHead, SectionResult};
+use stoa_protocol::read::{
+    MULTI_PARTITION, Projection, ReadLevel, ReadRequest, ReplicaProgress, SubRequest, SubResponse, SubResponseHeader,
+};
 use stoa_protocol::row_block::{AnswerWriter, Form};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, KeyType, LogIndex, PartitionId};
-use stoa_raft::root::RootState;
-use stoa_store::{Newcomer, SectionSource, Shelf, Stay, read_sections};
+use stoa_raft::metadata::ClusterMetadata;
+use stoa_store::{CacheGuards, CacheSource, ReaderCache, SubRequestSource, read_sub_requests};
 
 use super::Reads;
 use super::multi_get::StalenessBound;
@@ -38,8 +40,8 @@ const ABSENT: u16 = u16::MAX;
 /// The state that the reads of one cache window share.
 pub(crate) struct ReadCache<'g, 't> {
     pub table: &'t Table,
-    pub state: &'g RootState,
-    guards: &'g Stay<'t>,
+    pub state: &'g ClusterMetadata,
+    guards: &'g CacheGuards<'t>,
     /// Sorted by ID.
     groups: Vec<CachedGroup<'g>>,
 }
@@ -49,7 +51,7 @@ struct CachedGroup<'g> {
     group: &'g FeatureGroup,
     key_types: Vec<KeyType>,
     set: &'g PartitionSet,
-    readers: Shelf<'g>,
+    readers: ReaderCache<'g>,
     /// For each partition of the set, its slot in `readers`, or [`ABSENT`].
     numbers: Vec<u16>,
     /// Indexed by slot.
@@ -76,7 +78,7 @@ struct CachedPartition<'g> {
 struct Routing {
     /// The slot of each key's partition, followed by the distinct slots.
     numbers: Vec<u16>,
-    reaches: Vec<Reach>,
+    reaches: Vec<ReplicaProgress>,
     applied: LogIndex,
     /// The time up to which all of the partitions are complete, or `None` if one does not know.
     reached: Option<BootTime>,
@@ -96,7 +98,7 @@ impl<'g> ReadCache<'g, '_> {
         let group = &self.state.catalog.group(id).filter(|_| !self.state.is_restoring(id))?.group;
         let set = self.state.map.set(group.set)?;
         let (key_types, numbers) = (group.entity.key_types(), vec![ABSENT; set.partitions.len()]);
-        let (readers, partitions) = (Shelf::new(id), Vec::new());
+        let (readers, partitions) = (ReaderCache::new(id), Vec::new());
         self.groups.insert(at, CachedGroup { group, key_types, set, readers, numbers, partitions, sections: 0 });
         Some(at)
     }
@@ -165,14 +167,14 @@ impl CachedGroup<'_> {
     }
 }
 
-fn keys_of<'r>(request: &'r ReadRequest, sub_request: &ReadSection) -> (&'r Projection, KeyRange<'r>) {
+fn keys_of<'r>(request: &'r ReadRequest, sub_request: &SubRequest) -> (&'r Projection, KeyRange<'r>) {
     let keys = request.keys.range(sub_request.first_key as usize, sub_request.keys as usize);
     (&request.projections[usize::from(sub_request.projection)], keys)
 }
 
 /// The response that makes a client retry with one sub-request per partition.
 pub(crate) fn declined(request: &ReadRequest, form: Form) -> FramedBody {
-    let failed = SectionResult::Failed(ErrorBody::new(ErrorCode::NotHere, "retry with one sub-request per partition"));
+    let failed = SubResponse::Failed(ErrorBody::new(ErrorCode::NotHere, "retry with one sub-request per partition"));
     AnswerWriter::default().finish_as(form, &vec![failed; request.sections.len()])
 }
 
@@ -180,7 +182,7 @@ impl Reads {
     /// Runs `reads` within one cache window.
     pub(crate) fn with_cache<V>(&self, reads: impl FnOnce(&mut ReadCache<'_, '_>) -> V) -> V {
         let (table, state) = (self.table.serving.table(), self.ctx.state());
-        let guards = Stay::new(table.len());
+        let guards = CacheGuards::new(table.len());
         reads(&mut ReadCache { table: &table, state: &state, guards: &guards, groups: Vec::new() })
     }
 
@@ -194,7 +196,7 @@ impl Reads {
         let ReadLevel::Local { max_staleness, on_stale } = request.level else { return None };
         // Each key counts with its length, as on the wire.
         let key_bytes = request.sections.iter().map(|of| keys_of(request, of).1.bytes() + 2 * of.keys as usize);
-        let is_fit = |of: &ReadSection| (of.partition, of.at_least.0) == (MIXED, 0) && of.keys > 0;
+        let is_fit = |of: &SubRequest| (of.partition, of.at_least.0) == (MULTI_PARTITION, 0) && of.keys > 0;
         if key_bytes.sum::<usize>() > KEY_BYTES_MAX || !request.sections.iter().all(is_fit) {
             return None;
         }
@@ -236,7 +238,7 @@ impl Reads {
             (partition.served, partition.applied, partition.timed) = (Some(served), served.reader.applied(), now);
             partition.reached = served.hosted.reached(&served.reader, partition.applied);
             partition.is_behind = served.hosted.behind.load(Ordering::Relaxed);
-            new.push(Newcomer {
+            new.push(CacheSource {
                 reader: &served.reader,
                 number: served.number,
                 time_us: self.time_of(&served.hosted, now),
@@ -278,7 +280,7 @@ impl Reads {
         let mut sampler = KeySampler::new(now);
         let reaches = found.iter().map(|found| found.reaches.len()).sum();
         let (mut response, mut summary) = (AnswerWriter::new(found.len()).with_reaches(reaches), Answered::default());
-        let read = |(sub_request, found): (&ReadSection, Routing)| {
+        let read = |(sub_request, found): (&SubRequest, Routing)| {
             let (projection, keys) = keys_of(request, sub_request);
             let cached = &cache.groups[cache.position(projection.group).ok()?];
             let (of_keys, touched) = found.numbers.split_at(keys.len());
@@ -290,8 +292,8 @@ impl Reads {
                 sampler.advance(keys.len()).filter_map(|key| cached.partitions[usize::from(of_keys[key])].served);
             sampled.for_each(|served| KeySampler::record(&served.hosted.keys_read));
             let stale = found.is_behind && request.level == ReadLevel::REPORT_LAG;
-            let head = SectionHead { applied: found.applied, age: found.age, stale, ..head };
-            let result = SectionResult::Mixed(head, found.reaches);
+            let head = SubResponseHeader { applied: found.applied, age: found.age, stale, ..head };
+            let result = SubResponse::Mixed(head, found.reaches);
             summary.add(&result);
             Some(result)
         };
@@ -306,15 +308,15 @@ impl Reads {
     /// Reports all keys as missing, for a feature group that none of their partitions has a schema for.
     fn read_unwritten_group(
         &self,
-        state: &RootState,
+        state: &ClusterMetadata,
         cached: &CachedGroup<'_>,
         (projection, keys): (&Projection, KeyRange<'_>),
         response: &mut AnswerWriter,
-    ) -> Option<SectionHead> {
+    ) -> Option<SubResponseHeader> {
         let reader = self.unwritten.reader(cached.group, state.cluster_version).ok()?;
-        let source = SectionSource { reader: &reader, at_least: LogIndex(0), time_us: i64::MIN, keys };
-        let head = read_sections(projection, &[source], response).pop()?.ok()?;
-        Some(SectionHead { incarnation: cached.set.incarnation, ..head })
+        let source = SubRequestSource { reader: &reader, at_least: LogIndex(0), time_us: i64::MIN, keys };
+        let head = read_sub_requests(projection, &[source], response).pop()?.ok()?;
+        Some(SubResponseHeader { incarnation: cached.set.incarnation, ..head })
     }
 }
 
@@ -323,7 +325,7 @@ impl Routing {
         let mut reaches = Vec::with_capacity(numbers.len() - keys);
         let (mut applied, mut reached, mut is_behind) = (LogIndex(u64::MAX), Some(now), false);
         for partition in numbers[keys..].iter().map(|number| &cached.partitions[usize::from(*number)]) {
-            reaches.push(Reach::new(
+            reaches.push(ReplicaProgress::new(
                 partition.id,
                 partition.applied,
                 partition.reached.map(|reached| now.since(reached)),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use stoa_env::{BootTime, Bounds, Gauge, planted};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::limits::NODES_MAX;
-use stoa_protocol::message::{BarrierAnswer, BarrierRequest, Caller, Kind, encode_request};
+use stoa_protocol::message::{Caller, Kind, ReadIndexAnswer, ReadIndexRequest, encode_request};
 use stoa_protocol::read::ConfirmBy;
 use stoa_protocol::{LogIndex, NodeId, PartitionId};
 use tokio::sync::oneshot;
@@ -91,8 +91,8 @@ impl ReadIndexBatcher {
         if next.waiting.len() < WAITING_MAX {
             next.waiting.extend(waiter);
         }
-        self.waiters_gauge.note_len(next.waiting.len());
-        self.queues_gauge.note_len(queues.len());
+        self.waiters_gauge.observe_len(next.waiting.len());
+        self.queues_gauge.observe_len(queues.len());
         begins
     }
 
@@ -159,14 +159,14 @@ impl Reads {
 
     /// Requests the indexes from the leader.
     async fn fetch_indexes(&self, key: RoundKey, wanted: BTreeSet<PartitionId>) -> Confirmed {
-        let request = BarrierRequest { by: key.by, partitions: wanted.into_iter().collect() };
+        let request = ReadIndexRequest { by: key.by, partitions: wanted.into_iter().collect() };
         let response = match key.leader == self.ctx.info.id {
             true => Some(self.replicas.confirm_read_indexes(&request, ROUND_LIMIT).await),
             false => {
                 let body = encode_request(&Caller::default(), &request);
                 let sent =
                     self.ctx.env.peers.call(key.leader, BLOCKING_CHANNEL, Kind::Barrier, &body, ROUND_LIMIT).await;
-                sent.ok().and_then(|bytes| BarrierAnswer::from_bytes(&bytes).ok())
+                sent.ok().and_then(|bytes| ReadIndexAnswer::from_bytes(&bytes).ok())
             }
         };
         let committed = response.map(|response| response.committed).unwrap_or_default();

@@ -17,7 +17,7 @@ use crate::replicas::hosted::HostedReplica;
 pub(crate) async fn refresh_staleness(reads: Arc<Reads>) {
     loop {
         reads.refresh();
-        let heartbeats_suffice = reads.ctx.options.timing.pulse() <= REFRESH_INTERVAL
+        let heartbeats_suffice = reads.ctx.options.timing.tick() <= REFRESH_INTERVAL
             && reads.ctx.idle_backoff.is_idle()
             && reads.table.hosted_where(|hosted| hosted.view.expires()).is_empty();
         if heartbeats_suffice {
@@ -34,7 +34,9 @@ impl Reads {
         // Coalesced heartbeats refresh a quiescent replica, unless they fail.
         let awaits_heartbeat = |hosted: &HostedReplica| {
             let confirmed_at = BootTime(hosted.freshness.confirmed_at.load(Ordering::Relaxed));
-            now.since(confirmed_at) < REFRESH_INTERVAL * 3 / 2 && !hosted.view.expires() && hosted.replica.rests()
+            now.since(confirmed_at) < REFRESH_INTERVAL * 3 / 2
+                && !hosted.view.expires()
+                && hosted.replica.is_quiescent()
         };
         let is_due = |hosted: &HostedReplica| {
             hosted.freshness.is_due(now) && hosted.replica.is_caught_up() && !awaits_heartbeat(hosted)

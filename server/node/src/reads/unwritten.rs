@@ -6,10 +6,10 @@
 use std::sync::{Arc, Mutex};
 
 use stoa_env::Clock;
-use stoa_protocol::read::{ReadSection, SectionHead, SectionResult};
+use stoa_protocol::read::{SubRequest, SubResponse, SubResponseHeader};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, LogIndex};
 use stoa_raft::{Machine, PartitionMachine, PartitionView, partition_entry};
-use stoa_store::{Command, PartitionReader, SectionSource, StoreOptions, read_sections};
+use stoa_store::{Command, PartitionReader, StoreOptions, SubRequestSource, read_sub_requests};
 
 use super::Reads;
 use super::multi_get::{Ready, ResponseBuilder};
@@ -81,20 +81,20 @@ impl Reads {
                     continue;
                 }
             };
-            let sources: Vec<SectionSource<'_>> = absent
+            let sources: Vec<SubRequestSource<'_>> = absent
                 .iter()
                 .map(|(ready, _)| {
-                    let ReadSection { first_key, keys, .. } = *sub_request(ready);
+                    let SubRequest { first_key, keys, .. } = *sub_request(ready);
                     let keys = request.keys.range(first_key as usize, keys as usize);
-                    SectionSource { reader: &reader, at_least: LogIndex(0), time_us: ready.time_us, keys }
+                    SubRequestSource { reader: &reader, at_least: LogIndex(0), time_us: ready.time_us, keys }
                 })
                 .collect();
-            let heads = read_sections(projection, &sources, &mut builder.writer);
+            let heads = read_sub_requests(projection, &sources, &mut builder.writer);
             builder.count_rows(sub_request(&same[0]).projection, &heads);
             for ((ready, applied), head) in absent.iter().zip(heads) {
                 let (applied, age, stale) = (*applied, ready.age, ready.is_stale(request.level));
-                let head = head.map(|head| SectionHead { applied, incarnation, age, stale, ..head });
-                builder.results[ready.at] = Some(head.map_or_else(SectionResult::Failed, SectionResult::Rows));
+                let head = head.map(|head| SubResponseHeader { applied, incarnation, age, stale, ..head });
+                builder.results[ready.at] = Some(head.map_or_else(SubResponse::Failed, SubResponse::Rows));
             }
         }
     }

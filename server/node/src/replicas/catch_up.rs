@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use stoa_env::{BootTime, JoinSet};
 use stoa_protocol::codec::Wire;
-use stoa_protocol::message::{BarrierAnswer, BarrierRequest, Caller, Kind, encode_request};
+use stoa_protocol::message::{Caller, Kind, ReadIndexAnswer, ReadIndexRequest, encode_request};
 use stoa_protocol::read::ConfirmBy;
 use stoa_protocol::{LogIndex, NodeId, PartitionId};
 use stoa_raft::Replica;
@@ -55,7 +55,7 @@ pub(crate) async fn catch_up(replicas: Arc<Replicas>) {
     let (mut first, mut hydrates) = (StartupCatchUp::of(&replicas.table), false);
     loop {
         if !hydrates && first.is_over(&replicas.table) {
-            replicas.ctx.env.thawing.add_permits(stoa_env::background::parallelism());
+            replicas.ctx.env.hydration_permits.add_permits(stoa_env::background::parallelism());
             hydrates = true;
         }
         let mut calls = JoinSet::new();
@@ -73,7 +73,7 @@ impl Replicas {
     /// Marks the replicas that have reached their barriers as caught up. Returns those that need a barrier, by leader.
     fn without_barrier(&self) -> BTreeMap<NodeId, Vec<Arc<HostedReplica>>> {
         let mut waiting: BTreeMap<NodeId, Vec<Arc<HostedReplica>>> = BTreeMap::new();
-        for hosted in self.table.hosted_where(|hosted| !hosted.replica.is_caught_up() && !hosted.replica.is_out()) {
+        for hosted in self.table.hosted_where(|hosted| !hosted.replica.is_caught_up() && !hosted.replica.is_halted()) {
             let replica: &Replica = &hosted.replica;
             let barrier = lock(&hosted.barrier).index;
             if barrier.is_some_and(|index| hosted.view.reader().applied() >= index) {
@@ -102,14 +102,14 @@ impl Replicas {
 
     async fn fetch_barriers(self: Arc<Self>, leader: NodeId, waiting: Vec<Arc<HostedReplica>>) {
         let partitions: Vec<PartitionId> = waiting.iter().map(|hosted| hosted.replica.partition()).collect();
-        let request = BarrierRequest { by: ConfirmBy::ReadIndex, partitions };
+        let request = ReadIndexRequest { by: ConfirmBy::ReadIndex, partitions };
         let response = match leader == self.ctx.info.id {
             true => Some(self.confirm_read_indexes(&request, READ_INDEX_TIMEOUT).await),
             false => {
                 let body = encode_request(&Caller::default(), &request);
                 let sent =
                     self.ctx.env.peers.call(leader, BLOCKING_CHANNEL, Kind::Barrier, &body, READ_INDEX_TIMEOUT).await;
-                sent.ok().and_then(|bytes| BarrierAnswer::from_bytes(&bytes).ok())
+                sent.ok().and_then(|bytes| ReadIndexAnswer::from_bytes(&bytes).ok())
             }
         };
         for (hosted, index) in waiting.iter().zip(response.map(|a| a.committed).unwrap_or_default()) {
@@ -119,7 +119,7 @@ impl Replicas {
 
     /// Confirms the commit indexes of partitions that this node leads, concurrently. Those that take more than three
     /// quarters of `limit` are left out, so that the others reach the caller in time.
-    pub(crate) async fn confirm_read_indexes(&self, request: &BarrierRequest, limit: Duration) -> BarrierAnswer {
+    pub(crate) async fn confirm_read_indexes(&self, request: &ReadIndexRequest, limit: Duration) -> ReadIndexAnswer {
         let limit = limit / 4 * 3;
         let end = self.ctx.now().plus(limit);
         // The request comes from a peer, so it may have duplicates and unknown partitions.
@@ -132,11 +132,11 @@ impl Replicas {
         let calls = wanted.into_iter().map(|(partition, hosted)| async move {
             // Log the time first, so that a replica that has applied the index has it.
             self.clock.stamp_if_due(&hosted, limit / 2).await;
-            Some((partition, hosted.replica.confirm(by, end.since(self.ctx.now())).await.ok()?))
+            Some((partition, hosted.replica.confirm_leadership(by, end.since(self.ctx.now())).await.ok()?))
         });
         let calls: FuturesUnordered<_> = calls.collect();
         let confirmed: BTreeMap<PartitionId, LogIndex> = calls.filter_map(std::future::ready).collect().await;
         let index = |partition| confirmed.get(partition).copied();
-        BarrierAnswer { committed: request.partitions.iter().map(index).collect() }
+        ReadIndexAnswer { committed: request.partitions.iter().map(index).collect() }
     }
 }

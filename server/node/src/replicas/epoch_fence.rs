@@ -10,7 +10,7 @@ use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::frame::FrameHeader;
 use stoa_protocol::message::{Caller, Empty, Kind, encode_request};
-use stoa_protocol::operations::Right;
+use stoa_protocol::operations::Permission;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 use stoa_raft::{CallError, Epochs};
 
@@ -46,7 +46,7 @@ impl Replicas {
         if is_outdated {
             self.ctx.fetch_metadata(sender);
         }
-        let changes_cluster = matches!(kind.right(), Right::BeNode | Right::Operate);
+        let changes_cluster = matches!(kind.right(), Permission::BeNode | Permission::Operate);
         match sender {
             Some(_) if matches!(kind, AnyKind::Base(kind) if kind.crosses_epochs()) => Ok(()),
             _ if is_outdated => Err(Epochs::outdated(format_args!("node {}", self.ctx.info.id))),

@@ -90,7 +90,7 @@ impl Freshness {
             awaited.pop_back();
         }
         awaited.push_back((index, sent_at));
-        self.gauge.note_len(awaited.len());
+        self.gauge.observe_len(awaited.len());
         self.next.store(awaited[0].0.0, Ordering::Release);
     }
 

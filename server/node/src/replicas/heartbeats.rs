@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use stoa_env::{BootTime, Channel, JoinSet};
 use stoa_protocol::codec::Wire;
-use stoa_protocol::message::{Caller, Kind, LogHeight, encode_request};
-use stoa_protocol::pulse::{Beat, Echo, PulseAnswer, PulseRequest};
+use stoa_protocol::heartbeat::{GroupHeartbeat, HeartbeatAnswer, HeartbeatReply, HeartbeatRequest};
+use stoa_protocol::message::{Caller, Kind, WalPosition, encode_request};
 use stoa_protocol::repartition::Repartition;
 use stoa_protocol::versions::WRITES_VERSION;
-use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, ROOT_PARTITION};
+use stoa_protocol::{ErrorBody, ErrorCode, METADATA_PARTITION, MapVersion, NodeId};
 use stoa_raft::{CallError, Peers, Replica};
 
 use super::Replicas;
@@ -59,14 +59,14 @@ impl ReplicaList {
     }
 
     /// Handles the reply to the heartbeat of the replica at an index.
-    fn handle_reply(&self, index: usize, beat: &Beat, echo: Echo, sent_at: BootTime) {
+    fn handle_reply(&self, index: usize, beat: &GroupHeartbeat, echo: HeartbeatReply, sent_at: BootTime) {
         let Some(hosted) = self.hosted.get(index) else {
-            return self.root.iter().for_each(|root| root.on_echo(beat, echo, sent_at));
+            return self.root.iter().for_each(|root| root.on_heartbeat_reply(beat, echo, sent_at));
         };
-        hosted.replica.on_echo(beat, echo, sent_at);
+        hosted.replica.on_heartbeat_reply(beat, echo, sent_at);
         // If rows expire, readers must keep requesting read indexes, because those make the leader advance partition
         // time.
-        if echo == Echo::Same && !hosted.view.expires() {
+        if echo == HeartbeatReply::Same && !hosted.view.expires() {
             hosted.freshness.record_confirmed(sent_at, beat.index);
             hosted.freshness.set_check_failed(false);
         }
@@ -85,7 +85,7 @@ struct Tally {
 }
 
 /// The request for each peer, with the indexes of the replicas in it.
-type Requests = BTreeMap<NodeId, (Vec<usize>, PulseRequest)>;
+type Requests = BTreeMap<NodeId, (Vec<usize>, HeartbeatRequest)>;
 
 impl Tally {
     /// Collects the heartbeats of one part, and starts elections that are due. `last` is the tally of the previous
@@ -102,7 +102,7 @@ impl Tally {
                 is_turn && self.elections <= ELECTIONS_MAX
             };
             replica.campaign_if_first(|| may_campaign(0)).await;
-            let beats = replica.beats(last.is_overloaded(), may_campaign);
+            let beats = replica.coalesced_heartbeats(last.is_overloaded(), may_campaign);
             self.replicas += 1;
             self.awake += usize::from(beats.is_none());
             self.quiescent += usize::from(beats.is_some() && (index == list.hosted.len() || replica.is_caught_up()));
@@ -136,7 +136,7 @@ pub(crate) async fn send_heartbeats(replicas: Arc<Replicas>) {
         let parts =
             if replicas.ctx.idle_backoff.is_idle() && seen == Some(replicas.position()) { 1 } else { list.parts() };
         for part in 0..parts {
-            let pause = began.plus(timing.pulse() / 3 * part as u32 / parts as u32).since(clock.boot());
+            let pause = began.plus(timing.tick() / 3 * part as u32 / parts as u32).since(clock.boot());
             if !pause.is_zero() {
                 stoa_env::sleep(pause).await;
             }
@@ -153,28 +153,32 @@ pub(crate) async fn send_heartbeats(replicas: Arc<Replicas>) {
                 ));
             }
             let is_overloaded = last.is_overloaded() || tally.is_overloaded();
-            replicas.ctx.env.couriers.set_slack(if is_overloaded { timing.crowd_slack() } else { Duration::ZERO });
+            replicas.ctx.env.batcher.set_extra_timeout(if is_overloaded {
+                timing.crowd_slack()
+            } else {
+                Duration::ZERO
+            });
         }
         let idle = replicas.end_round(number, tally, &mut seen);
         (last_list, last) = (Some(list), tally);
         // Idle nodes align their rounds. Each then wakes once to both send and reply, while its replicas are in the CPU
         // cache.
-        let period = if idle { wall.until_step(timing.pulse(), timing.pulse() / 16) } else { timing.pulse() };
-        stoa_env::sleep(began.plus(period).since(clock.boot()).max(timing.pulse() / 32)).await;
+        let period = if idle { wall.until_aligned(timing.tick(), timing.tick() / 16) } else { timing.tick() };
+        stoa_env::sleep(began.plus(period).since(clock.boot()).max(timing.tick() / 32)).await;
     }
 }
 
 impl Replicas {
     /// The metadata version and the log position.
-    fn position(&self) -> (MapVersion, LogHeight) {
+    fn position(&self) -> (MapVersion, WalPosition) {
         (self.ctx.map_version(), self.ctx.env.wal.height())
     }
 
     /// Ends a round, and returns whether the node is idle. `seen` is its position after the previous round.
-    fn end_round(&self, number: u64, tally: Tally, seen: &mut Option<(MapVersion, LogHeight)>) -> bool {
+    fn end_round(&self, number: u64, tally: Tally, seen: &mut Option<(MapVersion, WalPosition)>) -> bool {
         let state = self.ctx.state();
         if state.cluster_version >= WRITES_VERSION {
-            self.ctx.env.couriers.begin_bundles();
+            self.ctx.env.batcher.enable_batching();
         }
         // A group may have woken and quiesced again between two rounds.
         let found = self.position();
@@ -182,13 +186,17 @@ impl Replicas {
             && tally.quiescent == tally.replicas
             && tally.replicas > 0
             && state.moves.is_empty()
-            && state.unended().all(Repartition::has_switched);
+            && state.unfinished_repartitions().all(Repartition::has_switched);
         self.ctx.idle_backoff.update(number, idle, tally.quiescent as u32);
         idle
     }
 
     /// Responds to the coalesced heartbeat of a peer.
-    pub(crate) fn handle_heartbeat(&self, from: NodeId, request: &PulseRequest) -> Result<PulseAnswer, ErrorBody> {
+    pub(crate) fn handle_heartbeat(
+        &self,
+        from: NodeId,
+        request: &HeartbeatRequest,
+    ) -> Result<HeartbeatAnswer, ErrorBody> {
         if !self.passed_rollback_check(from) {
             return Err(ErrorBody::new(
                 ErrorCode::NotReady,
@@ -197,18 +205,20 @@ impl Replicas {
         }
         let (now, root) = (self.ctx.now(), self.table.metadata_replica());
         let all = self.table.partitions.read().unwrap_or_else(|e| e.into_inner());
-        let echo = |beat: &Beat| {
-            if beat.partition == ROOT_PARTITION {
-                return Some(root.as_ref()?.echo(from, beat));
+        let echo = |beat: &GroupHeartbeat| {
+            if beat.partition == METADATA_PARTITION {
+                return Some(root.as_ref()?.handle_coalesced_heartbeat(from, beat));
             }
             let hosted = all.get(&beat.partition)?;
-            let echo = hosted.replica.echo(from, beat);
-            if beat.leads && echo == Echo::Same {
+            let echo = hosted.replica.handle_coalesced_heartbeat(from, beat);
+            if beat.leads && echo == HeartbeatReply::Same {
                 hosted.followed.store(now.0, Ordering::Relaxed);
             }
             Some(echo)
         };
-        Ok(PulseAnswer { echoes: request.beats.iter().map(|beat| echo(beat).unwrap_or(Echo::Absent)).collect() })
+        Ok(HeartbeatAnswer {
+            echoes: request.beats.iter().map(|beat| echo(beat).unwrap_or(HeartbeatReply::Absent)).collect(),
+        })
     }
 }
 
@@ -216,15 +226,15 @@ async fn send_to_peer(
     peers: Peers,
     (to, limit): (NodeId, Duration),
     (list, indexes): (Arc<ReplicaList>, Vec<usize>),
-    request: PulseRequest,
+    request: HeartbeatRequest,
     sent_at: BootTime,
 ) {
     let body = encode_request(&Caller::default(), &request);
     let response = peers.call(to, Channel::Liveness, Kind::Pulse, &body, limit).await;
-    let echoes = match response.map(|bytes| PulseAnswer::from_bytes(&bytes)) {
+    let echoes = match response.map(|bytes| HeartbeatAnswer::from_bytes(&bytes)) {
         Ok(Ok(response)) if response.echoes.len() == indexes.len() => response.echoes,
         // The peer is alive but needs ordinary heartbeats: it runs an earlier release, or has just started.
-        Ok(_) | Err(CallError::Refused(_)) => vec![Echo::Differs; indexes.len()],
+        Ok(_) | Err(CallError::Refused(_)) => vec![HeartbeatReply::Differs; indexes.len()],
         Err(_) => return,
     };
     for ((index, beat), echo) in indexes.into_iter().zip(&request.beats).zip(echoes) {

@@ -93,6 +93,10 @@ impl HostedReplica {
 
     /// The time since it last heard from a leader, or zero if it is the leader.
     pub(crate) fn leaderless_for(&self, now: BootTime) -> Duration {
-        if self.replica.leads() { Duration::ZERO } else { now.since(BootTime(self.followed.load(Ordering::Relaxed))) }
+        if self.replica.is_leader() {
+            Duration::ZERO
+        } else {
+            now.since(BootTime(self.followed.load(Ordering::Relaxed)))
+        }
     }
 }

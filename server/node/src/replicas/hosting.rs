@@ -25,13 +25,13 @@ use std::time::Duration;
 use stoa_catalog::KnownView;
 use stoa_env::{BootTime, JoinSet, planted};
 use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo};
-use stoa_protocol::message::{Caller, Kind, SpareRequest, encode_request};
-use stoa_protocol::{FeatureGroupId, MapVersion, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
-use stoa_raft::root::RootState;
-use stoa_raft::root::command::FIRST_REPLICAS;
-use stoa_raft::root::moves::NO_INCARNATION;
-use stoa_raft::{Life, PartitionMachine, Replica};
-use stoa_store::{LaneOrders, StoreOptions};
+use stoa_protocol::message::{Caller, Kind, RedundancyCheckRequest, encode_request};
+use stoa_protocol::{FeatureGroupId, METADATA_PARTITION, MapVersion, NodeId, PartitionId, ReplicaId};
+use stoa_raft::metadata::ClusterMetadata;
+use stoa_raft::metadata::command::INITIAL_REPLICAS;
+use stoa_raft::metadata::moves::NO_INCARNATION;
+use stoa_raft::{PartitionMachine, Replica, ReplicaMarker};
+use stoa_store::{ColumnOrders, StoreOptions};
 
 use super::Replicas;
 use super::failures::Failure;
@@ -81,16 +81,16 @@ pub(crate) struct LoopState {
     forming: JoinSet<()>,
     removed: RemovedPartitions,
     /// The last result of [`Self::column_orders`], and its metadata version.
-    lane_orders: Option<(MapVersion, Arc<LaneOrders>)>,
+    column_orders: Option<(MapVersion, Arc<ColumnOrders>)>,
 }
 
 impl LoopState {
     /// The column order for replicas that start now, derived from the views in the catalog. A replica keeps its order
     /// until it stops, and the replicas of a partition may differ. That affects only cache efficiency.
-    fn column_orders(&mut self, state: &RootState) -> Arc<LaneOrders> {
+    fn column_orders(&mut self, state: &ClusterMetadata) -> Arc<ColumnOrders> {
         let version = state.map.version;
-        let known = self.lane_orders.take().filter(|(of, _)| *of == version);
-        let (_, orders) = self.lane_orders.insert(known.unwrap_or_else(|| (version, Arc::new(orders_of(state)))));
+        let known = self.column_orders.take().filter(|(of, _)| *of == version);
+        let (_, orders) = self.column_orders.insert(known.unwrap_or_else(|| (version, Arc::new(orders_of(state)))));
         orders.clone()
     }
 
@@ -99,7 +99,7 @@ impl LoopState {
         self.stopped.remove(&partition.id);
         // Only the initial replicas initialize a group. If one has been replaced, the group already exists, and
         // initializing it with other members would put a different entry at the same log position.
-        if partition.replicas.iter().all(|other| other.id.0 <= FIRST_REPLICAS) && replica.0 <= FIRST_REPLICAS {
+        if partition.replicas.iter().all(|other| other.id.0 <= INITIAL_REPLICAS) && replica.0 <= INITIAL_REPLICAS {
             self.unformed.insert(partition.id, now.plus(FORM_DELAY + FORM_DELAY_PER_REPLICA * of as u32));
         }
     }
@@ -110,8 +110,8 @@ impl LoopState {
     }
 }
 
-fn orders_of(state: &RootState) -> LaneOrders {
-    LaneOrders::by_views(state.catalog.views().flat_map(|KnownView { view, .. }| {
+fn orders_of(state: &ClusterMetadata) -> ColumnOrders {
+    ColumnOrders::by_views(state.catalog.views().flat_map(|KnownView { view, .. }| {
         let mut groups: BTreeMap<FeatureGroupId, Vec<u16>> = BTreeMap::new();
         view.features.iter().for_each(|feature| groups.entry(feature.group).or_default().push(feature.feature));
         groups
@@ -168,15 +168,19 @@ pub(crate) async fn host_placed(replicas: &Arc<Replicas>, loop_state: &mut LoopS
 
 /// Concurrently starts the replicas that have their own files, as after a restart, or none. Returns whether any
 /// started. [`host_one`] handles all other cases.
-async fn start_concurrently(replicas: &Arc<Replicas>, state: &Arc<RootState>, loop_state: &mut LoopState) -> bool {
+async fn start_concurrently(
+    replicas: &Arc<Replicas>,
+    state: &Arc<ClusterMetadata>,
+    loop_state: &mut LoopState,
+) -> bool {
     let threads = tokio::runtime::Handle::current().metrics().num_workers();
     let (mut starts, mut begun) = (JoinSet::new(), Vec::new());
     for (incarnation, partition) in missing(replicas, state) {
         let id = partition.id;
         let Some(replica) = state.replica_on(partition, replicas.ctx.info.id) else { continue };
-        let concurrency = match replicas.ctx.env.life_of(id).await {
+        let concurrency = match replicas.ctx.env.read_marker(id).await {
             Ok(None) => CONCURRENT_FIRST_STARTS,
-            Ok(Some(Life::Lives(found))) if found == replica => CONCURRENT_STARTS.max(threads),
+            Ok(Some(ReplicaMarker::Active(found))) if found == replica => CONCURRENT_STARTS.max(threads),
             _ => continue,
         };
         while starts.len() >= concurrency {
@@ -204,7 +208,7 @@ async fn start_concurrently(replicas: &Arc<Replicas>, state: &Arc<RootState>, lo
 }
 
 /// The partitions without a running, failed or damaged replica here, each with the incarnation of its set.
-fn missing<'a>(replicas: &Replicas, state: &'a RootState) -> Vec<(u32, &'a PartitionInfo)> {
+fn missing<'a>(replicas: &Replicas, state: &'a ClusterMetadata) -> Vec<(u32, &'a PartitionInfo)> {
     let all = state.map.sets.iter().flat_map(|set| set.partitions.iter().map(|of| (set.incarnation, of)));
     let is_missing = |id| {
         replicas.table.hosted(id).is_none()
@@ -216,7 +220,7 @@ fn missing<'a>(replicas: &Replicas, state: &'a RootState) -> Vec<(u32, &'a Parti
 
 async fn host_one(
     replicas: &Arc<Replicas>,
-    state: &RootState,
+    state: &ClusterMetadata,
     set: &PartitionSet,
     partition: &PartitionInfo,
     loop_state: &mut LoopState,
@@ -254,7 +258,7 @@ async fn stop_replaced(replicas: &Arc<Replicas>, hosted: &Arc<HostedReplica>, lo
     let partition = hosted.replica.partition();
     let now = replicas.ctx.env.context.clock.boot();
     let since = *loop_state.leaving.entry(partition).or_insert(now);
-    let leads = hosted.replica.leads();
+    let leads = hosted.replica.is_leader();
     let follows = hosted.replica.leader().is_some_and(|leader| leader != replicas.ctx.info.id);
     // A replica that is not a member has no vote.
     let waits = leads || !follows && hosted.replica.is_member();
@@ -262,7 +266,7 @@ async fn stop_replaced(replicas: &Arc<Replicas>, hosted: &Arc<HostedReplica>, lo
         // Retried in every scan, because a lagging voter may have caught up.
         let voters = if leads { hosted.replica.voters() } else { Vec::new() };
         for (voter, _) in voters {
-            if hosted.replica.transfer_leader(voter).await {
+            if hosted.replica.start_leadership_transfer(voter).await {
                 break;
             }
         }
@@ -282,7 +286,7 @@ async fn stop_replaced(replicas: &Arc<Replicas>, hosted: &Arc<HostedReplica>, lo
 /// Whether a replica's data may be erased: it is no longer a voter, or the leader confirms that it is not needed.
 async fn is_removable(
     replicas: &Arc<Replicas>,
-    state: &RootState,
+    state: &ClusterMetadata,
     partition: &PartitionInfo,
     replica: ReplicaId,
     loop_state: &mut LoopState,
@@ -315,14 +319,14 @@ impl Replicas {
     /// Whether the group's leader confirms that all other voters have every entry.
     pub(crate) async fn is_removable_voter(
         &self,
-        state: &RootState,
+        state: &ClusterMetadata,
         partition: &PartitionInfo,
         replica: ReplicaId,
     ) -> bool {
-        if let Some(hosted) = self.table.hosted(partition.id).filter(|hosted| hosted.replica.leads()) {
-            return hosted.replica.can_spare(replica, REMOVAL_CHECK_TIMEOUT).await.is_ok();
+        if let Some(hosted) = self.table.hosted(partition.id).filter(|hosted| hosted.replica.is_leader()) {
+            return hosted.replica.check_removable(replica, REMOVAL_CHECK_TIMEOUT).await.is_ok();
         }
-        let request = SpareRequest { partition: partition.id, replica };
+        let request = RedundancyCheckRequest { partition: partition.id, replica };
         let body: Arc<[u8]> = encode_request(&Caller::default(), &request).into();
         let mut nodes: BTreeSet<NodeId> = partition.replicas.iter().map(|replica| replica.node).collect();
         nodes.extend(state.move_of(partition.id).map(|moved| moved.to.node));
@@ -350,7 +354,7 @@ impl Replicas {
 /// Erases the files, if any, of a replica that is no longer assigned here.
 async fn erase_replaced(
     replicas: &Arc<Replicas>,
-    state: &RootState,
+    state: &ClusterMetadata,
     info: &PartitionInfo,
     loop_state: &mut LoopState,
 ) -> std::io::Result<()> {
@@ -362,12 +366,12 @@ async fn erase_replaced(
     {
         return Ok(());
     }
-    match replicas.ctx.env.life_of(partition).await? {
+    match replicas.ctx.env.read_marker(partition).await? {
         // The replica may be assigned here by newer metadata.
         Some(marker) if !state.knows_replica(marker.id()) => return Ok(()),
-        Some(Life::Lives(id)) if !is_removable(replicas, state, info, id, loop_state).await => return Ok(()),
+        Some(ReplicaMarker::Active(id)) if !is_removable(replicas, state, info, id, loop_state).await => return Ok(()),
         Some(marker) => {
-            replicas.ctx.env.end_life(partition, marker.id()).await?;
+            replicas.ctx.env.remove_replica(partition, marker.id()).await?;
             replicas.table.forget_recovered(partition);
         }
         // No replica has run here. Any log entries can stay until one does.
@@ -384,7 +388,7 @@ async fn erase_replaced(
 /// Starts the assigned replica, according to the table in the module comment.
 async fn start_placed(
     replicas: &Arc<Replicas>,
-    state: &RootState,
+    state: &ClusterMetadata,
     set: &PartitionSet,
     partition: &PartitionInfo,
     replica: ReplicaId,
@@ -394,12 +398,12 @@ async fn start_placed(
     if failed.as_ref().is_some_and(|failure| !failure.allows_start(replica, replicas.ctx.now())) {
         return Ok(());
     }
-    let marker = replicas.ctx.env.life_of(partition.id).await?;
+    let marker = replicas.ctx.env.read_marker(partition.id).await?;
     match marker {
-        Some(Life::Lives(found)) if found == replica => {}
-        Some(Life::Gone(found)) if found == replica => return Ok(()),
+        Some(ReplicaMarker::Active(found)) if found == replica => {}
+        Some(ReplicaMarker::Removed(found)) if found == replica => return Ok(()),
         Some(marker) if marker.id() > replica => return Ok(()),
-        Some(Life::Lives(id)) if !is_removable(replicas, state, partition, id, loop_state).await => {
+        Some(ReplicaMarker::Active(id)) if !is_removable(replicas, state, partition, id, loop_state).await => {
             // The files belong to a voter that is still needed, so restart it. If it cannot start, wait until it is
             // removable.
             let stopped = loop_state.stopped.contains(&partition.id);
@@ -422,14 +426,14 @@ async fn start_placed(
             return Ok(());
         }
         Some(_) => {
-            replicas.ctx.env.begin_life(partition.id, replica).await?;
+            replicas.ctx.env.prepare_replica(partition.id, replica).await?;
             replicas.table.forget_recovered(partition.id);
         }
         None => {}
     }
     // A replica whose log may be damaged must not start, unless the old data was just erased.
     if let Some(damage) =
-        replicas.table.damaged(partition.id, marker.is_some_and(|marker| marker != Life::Lives(replica)))
+        replicas.table.damaged(partition.id, marker.is_some_and(|marker| marker != ReplicaMarker::Active(replica)))
     {
         return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, damage));
     }
@@ -447,21 +451,22 @@ async fn form_if_needed(
     loop_state: &mut LoopState,
 ) {
     let Some(overdue) = loop_state.unformed.get(&partition.id).copied() else { return };
-    if !hosted.replica.voters().is_empty() || partition.replicas.iter().any(|other| other.id.0 > FIRST_REPLICAS) {
+    if !hosted.replica.voters().is_empty() || partition.replicas.iter().any(|other| other.id.0 > INITIAL_REPLICAS) {
         return loop_state.forget_forming(partition.id);
     }
     let preferred = partition.replicas.first().map(|replica| replica.node) == Some(replicas.ctx.info.id);
     // Vote requests only go to peers that have passed the rollback check. Without a quorum of them, the first election
     // would fail.
-    let is_reachable = |of: &&ReplicaInfo| of.node == replicas.ctx.info.id || replicas.ctx.env.vouched.by(of.node);
+    let is_reachable =
+        |of: &&ReplicaInfo| of.node == replicas.ctx.info.id || replicas.ctx.env.rollback_checks.has_passed(of.node);
     let has_quorum = partition.replicas.iter().filter(is_reachable).count() > partition.replicas.len() / 2;
     if loop_state.forms_left > 0 && (preferred && has_quorum || replicas.ctx.now() > overdue) {
-        let has_voted = hosted.replica.is_formed().await;
+        let has_voted = hosted.replica.is_initialized().await;
         if has_voted {
             // It voted for a replica that has initialized the group. That one sends the first entry, unless it has
             // failed.
             let due = *loop_state.voted.entry(partition.id).or_insert_with(|| replicas.ctx.now().plus(FORM_DELAY));
-            if replicas.ctx.now() < due || hosted.replica.receives_snapshot() {
+            if replicas.ctx.now() < due || hosted.replica.is_receiving_snapshot() {
                 return;
             }
         }
@@ -481,11 +486,11 @@ async fn form_if_needed(
             loop_state.forget_forming(partition.id);
             replicas.table.partitions.write().unwrap_or_else(|e| e.into_inner()).remove(&partition.id);
             // The next scan starts it again.
-            replicas.table.keep_recovered(partition.id, hosted.replica.end_formed(&members).await);
+            replicas.table.keep_recovered(partition.id, hosted.replica.stop_and_initialize(&members).await);
         } else {
             let replica = hosted.replica.clone();
             loop_state.forming.spawn(async move {
-                if let Err(error) = replica.form(&members).await {
+                if let Err(error) = replica.initialize(&members).await {
                     tracing::warn!(partition = replica.partition().0, %error, "cannot initialize a Raft group");
                 }
             });
@@ -497,18 +502,18 @@ async fn form_if_needed(
 /// failure does not start empty.
 async fn start_one(
     replicas: &Arc<Replicas>,
-    state: &RootState,
+    state: &ClusterMetadata,
     incarnation: u32,
     (partition, replica): (PartitionId, ReplicaId),
-    lane_orders: Arc<LaneOrders>,
+    column_orders: Arc<ColumnOrders>,
 ) -> std::io::Result<HostedReplica> {
-    assert_ne!(partition, ROOT_PARTITION, "the root group is no partition of a set");
+    assert_ne!(partition, METADATA_PARTITION, "the root group is no partition of a set");
     let seed = state.index_seed(partition);
     let options = StoreOptions {
         index_seed: seed.ok_or_else(|| std::io::Error::other("its partition set has no seed"))?,
         incarnation,
         logical_bytes_max: Some(replicas.ctx.options.partition_bytes_max),
-        lane_orders,
+        column_orders,
         ..StoreOptions::default()
     };
     let clock = replicas.ctx.env.context.clock.clone();
@@ -520,7 +525,7 @@ async fn start_one(
     let started = Replica::start_with(&replicas.ctx.env, partition, replica, machine, &mut recovered, forced).await;
     let replica = started.inspect_err(|_| replicas.table.keep_recovered(partition, recovered))?;
     Ok(HostedReplica {
-        is_repartition_target: state.is_coming(partition),
+        is_repartition_target: state.is_pending_target(partition),
         incarnation,
         ..HostedReplica::new(replica, view, replicas.ctx.now(), &replicas.ctx.gauges)
     })

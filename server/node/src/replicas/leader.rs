@@ -6,7 +6,7 @@ use std::time::Duration;
 use stoa_env::BootTime;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, PartitionId};
 use stoa_raft::Replica;
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 use stoa_store::Command;
 
 use super::hosted::HostedReplica;
@@ -17,7 +17,7 @@ impl ReplicaTable {
     /// An index that covers every acknowledged write to the partition's keys.
     pub(crate) async fn commit_index(&self, partition: PartitionId, limit: Duration) -> Result<LogIndex, ErrorBody> {
         let hosted = self.hosted_leader(partition)?;
-        let index = hosted.replica.barrier(limit).await?;
+        let index = hosted.replica.read_index(limit).await?;
         hosted.replica.wait_applied(index, limit).await?;
         hosted.check_not_retired().map(|()| index)
     }
@@ -38,10 +38,11 @@ impl ReplicaTable {
         hosted: &HostedReplica,
         id: FeatureGroupId,
         end: BootTime,
-    ) -> Result<Arc<RootState>, ErrorBody> {
+    ) -> Result<Arc<ClusterMetadata>, ErrorBody> {
         let logged = logged_schema(hosted, id);
-        let is_current =
-            |state: &Arc<RootState>| state.catalog.stored_group(id).is_none_or(|of| of.group.schema_version >= logged);
+        let is_current = |state: &Arc<ClusterMetadata>| {
+            state.catalog.stored_group(id).is_none_or(|of| of.group.schema_version >= logged)
+        };
         if !is_current(&self.ctx.state()) {
             self.ctx.fetch_metadata(None);
             let mut states = self.ctx.subscribe();
@@ -73,7 +74,7 @@ impl ReplicaTable {
         let others = replica.successors(self.ctx.info.id);
         for turn in attempt..attempt + others.len() {
             let to = others[turn % others.len()];
-            if replica.hand_over(to).await {
+            if replica.transfer_leadership(to).await {
                 tracing::info!(partition = replica.partition().0, to = to.0, "leadership transfer started");
                 return true;
             }
@@ -91,10 +92,10 @@ impl ReplicaTable {
             };
             return Err(ErrorBody::new(code, message));
         };
-        if !hosted.replica.leads() {
+        if !hosted.replica.is_leader() {
             let message = format!("node {} is not the leader of partition {partition}", self.ctx.info.id);
             return Err(ErrorBody {
-                leader: hosted.replica.heard_leader(),
+                leader: hosted.replica.live_leader(),
                 ..ErrorBody::new(ErrorCode::NotLeader, message)
             });
         }

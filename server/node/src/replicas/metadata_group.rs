@@ -16,14 +16,14 @@ impl ReplicaTable {
     /// Whether the local metadata replica receives updates: it has not halted, is a member, and hears from a leader.
     /// One that was replaced while the node was down has no leader.
     pub(crate) fn has_working_metadata_replica(&self) -> bool {
-        let works = |replica: &Replica| replica.trouble().is_none() && replica.is_member();
-        self.metadata_replica().is_some_and(|replica| works(&replica) && replica.heard_leader().is_some())
+        let works = |replica: &Replica| replica.halt_reason().is_none() && replica.is_member();
+        self.metadata_replica().is_some_and(|replica| works(&replica) && replica.live_leader().is_some())
     }
 
     /// Whether this node leads the metadata group and has recently heard from a quorum.
     pub(crate) fn leads_metadata(&self) -> bool {
         let acked =
-            self.metadata_replica().filter(|replica| replica.leads()).and_then(|replica| replica.quorum_acked());
+            self.metadata_replica().filter(|replica| replica.is_leader()).and_then(|replica| replica.quorum_acked());
         acked.is_some_and(|acked| self.ctx.now().since(acked) < self.ctx.leaderless_max())
     }
 

@@ -3,19 +3,19 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use stoa_protocol::{ErrorBody, NodeId, ROOT_PARTITION};
-use stoa_raft::{RaftAnswer, RaftCall, open_envelope, open_message, seal};
+use stoa_protocol::{ErrorBody, METADATA_PARTITION, NodeId};
+use stoa_raft::{RaftRequest, RaftResponse, decode_envelope, decode_message, encode_message};
 
 use super::Replicas;
 
 impl Replicas {
     pub(crate) async fn handle_raft(&self, from: u64, body: Bytes) -> Result<Vec<u8>, ErrorBody> {
-        let (envelope, message) = open_envelope(&body)?;
-        let call: RaftCall = open_message(&message)?;
+        let (envelope, message) = decode_envelope(&body)?;
+        let call: RaftRequest = decode_message(&message)?;
         let back = stoa_raft::Envelope { to: envelope.from, from: envelope.to, partition: envelope.partition };
         let refused = |why: String| {
             tracing::debug!(from, partition = envelope.partition.0, why, "a Raft message was rejected");
-            Ok(seal(&back, &RaftAnswer::Refused(why)))
+            Ok(encode_message(&back, &RaftResponse::Refused(why)))
         };
         if !self.passed_rollback_check(NodeId(from)) {
             return refused(format!(
@@ -24,7 +24,7 @@ impl Replicas {
             ));
         }
         // A message for an earlier or later replica of this partition must have no effect.
-        let response = if envelope.partition == ROOT_PARTITION {
+        let response = if envelope.partition == METADATA_PARTITION {
             match self.table.metadata_replica() {
                 Some(replica) if replica.id() == envelope.to => replica.handle(call).await,
                 _ => return refused(format!("node {} has no metadata replica {}", self.ctx.info.id, envelope.to)),
@@ -33,7 +33,7 @@ impl Replicas {
             match self.table.hosted(envelope.partition) {
                 Some(hosted) if hosted.replica.id() == envelope.to => {
                     let response = hosted.replica.handle(call).await;
-                    if response.is_followed() {
+                    if response.is_append_accepted() {
                         hosted.followed.store(self.ctx.env.context.clock.boot().0, Ordering::Relaxed);
                     }
                     response
@@ -46,6 +46,6 @@ impl Replicas {
                 }
             }
         };
-        Ok(seal(&back, &response))
+        Ok(encode_message(&back, &response))
     }
 }

@@ -7,8 +7,8 @@ use std::io;
 use std::sync::PoisonError;
 
 use stoa_protocol::versions::REPARTITION_VERSION;
-use stoa_protocol::{MapVersion, PartitionId, ROOT_PARTITION};
-use stoa_raft::root::RootState;
+use stoa_protocol::{METADATA_PARTITION, MapVersion, PartitionId};
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::Replicas;
 use crate::context::tasks::lock;
@@ -26,7 +26,7 @@ pub(crate) struct RemovedPartitions {
 
 impl RemovedPartitions {
     /// Stops and erases the replicas of removed partitions. Failures are retried in the next scan.
-    pub async fn erase(&mut self, replicas: &Replicas, state: &RootState) {
+    pub async fn erase(&mut self, replicas: &Replicas, state: &ClusterMetadata) {
         if self.done == state.map.version || state.cluster_version < REPARTITION_VERSION {
             return;
         }
@@ -39,7 +39,7 @@ impl RemovedPartitions {
         }
     }
 
-    async fn try_erase(&mut self, replicas: &Replicas, state: &RootState) -> io::Result<()> {
+    async fn try_erase(&mut self, replicas: &Replicas, state: &ClusterMetadata) -> io::Result<()> {
         let on_disk = match &mut self.on_disk {
             Some(known) => known,
             unknown => unknown.insert(replicas.ctx.env.groups_with_files().await?),
@@ -48,13 +48,13 @@ impl RemovedPartitions {
         on_disk.extend(lock(&replicas.table.recovered).keys().map(|id| PartitionId(*id)));
         on_disk.extend(lock(&replicas.table.failures).keys());
         let mapped: BTreeSet<_> = state.map.sets.iter().flat_map(|set| &set.partitions).map(|of| of.id).collect();
-        let is_gone = |id: &&PartitionId| **id != ROOT_PARTITION && id.0 < state.next_id;
+        let is_gone = |id: &&PartitionId| **id != METADATA_PARTITION && id.0 < state.next_id;
         for partition in on_disk.difference(&mapped).filter(is_gone).copied().collect::<Vec<_>>() {
             let hosted = replicas.table.partitions.write().unwrap_or_else(PoisonError::into_inner).remove(&partition);
             if let Some(hosted) = hosted {
                 hosted.replica.shutdown().await;
             }
-            replicas.ctx.env.end_group(partition).await?;
+            replicas.ctx.env.remove_group(partition).await?;
             replicas.table.forget_recovered(partition);
             on_disk.remove(&partition);
             tracing::info!(partition = partition.0, "deleted a partition that was removed from the partition map");

@@ -3,17 +3,21 @@
 use std::sync::{Arc, PoisonError};
 
 use futures_util::future::join_all;
-use stoa_protocol::{LogIndex, PartitionId, ROOT_PARTITION, ReplicaId};
+use stoa_protocol::{LogIndex, METADATA_PARTITION, PartitionId, ReplicaId};
 use stoa_raft::ForcedMembership;
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::Replicas;
 use crate::context::tasks::lock;
 
 /// The membership that a replica must adopt if its group continues from it.
-pub(crate) fn forced_membership(state: &RootState, partition: PartitionId, id: ReplicaId) -> Option<ForcedMembership> {
+pub(crate) fn forced_membership(
+    state: &ClusterMetadata,
+    partition: PartitionId,
+    id: ReplicaId,
+) -> Option<ForcedMembership> {
     let (recoveries, map) = (state.recoveries(), &state.map);
-    if partition == ROOT_PARTITION {
+    if partition == METADATA_PARTITION {
         // With any later version, the group is already running and its leader sends a snapshot.
         let seeds = recoveries.metadata_seed == Some(map.version) && map.root.iter().any(|voter| voter.id == id);
         return seeds.then(|| ForcedMembership {
@@ -28,12 +32,16 @@ pub(crate) fn forced_membership(state: &RootState, partition: PartitionId, id: R
 
 impl Replicas {
     /// Stops the replicas of sets with a new incarnation. Returns how far those that were serving had applied their logs.
-    pub(crate) async fn stop_earlier_incarnations(&self, state: &RootState) -> Vec<(PartitionId, ReplicaId, LogIndex)> {
+    pub(crate) async fn stop_earlier_incarnations(
+        &self,
+        state: &ClusterMetadata,
+    ) -> Vec<(PartitionId, ReplicaId, LogIndex)> {
         let sets = state.map.sets.iter().filter(|set| set.incarnation > 0);
         let mut outdated = Vec::new();
         for set in sets {
             let hosted = set.partitions.iter().filter_map(|partition| self.table.hosted(partition.id));
-            outdated.extend(hosted.filter(|hosted| hosted.incarnation < set.incarnation && !hosted.replica.is_out()));
+            outdated
+                .extend(hosted.filter(|hosted| hosted.incarnation < set.incarnation && !hosted.replica.is_halted()));
         }
         let stops = outdated.into_iter().map(|hosted| async move {
             let (replica, partition) = (&hosted.replica, hosted.replica.partition());

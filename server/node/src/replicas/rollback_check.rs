@@ -26,7 +26,7 @@ use std::time::Duration;
 use stoa_env::{Bounds, BoxedDisk, Channel, Disk, Gauge, JoinSet, planted};
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use stoa_protocol::limits::NODES_MAX;
-use stoa_protocol::message::{Caller, Kind, LogHeight, WitnessAnswer, WitnessRequest, encode_request};
+use stoa_protocol::message::{Caller, Kind, RollbackCheckAnswer, RollbackCheckRequest, WalPosition, encode_request};
 use stoa_protocol::{ErrorCode, NodeId};
 use stoa_raft::CallError;
 
@@ -60,7 +60,7 @@ const FILE_BYTES_MAX: usize = 64 + NODES_MAX * (12 + DIRECTORIES_MAX * 24);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct PeerPosition {
     incarnation: u64,
-    height: LogHeight,
+    height: WalPosition,
 }
 
 stoa_protocol::wire_struct!(PeerPosition { incarnation, height });
@@ -103,7 +103,7 @@ struct State {
     /// Whether `seen` has unsaved changes.
     changed: bool,
     /// The last position that each peer has acknowledged.
-    reported: BTreeMap<NodeId, LogHeight>,
+    reported: BTreeMap<NodeId, WalPosition>,
     /// The error, if a peer has detected a rollback of this data directory.
     old: Option<String>,
     /// Peers that have sent Raft messages before the check with them has passed.
@@ -134,7 +134,7 @@ impl RollbackCheck {
                 .gauge("witness: data directories of a node that are remembered", DIRECTORIES_MAX as u64),
             unknown: bounds.node_gauge("witness: nodes to be asked to vouch", NODES_MAX as u64),
         };
-        gauges.nodes.note_len(seen.len());
+        gauges.nodes.observe_len(seen.len());
         Self { known: Mutex::new(State { seen, ..State::default() }), gauges }
     }
 
@@ -153,7 +153,7 @@ impl RollbackCheck {
 
     /// Records a peer's position, and returns the highest seen for that data directory. `current` is the peer's
     /// registered directory, which is never evicted for another.
-    fn observe(&self, from: NodeId, reported: &WitnessRequest, current: Option<u64>) -> LogHeight {
+    fn observe(&self, from: NodeId, reported: &RollbackCheckRequest, current: Option<u64>) -> WalPosition {
         let mut known = self.lock();
         if !known.seen.contains_key(&from) && known.seen.len() >= NODES_MAX {
             return reported.height;
@@ -172,8 +172,8 @@ impl RollbackCheck {
             of.remove(least);
         }
         of.push(PeerPosition { incarnation: reported.incarnation, height: seen });
-        self.gauges.directories.note_len(of.len());
-        self.gauges.nodes.note_len(known.seen.len());
+        self.gauges.directories.observe_len(of.len());
+        self.gauges.nodes.observe_len(known.seen.len());
         known.changed = true;
         if restarted {
             known.reported.remove(&from);
@@ -186,7 +186,7 @@ impl RollbackCheck {
         let mut known = self.lock();
         if known.unknown.len() < NODES_MAX {
             known.unknown.insert(node);
-            self.gauges.unknown.note_len(known.unknown.len());
+            self.gauges.unknown.observe_len(known.unknown.len());
         }
     }
 }
@@ -211,14 +211,14 @@ fn decode(bytes: &[u8]) -> Option<BTreeMap<NodeId, Vec<PeerPosition>>> {
 
 impl Replicas {
     /// Records a peer's log position, and responds with the highest one seen.
-    pub(crate) fn handle_rollback_check(&self, from: NodeId, reported: &WitnessRequest) -> WitnessAnswer {
+    pub(crate) fn handle_rollback_check(&self, from: NodeId, reported: &RollbackCheckRequest) -> RollbackCheckAnswer {
         let current = self.ctx.state().map.node(from).map(|node| node.incarnation);
-        WitnessAnswer { seen: self.rollback_check.observe(from, reported, current) }
+        RollbackCheckAnswer { seen: self.rollback_check.observe(from, reported, current) }
     }
 
     /// Whether the check with a peer has passed. If not, it is scheduled.
     pub(crate) fn passed_rollback_check(&self, node: NodeId) -> bool {
-        let passed = self.ctx.env.vouched.by(node);
+        let passed = self.ctx.env.rollback_checks.has_passed(node);
         if !passed {
             self.rollback_check.request_check(node);
         }
@@ -259,14 +259,14 @@ impl Replicas {
         for to in checking_peers.iter().copied() {
             // Until the check has passed, report the position at opening, because the start itself has advanced the
             // log.
-            let passed = self.ctx.env.vouched.by(to);
+            let passed = self.ctx.env.rollback_checks.has_passed(to);
             let height = if passed { self.ctx.env.wal.height() } else { self.ctx.env.wal.found_height() };
             if passed && self.rollback_check.lock().reported.get(&to) == Some(&height) {
                 continue;
             }
             let (peers, incarnation) = (self.ctx.env.peers.clone(), self.ctx.info.incarnation);
             calls.spawn(async move {
-                let body = encode_request(&Caller::default(), &WitnessRequest { incarnation, height });
+                let body = encode_request(&Caller::default(), &RollbackCheckRequest { incarnation, height });
                 (to, height, peers.call(to, Channel::Liveness, Kind::Witness, &body, CHECK_TIMEOUT).await)
             });
         }
@@ -275,7 +275,7 @@ impl Replicas {
         if let Some(why) = old {
             self.stop_as_outdated(why).await;
         }
-        checking_peers.iter().all(|node| self.ctx.env.vouched.by(*node))
+        checking_peers.iter().all(|node| self.ctx.env.rollback_checks.has_passed(*node))
     }
 
     /// Stops the node, and marks its data directory so that it does not start again.
@@ -287,17 +287,17 @@ impl Replicas {
     }
 
     /// Compares a peer's response with the position that was reported to it.
-    fn handle_check_response(&self, by: NodeId, reported: LogHeight, response: Result<bytes::Bytes, CallError>) {
-        let seen = match response.map(|bytes| WitnessAnswer::from_bytes(&bytes)) {
+    fn handle_check_response(&self, by: NodeId, reported: WalPosition, response: Result<bytes::Bytes, CallError>) {
+        let seen = match response.map(|bytes| RollbackCheckAnswer::from_bytes(&bytes)) {
             Ok(Ok(response)) => response.seen,
             // An earlier release records no positions, so the check always passes.
-            Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => LogHeight::default(),
+            Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => WalPosition::default(),
             Ok(Err(error)) => return tracing::debug!(by = by.0, %error, "disk rollback check with a peer failed"),
             Err(error) => return tracing::debug!(by = by.0, %error, "disk rollback check with a peer failed"),
         };
         if seen > reported && !planted!(BelieveOldDisk) {
             let error = NodeError::OldDisk { node: self.ctx.info.id, by, seen, found: self.ctx.env.wal.found_height() };
-            self.ctx.env.vouched.withdraw();
+            self.ctx.env.rollback_checks.clear();
             self.rollback_check.lock().old = Some(error.to_string());
             return;
         }
@@ -305,7 +305,7 @@ impl Replicas {
             return;
         }
         self.rollback_check.lock().reported.insert(by, reported);
-        if self.ctx.env.vouched.add(by) {
+        if self.ctx.env.rollback_checks.record_pass(by) {
             tracing::debug!(by = by.0, "a peer confirmed that this data directory is up to date");
         }
     }
@@ -354,23 +354,23 @@ mod tests {
 
     use super::*;
 
-    fn reported(incarnation: u64, segment: u64, offset: u64) -> WitnessRequest {
-        WitnessRequest { incarnation, height: LogHeight { segment, offset } }
+    fn reported(incarnation: u64, segment: u64, offset: u64) -> RollbackCheckRequest {
+        RollbackCheckRequest { incarnation, height: WalPosition { segment, offset } }
     }
 
     #[test]
     fn the_highest_position_of_each_directory_is_kept_and_the_registered_one_is_not_evicted() {
         let rollback_check = RollbackCheck::new(BTreeMap::new(), &Bounds::default());
-        let observe = |request: WitnessRequest| rollback_check.observe(NodeId(3), &request, Some(7));
-        assert_eq!(observe(reported(7, 2, 100)), LogHeight { segment: 2, offset: 100 });
-        assert_eq!(observe(reported(7, 1, 900)), LogHeight { segment: 2, offset: 100 }, "an old image of it");
-        assert_eq!(observe(reported(7, 3, 0)), LogHeight { segment: 3, offset: 0 });
+        let observe = |request: RollbackCheckRequest| rollback_check.observe(NodeId(3), &request, Some(7));
+        assert_eq!(observe(reported(7, 2, 100)), WalPosition { segment: 2, offset: 100 });
+        assert_eq!(observe(reported(7, 1, 900)), WalPosition { segment: 2, offset: 100 }, "an old image of it");
+        assert_eq!(observe(reported(7, 3, 0)), WalPosition { segment: 3, offset: 0 });
         for other in 8..20 {
-            assert_eq!(observe(reported(other, 1, 1)), LogHeight { segment: 1, offset: 1 });
+            assert_eq!(observe(reported(other, 1, 1)), WalPosition { segment: 1, offset: 1 });
         }
         assert_eq!(
             observe(reported(7, 2, 100)),
-            LogHeight { segment: 3, offset: 0 },
+            WalPosition { segment: 3, offset: 0 },
             "it is the one that the cluster knows"
         );
         assert_eq!(rollback_check.lock().seen[&NodeId(3)].len(), DIRECTORIES_MAX);
@@ -389,7 +389,7 @@ mod tests {
     #[test]
     fn a_restarted_peer_gets_the_position_again() {
         let rollback_check = RollbackCheck::new(BTreeMap::new(), &Bounds::default());
-        let report_positions = || rollback_check.lock().reported.insert(NodeId(3), LogHeight::default());
+        let report_positions = || rollback_check.lock().reported.insert(NodeId(3), WalPosition::default());
         rollback_check.observe(NodeId(3), &reported(7, 2, 100), None);
         report_positions();
         rollback_check.observe(NodeId(3), &reported(7, 2, 200), None);

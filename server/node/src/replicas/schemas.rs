@@ -8,8 +8,8 @@ use bytes::Bytes;
 use stoa_env::JoinSet;
 use stoa_protocol::versions::CATALOG_VERSION;
 use stoa_protocol::{ErrorBody, ErrorClass, FeatureGroup, MapVersion, PartitionId};
+use stoa_raft::metadata::ClusterMetadata;
 use stoa_raft::partition_entry;
-use stoa_raft::root::RootState;
 use stoa_store::Command;
 
 use super::Replicas;
@@ -27,7 +27,7 @@ pub(crate) async fn propagate_schemas(replicas: Arc<Replicas>) {
     let mut up_to_date: BTreeMap<PartitionId, (MapVersion, Arc<Vec<FeatureGroup>>)> = BTreeMap::new();
     loop {
         let state = catalog.borrow_and_update().clone();
-        for hosted in replicas.table.hosted_where(|hosted| hosted.replica.leads() && !hosted.replica.is_out()) {
+        for hosted in replicas.table.hosted_where(|hosted| hosted.replica.is_leader() && !hosted.replica.is_halted()) {
             let partition = hosted.replica.partition();
             let known = hosted.view.definitions();
             let is_same = |(version, then): &(MapVersion, Arc<Vec<FeatureGroup>>)| {
@@ -102,7 +102,7 @@ pub(crate) fn schema_entry(group: &FeatureGroup, cluster_version: u32) -> Option
 
 /// The catalog's newer schemas of the feature groups that a partition has. It gets other feature groups with their
 /// first write, except in older clusters, whose readers expect it to have all.
-fn outdated_groups(state: &RootState, partition: PartitionId, known: &[FeatureGroup]) -> Vec<FeatureGroup> {
+fn outdated_groups(state: &ClusterMetadata, partition: PartitionId, known: &[FeatureGroup]) -> Vec<FeatureGroup> {
     if state.cluster_version < CATALOG_VERSION {
         let set = state.map.sets.iter().find(|set| set.partitions.iter().any(|p| p.id == partition)).map(|set| set.id);
         let all = state.catalog.groups().map(|known| &known.group).filter(|group| Some(group.set) == set);

@@ -39,7 +39,7 @@ impl Serving {
 
     /// Updates the snapshot. `all` must be sorted by partition ID.
     pub fn renew(&self, all: &[Arc<HostedReplica>]) {
-        let serving = all.iter().filter(|hosted| hosted.replica.is_caught_up() && !hosted.replica.is_out());
+        let serving = all.iter().filter(|hosted| hosted.replica.is_caught_up() && !hosted.replica.is_halted());
         let (old, mut replaced) = (self.table(), lock(&self.replaced));
         let known = old.0.iter().map(|(_, served)| served.reader.is_current().then_some(Arc::as_ptr(&served.hosted)));
         if !known.eq(serving.clone().map(|hosted| Some(Arc::as_ptr(hosted)))) {
@@ -60,7 +60,7 @@ impl Table {
 
     pub fn get(&self, partition: PartitionId) -> Option<&Served> {
         find_partition(&self.0, partition).filter(|served| {
-            served.reader.is_current() && !served.hosted.replica.is_out() && served.hosted.is_open(&served.reader)
+            served.reader.is_current() && !served.hosted.replica.is_halted() && served.hosted.is_open(&served.reader)
         })
     }
 }

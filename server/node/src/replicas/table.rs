@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
-use stoa_env::{BootTime, Bounded};
-use stoa_protocol::{PartitionId, ROOT_PARTITION};
+use stoa_env::{BootTime, BoundStats};
+use stoa_protocol::{METADATA_PARTITION, PartitionId};
 use stoa_raft::Replica;
 use stoa_raft::wal::RecoveredGroup;
 
@@ -52,14 +52,14 @@ impl ReplicaTable {
 
     /// Each bounded resource with its limit and its peak since startup. The numbers of replicas, sessions and known
     /// peers are sampled only by this call.
-    pub(crate) fn bounds(&self) -> Vec<Bounded> {
+    pub(crate) fn bounds(&self) -> Vec<BoundStats> {
         let all_hosted = self.all_hosted();
-        self.ctx.gauges.replicas.note_len(all_hosted.len());
+        self.ctx.gauges.replicas.observe_len(all_hosted.len());
         for hosted in all_hosted {
-            self.ctx.gauges.sessions.note_len(hosted.view.reader().sessions());
+            self.ctx.gauges.sessions.observe_len(hosted.view.reader().sessions());
         }
-        self.ctx.gauges.addresses.note_len(self.ctx.env.peers.known());
-        self.ctx.gauges.vouched.note_len(self.ctx.env.vouched.count());
+        self.ctx.gauges.addresses.observe_len(self.ctx.env.peers.known());
+        self.ctx.gauges.rollback_checks.observe_len(self.ctx.env.rollback_checks.count());
         let mut table = self.ctx.env.context.bounds.table();
         table.extend(self.ctx.env.wal.bounded());
         table
@@ -83,12 +83,12 @@ impl ReplicaTable {
 
     /// The replicas that consider themselves leaders.
     pub(crate) fn all_leading(&self) -> Vec<Arc<HostedReplica>> {
-        self.hosted_where(|hosted| hosted.replica.leads())
+        self.hosted_where(|hosted| hosted.replica.is_leader())
     }
 
     /// A directory that holds replicas may be a volume mounted by mistake, and is left to the operator.
     pub(crate) fn is_empty(&self) -> bool {
-        self.all_hosted().is_empty() && lock(&self.recovered).keys().all(|group| *group == ROOT_PARTITION.0)
+        self.all_hosted().is_empty() && lock(&self.recovered).keys().all(|group| *group == METADATA_PARTITION.0)
     }
 
     /// The interval of a loop that scans all replicas. It grows with their number.
@@ -106,7 +106,8 @@ impl ReplicaTable {
             let hosted = self.hosted(partition.id);
             // Do not wait for a replica that has failed to start.
             let may_come = self.failure(partition.id).is_none();
-            may_come && hosted.is_none_or(|hosted| !hosted.replica.is_caught_up() && hosted.replica.trouble().is_none())
+            may_come
+                && hosted.is_none_or(|hosted| !hosted.replica.is_caught_up() && hosted.replica.halt_reason().is_none())
         })
     }
 }

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::PeerIdentity;
 use stoa_protocol::added_operations::{self, AddedKind, AddedOperation, AnyKind};
 use stoa_protocol::checks::CHECKED_AGAINST;
 use stoa_protocol::generation::GenerationCommand;
 use stoa_protocol::message::decode_request;
-use stoa_protocol::operations::{CLIENT_VERSION, REQUEST_ID, Right};
+use stoa_protocol::operations::{CLIENT_VERSION, Permission, REQUEST_ID};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
@@ -34,13 +34,13 @@ impl Services {
                     return Ok(response);
                 }
                 let who = self.access.gate.who(from, &caller, &state.catalog)?;
-                if matches!(who, Who::Cluster(_))
+                if matches!(who, Principal::Cluster(_))
                     && !matches!(kind, AddedKind::Failover | AddedKind::DescribeCopy | AddedKind::ListGenerations)
                     && !matches!(kind, AddedKind::UpdateErasures | AddedKind::ListErasures)
                 {
                     return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not send {kind:?} requests")));
                 }
-                if AnyKind::Added(kind).right() == Right::Operate {
+                if AnyKind::Added(kind).right() == Permission::Operate {
                     state.catalog.may_operate(&who)?;
                 }
                 (who, request.message)
@@ -150,9 +150,9 @@ impl Services {
     }
 }
 
-fn from_node<R>((who, request): (Who, R)) -> Result<R, ErrorBody> {
+fn from_node<R>((who, request): (Principal, R)) -> Result<R, ErrorBody> {
     match who {
-        Who::Node => Ok(request),
+        Principal::Node => Ok(request),
         _ => Err(ErrorBody::new(ErrorCode::Forbidden, "only nodes may send this request")),
     }
 }

@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_catalog::{Sight, Who};
+use stoa_catalog::{Principal, Visibility};
 use stoa_env::PeerIdentity;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::frame::{FrameHeader, FramedBody};
 use stoa_protocol::generation::RESTORE_COUNTS;
 use stoa_protocol::message::{Empty, Kind, NewestSessionRequest};
-use stoa_protocol::operations::{CLIENT_VERSION, ControlKind, Operation, REQUEST_ID, Right, of};
+use stoa_protocol::operations::{CLIENT_VERSION, ControlKind, Operation, Permission, REQUEST_ID, of};
 use stoa_protocol::repartition::NewestSessionsRequest;
 use stoa_protocol::tagged::{Tagged, TaggedFields};
 use stoa_protocol::timeline::{TIMELINES, WANTS_TIMELINES};
 use stoa_protocol::zone::{WANTS_ZONE_ALIASES, ZONE_ALIASES, ZoneAliases};
 use stoa_protocol::{ErrorBody, ErrorCode, memory_quota};
-use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::{LateOptions, decode_control};
 use crate::access::audit::describe_changes;
@@ -61,7 +61,7 @@ impl Services {
                 }
                 let who = self.access.gate.who(from, &caller, catalog)?;
                 mirrors::check_kind(&who, kind)?;
-                if of::$kind::KIND.right() == Right::Operate {
+                if of::$kind::KIND.right() == Permission::Operate {
                     catalog.may_operate(&who)?;
                 }
                 (caller.project, who, request)
@@ -192,12 +192,12 @@ impl Services {
                 let Some(changes) = changes else {
                     return self
                         .metadata
-                        .change_catalog(RootCommand::Drop(request), attempt)
+                        .change_catalog(MetadataCommand::Drop(request), attempt)
                         .await
                         .map(|body| body[..].into());
                 };
                 let number = self.access.audit(&who, "change", changes).await?;
-                let done = self.metadata.change_catalog(RootCommand::Drop(request), attempt).await;
+                let done = self.metadata.change_catalog(MetadataCommand::Drop(request), attempt).await;
                 self.access.audit_outcome(&who, number, &done).await;
                 done
             }
@@ -300,7 +300,7 @@ impl Services {
                 let mut memory = self.writes.memory.memory();
                 for group in &mut memory.groups {
                     let known = catalog.stored_group(group.group).map(|known| &known.group);
-                    if known.is_some_and(|known| catalog.sight(&who, known) == Sight::Nothing) {
+                    if known.is_some_and(|known| catalog.visibility(&who, known) == Visibility::Nothing) {
                         group.name = format!("group {}", group.group);
                     } else if catalog.hidden(group.group).is_some() {
                         group.name += if catalog.is_retired(group.group) { " (previous)" } else { " (staged)" };
@@ -348,7 +348,7 @@ impl Services {
 
     fn handle_map(
         &self,
-        state: &RootState,
+        state: &ClusterMetadata,
         aliases: Option<&ZoneAliases>,
         requested: &TaggedFields,
     ) -> Result<Vec<u8>, ErrorBody> {
@@ -361,6 +361,6 @@ impl Services {
     }
 }
 
-fn unextended<R>((who, request): (Who, R)) -> (Who, Extended<R>) {
+fn unextended<R>((who, request): (Principal, R)) -> (Principal, Extended<R>) {
     (who, request.into())
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_env::{AnswerNow, Haste, PeerIdentity};
-use stoa_protocol::frame::{decode_frame, glance, readdress};
+use stoa_env::{FastPath, PeerIdentity, Urgency};
+use stoa_protocol::frame::{decode_frame, peek_header, set_request_id};
 use stoa_protocol::limits::READ_DEADLINE_US_DEFAULT;
 use stoa_protocol::message::Kind;
 use stoa_protocol::read::{DEADLINE_URGENT_MAX, ReadBody};
@@ -20,19 +20,19 @@ const RETRY_AFTER_MS: u32 = (READ_DEADLINE_US_DEFAULT / 1_000) as u32;
 /// The most values in a read on the fast path, where other reads queue behind it: half a millisecond of work.
 const VALUES_MAX: usize = 128 << 10;
 
-pub(crate) fn haste(request: &[u8]) -> Option<Haste> {
-    let header = glance(request).filter(|header| header.kind == Kind::Read as u16)?;
+pub(crate) fn urgency(request: &[u8]) -> Option<Urgency> {
+    let header = peek_header(request).filter(|header| header.kind == Kind::Read as u16)?;
     let remaining = Duration::from_micros(header.remaining_us);
-    Some(if remaining <= DEADLINE_URGENT_MAX { Haste::Urgent(remaining) } else { Haste::Patient })
+    Some(if remaining <= DEADLINE_URGENT_MAX { Urgency::Urgent(remaining) } else { Urgency::Patient })
 }
 
 pub(crate) fn shares_task(request: &[u8]) -> bool {
-    glance(request).is_some_and(|header| header.kind == Kind::Write as u16)
+    peek_header(request).is_some_and(|header| header.kind == Kind::Write as u16)
 }
 
 pub(crate) fn is_bulk(request: &[u8]) -> bool {
     let kinds = [Kind::Scan, Kind::Changes, Kind::Restore, Kind::Replace].map(|kind| kind as u16);
-    glance(request).is_some_and(|header| kinds.contains(&header.kind))
+    peek_header(request).is_some_and(|header| kinds.contains(&header.kind))
 }
 
 impl Services {
@@ -40,7 +40,7 @@ impl Services {
         self.reads.with_cache(|cache| self.respond_from_cache(cache, from, request, waited))
     }
 
-    pub(crate) fn during_stay(&self, stay: impl FnOnce(&mut AnswerNow<'_>)) {
+    pub(crate) fn during_stay(&self, stay: impl FnOnce(&mut FastPath<'_>)) {
         self.reads.with_cache(|cache| {
             stay(&mut |from, request, waited| self.respond_from_cache(cache, from, request, waited))
         });
@@ -48,9 +48,9 @@ impl Services {
 
     pub(crate) fn refuse(&self, request: &[u8], refusal: &mut Vec<u8>) {
         self.ctx.metrics.refused(ErrorCode::Overloaded);
-        let request_id = glance(request).map_or(0, |header| header.request_id);
+        let request_id = peek_header(request).map_or(0, |header| header.request_id);
         if !refusal.is_empty() {
-            return readdress(refusal, request_id);
+            return set_request_id(refusal, request_id);
         }
         *refusal = self.error_frame(request_id, too_many_reads()).into();
     }
@@ -62,7 +62,7 @@ impl Services {
         request: &Bytes,
         waited: Duration,
     ) -> Option<Bytes> {
-        haste(request)?;
+        urgency(request)?;
         // The slow path reports the errors of malformed requests.
         let (header, body) =
             decode_frame(request).ok().filter(|(header, _)| header.cluster == self.ctx.options.cluster)?;

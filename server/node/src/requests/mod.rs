@@ -21,7 +21,7 @@ use stoa_protocol::codec::{Reader, Wire};
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FramedBody, decode_frame, seal_frame};
 use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_protocol::message::{ANSWER, Caller, KIND_ERROR, Kind, decode_request};
-use stoa_protocol::operations::{DataKind, Operation, Right, Route};
+use stoa_protocol::operations::{DataKind, Operation, Permission, Route};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::zone::ZoneAliases;
 use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, memory_quota};
@@ -100,7 +100,9 @@ impl Services {
             Err(error) => {
                 let kind = AnyKind::from_number(header.kind);
                 // Nodes also send client requests, for the callers of their HTTP API.
-                if matches!(from, PeerIdentity::Client(_)) || kind.is_some_and(|kind| kind.right() != Right::BeNode) {
+                if matches!(from, PeerIdentity::Client(_))
+                    || kind.is_some_and(|kind| kind.right() != Permission::BeNode)
+                {
                     self.record_error(from, kind, body, &error);
                 }
                 self.error_frame(header.request_id, self.access.gate.explain(body, error))
@@ -168,9 +170,10 @@ impl Services {
         // Pings are exempt from the request limits, because they show whether a node is alive. So are peers: their few
         // connections bound their cost, and no client can be served without them. Their requests for HTTP callers do
         // count.
-        let is_for_caller = matches!(kind.right(), Right::Find | Right::Read | Right::Write | Right::Define);
+        let is_for_caller =
+            matches!(kind.right(), Permission::Find | Permission::Read | Permission::Write | Permission::Define);
         let counted = (is_for_caller || matches!(from, PeerIdentity::Client(_))) && kind != Kind::Ping;
-        let is_of_catalog = kind == Kind::Map || kind.right() == Right::Find;
+        let is_of_catalog = kind == Kind::Map || kind.right() == Permission::Find;
         // A generation that is hidden here may have become current.
         if (kind == Kind::Scan || kind == Kind::Changes)
             && self.ctx.map_version() < header.map_version

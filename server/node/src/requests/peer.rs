@@ -9,7 +9,7 @@ use stoa_protocol::message::Empty;
 use stoa_protocol::operations::{NodeKind, of};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
-use stoa_raft::answer_bundle;
+use stoa_raft::handle_batch;
 
 use super::decode_control;
 use crate::reads::stopped_mirrors::STOPPED_MIRRORS;
@@ -32,7 +32,7 @@ impl Services {
             NodeKind::Raft => self.replicas.handle_raft(from, body).await,
             NodeKind::Bundle => {
                 let one = |call| async move { self.replicas.handle_raft(from, call).await.unwrap_or_default() };
-                Ok(answer_bundle(&body, limit, one).await?)
+                Ok(handle_batch(&body, limit, one).await?)
             }
             NodeKind::Claim => {
                 self.placement.handle_transfer_request(NodeId(from), &request!(Claim)).await;
@@ -81,7 +81,7 @@ impl Services {
                         format!("node {} has no replica of partition {}", self.ctx.info.id, request.partition);
                     return Err(ErrorBody::new(ErrorCode::NotHere, message));
                 };
-                hosted.replica.can_spare(request.replica, limit).await.map(|()| Vec::new())
+                hosted.replica.check_removable(request.replica, limit).await.map(|()| Vec::new())
             }
             NodeKind::Probe => Ok(self.maintenance.health.handle_probe(NodeId(from), &request!(Probe)).to_bytes()),
             NodeKind::Report => {

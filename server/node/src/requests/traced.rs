@@ -31,7 +31,7 @@ impl Services {
         let sink = late.spans.cloned().unwrap_or_else(|| Arc::new(|_| {}));
         let name = format!("stoa/{:?}", AnyKind::from_number(head.kind).unwrap_or(Kind::Traced.into()));
         let mut span = Trace { id: head.trace, parent: head.span, sink }.span(SpanKind::Server, name);
-        let response = span.within().over(self.dispatch(late, from, &header, body.clone())).await;
+        let response = span.child_context().scope(self.dispatch(late, from, &header, body.clone())).await;
         span.error = response.as_ref().err().map(|error| format!("{:?}", error.code));
         self.response_frame(from, &header, &body, response)
     }

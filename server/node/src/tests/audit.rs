@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::NodeId;
 use stoa_protocol::access::{AuditChain, AuditRequest};
 use stoa_protocol::placement::LifecycleRequest::Remove;
@@ -28,7 +28,7 @@ async fn with_spare_nodes() -> Cluster {
 }
 
 async fn record(cluster: &Cluster, node: u64, what: &str) {
-    cluster.node(node).services.access.audit(&Who::Node, what, json!({})).await.unwrap();
+    cluster.node(node).services.access.audit(&Principal::Node, what, json!({})).await.unwrap();
 }
 
 /// The `what` of each record in a node's copies.
@@ -51,7 +51,7 @@ async fn records_outlive_their_node_and_the_node_that_copied_them() {
     let mut cluster = with_spare_nodes().await;
     for what in ["first", "second"] {
         record(&cluster, 5, what).await;
-        cluster.node(4).services.placement.copy_audit_log(&Who::Node, NodeId(5)).await.unwrap();
+        cluster.node(4).services.placement.copy_audit_log(&Principal::Node, NodeId(5)).await.unwrap();
     }
     assert_eq!(copies(&cluster, 4).await, ["first", "second"]);
     record(&cluster, 4, "third").await;
@@ -74,7 +74,7 @@ async fn copies_survive_a_restart_within_the_retention_limits() {
     for limit in limits {
         let mut cluster = with_spare_nodes().await;
         record(&cluster, 5, "first").await;
-        cluster.node(4).services.placement.copy_audit_log(&Who::Node, NodeId(5)).await.unwrap();
+        cluster.node(4).services.placement.copy_audit_log(&Principal::Node, NodeId(5)).await.unwrap();
         for (audit, expected) in [(default, 1), (limit, 0)] {
             cluster.stop(4).await;
             let mut options = cluster.options(4);

@@ -15,10 +15,10 @@ use stoa_env::{
 use stoa_protocol::frame::decode_frame;
 use stoa_protocol::health::Cause;
 use stoa_protocol::message::Kind;
-use stoa_protocol::versions::SPOKEN_VERSIONS;
-use stoa_protocol::{ClusterId, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
+use stoa_protocol::{ClusterId, METADATA_PARTITION, NodeId, PartitionId, ReplicaId};
 use stoa_raft::wal::WalOptions;
-use stoa_raft::{RaftCall, RaftTiming, Replica};
+use stoa_raft::{RaftRequest, RaftTiming, Replica};
 
 use crate::access::audit::AuditOptions;
 use crate::context::error::NodeError;
@@ -31,7 +31,7 @@ pub(crate) type TestNode = Node<RealDisk, MemoryTransport>;
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x17);
 
 /// Far longer than anything here takes, so that a busy machine does not fail a test.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_LIMIT: Duration = Duration::from_secs(60);
 
 /// Where a node listens, in the network of these tests.
 pub(crate) fn addr(node: u64) -> SocketAddr {
@@ -40,17 +40,17 @@ pub(crate) fn addr(node: u64) -> SocketAddr {
 
 /// Waits until `holds`.
 pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let waited = tokio::time::timeout(PATIENCE, async {
+    let waited = tokio::time::timeout(WAIT_LIMIT, async {
         while !holds() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     });
-    waited.await.unwrap_or_else(|_| panic!("{what}: not within {PATIENCE:?}"));
+    waited.await.unwrap_or_else(|_| panic!("{what}: not within {WAIT_LIMIT:?}"));
 }
 
 /// Waits until the node cannot continue, and returns the reason.
 pub(crate) async fn end_of(node: &TestNode) -> String {
-    tokio::time::timeout(PATIENCE, node.wait_fatal()).await.expect("the node goes on as if nothing were wrong")
+    tokio::time::timeout(WAIT_LIMIT, node.wait_fatal()).await.expect("the node goes on as if nothing were wrong")
 }
 
 /// Whether the node reports a lagging replica.
@@ -63,7 +63,7 @@ struct NetState {
     nodes: BTreeMap<SocketAddr, Weak<TestNode>>,
     cut: BTreeSet<(u64, u64)>,
     dropped: BTreeSet<(u64, u16)>,
-    strangers: BTreeSet<u64>,
+    untrusted: BTreeSet<u64>,
     narrow: BTreeSet<SocketAddr>,
     silenced: BTreeSet<PartitionId>,
     starving: BTreeSet<u64>,
@@ -75,17 +75,18 @@ struct NetState {
 impl NetState {
     /// Decides whether a Raft message from a node is dropped.
     fn loses(&self, from: u64, call: &Bytes) -> bool {
-        let (envelope, message) = stoa_raft::open_envelope(call).unwrap();
-        let is_append = || matches!(stoa_raft::open_message(&message), Ok(RaftCall::Append(_)));
-        let has_entries = || match stoa_raft::open_message(&message) {
-            Ok(RaftCall::Append(append)) => !append.entries.is_empty(),
-            call => matches!(call, Ok(RaftCall::SnapshotBegin { .. })),
+        let (envelope, message) = stoa_raft::decode_envelope(call).unwrap();
+        let is_append = || matches!(stoa_raft::decode_message(&message), Ok(RaftRequest::Append(_)));
+        let has_entries = || match stoa_raft::decode_message(&message) {
+            Ok(RaftRequest::Append(append)) => !append.entries.is_empty(),
+            call => matches!(call, Ok(RaftRequest::SnapshotBegin { .. })),
         };
-        let campaigns = || matches!(stoa_raft::open_message(&message), Ok(RaftCall::PreVote(_) | RaftCall::Vote(_)));
+        let campaigns =
+            || matches!(stoa_raft::decode_message(&message), Ok(RaftRequest::PreVote(_) | RaftRequest::Vote(_)));
         self.withheld == Some((envelope.to, envelope.partition)) && has_entries()
             || self.withheld == Some((envelope.from, envelope.partition)) && campaigns()
             || self.silenced.contains(&envelope.partition)
-            || self.starving.contains(&from) && envelope.partition != ROOT_PARTITION && is_append()
+            || self.starving.contains(&from) && envelope.partition != METADATA_PARTITION && is_append()
     }
 }
 
@@ -120,7 +121,7 @@ impl Net {
 
     /// Makes a node and its peers reject each other's certificates.
     pub(super) fn distrust(&self, node: u64) {
-        self.lock().strangers.insert(node);
+        self.lock().untrusted.insert(node);
     }
 
     /// Drops all messages between the replicas of a partition.
@@ -163,7 +164,7 @@ pub(crate) struct MemoryTransport {
 enum Route {
     Lost,
     Nobody,
-    Stranger,
+    Untrusted,
     Node(Arc<TestNode>),
 }
 
@@ -174,7 +175,7 @@ impl MemoryTransport {
             return request;
         };
         let mut sifted = Vec::new();
-        for call in stoa_raft::open_bundle(&body).unwrap() {
+        for call in stoa_raft::decode_batch(&body).unwrap() {
             let is_lost = self.net.lock().loses(self.me, &call);
             stoa_protocol::codec::put_bytes(if is_lost { &[] } else { &call }, &mut sifted);
         }
@@ -198,9 +199,9 @@ impl MemoryTransport {
         if kind == Kind::Raft as u16 && net.loses(self.me, &body) {
             return Route::Lost;
         }
-        let strange = net.strangers.contains(&id) != net.strangers.contains(&self.me);
-        if strange || to.node.is_some_and(|wanted| wanted != id) {
-            return Route::Stranger;
+        let is_untrusted = net.untrusted.contains(&id) != net.untrusted.contains(&self.me);
+        if is_untrusted || to.node.is_some_and(|wanted| wanted != id) {
+            return Route::Untrusted;
         }
         Route::Node(node)
     }
@@ -215,7 +216,7 @@ impl Transport for MemoryTransport {
         let node = match self.route(to, channel, &request) {
             Route::Node(node) => node,
             Route::Nobody => return Err(TransportError::NotSent { addr, reason: "nobody listens".into() }),
-            Route::Stranger => return Err(TransportError::Untrusted { addr, reason: "another authority's".into() }),
+            Route::Untrusted => return Err(TransportError::Untrusted { addr, reason: "another authority's".into() }),
             Route::Lost => {
                 tokio::time::sleep(limit).await;
                 return Err(TransportError::TimedOut { addr, limit });
@@ -288,13 +289,13 @@ impl Cluster {
                     .iter()
                     .flat_map(|set| &set.partitions)
                     .filter(|p| p.replicas.iter().any(|replica| replica.node == node.info().id));
-                let reported = state.spoken_by(node.info().id) == Some(node.services.ctx.options.versions);
+                let reported = state.supported_versions(node.info().id) == Some(node.services.ctx.options.versions);
                 let has_timeline =
                     !node.services.metadata.needs_timeline() && state.timelines().pending().next().is_none();
-                reported && has_timeline && state.version_ahead().is_none() && !state.map.sets.is_empty() && { placed }
-                    .all(|p| {
-                        node.services.replicas.table.hosted(p.id).is_some_and(|hosted| hosted.replica.is_caught_up())
-                    })
+                reported && has_timeline && state.upgradable_version().is_none() && !state.map.sets.is_empty() && {
+                    placed
+                }
+                .all(|p| node.services.replicas.table.hosted(p.id).is_some_and(|hosted| hosted.replica.is_caught_up()))
             })
         })
         .await;
@@ -312,7 +313,7 @@ impl Cluster {
             root: (1..=3).map(|n| RootMember { node: NodeId(n), zone: zone(n), addr: Some(addr(n)) }).collect(),
             partitions: self.partitions,
             nodes_expected: self.nodes_expected,
-            versions: SPOKEN_VERSIONS,
+            versions: SUPPORTED_VERSIONS,
             timing: RaftTiming::default(),
             wal: WalOptions { segment_bytes: 64 << 10, reserve_bytes: 0, ..WalOptions::default() },
             snapshot_log_bytes: 1 << 20,
@@ -391,7 +392,9 @@ impl Cluster {
         let find = || {
             let mut idle =
                 self.nodes.values().filter(|node| node.services.ctx.idle_backoff.is_idle() && node.faults().is_empty());
-            idle.find_map(|node| Some((node, replica(node).filter(|replica| replica.rests() && !replica.leads())?)))
+            idle.find_map(|node| {
+                Some((node, replica(node).filter(|replica| replica.is_quiescent() && !replica.is_leader())?))
+            })
         };
         let mut found = None;
         until("a follower is quiescent", || {
@@ -407,7 +410,7 @@ impl Cluster {
     /// The running node that leads the metadata group.
     pub(super) async fn metadata_leader(&self) -> Arc<TestNode> {
         let leader =
-            || self.nodes.values().find(|node| node.metadata_replica().is_some_and(|root| root.leads())).cloned();
+            || self.nodes.values().find(|node| node.metadata_replica().is_some_and(|root| root.is_leader())).cloned();
         until("the root group has a leader", || leader().is_some()).await;
         leader().expect("it was there a line ago")
     }

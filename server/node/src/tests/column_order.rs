@@ -9,10 +9,10 @@ use stoa_env::{OsEntropy, RealClock};
 use stoa_protocol::key::{KeyBlock, encode_key};
 use stoa_protocol::message::Caller;
 use stoa_protocol::position::PartitionPosition;
-use stoa_protocol::read::{Projection, SectionResult};
+use stoa_protocol::read::{Projection, SubResponse};
 use stoa_protocol::row_block::AnswerWriter;
 use stoa_protocol::{FeatureGroupId, KeyType, LogIndex, Position, Value};
-use stoa_store::{SectionSource, read_sections};
+use stoa_store::{SubRequestSource, read_sub_requests};
 
 use super::cluster::{Cluster, MemoryTransport, TestNode, addr, until};
 use super::fixture::shop;
@@ -56,10 +56,10 @@ fn answer_bytes(node: &TestNode, group: FeatureGroupId) -> usize {
     keys.push(&key);
     let projection = Projection { group, schema_version: 1, features: viewed().collect() };
     let keys = keys.range(0, keys.len());
-    let source = SectionSource { reader: &reader, at_least: LogIndex(0), time_us: 0, keys };
+    let source = SubRequestSource { reader: &reader, at_least: LogIndex(0), time_us: 0, keys };
     let mut response = AnswerWriter::new(1);
-    let head = read_sections(&projection, &[source], &mut response).remove(0).unwrap();
-    response.finish(&[SectionResult::Rows(head)]).into_body().len()
+    let head = read_sub_requests(&projection, &[source], &mut response).remove(0).unwrap();
+    response.finish(&[SubResponse::Rows(head)]).into_body().len()
 }
 
 fn value(id: i64, feature: u16) -> f32 {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use stoa_client::{Client, Droppable, Hedging, ReadError, ReadOptions, Rows, View, WriterOptions};
 use stoa_env::{OsEntropy, RealClock};
-use stoa_protocol::ids::ROOT_PARTITION;
+use stoa_protocol::ids::METADATA_PARTITION;
 use stoa_protocol::message::{Caller, Kind};
 use stoa_protocol::{ErrorCode, Value};
 
@@ -42,7 +42,7 @@ async fn every_node_has_a_drop_when_it_returns_and_views_follow_without_the_meta
     drop_both(&client).await;
     assert!((1..=4).all(|node| cluster.node(node).state().was_dropped(group)));
     define(&client, 2).await;
-    cluster.net.silence(ROOT_PARTITION);
+    cluster.net.silence(METADATA_PARTITION);
     assert_eq!(read(&view, ReadOptions::default().linearizable()).await, Ok(Some(2)));
 }
 
@@ -60,7 +60,7 @@ async fn a_node_whose_catalog_lags_learns_of_a_drop_from_the_partition() {
     let (transport, clock, entropy) = (cluster.transport(id), Arc::new(RealClock), Arc::new(OsEntropy));
     let nearby = Client::with(transport, vec![addr(id)], &node.info().zone, Caller::default(), clock, entropy);
     let view = nearby.await.unwrap().view(VIEW).await.unwrap();
-    cluster.net.withhold_entries(node.metadata_replica().unwrap().id(), ROOT_PARTITION);
+    cluster.net.withhold_entries(node.metadata_replica().unwrap().id(), METADATA_PARTITION);
     cluster.net.lose(id, Kind::Follow);
 
     drop_both(&client).await;

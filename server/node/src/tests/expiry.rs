@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::{Clock, RealClock};
 use stoa_protocol::key::{KeyBlock, encode_key};
 use stoa_protocol::message::{Kind, WriteRequest};
-use stoa_protocol::read::{ConfirmBy, Projection, ReadLevel, ReadRequest, ReadSection, RowStatus};
+use stoa_protocol::read::{ConfirmBy, Projection, ReadLevel, ReadRequest, RowStatus, SubRequest};
 use stoa_protocol::row_block::parse_answer;
 use stoa_protocol::{ErrorCode, FeatureGroup, KeyType, LogIndex, MapVersion, PartitionId, RowBatchBuilder, Value};
-use stoa_raft::root::RootCommand;
-use stoa_raft::root::command::Definitions;
+use stoa_raft::metadata::MetadataCommand;
+use stoa_raft::metadata::command::Definitions;
 
 use super::cluster::{Cluster, TestNode, until};
 use super::fixture::shop;
@@ -28,7 +28,7 @@ fn now_us() -> i64 {
 async fn define(cluster: &Cluster, lines: &str) -> (FeatureGroup, PartitionId) {
     let text = format!("{}event_time: event_time\n{lines}", shop!());
     let definitions = stoa_definitions::parse_definitions("catalog", &text).unwrap();
-    let command = RootCommand::Define(Definitions { definitions });
+    let command = MetadataCommand::Define(Definitions { definitions });
     cluster.metadata_leader().await.services.metadata.propose(command, LIMIT).await.unwrap();
     let known = |node| cluster.node(node).state().catalog.groups().next().map(|known| known.group.clone());
     until("all nodes know the group", || (1..=3).all(|node| known(node).is_some())).await;
@@ -43,7 +43,14 @@ fn key(id: i64) -> Vec<u8> {
 
 async fn leader(cluster: &Cluster) -> Arc<TestNode> {
     let led = |node: &u64| {
-        cluster.node(*node).services.replicas.table.all_hosted().first().is_some_and(|hosted| hosted.replica.leads())
+        cluster
+            .node(*node)
+            .services
+            .replicas
+            .table
+            .all_hosted()
+            .first()
+            .is_some_and(|hosted| hosted.replica.is_leader())
     };
     until("the partition has a leader", || (1..=3).any(|node| led(&node))).await;
     cluster.node((1..=3).find(led).unwrap())
@@ -57,7 +64,7 @@ async fn make_leader(cluster: &Cluster, partition: PartitionId, node: &Arc<TestN
         if leader.info().id == node.info().id {
             return;
         }
-        leader.services.replicas.table.hosted(partition).unwrap().replica.transfer_leader(heir).await;
+        leader.services.replicas.table.hosted(partition).unwrap().replica.start_leadership_transfer(heir).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -69,7 +76,14 @@ async fn write(cluster: &Cluster, group: &FeatureGroup, partition: PartitionId, 
     let batch = batch.finish().unwrap().bytes().to_vec();
     loop {
         let request = WriteRequest { partition, step: None, batch: batch.clone() };
-        if leader(cluster).await.services.writes.write(request, &Who::Node, "", MapVersion(0), LIMIT).await.is_ok() {
+        if leader(cluster)
+            .await
+            .services
+            .writes
+            .write(request, &Principal::Node, "", MapVersion(0), LIMIT)
+            .await
+            .is_ok()
+        {
             return;
         }
     }
@@ -89,7 +103,7 @@ async fn read(
         level,
         projections: vec![Projection { group: group.id, schema_version: 1, features: vec![0] }],
         keys,
-        sections: vec![ReadSection { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 1 }],
+        sections: vec![SubRequest { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 1 }],
     };
     let response =
         node.services.reads.read(&request, &vec![Default::default(); request.projections.len()], LIMIT).await;
@@ -119,8 +133,9 @@ async fn a_leader_whose_clock_is_a_year_ahead_expires_nothing_and_rejects_future
     let mut batch = RowBatchBuilder::new(&group, &[0]);
     batch.upsert(&key(2), now_us() + YEAR, 0, &[Value::Int(2)]).unwrap();
     let request = WriteRequest { partition, step: None, batch: batch.finish().unwrap().bytes().to_vec() };
-    if wrong.services.replicas.table.hosted(partition).unwrap().replica.leads() {
-        let refused = wrong.services.writes.write(request, &Who::Node, "", MapVersion(0), LIMIT).await.unwrap_err();
+    if wrong.services.replicas.table.hosted(partition).unwrap().replica.is_leader() {
+        let refused =
+            wrong.services.writes.write(request, &Principal::Node, "", MapVersion(0), LIMIT).await.unwrap_err();
         // It may have lost leadership in the meantime.
         assert!(
             [ErrorCode::EventInFuture, ErrorCode::NotLeader, ErrorCode::NoQuorum].contains(&refused.code),

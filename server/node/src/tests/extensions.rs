@@ -18,7 +18,7 @@ use stoa_protocol::revocation::{Effect, Revocations, Rule};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::versions::EXTENSIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, Wire};
-use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::cluster::{CLUSTER, Cluster, until};
 use super::schemas::{CATALOG, LIMIT, TestClient, apply, client};
@@ -60,7 +60,7 @@ async fn extensions_reach_every_node_and_the_snapshot_and_are_dropped_with_their
     let (mut cluster, client, request) = started().await;
     let node = cluster.start(4).await;
     until("node 4 has the extensions", || node.state().catalog.has_extensions()).await;
-    let restored = RootState::from_bytes(&node.state().to_bytes()).unwrap();
+    let restored = ClusterMetadata::from_bytes(&node.state().to_bytes()).unwrap();
     assert!(request.extensions.iter().all(|(subject, of)| restored.catalog.extensions(subject) == Some(of)));
 
     client.drop(&Droppable::View("shop/row@1".into()), LIMIT).await.unwrap();
@@ -144,8 +144,8 @@ async fn unknown_invalid_and_misplaced_extensions_are_refused() {
         assert!(error.contains(expected), "{error}");
     }
     assert_eq!(stored(&client).await, valid.extensions);
-    let command = RootCommand::Change(valid.base).with(valid.extensions.clone()).to_bytes();
-    assert!(RootCommand::from_bytes(&[&command[..1], &command, &valid.extensions.to_bytes()].concat()).is_err());
+    let command = MetadataCommand::Change(valid.base).with(valid.extensions.clone()).to_bytes();
+    assert!(MetadataCommand::from_bytes(&[&command[..1], &command, &valid.extensions.to_bytes()].concat()).is_err());
 }
 
 #[tokio::test]

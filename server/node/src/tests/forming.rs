@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::{JoinRequest, Kind};
-use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
 use stoa_protocol::{ClusterId, ErrorCode, NodeId};
 
 use super::cluster::{CLUSTER, Cluster, addr, end_of, until};
@@ -25,9 +25,9 @@ async fn an_initial_member_without_its_data_learns_from_any_peer_not_to_form_a_c
         until("it says why", || refusal(&node).contains(&format!("stoa replica replace --node {wiped}"))).await;
         // It discards its empty replica once it has the metadata.
         if let Some(root) = node.metadata_replica() {
-            assert!(!root.is_formed().await);
+            assert!(!root.is_initialized().await);
         }
-        until("it follows the existing cluster", || node.state().has_other_data(node.info())).await;
+        until("it follows the existing cluster", || node.state().has_different_disk(node.info())).await;
     }
 }
 
@@ -41,10 +41,10 @@ async fn a_partition_gets_a_leader_though_the_node_that_formed_it_is_lost_betwee
     let nodes = [2, 3].map(|node| cluster.node(node));
     let replicas =
         || nodes.iter().flat_map(|node| node.services.replicas.table.all_hosted()).map(|hosted| hosted.replica.clone());
-    until("both have voted", || replicas().filter(|replica| replica.standing().term > 0).count() == 2).await;
+    until("both have voted", || replicas().filter(|replica| replica.raft_status().term > 0).count() == 2).await;
     cluster.wipe(1).await;
     until("both serve", || replicas().filter(|replica| replica.is_caught_up()).count() == 2).await;
-    assert!(replicas().all(|replica| replica.voters().len() == 3 && replica.trouble().is_none()));
+    assert!(replicas().all(|replica| replica.voters().len() == 3 && replica.halt_reason().is_none()));
     drop(nodes);
     for node in 2..=3 {
         cluster.stop(node).await;
@@ -75,7 +75,7 @@ async fn a_join_that_is_refused_changes_no_address() {
     let elsewhere: SocketAddr = ([127, 0, 0, 1], 9_999).into();
     let known = leader.state().map.node(other).cloned().unwrap();
     let node = NodeInfo { incarnation: known.incarnation ^ 1, addr: elsewhere, ..known };
-    let request = JoinRequest { cluster: CLUSTER, node, versions: SPOKEN_VERSIONS };
+    let request = JoinRequest { cluster: CLUSTER, node, versions: SUPPORTED_VERSIONS };
     let error = leader.services.metadata.handle_join(&request, None, PEER_TIMEOUT).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::WrongIdentity);
     assert_eq!(leader.services.ctx.env.peers.addr(other), Some(addr(other.0)));
@@ -86,11 +86,11 @@ async fn a_node_with_a_different_ca_stops_with_an_error() {
     let mut cluster = Cluster::new(1, 3);
     cluster.net.distrust(3);
     // It starts first, and detects the mismatch when the others start.
-    let stranger = cluster.start(3).await;
+    let outsider = cluster.start(3).await;
     for node in 1..=2 {
         cluster.start(node).await;
     }
-    let why = end_of(&stranger).await;
+    let why = end_of(&outsider).await;
     assert!(why.contains("another authority's") && why.contains(&addr(1).to_string()), "{why}");
     assert!(cluster.node(1).services.ctx.fatal.borrow().is_none(), "one stranger is no reason for the others to end");
 }
@@ -105,16 +105,16 @@ async fn a_mismatched_node_stops_even_if_one_peer_is_silent() {
     }
     for cluster in [&mut new, &mut old] {
         cluster.net.distrust(3);
-        let stranger = cluster.start(3).await;
+        let outsider = cluster.start(3).await;
         if !cluster.runs(1) {
             cluster.start(1).await;
         }
         until("its status says so", || {
-            let replicas = stranger.status().replicas;
+            let replicas = outsider.status().replicas;
             replicas.iter().any(|replica| replica.trouble.contains("another authority's"))
         })
         .await;
-        let why = end_of(&stranger).await;
+        let why = end_of(&outsider).await;
         assert!(why.contains("another authority's") && why.contains(&addr(1).to_string()), "{why}");
     }
 }

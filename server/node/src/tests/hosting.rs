@@ -8,13 +8,13 @@ use std::time::Duration;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::{
-    BarrierAnswer, BarrierRequest, Caller, Kind, PlacementRequest, ReplaceNode, ReplaceReplica, encode_request,
+    Caller, Kind, PlacementRequest, ReadIndexAnswer, ReadIndexRequest, ReplaceNode, ReplaceReplica, encode_request,
 };
 use stoa_protocol::read::ConfirmBy;
-use stoa_protocol::{ErrorCode, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
-use stoa_raft::Life;
-use stoa_raft::root::RootState;
-use stoa_raft::root::command::{CreateSet, Form, Join, RootCommand};
+use stoa_protocol::{ErrorCode, METADATA_PARTITION, NodeId, PartitionId, ReplicaId};
+use stoa_raft::ReplicaMarker;
+use stoa_raft::metadata::ClusterMetadata;
+use stoa_raft::metadata::command::{CreateSet, Form, Join, MetadataCommand};
 
 use super::cluster::{CLUSTER, Cluster, TestNode, addr, end_of, until};
 use crate::context::{BLOCKING_CHANNEL, PEER_TIMEOUT};
@@ -22,8 +22,8 @@ use crate::metadata::propose::Attempt;
 use crate::replicas::hosting::{LoopState, host_placed};
 
 /// Metadata with a set of `partitions` on nodes 4, 5 and 6, the first of which is `first`.
-fn placed(first: &NodeInfo, partitions: u32) -> RootState {
-    let mut state = RootState::new(CLUSTER);
+fn placed(first: &NodeInfo, partitions: u32) -> ClusterMetadata {
+    let mut state = ClusterMetadata::new(CLUSTER);
     let others = [(5, "b"), (6, "c")].map(|(id, zone)| NodeInfo {
         id: NodeId(id),
         zone: zone.into(),
@@ -31,11 +31,11 @@ fn placed(first: &NodeInfo, partitions: u32) -> RootState {
         incarnation: id,
     });
     for node in [first.clone()].into_iter().chain(others) {
-        state.apply(&RootCommand::Join(Join { node, version_min: 1, version_max: 1 })).unwrap();
+        state.apply(&MetadataCommand::Join(Join { node, version_min: 1, version_max: 1 })).unwrap();
     }
     let seed = 7;
-    state.apply(&RootCommand::CreateSet(CreateSet { name: "shared".into(), partitions, seed })).unwrap();
-    state.apply(&RootCommand::Form(Form { replicas: vec![], nodes: vec![] })).unwrap();
+    state.apply(&MetadataCommand::CreateSet(CreateSet { name: "shared".into(), partitions, seed })).unwrap();
+    state.apply(&MetadataCommand::Form(Form { replicas: vec![], nodes: vec![] })).unwrap();
     state.map.version.0 = u64::from(partitions);
     state
 }
@@ -123,7 +123,7 @@ async fn a_replica_moves_within_its_zone_and_the_old_one_is_erased_for_good() {
     .await;
     cluster.settle().await;
     // A handle to the old replica gets no results.
-    until("it has ended", || old.replica.trouble().is_some()).await;
+    until("it has ended", || old.replica.halt_reason().is_some()).await;
     assert_eq!(old.replica.propose(Default::default(), PEER_TIMEOUT).await.unwrap_err().code, ErrorCode::ReplicaOut);
     let node = cluster.node(1);
     until("what it left is erased", || {
@@ -131,7 +131,7 @@ async fn a_replica_moves_within_its_zone_and_the_old_one_is_erased_for_good() {
         !recovered.contains_key(&id.0)
     })
     .await;
-    assert_eq!(node.services.ctx.env.life_of(id).await.unwrap(), Some(Life::Gone(from.id)));
+    assert_eq!(node.services.ctx.env.read_marker(id).await.unwrap(), Some(ReplicaMarker::Removed(from.id)));
     // Older metadata does not bring it back.
     drop((node, old, leader));
     cluster.stop(1).await;
@@ -299,7 +299,7 @@ async fn the_read_index_of_one_partition_does_not_wait_for_dead_ones() {
             .table
             .all_hosted()
             .iter()
-            .filter(|h| h.replica.leads())
+            .filter(|h| h.replica.is_leader())
             .map(|h| h.replica.partition())
             .collect()
     };
@@ -310,14 +310,14 @@ async fn the_read_index_of_one_partition_does_not_wait_for_dead_ones() {
     let (alive, dead) = partitions.split_last().unwrap();
     let others: Vec<_> = (1..=3).map(|id| cluster.node(id)).filter(|n| n.info().id != leader.info().id).collect();
     dead.iter().for_each(|partition| cluster.net.silence(*partition));
-    let request = BarrierRequest { by: ConfirmBy::ReadIndex, partitions: partitions.clone() };
+    let request = ReadIndexRequest { by: ConfirmBy::ReadIndex, partitions: partitions.clone() };
     let body = encode_request(&Caller::default(), &request);
     // This is less than three dead partitions would take in sequence. A busy machine may need more than one attempt.
     let limit = Duration::from_millis(800);
     let to = leader.info().id;
     for _ in 0..20 {
         let response = others[0].services.ctx.env.peers.call(to, BLOCKING_CHANNEL, Kind::Barrier, &body, limit).await;
-        let response = response.ok().map(|bytes| BarrierAnswer::from_bytes(&bytes).unwrap());
+        let response = response.ok().map(|bytes| ReadIndexAnswer::from_bytes(&bytes).unwrap());
         let committed = response.map(|response| response.committed).unwrap_or_default();
         assert!(committed.iter().take(dead.len()).all(Option::is_none), "{committed:?}");
         if committed.last().is_some_and(Option::is_some) {
@@ -341,10 +341,10 @@ async fn a_follower_without_a_leader_says_so_and_serves_on() {
     let cluster = Cluster::formed(1, 3).await;
     let trouble = |node: u64| -> Vec<String> {
         let replicas = cluster.node(node).status().replicas;
-        replicas.into_iter().filter(|r| r.partition != ROOT_PARTITION).map(|r| r.trouble).collect()
+        replicas.into_iter().filter(|r| r.partition != METADATA_PARTITION).map(|r| r.trouble).collect()
     };
     let leads =
-        |id: u64| cluster.node(id).services.replicas.table.all_hosted().iter().any(|hosted| hosted.replica.leads());
+        |id: u64| cluster.node(id).services.replicas.table.all_hosted().iter().any(|hosted| hosted.replica.is_leader());
     until("the partition has a leader", || (1..=3).any(leads)).await;
     let follower = (1..=3).find(|id| !leads(*id)).unwrap();
     let followed = || cluster.node(follower).services.replicas.table.all_hosted()[0].followed.load(Ordering::Relaxed);

@@ -1,9 +1,9 @@
 //! A node's metadata replica, and its local copy of the metadata.
 
 use stoa_protocol::catalog::{Definition, ProjectDefinition};
-use stoa_protocol::{ErrorCode, ROOT_PARTITION};
-use stoa_raft::root::RootCommand;
-use stoa_raft::root::command::Definitions;
+use stoa_protocol::{ErrorCode, METADATA_PARTITION};
+use stoa_raft::metadata::MetadataCommand;
+use stoa_raft::metadata::command::Definitions;
 
 use super::cluster::{Cluster, until};
 use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
@@ -14,13 +14,13 @@ async fn define(cluster: &Cluster, nodes: &[u64], name: &str) -> u64 {
     let definitions = vec![Definition::Project(project)];
     for _ in 0..1_000 {
         for node in nodes {
-            let command = RootCommand::Define(Definitions { definitions: definitions.clone() });
+            let command = MetadataCommand::Define(Definitions { definitions: definitions.clone() });
             let node = cluster.node(*node);
             match node.services.metadata.propose(command, PEER_TIMEOUT).await {
                 Ok(_) => {
                     let root = node.metadata_replica().unwrap();
                     until("the leader's own copy", || node.state().catalog.projects().any(|p| p.name == name)).await;
-                    assert_eq!(root.partition(), ROOT_PARTITION);
+                    assert_eq!(root.partition(), METADATA_PARTITION);
                     return node.map_version().0;
                 }
                 Err(error) => assert_ne!(error.code, ErrorCode::Conflict, "{error}"),
@@ -48,14 +48,14 @@ async fn an_isolated_metadata_node_does_not_delay_updates() {
 async fn a_node_with_a_failed_metadata_replica_serves_its_partitions_and_syncs_from_peers() {
     let mut cluster = Cluster::formed(2, 3).await;
     cluster.stop(3).await;
-    let snapshot = cluster.dir(3).join("snapshots").join(ROOT_PARTITION.to_string()).join("900000-1-1");
+    let snapshot = cluster.dir(3).join("snapshots").join(METADATA_PARTITION.to_string()).join("900000-1-1");
     std::fs::create_dir_all(&snapshot).unwrap();
     std::fs::write(snapshot.join("manifest"), "damaged").unwrap();
     let node = cluster.start(3).await;
     cluster.settle().await;
     assert!(node.metadata_replica().is_none());
     let status = node.status();
-    let root: Vec<_> = status.replicas.iter().filter(|replica| replica.partition == ROOT_PARTITION).collect();
+    let root: Vec<_> = status.replicas.iter().filter(|replica| replica.partition == METADATA_PARTITION).collect();
     assert!(root.len() == 1 && root[0].trouble.contains("damaged"), "{root:?}");
     let version = define(&cluster, &[1, 2], "later").await;
     until("node 3 has heard of it", || node.map_version().0 >= version).await;

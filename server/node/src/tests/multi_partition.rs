@@ -9,11 +9,11 @@ use bytes::Bytes;
 use stoa_client::routes::Routes;
 use stoa_client::split::Split;
 use stoa_client::{Client, ReadOptions, Rows, View, WriteRow, WriterOptions};
-use stoa_env::{AnswerNow, Clock, Handler, OsEntropy, PeerIdentity, RealClock};
+use stoa_env::{Clock, FastPath, Handler, OsEntropy, PeerIdentity, RealClock};
 use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
 use stoa_protocol::message::{Caller, Kind};
 use stoa_protocol::read::{ConfirmBy, OnStale, ReadBody, ReadLevel, RowStatus};
-use stoa_protocol::row_block::{Form, SectionRows, parse_answer};
+use stoa_protocol::row_block::{Form, SubResponseRows, parse_answer};
 use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, Position, Value, Wire};
 
 use super::cluster::{CLUSTER, Cluster, MemoryTransport, addr, until};
@@ -127,7 +127,7 @@ impl Shop {
     /// A read with one multi-partition sub-request.
     fn frame(&self, rows: &Rows, level: ReadLevel) -> Bytes {
         let routes = Routes::new(ClusterMap::clone(&self.client.map()), "", 0);
-        self.frame_of(&Split::mixed(self.view.plan(), rows, &routes).unwrap(), level)
+        self.frame_of(&Split::multi_partition(self.view.plan(), rows, &routes).unwrap(), level)
     }
 
     fn frame_of(&self, split: &Split, level: ReadLevel) -> Bytes {
@@ -138,7 +138,7 @@ impl Shop {
     }
 
     /// Node 1's responses within one cache window.
-    fn turn(&self, frames: &[Bytes]) -> Vec<Result<SectionRows, ErrorBody>> {
+    fn turn(&self, frames: &[Bytes]) -> Vec<Result<SubResponseRows, ErrorBody>> {
         let mut responses = Vec::new();
         self.cluster
             .node(1)
@@ -147,18 +147,18 @@ impl Shop {
     }
 
     /// Keeps one cache window of node 1 open during `reads`, while the cluster keeps running.
-    fn cache_window(&self, reads: impl AsyncFnOnce(&mut AnswerNow<'_>)) {
+    fn cache_window(&self, reads: impl AsyncFnOnce(&mut FastPath<'_>)) {
         let runtime = tokio::runtime::Handle::current();
         tokio::task::block_in_place(|| self.cluster.node(1).during_stay(|response| runtime.block_on(reads(response))));
     }
 }
 
-fn ask(response: &mut AnswerNow<'_>, frame: &Bytes) -> Vec<Result<SectionRows, ErrorBody>> {
+fn ask(response: &mut FastPath<'_>, frame: &Bytes) -> Vec<Result<SubResponseRows, ErrorBody>> {
     let response = response(&PeerIdentity::Node(9), frame, Duration::ZERO).expect("it is answered at once");
     parse_answer(decode_frame(&response).unwrap().1).unwrap()
 }
 
-fn units(rows: &SectionRows) -> Vec<Option<i64>> {
+fn units(rows: &SubResponseRows) -> Vec<Option<i64>> {
     (0..rows.rows()).map(|row| rows.value(0, row).map(|bytes| i64::from_le_bytes(bytes.try_into().unwrap()))).collect()
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use stoa_client::{Client, WriteError};
 use stoa_env::{OsEntropy, RealClock};
 use stoa_protocol::message::Caller;
-use stoa_protocol::{ErrorCode, ROOT_PARTITION};
+use stoa_protocol::{ErrorCode, METADATA_PARTITION};
 
 use super::cluster::{Cluster, MemoryTransport, addr, until};
 use super::fixture::shop;
@@ -34,7 +34,8 @@ async fn apply(client: &Client<MemoryTransport>, text: &str) {
 #[tokio::test]
 async fn a_process_opens_what_another_one_has_defined_though_its_own_node_has_not_heard_of_it() {
     let cluster = Cluster::formed(2, 3).await;
-    let behind = (1..=3).find(|node| cluster.node(*node).metadata_replica().is_some_and(|root| !root.leads())).unwrap();
+    let behind =
+        (1..=3).find(|node| cluster.node(*node).metadata_replica().is_some_and(|root| !root.is_leader())).unwrap();
     let others: Vec<u64> = (1..=3).filter(|node| *node != behind).collect();
     others.iter().for_each(|other| cluster.net.cut(behind, *other));
     apply(&process(&cluster, others[0]).await, CATALOG).await;
@@ -60,7 +61,7 @@ async fn cached_definitions_are_opened_while_the_metadata_group_is_down() {
     apply(&process(&cluster, 1).await, CATALOG).await;
     until("all nodes have heard", || (1..=3).all(|node| cluster.node(node).state().catalog.groups().next().is_some()))
         .await;
-    cluster.net.silence(ROOT_PARTITION);
+    cluster.net.silence(METADATA_PARTITION);
     let next = process(&cluster, 2).await;
     assert_eq!(next.group("shop/row@1").await.unwrap().definition().schema_version, 1);
 }

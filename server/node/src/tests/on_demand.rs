@@ -10,8 +10,8 @@ use stoa_protocol::change::{ChangeRequest, DefinitionsAnswer, DefinitionsRequest
 use stoa_protocol::message::{Kind, ViewAnswer, ViewRequest};
 use stoa_protocol::versions::EXPRESSIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, Value};
-use stoa_raft::root::RootCommand;
-use stoa_raft::root::command::Definitions;
+use stoa_raft::metadata::MetadataCommand;
+use stoa_raft::metadata::command::Definitions;
 
 use super::cluster::{Cluster, until};
 use super::schemas::{CATALOG, LIMIT, apply, client};
@@ -53,10 +53,10 @@ fn definitions_need_the_cluster_version() {
     let entry = |definition| CatalogEntry { definition, group: None, about: None, grants: vec![], keys: vec![] };
     let entries = change.definitions.iter().cloned().map(entry).collect();
     let restore = BackupCommand::RestoreCatalog(RestoreCatalog { backup: 1, overwrite: false, entries });
-    assert_eq!(RootCommand::Backup(restore).version(), EXPRESSIONS_VERSION);
+    assert_eq!(MetadataCommand::Backup(restore).version(), EXPRESSIONS_VERSION);
     let define = Definitions { definitions: change.definitions.clone() };
     assert_eq!(
-        [RootCommand::Change(change).version(), RootCommand::Define(define).version()],
+        [MetadataCommand::Change(change).version(), MetadataCommand::Define(define).version()],
         [EXPRESSIONS_VERSION; 2]
     );
 }

@@ -40,7 +40,7 @@ async fn initial_nodes_with_bootstrapping_off_form_no_cluster() {
         cluster.start(node).await;
     }
     form_step(&cluster.node(1).services.metadata).await.unwrap();
-    assert!(!cluster.node(1).metadata_replica().unwrap().is_formed().await);
+    assert!(!cluster.node(1).metadata_replica().unwrap().is_initialized().await);
 }
 
 #[tokio::test]

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_protocol::key::KeyBlock;
-use stoa_protocol::read::{ConfirmBy, OnStale, Projection, ReadLevel, ReadRequest, ReadSection, SectionHead};
+use stoa_protocol::read::{ConfirmBy, OnStale, Projection, ReadLevel, ReadRequest, SubRequest, SubResponseHeader};
 use stoa_protocol::row_block::parse_answer;
-use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, LogIndex, PartitionId};
-use stoa_raft::root::RootCommand;
-use stoa_raft::root::command::Definitions;
+use stoa_raft::metadata::MetadataCommand;
+use stoa_raft::metadata::command::Definitions;
 
 use super::cluster::{Cluster, TestNode, until};
 use super::fixture::shop;
@@ -25,7 +25,7 @@ async fn a_late_sub_request_does_not_fail_the_others() {
     .await;
     let partitions: Vec<PartitionId> =
         node.services.replicas.table.all_hosted().iter().map(|hosted| hosted.replica.partition()).collect();
-    let section = |at: usize, at_least: u64| ReadSection {
+    let section = |at: usize, at_least: u64| SubRequest {
         partition: partitions[at],
         at_least: LogIndex(at_least),
         projection: 0,
@@ -56,7 +56,7 @@ async fn cluster_with_group() -> (Cluster, ReadRequest) {
     let cluster = Cluster::formed(1, 3).await;
     let definitions = stoa_definitions::parse_definitions("catalog", CATALOG).unwrap();
     let root = cluster.metadata_leader().await;
-    let command = RootCommand::Define(Definitions { definitions });
+    let command = MetadataCommand::Define(Definitions { definitions });
     root.services.metadata.propose(command, Duration::from_secs(10)).await.unwrap();
     let known = |node| cluster.node(node).state().catalog.groups().next().map(|known| known.group.id);
     until("all nodes know the group", || (1..=3).all(|node| known(node).is_some())).await;
@@ -67,7 +67,7 @@ async fn cluster_with_group() -> (Cluster, ReadRequest) {
         level: ReadLevel::default(),
         projections: vec![Projection { group, schema_version: 1, features: Vec::new() }],
         keys: KeyBlock::new(),
-        sections: vec![ReadSection { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 0 }],
+        sections: vec![SubRequest { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 0 }],
     };
     (cluster, request)
 }
@@ -77,7 +77,7 @@ async fn read(
     request: &ReadRequest,
     level: ReadLevel,
     limit_ms: u64,
-) -> Result<SectionHead, ErrorBody> {
+) -> Result<SubResponseHeader, ErrorBody> {
     let request = ReadRequest { level, ..request.clone() };
     let response = node
         .services
@@ -118,7 +118,7 @@ async fn every_replica_serves_every_read_level_and_reports_its_staleness() {
 #[tokio::test]
 async fn a_replica_without_a_leader_reports_its_staleness_and_rejects_stricter_reads() {
     let (cluster, request) = cluster_with_group().await;
-    let led = |node: &u64| cluster.node(*node).services.replicas.table.all_hosted()[0].replica.leads();
+    let led = |node: &u64| cluster.node(*node).services.replicas.table.all_hosted()[0].replica.is_leader();
     until("the partition has a leader", || (1..=3).any(|node| led(&node))).await;
     let alone = (1..=3).find(|node| !led(node)).unwrap();
     let node = cluster.node(alone);
@@ -144,7 +144,7 @@ async fn a_replica_without_a_leader_reports_its_staleness_and_rejects_stricter_r
 #[tokio::test]
 async fn a_leader_without_a_quorum_reports_it_and_serves_no_linearizable_read() {
     let (cluster, request) = cluster_with_group().await;
-    let led = |node: &u64| cluster.node(*node).services.replicas.table.all_hosted()[0].replica.leads();
+    let led = |node: &u64| cluster.node(*node).services.replicas.table.all_hosted()[0].replica.is_leader();
     until("the partition has a leader", || (1..=3).any(|node| led(&node))).await;
     let leader = (1..=3).find(led).unwrap();
     (1..=3).filter(|other| *other != leader).for_each(|other| cluster.net.cut(leader, other));
@@ -168,7 +168,7 @@ async fn a_node_reports_its_memory_by_group_and_by_partition() {
             let _one_leads = propose_schema(
                 &node.services.replicas.table.all_hosted()[0],
                 &group,
-                SPOKEN_VERSIONS.1,
+                SUPPORTED_VERSIONS.1,
                 Duration::from_secs(1),
             )
             .await;

@@ -6,14 +6,14 @@ use std::time::Duration;
 use stoa_client::{After, Changes};
 use stoa_protocol::change_stream::{ChangesRequest, PartitionChanges};
 use stoa_protocol::key::KeyBlock;
-use stoa_protocol::read::{Projection, ReadLevel, ReadRequest, ReadSection};
+use stoa_protocol::read::{Projection, ReadLevel, ReadRequest, SubRequest};
 use stoa_protocol::repartition::RepartitionRequest;
 use stoa_protocol::row_block::parse_answer;
 use stoa_protocol::versions::REPARTITION_VERSION;
 use stoa_protocol::{ErrorCode, FeatureGroupId, LogIndex, PartitionId, ReplicaId};
-use stoa_raft::root::RootCommand;
-use stoa_raft::root::repartitions::Repartitioning;
-use stoa_raft::{Life, Scan};
+use stoa_raft::metadata::MetadataCommand;
+use stoa_raft::metadata::repartitions::Repartitioning;
+use stoa_raft::{ChangeScan, ReplicaMarker};
 
 use super::cluster::{Cluster, MemoryTransport, TestNode, until};
 use super::schemas::{CATALOG, LIMIT, apply, client};
@@ -30,8 +30,10 @@ async fn cluster_of_one_partition() -> (Cluster, PartitionId) {
 }
 
 async fn begin_split(cluster: &Cluster, source: PartitionId) {
-    let split =
-        RootCommand::Repartition(Repartitioning { asked: RepartitionRequest::Split(source), answering: Vec::new() });
+    let split = MetadataCommand::Repartition(Repartitioning {
+        asked: RepartitionRequest::Split(source),
+        answering: Vec::new(),
+    });
     while cluster.metadata_leader().await.services.metadata.propose(split.clone(), PEER_TIMEOUT).await.is_err() {}
 }
 
@@ -41,7 +43,7 @@ async fn refusal(node: &Arc<TestNode>, partition: PartitionId) -> ErrorCode {
         level: ReadLevel::default(),
         projections: vec![Projection { group: FeatureGroupId(1), schema_version: 1, features: Vec::new() }],
         keys: KeyBlock::new(),
-        sections: vec![ReadSection { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 0 }],
+        sections: vec![SubRequest { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 0 }],
     };
     let response = node.services.reads.read(&request, &[std::sync::Arc::default()], PEER_TIMEOUT).await;
     parse_answer(response.0.into_body().into()).unwrap().remove(0).expect_err("there are no rows").code
@@ -89,7 +91,9 @@ async fn a_node_that_missed_a_whole_split_erases_the_source_and_serves_the_targe
     })
     .await;
     for node in (1..=3).map(|node| cluster.node(node)) {
-        while node.services.ctx.env.life_of(source).await.unwrap() != Some(Life::Gone(ReplicaId(u64::MAX))) {
+        while node.services.ctx.env.read_marker(source).await.unwrap()
+            != Some(ReplicaMarker::Removed(ReplicaId(u64::MAX)))
+        {
             until("the source is stopped", || node.services.replicas.table.hosted(source).is_none()).await;
             tokio::task::yield_now().await;
         }
@@ -110,14 +114,14 @@ async fn a_node_whose_metadata_predates_splits_rejects_no_consumer_of_a_new_part
             &ChangesRequest { group: FeatureGroupId(1), incarnation: set.incarnation, wait_ms: 0, after },
         )
     };
-    assert_eq!([known, PartitionId(old.next_id), stoa_protocol::ROOT_PARTITION].map(takes), [true, true, false]);
+    assert_eq!([known, PartitionId(old.next_id), stoa_protocol::METADATA_PARTITION].map(takes), [true, true, false]);
 }
 
 /// Splits a partition. Returns the stream of a registered consumer, positioned before the split.
 async fn split_before_a_consumer(cluster: &Cluster, source: PartitionId) -> Changes<MemoryTransport> {
     let client = client(cluster).await;
     apply(&client, CATALOG).await;
-    client.register_follower("shop/row@1", "history", 1 << 20, LIMIT).await.unwrap();
+    client.register_consumer("shop/row@1", "history", 1 << 20, LIMIT).await.unwrap();
     let changes = client.changes("shop/row@1", After::Now).await.unwrap();
     begin_split(cluster, source).await;
     let has_switched = |node| cluster.node(node).state().repartitions.iter().any(|of| of.has_switched());
@@ -140,7 +144,7 @@ async fn a_request_that_passed_the_seal_while_it_waited_is_told_so_and_one_that_
             changes.definition(),
             (source, Some(seal)),
             Some(request),
-            &mut Scan::default(),
+            &mut ChangeScan::default(),
         )
     };
     assert!(matches!(look(LogIndex(seal.0 - 1)), PartitionChanges::Found(stretch) if stretch.through == seal));
@@ -169,8 +173,10 @@ async fn an_old_partition_is_kept_for_a_stalled_consumer_until_one_of_its_nodes_
     let is_kept = || nodes[0].state().map.partition(source).is_some();
     assert!(is_kept(), "the follower has not read it");
 
-    let full =
-        nodes.iter().position(|node| !node.services.replicas.table.hosted(source).unwrap().replica.leads()).unwrap();
+    let full = nodes
+        .iter()
+        .position(|node| !node.services.replicas.table.hosted(source).unwrap().replica.is_leader())
+        .unwrap();
     let erased = async {
         while is_kept() {
             for (at, node) in nodes.iter().enumerate() {

@@ -7,11 +7,13 @@ use stoa_protocol::change::ChangeRequest;
 use stoa_protocol::key::KeyBlock;
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::{
-    BarrierRequest, Caller, JoinRequest, Kind, PlacementRequest, ReplaceNode, ReplaceReplica, encode_request,
+    Caller, JoinRequest, Kind, PlacementRequest, ReadIndexRequest, ReplaceNode, ReplaceReplica, encode_request,
 };
-use stoa_protocol::read::{ConfirmBy, Projection, ReadLevel, ReadRequest, ReadSection};
+use stoa_protocol::read::{ConfirmBy, Projection, ReadLevel, ReadRequest, SubRequest};
 use stoa_protocol::row_block::parse_answer;
-use stoa_protocol::versions::{AGGREGATES_VERSION, FIRST_VERSION, HEARTBEAT_VERSION, MOVES_VERSION, SPOKEN_VERSIONS};
+use stoa_protocol::versions::{
+    AGGREGATES_VERSION, FIRST_VERSION, HEARTBEAT_VERSION, MOVES_VERSION, SUPPORTED_VERSIONS,
+};
 use stoa_protocol::{ErrorCode, FeatureGroupId, LogIndex, NodeId, ReplicaId};
 use stoa_raft::CallError;
 
@@ -26,7 +28,7 @@ use crate::metadata::propose::Attempt;
 
 /// Starts a node that supports up to this version.
 async fn start(cluster: &mut Cluster, node: u64, version_max: u32) -> Result<std::sync::Arc<TestNode>, NodeError> {
-    let options = NodeOptions { versions: (SPOKEN_VERSIONS.0, version_max), ..cluster.options(node) };
+    let options = NodeOptions { versions: (SUPPORTED_VERSIONS.0, version_max), ..cluster.options(node) };
     cluster.start_with(options).await
 }
 
@@ -34,7 +36,7 @@ async fn restart(cluster: &mut Cluster, node: u64, version_max: u32) {
     cluster.stop(node).await;
     start(cluster, node, version_max).await.unwrap();
     until("what it speaks is known", || {
-        cluster.node(node).state().spoken_by(NodeId(node)) == Some((SPOKEN_VERSIONS.0, version_max))
+        cluster.node(node).state().supported_versions(NodeId(node)) == Some((SUPPORTED_VERSIONS.0, version_max))
     })
     .await;
 }
@@ -86,7 +88,7 @@ async fn a_cluster_is_upgraded_once_every_node_supports_the_next_version_and_nev
         let request = PlacementRequest::Replica(ReplaceReplica { partition, replica: ReplicaId(77), to: NodeId(1) });
         let nodes: Vec<_> = (1..=3).map(|node| cluster.node(node)).collect();
         async move {
-            let leader = nodes.iter().find(|node| node.metadata_replica().is_some_and(|root| root.leads()));
+            let leader = nodes.iter().find(|node| node.metadata_replica().is_some_and(|root| root.is_leader()));
             leader
                 .expect("somebody leads")
                 .services
@@ -106,8 +108,10 @@ async fn a_cluster_is_upgraded_once_every_node_supports_the_next_version_and_nev
     assert_eq!(cluster.node(1).state().cluster_version, FIRST_VERSION, "node 1 has gone back");
     restart(&mut cluster, 1, MOVES_VERSION).await;
     until("the cluster is raised", || (1..=3).all(|n| cluster.node(n).state().cluster_version == MOVES_VERSION)).await;
-    until("somebody leads", || (1..=3).any(|n| cluster.node(n).metadata_replica().is_some_and(|root| root.leads())))
-        .await;
+    until("somebody leads", || {
+        (1..=3).any(|n| cluster.node(n).metadata_replica().is_some_and(|root| root.is_leader()))
+    })
+    .await;
     assert_eq!(replace(&cluster).await.code, ErrorCode::NotFound, "it is taken, and there is no such replica");
 
     cluster.stop(2).await;
@@ -131,7 +135,7 @@ async fn a_leader_gets_only_requests_that_its_release_supports_until_the_cluster
     let hosted = node.services.replicas.table.all_hosted().remove(0);
     let (partition, mut heirs) = (hosted.replica.partition(), hosted.replica.voters().into_iter().cycle());
     while hosted.replica.leader().is_none_or(|leader| leader == node.info().id) {
-        hosted.replica.transfer_leader(heirs.next().expect("three voters, for ever").0).await;
+        hosted.replica.start_leadership_transfer(heirs.next().expect("three voters, for ever").0).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     // An ID that was already assigned would count as a dropped feature group.
@@ -139,7 +143,7 @@ async fn a_leader_gets_only_requests_that_its_release_supports_until_the_cluster
         level,
         projections: vec![Projection { group: FeatureGroupId(1_000), schema_version: 1, features: Vec::new() }],
         keys: KeyBlock::new(),
-        sections: vec![ReadSection { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 0 }],
+        sections: vec![SubRequest { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 0 }],
     };
     let by_heartbeat = || request(ReadLevel::Linearizable { by: ConfirmBy::Heartbeat });
     until("it knows its age", || {
@@ -152,7 +156,7 @@ async fn a_leader_gets_only_requests_that_its_release_supports_until_the_cluster
     let error = parse_answer(response.0.into_body().into()).unwrap().remove(0).expect_err("there are no rows");
     assert_eq!(error.code, ErrorCode::SchemaNotReady, "{error}");
 
-    let asked = BarrierRequest { by: ConfirmBy::Heartbeat, partitions: vec![partition] };
+    let asked = ReadIndexRequest { by: ConfirmBy::Heartbeat, partitions: vec![partition] };
     let asked = [
         (Kind::Barrier, encode_request(&Caller::default(), &asked)),
         (Kind::Read, encode_request(&Caller::default(), &by_heartbeat())),
@@ -182,12 +186,12 @@ async fn a_node_without_its_data_reports_its_versions_so_that_it_can_be_replaced
     let lost = cluster.node(2).info().incarnation;
     // Another process uses its ID while it is still running.
     let stray = NodeInfo { incarnation: lost + 1, ..cluster.node(2).info().clone() };
-    let stray = JoinRequest { cluster: CLUSTER, node: stray, versions: SPOKEN_VERSIONS };
+    let stray = JoinRequest { cluster: CLUSTER, node: stray, versions: SUPPORTED_VERSIONS };
     let leader = cluster.metadata_leader().await;
     let refused = leader.services.metadata.handle_join(&stray, None, PEER_TIMEOUT).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::WrongIdentity);
     assert!(refused.message.contains("node 2 is already running at"), "{}", refused.message);
-    assert_eq!(leader.state().spoken_by(NodeId(2)), Some((FIRST_VERSION, FIRST_VERSION)));
+    assert_eq!(leader.state().supported_versions(NodeId(2)), Some((FIRST_VERSION, FIRST_VERSION)));
     drop(leader);
     cluster.wipe(2).await;
     for node in [1, 3] {
@@ -237,7 +241,7 @@ async fn a_spare_node_that_is_given_a_pool_with_its_upgrade_does_not_hold_the_ve
     }
     cluster.settle().await;
     restart(&mut cluster, 4, FIRST_VERSION).await;
-    restart(&mut cluster, 1, SPOKEN_VERSIONS.1).await;
+    restart(&mut cluster, 1, SUPPORTED_VERSIONS.1).await;
     cluster.stop(4).await;
     let spare = cluster.start_with(NodeOptions { pool: "ranking".into(), ..cluster.options(4) }).await.unwrap();
     until("it is of its pool", || spare.state().pool_of(NodeId(4)) == "ranking").await;

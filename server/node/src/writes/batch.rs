@@ -4,18 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::trace::{Span, SpanKind};
 use stoa_env::{BootTime, PeerIdentity};
 use stoa_protocol::checks::WriteMark;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::frame::{FrameHeader, FramedBody};
 use stoa_protocol::key::{key_prefix, partition_hash};
-use stoa_protocol::message::{SessionStep, WriteAnswer, WriteRequest};
+use stoa_protocol::message::{SessionSequence, WriteAnswer, WriteRequest};
 use stoa_protocol::repartition::Repartition;
 use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureType, MapVersion, PartitionId, RowBatch, RowOp};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 use stoa_store::Command;
 
 use super::Writes;
@@ -58,7 +58,7 @@ impl Writes {
     pub(crate) async fn write(
         &self,
         request: WriteRequest<impl Into<Bytes>>,
-        who: &Who,
+        who: &Principal,
         project: &str,
         seen_version: MapVersion,
         limit: Duration,
@@ -179,7 +179,7 @@ impl Writes {
 
     /// Waits briefly for a leader if the local replica is not one.
     async fn await_election(&self, partition: PartitionId, limit: Duration) {
-        if let Some(hosted) = self.table.hosted(partition).filter(|hosted| !hosted.replica.leads()) {
+        if let Some(hosted) = self.table.hosted(partition).filter(|hosted| !hosted.replica.is_leader()) {
             let for_many_replicas =
                 (self.table.scan_interval() * ELECTION_WAIT_SCANS).min(self.ctx.options.timing.lease());
             hosted.replica.wait_for_leader(ELECTION_WAIT_MAX.max(for_many_replicas).min(limit / 2)).await;
@@ -190,8 +190,8 @@ impl Writes {
     async fn check_group(
         &self,
         group: &FeatureGroup,
-        step: Option<SessionStep>,
-        who: &Who,
+        step: Option<SessionSequence>,
+        who: &Principal,
         epoch: Option<u64>,
         seen_version: MapVersion,
         limit: Duration,
@@ -240,7 +240,7 @@ impl Writes {
     }
 
     /// Counts the events among the `logged` rows that were ignored as duplicates, or could not be checked.
-    fn count_duplicates(&self, state: &RootState, group: &FeatureGroup, response: &WriteAnswer, logged: usize) {
+    fn count_duplicates(&self, state: &ClusterMetadata, group: &FeatureGroup, response: &WriteAnswer, logged: usize) {
         // A rebuild has removed all duplicates before it fills its generation.
         let staged = || state.catalog.generations(group.id)?.staged.as_ref().filter(|of| of.id == group.id);
         if (response.applied as usize) < logged && group.has_event_id() && !staged().is_some_and(|of| of.is_rebuild()) {
@@ -254,7 +254,7 @@ impl Writes {
     async fn check_seal(
         &self,
         hosted: &HostedReplica,
-        step: Option<SessionStep>,
+        step: Option<SessionSequence>,
         limit: Duration,
     ) -> Result<bool, ErrorBody> {
         if hosted.view.reader().sealed().is_none() {
@@ -262,7 +262,7 @@ impl Writes {
         }
         let (partition, mut states) = (hosted.replica.partition(), self.ctx.state.subscribe());
         let is_retired =
-            |state: &Arc<RootState>| state.repartition_from(partition).is_some_and(Repartition::has_switched);
+            |state: &Arc<ClusterMetadata>| state.repartition_from(partition).is_some_and(Repartition::has_switched);
         if stoa_env::timeout(SEAL_WAIT_MAX.min(limit / 2), states.wait_for(is_retired)).await.is_err() {
             let paused = ErrorBody::new(ErrorCode::NotReady, format!("partition {partition} is being split or merged"));
             return Err(ErrorBody { leader: Some(self.ctx.info.id), ..paused });
@@ -277,7 +277,7 @@ impl Writes {
         hosted: &HostedReplica,
         known: &[FeatureGroup],
         batch: &RowBatch,
-        who: &Who,
+        who: &Principal,
     ) -> Option<(FeatureGroup, Bytes)> {
         if known.iter().any(|group| group.id == batch.group()) {
             return None;
@@ -296,7 +296,7 @@ impl Writes {
         &self,
         hosted: &HostedReplica,
         batch: &RowBatch,
-        who: &Who,
+        who: &Principal,
         seen_version: MapVersion,
         end: BootTime,
     ) -> Result<FeatureGroup, ErrorBody> {
@@ -332,7 +332,7 @@ impl Writes {
     /// A partition keeps its schemas forever, so only writers may add one, and only for a feature group of its own set.
     pub(crate) fn check_may_define_schema(
         &self,
-        who: &Who,
+        who: &Principal,
         group: &FeatureGroup,
         partition: PartitionId,
     ) -> Result<(), ErrorBody> {
@@ -384,7 +384,7 @@ impl Writes {
 /// original batch afterwards.
 fn write_command(
     stamp_us: i64,
-    step: Option<SessionStep>,
+    step: Option<SessionSequence>,
     batch: RowBatch,
     divided: Option<&Divided>,
     sent: &mut Option<Box<RowBatch>>,

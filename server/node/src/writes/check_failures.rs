@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::BootTime;
 use stoa_protocol::about::FullName;
 use stoa_protocol::added_operations::{AddedOperation, ReportChecks};
@@ -56,7 +56,7 @@ impl Writes {
 
     pub(crate) fn report_checks(
         &self,
-        (who, ((id, fingerprint), results)): (Who, <ReportChecks as AddedOperation>::Request),
+        (who, ((id, fingerprint), results)): (Principal, <ReportChecks as AddedOperation>::Request),
     ) -> Result<Vec<u8>, ErrorBody> {
         let (state, now) = (self.ctx.state(), self.ctx.now());
         state.catalog.may_write(&who, id)?;

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use stoa_env::BootTime;
 use stoa_protocol::checks::{Checker, WriteMark};
 use stoa_protocol::generation::{Cause, GenerationCommand};
-use stoa_protocol::message::{SessionRequest, SessionStep};
+use stoa_protocol::message::{SessionRequest, SessionSequence};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, MapVersion, PartitionId, RowBatch};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::Writes;
 use crate::context::tasks::lock;
@@ -21,7 +21,7 @@ pub(crate) struct CompiledChecks(Mutex<(Option<MapVersion>, BTreeMap<FeatureGrou
 type Compiled = Option<(Arc<Checker>, u64)>;
 
 impl CompiledChecks {
-    pub(super) fn of(&self, state: &RootState, id: FeatureGroupId) -> Compiled {
+    pub(super) fn of(&self, state: &ClusterMetadata, id: FeatureGroupId) -> Compiled {
         if !state.catalog.has_extensions() {
             return None;
         }
@@ -51,7 +51,7 @@ impl Writes {
         &self,
         checker: &Checker,
         batch: &RowBatch,
-        (partition, step): (PartitionId, Option<SessionStep>),
+        (partition, step): (PartitionId, Option<SessionSequence>),
         seen_version: MapVersion,
         end: BootTime,
     ) -> Result<(), ErrorBody> {
@@ -61,7 +61,7 @@ impl Writes {
             return Ok(());
         };
         // The batch may have been applied before the check existed. The log then responds, and applies nothing.
-        if let Some(SessionStep { session, sequence }) = step
+        if let Some(SessionSequence { session, sequence }) = step
             && self.session(SessionRequest { partition, session }, end.since(self.ctx.now())).await?.last >= sequence
         {
             return Ok(());
@@ -79,7 +79,7 @@ impl Writes {
 
 /// Only a client can check a whole load. To replace all rows, it must have used the current checks.
 pub(crate) fn check_replacement(
-    state: &RootState,
+    state: &ClusterMetadata,
     command: &GenerationCommand,
     checked_against: Option<u64>,
 ) -> Result<(), ErrorBody> {
@@ -107,6 +107,6 @@ pub(crate) fn check_replacement(
     Ok(())
 }
 
-fn staged_by(state: &RootState, id: FeatureGroupId) -> Option<Cause> {
+fn staged_by(state: &ClusterMetadata, id: FeatureGroupId) -> Option<Cause> {
     Some(state.catalog.generations(id)?.staged.as_ref().filter(|staged| staged.id == id)?.fill?.cause)
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::added_operations::{AddedOperation, CheckEvents};
 use stoa_protocol::{ErrorBody, ErrorCode, RowBatch};
 use stoa_raft::PartitionMachine;
@@ -15,7 +15,7 @@ use crate::replicas::hosted::HostedReplica;
 impl Writes {
     pub(crate) async fn check_events(
         &self,
-        (who, ((partition, id), bytes)): (Who, <CheckEvents as AddedOperation>::Request),
+        (who, ((partition, id), bytes)): (Principal, <CheckEvents as AddedOperation>::Request),
         limit: Duration,
     ) -> Result<Option<i64>, ErrorBody> {
         let metadata = self.ctx.state();
@@ -42,9 +42,9 @@ impl HostedReplica {
     ) -> Result<V, ErrorBody> {
         let is_open = self.is_open(&self.view.reader());
         let run = move |machine: &PartitionMachine| {
-            Some(machine.partition()).filter(|of| is_open && !of.is_cold()).map(query)
+            Some(machine.partition()).filter(|of| is_open && !of.is_hydrating()).map(query)
         };
         let loading = || ErrorBody::new(ErrorCode::NotReady, "the partition is still loading its rows");
-        self.replica.ask_machine(run).await?.ok_or_else(loading)
+        self.replica.query_machine(run).await?.ok_or_else(loading)
     }
 }

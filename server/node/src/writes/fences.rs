@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::BootTime;
 use stoa_protocol::federation::FenceRequest;
 use stoa_protocol::generation::Fenced;
@@ -36,13 +36,13 @@ impl Writes {
 
     pub(crate) async fn fence_writes(
         &self,
-        (who, request): (Who, FenceRequest),
+        (who, request): (Principal, FenceRequest),
         limit: Duration,
     ) -> Result<LogIndex, ErrorBody> {
         let (hosted, state, end) =
             (self.table.hosted_leader(request.partition)?, self.ctx.state(), self.ctx.now().plus(limit));
         let (catalog, group) = (&state.catalog, known_group(&state, request.group)?);
-        if !matches!(&who, Who::Cluster(name) if catalog.hosts(name, &group.project)) {
+        if !matches!(&who, Principal::Cluster(name) if catalog.hosts(name, &group.project)) {
             return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not take over this feature group")));
         }
         if catalog.promotion(&group.project).is_none_or(|promotion| promotion.id != request.promotion) {
@@ -61,19 +61,19 @@ impl Writes {
 
     pub(crate) async fn fence_generation(
         &self,
-        (who, (partition, id)): (Who, (PartitionId, FeatureGroupId)),
+        (who, (partition, id)): (Principal, (PartitionId, FeatureGroupId)),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let (state, end) = (self.ctx.state(), self.ctx.now().plus(limit));
         let group = known_group(&state, id)?;
         state.catalog.may_write(&who, id).or_else(|_| state.catalog.may_define(&who, &group.project))?;
         let hosted = self.table.hosted_leader(partition)?;
-        self.check_may_define_schema(&Who::Node, group, partition)?;
+        self.check_may_define_schema(&Principal::Node, group, partition)?;
         hosted.check_not_retired()?;
         self.table.log_schema(&hosted, group, end).await?;
         self.settle_writes(&hosted, end).await?;
         let (reader, mut fenced) = (hosted.view.reader(), Fenced::default());
-        let facts = reader.facts(id, 0);
+        let facts = reader.statistics(id, 0);
         (fenced.index, fenced.rows, fenced.written_us) = (reader.applied(), facts.rows, facts.written_us);
         Ok(fenced.to_bytes())
     }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::{BootTime, planted};
 use stoa_protocol::batch::Retarget;
 use stoa_protocol::extension::options::StreamName;
@@ -16,7 +16,7 @@ use stoa_protocol::source_shape::Explode;
 use stoa_protocol::source_status::SOURCE_PARTITIONS_MAX;
 use stoa_protocol::streams::SourceStreams;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, MapVersion, RowBatch};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 use stoa_store::Command;
 
 use super::Writes;
@@ -40,7 +40,7 @@ impl Writes {
     pub(crate) async fn redirect(
         &self,
         batch: &RowBatch,
-        who: &Who,
+        who: &Principal,
         seen_version: MapVersion,
         end: BootTime,
     ) -> Result<Option<RowBatch>, ErrorBody> {
@@ -104,7 +104,7 @@ impl Writes {
     async fn copy_for_successor(
         &self,
         hosted: &HostedReplica,
-        state: &RootState,
+        state: &ClusterMetadata,
         batch: &RowBatch,
         end: BootTime,
     ) -> Result<Option<(Retarget, RowBatch)>, ErrorBody> {
@@ -175,7 +175,7 @@ fn is_from(batch: &RowBatch, sources: &[SourceStreams]) -> bool {
 }
 
 /// Rejects rows of a fill that has been sealed, such as those of a task that outlived its job.
-pub(crate) fn check_fill(state: &RootState, batch: &RowBatch) -> Result<(), ErrorBody> {
+pub(crate) fn check_fill(state: &ClusterMetadata, batch: &RowBatch) -> Result<(), ErrorBody> {
     let id = batch.group();
     if batch.schema_version() == FILL_SCHEMA
         && let Some(of) = state.catalog.generations(id)

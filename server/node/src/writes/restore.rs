@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::aggregate::Layout;
 use stoa_protocol::backup::RestoreRows;
 use stoa_protocol::generation::RestoreCounts;
@@ -27,7 +27,7 @@ use crate::writes::memory::quota::count_unknown;
 impl Writes {
     pub(crate) async fn restore_rows(
         &self,
-        (project, who, request): (String, Who, RestoreRows),
+        (project, who, request): (String, Principal, RestoreRows),
         kind: ControlKind,
         limit: Duration,
     ) -> Result<RestoreCounts, ErrorBody> {

@@ -16,9 +16,9 @@ impl Writes {
     /// The progress of a writer session. The read is linearizable, because a deposed leader must not respond.
     pub(crate) async fn session(&self, request: SessionRequest, limit: Duration) -> Result<SessionAnswer, ErrorBody> {
         let hosted = self.table.hosted_leader(request.partition)?;
-        let index = hosted.replica.barrier(limit).await?;
+        let index = hosted.replica.read_index(limit).await?;
         hosted.replica.wait_applied(index, limit).await?;
-        hosted.replica.ask_machine(move |machine: &PartitionMachine| machine.session(request.session)).await
+        hosted.replica.query_machine(move |machine: &PartitionMachine| machine.session(request.session)).await
     }
 
     /// The most recently used writer session with one of the given ID prefixes. The read is linearizable.
@@ -36,11 +36,11 @@ impl Writes {
         let hosted = self.table.hosted_leader(request.partition)?;
         let time_us = self.clock.wait_for_time(limit / 2).await?;
         self.clock.check_time(&hosted)?;
-        let index = hosted.replica.barrier(limit).await?;
+        let index = hosted.replica.read_index(limit).await?;
         hosted.replica.wait_applied(index, limit).await?;
         let session = hosted
             .replica
-            .ask_machine(move |machine: &PartitionMachine| {
+            .query_machine(move |machine: &PartitionMachine| {
                 let newest = request.upper_halves.iter().filter_map(|half| machine.newest_session(*half));
                 newest.max_by_key(|session| *session as u64 as i64)
             })

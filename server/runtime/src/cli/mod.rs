@@ -23,5 +23,5 @@ pub fn logged(command: impl FnOnce() -> anyhow::Result<u8>) -> ExitCode {
 
 /// Like [`logged`], with another default filter.
 pub fn logged_above(filter: &str, command: impl FnOnce() -> anyhow::Result<u8>) -> ExitCode {
-    stoa_log::run(stoa_log::Style::Server { is_handled_panic: stoa_files::panic_is_told }, filter, command)
+    stoa_log::run(stoa_log::Style::Server { is_handled_panic: stoa_files::is_panic_caught }, filter, command)
 }

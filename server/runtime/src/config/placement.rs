@@ -7,7 +7,7 @@ use stoa_node::{CapacityPolicy, PlacementOptions, PlannerPolicy, ScheduledMinimu
 use stoa_protocol::codec::check_name;
 use stoa_protocol::limits::NODES_MAX;
 use stoa_protocol::{FeatureType, Value};
-use stoa_raft::root::moves::MOVES_AT_ONCE;
+use stoa_raft::metadata::moves::MOVES_PER_NODE_MAX;
 
 use super::{Config, ConfigProblem, PartitionsConfig, check_range};
 
@@ -121,7 +121,7 @@ impl Config {
         let Self { placement, capacity, .. } = self;
         check_range("placement.lost_after_s", placement.lost_after_s, 1, 1 << 30)?;
         check_range("placement.settle_s", placement.settle_s, 0, 86_400)?;
-        check_range("placement.moves_per_node", placement.moves_per_node as u64, 1, MOVES_AT_ONCE as u64)?;
+        check_range("placement.moves_per_node", placement.moves_per_node as u64, 1, MOVES_PER_NODE_MAX as u64)?;
         check_range("placement.transfer_mib_per_s", placement.transfer_mib_per_s, 1, 1 << 20)?;
         let max_nodes = capacity.max_nodes.into();
         check_range("capacity.max_nodes", max_nodes, 1, NODES_MAX as u64 / 3)?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::extract::{FromRequestParts, MatchedPath};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_client::{Client, ReadError, ReadOptions, Rows, View, ViewAnswer};
 use stoa_env::{BootTime, Clock, RealClock};
 use stoa_protocol::access::{KEY_MARK, TOKEN_MARK};
@@ -43,7 +43,7 @@ type Entry = (Arc<Identity>, BootTime);
 
 /// An authenticated caller, valid for one catalog version.
 pub(super) struct Identity {
-    pub who: Who,
+    pub who: Principal,
     pub caller: Caller,
     pub client: Client<ProxyTransport>,
     pub views: ViewCache,
@@ -93,7 +93,7 @@ impl IdentityCache {
 }
 
 /// Waits briefly if the node is fetching a token's signing key: browsers and many HTTP clients do not retry.
-async fn authenticate(node: &NodeHandle, caller: &Caller) -> Result<Who, ErrorBody> {
+async fn authenticate(node: &NodeHandle, caller: &Caller) -> Result<Principal, ErrorBody> {
     let until = RealClock.boot().plus(KEY_WAIT_MAX);
     loop {
         match node.host().who(caller) {

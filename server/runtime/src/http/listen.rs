@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
-use stoa_env::transport::{caller_of, https_config};
+use stoa_env::transport::{client_identity, https_config};
 use stoa_env::{Clock, Credentials, PeerIdentity, RealClock};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -101,7 +101,7 @@ async fn handshake(
     }
     let stream = tls.accept(socket).await?;
     connection.enter(Phase::Idle);
-    let principal = match caller_of(stream.get_ref().1) {
+    let principal = match client_identity(stream.get_ref().1) {
         Some(PeerIdentity::Client(principal)) => Some(principal.into()),
         Some(PeerIdentity::Node(_)) | None => None,
     };

@@ -7,28 +7,28 @@
 use std::collections::BTreeMap;
 
 use prometheus::proto::{LabelPair, Metric, MetricFamily, MetricType};
-use stoa_catalog::{Catalog, Who};
+use stoa_catalog::{Catalog, Principal};
 use stoa_node::metrics::OTHER;
 
 use super::auth::GUEST;
 use crate::config::HttpConfig;
 
 /// Whether the caller may see the metrics of all projects.
-pub(super) fn sees_all(config: &HttpConfig, who: &Who) -> bool {
+pub(super) fn sees_all(config: &HttpConfig, who: &Principal) -> bool {
     let Some(readers) = &config.metrics_readers else {
-        return matches!(who, Who::Principal(name) if !(config.guests && name == GUEST));
+        return matches!(who, Principal::Certificate(name) if !(config.guests && name == GUEST));
     };
     match who {
-        Who::Cluster(_) => false,
-        Who::Key { name, project, .. } => readers.contains(&format!("key:{project}/{name}")),
-        Who::Token(names) => names.iter().any(|name| readers.contains(name)),
-        Who::Principal(name) if matches!(name.split_once(':'), Some(("key" | "user" | "group", _))) => false,
-        Who::Principal(name) => who.is_administrator() || readers.contains(name),
-        Who::Node => true,
+        Principal::Cluster(_) => false,
+        Principal::Key { name, project, .. } => readers.contains(&format!("key:{project}/{name}")),
+        Principal::Token(names) => names.iter().any(|name| readers.contains(name)),
+        Principal::Certificate(name) if matches!(name.split_once(':'), Some(("key" | "user" | "group", _))) => false,
+        Principal::Certificate(name) => who.is_administrator() || readers.contains(name),
+        Principal::Node => true,
     }
 }
 
-pub(super) fn hide_closed_projects(families: &mut Vec<MetricFamily>, catalog: &Catalog, who: &Who) {
+pub(super) fn hide_closed_projects(families: &mut Vec<MetricFamily>, catalog: &Catalog, who: &Principal) {
     // Series outlive a dropped project, which may have been closed.
     let is_visible = |project: &str| {
         catalog.project(project).is_some()

@@ -137,7 +137,7 @@ impl Middleware {
             Ok::<_, Problem>(response)
         };
         let mut response = match &span {
-            Some(span) => Box::pin(span.within().over(handled)).await.into_response(),
+            Some(span) => Box::pin(span.child_context().scope(handled)).await.into_response(),
             None => handled.await.into_response(),
         };
         if known.zip(text(response.headers(), header::ETAG)).is_some_and(|(known, tag)| matches_etag(&known, tag)) {
@@ -171,7 +171,7 @@ impl Middleware {
         let one_in = self.server.config.traces.as_ref().filter(|_| is_traced(request.uri().path()))?.one_in;
         let sink = self.server.node.get()?.host().spans()?.clone();
         let trace = match text(request.headers(), "traceparent") {
-            Some(header) => Trace::of_header(header, sink)?,
+            Some(header) => Trace::from_traceparent(header, sink)?,
             None if one_in > 0 && OsEntropy.next_u64().is_multiple_of(one_in) => {
                 Trace { id: OsEntropy.next_u128(), parent: 0, sink }
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use prometheus::proto::MetricFamily;
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_client::Client;
 use stoa_env::trace::SpanSink;
 use stoa_env::{
@@ -18,7 +18,7 @@ use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::Caller;
 use stoa_protocol::zone::ZoneAliases;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, watch};
 
@@ -31,14 +31,14 @@ const HEALTH_LIMIT: Duration = Duration::from_millis(4_500);
 
 pub(super) trait Host: Send + Sync {
     fn info(&self) -> &NodeInfo;
-    fn state(&self) -> Arc<RootState>;
+    fn state(&self) -> Arc<ClusterMetadata>;
     fn map_version(&self) -> MapVersion;
     fn count_shed_read(&self);
     /// Slows background work down while reads wait.
     fn note_read_delay(&self, waited: Duration);
-    fn subscribe(&self) -> watch::Receiver<Arc<RootState>>;
+    fn subscribe(&self) -> watch::Receiver<Arc<ClusterMetadata>>;
     /// Authenticates a caller, and audits a rejection.
-    fn who(&self, caller: &Caller) -> Result<Who, ErrorBody>;
+    fn who(&self, caller: &Caller) -> Result<Principal, ErrorBody>;
     fn try_fast_path(&self, request: &Bytes) -> Option<Bytes>;
     fn answer(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Bytes>;
     fn data_health(self: Arc<Self>) -> BoxFuture<'static, Vec<MetricFamily>>;
@@ -54,15 +54,15 @@ impl<T: Transport> Host for Node<RealDisk, T> {
         Node::info(self)
     }
 
-    fn state(&self) -> Arc<RootState> {
+    fn state(&self) -> Arc<ClusterMetadata> {
         Node::state(self)
     }
 
-    fn subscribe(&self) -> watch::Receiver<Arc<RootState>> {
+    fn subscribe(&self) -> watch::Receiver<Arc<ClusterMetadata>> {
         Node::subscribe(self)
     }
 
-    fn who(&self, caller: &Caller) -> Result<Who, ErrorBody> {
+    fn who(&self, caller: &Caller) -> Result<Principal, ErrorBody> {
         let who = self.gate.who(&PeerIdentity::Node(Node::info(self).id.0), caller, &self.state().catalog);
         who.inspect_err(|error| {
             if error.retry_after_ms == 0 {
@@ -104,7 +104,7 @@ impl<T: Transport> Host for Node<RealDisk, T> {
     }
 
     fn not_ready_reason(&self) -> Option<String> {
-        Node::lack(self)
+        Node::unready_reason(self)
     }
 
     fn metrics(&self) -> BoxFuture<'_, Vec<MetricFamily>> {
@@ -215,7 +215,7 @@ impl NodeHandle {
         &*self.transport.host
     }
 
-    pub fn state(&self) -> Arc<RootState> {
+    pub fn state(&self) -> Arc<ClusterMetadata> {
         self.host().state()
     }
 
@@ -231,7 +231,7 @@ impl NodeHandle {
     }
 
     /// Waits briefly until this node's copy of the metadata satisfies `condition`.
-    pub async fn wait_until(&self, condition: impl Fn(&RootState) -> bool) {
+    pub async fn wait_until(&self, condition: impl Fn(&ClusterMetadata) -> bool) {
         let _behind = tokio::time::timeout(CATCH_UP_LIMIT, self.host().subscribe().wait_for(|state| condition(state)))
             .await
             .is_err();

@@ -14,8 +14,8 @@ use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper::body::Incoming;
-use stoa_env::transport::tcp::Queue;
-use stoa_env::{BootTime, Clock, Haste, RealClock, Sharded};
+use stoa_env::transport::tcp::AdmissionQueue;
+use stoa_env::{BootTime, Clock, RealClock, Sharded, Urgency};
 use stoa_protocol::read::DEADLINE_URGENT_MAX;
 use tokio::sync::Semaphore;
 
@@ -66,14 +66,14 @@ pub(super) struct Shedding(Sharded<Queues>);
 
 #[derive(Default)]
 struct Queues {
-    urgent: Mutex<Queue<()>>,
+    urgent: Mutex<AdmissionQueue<()>>,
     normal: BoundedQueue,
     /// Reads with more than the default deadline. Their backlog may be long enough to get all normal reads refused.
     batch: BoundedQueue,
 }
 
 struct BoundedQueue {
-    queue: Mutex<Queue<()>>,
+    queue: Mutex<AdmissionQueue<()>>,
     permits: Semaphore,
 }
 
@@ -84,13 +84,13 @@ impl Default for BoundedQueue {
 }
 
 /// A read in a queue. It also leaves if its caller disconnects.
-struct Queued<'a>(&'a Mutex<Queue<()>>);
+struct Queued<'a>(&'a Mutex<AdmissionQueue<()>>);
 
 impl Drop for Queued<'_> {
     fn drop(&mut self) {
         let mut queue = lock(self.0);
         if let Some(((), queued_at)) = queue.pop() {
-            queue.done(queued_at, RealClock.boot());
+            queue.record_completion(queued_at, RealClock.boot());
         }
     }
 }
@@ -117,12 +117,12 @@ impl Shedding {
     }
 }
 
-fn enter(queue: &mut Queue<()>, deadline: Duration, now: BootTime) -> bool {
-    let haste = Haste::Urgent(deadline);
-    let fits =
-        queue.lets_in(haste, now) || (deadline > DEADLINE_URGENT_MAX && queue.wait() <= deadline / DEADLINE_DIVISOR);
+fn enter(queue: &mut AdmissionQueue<()>, deadline: Duration, now: BootTime) -> bool {
+    let urgency = Urgency::Urgent(deadline);
+    let fits = queue.admits(urgency, now)
+        || (deadline > DEADLINE_URGENT_MAX && queue.expected_wait() <= deadline / DEADLINE_DIVISOR);
     if fits {
-        queue.push((), haste, now);
+        queue.push((), urgency, now);
     }
     fits
 }
@@ -137,14 +137,14 @@ mod tests {
 
     /// The refusals and the last wait, with callers that each keep one read in flight.
     fn run(callers: usize, cost: Duration, deadline: Duration) -> (usize, Duration) {
-        let (mut queue, mut now) = (Queue::default(), BootTime(1));
+        let (mut queue, mut now) = (AdmissionQueue::default(), BootTime(1));
         let (mut waiting, mut refused, mut wait) = (0, 0, Duration::ZERO);
         for _ in 0..5_000 {
             waiting += (waiting..callers).take_while(|_| enter(&mut queue, deadline, now)).count();
             refused += callers - waiting;
             now = now.plus(cost);
             let ((), queued_at) = queue.pop().unwrap();
-            queue.done(queued_at, now);
+            queue.record_completion(queued_at, now);
             (waiting, wait) = (waiting - 1, now.since(queued_at));
         }
         (refused, wait)

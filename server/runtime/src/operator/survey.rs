@@ -10,7 +10,7 @@ use stoa_env::Transport;
 use stoa_protocol::health::{Cause, ClusterHealth, Fault, NodeHealth};
 use stoa_protocol::hydration::Hydration;
 use stoa_protocol::message::{MoveInfo, NodeStatus, ReplicaStatus};
-use stoa_protocol::{ClusterMap, NodeId, PartitionId, ROOT_PARTITION};
+use stoa_protocol::{ClusterMap, METADATA_PARTITION, NodeId, PartitionId};
 
 use crate::operator::{Capacity, Move, Placement};
 
@@ -133,7 +133,7 @@ pub async fn hydrations(client: &Client<impl Transport>, limit: Duration) -> BTr
 /// Describes a node's missing and unhealthy replicas, or returns `None` if all are serving. A node that has just
 /// started does not report the replicas that it has yet to open, so they are compared with the map.
 pub fn replica_problems(map: &ClusterMap, node: NodeId, status: &NodeStatus) -> Option<String> {
-    let metadata = map.root.iter().filter(|replica| replica.node == node).map(|_| ROOT_PARTITION);
+    let metadata = map.root.iter().filter(|replica| replica.node == node).map(|_| METADATA_PARTITION);
     let data =
         map.partitions_in_use().filter(|partition| partition.replicas.iter().any(|replica| replica.node == node));
     let wanted: Vec<PartitionId> = metadata.chain(data.map(|partition| partition.id)).collect();

@@ -22,7 +22,7 @@ pub(super) async fn watch(node: Weak<Node<RealDisk>>, data_dir: PathBuf) {
     }
     loop {
         tokio::time::sleep(Duration::from_micros(INTERVAL_US.unsigned_abs())).await;
-        let Some(unsaved) = node.upgrade().map(|node| node.turn_coverage()) else { return };
+        let Some(unsaved) = node.upgrade().map(|node| node.end_coverage_interval()) else { return };
         let Some(bytes) = unsaved else { continue };
         let (path, temporary) = (data_dir.join(FILE), data_dir.join(FILE).with_extension("new"));
         let save = move || std::fs::write(&temporary, bytes).and_then(|()| std::fs::rename(temporary, path));

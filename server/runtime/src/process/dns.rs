@@ -25,7 +25,7 @@ pub(super) async fn resolve_own(config: &Config) -> anyhow::Result<SocketAddr> {
     let start = RealClock.boot();
     let mut has_warned = false;
     loop {
-        let found = config.advertise.look_up().await;
+        let found = config.advertise.resolve().await;
         match found.and_then(|found| reachable(&found, config)) {
             Ok(found) => return Ok(found),
             Err(error) if RealClock.boot().since(start) > NAME_LIMIT => {
@@ -48,7 +48,7 @@ pub(super) async fn watch_own(node: Weak<Node<RealDisk>>, config: Config) {
     loop {
         tokio::time::sleep(RESOLVE_INTERVAL).await;
         // During a DNS outage the last address stays in use.
-        let Ok(mut found) = config.advertise.look_up().await else { continue };
+        let Ok(mut found) = config.advertise.resolve().await else { continue };
         let Some(node) = node.upgrade() else { return };
         let old = node.current_info().addr;
         // DNS servers rotate their records; a different order is not a change.
@@ -77,7 +77,7 @@ fn reachable(found: &[SocketAddr], config: &Config) -> io::Result<SocketAddr> {
 /// The initial members of the metadata group, with the addresses of those whose names resolve.
 pub(super) async fn resolve_members(config: &Config) -> Vec<RootMember> {
     let members = config.root.iter().map(|member| async {
-        let found = member.addr.look_up().await.inspect_err(|error| {
+        let found = member.addr.resolve().await.inspect_err(|error| {
             tracing::warn!(target: "stoa::machine::names", node = member.node.0, name = %member.addr, %error, "cannot resolve a node's host name yet");
         });
         let addr = found.ok().map(|found| preferred(&found, config));
@@ -104,9 +104,9 @@ pub(super) async fn watch(node: Weak<Node<RealDisk>>, config: Config) {
         tokio::time::sleep(RESOLVE_INTERVAL).await;
         for (member, name) in &named {
             // A name that does not resolve belongs to a node that is down for now.
-            let Ok(found) = name.look_up().await else { continue };
+            let Ok(found) = name.resolve().await else { continue };
             let Some(node) = node.upgrade() else { return };
-            node.learn_named(*member, preferred(&found, &config));
+            node.set_configured_addr(*member, preferred(&found, &config));
         }
     }
 }

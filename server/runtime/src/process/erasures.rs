@@ -14,7 +14,7 @@ use stoa_node::Node;
 use stoa_protocol::erasure::{ErasureChange, KeyHash};
 use stoa_protocol::erasure_status::{ERASURE_LEASE_US, ErasureStep, ErasureUpdate, STATUS_PAGE_MAX};
 use stoa_protocol::message::Caller;
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 use tokio::sync::watch;
 
 type Client = stoa_client::Client<RealTransport>;
@@ -35,7 +35,7 @@ enum Task {
 }
 
 /// The metadata and the cluster time, while erasures are pending.
-type Pending = Option<Arc<(RootState, i64)>>;
+type Pending = Option<Arc<(ClusterMetadata, i64)>>;
 
 pub(super) async fn watch(node: Weak<Node<RealDisk>>, credentials: watch::Receiver<Credentials>) {
     let pending = watch::Sender::new(None);
@@ -98,7 +98,7 @@ impl Task {
         }
     }
 
-    fn due(self, state: &RootState, now_us: i64, checks: u64) -> Records {
+    fn due(self, state: &ClusterMetadata, now_us: i64, checks: u64) -> Records {
         let purges = state.purges();
         let is_due = |record: &&Arc<ErasureRecord>| {
             let ErasureRecord { list, request, progress } = record.as_ref();
@@ -131,7 +131,7 @@ async fn connect(node: &Weak<Node<RealDisk>>, credentials: &watch::Receiver<Cred
 }
 
 /// The erasures of a list share one scan.
-async fn delete_rows(client: &Client, state: &RootState, records: Records) -> anyhow::Result<()> {
+async fn delete_rows(client: &Client, state: &ClusterMetadata, records: Records) -> anyhow::Result<()> {
     let (mut batches, mut outcome) = (BTreeMap::<_, Records>::new(), Ok(()));
     for record in records {
         match record.progress.revision {
@@ -156,7 +156,7 @@ async fn delete_rows(client: &Client, state: &RootState, records: Records) -> an
     outcome
 }
 
-async fn scan(client: &Client, state: &RootState, records: &Records) -> anyhow::Result<()> {
+async fn scan(client: &Client, state: &ClusterMetadata, records: &Records) -> anyhow::Result<()> {
     let list = &records[0].list;
     // This makes the client, and so the partition leaders, catch up with the list.
     client.erasure_scopes().await?;
@@ -174,7 +174,7 @@ async fn scan(client: &Client, state: &RootState, records: &Records) -> anyhow::
 }
 
 /// In a member, copies the hashes of adopted erasures from the home cluster.
-async fn fetch_keys(client: &Client, state: &RootState, records: &Records) -> anyhow::Result<()> {
+async fn fetch_keys(client: &Client, state: &ClusterMetadata, records: &Records) -> anyhow::Result<()> {
     let (list, catalog) = (&records[0].list, &state.catalog);
     let mut theirs = None;
     if let Some(home) = catalog.federation().and_then(|federation| federation.cluster(&federation.home)) {
@@ -207,7 +207,7 @@ async fn fetch_keys(client: &Client, state: &RootState, records: &Records) -> an
     Ok(())
 }
 
-async fn update_members(client: &Client, state: &RootState, records: Records, now_us: i64) -> anyhow::Result<()> {
+async fn update_members(client: &Client, state: &ClusterMetadata, records: Records, now_us: i64) -> anyhow::Result<()> {
     let mut calls = Vec::new();
     for name in BTreeSet::from_iter(records.iter().flat_map(|record| &record.progress.members)) {
         let theirs = records.iter().filter(|record| record.progress.members.contains(name)).cloned().collect();
@@ -218,7 +218,7 @@ async fn update_members(client: &Client, state: &RootState, records: Records, no
 
 async fn update_member(
     client: &Client,
-    state: &RootState,
+    state: &ClusterMetadata,
     name: &str,
     records: Records,
     now_us: i64,

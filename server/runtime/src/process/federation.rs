@@ -11,7 +11,7 @@ use stoa_federation::{Agent, AgentReport};
 use stoa_node::Node;
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::Caller;
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 use tokio::sync::{oneshot, watch};
 
 /// How soon a new metadata leader starts the agent.
@@ -25,7 +25,7 @@ const THREADS_MAX: usize = 8;
 struct Inputs {
     background: Background,
     credentials: watch::Receiver<Credentials>,
-    states: watch::Receiver<Arc<RootState>>,
+    states: watch::Receiver<Arc<ClusterMetadata>>,
     report: Arc<Mutex<AgentReport>>,
 }
 
@@ -70,7 +70,7 @@ pub(super) async fn watch(
     }
 }
 
-fn peers(state: &RootState) -> Vec<PeerCluster> {
+fn peers(state: &ClusterMetadata) -> Vec<PeerCluster> {
     let Some(federation) = state.catalog.federation() else { return Vec::new() };
     let others = federation.clusters.iter().filter(|cluster| cluster.name != federation.name);
     others

@@ -38,7 +38,7 @@ use stoa_env::{
 };
 use stoa_node::audit::AuditOptions;
 use stoa_node::{Fit, Node, NodeOptions, RepartitionOptions, World};
-use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::versions::SUPPORTED_VERSIONS;
 use stoa_raft::wal::WalOptions;
 
 use crate::config::{AddedConfig, Config};
@@ -115,7 +115,7 @@ impl RealNode {
         let transport =
             QuicTransport::bind(config.listen, certificates.credentials(), transport_options).context("listen")?;
         let data_dir = DataDir::lock(&config.data_dir)?;
-        let disk = RealDisk::counted(&config.data_dir, bounds.clone())
+        let disk = RealDisk::with_bounds(&config.data_dir, bounds.clone())
             .with_context(|| format!("opening the data directory {}", config.data_dir.display()))?;
         let spans =
             config.traces.as_ref().map(|traces| telemetry::export(traces, config)).transpose().context("traces")?;
@@ -181,7 +181,7 @@ impl RealNode {
         if let Some(http_server) = &self.http_server {
             http_server.drain().await;
         }
-        self.node.hand_over_all(LEADERSHIP_TRANSFER_LIMIT).await;
+        self.node.transfer_all_leadership(LEADERSHIP_TRANSFER_LIMIT).await;
         self.node.finish_requests(REQUESTS_LIMIT).await;
     }
 
@@ -205,7 +205,7 @@ async fn options(config: &Config) -> anyhow::Result<NodeOptions> {
         root: dns::resolve_members(config).await,
         partitions: config.bootstrap.partitions as u32,
         nodes_expected: config.bootstrap.nodes as u32,
-        versions: (SPOKEN_VERSIONS.0, config.version_max),
+        versions: (SUPPORTED_VERSIONS.0, config.version_max),
         timing: config.raft.timing(),
         wal: WalOptions {
             segment_bytes: config.log.segment_mib << 20,

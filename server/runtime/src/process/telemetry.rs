@@ -26,7 +26,7 @@ pub(super) async fn rotate_intervals(node: Weak<Node<RealDisk>>) {
         let left_us = INTERVAL_US - now_us.rem_euclid(INTERVAL_US);
         tokio::time::sleep(Duration::from_micros(left_us.unsigned_abs())).await;
         let Some(node) = node.upgrade() else { return };
-        node.metrics.turn(now_us + left_us);
+        node.metrics.end_interval(now_us + left_us);
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use stoa_env::transport::Over;
+use stoa_env::transport::ClientProtocol;
 use stoa_env::{Channel, Credentials, QuicOptions, RealDisk, RealTransport, TransportError};
 use stoa_node::Node;
 use stoa_protocol::message::Kind;
@@ -60,7 +60,7 @@ async fn find_tcp_only(
         return BTreeMap::new();
     }
     // A new transport has no stale connections or backoff. Only its client channel uses TCP.
-    let options = QuicOptions { over: Over::Tcp, ..QuicOptions::default() };
+    let options = QuicOptions { over: ClientProtocol::Tcp, ..QuicOptions::default() };
     let Ok(transport) = RealTransport::client_only(credentials, options) else { return BTreeMap::new() };
     let probes = peers.into_iter().map(|(peer, addr)| probe(transport.clone(), cluster, peer, addr));
     let found = join_all(probes).await;

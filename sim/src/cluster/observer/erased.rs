@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use stoa_protocol::ROOT_PARTITION;
-use stoa_raft::root::RootState;
+use stoa_protocol::METADATA_PARTITION;
+use stoa_raft::metadata::ClusterMetadata;
 
 use crate::storage::disk_log::GroupLog;
 
@@ -15,7 +15,7 @@ use crate::storage::disk_log::GroupLog;
 pub(super) struct ErasedLogs {
     /// By partition and node.
     logs: BTreeMap<u64, BTreeMap<u64, GroupLog>>,
-    newest: Option<Arc<RootState>>,
+    newest: Option<Arc<ClusterMetadata>>,
 }
 
 impl ErasedLogs {
@@ -28,7 +28,7 @@ impl ErasedLogs {
         }
     }
 
-    pub fn note_metadata(&mut self, state: Arc<RootState>) {
+    pub fn note_metadata(&mut self, state: Arc<ClusterMetadata>) {
         if self.newest.as_ref().is_none_or(|newest| newest.map.version < state.map.version) {
             self.newest = Some(state);
         }
@@ -39,7 +39,7 @@ impl ErasedLogs {
     pub fn of_removed(&self, partition: u64) -> impl Iterator<Item = (u64, &GroupLog)> {
         let is_removed = self.newest.as_ref().is_some_and(|state| {
             let mut live = state.map.sets.iter().flat_map(|set| &set.partitions);
-            (ROOT_PARTITION.0 + 1..state.next_id).contains(&partition) && live.all(|live| live.id.0 != partition)
+            (METADATA_PARTITION.0 + 1..state.next_id).contains(&partition) && live.all(|live| live.id.0 != partition)
         });
         self.logs.get(&partition).filter(|_| is_removed).into_iter().flatten().map(|(node, log)| (*node, log))
     }
@@ -52,8 +52,8 @@ mod tests {
 
     use super::*;
 
-    fn metadata(partition: u64) -> Arc<RootState> {
-        let mut state = RootState { next_id: partition + 1, ..RootState::new(ClusterId(1)) };
+    fn metadata(partition: u64) -> Arc<ClusterMetadata> {
+        let mut state = ClusterMetadata { next_id: partition + 1, ..ClusterMetadata::new(ClusterId(1)) };
         let partitions = vec![PartitionInfo { id: PartitionId(partition), first_hash: 0, replicas: vec![] }];
         state.map.sets.push(PartitionSet { id: PartitionSetId(1), name: "a".into(), incarnation: 0, partitions });
         state.map.version.0 = partition;

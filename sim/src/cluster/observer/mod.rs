@@ -10,12 +10,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_env::Bounded;
+use stoa_env::BoundStats;
 use stoa_protocol::MapVersion;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::frame::decode_frame;
 use stoa_protocol::message::{ANSWER, Kind, WriteAnswer, WriteRequest, decode_request};
-use stoa_raft::{Promise, RaftAnswer, RaftCall, RaftTiming, Standing, open_bundle, open_envelope, open_message};
+use stoa_raft::{
+    DurableAck, RaftRequest, RaftResponse, RaftStatus, RaftTiming, decode_batch, decode_envelope, decode_message,
+};
 use tokio::time::Instant;
 
 use crate::checkers::Violation;
@@ -282,7 +284,7 @@ impl Observer {
         } else if kind == Kind::Raft as u16 | ANSWER || kind == Kind::Bundle as u16 | ANSWER {
             let parts = |frame| match decode_frame(frame) {
                 Ok((_, body)) if kind == Kind::Raft as u16 | ANSWER => vec![body],
-                Ok((_, body)) => open_bundle(&body).unwrap_or_default(),
+                Ok((_, body)) => decode_batch(&body).unwrap_or_default(),
                 Err(_) => Vec::new(),
             };
             parts(request).iter().zip(&parts(answer)).for_each(|(call, answer)| self.promised(node, call, answer));
@@ -328,12 +330,13 @@ impl Observer {
             let violation = checkers.high_water.check(&format!("node {id}"), &node.bounds());
             checkers.report("what is bounded stays in its bounds", violation);
             let incarnation = node.info().incarnation;
-            let trouble = node.root_replica().and_then(|root| root.trouble());
+            let trouble = node.metadata_replica().and_then(|root| root.halt_reason());
             checkers.report("versions interoperate", trouble.and_then(|reason| versions::check_failure(id, &reason)));
             let partitions = node.all_hosted();
-            let partitions = partitions.iter().filter(|hosted| hosted.replica.trouble().is_none());
-            let root = node.root_replica().filter(|root| root.trouble().is_none());
-            let standings = partitions.map(|hosted| hosted.replica.standing()).chain(root.map(|root| root.standing()));
+            let partitions = partitions.iter().filter(|hosted| hosted.replica.halt_reason().is_none());
+            let root = node.metadata_replica().filter(|root| root.halt_reason().is_none());
+            let standings =
+                partitions.map(|hosted| hosted.replica.raft_status()).chain(root.map(|root| root.raft_status()));
             for standing in standings {
                 checkers.check_status(id, machine.start_count(), incarnation, &standing);
                 if let Some(age) = standing.quorum_age.filter(|_| standing.leads) {
@@ -357,7 +360,7 @@ impl Observer {
     }
 
     /// Checks the bounded resources of a node or client.
-    pub fn check_bounds(&self, owner: &str, table: &[Bounded]) {
+    pub fn check_bounds(&self, owner: &str, table: &[BoundStats]) {
         let checkers = &mut self.lock().checkers;
         let violation = checkers.high_water.check(owner, table);
         checkers.report("what is bounded stays in its bounds", violation);
@@ -396,15 +399,15 @@ impl Observer {
     }
 
     fn promised(&self, node: u64, request: &Bytes, answer: &Bytes) {
-        let Ok((_, answer)) = open_envelope(answer) else { return };
+        let Ok((_, answer)) = decode_envelope(answer) else { return };
         // Decode the response first: most promise nothing, and requests are larger.
-        let Ok(answer) = open_message::<RaftAnswer>(&answer) else { return };
-        if !matches!(answer, RaftAnswer::Append(_) | RaftAnswer::Vote(_) | RaftAnswer::SnapshotInstalled(_)) {
+        let Ok(answer) = decode_message::<RaftResponse>(&answer) else { return };
+        if !matches!(answer, RaftResponse::Append(_) | RaftResponse::Vote(_) | RaftResponse::SnapshotInstalled(_)) {
             return;
         }
-        let Ok((envelope, request)) = open_envelope(request) else { return };
-        let Ok(call) = open_message::<RaftCall>(&request) else { return };
-        let Some(promise) = Promise::of(&call, &answer) else { return };
+        let Ok((envelope, request)) = decode_envelope(request) else { return };
+        let Ok(call) = decode_message::<RaftRequest>(&request) else { return };
+        let Some(promise) = DurableAck::of(&call, &answer) else { return };
         let group = envelope.partition.0;
         let mut inner = self.lock();
         inner.refresh_one(node);
@@ -414,7 +417,7 @@ impl Observer {
         let Some(watched) = nodes.get(&node) else { return };
         let violation = durable_promises::check(node, group, promise, watched.log.group(group));
         checkers.report("a promise is durable first", violation);
-        if let Promise::Vote { term, candidate } = promise {
+        if let DurableAck::Vote { term, candidate } = promise {
             let violation =
                 checkers.single_vote.check(node, group, Vote { term, candidate: candidate.0, committed: false });
             checkers.report("one vote a term", violation);
@@ -427,7 +430,7 @@ impl Observer {
 }
 
 impl Checkers {
-    fn check_status(&mut self, node: u64, start_count: u64, incarnation: u64, standing: &Standing) {
+    fn check_status(&mut self, node: u64, start_count: u64, incarnation: u64, standing: &RaftStatus) {
         let (group, replica) = (standing.partition.0, standing.replica.0);
         let violation = self.replica_ids.check(group, replica, node, incarnation);
         self.report("a replica id is one replica", violation);

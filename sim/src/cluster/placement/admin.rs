@@ -8,7 +8,7 @@ use stoa_env::task::spawn_unwatched;
 use stoa_protocol::placement::LifecycleRequest::{self, Drain, Pause, Remove, Resume, Undrain};
 use stoa_protocol::versions::PLACEMENT_VERSION;
 use stoa_protocol::{ErrorCode, NodeId};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -60,7 +60,7 @@ impl Admin {
         self.pending.is_some()
     }
 
-    pub fn tick(&mut self, world: &mut World, state: &RootState) {
+    pub fn tick(&mut self, world: &mut World, state: &ClusterMetadata) {
         self.take_answer(world);
         self.handle_removed(world);
         if self.is_busy() || now() < self.next || state.cluster_version < PLACEMENT_VERSION {
@@ -114,7 +114,7 @@ impl Admin {
     }
 
     /// Adds a node, or chooses the next request.
-    fn decide(&self, world: &mut World, state: &RootState) -> Option<LifecycleRequest> {
+    fn decide(&self, world: &mut World, state: &ClusterMetadata) -> Option<LifecycleRequest> {
         let placement = state.placement();
         let staying = |world: &World, zone: &str| {
             world
@@ -164,7 +164,7 @@ impl Admin {
 }
 
 /// A node that is still joining needs its seed nodes. A damaged one will get an empty disk, with which it may rejoin.
-fn can_remove(world: &World, state: &RootState, node: NodeId) -> bool {
+fn can_remove(world: &World, state: &ClusterMetadata, node: NodeId) -> bool {
     let is_settled = |machine: &Machine| {
         let registered = state.map.node(NodeId(machine.id())).map(|info| info.incarnation);
         let awaits_disk = machine.damage().is_some_and(|damage| match world.operator_state.has_lost() {

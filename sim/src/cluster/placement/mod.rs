@@ -14,7 +14,7 @@ use stoa_env::task::spawn_unwatched;
 use stoa_node::{PlacementOptions, PlannerPolicy};
 use stoa_protocol::NodeId;
 use stoa_protocol::health::ClusterHealth;
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 use tokio::time::Instant;
 
 pub use counts::PlacementCounts;
@@ -56,7 +56,7 @@ pub(crate) struct Placement {
     rng: Rng,
     admin: Admin,
     /// The newest metadata that any node has had.
-    state: Arc<RootState>,
+    state: Arc<ClusterMetadata>,
     truth: Truth,
     can_stop: CanStop,
     answers: (Sender<Answer>, Receiver<Answer>),
@@ -103,8 +103,9 @@ impl Placement {
         self.admin.removals.was_requested(NodeId(node))
     }
 
-    fn count_changes(&mut self, before: &RootState, counts: &mut PlacementCounts) {
-        let holders = |state: &RootState| state.map.root.iter().map(|replica| replica.node).collect::<BTreeSet<_>>();
+    fn count_changes(&mut self, before: &ClusterMetadata, counts: &mut PlacementCounts) {
+        let holders =
+            |state: &ClusterMetadata| state.map.root.iter().map(|replica| replica.node).collect::<BTreeSet<_>>();
         let (old, new) = (holders(before), holders(&self.state));
         self.had_metadata.extend(old.difference(&new));
         for node in new.difference(&old) {
@@ -217,6 +218,7 @@ fn still_participates(world: &World, machine: &Machine) -> Option<String> {
     let Some(node) = machine.node() else { return Some(format!("removed node {id} has not restarted")) };
     // If every node that it knows is gone too, nobody can tell it.
     world.members().find(|member| node.state().map.node(NodeId(member.id())).is_some())?;
-    let (replicas, ready) = (node.all_hosted().len() + node.root_replica().iter().len(), node.lack().is_none());
+    let (replicas, ready) =
+        (node.all_hosted().len() + node.metadata_replica().iter().len(), node.unready_reason().is_none());
     (replicas > 0 || ready).then(|| format!("removed node {id} runs {replicas} replicas; ready: {ready}"))
 }

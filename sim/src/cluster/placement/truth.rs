@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use stoa_protocol::{NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
-use stoa_raft::root::RootState;
+use stoa_protocol::{METADATA_PARTITION, NodeId, PartitionId, ReplicaId};
+use stoa_raft::metadata::ClusterMetadata;
 use stoa_raft::{Members, Replica};
 
 use crate::checkers::can_stop::{Impairment, VoterSets};
@@ -21,11 +21,11 @@ pub(super) struct Truth {
 
 impl Truth {
     /// The voters of every group in use, and what is wrong with them now.
-    pub fn sample(&mut self, world: &World, state: &RootState) -> (VoterSets, Vec<(PartitionId, Impairment)>) {
+    pub fn sample(&mut self, world: &World, state: &ClusterMetadata) -> (VoterSets, Vec<(PartitionId, Impairment)>) {
         let machine =
             |node: NodeId| world.machines.iter().find(|machine| machine.id() == node.0).expect("voters have machines");
         let (mut voters, mut impairments) = (VoterSets::new(), Vec::new());
-        for group in state.map.partitions_in_use().map(|partition| partition.id).chain([ROOT_PARTITION]) {
+        for group in state.map.partitions_in_use().map(|partition| partition.id).chain([METADATA_PARTITION]) {
             let known = self.members.entry(group).or_default();
             for members in world.machines.iter().filter_map(|machine| Some(replica(machine, group)?.members())) {
                 if members.committed && members.at >= known.at && !members.voters.is_empty() {
@@ -49,12 +49,12 @@ impl Truth {
 
 fn replica(machine: &Machine, group: PartitionId) -> Option<Arc<Replica>> {
     let node = machine.node()?;
-    if group == ROOT_PARTITION { node.root_replica() } else { Some(node.hosted(group)?.replica.clone()) }
+    if group == METADATA_PARTITION { node.metadata_replica() } else { Some(node.hosted(group)?.replica.clone()) }
 }
 
 fn failures(machine: &Machine, group: PartitionId, id: ReplicaId) -> impl Iterator<Item = &'static str> {
     let runs = machine.runs()
-        && replica(machine, group).is_some_and(|replica| replica.id() == id && replica.trouble().is_none());
+        && replica(machine, group).is_some_and(|replica| replica.id() == id && replica.halt_reason().is_none());
     // A paused process cannot notice anything, so the time allowed for detection starts when it continues.
     let awake = !machine.is_paused();
     let found = [

@@ -4,8 +4,8 @@ use stoa_protocol::access::{AuditAnswer, KeysAnswer, OpenAnswer};
 use stoa_protocol::catalog::{FeatureView, ViewFeature};
 use stoa_protocol::change::{ChangeAnswer, DefinitionsAnswer};
 use stoa_protocol::drops::DropAnswer;
-use stoa_protocol::facts::FactsAnswer;
-use stoa_protocol::fate::{Deletion, FatesAnswer, KeyFate};
+use stoa_protocol::statistics::StatisticsAnswer;
+use stoa_protocol::key_status::{Deletion, KeyStatusAnswer, KeyStatus};
 use stoa_protocol::limits::ERROR_MESSAGE_BYTES_MAX;
 use stoa_protocol::listing::{CatalogItem, ItemKind, ListAnswer};
 use stoa_protocol::map::{PartitionInfo, PartitionSet, ReplicaInfo};
@@ -15,7 +15,7 @@ use stoa_protocol::{
     ClusterId, ClusterMap, ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, KeyColumn, KeyType, LogIndex,
     MapVersion, NodeId, PartitionId, PartitionSetId, ReplicaId, ViewId, Wire,
 };
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::requests::{catalog_entries, node};
 use super::{Seed, read_answers, stored_rows};
@@ -36,7 +36,7 @@ pub fn run(data: &[u8]) {
     let Some(kind) = Kind::from_number(u16::from(number)) else { return };
     match kind {
         Kind::Ping | Kind::Claim | Kind::JoinPool | Kind::Move | Kind::Spare => drop(canonical::<Empty>(body)),
-        Kind::Pulse => drop(canonical::<stoa_protocol::pulse::PulseAnswer>(body)),
+        Kind::Pulse => drop(canonical::<stoa_protocol::heartbeat::HeartbeatAnswer>(body)),
         Kind::Map => map(body),
         Kind::Recover => drop(stable::<stoa_protocol::recovery::RecoveryPlan>(body)),
         Kind::Inspect => drop(stable::<stoa_protocol::recovery::Inventory>(body)),
@@ -65,19 +65,19 @@ pub fn run(data: &[u8]) {
         Kind::Apply => drop(canonical::<ApplyAnswer>(body)),
         Kind::Status => drop(stable::<NodeStatus>(body)),
         Kind::Digest => drop(canonical::<DigestAnswer>(body)),
-        Kind::Room => drop(canonical::<RoomAnswer>(body)),
+        Kind::Room => drop(canonical::<MemoryUsageAnswer>(body)),
         Kind::Memory => drop(canonical::<NodeMemory>(body)),
         Kind::Version | Kind::Lifecycle => drop(canonical::<VersionAnswer>(body)),
         Kind::List => drop(canonical::<ListAnswer>(body)),
-        Kind::Fates => drop(canonical::<FatesAnswer>(body)),
+        Kind::Fates => drop(canonical::<KeyStatusAnswer>(body)),
         Kind::Drop => drop(canonical::<DropAnswer>(body)),
         Kind::Placement => drop(canonical::<PlacementAnswer>(body)),
         Kind::Read => read_answers::run(body),
-        Kind::Watch => drop(stable::<RootState>(body)),
-        Kind::Barrier => drop(canonical::<BarrierAnswer>(body)),
+        Kind::Watch => drop(stable::<ClusterMetadata>(body)),
+        Kind::Barrier => drop(canonical::<ReadIndexAnswer>(body)),
         Kind::Hello => drop(stable::<HelloAnswer>(body)),
         Kind::Clock => drop(canonical::<ClockAnswer>(body)),
-        Kind::Witness => drop(canonical::<WitnessAnswer>(body)),
+        Kind::Witness => drop(canonical::<RollbackCheckAnswer>(body)),
         Kind::Definitions => drop(canonical::<DefinitionsAnswer>(body)),
         Kind::Change | Kind::Plan => drop(canonical::<ChangeAnswer>(body)),
         Kind::Search => drop(canonical::<SearchAnswer>(body)),
@@ -85,7 +85,7 @@ pub fn run(data: &[u8]) {
         Kind::Keys => drop(canonical::<KeysAnswer>(body)),
         Kind::Open => drop(canonical::<OpenAnswer>(body)),
         Kind::Audit => drop(canonical::<AuditAnswer>(body)),
-        Kind::Facts => drop(canonical::<FactsAnswer>(body)),
+        Kind::Facts => drop(canonical::<StatisticsAnswer>(body)),
         Kind::Traffic => drop(canonical::<stoa_protocol::traffic::TrafficAnswer>(body)),
         Kind::HistoryBacklog => drop(canonical::<stoa_protocol::backlog::BacklogAnswer>(body)),
         Kind::HistoryStart => drop(canonical::<(bool, Option<stoa_protocol::change_position::ChangePosition>)>(body)),
@@ -107,14 +107,14 @@ pub fn run(data: &[u8]) {
         Kind::Purge | Kind::PurgeMirror => drop(canonical::<stoa_protocol::erasure::Purged>(body)),
         Kind::Examples => drop(canonical::<stoa_protocol::key::KeyBlock>(body)),
         Kind::Changes => drop(canonical::<stoa_protocol::change_stream::ChangesAnswer>(body)),
-        Kind::Register | Kind::Followers => drop(canonical::<stoa_protocol::change_stream::FollowersAnswer>(body)),
+        Kind::Register | Kind::Followers => drop(canonical::<stoa_protocol::change_stream::ConsumersAnswer>(body)),
         Kind::Release => drop(canonical::<stoa_protocol::message::Empty>(body)),
         Kind::Repartition | Kind::Repartitions => {
             drop(canonical::<stoa_protocol::repartition::RepartitionsAnswer>(body))
         }
         Kind::Transfer => drop(canonical::<stoa_protocol::LogIndex>(body)),
         Kind::ReportRepartition => drop(canonical::<Empty>(body)),
-        Kind::Follow => drop(canonical::<FollowAnswer>(body)),
+        Kind::Follow => drop(canonical::<MetadataSyncAnswer>(body)),
         Kind::Raft | Kind::Bundle | Kind::Traced => {}
     }
 }
@@ -201,8 +201,8 @@ pub fn seeds() -> Vec<Seed> {
         features: 3,
         description: String::new(),
     };
-    let deleted = KeyFate::Deleted(Deletion { event_time: 5, until_us: 6 });
-    let fates = FatesAnswer { fates: vec![KeyFate::None, KeyFate::Row(7), deleted], time_us: 8 };
+    let deleted = KeyStatus::Deleted(Deletion { event_time: 5, until_us: 6 });
+    let fates = KeyStatusAnswer { fates: vec![KeyStatus::None, KeyStatus::Row(7), deleted], time_us: 8 };
     let hello = HelloAnswer { node: node(2), formed: vec![replica] };
     let error = ErrorBody { leader: Some(NodeId(2)), ..ErrorBody::new(ErrorCode::NotLeader, "ask node 2") };
     let longest = ErrorBody::new(ErrorCode::BadKey, "é".repeat(ERROR_MESSAGE_BYTES_MAX));
@@ -229,9 +229,9 @@ pub fn seeds() -> Vec<Seed> {
         ("fates", seed(Kind::Fates, fates.to_bytes())),
         ("drop", seed(Kind::Drop, DropAnswer { version, dropped: 1 }.to_bytes())),
         ("placement", seed(Kind::Placement, PlacementAnswer { version, moves: vec![moved] }.to_bytes())),
-        ("barrier", seed(Kind::Barrier, BarrierAnswer { committed: vec![Some(LogIndex(3)), None] }.to_bytes())),
+        ("barrier", seed(Kind::Barrier, ReadIndexAnswer { committed: vec![Some(LogIndex(3)), None] }.to_bytes())),
         ("hello", seed(Kind::Hello, hello.to_bytes())),
-        ("witness", seed(Kind::Witness, WitnessAnswer { seen: LogHeight { segment: 1, offset: 2 } }.to_bytes())),
+        ("witness", seed(Kind::Witness, RollbackCheckAnswer { seen: WalPosition { segment: 1, offset: 2 } }.to_bytes())),
         ("scan", seed(Kind::Scan, stored_rows::page(7).to_bytes())),
         ("export", seed(Kind::ExportCatalog, export.to_bytes())),
         ("error", [&[ERROR][..], &error.to_bytes()].concat()),

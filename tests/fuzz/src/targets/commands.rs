@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use stoa_protocol::limits::SWEEP_ROWS_MAX;
-use stoa_protocol::message::{SessionStep, WriteAnswer};
+use stoa_protocol::message::{SessionSequence, WriteAnswer};
 use stoa_protocol::{FeatureGroup, FeatureGroupId, LogIndex, PartitionId, RowBatch};
 use stoa_store::{
-    Command, ExportPart, LaneOrders, Outcome, Pack, Partition, PartitionReader, SnapshotPart, SnapshotSource,
-    StoreOptions, Transfer,
+    Command, ExportPart, ColumnOrders, Outcome, Pack, Partition, PartitionReader, SnapshotPart, SnapshotSource,
+    StoreOptions, RepartitionStep,
 };
 
 use super::Seed;
@@ -74,7 +74,7 @@ fn whole(command: &mut Command) {
 /// Builds a write of up to four rows. Keys, event times and sequences come from small ranges, so that they collide.
 fn write(group: &FeatureGroup, input: &mut Input<'_>) -> Option<Command> {
     let stamp_us = i64::from(input.byte());
-    let step = input.flag().then(|| SessionStep { session: input.below(3) as u128, sequence: input.below(5) as u64 });
+    let step = input.flag().then(|| SessionSequence { session: input.below(3) as u128, sequence: input.below(5) as u64 });
     let chosen = input.u32();
     let features: Vec<u16> = (0..group.features.len() as u16).filter(|at| chosen >> (at % 32) & 1 == 1).collect();
     let rows: Vec<Row> = (0..1 + input.below(4))
@@ -105,9 +105,9 @@ impl Pair {
         let (one, reader) = Partition::new(options.clone());
         let views =
             [vec![2], vec![1, 2]].into_iter().flat_map(|view| [7, 9].map(|id| (FeatureGroupId(id), view.clone())));
-        let lane_orders = Arc::new(LaneOrders::by_views(views));
-        let options = StoreOptions { index_seed: u64::MAX, lane_orders, ..options };
-        let (other, _) = Partition::new(StoreOptions { lane_bytes_max: 64, tidy_bytes_min: 1, ..options });
+        let column_orders = Arc::new(ColumnOrders::by_views(views));
+        let options = StoreOptions { index_seed: u64::MAX, column_orders, ..options };
+        let (other, _) = Partition::new(StoreOptions { column_group_bytes_max: 64, compaction_bytes_min: 1, ..options });
         let mut pair = Self { one, other, reader, snapshot: None, index: 0 };
         [sample::product(), sample::visitor()].into_iter().for_each(|group| pair.apply(&Command::Define(group)));
         pair
@@ -141,7 +141,7 @@ impl Pair {
         let chunks = parts.iter().cloned().filter_map(SnapshotPart::into_chunk);
         let (mut restored, _) = Partition::restore(options, chunks).expect("what was just written");
         restored.check();
-        assert_eq!(restored.thaw(usize::MAX), Ok(false));
+        assert_eq!(restored.hydrate(usize::MAX), Ok(false));
         restored.check();
         assert_eq!(restored.digest(), self.one.digest());
         assert!(restored.snapshot().eq(parts.into_iter().map(Ok)), "equal state gives equal bytes");
@@ -175,7 +175,7 @@ fn check_outcome(outcome: &Outcome, command: &Command, index: LogIndex) {
         (Outcome::Swept(removed), Command::Sweep(sweep) | Command::GuardedSweep { sweep, .. }) => {
             assert!(*removed <= sweep.rows_max)
         }
-        (Outcome::Transferred(_), Command::Transfer { .. })
+        (Outcome::Repartitioned(_), Command::Repartition { .. })
         | (Outcome::Restored(_), Command::Restore { .. } | Command::Replace { .. } | Command::Insert { .. }) => {}
         (Outcome::Refused(error), _) => assert!(!error.message.is_empty()),
         other => panic!("{other:?}"),
@@ -223,11 +223,11 @@ fn copied() -> Vec<Command> {
     let (mut source, _) = Partition::new(StoreOptions::default());
     (1..).zip(sample::commands()).for_each(|(index, command)| drop(source.apply(LogIndex(index), &command)));
     let export = source.export(PartitionId(2), LogIndex(0), vec![0..=u64::MAX], |_| true);
-    let last = [Transfer::Finish(export.finish(1)), Transfer::Leave(1), Transfer::Seal(1), Transfer::Stay(1)];
-    let command = |transfer| Command::Transfer { stamp_us: 1, transfer };
+    let last = [RepartitionStep::Finish(export.finish(1)), RepartitionStep::Begin(1), RepartitionStep::Seal(1), RepartitionStep::Abort(1)];
+    let command = |transfer| Command::Repartition { stamp_us: 1, transfer };
     let rows = export.filter_map(|part| match part.expect("nothing of it is cold") {
         ExportPart::Group(group) => Some(Command::Define(group)),
-        ExportPart::Rows(_, import) => Some(command(Transfer::Rows(import))),
+        ExportPart::Rows(_, import) => Some(command(RepartitionStep::Rows(import))),
         ExportPart::Pause => None,
     });
     rows.chain(last.map(command)).collect()

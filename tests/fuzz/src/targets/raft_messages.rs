@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use stoa_protocol::{PartitionId, ReplicaId};
-use stoa_raft::{Envelope, RaftAnswer, RaftCall, open_envelope, open_message, seal};
+use stoa_raft::{Envelope, RaftResponse, RaftRequest, decode_envelope, decode_message, encode_message};
 
 use super::Seed;
 use crate::round_trip::taken;
@@ -10,39 +10,39 @@ use crate::round_trip::taken;
 /// The input is one envelope.
 pub fn run(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
-    let Some((envelope, message)) = taken(open_envelope(&bytes)) else { return };
-    if let Some(call) = taken(open_message::<RaftCall>(&message)) {
-        let (again, message) = opened(&seal(&envelope, &call));
+    let Some((envelope, message)) = taken(decode_envelope(&bytes)) else { return };
+    if let Some(call) = taken(decode_message::<RaftRequest>(&message)) {
+        let (again, message) = opened(&encode_message(&envelope, &call));
         assert_eq!(again, envelope);
-        let again: RaftCall = open_message(&message).expect("what was just written");
+        let again: RaftRequest = decode_message(&message).expect("what was just written");
         assert_eq!(format!("{again:?}"), format!("{call:?}"));
     }
-    if let Some(answer) = taken(open_message::<RaftAnswer>(&message)) {
-        let (_, message) = opened(&seal(&envelope, &answer));
-        let again: RaftAnswer = open_message(&message).expect("what was just written");
+    if let Some(answer) = taken(decode_message::<RaftResponse>(&message)) {
+        let (_, message) = opened(&encode_message(&envelope, &answer));
+        let again: RaftResponse = decode_message(&message).expect("what was just written");
         assert_eq!(format!("{again:?}"), format!("{answer:?}"));
-        assert!(!answer.is_followed() || matches!(answer, RaftAnswer::Append(_)));
+        assert!(!answer.is_followed() || matches!(answer, RaftResponse::Append(_)));
     }
 }
 
 /// The input is a batch of envelopes.
 pub fn run_bundle(data: &[u8]) {
-    let Some(parts) = taken(stoa_raft::open_bundle(&Bytes::copy_from_slice(data))) else { return };
+    let Some(parts) = taken(stoa_raft::decode_batch(&Bytes::copy_from_slice(data))) else { return };
     assert_eq!(parts.iter().map(|part| 4 + part.len()).sum::<usize>(), data.len());
     parts.iter().for_each(|part| run(part));
 }
 
 fn opened(sealed: &[u8]) -> (Envelope, Bytes) {
-    open_envelope(&Bytes::copy_from_slice(sealed)).expect("what was just written")
+    decode_envelope(&Bytes::copy_from_slice(sealed)).expect("what was just written")
 }
 
 /// A request and a response of each kind. Most are written as bytes, because their types belong to openraft. A number
 /// below 251 is one byte. An option, a list and an enum start with a byte for presence, length and variant.
 pub fn seeds() -> Vec<Seed> {
     let envelope = Envelope { partition: PartitionId(7), to: ReplicaId(2), from: ReplicaId(1) };
-    let head = seal(&envelope, &());
+    let head = encode_message(&envelope, &());
     let seed = |message: &[u8]| [&head, message].concat();
-    let answer = |answer: RaftAnswer| seal(&envelope, &answer);
+    let answer = |answer: RaftResponse| encode_message(&envelope, &answer);
     // Term 2, voted for replica 1.
     let (vote, granted) = (&[2, 1, 1, 0][..], &[2, 1, 1, 1][..]);
     let entries = &[
@@ -63,10 +63,10 @@ pub fn seeds() -> Vec<Seed> {
         ("end", seed(&[&[6, 9], granted].concat())),
         ("appended", seed(&[0, 0])),
         ("voted", seed(&[&[1], vote, &[1, 1, 1, 4]].concat())),
-        ("go_on", answer(RaftAnswer::SnapshotGoOn { next: 300 })),
+        ("go_on", answer(RaftResponse::SnapshotContinue { next: 300 })),
         ("installed", seed(&[&[4], granted].concat())),
-        ("refused", answer(RaftAnswer::Refused("no".into()))),
-        ("no_room", answer(RaftAnswer::NoRoom("full".into()))),
+        ("refused", answer(RaftResponse::Refused("no".into()))),
+        ("no_room", answer(RaftResponse::WalFull("full".into()))),
     ]
 }
 
@@ -78,8 +78,8 @@ mod tests {
     fn every_seed_is_a_call_or_an_answer() {
         for (name, seed) in seeds() {
             let (_, message) = opened(&seed);
-            let call = open_message::<RaftCall>(&message).map(drop);
-            assert!(call.is_ok() || open_message::<RaftAnswer>(&message).is_ok(), "{name}: {call:?}");
+            let call = decode_message::<RaftRequest>(&message).map(drop);
+            assert!(call.is_ok() || decode_message::<RaftResponse>(&message).is_ok(), "{name}: {call:?}");
         }
     }
 }

@@ -1,8 +1,8 @@
 //! `protocol::row_block`: parses a read response, and accesses all of its values.
 
-use stoa_protocol::limits::{GROUP_FEATURES_MAX, READ_SECTIONS_MAX};
-use stoa_protocol::read::{Reach, RowStatus, SectionHead, SectionResult};
-use stoa_protocol::row_block::{AnswerWriter, BlockLayout, SectionRows, parse_answer};
+use stoa_protocol::limits::{GROUP_FEATURES_MAX, READ_SUB_REQUESTS_MAX};
+use stoa_protocol::read::{ReplicaProgress, RowStatus, SubResponseHeader, SubResponse};
+use stoa_protocol::row_block::{AnswerWriter, BlockLayout, SubResponseRows, parse_answer};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureType, LogIndex, Width, Wire};
 
 use super::Seed;
@@ -21,10 +21,10 @@ pub fn run(data: &[u8]) {
 
 /// Accesses every value of a sub-response. Sub-responses can share rows, so each is bounded by the size of the whole
 /// body.
-fn walk(rows: &SectionRows, bytes: usize) {
-    assert!(rows.types().len() <= GROUP_FEATURES_MAX && usize::from(rows.head.block) < READ_SECTIONS_MAX);
+fn walk(rows: &SubResponseRows, bytes: usize) {
+    assert!(rows.types().len() <= GROUP_FEATURES_MAX && usize::from(rows.head.block) < READ_SUB_REQUESTS_MAX);
     for reach in rows.reaches() {
-        assert_eq!(Reach::new(reach.partition(), reach.applied(), reach.age()), Some(reach));
+        assert_eq!(ReplicaProgress::new(reach.partition(), reach.applied(), reach.age()), Some(reach));
     }
     // A row has at least 9 bytes.
     assert!(rows.rows() <= bytes / 9);
@@ -58,10 +58,10 @@ pub fn seeds() -> Vec<Seed> {
     block.finish();
     let (second, block) = answer.block(&layout, 0);
     block.finish();
-    let failed = SectionResult::Failed(ErrorBody::new(ErrorCode::NotReady, "replaying"));
+    let failed = SubResponse::Failed(ErrorBody::new(ErrorCode::NotReady, "replaying"));
     let head = |block, first_row, rows| {
         let (applied, age) = (LogIndex(9), Some(std::time::Duration::from_micros(5)));
-        SectionResult::Rows(SectionHead {
+        SubResponse::Rows(SubResponseHeader {
             schema_version: 3,
             applied,
             incarnation: 1,

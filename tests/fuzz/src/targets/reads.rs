@@ -4,10 +4,10 @@ use std::cell::LazyCell;
 
 use stoa_protocol::key::{KeyBlock, check_key};
 use stoa_protocol::limits::READ_ROWS_MAX;
-use stoa_protocol::read::{Projection, ReadLevel, ReadRequest, RowStatus, SectionResult};
-use stoa_protocol::row_block::{AnswerWriter, SectionRows, parse_answer};
+use stoa_protocol::read::{Projection, ReadLevel, ReadRequest, RowStatus, SubResponse};
+use stoa_protocol::row_block::{AnswerWriter, SubResponseRows, parse_answer};
 use stoa_protocol::{ErrorCode, FeatureGroup, LogIndex, Wire};
-use stoa_store::{Partition, PartitionReader, SectionSource, StoreOptions, read_sections};
+use stoa_store::{Partition, PartitionReader, SubRequestSource, StoreOptions, read_sub_requests};
 
 use super::{Seed, requests};
 use crate::{round_trip, sample};
@@ -29,7 +29,7 @@ pub fn run(data: &[u8]) {
         for (place, projection) in request.projections.iter().enumerate() {
             let sections = request.sections.iter().filter(|section| usize::from(section.projection) == place);
             let sources: Vec<_> = sections
-                .map(|section| SectionSource {
+                .map(|section| SubRequestSource {
                     reader,
                     at_least: section.at_least,
                     time_us: reader.time_us(),
@@ -37,10 +37,10 @@ pub fn run(data: &[u8]) {
                 })
                 .collect();
             let mut answer = AnswerWriter::default();
-            let heads = read_sections(projection, &sources, &mut answer);
+            let heads = read_sub_requests(projection, &sources, &mut answer);
             assert_eq!(heads.len(), sources.len());
             let results: Vec<_> =
-                heads.into_iter().map(|head| head.map_or_else(SectionResult::Failed, SectionResult::Rows)).collect();
+                heads.into_iter().map(|head| head.map_or_else(SubResponse::Failed, SubResponse::Rows)).collect();
             let answer = parse_answer(answer.finish(&results).into_body().into()).expect("what was just written");
             for (source, rows) in sources.iter().zip(answer) {
                 match rows {
@@ -62,7 +62,7 @@ fn has_features(group: &FeatureGroup, projection: &Projection) -> bool {
 }
 
 /// Each row must match a separate read of its key with all features.
-fn check_rows(partition: &Partition, projection: &Projection, source: &SectionSource<'_>, rows: &SectionRows) {
+fn check_rows(partition: &Partition, projection: &Projection, source: &SubRequestSource<'_>, rows: &SubResponseRows) {
     let group = definition(partition, projection).expect("a section is answered by a group");
     assert!(has_features(group, projection) && source.at_least <= rows.head.applied);
     assert_eq!((rows.rows(), rows.head.applied), (source.keys.len(), partition.applied()));
@@ -83,7 +83,7 @@ fn check_rows(partition: &Partition, projection: &Projection, source: &SectionSo
     }
 }
 
-fn check_refusal(partition: &Partition, projection: &Projection, source: &SectionSource<'_>, code: ErrorCode) {
+fn check_refusal(partition: &Partition, projection: &Projection, source: &SubRequestSource<'_>, code: ErrorCode) {
     let group = definition(partition, projection);
     match code {
         ErrorCode::NotCaughtUp => assert!(source.at_least > partition.applied()),
@@ -104,7 +104,7 @@ pub fn seeds() -> Vec<Seed> {
     let mut keys = KeyBlock::new();
     (1..7).for_each(|number| keys.push(&sample::key(&visitor, number)));
     let projection = Projection { group: visitor.id, schema_version: 1, features: (0..18).rev().collect() };
-    let section = |first_key, keys| stoa_protocol::read::ReadSection {
+    let section = |first_key, keys| stoa_protocol::read::SubRequest {
         at_least: LogIndex(0),
         first_key,
         keys,

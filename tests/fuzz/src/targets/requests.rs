@@ -6,17 +6,17 @@ use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::access::{ApiKey, AuditChain, AuditRequest, KeysRequest, Role};
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::backup::{BackupCommand, CatalogEntry, ExportRequest, RestoreCatalog, RestoreRows};
-use stoa_protocol::change::{ChangeRequest, DefinitionsRequest, Seen};
+use stoa_protocol::change::{ChangeRequest, DefinitionsRequest, Precondition};
 use stoa_protocol::drops::{DropRequest, GrantDrop};
 use stoa_protocol::extension::Extended;
-use stoa_protocol::facts::FactsRequest;
-use stoa_protocol::fate::FatesRequest;
+use stoa_protocol::statistics::StatisticsRequest;
+use stoa_protocol::key_status::KeyStatusRequest;
 use stoa_protocol::key::{KeyBlock, KeyType, encode_key};
-use stoa_protocol::limits::{GROUP_FEATURES_MAX, KEY_BYTES_MAX, READ_ROWS_MAX, READ_SECTIONS_MAX};
+use stoa_protocol::limits::{GROUP_FEATURES_MAX, KEY_BYTES_MAX, READ_ROWS_MAX, READ_SUB_REQUESTS_MAX};
 use stoa_protocol::listing::{ItemKind, ListRequest};
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::*;
-use stoa_protocol::read::{ConfirmBy, OnStale, Projection, ReadBody, ReadLevel, ReadRequest, ReadSection};
+use stoa_protocol::read::{ConfirmBy, OnStale, Projection, ReadBody, ReadLevel, ReadRequest, SubRequest};
 use stoa_protocol::revocation::{Effect, Revocations, Rule};
 use stoa_protocol::scan::{HashRange, SCAN_KEYS, ScanRequest};
 use stoa_protocol::search::{LineageRequest, SearchRequest};
@@ -42,7 +42,7 @@ pub fn run(data: &[u8]) {
         Kind::View => drop(canonical::<ViewRequest>(body)),
         Kind::Group => drop(canonical::<GroupRequest>(body)),
         Kind::List => drop(canonical::<ListRequest>(body)),
-        Kind::Fates => drop(canonical::<FatesRequest>(body)),
+        Kind::Fates => drop(canonical::<KeyStatusRequest>(body)),
         Kind::Write => write(body),
         Kind::Session => drop(canonical::<SessionRequest>(body)),
         Kind::NewestSession => drop(canonical::<NewestSessionRequest>(body)),
@@ -53,23 +53,23 @@ pub fn run(data: &[u8]) {
         Kind::Read => read(body),
         Kind::Raft => raft_messages::run(body),
         Kind::Bundle => raft_messages::run_bundle(body),
-        Kind::Claim => stable::<stoa_protocol::pulse::ClaimRequest>(body),
+        Kind::Claim => stable::<stoa_protocol::heartbeat::TransferLeadershipRequest>(body),
         Kind::Join => stable::<JoinRequest>(body),
         Kind::JoinPool => stable::<(JoinRequest, String)>(body),
-        Kind::Pulse => stable::<stoa_protocol::pulse::PulseRequest>(body),
+        Kind::Pulse => stable::<stoa_protocol::heartbeat::HeartbeatRequest>(body),
         Kind::Watch => drop(canonical::<WatchRequest>(body)),
-        Kind::Barrier => drop(canonical::<BarrierRequest>(body)),
+        Kind::Barrier => drop(canonical::<ReadIndexRequest>(body)),
         Kind::Hello => stable::<HelloRequest>(body),
         Kind::Move => drop(canonical::<MoveReport>(body)),
-        Kind::Witness => drop(canonical::<WitnessRequest>(body)),
-        Kind::Spare => drop(canonical::<SpareRequest>(body)),
+        Kind::Witness => drop(canonical::<RollbackCheckRequest>(body)),
+        Kind::Spare => drop(canonical::<RedundancyCheckRequest>(body)),
         Kind::Definitions => drop(canonical::<DefinitionsRequest>(body)),
         Kind::Change | Kind::Plan => drop(canonical::<ChangeRequest>(body)),
         Kind::Search => drop(canonical::<SearchRequest>(body)),
         Kind::Lineage => drop(canonical::<LineageRequest>(body)),
         Kind::Keys => drop(canonical::<KeysRequest>(body)),
         Kind::Audit => drop(canonical::<AuditRequest>(body)),
-        Kind::Facts => drop(canonical::<FactsRequest>(body)),
+        Kind::Facts => drop(canonical::<StatisticsRequest>(body)),
         Kind::Traffic => drop(canonical::<stoa_protocol::tagged::Tagged<Empty>>(body)),
         Kind::HistoryBacklog => drop(canonical::<Empty>(body)),
         Kind::HistoryStart => drop(canonical::<stoa_protocol::FeatureGroupId>(body)),
@@ -86,11 +86,11 @@ pub fn run(data: &[u8]) {
         Kind::ErasurePage => drop(canonical::<stoa_protocol::erasure::ListPageRequest>(body)),
         Kind::ErasurePlan => drop(canonical::<stoa_protocol::erasure::ErasurePlanRequest>(body)),
         Kind::Purge | Kind::PurgeMirror => drop(canonical::<stoa_protocol::erasure::PurgeRequest>(body)),
-        Kind::Examples => drop(canonical::<stoa_protocol::facts::ExamplesRequest>(body)),
+        Kind::Examples => drop(canonical::<stoa_protocol::statistics::ExamplesRequest>(body)),
         Kind::Changes => drop(canonical::<stoa_protocol::change_stream::ChangesRequest>(body)),
         Kind::Register => drop(canonical::<stoa_protocol::change_stream::RegisterRequest>(body)),
         Kind::Followers => drop(canonical::<stoa_protocol::FeatureGroupId>(body)),
-        Kind::Release => drop(canonical::<stoa_protocol::change_stream::ReleaseRequest>(body)),
+        Kind::Release => drop(canonical::<stoa_protocol::change_stream::AcknowledgeRequest>(body)),
         Kind::Traced => drop(canonical::<stoa_protocol::traffic::TraceHead>(body)),
         Kind::Repartition => drop(canonical::<stoa_protocol::repartition::RepartitionRequest>(body)),
         Kind::NewestSessions => drop(canonical::<stoa_protocol::repartition::NewestSessionsRequest>(body)),
@@ -119,7 +119,7 @@ pub fn run(data: &[u8]) {
         Kind::Inspect => drop(canonical::<stoa_protocol::MapVersion>(body)),
         Kind::Epoch => drop(canonical::<Empty>(body)),
         Kind::Rebuild => stable::<stoa_protocol::map::NodeInfo>(body),
-        Kind::Follow => drop(canonical::<FollowRequest>(body)),
+        Kind::Follow => drop(canonical::<MetadataSyncRequest>(body)),
     }
 }
 
@@ -204,7 +204,7 @@ fn write(body: &[u8]) {
 fn read(body: &[u8]) {
     assert_eq!(ReadBody::decode(body).map(|body| (body.caller, body.request)), decode_request(body));
     let Some(request) = canonical::<ReadRequest>(body) else { return };
-    assert!(request.projections.len() <= READ_SECTIONS_MAX && request.sections.len() <= READ_SECTIONS_MAX);
+    assert!(request.projections.len() <= READ_SUB_REQUESTS_MAX && request.sections.len() <= READ_SUB_REQUESTS_MAX);
     assert!(request.projections.iter().all(|projection| projection.features.len() <= GROUP_FEATURES_MAX));
     assert!(request.keys.iter().all(|key| key.len() <= KEY_BYTES_MAX));
     for section in &request.sections {
@@ -224,7 +224,7 @@ pub(super) fn read_request(level: ReadLevel) -> ReadRequest {
         keys.push(&key);
     }
     let projection = Projection { group: FeatureGroupId(7), schema_version: 1, features: vec![2, 0, 1, 0] };
-    let section = |first_key, keys| ReadSection {
+    let section = |first_key, keys| SubRequest {
         partition: PartitionId(2),
         at_least: LogIndex(4),
         projection: 0,
@@ -243,7 +243,7 @@ pub fn seeds() -> Vec<Seed> {
     let batch =
         sample::batch(&sample::product(), &[0], &[sample::Row { key: 1, time: 2, sequence: 3, values: Some(4) }]);
     let batch = batch.expect("it has a row").bytes().to_vec();
-    let step = Some(SessionStep { session: 7, sequence: 1 });
+    let step = Some(SessionSequence { session: 7, sequence: 1 });
     let (partition, replica, node) = (PartitionId(2), ReplicaId(3), node(4));
     let local =
         ReadLevel::Local { max_staleness: Some(std::time::Duration::from_millis(5)), on_stale: OnStale::Refuse };
@@ -254,11 +254,11 @@ pub fn seeds() -> Vec<Seed> {
     let change = ChangeRequest {
         definitions: schemas::definitions(),
         gone: vec![id.clone()],
-        seen: vec![Seen { id: id.clone(), fingerprint: 6 }],
+        seen: vec![Precondition { id: id.clone(), fingerprint: 6 }],
     };
     let search =
         SearchRequest { text: "basket size".into(), tag: Some("money".into()), limit: 9, ..Default::default() };
-    let fates = FatesRequest { partition, group: FeatureGroupId(7), keys: read_request(local).keys };
+    let fates = KeyStatusRequest { partition, group: FeatureGroupId(7), keys: read_request(local).keys };
     let scan = ScanRequest {
         group: FeatureGroupId(7),
         incarnation: 1,
@@ -296,14 +296,14 @@ pub fn seeds() -> Vec<Seed> {
         ("read_strong", seed(Kind::Read, &read_request(ReadLevel::Linearizable { by: ConfirmBy::Lease }))),
         ("join", seed(Kind::Join, &JoinRequest { cluster: ClusterId(1), node: node.clone(), versions: (1, 2) })),
         ("watch", seed(Kind::Watch, &WatchRequest { known: MapVersion(8) })),
-        ("barrier", seed(Kind::Barrier, &BarrierRequest { by: ConfirmBy::ReadIndex, partitions: vec![partition] })),
+        ("barrier", seed(Kind::Barrier, &ReadIndexRequest { by: ConfirmBy::ReadIndex, partitions: vec![partition] })),
         ("hello", seed(Kind::Hello, &HelloRequest { node })),
         ("move", seed(Kind::Move, &MoveReport { partition, replica, step: MoveStep::CaughtUp })),
         (
             "witness",
-            seed(Kind::Witness, &WitnessRequest { incarnation: 1, height: LogHeight { segment: 2, offset: 3 } }),
+            seed(Kind::Witness, &RollbackCheckRequest { incarnation: 1, height: WalPosition { segment: 2, offset: 3 } }),
         ),
-        ("spare", seed(Kind::Spare, &SpareRequest { partition, replica })),
+        ("spare", seed(Kind::Spare, &RedundancyCheckRequest { partition, replica })),
         (
             "definitions",
             seed(Kind::Definitions, &DefinitionsRequest { only: vec![id], after: Some((MapVersion(8), 3)) }),
@@ -313,7 +313,7 @@ pub fn seeds() -> Vec<Seed> {
         ("lineage", seed(Kind::Lineage, &LineageRequest { of: group, feature: Some("units".into()) })),
         ("keys", seed(Kind::Keys, &KeysRequest::List("shop".into()))),
         ("audit", seed(Kind::Audit, &AuditRequest { chain: AuditChain::Reads, from: 7 })),
-        ("follow", seed(Kind::Follow, &FollowRequest { known: MapVersion(8), piece: Some((MapVersion(9), 4)) })),
+        ("follow", seed(Kind::Follow, &MetadataSyncRequest { known: MapVersion(8), piece: Some((MapVersion(9), 4)) })),
         ("scan", seed(Kind::Scan, &scan)),
         ("export", seed(Kind::ExportCatalog, &ExportRequest { project: Some("shop".into()), after: None })),
         ("restore_catalog", seed(Kind::Backup, &BackupCommand::RestoreCatalog(restore_catalog))),

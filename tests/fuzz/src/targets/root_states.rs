@@ -9,8 +9,8 @@ use stoa_protocol::limits::DESCRIPTION_BYTES_MAX;
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::{AbortMove, MoveReport, MoveStep, ReplaceNode, ReplaceReplica};
 use stoa_protocol::{ClusterId, LogIndex, NodeId, PartitionId, ReplicaId, Wire};
-use stoa_raft::root::command::{CreateSet, Definitions, Form, Join};
-use stoa_raft::root::{RootCommand, RootMachine, RootState};
+use stoa_raft::metadata::command::{CreateSet, Definitions, Form, Join};
+use stoa_raft::metadata::{MetadataCommand, MetadataMachine, ClusterMetadata};
 use stoa_raft::{Machine, SnapshotChunk};
 
 use super::{Seed, schemas};
@@ -34,25 +34,25 @@ pub fn run(data: &[u8]) {
 
 /// Cluster metadata from disk or from another node must round-trip, and must be restored only if it is compatible.
 fn state(bytes: &[u8]) {
-    let state = round_trip::stable::<RootState>(bytes);
-    let (mut machine, watch) = RootMachine::new(CLUSTER, SPOKEN);
+    let state = round_trip::stable::<ClusterMetadata>(bytes);
+    let (mut machine, watch) = MetadataMachine::new(CLUSTER, SPOKEN);
     let restored = machine.restore(bytes.chunks(64).map(|bytes| chunk(Bytes::copy_from_slice(bytes))).collect());
     let fits = state.filter(|state| state.map.cluster == CLUSTER && state.cluster_version <= SPOKEN);
     assert_eq!(restored.is_ok(), fits.is_some());
-    assert_eq!(machine.state(), &fits.unwrap_or_else(|| RootState::new(CLUSTER)));
+    assert_eq!(machine.state(), &fits.unwrap_or_else(|| ClusterMetadata::new(CLUSTER)));
     assert_eq!(machine.state().versioned(), **watch.borrow());
 }
 
 /// Applies commands in log order. A rejected command must change nothing, and the state must be valid after each.
 fn commands(mut input: Input<'_>) {
-    let (mut machine, _watch) = RootMachine::new(CLUSTER, SPOKEN);
+    let (mut machine, _watch) = MetadataMachine::new(CLUSTER, SPOKEN);
     for index in 1..=COMMANDS_MAX as u64 {
         if input.is_empty() {
             break;
         }
         let Some(command) = command(&mut input, machine.state()) else { continue };
         let bytes = command.to_bytes();
-        assert_eq!(round_trip::stable::<RootCommand>(&bytes).as_ref(), Some(&command));
+        assert_eq!(round_trip::stable::<MetadataCommand>(&bytes).as_ref(), Some(&command));
         let before = machine.state().clone();
         let applied = machine.apply(LogIndex(index), &bytes.into());
         let state = machine.state();
@@ -65,7 +65,7 @@ fn commands(mut input: Input<'_>) {
     }
     let state = machine.state().clone();
     assert_eq!(round_trip::stable(&state.to_bytes()).as_ref(), Some(&state));
-    let (mut other, _watch) = RootMachine::new(CLUSTER, SPOKEN);
+    let (mut other, _watch) = MetadataMachine::new(CLUSTER, SPOKEN);
     let parts: Result<Vec<_>, _> = machine.snapshot(None).collect();
     let chunks = parts.expect("it cannot fail").into_iter().filter_map(|part| part.into_chunk());
     other.restore(chunks.map(chunk).collect()).expect("what was just written");
@@ -77,7 +77,7 @@ fn chunk(bytes: Bytes) -> SnapshotChunk {
 }
 
 /// Checks that the catalog is within the protocol's limits.
-fn check_limits(state: &RootState) {
+fn check_limits(state: &ClusterMetadata) {
     let entities = state.catalog.entities().map(|entity| entity.check());
     let groups = state.catalog.groups().map(|known| known.group.check());
     let views = state.catalog.views().map(|known| known.view.check());
@@ -89,20 +89,20 @@ fn check_limits(state: &RootState) {
 }
 
 /// Generates a command from small ranges of IDs, so that commands interact. Selectors 0 and 1 decode one from bytes.
-fn command(input: &mut Input<'_>, state: &RootState) -> Option<RootCommand> {
+fn command(input: &mut Input<'_>, state: &ClusterMetadata) -> Option<MetadataCommand> {
     let partition = |input: &mut Input<'_>| PartitionId(input.below(8) as u64);
     let replica = |input: &mut Input<'_>| ReplicaId(input.below(40) as u64);
     let node = |input: &mut Input<'_>| NodeId(input.below(7) as u64);
     Some(match input.below(12) {
         0 | 1 => foreign(input.piece())?,
-        2 => RootCommand::Form(form()),
+        2 => MetadataCommand::Form(form()),
         3 | 4 => {
             let (node, version_min) = (joining(input), input.below(3) as u32);
-            RootCommand::Join(Join { node, version_min, version_max: input.below(4) as u32 })
+            MetadataCommand::Join(Join { node, version_min, version_max: input.below(4) as u32 })
         }
         5 => {
             let (name, partitions) = (["shared", "other"][input.below(2)].into(), input.below(6) as u32);
-            RootCommand::CreateSet(CreateSet { name, partitions, seed: input.u64() })
+            MetadataCommand::CreateSet(CreateSet { name, partitions, seed: input.u64() })
         }
         6 => {
             // A version is proposed only after nodes have reported which versions they support.
@@ -110,28 +110,28 @@ fn command(input: &mut Input<'_>, state: &RootState) -> Option<RootCommand> {
             if state.versions.is_empty() {
                 return None;
             }
-            RootCommand::RaiseVersion(version)
+            MetadataCommand::RaiseVersion(version)
         }
-        7 | 8 => RootCommand::ReplaceReplica(ReplaceReplica {
+        7 | 8 => MetadataCommand::ReplaceReplica(ReplaceReplica {
             partition: partition(input),
             replica: replica(input),
             to: node(input),
         }),
-        9 => RootCommand::ReplaceNode(ReplaceNode { node: node(input), incarnation: input.below(7) as u64 }),
-        10 => RootCommand::AbortMove(AbortMove { partition: partition(input), replica: replica(input) }),
+        9 => MetadataCommand::ReplaceNode(ReplaceNode { node: node(input), incarnation: input.below(7) as u64 }),
+        10 => MetadataCommand::AbortMove(AbortMove { partition: partition(input), replica: replica(input) }),
         _ => {
             let step = if input.flag() { MoveStep::CaughtUp } else { MoveStep::Switched };
-            RootCommand::ReportMove(MoveReport { partition: partition(input), replica: replica(input), step })
+            MetadataCommand::ReportMove(MoveReport { partition: partition(input), replica: replica(input), step })
         }
     })
 }
 
 /// Decodes a command, unless it is one that untrusted input cannot make a node propose.
-fn foreign(bytes: &[u8]) -> Option<RootCommand> {
-    let command = round_trip::stable::<RootCommand>(bytes)?;
+fn foreign(bytes: &[u8]) -> Option<MetadataCommand> {
+    let command = round_trip::stable::<MetadataCommand>(bytes)?;
     let own = match &command {
-        RootCommand::Form(_) | RootCommand::RaiseVersion(_) => true,
-        RootCommand::CreateSet(create) => create.partitions > 64,
+        MetadataCommand::Form(_) | MetadataCommand::RaiseVersion(_) => true,
+        MetadataCommand::CreateSet(create) => create.partitions > 64,
         _ => false,
     };
     (!own).then_some(command)
@@ -156,25 +156,25 @@ fn known(id: u64, zone: usize, incarnation: u64) -> NodeInfo {
 
 /// States with every kind of content, and the commands that produce them.
 pub fn seeds() -> Vec<Seed> {
-    let mut commands = vec![RootCommand::Form(form())];
+    let mut commands = vec![MetadataCommand::Form(form())];
     for id in 1..=6u64 {
         let node = known(id, (id as usize - 1) % 3, id);
-        commands.push(RootCommand::Join(Join { node, version_min: 1, version_max: 2 }));
+        commands.push(MetadataCommand::Join(Join { node, version_min: 1, version_max: 2 }));
     }
     commands.extend([
-        RootCommand::RaiseVersion(2),
-        RootCommand::CreateSet(CreateSet { name: "shared".into(), partitions: 4, seed: 9 }),
-        RootCommand::Define(Definitions { definitions: schemas::definitions() }),
+        MetadataCommand::RaiseVersion(2),
+        MetadataCommand::CreateSet(CreateSet { name: "shared".into(), partitions: 4, seed: 9 }),
+        MetadataCommand::Define(Definitions { definitions: schemas::definitions() }),
     ]);
-    let mut state = RootState::new(CLUSTER);
-    let mut apply = |command: &RootCommand| {
+    let mut state = ClusterMetadata::new(CLUSTER);
+    let mut apply = |command: &MetadataCommand| {
         state.apply(command).unwrap_or_else(|error| panic!("{command:?}: {error}"));
         state.to_bytes()
     };
     let mut seeds = Vec::new();
     let whole = commands.iter().fold(Vec::new(), |_, command| apply(command));
     let from = ReplaceReplica { partition: PartitionId(3), replica: ReplicaId(1), to: NodeId(4) };
-    let moved = apply(&RootCommand::ReplaceReplica(from));
+    let moved = apply(&MetadataCommand::ReplaceReplica(from));
     for (name, state) in [("whole", whole), ("moved", moved)] {
         seeds.push((name, [&[0][..], &state].concat()));
     }
@@ -190,7 +190,7 @@ pub fn seeds() -> Vec<Seed> {
     put_piece(&define, &mut log);
     log.extend([7, 3, 1, 4, 11, 1, 3, 20, 9, 1, 1, 10, 3, 20]);
     let project = ProjectDefinition { name: "ads".into(), description: "d".repeat(DESCRIPTION_BYTES_MAX) };
-    let project = RootCommand::Define(Definitions { definitions: vec![Definition::Project(project)] });
+    let project = MetadataCommand::Define(Definitions { definitions: vec![Definition::Project(project)] });
     let mut longest = vec![1, 0];
     put_piece(&project.to_bytes(), &mut longest);
     seeds.extend([("made", made), ("log", log), ("longest", longest)]);

@@ -4,7 +4,7 @@
 use std::cell::LazyCell;
 
 use bytes::Bytes;
-use stoa_protocol::message::SessionStep;
+use stoa_protocol::message::SessionSequence;
 use stoa_protocol::{FeatureGroup, LogIndex};
 use stoa_store::{Command, Outcome, Partition, StoreOptions};
 
@@ -119,21 +119,21 @@ fn whole(partition: &Partition) -> Vec<Bytes> {
 /// Checks a partition whose snapshot had a valid header and trailer. Its rows may still be corrupt.
 fn restored(mut partition: Partition) {
     let cold: Result<Vec<_>, _> = partition.snapshot().collect();
-    let thawed = loop {
-        match partition.thaw(3) {
+    let hydrated = loop {
+        match partition.hydrate(3) {
             Ok(true) => {}
             Ok(false) => break Ok(()),
             Err(error) => break Err(error),
         }
     };
-    if let Err(error) = thawed {
+    if let Err(error) = hydrated {
         return assert!(!error.to_string().is_empty());
     }
     partition.check();
     let chunks = whole(&partition);
     let cold = cold.map(|parts| parts.into_iter().filter_map(|part| part.into_chunk()).collect::<Vec<_>>());
     assert_eq!(cold.as_ref(), Ok(&chunks), "what was cold is written as what is in memory");
-    let narrow = StoreOptions { lane_bytes_max: 64, ..options() };
+    let narrow = StoreOptions { column_group_bytes_max: 64, ..options() };
     let (again, _) = Partition::restore(narrow, chunks.clone()).expect("what was just written");
     assert_eq!(again.digest(), partition.digest());
     assert_eq!(whole(&again), chunks, "equal state gives equal bytes");
@@ -153,7 +153,7 @@ fn go_on(partition: &mut Partition) {
         let row = |key, values| Row { key, time: i64::MAX, sequence: u64::MAX, values };
         let features: Vec<u16> = (0..group.features.len() as u16).collect();
         let batch = sample::batch(group, &features, &[row(1, Some(7)), row(2, None), row(1, Some(8))]);
-        let step = Some(SessionStep { session, sequence: 1 });
+        let step = Some(SessionSequence { session, sequence: 1 });
         let write = Command::Write { stamp_us: 0, step, batch: batch.expect("it has rows") };
         let outcome = partition.apply(LogIndex(index), &write);
         assert!(matches!(&outcome, Outcome::Wrote(answer) if answer.applied == 3), "{outcome:?}");

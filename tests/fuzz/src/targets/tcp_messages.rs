@@ -1,6 +1,6 @@
 //! `env::transport::tcp::messages`: the message framing of a TCP connection.
 
-use stoa_env::transport::tcp::messages::{FRAME, Head, Messages, PING};
+use stoa_env::transport::tcp::messages::{FRAME, Header, MessageDecoder, PING};
 
 use super::Seed;
 
@@ -8,7 +8,7 @@ use super::Seed;
 pub fn run(data: &[u8]) {
     let Some((size, bytes)) = data.split_first() else { return };
     let read = |size: usize| {
-        let (mut messages, mut found) = (Messages::default(), Vec::new());
+        let (mut messages, mut found) = (MessageDecoder::default(), Vec::new());
         for mut piece in bytes.chunks(size) {
             found
                 .extend(std::iter::from_fn(|| messages.take(&mut piece, |head| head.kind != PING && head.bytes < 999)));
@@ -23,6 +23,6 @@ pub fn run(data: &[u8]) {
 
 /// A ping and a request.
 pub fn seeds() -> Vec<Seed> {
-    let head = |bytes, kind| Head { bytes, call: 1, kind }.encode();
+    let head = |bytes, kind| Header { bytes, call: 1, kind }.encode();
     vec![("two", [&[2][..], &head(0, PING), &head(3, FRAME), b"abc"].concat())]
 }

@@ -89,7 +89,7 @@ async fn a_node_with_a_damaged_file_keeps_its_data_or_names_the_file() -> anyhow
     let before = loop {
         units = write_enough(&cluster, &client, units).await?;
         let before = equal_digests(&client).await?;
-        ensure!(cluster.terminate(NODE, LIMIT).await?.success(), "{}", cluster.last_words());
+        ensure!(cluster.terminate(NODE, LIMIT).await?.success(), "{}", cluster.log_tails());
         // Segments that snapshots cover can be deleted at any time, and the test needs more than one.
         if files_matching(&cluster.data_dir(NODE), is_segment)?.len() > 1 {
             break before;
@@ -254,7 +254,7 @@ async fn start(
     let wanted = partitions(client).len() + 1;
     let mut polls = 0;
     let status = until("a node that serves, or has ended, or says what is wrong", async || {
-        if !cluster.runs(NODE)? {
+        if !cluster.is_running(NODE)? {
             return Ok(None);
         }
         let status = client.status_at(addr, STATUS_LIMIT).await?;
@@ -273,7 +273,7 @@ async fn start(
     .await?;
     let log = logs_since(cluster, &log_lengths)?;
     let Some(status) = status else {
-        let status = cluster.ended(NODE, LIMIT).await?;
+        let status = cluster.wait_for_exit(NODE, LIMIT).await?;
         ensure!(!status.success() && !log.contains("panicked"), "it ended with {status}: {log}");
         return Ok(Outcome::Refused(log));
     };

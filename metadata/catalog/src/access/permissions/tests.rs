@@ -5,7 +5,7 @@ use super::*;
 use crate::test_support::{TestCatalog, define, group, state};
 
 fn certificate(name: &str) -> Principal {
-    Principal::Principal(name.into())
+    Principal::Certificate(name.into())
 }
 
 fn access(owners: &[&str], writers: &[&str], readers: &[&str], personal: &[&str]) -> Access {

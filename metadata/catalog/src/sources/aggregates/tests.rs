@@ -43,7 +43,7 @@ fn an_aggregate_that_uses_a_personal_feature_is_personal() {
     catalog.put_about(About { access, ..About::nothing(Subject::Project("crm".into())) });
     catalog.put_about(About { features: vec![AboutFeature::personal("age")], ..About::nothing(subject_of(&group)) });
     let may_read =
-        [0, 1, 2, 3].map(|at| catalog.may_read(&Principal::Principal("bert".into()), group.id, &[at]).is_ok());
+        [0, 1, 2, 3].map(|at| catalog.may_read(&Principal::Certificate("bert".into()), group.id, &[at]).is_ok());
     assert_eq!(may_read, [false, true, false, false]);
 }
 

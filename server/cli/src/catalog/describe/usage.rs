@@ -1,7 +1,7 @@
 //! Formats the row and reader statistics that `stoa describe` shows with a definition.
 
 use serde_json::{Value, json};
-use stoa_client::Facts;
+use stoa_client::Statistics;
 use stoa_protocol::FeatureGroup;
 use stoa_protocol::data_health::Freshness;
 use stoa_protocol::text::{date, timestamp};
@@ -10,7 +10,7 @@ use stoa_runtime::operator::data_health::FreshnessStatus;
 use crate::common::format::{ago, duration};
 
 /// The annotations of a feature group or view, such as its owner and tags. Each line starts with a line break.
-pub(super) fn about(facts: &Facts, group: Option<&FeatureGroup>) -> String {
+pub(super) fn about(facts: &Statistics, group: Option<&FeatureGroup>) -> String {
     let Some(about) = &facts.about else { return String::new() };
     let personal = Vec::from_iter(group.into_iter().flat_map(|group| {
         about.personal_features(group).into_iter().map(|at| group.features[usize::from(at)].name.as_str())
@@ -27,7 +27,7 @@ pub(super) fn about(facts: &Facts, group: Option<&FeatureGroup>) -> String {
 }
 
 /// The row statistics of a feature group. Each line starts with a line break.
-pub(super) fn rows(facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) -> String {
+pub(super) fn rows(facts: &Statistics, targets: Option<&[Freshness]>, now_us: i64) -> String {
     let format_time =
         |us: i64| format!("{}, {}", timestamp(us - us.rem_euclid(1_000_000)), ago(now_us.saturating_sub(us)));
     let mut out = line("rows", &facts.rows.rows.to_string());
@@ -55,7 +55,7 @@ pub(super) fn rows(facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) ->
 }
 
 /// The read rate and the readers. Each line starts with a line break.
-pub(super) fn readers(facts: &Facts) -> String {
+pub(super) fn readers(facts: &Statistics) -> String {
     let mut out = line("reads", &format!("{:.1} per second", reads_per_s(facts)));
     if !facts.nodes_missing.is_empty() {
         let nodes: Vec<String> = facts.nodes_missing.iter().map(|node| format!("node {node}")).collect();
@@ -70,7 +70,7 @@ pub(super) fn readers(facts: &Facts) -> String {
 }
 
 /// Adds the annotations and readers to the JSON of a definition.
-pub(super) fn add_json(to: &mut Value, facts: &Facts) {
+pub(super) fn add_json(to: &mut Value, facts: &Statistics) {
     let about = facts.about.as_ref();
     let deprecated = about.and_then(|about| about.deprecated.as_ref());
     let readers = facts.readers.iter().filter(|reader| !reader.who.is_empty()).map(|reader| {
@@ -86,7 +86,7 @@ pub(super) fn add_json(to: &mut Value, facts: &Facts) {
 }
 
 /// Adds the row statistics to the JSON of a feature group.
-pub(super) fn add_rows_json(to: &mut Value, facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) {
+pub(super) fn add_rows_json(to: &mut Value, facts: &Statistics, targets: Option<&[Freshness]>, now_us: i64) {
     // `fresh` depends only on the newest event.
     let (target_us, is_met) = freshness_target(facts, None, now_us).unzip();
     to["rows"] = facts.rows.rows.into();
@@ -103,7 +103,7 @@ pub(super) fn add_rows_json(to: &mut Value, facts: &Facts, targets: Option<&[Fre
 }
 
 /// The feature group's own target, and whether it is met. An older cluster evaluates no targets, and only has the newest event.
-fn freshness_target(facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) -> Option<(i64, Option<bool>)> {
+fn freshness_target(facts: &Statistics, targets: Option<&[Freshness]>, now_us: i64) -> Option<(i64, Option<bool>)> {
     let target_us = facts.about.as_ref()?.fresh_us?;
     let is_met = match targets {
         Some(targets) => targets.iter().find(|target| target.feature.is_none()).map(|target| target.is_met),
@@ -112,7 +112,7 @@ fn freshness_target(facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) -
     Some((target_us, is_met))
 }
 
-fn reads_per_s(facts: &Facts) -> f64 {
+fn reads_per_s(facts: &Statistics) -> f64 {
     facts.readers.iter().map(|reader| reader.per_minute).fold(0, u64::saturating_add) as f64 / 60.0
 }
 

@@ -6,7 +6,7 @@ use stoa_env::QuicTransport;
 use stoa_protocol::health::{Cause, ClusterHealth, NodeHealth};
 use stoa_protocol::message::{MoveInfo, MoveStage, ReplaceReplica};
 use stoa_protocol::placement::{LifecycleRequest, NodeState};
-use stoa_protocol::{ErrorCode, NodeId, ROOT_PARTITION};
+use stoa_protocol::{ErrorCode, METADATA_PARTITION, NodeId};
 use stoa_runtime::operator::{self, NodeProgress, REQUEST_LIMIT, Wait, find_node, mib, rejection};
 
 use super::describe;
@@ -73,7 +73,7 @@ async fn start_moves(
     let is_outdated =
         |error: &AdminError| matches!(rejection(error), Some(ErrorCode::MoveUnderWay | ErrorCode::NotFound));
     let data = map.partitions_in_use().map(|partition| (partition.id, &partition.replicas));
-    for (partition, replicas) in std::iter::once((ROOT_PARTITION, &map.root)).chain(data) {
+    for (partition, replicas) in std::iter::once((METADATA_PARTITION, &map.root)).chain(data) {
         let Some(replica) = replicas.iter().find(|replica| replica.node == from) else { continue };
         if health.moves.iter().any(|moved| moved.info.partition == partition && !can_redirect(&moved.info)) {
             continue;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use stoa_protocol::NodeId;
-use stoa_protocol::message::{MemoryUse, NodeMemory, PartitionMemory, RoomAnswer};
+use stoa_protocol::message::{MemoryUsageAnswer, MemoryUse, NodeMemory, PartitionMemory};
 use stoa_runtime::operator::mib;
 
 use crate::common::format::new_table;
@@ -16,7 +16,7 @@ const SHARED: &str = "shared by feature groups";
 const ALL: &str = "all";
 
 /// How much of its memory a node uses.
-pub(super) fn fullness(usage: &RoomAnswer) -> String {
+pub(super) fn fullness(usage: &MemoryUsageAnswer) -> String {
     let (used, max) = (usage.used >> 20, usage.max >> 20);
     match usage.max {
         0 => format!("{used} MiB"),
@@ -25,7 +25,7 @@ pub(super) fn fullness(usage: &RoomAnswer) -> String {
     }
 }
 
-pub(super) fn text(answers: &Answers, usages: &BTreeMap<NodeId, RoomAnswer>) -> String {
+pub(super) fn text(answers: &Answers, usages: &BTreeMap<NodeId, MemoryUsageAnswer>) -> String {
     let mut used = new_table([
         "node",
         "feature group",
@@ -68,7 +68,7 @@ pub(super) fn text(answers: &Answers, usages: &BTreeMap<NodeId, RoomAnswer>) -> 
     }
     let mut processes = new_table(["node", "rows", "log", "free for rows", "other", "total", "limit", "mapped files"]);
     for (node, usage) in usages {
-        let RoomAnswer { max, own, mapped, rows, log, .. } = *usage;
+        let MemoryUsageAnswer { max, own, mapped, rows, log, .. } = *usage;
         let most = if max == 0 { "no limit".to_owned() } else { mib(max) };
         let parts = [rows, log, free(usage), other(usage), own].map(mib);
         processes.add_row([node.to_string()].into_iter().chain(parts).chain([most, mib(mapped)]));
@@ -80,17 +80,17 @@ pub(super) fn text(answers: &Answers, usages: &BTreeMap<NodeId, RoomAnswer>) -> 
 }
 
 /// Memory that rows have released, and that new rows can reuse.
-fn free(usage: &RoomAnswer) -> u64 {
+fn free(usage: &MemoryUsageAnswer) -> u64 {
     usage.own.saturating_sub(usage.used)
 }
 
 /// Memory other than rows and log: the binary, connections, the catalog and fragmentation.
-fn other(usage: &RoomAnswer) -> u64 {
+fn other(usage: &MemoryUsageAnswer) -> u64 {
     usage.used.saturating_sub(usage.rows + usage.log)
 }
 
-pub(super) fn json_of_process(usage: &RoomAnswer) -> Value {
-    let RoomAnswer { max, used, own, mapped, rows, log } = usage;
+pub(super) fn json_of_process(usage: &MemoryUsageAnswer) -> Value {
+    let MemoryUsageAnswer { max, used, own, mapped, rows, log } = usage;
     json!({
         "max": (*max > 0).then_some(max), "used": used, "own": own, "mapped": mapped, "rows": rows, "log": log, "free": free(usage),
         "rest": other(usage),
@@ -201,8 +201,14 @@ mod tests {
 
     #[test]
     fn every_group_has_a_line_and_the_fullest_partition_its_share_of_the_limit() {
-        let usage =
-            RoomAnswer { max: 100 << 20, used: 40 << 20, own: 50 << 20, mapped: 3 << 20, rows: 20 << 20, log: 5 << 20 };
+        let usage = MemoryUsageAnswer {
+            max: 100 << 20,
+            used: 40 << 20,
+            own: 50 << 20,
+            mapped: 3 << 20,
+            rows: 20 << 20,
+            log: 5 << 20,
+        };
         let text = text(&answers(), &BTreeMap::from([(NodeId(9), usage)]));
         let columns = |of: &str| -> Vec<String> {
             let line = text.lines().find(|line| line.contains(of)).unwrap_or_else(|| panic!("{of}: {text}"));

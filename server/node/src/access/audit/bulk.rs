@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::BootTime;
 use stoa_protocol::ErrorBody;
 
@@ -20,7 +20,7 @@ pub(crate) struct BulkAudit(Mutex<BTreeMap<[String; 3], BootTime>>);
 
 impl Access {
     /// Records access to a project's rows before it happens, whatever the project's `audit_reads` says.
-    pub(crate) async fn audit_bulk(&self, who: &Who, what: &str, project: &str) -> Result<(), ErrorBody> {
+    pub(crate) async fn audit_bulk(&self, who: &Principal, what: &str, project: &str) -> Result<(), ErrorBody> {
         let (key, now) = ([who.to_string(), what.to_owned(), project.to_owned()], self.ctx.now());
         if lock(&self.bulk_audit.0).get(&key).is_some_and(|at| now.since(*at) < RECORD_COVERS) {
             return Ok(());

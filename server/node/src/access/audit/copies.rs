@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::json;
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::{BoxedDisk, Disk, DiskFile};
 use stoa_protocol::access::{AuditAnswer, AuditChain, AuditRequest};
 use stoa_protocol::message::Kind;
@@ -39,7 +39,7 @@ pub(crate) struct Progress {
 
 impl Access {
     /// Copies the audit log of a running node, and the copies that it holds. A repeated call resumes the copy.
-    pub(crate) async fn copy_log_of(&self, who: &Who, node: NodeId, incarnation: u64) -> Result<(), ErrorBody> {
+    pub(crate) async fn copy_log_of(&self, who: &Principal, node: NodeId, incarnation: u64) -> Result<(), ErrorBody> {
         let mut progress = self.audit.copying.lock().await;
         // An earlier attempt may have finished meanwhile.
         if self.ctx.state().map.node(node).is_none() {

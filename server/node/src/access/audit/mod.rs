@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
-use stoa_catalog::{Catalog, Who, write_definition, write_extensions};
+use stoa_catalog::{Catalog, Principal, write_definition, write_extensions};
 use stoa_env::{BoxedDisk, BoxedFile, Disk, DiskFile};
 use stoa_protocol::about::{About, DefinitionId};
 use stoa_protocol::access::{AuditAnswer, AuditChain, AuditRequest};
@@ -225,7 +225,7 @@ impl Access {
     ///
     /// # Errors
     /// [`ErrorCode::DiskFull`] if the record cannot be written. The operation must then not be performed.
-    pub(crate) async fn audit(&self, who: &Who, what: &str, more: Value) -> Result<u64, ErrorBody> {
+    pub(crate) async fn audit(&self, who: &Principal, what: &str, more: Value) -> Result<u64, ErrorBody> {
         let record = self.record(who, what, more);
         self.write_audit(AuditChain::Changes, vec![record], true).await.map_err(|error| {
             let message = format!("cannot record the operation in the audit log: {error}");
@@ -234,7 +234,7 @@ impl Access {
     }
 
     /// Records that an audited operation has failed, or that its outcome is unknown.
-    pub(crate) async fn audit_outcome<V>(&self, who: &Who, number: u64, outcome: &Result<V, ErrorBody>) {
+    pub(crate) async fn audit_outcome<V>(&self, who: &Principal, number: u64, outcome: &Result<V, ErrorBody>) {
         let Err(error) = outcome else { return };
         let what = if error.code == ErrorCode::OutcomeUnknown { "may be done" } else { "not done" };
         let record = self.record(who, what, json!({"of": number, "why": error.message}));

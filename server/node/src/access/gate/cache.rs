@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use serde_json::{Value, json};
-use stoa_catalog::{Catalog, Who};
+use stoa_catalog::{Catalog, Principal};
 use stoa_env::{BootTime, PeerIdentity, Sharded, planted};
 use stoa_protocol::read::{ReadBody, ReadRequest};
 use stoa_protocol::{ErrorBody, FeatureGroup, FeatureGroupId, FeatureView, MapVersion};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::quotas::{Account, Charged};
@@ -132,7 +132,7 @@ pub struct Admitted {
 
 impl Admitted {
     /// Returns the caller and the audit details, if this read is selected for the audit log.
-    pub fn record(&self) -> Option<(&Who, Value)> {
+    pub fn record(&self) -> Option<(&Principal, Value)> {
         let AuditSampling { every, record } = self.authorization.audited.as_ref()?;
         self.number.is_multiple_of(*every).then(|| (&self.authorization.caller_identity.who, record.clone()))
     }
@@ -177,7 +177,12 @@ impl Gate {
     ///
     /// # Errors
     /// If the caller may not read these features, or the quota is used up.
-    pub fn admit(&self, from: &PeerIdentity, read: &ReadBody<'_>, state: &RootState) -> Result<Admitted, ErrorBody> {
+    pub fn admit(
+        &self,
+        from: &PeerIdentity,
+        read: &ReadBody<'_>,
+        state: &ClusterMetadata,
+    ) -> Result<Admitted, ErrorBody> {
         let authorization = self.authorize(from, read, state)?;
         if let Some(error) = &authorization.unserved {
             return Err(error.clone());
@@ -190,7 +195,7 @@ impl Gate {
         &self,
         from: &PeerIdentity,
         read: &ReadBody<'_>,
-        state: &RootState,
+        state: &ClusterMetadata,
         rows: usize,
     ) -> Result<Admitted, ErrorBody> {
         self.admit_by(self.authorize(from, read, state)?, |account, at| {
@@ -216,7 +221,7 @@ impl Gate {
         &self,
         from: &PeerIdentity,
         read: &ReadBody<'_>,
-        state: &RootState,
+        state: &ClusterMetadata,
     ) -> Result<(), ErrorBody> {
         self.authorize(from, read, state).map(drop)
     }
@@ -225,7 +230,7 @@ impl Gate {
         &self,
         from: &PeerIdentity,
         read: &ReadBody<'_>,
-        state: &RootState,
+        state: &ClusterMetadata,
     ) -> Result<Arc<LocalAuthorization>, ErrorBody> {
         let of_peer = match from {
             PeerIdentity::Node(id) => *id,
@@ -261,7 +266,7 @@ impl Gate {
         &self,
         from: &PeerIdentity,
         read: &ReadBody<'_>,
-        state: &RootState,
+        state: &ClusterMetadata,
     ) -> Result<Authorization, ErrorBody> {
         let (catalog, projections) = (&state.catalog, &read.request.projections);
         let issuer_version = self.issuer_version.load(Ordering::Acquire);

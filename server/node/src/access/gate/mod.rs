@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use ring::digest::{SHA256, digest};
-use stoa_catalog::{Catalog, Who};
+use stoa_catalog::{Catalog, Principal};
 use stoa_env::{Clock, PeerIdentity};
 use stoa_protocol::access::{ApiKey, KEY_MARK, KEY_PREFIX_BYTES, TOKEN_MARK};
 use stoa_protocol::message::Caller;
@@ -58,7 +58,7 @@ pub struct Gate {
 /// An authenticated caller.
 #[derive(Debug)]
 struct Authenticated {
-    who: Who,
+    who: Principal,
     /// When the credential expires, in microseconds since 1970.
     until_us: Option<i64>,
     /// Why the caller may have fewer permissions than expected.
@@ -70,15 +70,15 @@ fn forbidden<T>(message: String) -> Result<T, ErrorBody> {
 }
 
 /// A node of another cluster. Only those of the home cluster may act for a principal, as their HTTP API does.
-fn of_cluster(from: &PeerIdentity, named: &str, catalog: &Catalog) -> Result<Who, ErrorBody> {
+fn of_cluster(from: &PeerIdentity, named: &str, catalog: &Catalog) -> Result<Principal, ErrorBody> {
     let found = catalog.federation().and_then(|federation| {
         let cluster = federation.clusters.iter().find(|cluster| Some(cluster.id.0) == from.cluster())?;
         Some((&cluster.name, cluster.name == federation.home))
     });
     match found {
         None => forbidden("the caller's cluster is not part of this cluster's federation".into()),
-        Some((name, _)) if named.is_empty() => Ok(Who::Cluster(name.clone())),
-        Some((_, true)) => Ok(Who::Principal(named.to_owned())),
+        Some((name, _)) if named.is_empty() => Ok(Principal::Cluster(name.clone())),
+        Some((_, true)) => Ok(Principal::Certificate(named.to_owned())),
         Some((name, false)) => forbidden(format!("the principals of cluster {name} are not valid in other clusters")),
     }
 }
@@ -121,7 +121,7 @@ impl Gate {
 
     /// Authenticates a caller. A client acts as its certificate's principal, and a node may act for any principal. An
     /// API key or token identifies its holder, whoever presents it.
-    pub fn who(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Who, ErrorBody> {
+    pub fn who(&self, from: &PeerIdentity, caller: &Caller, catalog: &Catalog) -> Result<Principal, ErrorBody> {
         self.authenticate(from, caller, catalog).map(|caller_identity| caller_identity.who)
     }
 
@@ -141,7 +141,7 @@ impl Gate {
     pub(crate) fn charge(
         &self,
         catalog: &Catalog,
-        who: &Who,
+        who: &Principal,
         named: &str,
         rows: usize,
         bytes: usize,
@@ -178,10 +178,10 @@ impl Gate {
                 return forbidden("a client without a certificate must send an API key or token".into());
             }
             _ if from.cluster().is_some() => of_cluster(from, named, catalog)?,
-            PeerIdentity::Node(_) if named.is_empty() => Who::Node,
-            PeerIdentity::Node(_) => Who::Principal(named.to_owned()),
+            PeerIdentity::Node(_) if named.is_empty() => Principal::Node,
+            PeerIdentity::Node(_) => Principal::Certificate(named.to_owned()),
             PeerIdentity::Client(principal) if named.is_empty() || named == principal => {
-                Who::Principal(principal.clone())
+                Principal::Certificate(principal.clone())
             }
             PeerIdentity::Client(principal) => {
                 return forbidden(format!(
@@ -204,7 +204,7 @@ impl Gate {
             return forbidden(format!("API key {name} of project {project} has expired"));
         }
         Ok(Authenticated {
-            who: Who::Key { name: name.clone(), project: project.clone(), role: *role },
+            who: Principal::Key { name: name.clone(), project: project.clone(), role: *role },
             until_us: *expires_us,
             hint: None,
         })

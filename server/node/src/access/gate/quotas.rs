@@ -4,12 +4,12 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::BootTime;
 use stoa_protocol::about::Subject;
 use stoa_protocol::quota::{Quota, QuotaUse};
 use stoa_protocol::{ErrorBody, ErrorCode, FixedMap, NodeId};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 /// After an idle period, a project may use this much time's worth of its quota at once.
 const BURST: Duration = Duration::from_secs(1);
@@ -71,8 +71,8 @@ impl Quotas {
     }
 
     /// The usage of each project that has a quota and is visible to the caller.
-    pub(crate) fn usage(&self, who: &Who, state: &RootState, now: BootTime) -> Vec<QuotaUse> {
-        let seen = |(project, _): &(&str, &Quota)| state.catalog.sees(who, &Subject::Project((*project).to_owned()));
+    pub(crate) fn usage(&self, who: &Principal, state: &ClusterMetadata, now: BootTime) -> Vec<QuotaUse> {
+        let seen = |(project, _): &(&str, &Quota)| state.catalog.may_see(who, &Subject::Project((*project).to_owned()));
         let usage = state.catalog.quotas().filter(seen).map(|(project, quota)| {
             let used = self.of(project);
             let mut used = lock(&used);

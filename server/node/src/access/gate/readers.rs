@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use stoa_env::{BootTime, Sharded};
 use stoa_protocol::FeatureGroupId;
-use stoa_protocol::facts::ReaderFacts;
+use stoa_protocol::statistics::ReaderStatistics;
 
 use crate::context::tasks::lock;
 
@@ -58,10 +58,10 @@ impl Readers {
     }
 
     /// The statistics of the readers that match a filter.
-    pub(crate) fn statistics(&self, filter_by: impl Fn(&Reader) -> bool, now: BootTime) -> Vec<ReaderFacts> {
+    pub(crate) fn statistics(&self, filter_by: impl Fn(&Reader) -> bool, now: BootTime) -> Vec<ReaderStatistics> {
         let statistics = |(reader, meter): (&Reader, &Arc<Meter>)| {
             let idle_us = now.since(meter.last()?).as_micros() as u64;
-            Some(ReaderFacts {
+            Some(ReaderStatistics {
                 who: reader.who.clone(),
                 view: reader.view.clone(),
                 per_minute: meter.rates.iter().map(|rate| lock(rate).per_minute(now)).sum(),

@@ -1,6 +1,6 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use stoa_catalog::Around;
+use stoa_catalog::ApplyContext;
 use stoa_definitions::parse_definitions;
 use stoa_env::{BootTime, WallTime};
 use stoa_protocol::access::{KeysRequest, Role};
@@ -9,7 +9,7 @@ use stoa_protocol::message::encode_request;
 use stoa_protocol::read::{Projection, ReadBody, ReadLevel, ReadRequest};
 use stoa_protocol::versions::CATALOG_VERSION;
 use stoa_protocol::{ClusterId, FeatureGroupId, PartitionSetId, ViewId};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::*;
 
@@ -52,7 +52,7 @@ impl Clock for ManualClock {
 
 struct Fixture {
     gate: Gate,
-    state: RootState,
+    state: ClusterMetadata,
     clock: Arc<ManualClock>,
 }
 
@@ -60,15 +60,15 @@ impl Fixture {
     fn new() -> Self {
         let clock = Arc::<ManualClock>::default();
         let mut fixture =
-            Self { gate: Gate::new(NodeId(1), clock.clone()), state: RootState::new(ClusterId(1)), clock };
+            Self { gate: Gate::new(NodeId(1), clock.clone()), state: ClusterMetadata::new(ClusterId(1)), clock };
         fixture.define(CATALOG);
         fixture
     }
 
     fn define(&mut self, text: &str) {
-        let RootState { catalog, next_id, .. } = &mut self.state;
+        let ClusterMetadata { catalog, next_id, .. } = &mut self.state;
         let mut around =
-            Around { cluster_version: CATALOG_VERSION, sets: [("shared", PartitionSetId(1))].into(), next_id };
+            ApplyContext { cluster_version: CATALOG_VERSION, sets: [("shared", PartitionSetId(1))].into(), next_id };
         catalog.define(&parse_definitions("catalog.yaml", text).unwrap(), &mut around).unwrap();
         self.state.raise_version();
     }

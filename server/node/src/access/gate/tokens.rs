@@ -6,7 +6,7 @@ use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, PublicKeyUse};
 use jsonwebtoken::{DecodingKey, Validation};
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::access::TOKEN_BYTES_MAX;
 
 use super::Authenticated;
@@ -123,7 +123,7 @@ impl Issuer {
         }
         let mut names = vec![holder.user()?];
         let hint = holder.groups().map(|groups| names.extend(groups)).err();
-        Ok(Authenticated { who: Who::Token(names), until_us: Some(until_us), hint })
+        Ok(Authenticated { who: Principal::Token(names), until_us: Some(until_us), hint })
     }
 
     /// Returns the claims of a token if the issuer has signed it.
@@ -175,13 +175,13 @@ pub(super) mod tests {
         Issuer::new(config, fixture()[key_set].to_string().as_bytes()).unwrap()
     }
 
-    fn holder(issuer: &Issuer, name: &str, second: i64) -> Result<Who, BadToken> {
+    fn holder(issuer: &Issuer, name: &str, second: i64) -> Result<Principal, BadToken> {
         issuer.verify(&token(name), second * 1_000_000).map(|caller_identity| caller_identity.who)
     }
 
     #[test]
     fn tokens_are_accepted_in_all_forms_that_issuers_use() {
-        let anna = Who::Token(vec!["user:anna".into(), "group:ranking".into()]);
+        let anna = Principal::Token(vec!["user:anna".into(), "group:ranking".into()]);
         for name in ["RS256", "PS256", "ES256", "EdDSA", "no key named", "two audiences", "one group as text"] {
             assert_eq!(holder(&issuer("keys"), name, 2_000), Ok(anna.clone()), "{name}");
         }

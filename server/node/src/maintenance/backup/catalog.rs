@@ -1,13 +1,13 @@
 //! Exports and restores the catalog.
 
 use serde_json::json;
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::about::DefinitionId;
 use stoa_protocol::backup::{BackupCommand, CatalogExport, ExportRequest};
 use stoa_protocol::extension::options::OfflineOnly;
 use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
-use stoa_raft::root::RootCommand;
+use stoa_raft::metadata::MetadataCommand;
 
 use super::Backups;
 use crate::metadata::catalog::defaults::check_json_defaults;
@@ -20,7 +20,7 @@ const PAGE_DEFINITIONS: u32 = 256;
 impl Backups {
     pub(crate) async fn export_catalog(
         &self,
-        (who, request): (Who, ExportRequest),
+        (who, request): (Principal, ExportRequest),
     ) -> Result<Extended<CatalogExport>, ErrorBody> {
         let (current, only) = (self.ctx.state(), request.project.as_deref());
         current.catalog.may_back_up(&who, only)?;
@@ -67,7 +67,7 @@ impl Backups {
 
     pub(crate) async fn backup_command(
         &self,
-        (who, mut command): (Who, Extended<BackupCommand>),
+        (who, mut command): (Principal, Extended<BackupCommand>),
         client_version: Option<u32>,
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
@@ -96,7 +96,7 @@ impl Backups {
         };
         let number = self.access.audit(&who, what, details).await?;
         let done =
-            self.metadata.change_catalog(RootCommand::Backup(command.base).with(command.extensions), attempt).await;
+            self.metadata.change_catalog(MetadataCommand::Backup(command.base).with(command.extensions), attempt).await;
         self.access.audit_outcome(&who, number, &done).await;
         done
     }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::erasure::ErasureScope;
 use stoa_protocol::{ErrorBody, Wire};
-use stoa_raft::root::RootCommand;
+use stoa_raft::metadata::MetadataCommand;
 
 use super::Backups;
 use crate::metadata::propose::Attempt;
@@ -13,7 +13,7 @@ use crate::metadata::propose::Attempt;
 impl Backups {
     pub(crate) async fn backup_destinations(
         &self,
-        (who, scope): (Who, Option<ErasureScope>),
+        (who, scope): (Principal, Option<ErasureScope>),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let state = self.metadata.read_metadata(limit, |machine| machine.state().versioned()).await?;
@@ -23,12 +23,12 @@ impl Backups {
 
     pub(crate) async fn add_backup_destination(
         &self,
-        (who, location): (Who, String),
+        (who, location): (Principal, String),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let number =
             self.access.audit(&who, "backup destination", serde_json::json!({"destination": location})).await?;
-        let done = self.metadata.change_catalog(RootCommand::AddBackupDestination(location), attempt).await;
+        let done = self.metadata.change_catalog(MetadataCommand::AddBackupDestination(location), attempt).await;
         self.access.audit_outcome(&who, number, &done).await;
         done
     }

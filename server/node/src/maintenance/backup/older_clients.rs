@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::BootTime;
 use stoa_protocol::ErrorBody;
 use stoa_protocol::backup::RestoreCatalog;
@@ -21,7 +21,7 @@ use crate::context::tasks::lock;
 pub(crate) struct OlderLeases(Mutex<BTreeMap<String, (BootTime, bool)>>);
 
 impl Backups {
-    pub(crate) fn record_older_lease(&self, (who, hold): &(Who, Hold), client_version: Option<u32>) {
+    pub(crate) fn record_older_lease(&self, (who, hold): &(Principal, Hold), client_version: Option<u32>) {
         if client_version.is_some() || self.ctx.state().catalog.may_operate(who).is_err() {
             return;
         }
@@ -37,7 +37,7 @@ impl Backups {
     /// For a client that states no version. Returns whether anything was withheld.
     pub(super) async fn withhold_revoked(
         &self,
-        who: &Who,
+        who: &Principal,
         restore: &mut RestoreCatalog,
         limit: Duration,
     ) -> Result<bool, ErrorBody> {

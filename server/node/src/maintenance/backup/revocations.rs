@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::revocation::{Effect, Revocations, Rule};
 use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, Wire};
-use stoa_raft::root::RootCommand;
+use stoa_raft::metadata::MetadataCommand;
 
 use super::Backups;
 use crate::metadata::propose::Attempt;
@@ -17,11 +17,13 @@ const AUDITED_MAX: usize = 200;
 impl Backups {
     pub(crate) async fn list_revocations(
         &self,
-        (who, (project, after)): (Who, (Option<String>, Option<Rule>)),
+        (who, (project, after)): (Principal, (Option<String>, Option<Rule>)),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         // A restore into a cluster that has just formed must not take it for an old one.
-        self.metadata.wait_for_upgrade(&RootCommand::Revoke((Revocations::default(), Effect::Record)), limit / 2).await;
+        self.metadata
+            .wait_for_upgrade(&MetadataCommand::Revoke((Revocations::default(), Effect::Record)), limit / 2)
+            .await;
         let (state, only) =
             (self.metadata.read_metadata(limit, |of| of.state().versioned()).await?, project.as_deref());
         state.catalog.may_back_up(&who, only)?;
@@ -32,14 +34,14 @@ impl Backups {
 
     pub(crate) async fn merge_revocations(
         &self,
-        (who, (page, effect)): (Who, (Revocations, Effect)),
+        (who, (page, effect)): (Principal, (Revocations, Effect)),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let first = Vec::from_iter(page.records.iter().take(AUDITED_MAX).map(ToString::to_string));
         let details =
             serde_json::json!({"count": page.records.len(), "first": first, "applied": effect == Effect::Apply});
         let number = self.access.audit(&who, "merge revocations", details).await?;
-        let done = self.metadata.change_catalog(RootCommand::Revoke((page, effect)), attempt).await;
+        let done = self.metadata.change_catalog(MetadataCommand::Revoke((page, effect)), attempt).await;
         self.access.audit_outcome(&who, number, &done).await;
         done
     }

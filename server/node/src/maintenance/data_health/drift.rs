@@ -10,7 +10,7 @@ use stoa_protocol::data_health::{Problem, kind};
 use stoa_protocol::drift::DriftInterval;
 use stoa_protocol::training::TrainingSet;
 use stoa_protocol::versions::QUALITY_VERSION;
-use stoa_raft::root::{RootMachine, RootState};
+use stoa_raft::metadata::{ClusterMetadata, MetadataMachine};
 
 use super::DataHealthMonitor;
 use super::findings::Findings;
@@ -41,8 +41,8 @@ impl DataHealthMonitor {
     pub(crate) async fn due_drift_comparisons(&self) -> (Vec<TrainingSet>, Duration) {
         // Older nodes would audit the samples, and list this node as a reader.
         let is_supported = self.ctx.state().cluster_version >= QUALITY_VERSION;
-        let state = match self.table.metadata_replica().filter(|replica| is_supported && replica.leads()) {
-            Some(replica) => replica.ask_machine(|machine: &RootMachine| machine.state().clone()).await.ok(),
+        let state = match self.table.metadata_replica().filter(|replica| is_supported && replica.is_leader()) {
+            Some(replica) => replica.query_machine(|machine: &MetadataMachine| machine.state().clone()).await.ok(),
             None => None,
         };
         let mut all = lock(&self.drift);
@@ -71,7 +71,7 @@ impl DataHealthMonitor {
         all.insert(set.view.clone(), comparison);
     }
 
-    pub(super) fn evaluate_drift(&self, state: &RootState, findings: &mut Findings) {
+    pub(super) fn evaluate_drift(&self, state: &ClusterMetadata, findings: &mut Findings) {
         let all = lock(&self.drift);
         for (set, _) in monitored(state) {
             let view = Some(Subject::View(set.view.clone()));
@@ -91,7 +91,7 @@ impl DataHealthMonitor {
 }
 
 /// The newest training set and the interval of each view that this cluster serves.
-fn monitored(state: &RootState) -> impl Iterator<Item = (&TrainingSet, Duration)> {
+fn monitored(state: &ClusterMetadata) -> impl Iterator<Item = (&TrainingSet, Duration)> {
     let (catalog, mut sets) = (&state.catalog, Vec::from_iter(state.records.training_sets(None)));
     sets.sort_by_key(|set| (&set.view, Reverse(set.created_us)));
     sets.dedup_by(|one, other| one.view == other.view);

@@ -1,6 +1,6 @@
 //! The result of an evaluation, and the part of it that a caller may see.
 
-use stoa_catalog::{Catalog, Sight, Who};
+use stoa_catalog::{Catalog, Principal, Visibility};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::data_health::{Coverage, DataHealth, Freshness, LISTED_MAX, Problem, kind};
 
@@ -43,7 +43,7 @@ impl Findings {
         self.freshness.sort_by_key(|target| target.is_met);
     }
 
-    pub async fn report(&self, catalog: &Catalog, who: &Who, scope: &Scope) -> DataHealth {
+    pub async fn report(&self, catalog: &Catalog, who: &Principal, scope: &Scope) -> DataHealth {
         let is_shown = |finding: &Problem| match &finding.subject {
             None => scope.subject.is_none(),
             Some(subject) => scope.includes(subject, finding.label("group").as_deref()) && sees(catalog, who, finding),
@@ -67,7 +67,7 @@ impl Findings {
             let targets = self.freshness.iter().filter(|of| sees_group(catalog, who, &of.group, of.feature.as_deref()));
             report.freshness = targets.take(LISTED_MAX).cloned().collect();
             let sees_view = |of: &&Coverage| {
-                FullName::parse("a view", &of.view).is_ok_and(|view| catalog.sees(who, &Subject::View(view)))
+                FullName::parse("a view", &of.view).is_ok_and(|view| catalog.may_see(who, &Subject::View(view)))
             };
             report.coverage = self.coverage.iter().filter(sees_view).take(LISTED_MAX).cloned().collect();
         }
@@ -90,7 +90,7 @@ pub(crate) fn owner(catalog: &Catalog, subject: &Subject, feature: Option<&str>)
 }
 
 /// A grant shows the state of the granted data, but not how it is written. Drift reveals something about values.
-fn sees(catalog: &Catalog, who: &Who, finding: &Problem) -> bool {
+fn sees(catalog: &Catalog, who: &Principal, finding: &Problem) -> bool {
     match (&finding.subject, finding.kind.as_str(), finding.reason.as_str()) {
         (Some(Subject::Group(name)), kind::STALE | kind::EMPTY, _) | (Some(Subject::Group(name)), _, "mirror") => {
             sees_group(catalog, who, name, finding.label("feature").as_deref())
@@ -101,17 +101,17 @@ fn sees(catalog: &Catalog, who: &Who, finding: &Problem) -> bool {
         // A project that was dropped since the evaluation may have been closed.
         _ => finding
             .label("project")
-            .is_some_and(|name| catalog.project(&name).is_some() && catalog.sees(who, &Subject::Project(name))),
+            .is_some_and(|name| catalog.project(&name).is_some() && catalog.may_see(who, &Subject::Project(name))),
     }
 }
 
-fn sees_group(catalog: &Catalog, who: &Who, name: &FullName, feature: Option<&str>) -> bool {
+fn sees_group(catalog: &Catalog, who: &Principal, name: &FullName, feature: Option<&str>) -> bool {
     let Some(known) = catalog.group_named(&name.project, &name.name, name.version) else { return false };
-    match catalog.sight(who, &known.group) {
-        Sight::All => true,
-        Sight::Some(granted) => {
+    match catalog.visibility(who, &known.group) {
+        Visibility::All => true,
+        Visibility::Some(granted) => {
             feature.is_none_or(|name| known.group.places().get(name).is_some_and(|at| granted.contains(at)))
         }
-        Sight::Nothing => false,
+        Visibility::Nothing => false,
     }
 }

@@ -9,7 +9,7 @@ use stoa_protocol::data_health::{Freshness, Problem, kind};
 use stoa_protocol::freshness::{FeatureFreshness, FreshnessShare, GroupProbe, TimeSample};
 use stoa_protocol::loads::{Load, LoadOutcome};
 use stoa_protocol::{FeatureGroup, NodeId};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::findings::Findings;
 use super::{DataHealthMonitor, duration, name_of, percent, subject_of, yield_periodically};
@@ -29,7 +29,7 @@ type Target = (Option<u16>, Freshness);
 impl DataHealthMonitor {
     pub(super) async fn evaluate_rows(
         &self,
-        state: &RootState,
+        state: &ClusterMetadata,
         groups: &[&FeatureGroup],
         mut responsive: BTreeSet<NodeId>,
         findings: &mut Findings,
@@ -161,7 +161,7 @@ fn evaluate_target(
 }
 
 /// Nodes have no rows of an offline-only feature group, so its load records stand in for them.
-fn evaluate_offline(state: &RootState, group: &FeatureGroup, targets: Vec<Target>, findings: &mut Findings) {
+fn evaluate_offline(state: &ClusterMetadata, group: &FeatureGroup, targets: Vec<Target>, findings: &mut Findings) {
     let rows = |load: &Load| load.counts.written.max(load.counts.history_only) as f64;
     let mut loads = state.loads.list(group, &state.catalog, findings.now_us).loads;
     loads.retain(|load| load.outcome == LoadOutcome::Finished && rows(load) > 0.0);
@@ -190,7 +190,7 @@ fn evaluate_offline(state: &RootState, group: &FeatureGroup, targets: Vec<Target
     }
 }
 
-fn empty(state: &RootState, group: &FeatureGroup) -> Option<Problem> {
+fn empty(state: &ClusterMetadata, group: &FeatureGroup) -> Option<Problem> {
     let (subject, is_read) = (subject_of(group), state.catalog.readers(group.id).next().is_some());
     if !is_read && state.catalog.about(&subject).is_some_and(|about| about.deprecated.is_some()) {
         return None;

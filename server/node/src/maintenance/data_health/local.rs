@@ -6,7 +6,7 @@ use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::checks::CheckResult;
 use stoa_protocol::data_health::{NodeFindings, Problem, kind};
 use stoa_protocol::memory_quota::ProjectMemory;
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::DataHealthMonitor;
 use super::findings::Findings;
@@ -31,7 +31,7 @@ impl DataHealthMonitor {
 }
 
 /// Adds the problems of all nodes. Among duplicates it keeps the worst, ranked by their first figure.
-pub(crate) fn merge(mut problems: Vec<Problem>, state: &RootState, findings: &mut Findings) {
+pub(crate) fn merge(mut problems: Vec<Problem>, state: &ClusterMetadata, findings: &mut Findings) {
     let size = |problem: &Problem| problem.figures.first().map_or(0.0, |(_, value)| *value);
     problems.sort_by(|one, other| one.is_warning.cmp(&other.is_warning).then(size(other).total_cmp(&size(one))));
     let mut seen = BTreeSet::new();

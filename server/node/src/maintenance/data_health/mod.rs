@@ -19,14 +19,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use prometheus::proto::MetricFamily;
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::BootTime;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::data_health::{DataHealth, NodeFindings};
 use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, FeatureGroup, NodeId};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use self::drift::Comparisons;
 use self::findings::Findings;
@@ -96,7 +96,7 @@ impl DataHealthMonitor {
     /// The data health metrics if this node leads the metadata group, and none otherwise.
     pub(crate) async fn gather_data_health(self: Arc<Self>) -> Vec<MetricFamily> {
         // Before that version, other nodes cannot be asked, and the remedies of the alerts are refused.
-        if !self.table.metadata_replica().is_some_and(|replica| replica.leads())
+        if !self.table.metadata_replica().is_some_and(|replica| replica.is_leader())
             || self.ctx.state().cluster_version < QUALITY_VERSION
         {
             return Vec::new();
@@ -119,7 +119,7 @@ impl DataHealthMonitor {
 
     pub(crate) async fn report_data_health(
         &self,
-        (who, subject): (Who, Option<Subject>),
+        (who, subject): (Principal, Option<Subject>),
         limit: Duration,
     ) -> Result<DataHealth, ErrorBody> {
         let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
@@ -149,7 +149,7 @@ impl DataHealthMonitor {
         Ok(findings)
     }
 
-    async fn evaluate(&self, state: &RootState, scope: &Scope) -> Findings {
+    async fn evaluate(&self, state: &ClusterMetadata, scope: &Scope) -> Findings {
         let mut findings = Findings::new(self.clock.cluster_time_us());
         let responsive = self.survey_nodes(state, scope, &mut findings).await;
         let groups = scope.evaluated_groups(&state.catalog);
@@ -161,7 +161,7 @@ impl DataHealthMonitor {
     }
 
     /// Collects what each node knows by itself. Returns the nodes that responded.
-    async fn survey_nodes(&self, state: &RootState, scope: &Scope, findings: &mut Findings) -> BTreeSet<NodeId> {
+    async fn survey_nodes(&self, state: &ClusterMetadata, scope: &Scope, findings: &mut Findings) -> BTreeSet<NodeId> {
         let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
         let kind = AnyKind::Added(AddedKind::ListFindings);
         let mut responses = self.ctx.broadcast::<NodeFindings>(&nodes, kind, &scope.subject, NODE_LIMIT).await;

@@ -8,7 +8,7 @@ use stoa_protocol::federation_status::MirrorStatus;
 use stoa_protocol::history::{HistoryState, HistoryStatus};
 use stoa_protocol::loads::{Load, LoadOutcome};
 use stoa_protocol::source_status::{SourceState, SourceStatus};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::findings::Findings;
 use super::local::of_check;
@@ -24,7 +24,7 @@ const MIRROR_LAG_US_MAX: i64 = 30_000_000;
 impl DataHealthMonitor {
     pub(super) async fn evaluate_pipelines(
         &self,
-        state: &RootState,
+        state: &ClusterMetadata,
         groups: &[&FeatureGroup],
         findings: &mut Findings,
     ) {
@@ -42,9 +42,9 @@ impl DataHealthMonitor {
             let mismatches = state.progress.counts(source.epoch).mismatches().len();
             findings.problems.extend(of_source(&state.progress.status(source, now_us), mismatches));
         }
-        findings
-            .problems
-            .extend(self.federation.status_of(state, &stoa_catalog::Who::Node).mirrors.iter().filter_map(of_mirror));
+        findings.problems.extend(
+            self.federation.status_of(state, &stoa_catalog::Principal::Node).mirrors.iter().filter_map(of_mirror),
+        );
         if !state.erasures.is_empty() {
             findings.add_evaluated(kind::ERASURE, None, None);
         }
@@ -53,7 +53,7 @@ impl DataHealthMonitor {
 }
 
 /// Each check is evaluated on the last load that it applied to, so that one job cannot hide the failure of another.
-fn evaluate_loads(state: &RootState, group: &FeatureGroup, findings: &mut Findings) {
+fn evaluate_loads(state: &ClusterMetadata, group: &FeatureGroup, findings: &mut Findings) {
     let now_us = findings.now_us;
     let mut loads = state.loads.list(group, &state.catalog, now_us).loads;
     loads.retain(|load| load.outcome != LoadOutcome::Running && now_us - load.updated_us < FAILED_LOAD_US_MAX);
@@ -126,7 +126,7 @@ fn of_source(source: &SourceStatus, mismatches: usize) -> Option<Problem> {
 }
 
 /// Every caller sees this, so it names no erasure, entity or table.
-fn of_erasures(state: &RootState, now_us: i64) -> Option<Problem> {
+fn of_erasures(state: &ClusterMetadata, now_us: i64) -> Option<Problem> {
     let deadlines = Vec::from_iter(state.overdue_erasures(now_us).take(ERASURES_MAX).map(|of| of.deadline_us));
     let late_us = now_us.saturating_sub(*deadlines.iter().min()?);
     let cause = match deadlines.len() {

@@ -66,10 +66,10 @@ impl DataHealthMonitor {
             let Some(hosted) = self.table.hosted(partition) else { continue };
             let reader = hosted.view.reader();
             let is_current = hosted.replica.is_caught_up()
-                && hosted.replica.trouble().is_none()
+                && hosted.replica.halt_reason().is_none()
                 && hosted.is_open(&reader)
                 && !hosted.behind.load(Ordering::Relaxed);
-            if !is_current || request.groups.iter().any(|of| !of.targets.is_empty() && reader.is_cold(of.group)) {
+            if !is_current || request.groups.iter().any(|of| !of.targets.is_empty() && reader.is_hydrating(of.group)) {
                 continue;
             }
             response.partitions.push(partition);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use stoa_catalog::{Catalog, Who};
+use stoa_catalog::{Catalog, Principal};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::message::{GroupRequest, ViewRequest};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup};
@@ -19,7 +19,7 @@ pub(crate) struct Scope {
 
 impl Scope {
     /// Checks that the subject exists and that the caller may see it.
-    pub fn open(catalog: &Catalog, who: &Who, subject: Option<Subject>) -> Result<Self, ErrorBody> {
+    pub fn open(catalog: &Catalog, who: &Principal, subject: Option<Subject>) -> Result<Self, ErrorBody> {
         let groups = match subject.clone() {
             None => Vec::new(),
             Some(Subject::Group(FullName { project, name, version })) => {
@@ -31,7 +31,7 @@ impl Scope {
             Some(Subject::Project(name)) if catalog.project(&name).is_none() => {
                 return Err(ErrorBody::new(ErrorCode::NotFound, format!("project {name} does not exist")));
             }
-            Some(project @ Subject::Project(_)) if catalog.sees(who, &project) => Vec::new(),
+            Some(project @ Subject::Project(_)) if catalog.may_see(who, &project) => Vec::new(),
             Some(project @ Subject::Project(_)) => {
                 return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} has no role in {project}")));
             }

@@ -11,14 +11,14 @@ mod rows;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::erasure::{
     CHANGE_KEYS_MAX, ErasureChange, ErasurePlan, ErasurePlanRequest, ErasureScope, ListPage, ListPageRequest,
     ListSummary, ListsAnswer,
 };
 use stoa_protocol::limits::{EVENT_FUTURE_US_MAX, KEY_COLUMNS_MAX};
 use stoa_protocol::{Entity, ErrorBody, ErrorCode, text};
-use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use self::purge::Purging;
 use self::purge::schedule::run;
@@ -75,7 +75,7 @@ impl Eraser {
     /// Adds to an erasure list. The audit record has neither keys nor hashes.
     pub(crate) async fn erase(
         &self,
-        (who, change): (Who, ErasureChange),
+        (who, change): (Principal, ErasureChange),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let ErasureChange { list, erased, lifted } = &change;
@@ -102,7 +102,7 @@ impl Eraser {
             "columns": columns, "excluded": list.scope.excluded, "erased": erased.len(), "lifted": lifted.len(),
         });
         let number = self.access.audit(&who, "erase", details).await?;
-        let done = self.metadata.change_catalog(RootCommand::Erase(change), attempt).await;
+        let done = self.metadata.change_catalog(MetadataCommand::Erase(change), attempt).await;
         self.access.audit_outcome(&who, number, &done).await;
         done
     }
@@ -119,21 +119,27 @@ fn check_scope(scope: &ErasureScope) -> Result<(), ErrorBody> {
     Ok(names.try_for_each(|name| stoa_protocol::codec::check_name("a key column or entity", name))?)
 }
 
-pub(crate) fn lists(state: &RootState, who: &Who) -> ListsAnswer {
-    let visible = state.erasures.lists().filter(|list| state.catalog.sees_erasures(who, &list.id().scope));
+pub(crate) fn lists(state: &ClusterMetadata, who: &Principal) -> ListsAnswer {
+    let visible = state.erasures.lists().filter(|list| state.catalog.may_see_erasures(who, &list.id().scope));
     let lists = visible.map(|list| ListSummary { id: list.id().clone(), revision: list.revision() }).collect();
     ListsAnswer { version: state.map.version, lists }
 }
 
-pub(crate) fn page(state: &RootState, (who, request): (Who, ListPageRequest)) -> Result<ListPage, ErrorBody> {
+pub(crate) fn page(
+    state: &ClusterMetadata,
+    (who, request): (Principal, ListPageRequest),
+) -> Result<ListPage, ErrorBody> {
     let list = state.erasures.list(request.salt)?;
-    match state.catalog.sees_erasures(&who, &list.id().scope) {
+    match state.catalog.may_see_erasures(&who, &list.id().scope) {
         true => Ok(list.page(&request)),
         false => Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not read this erasure list"))),
     }
 }
 
-pub(crate) fn plan(state: &RootState, (who, request): (Who, ErasurePlanRequest)) -> Result<ErasurePlan, ErrorBody> {
+pub(crate) fn plan(
+    state: &ClusterMetadata,
+    (who, request): (Principal, ErasurePlanRequest),
+) -> Result<ErasurePlan, ErrorBody> {
     let catalog = &state.catalog;
     let find = |name: &String| {
         let message = || format!("there is no entity {name}; see `stoa list --kind entity`");

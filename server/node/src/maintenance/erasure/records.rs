@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use stoa_catalog::{ErasureRecord, KnownTable, Who};
+use stoa_catalog::{ErasureRecord, KnownTable, Principal};
 use stoa_cluster::erasures::{ErasureCommand, ErasureView};
 use stoa_cluster::records::RecordChange;
 use stoa_protocol::access::Role;
@@ -18,7 +18,7 @@ use stoa_protocol::history::check_location;
 use stoa_protocol::source_status::PROBLEM_BYTES_MAX;
 use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
-use stoa_raft::root::{RootMachine, RootState};
+use stoa_raft::metadata::{ClusterMetadata, MetadataMachine};
 
 use super::{Eraser, check_scope};
 use crate::context::PEER_TIMEOUT;
@@ -30,9 +30,9 @@ const UPDATE_BYTES_MAX: usize = 32 << 10;
 impl Eraser {
     /// On the metadata leader, finishes the erasures that are done. Returns the metadata with its records, and the
     /// cluster time, if others are pending.
-    pub(crate) async fn pending_erasures(&self) -> Option<(RootState, i64)> {
-        let replica = self.table.metadata_replica().filter(|replica| replica.leads())?;
-        let state = replica.ask_machine(|machine: &RootMachine| machine.state().clone()).await.ok()?;
+    pub(crate) async fn pending_erasures(&self) -> Option<(ClusterMetadata, i64)> {
+        let replica = self.table.metadata_replica().filter(|replica| replica.is_leader())?;
+        let state = replica.query_machine(|machine: &MetadataMachine| machine.state().clone()).await.ok()?;
         let state = self.settle_erasures(state, PEER_TIMEOUT).await.ok()?;
         let is_pending = state.erasure_log.pending().next().is_some();
         is_pending.then(|| (state, self.clock.cluster_time_us()))
@@ -40,7 +40,7 @@ impl Eraser {
 
     pub(crate) async fn update_erasures(
         &self,
-        (who, mut update): (Who, ErasureUpdate),
+        (who, mut update): (Principal, ErasureUpdate),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         if let ErasureUpdate::Step((_, ErasureStep::Failed(why)))
@@ -73,7 +73,7 @@ impl Eraser {
 
     pub(crate) async fn list_erasures(
         &self,
-        (who, query): (Who, ErasureQuery),
+        (who, query): (Principal, ErasureQuery),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let state = self.settle_erasures(self.erasure_state(limit).await?, limit).await?;
@@ -94,7 +94,7 @@ impl Eraser {
         Ok(response.to_bytes())
     }
 
-    pub(crate) async fn list_history_work(&self, who: Who, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) async fn list_history_work(&self, who: Principal, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
         let state = self.erasure_state(limit).await?;
         let view = ErasureView::new(&state, self.clock.cluster_time_us());
         Ok(view.history_work(|table| may_rewrite(&state, &who, table)).to_bytes())
@@ -102,10 +102,10 @@ impl Eraser {
 
     pub(crate) async fn list_history_destinations(
         &self,
-        (who, scope): (Who, ErasureScope),
+        (who, scope): (Principal, ErasureScope),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let RootState { catalog, erasure_log: log, .. } = self.erasure_state(limit).await?;
+        let ClusterMetadata { catalog, erasure_log: log, .. } = self.erasure_state(limit).await?;
         catalog.may_erase(&who, &scope)?;
         let tables = log.tables.iter().filter(|(_, table)| scope.positions(&table.entity).is_some());
         let mut found = BTreeSet::from_iter(tables.filter_map(|(location, _)| destination_of(location)));
@@ -118,26 +118,31 @@ impl Eraser {
         Ok(response.to_bytes())
     }
 
-    async fn settle_erasures(&self, state: RootState, limit: Duration) -> Result<RootState, ErrorBody> {
+    async fn settle_erasures(&self, state: ClusterMetadata, limit: Duration) -> Result<ClusterMetadata, ErrorBody> {
         if !state.has_unsettled_erasures() {
             return Ok(state);
         }
-        self.propose_update(&Who::Node, ErasureUpdate::Settle, Attempt { limit, id: None }).await?;
+        self.propose_update(&Principal::Node, ErasureUpdate::Settle, Attempt { limit, id: None }).await?;
         self.erasure_state(limit).await
     }
 
-    async fn erasure_state(&self, limit: Duration) -> Result<RootState, ErrorBody> {
+    async fn erasure_state(&self, limit: Duration) -> Result<ClusterMetadata, ErrorBody> {
         self.metadata.read_metadata(limit, |machine| machine.state().clone()).await
     }
 
-    async fn propose_update(&self, who: &Who, update: ErasureUpdate, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
+    async fn propose_update(
+        &self,
+        who: &Principal,
+        update: ErasureUpdate,
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
         let period_us = self.purging.period().as_micros().try_into().unwrap_or(i64::MAX);
         let command = ErasureCommand { update, by: who.to_string(), period_us };
         Box::pin(self.metadata.propose_record(RecordChange::Erasure(command.into()), attempt)).await
     }
 }
 
-fn check_update(state: &RootState, who: &Who, update: &ErasureUpdate) -> Result<(), ErrorBody> {
+fn check_update(state: &ClusterMetadata, who: &Principal, update: &ErasureUpdate) -> Result<(), ErrorBody> {
     let (catalog, log) = (&state.catalog, &state.erasure_log);
     let require = |is_allowed: bool| {
         let denied = || ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not change this erasure record"));
@@ -151,7 +156,9 @@ fn check_update(state: &RootState, who: &Who, update: &ErasureUpdate) -> Result<
             catalog.may_erase(who, &new.0.scope)
         }
         ErasureUpdate::Adopt(_) => require(is_home(state, who)),
-        ErasureUpdate::Step((_, ErasureStep::Abandoned | ErasureStep::MemberFinished(_))) => require(*who == Who::Node),
+        ErasureUpdate::Step((_, ErasureStep::Abandoned | ErasureStep::MemberFinished(_))) => {
+            require(*who == Principal::Node)
+        }
         ErasureUpdate::Step((id, _)) => match log.get(*id) {
             Some(record) => catalog.may_erase(who, &record.list.scope),
             None => Err(ErrorBody::new(ErrorCode::NotFound, format!("the cluster has no record of erasure {id}"))),
@@ -176,16 +183,16 @@ fn check_update(state: &RootState, who: &Who, update: &ErasureUpdate) -> Result<
             };
             if is_allowed { Ok(()) } else { catalog.may_operate(who) }
         }
-        _ => require(*who == Who::Node),
+        _ => require(*who == Principal::Node),
     }
 }
 
-fn may_rewrite(state: &RootState, who: &Who, table: &KnownTable) -> bool {
+fn may_rewrite(state: &ClusterMetadata, who: &Principal, table: &KnownTable) -> bool {
     who.is_administrator() || state.catalog.role(who, &table.project) >= Some(Role::Writer)
 }
 
 /// A home cluster that has diverged is not trusted until the next join.
-fn is_home(state: &RootState, who: &Who) -> bool {
+fn is_home(state: &ClusterMetadata, who: &Principal) -> bool {
     let federation = state.catalog.federation().filter(|federation| !federation.has_diverged);
-    matches!(who, Who::Cluster(name) if federation.is_some_and(|federation| federation.home == *name))
+    matches!(who, Principal::Cluster(name) if federation.is_some_and(|federation| federation.home == *name))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_catalog::{ErasureList, Who};
+use stoa_catalog::{ErasureList, Principal};
 use stoa_env::BootTime;
 use stoa_protocol::erasure::{
     ALL_ERASURES, ERASURE_SEQUENCE, KeyHash, KeyHasher, PURGE_KEYS_MAX, PurgeRequest, PurgeRows, Purged,
@@ -14,7 +14,7 @@ use stoa_protocol::message::Kind;
 use stoa_protocol::stored_rows::{RowLayout, StoredRow};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, RowBatchBuilder};
 use stoa_raft::PartitionMachine;
-use stoa_store::{Command, Fate};
+use stoa_store::{Command, KeyStatus};
 
 use super::Eraser;
 use crate::access::visibility::known_group;
@@ -44,7 +44,7 @@ struct Found {
 impl Eraser {
     pub(crate) async fn purge(
         &self,
-        (who, request): (Who, PurgeRequest),
+        (who, request): (Principal, PurgeRequest),
         kind: Kind,
         limit: Duration,
     ) -> Result<Purged, ErrorBody> {
@@ -139,7 +139,7 @@ impl Eraser {
                 };
                 machine.partition().scan_keys(group, from, visit).map(|next| (page, next))
             };
-            let scanned = hosted.replica.ask_in_background(read).await?;
+            let scanned = hosted.replica.query_in_background(read).await?;
             let (page, next) = scanned.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))?;
             found.extend(page);
             match next {
@@ -163,10 +163,10 @@ fn look_up(
     let damaged = || ErrorBody::new(ErrorCode::ReplicaOut, "the leader's snapshot of these rows is damaged");
     let mut found = Vec::new();
     for key in keys.iter() {
-        found.extend(match reader.try_fate(group, key).ok_or_else(damaged)? {
-            Fate::None => None,
-            Fate::Row { event_time } => examiner.examine(key, event_time, true),
-            Fate::Deleted { event_time, .. } => examiner.examine(key, event_time, false),
+        found.extend(match reader.try_key_status(group, key).ok_or_else(damaged)? {
+            KeyStatus::None => None,
+            KeyStatus::Row { event_time } => examiner.examine(key, event_time, true),
+            KeyStatus::Deleted { event_time, .. } => examiner.examine(key, event_time, false),
         });
     }
     Ok(found)

@@ -8,7 +8,7 @@ use stoa_protocol::failover::Takeover;
 use stoa_protocol::federation_status::DISCONNECTED_AFTER_US;
 use stoa_protocol::versions::LOADS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode};
-use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::FederationEndpoint;
 use crate::context::tasks::lock;
@@ -48,7 +48,7 @@ impl FederationEndpoint {
                 return Ok(());
             }
             let check = MemberCheck::Refused(Takeover::new(project, cluster, known.term));
-            self.metadata.propose_once(RootCommand::CheckMember(check), Attempt { limit, id: None }).await?;
+            self.metadata.propose_once(MetadataCommand::CheckMember(check), Attempt { limit, id: None }).await?;
         }
         Err(ErrorBody::new(ErrorCode::Conflict, refusal(&state, project, cluster)))
     }
@@ -73,7 +73,7 @@ impl FederationEndpoint {
     }
 }
 
-pub(crate) fn refusal(state: &RootState, project: &str, member: &str) -> String {
+pub(crate) fn refusal(state: &ClusterMetadata, project: &str, member: &str) -> String {
     format!(
         "cluster {member} has taken over project {project} without consent. At home, undo that with `stoa federation \
          promote {project} --to {} --force`, or accept it with --to {member}",

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use serde_json::json;
-use stoa_catalog::{Catalog, Who};
+use stoa_catalog::{Catalog, Principal};
 use stoa_protocol::about::FullName;
 use stoa_protocol::failover::{FailoverCommand, GroupCopy, ProjectCopy, Takeover};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire};
-use stoa_raft::root::RootCommand;
+use stoa_raft::metadata::MetadataCommand;
 
 use super::{AUDITED_STEPS_MAX, FederationEndpoint};
 use crate::context::tasks::lock;
@@ -19,7 +19,7 @@ const REPORTED_TERM_MAX: u64 = 1 << 62;
 impl FederationEndpoint {
     pub(crate) async fn failover(
         &self,
-        (who, command): (Who, FailoverCommand),
+        (who, command): (Principal, FailoverCommand),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let catalog = self.metadata.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
@@ -27,7 +27,7 @@ impl FederationEndpoint {
             catalog.may_operate(&who)?;
         }
         match (&command, &who) {
-            (FailoverCommand::TakeOver(of), Who::Cluster(_)) => self.check_reported(of, attempt.limit).await?,
+            (FailoverCommand::TakeOver(of), Principal::Cluster(_)) => self.check_reported(of, attempt.limit).await?,
             (FailoverCommand::TakeOver(of), _) => self.check_owner_lost(&catalog, of)?,
             _ => {}
         }
@@ -45,19 +45,19 @@ impl FederationEndpoint {
             _ => return Err(ErrorBody::new(ErrorCode::BadRequest, "unknown failover command")),
         };
         let number = self.access.audit(&who, "federation", details).await?;
-        let done = self.metadata.change_catalog(RootCommand::Failover(command.into()), attempt).await;
+        let done = self.metadata.change_catalog(MetadataCommand::Failover(command.into()), attempt).await;
         self.access.audit_outcome(&who, number, &done).await;
         done
     }
 
     pub(crate) async fn describe_copy(
         &self,
-        (who, project): (Who, String),
+        (who, project): (Principal, String),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
         let catalog = &state.catalog;
-        let is_member = matches!(who, Who::Cluster(_)) && catalog.federation().is_some_and(|of| of.is_home());
+        let is_member = matches!(who, Principal::Cluster(_)) && catalog.federation().is_some_and(|of| of.is_home());
         if !is_member {
             catalog.may_back_up(&who, Some(&project))?;
         }
@@ -81,8 +81,8 @@ impl FederationEndpoint {
 }
 
 /// A member may tell its home that it has taken over a project, but only one of which it may hold all rows.
-fn may_report(catalog: &Catalog, who: &Who, takeover: &Takeover) -> bool {
-    matches!(who, Who::Cluster(name) if *name == takeover.cluster)
+fn may_report(catalog: &Catalog, who: &Principal, takeover: &Takeover) -> bool {
+    matches!(who, Principal::Cluster(name) if *name == takeover.cluster)
         && catalog.federation().is_some_and(|federation| federation.is_home())
         && catalog.hosts(&takeover.cluster, &takeover.project)
         && takeover.term <= REPORTED_TERM_MAX

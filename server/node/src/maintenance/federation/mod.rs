@@ -14,14 +14,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use stoa_catalog::{Catalog, Who};
+use stoa_catalog::{Catalog, Principal};
 use stoa_cluster::federation::AgentReport;
 use stoa_cluster::records::RecordChange;
 use stoa_env::transport::share_authority;
 use stoa_protocol::extension::Extended;
 use stoa_protocol::federation::{ClusterInfo, Contact, FederationCommand, ProgressRequest, Step};
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
-use stoa_raft::root::RootCommand;
+use stoa_raft::metadata::MetadataCommand;
 
 use crate::access::Access;
 use crate::context::NodeContext;
@@ -75,14 +75,17 @@ impl FederationEndpoint {
 
     /// Whether this node should run the federation agent.
     pub(crate) fn runs_agent(&self) -> bool {
-        let acked =
-            self.table.metadata_replica().filter(|replica| replica.leads()).and_then(|replica| replica.quorum_acked());
+        let acked = self
+            .table
+            .metadata_replica()
+            .filter(|replica| replica.is_leader())
+            .and_then(|replica| replica.quorum_acked());
         acked.is_some_and(|at| self.ctx.now().since(at) < LEADER_SILENCE_MAX)
     }
 
     pub(crate) async fn federate(
         &self,
-        (who, Extended { base: command, extensions, .. }): (Who, Extended<FederationCommand>),
+        (who, Extended { base: command, extensions, .. }): (Principal, Extended<FederationCommand>),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         use FederationCommand as C;
@@ -106,7 +109,7 @@ impl FederationEndpoint {
             check_authorities(&catalog, &cluster.name, &cluster.contact)?;
         }
         let details = audit_details(&command);
-        let command = RootCommand::Federate(command.into()).with(extensions);
+        let command = MetadataCommand::Federate(command.into()).with(extensions);
         let Some(details) = details else { return self.metadata.change_catalog(command, attempt).await };
         let number = self.access.audit(&who, "federation", details).await?;
         let done = self.metadata.change_catalog(command, attempt).await;
@@ -116,7 +119,7 @@ impl FederationEndpoint {
 
     pub(crate) async fn progress(
         &self,
-        (who, request): (Who, ProgressRequest),
+        (who, request): (Principal, ProgressRequest),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         need_node(&who)?;
@@ -133,23 +136,23 @@ impl FederationEndpoint {
 }
 
 /// The primary of a project, if this cluster is federated and knows the project. For no project, a home names itself.
-pub(crate) fn locate(catalog: &Catalog, (who, project): (Who, String)) -> Option<ClusterInfo> {
+pub(crate) fn locate(catalog: &Catalog, (who, project): (Principal, String)) -> Option<ClusterInfo> {
     let federation = catalog.federation()?;
     let is_known = catalog.project(&project).is_some() || (project.is_empty() && federation.is_home());
     federation.cluster(catalog.primary(&project)).filter(|_| is_known).map(|cluster| shown_to(catalog, &who, cluster))
 }
 
 /// A cluster that must not get the caller's secret is shown without addresses, so that no client sends it there.
-fn shown_to(catalog: &Catalog, who: &Who, cluster: &ClusterInfo) -> ClusterInfo {
+fn shown_to(catalog: &Catalog, who: &Principal, cluster: &ClusterInfo) -> ClusterInfo {
     match catalog.may_present(who, &cluster.name) {
         true => cluster.clone(),
         false => ClusterInfo { seeds: Vec::new(), contact: Contact::default(), ..cluster.clone() },
     }
 }
 
-fn need_node(who: &Who) -> Result<(), ErrorBody> {
+fn need_node(who: &Principal) -> Result<(), ErrorBody> {
     match who {
-        Who::Node => Ok(()),
+        Principal::Node => Ok(()),
         _ => Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not act as this cluster's federation agent"))),
     }
 }

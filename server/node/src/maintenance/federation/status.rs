@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_cluster::federation::AgentReport;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::federation_status::{FederationStatus, MemberStatus, MirrorState, MirrorStatus};
 use stoa_protocol::memory_quota::mentions_refusal;
 use stoa_protocol::{ErrorBody, FeatureGroup, Wire};
-use stoa_raft::root::{RootMachine, RootState};
+use stoa_raft::metadata::{ClusterMetadata, MetadataMachine};
 
 use super::{FederationEndpoint, shown_to};
 use crate::context::tasks::lock;
@@ -21,7 +21,7 @@ const HIDDEN_PROBLEM: &str = "some changes have not been applied; admin can see 
 const CAUGHT_UP_US: i64 = 5_000_000;
 
 impl FederationEndpoint {
-    pub(crate) async fn federation_status(&self, who: &Who, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) async fn federation_status(&self, who: &Principal, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
         let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
         Ok(self.status_of(&state, who).to_bytes())
     }
@@ -29,12 +29,12 @@ impl FederationEndpoint {
     /// The status if this node leads the metadata group. It contacts no other node.
     pub(crate) async fn local_federation(&self) -> Option<FederationStatus> {
         self.ctx.state().catalog.federation()?;
-        let replica = self.table.metadata_replica().filter(|replica| replica.leads())?;
-        let state = replica.ask_machine(|machine: &RootMachine| machine.state().clone()).await.ok()?;
-        Some(self.status_of(&state, &Who::Node))
+        let replica = self.table.metadata_replica().filter(|replica| replica.is_leader())?;
+        let state = replica.query_machine(|machine: &MetadataMachine| machine.state().clone()).await.ok()?;
+        Some(self.status_of(&state, &Principal::Node))
     }
 
-    pub(crate) fn status_of(&self, state: &RootState, who: &Who) -> FederationStatus {
+    pub(crate) fn status_of(&self, state: &ClusterMetadata, who: &Principal) -> FederationStatus {
         let (catalog, agent) = (&state.catalog, lock(&self.agent).clone());
         let (version, contact) = (state.map.version, state.contact(agent.authorities.clone()));
         let Some(federation) = catalog.federation() else {
@@ -66,7 +66,7 @@ impl FederationEndpoint {
             clusters: federation.clusters.iter().map(|cluster| shown_to(catalog, who, cluster)).collect(),
             members,
             projects: projects.cloned().collect(),
-            mirrors: mirrors.filter(|mirror| catalog.sees(who, &Subject::Group(mirror.group.clone()))).collect(),
+            mirrors: mirrors.filter(|mirror| catalog.may_see(who, &Subject::Group(mirror.group.clone()))).collect(),
             denied: if is_operator { federation.denied.clone() } else { Vec::new() },
         }
     }
@@ -88,7 +88,7 @@ impl FederationEndpoint {
     }
 }
 
-fn mirror_status(state: &RootState, agent: &AgentReport, group: &FeatureGroup, now_us: i64) -> MirrorStatus {
+fn mirror_status(state: &ClusterMetadata, agent: &AgentReport, group: &FeatureGroup, now_us: i64) -> MirrorStatus {
     let (catalog, report) = (&state.catalog, agent.mirrors.get(&group.id));
     let saved_us = state.mirroring.checkpoint(group.id).and_then(|checkpoint| checkpoint.complete_us);
     let (scan_from, problem) = report.map_or((Some(0), None), |report| (report.scan_from, report.problem.clone()));

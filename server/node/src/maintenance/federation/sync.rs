@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use stoa_catalog::{Catalog, Who};
+use stoa_catalog::{Catalog, Principal};
 use stoa_cluster::member_checks::MemberCheck;
 use stoa_protocol::federation::{FederationCommand, MemberReport, SyncPage, SyncRequest};
 use stoa_protocol::versions::{
-    EXTENSIONS_VERSION, FEDERATION_VERSION, GENERATIONS_VERSION, LOADS_VERSION, QUALITY_VERSION, SPOKEN_VERSIONS,
+    EXTENSIONS_VERSION, FEDERATION_VERSION, GENERATIONS_VERSION, LOADS_VERSION, QUALITY_VERSION, SUPPORTED_VERSIONS,
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureView, MapVersion, Wire};
-use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::consent::refusal;
 use super::{FederationEndpoint, check_authorities};
@@ -27,13 +27,13 @@ const PROBLEM_CHARS_MAX: usize = 500;
 impl FederationEndpoint {
     pub(crate) async fn sync(
         &self,
-        (who, request): (Who, SyncRequest),
+        (who, request): (Principal, SyncRequest),
         client_version: Option<u32>,
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let SyncRequest { known, page, report } = request;
         let member = match &who {
-            Who::Cluster(name) if self.ctx.state().catalog.federation().is_some_and(|of| of.is_home()) => {
+            Principal::Cluster(name) if self.ctx.state().catalog.federation().is_some_and(|of| of.is_home()) => {
                 Some(name.clone())
             }
             _ => self.ctx.state().catalog.may_operate(&who).map(|()| None)?,
@@ -46,7 +46,7 @@ impl FederationEndpoint {
         match (&member, report) {
             (Some(member), Some(mut report)) => {
                 if self.ctx.state().unchecked_since(member).is_some_and(|since| !is_old || report.applied == since) {
-                    let command = RootCommand::CheckMember(MemberCheck::Passed(member.clone()));
+                    let command = MetadataCommand::CheckMember(MemberCheck::Passed(member.clone()));
                     self.metadata.propose_once(command, Attempt { limit, id: None }).await?;
                     self.ctx.wait_version(self.metadata.newest_version(limit).await?.version, limit).await?;
                 }
@@ -145,7 +145,7 @@ impl FederationEndpoint {
         let has_deleted = federation.deletions.iter().any(|of| of.cluster == name && of.revision <= report.applied);
         if has_deleted || updated != *known {
             let command = FederationCommand::Acknowledge((name.to_owned(), (updated.contact, report.applied)));
-            self.metadata.propose_once(RootCommand::Federate(command.into()), Attempt { limit, id: None }).await?;
+            self.metadata.propose_once(MetadataCommand::Federate(command.into()), Attempt { limit, id: None }).await?;
         }
         let clean = |text: &String| text.chars().filter(|c| !c.is_control()).take(PROBLEM_CHARS_MAX).collect();
         report.problems = report.problems.iter().take(PROBLEMS_MAX).map(clean).collect();
@@ -158,7 +158,7 @@ impl FederationEndpoint {
 }
 
 /// The problems of a member that only its home can see.
-fn problems_of(state: &RootState, member: &str, version: Option<u32>) -> Vec<String> {
+fn problems_of(state: &ClusterMetadata, member: &str, version: Option<u32>) -> Vec<String> {
     let mut problems = Vec::from_iter(state.refused_takeovers(member).iter().map(|of| refusal(state, of, member)));
     if version < Some(GENERATIONS_VERSION) && state.cluster_version < LOADS_VERSION && state.timelines().has_restarted()
     {
@@ -204,11 +204,11 @@ fn withheld_views<'c>(
 }
 
 fn if_older(version: Option<u32>) -> Option<u32> {
-    Some(version.unwrap_or(0).max(FEDERATION_VERSION)).filter(|version| *version < SPOKEN_VERSIONS.1)
+    Some(version.unwrap_or(0).max(FEDERATION_VERSION)).filter(|version| *version < SUPPORTED_VERSIONS.1)
 }
 
 fn fill(page: &mut SyncPage, before: &Catalog, after: &Catalog, skip: u32) {
-    for (at, change) in (0..).zip(after.changes_since(before)).skip(skip as usize) {
+    for (at, change) in (0..).zip(after.diff_since(before)).skip(skip as usize) {
         if page.changes.len() >= PAGE_BYTES {
             page.next = Some(at);
             return;

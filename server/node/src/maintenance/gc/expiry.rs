@@ -25,8 +25,8 @@ use stoa_protocol::codec::Wire;
 use stoa_protocol::limits::SWEEP_ROWS_MAX;
 use stoa_protocol::versions::{EXPIRY_VERSION, GENERATIONS_VERSION};
 use stoa_protocol::{ErrorBody, FeatureGroup, FeatureGroupId, MapVersion, PartitionId};
+use stoa_raft::metadata::state::ClusterMetadata;
 use stoa_raft::partition_entry;
-use stoa_raft::root::state::RootState;
 use stoa_store::{Command, Sweep};
 
 use super::GarbageCollector;
@@ -93,7 +93,7 @@ impl GarbageCollector {
         }
         let now = self.ctx.now();
         let led: BTreeMap<PartitionId, Arc<HostedReplica>> = { self.table.all_leading().into_iter() }
-            .filter(|hosted| hosted.replica.is_caught_up() && hosted.view.reader().leaving().is_none())
+            .filter(|hosted| hosted.replica.is_caught_up() && hosted.view.reader().repartition_id().is_none())
             .map(|hosted| (hosted.replica.partition(), hosted))
             .collect();
         passes.retain(|partition, _| led.contains_key(partition));
@@ -153,7 +153,7 @@ impl GarbageCollector {
         let state = self.ctx.state();
         if pass.at.is_none() {
             // Changing a feature group's retention hydrates all of it, and writes must not wait for that.
-            let to_end: Vec<_> = dropped(&state, &definitions).filter(|group| !reader.is_cold(group.id)).collect();
+            let to_end: Vec<_> = dropped(&state, &definitions).filter(|group| !reader.is_hydrating(group.id)).collect();
             for group in &to_end {
                 self.expire_group(hosted, group).await?;
             }
@@ -187,7 +187,7 @@ impl GarbageCollector {
             hosted.replica.propose(Command::Stamp { stamp_us: now_us }.encode(), PEER_TIMEOUT).await?;
         }
         let (id, time_us, background) = (group.id, self.sweep_time(hosted, group, now_us), self.ctx.background());
-        let estimate = background.run(move || reader.look_for_sweep(id, first_hash, STEP_ROWS, time_us?)).await;
+        let estimate = background.run(move || reader.estimate_sweep(id, first_hash, STEP_ROWS, time_us?)).await;
         // The clock or the TTL may have changed during the wait.
         let current_us =
             self.clock.cluster_clock().and_then(|clock| self.sweep_time(hosted, group, clock.time_us(self.ctx.now())));
@@ -250,7 +250,7 @@ impl GarbageCollector {
 }
 
 /// The dropped feature groups in a partition whose rows have not been expired yet.
-fn dropped<'d>(state: &'d RootState, definitions: &'d [FeatureGroup]) -> impl Iterator<Item = &'d FeatureGroup> {
+fn dropped<'d>(state: &'d ClusterMetadata, definitions: &'d [FeatureGroup]) -> impl Iterator<Item = &'d FeatureGroup> {
     definitions.iter().filter(|group| !group.has_ended() && state.was_dropped(group.id))
 }
 

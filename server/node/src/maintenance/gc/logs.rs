@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use stoa_protocol::versions::{PLACEMENT_VERSION, WRITES_VERSION};
-use stoa_raft::CutBounds;
+use stoa_raft::CompactionLimits;
 
 use super::GarbageCollector;
 use crate::replicas::catch_up::StartupCatchUp;
@@ -62,12 +62,12 @@ impl GarbageCollector {
         let over = over_budget(&logs, self.replay_budget(first));
         for (hosted, over) in hosted.iter().zip(over) {
             let after_max = if over { 0 } else { bounds.after_max };
-            let size = if hosted.replica.leads() { hosted.view.reader().memory().logical_bytes } else { 0 };
+            let size = if hosted.replica.is_leader() { hosted.view.reader().memory().logical_bytes } else { 0 };
             let lagging_max = bounds.lagging_max.max(fair_share.min(size / LAGGING_SHARE));
-            hosted.replica.cut_log(CutBounds { after_max, lagging_max, ..bounds }).await;
+            hosted.replica.compact_log(CompactionLimits { after_max, lagging_max, ..bounds }).await;
         }
         if let Some(replica) = self.table.metadata_replica() {
-            replica.cut_log(bounds).await;
+            replica.compact_log(bounds).await;
         }
     }
 
@@ -79,7 +79,7 @@ impl GarbageCollector {
             is_full: stats.full,
             // The metadata replica counts too.
             replicas: hosted.len() as u64 + 1,
-            leaders: hosted.iter().filter(|hosted| hosted.replica.leads()).count() as u64 + 1,
+            leaders: hosted.iter().filter(|hosted| hosted.replica.is_leader()).count() as u64 + 1,
         }
     }
 
@@ -108,15 +108,15 @@ impl WalSpace {
     /// leaders on this node share a quarter of the log. Once the log is half full, all groups share a quarter of it
     /// after their snapshots, and followers get half as much as before. They still get some, because sending snapshots
     /// would add load when the node is busiest. Above three quarters, they get nothing, so that enough can be freed.
-    fn bounds(self, after_max: u64) -> CutBounds {
+    fn bounds(self, after_max: u64) -> CompactionLimits {
         let quarter = self.live_bytes_max / 4;
         let has_space = !self.is_full && self.live_bytes <= quarter * 3;
         let lagging_max = if has_space { after_max.min(quarter / self.leaders) } else { 0 };
         if self.live_bytes > self.live_bytes_max / 2 {
             let after_max = after_max.min(quarter / self.replicas);
-            return CutBounds { after_max, kept_max: 0, lagging_max: lagging_max / 2 };
+            return CompactionLimits { after_max, kept_max: 0, lagging_max: lagging_max / 2 };
         }
-        CutBounds { after_max, kept_max: KEPT_BYTES, lagging_max }
+        CompactionLimits { after_max, kept_max: KEPT_BYTES, lagging_max }
     }
 
     /// The most that one partition may retain for followers, given what each needs now. It gets what the others leave
@@ -175,11 +175,11 @@ mod tests {
     #[test]
     fn followers_get_up_to_a_quarter_of_the_log_and_nothing_when_it_is_nearly_full() {
         let space = WalSpace { live_bytes: 512, live_bytes_max: 1_024, is_full: false, replicas: 64, leaders: 16 };
-        assert_eq!(space.bounds(1_000), CutBounds { after_max: 1_000, kept_max: KEPT_BYTES, lagging_max: 16 });
+        assert_eq!(space.bounds(1_000), CompactionLimits { after_max: 1_000, kept_max: KEPT_BYTES, lagging_max: 16 });
         assert_eq!(space.bounds(15).lagging_max, 15);
         assert_eq!(WalSpace { is_full: true, ..space }.bounds(1_000).lagging_max, 0);
         let pressed = WalSpace { live_bytes: 513, ..space };
-        assert_eq!(pressed.bounds(1_000), CutBounds { after_max: 4, kept_max: 0, lagging_max: 8 });
+        assert_eq!(pressed.bounds(1_000), CompactionLimits { after_max: 4, kept_max: 0, lagging_max: 8 });
         assert_eq!(WalSpace { live_bytes: 769, ..space }.bounds(1_000).lagging_max, 0);
     }
 

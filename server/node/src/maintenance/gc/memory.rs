@@ -23,9 +23,10 @@ pub(crate) async fn compact_memory(gc: Arc<GarbageCollector>) {
         for hosted in gc.table.all_hosted() {
             let reader = hosted.view.reader();
             let (partition, applied) = (hosted.replica.partition(), reader.applied());
-            if reader.is_untidy() && seen.get(&partition) == Some(&applied) {
-                compactions
-                    .spawn(async move { stoa_env::timeout(COMPACTION_TIMEOUT, hosted.replica.tidy()).await.is_ok() });
+            if reader.needs_compaction() && seen.get(&partition) == Some(&applied) {
+                compactions.spawn(async move {
+                    stoa_env::timeout(COMPACTION_TIMEOUT, hosted.replica.compact_memory()).await.is_ok()
+                });
             }
             now.insert(partition, applied);
         }

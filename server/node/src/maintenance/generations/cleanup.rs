@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::BootTime;
 use stoa_protocol::FeatureGroupId;
 use stoa_protocol::generation::{ABANDONED_AFTER_US, Cause, EVICT_AT_PERCENT, GenerationCommand, PREVIOUS_KEPT_US};
-use stoa_protocol::message::{Empty, Kind, RoomAnswer};
+use stoa_protocol::message::{Empty, Kind, MemoryUsageAnswer};
 
 use super::GenerationManager;
 use crate::context::PEER_TIMEOUT;
@@ -61,7 +61,8 @@ pub(crate) async fn run(manager: Arc<GenerationManager>) {
         if let Some((id, reason)) = timers.next(&candidates, manager.ctx.now()) {
             let group = manager.ctx.state().catalog.generations(id).map(|of| of.name.to_string());
             let attempt = Attempt { limit: PEER_TIMEOUT, id: None };
-            if manager.change_generation((Who::Node, GenerationCommand::Discard(id)), None, attempt).await.is_ok() {
+            if manager.change_generation((Principal::Node, GenerationCommand::Discard(id)), None, attempt).await.is_ok()
+            {
                 tracing::warn!(group, generation = id.0, ?reason, "discarded a hidden generation");
             }
         }
@@ -74,7 +75,7 @@ impl GenerationManager {
     async fn discardable(&self) -> Vec<(FeatureGroupId, Reason)> {
         let (state, now_us) = (self.ctx.state(), self.clock.cluster_time_us());
         let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
-        let mut usages = self.ctx.broadcast::<RoomAnswer>(&nodes, Kind::Room, &Empty, RUN_EVERY).await;
+        let mut usages = self.ctx.broadcast::<MemoryUsageAnswer>(&nodes, Kind::Room, &Empty, RUN_EVERY).await;
         usages.insert(self.ctx.info.id, Ok(self.memory.memory_usage()));
         let [nearly_full, full] = [EVICT_AT_PERCENT, 100].map(|percent| {
             let is_over =

@@ -1,16 +1,20 @@
 //! The rules for generations that loads fill.
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::generation::{Activation, Cause, Fill, GenerationCommand, Generations};
 use stoa_protocol::rebuild::RebuildCommand;
 use stoa_protocol::versions::{LOADS_VERSION, STREAMS_VERSION};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use crate::access::visibility::known_group;
 
 /// Writers may replace rows, and owners may also roll back. Whatever can carry a definition needs an operator.
-pub(crate) fn may_change(state: &RootState, who: &Who, command: &GenerationCommand) -> Result<(), ErrorBody> {
+pub(crate) fn may_change(
+    state: &ClusterMetadata,
+    who: &Principal,
+    command: &GenerationCommand,
+) -> Result<(), ErrorBody> {
     let catalog = &state.catalog;
     let as_owner = |id| catalog.may_define(who, &known_group(state, id)?.project);
     let staged = |id: FeatureGroupId| {

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::generation::{GenerationCommand, GenerationList, Generations};
 use stoa_protocol::message::GroupRequest;
 use stoa_protocol::rebuild::RebuildCommand;
 use stoa_protocol::{ErrorBody, FeatureGroupId, Wire};
-use stoa_raft::root::RootCommand;
+use stoa_raft::metadata::MetadataCommand;
 
 use self::cleanup::run;
 use crate::access::Access;
@@ -65,7 +65,7 @@ impl GenerationManager {
 
     pub(crate) async fn list_generations(
         &self,
-        (who, name): (Who, Option<FullName>),
+        (who, name): (Principal, Option<FullName>),
         client_version: Option<u32>,
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
@@ -91,7 +91,7 @@ impl GenerationManager {
             created.is_unfinished = true;
             list.groups.push(created);
         }
-        list.groups.retain(|of| catalog.sees(&who, &Subject::Group(of.name.clone())));
+        list.groups.retain(|of| catalog.may_see(&who, &Subject::Group(of.name.clone())));
         for group in &mut list.groups {
             group.previous.iter_mut().chain([&mut group.current]).for_each(|generation| generation.start = None);
             group.switches = Vec::from_iter(group.switches.pop());
@@ -101,7 +101,7 @@ impl GenerationManager {
 
     pub(crate) async fn change_generation(
         &self,
-        (who, command): (Who, GenerationCommand),
+        (who, command): (Principal, GenerationCommand),
         checked_against: Option<u64>,
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
@@ -145,7 +145,7 @@ impl GenerationManager {
         let number = self.access.audit(&who, what, details).await?;
         let done = self
             .metadata
-            .change_catalog(RootCommand::Generation((command, self.clock.cluster_time_us())), attempt)
+            .change_catalog(MetadataCommand::Generation((command, self.clock.cluster_time_us())), attempt)
             .await;
         self.access.audit_outcome(&who, number, &done).await;
         done

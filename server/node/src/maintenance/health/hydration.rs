@@ -32,7 +32,7 @@ impl Health {
         let mut hydration = Hydration::default();
         for hosted in self.table.all_hosted() {
             let rows = hosted.view.reader().rows_to_hydrate();
-            if rows > 0 && hosted.replica.trouble().is_none() {
+            if rows > 0 && hosted.replica.halt_reason().is_none() {
                 hydration.partitions.push(hosted.replica.partition());
                 hydration.rows_left += rows;
             }

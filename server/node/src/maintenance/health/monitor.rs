@@ -10,8 +10,8 @@ use stoa_env::{BootTime, Channel, JoinSet, planted};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::health::{Cause, ProbeAnswer, ProbeRequest};
 use stoa_protocol::message::{Caller, Kind, encode_request};
-use stoa_protocol::{ErrorCode, MapVersion, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
-use stoa_raft::root::RootState;
+use stoa_protocol::{ErrorCode, METADATA_PARTITION, MapVersion, NodeId, PartitionId, ReplicaId};
+use stoa_raft::metadata::ClusterMetadata;
 use stoa_raft::{CallError, Replica};
 
 use super::Health;
@@ -113,11 +113,11 @@ pub(crate) async fn run(health: Arc<Health>) {
     }
 }
 
-fn shared_partitions(state: &RootState, me: NodeId) -> BTreeMap<NodeId, Vec<PartitionId>> {
+fn shared_partitions(state: &ClusterMetadata, me: NodeId) -> BTreeMap<NodeId, Vec<PartitionId>> {
     let incoming: BTreeMap<_, _> = state.moves.iter().map(|moved| (moved.partition, moved.to.node)).collect();
     let data = state.map.sets.iter().flat_map(|set| &set.partitions).map(|of| (of.id, &of.replicas));
     let mut shared: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (partition, replicas) in data.chain([(ROOT_PARTITION, &state.map.root)]) {
+    for (partition, replicas) in data.chain([(METADATA_PARTITION, &state.map.root)]) {
         let nodes = replicas.iter().map(|replica| replica.node).chain(incoming.get(&partition).copied());
         if nodes.clone().any(|node| node == me) {
             nodes.filter(|node| *node != me).for_each(|node| shared.entry(node).or_default().push(partition));
@@ -201,7 +201,7 @@ impl Monitor {
             let key = (replica.partition(), replica.id());
             let new = || Tracked { backlog: Backlog::default(), contact: now, has_caught_up: false };
             let tracked = self.replicas.entry(key).or_insert(before.remove(&key).unwrap_or_else(new));
-            let contact = if replica.leads() { replica.quorum_acked() } else { followed };
+            let contact = if replica.is_leader() { replica.quorum_acked() } else { followed };
             tracked.contact = contact.map_or(tracked.contact, |contact| contact.max(tracked.contact));
             let had_backlog = !tracked.backlog.is_empty();
             let lag = tracked.backlog.observe(applied, furthest.get(&key.0).copied().unwrap_or(0), now);
@@ -219,7 +219,7 @@ impl Monitor {
             track(
                 &metadata_replica,
                 metadata_replica.status().applied.0,
-                metadata_replica.heard_leader().map(|_| now),
+                metadata_replica.live_leader().map(|_| now),
                 0,
             );
         }
@@ -278,7 +278,7 @@ impl Health {
                 .filter(|replica| !state.is_obsolete_metadata_replica(&self.ctx.info, replica.id()))
         };
         let position = |partition: &PartitionId| match *partition {
-            ROOT_PARTITION => replica().map_or(0, |replica| replica.status().applied.0),
+            METADATA_PARTITION => replica().map_or(0, |replica| replica.status().applied.0),
             partition => self.table.hosted(partition).map_or(0, |hosted| applied(&hosted)),
         };
         let healthy = lock(&self.findings).healthy;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use stoa_cluster::health::Reports;
 use stoa_protocol::health::{Cause, Fault, NodeReport, ReplicaReport};
 use stoa_protocol::message::{Empty, Kind, NodeStatus, ReplicaStatus};
-use stoa_protocol::{LogIndex, NodeId, PartitionId, ROOT_PARTITION};
-use stoa_raft::root::RootState;
+use stoa_protocol::{LogIndex, METADATA_PARTITION, NodeId, PartitionId};
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::Health;
 
@@ -21,7 +21,7 @@ fn lags(replica: &ReplicaStatus, committed: &Committed) -> bool {
 }
 
 impl Health {
-    pub(super) async fn add_legacy_reports(&self, state: &RootState, legacy: &[NodeId], reports: &mut Reports) {
+    pub(super) async fn add_legacy_reports(&self, state: &ClusterMetadata, legacy: &[NodeId], reports: &mut Reports) {
         let running = reports.iter().filter(|(_, report)| report.is_ok()).map(|(node, _)| node).chain(legacy);
         let running: Vec<NodeId> = running.copied().collect();
         let mut statuses = self.broadcast_for_report::<NodeStatus>(&running, Kind::Status, &Empty).await;
@@ -42,11 +42,11 @@ impl Health {
     }
 }
 
-fn from_status(state: &RootState, status: &NodeStatus, committed: &Committed) -> NodeReport {
+fn from_status(state: &ClusterMetadata, status: &NodeStatus, committed: &Committed) -> NodeReport {
     let mut report =
         NodeReport { incarnation: status.node.incarnation, map_version: status.map_version, ..NodeReport::default() };
     let groups =
-        state.map.partitions_in_use().map(|of| (of.id, &of.replicas)).chain([(ROOT_PARTITION, &state.map.root)]);
+        state.map.partitions_in_use().map(|of| (of.id, &of.replicas)).chain([(METADATA_PARTITION, &state.map.root)]);
     for (partition, replicas) in groups {
         let Some(assigned) = replicas.iter().find(|replica| replica.node == status.node.id) else { continue };
         let running = status.replicas.iter().rfind(|replica| replica.partition == partition);

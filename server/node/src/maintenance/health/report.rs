@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use stoa_protocol::health::{Cause, Fault, Load, NodeReport, ReplicaReport};
-use stoa_protocol::{PartitionId, ROOT_PARTITION, ReplicaId};
+use stoa_protocol::{METADATA_PARTITION, PartitionId, ReplicaId};
 use stoa_raft::Replica;
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::Health;
 use super::monitor::Finding;
@@ -36,7 +36,7 @@ impl Health {
             faults.push(Fault::new(Cause::MemoryFull, detail));
         }
         if let Some(assigned) = state.map.root.iter().find(|replica| replica.node == self.ctx.info.id) {
-            let fault = self.replica_fault(ROOT_PARTITION, assigned.id, self.table.metadata_replica().as_deref());
+            let fault = self.replica_fault(METADATA_PARTITION, assigned.id, self.table.metadata_replica().as_deref());
             faults.extend(fault.map(|fault| Fault::new(fault.cause, format!("its metadata replica {fault}"))));
         }
         faults.extend(self.metadata_fault());
@@ -71,11 +71,11 @@ impl Health {
         let probed = lock(&self.findings).probed;
         let describe = |replica: &Replica, bytes| {
             let (partition, id) = (replica.partition(), replica.id());
-            (!replica.is_out()).then(|| ReplicaReport {
+            (!replica.is_halted()).then(|| ReplicaReport {
                 partition,
                 id,
                 in_sync: probed && self.replica_fault(partition, id, Some(replica)).is_none(),
-                leads: replica.leads(),
+                leads: replica.is_leader(),
                 bytes,
                 keys_per_s: self.finding(replica).keys_per_s,
             })
@@ -126,7 +126,7 @@ impl Health {
         lock(&self.findings).stale_metadata.clone().map(|detail| Fault::new(Cause::MetadataStale, detail))
     }
 
-    fn membership_fault(&self, state: &RootState) -> Option<Fault> {
+    fn membership_fault(&self, state: &ClusterMetadata) -> Option<Fault> {
         let registered =
             state.map.node(self.ctx.info.id).is_some_and(|known| known.incarnation == self.ctx.info.incarnation);
         let (cause, detail) = match self.metadata.identity_check.problem() {
@@ -136,7 +136,7 @@ impl Health {
             None if state.placement().was_removed(&self.ctx.info) => {
                 (Cause::Removed, "it was removed from the cluster; to add it again, empty its data directory")
             }
-            None if state.has_other_data(&self.ctx.info) => {
+            None if state.has_different_disk(&self.ctx.info) => {
                 let why = lock(&self.table.refused).clone();
                 return Some(Fault::new(Cause::DataMissing, why.as_deref().unwrap_or("this node's data is missing")));
             }
@@ -147,7 +147,7 @@ impl Health {
     }
 
     /// One fault per cause, over the voters assigned to this node. An incoming replica is expected to be behind.
-    fn data_faults(&self, state: &RootState) -> Vec<Fault> {
+    fn data_faults(&self, state: &ClusterMetadata) -> Vec<Fault> {
         let (mut assigned, mut found) = (0, BTreeMap::new());
         for partition in state.map.partitions_in_use() {
             let Some(replica) = partition.replicas.iter().find(|replica| replica.node == self.ctx.info.id) else {
@@ -176,7 +176,7 @@ impl Health {
     /// The description is a predicate, such as "is catching up".
     fn replica_fault(&self, partition: PartitionId, id: ReplicaId, running: Option<&Replica>) -> Option<Fault> {
         let failure =
-            running.map_or_else(|| self.table.failure(partition).map(|failure| failure.why), Replica::trouble);
+            running.map_or_else(|| self.table.failure(partition).map(|failure| failure.why), Replica::halt_reason);
         let replica = match (failure, running) {
             (Some(why), _) => return Some(Fault::new(Cause::ReplicaFailed, format!("has failed: {why}"))),
             (None, None) => return Some(Fault::new(Cause::CatchingUp, "has not started")),
@@ -186,7 +186,7 @@ impl Health {
             (None, Some(replica)) => replica,
         };
         let finding = self.finding(replica);
-        if !(if partition == ROOT_PARTITION { finding.has_caught_up } else { replica.is_caught_up() }) {
+        if !(if partition == METADATA_PARTITION { finding.has_caught_up } else { replica.is_caught_up() }) {
             return Some(Fault::new(Cause::CatchingUp, "is catching up"));
         }
         finding.behind.map(|(cause, time)| match cause {

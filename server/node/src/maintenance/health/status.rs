@@ -1,6 +1,6 @@
 //! The position of each replica, for `stoa status`.
 
-use stoa_protocol::ROOT_PARTITION;
+use stoa_protocol::METADATA_PARTITION;
 use stoa_protocol::health::Cause;
 use stoa_protocol::message::{NodeStatus, ReplicaStatus};
 use stoa_raft::Replica;
@@ -59,7 +59,7 @@ impl Health {
             replicas.push(failed_status(*partition, failure.why.clone()));
         }
         if let Some(why) = lock(&self.table.refused).clone() {
-            replicas.push(failed_status(ROOT_PARTITION, why));
+            replicas.push(failed_status(METADATA_PARTITION, why));
         }
         NodeStatus {
             node: self.ctx.current_info(),

@@ -13,7 +13,7 @@ use stoa_protocol::message::Kind;
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, NodeId};
 use stoa_raft::CallError;
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::Health;
 use crate::context::tasks::lock;
@@ -41,14 +41,17 @@ impl Health {
     }
 
     /// The reports of all nodes, and metadata that is at least as new. Passes `summary` on to them.
-    pub(crate) async fn survey(&self, summary: Option<ClusterSummary>) -> Result<(Arc<RootState>, Reports), ErrorBody> {
+    pub(crate) async fn survey(
+        &self,
+        summary: Option<ClusterSummary>,
+    ) -> Result<(Arc<ClusterMetadata>, Reports), ErrorBody> {
         self.survey_with_hydration(summary).await.map(|(state, reports, _)| (state, reports))
     }
 
     async fn survey_with_hydration(
         &self,
         summary: Option<ClusterSummary>,
-    ) -> Result<(Arc<RootState>, Reports, Hydrations), ErrorBody> {
+    ) -> Result<(Arc<ClusterMetadata>, Reports, Hydrations), ErrorBody> {
         let state = self.ctx.state();
         let nodes: Vec<NodeId> = self.formed_map(&state)?.nodes.iter().map(|node| node.id).collect();
         let (mut reports, mut hydrations, mut legacy) = (Reports::new(), Hydrations::new(), Vec::new());
@@ -98,7 +101,7 @@ impl Health {
     }
 
     /// The map, once there is one.
-    pub(crate) fn formed_map<'s>(&self, state: &'s RootState) -> Result<&'s ClusterMap, ErrorBody> {
+    pub(crate) fn formed_map<'s>(&self, state: &'s ClusterMetadata) -> Result<&'s ClusterMap, ErrorBody> {
         if !state.map.sets.is_empty() {
             return Ok(&state.map);
         }

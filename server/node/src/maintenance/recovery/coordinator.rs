@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_cluster::command::Join;
 use stoa_cluster::moves::NO_INCARNATION;
 use stoa_cluster::recovery::Recover;
 use stoa_cluster::recovery::plan::Situation;
 use stoa_protocol::recovery::{Inventory, RecoverRequest, RecoveryPlan};
 use stoa_protocol::versions::BACKUP_VERSION;
-use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, ROOT_PARTITION, ReplicaId};
-use stoa_raft::root::{RootCommand, RootState};
+use stoa_protocol::{ErrorBody, ErrorCode, METADATA_PARTITION, MapVersion, NodeId, ReplicaId};
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 use tokio::sync::oneshot;
 
 use super::Recovery;
@@ -28,7 +28,7 @@ impl Recovery {
     /// Runs in its own task, so that a caller who disconnects cannot interrupt the commit.
     pub(crate) fn recover(
         self: &Arc<Self>,
-        (who, mut request): (Who, RecoverRequest),
+        (who, mut request): (Principal, RecoverRequest),
     ) -> BoxFuture<'static, Result<RecoveryPlan, ErrorBody>> {
         request.lost.sort_unstable();
         request.lost.dedup();
@@ -39,7 +39,7 @@ impl Recovery {
         result.map(|result| result.unwrap_or_else(|_| refuse(ErrorCode::NotReady, "the node is stopping"))).boxed()
     }
 
-    async fn coordinate(&self, who: &Who, request: &RecoverRequest) -> Result<RecoveryPlan, ErrorBody> {
+    async fn coordinate(&self, who: &Principal, request: &RecoverRequest) -> Result<RecoveryPlan, ErrorBody> {
         let (Ok(_exclusive), lost) = (self.coordinating.try_lock(), &request.lost[..]) else {
             return refuse(ErrorCode::NotReady, "another recovery request is in progress");
         };
@@ -71,7 +71,7 @@ impl Recovery {
         check_confirmed(&plan, request)?;
         let number = self.access.audit(who, "recover", audit_record(&plan, lost)).await?;
         let done = match plan.groups[0].partition {
-            ROOT_PARTITION => self.commit_without_quorum(&situation, command).await,
+            METADATA_PARTITION => self.commit_without_quorum(&situation, command).await,
             _ => self.commit_with_quorum(&situation, command).await,
         };
         self.access.audit_outcome(who, number, &done).await;
@@ -93,7 +93,7 @@ impl Recovery {
     }
 
     /// A node that joined while this one was down looks like an outsider, but may have the most recent replicas.
-    fn check_newest(&self, state: &RootState, outsiders: &[Inventory]) -> Result<(), ErrorBody> {
+    fn check_newest(&self, state: &ClusterMetadata, outsiders: &[Inventory]) -> Result<(), ErrorBody> {
         let newer = outsiders.iter().filter(|of| of.map_version > state.map.version);
         // A member rather than an empty node that has a copy of its metadata.
         let Some(Inventory { node, .. }) = newer.max_by_key(|of| (of.map_version, !of.is_empty)) else { return Ok(()) };
@@ -103,9 +103,9 @@ impl Recovery {
     }
 
     /// The metadata to continue from. Redirects unless this node is the only one that may coordinate.
-    async fn base_metadata(&self, situation: &Situation<'_>) -> Result<RootState, ErrorBody> {
+    async fn base_metadata(&self, situation: &Situation<'_>) -> Result<ClusterMetadata, ErrorBody> {
         let Situation { state, survivors, .. } = *situation;
-        if !situation.has_lost_quorum(ROOT_PARTITION, &state.map.root) {
+        if !situation.has_lost_quorum(METADATA_PARTITION, &state.map.root) {
             return self.metadata.catch_up_as_leader().await.map(|()| state.clone());
         }
         // All survivors have the same metadata, so they agree on this choice.
@@ -120,7 +120,7 @@ impl Recovery {
                 ..ErrorBody::new(ErrorCode::NotLeader, "another node coordinates recovery")
             });
         }
-        Ok(match self.table.metadata_replica().filter(|replica| !replica.is_out()) {
+        Ok(match self.table.metadata_replica().filter(|replica| !replica.is_halted()) {
             Some(replica) => replica.replay_metadata(state).await,
             None => state.clone(),
         })
@@ -135,14 +135,14 @@ impl Recovery {
             return refuse(ErrorCode::NotReady, "the cluster version had to be raised first");
         }
         let recovered = MapVersion::of_epoch(command.base.epoch() + 1);
-        self.metadata.propose(RootCommand::Recover(command), PEER_TIMEOUT).await?;
+        self.metadata.propose(MetadataCommand::Recover(command), PEER_TIMEOUT).await?;
         let _committed_anyway = self.ctx.wait_version(recovered, PEER_TIMEOUT).await;
         Ok(())
     }
 
     async fn commit_without_quorum(&self, situation: &Situation<'_>, command: Recover) -> Result<(), ErrorBody> {
         let mut state = situation.state.clone();
-        for command in upgrade_commands(situation).into_iter().chain([RootCommand::Recover(command)]) {
+        for command in upgrade_commands(situation).into_iter().chain([MetadataCommand::Recover(command)]) {
             state.apply(&command)?;
         }
         state.raise_version();
@@ -161,14 +161,18 @@ impl Recovery {
 }
 
 /// Whether the latest recovery gave up exactly these nodes, and none of them has been lost again.
-fn is_repeated(state: &RootState, lost: &[NodeId], outsiders: &[Inventory]) -> bool {
+fn is_repeated(state: &ClusterMetadata, lost: &[NodeId], outsiders: &[Inventory]) -> bool {
     let mut nodes = lost.iter().filter_map(|node| state.map.node(*node));
     let runs = |incarnation| outsiders.iter().any(|found| found.node.incarnation == incarnation);
     state.recoveries().lost == lost && nodes.all(|node| node.incarnation == NO_INCARNATION || runs(node.incarnation))
 }
 
 /// The empty nodes that can join. Fails if a node that is said to be lost is running.
-fn replacements(state: &RootState, lost: &[NodeId], mut found: Vec<Inventory>) -> Result<Vec<Inventory>, ErrorBody> {
+fn replacements(
+    state: &ClusterMetadata,
+    lost: &[NodeId],
+    mut found: Vec<Inventory>,
+) -> Result<Vec<Inventory>, ErrorBody> {
     if let Some(node) =
         found.iter().map(|of| &of.node).find(|node| lost.contains(&node.id) && state.is_registered(node))
     {
@@ -200,23 +204,22 @@ fn check_confirmed(plan: &RecoveryPlan, request: &RecoverRequest) -> Result<(), 
 }
 
 /// Raises the cluster version if necessary. All running nodes support it, and the lost ones would block it for ever.
-fn upgrade_commands(Situation { state, .. }: &Situation<'_>) -> Vec<RootCommand> {
+fn upgrade_commands(Situation { state, .. }: &Situation<'_>) -> Vec<MetadataCommand> {
     if state.cluster_version >= BACKUP_VERSION {
         return Vec::new();
     }
-    let joins =
-        state.map.nodes.iter().cloned().map(|node| {
-            RootCommand::Join(Join { node, version_min: state.cluster_version, version_max: BACKUP_VERSION })
-        });
-    joins.chain([RootCommand::RaiseVersion(BACKUP_VERSION)]).collect()
+    let joins = state.map.nodes.iter().cloned().map(|node| {
+        MetadataCommand::Join(Join { node, version_min: state.cluster_version, version_max: BACKUP_VERSION })
+    });
+    joins.chain([MetadataCommand::RaiseVersion(BACKUP_VERSION)]).collect()
 }
 
 fn audit_record(plan: &RecoveryPlan, lost: &[NodeId]) -> serde_json::Value {
-    let partitions = plan.groups.iter().filter(|group| group.partition != ROOT_PARTITION);
+    let partitions = plan.groups.iter().filter(|group| group.partition != METADATA_PARTITION);
     serde_json::json!({
         "lost": lost.iter().map(|node| node.0).collect::<Vec<_>>(),
         "epoch": plan.epoch,
-        "metadata": plan.groups[0].partition == ROOT_PARTITION,
+        "metadata": plan.groups[0].partition == METADATA_PARTITION,
         "partitions": partitions.clone().count(),
         "partitions_missing_rows": partitions.filter(|group| group.remedy.misses_rows()).count(),
     })

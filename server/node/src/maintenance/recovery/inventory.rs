@@ -14,9 +14,9 @@ use stoa_protocol::map::ReplicaInfo;
 use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::recovery::{Inventory, Survivor};
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, MapVersion, NodeId, PartitionId, ROOT_PARTITION};
-use stoa_raft::root::RootState;
-use stoa_raft::root::moves::NO_INCARNATION;
+use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, METADATA_PARTITION, MapVersion, NodeId, PartitionId};
+use stoa_raft::metadata::ClusterMetadata;
+use stoa_raft::metadata::moves::NO_INCARNATION;
 use stoa_raft::{CallError, Peers, Replica};
 use stoa_store::Command;
 
@@ -46,12 +46,12 @@ impl Recovery {
         let state = self.ctx.state();
         // Checked first: a replica that starts in between must not be taken for a missing one.
         let starting = self.starting(&state);
-        let hosted = self.table.hosted_where(|hosted| !hosted.replica.is_out());
+        let hosted = self.table.hosted_where(|hosted| !hosted.replica.is_halted());
         let replica = self
             .table
             .metadata_replica()
-            .filter(|replica| !replica.is_out())
-            .map(|replica| (ROOT_PARTITION, self.log_of(&replica)));
+            .filter(|replica| !replica.is_halted())
+            .map(|replica| (METADATA_PARTITION, self.log_of(&replica)));
         let data = hosted.iter().map(|hosted| (hosted.replica.partition(), self.survivor_of(hosted)));
         Inventory {
             node: self.ctx.current_info(),
@@ -65,19 +65,19 @@ impl Recovery {
         }
     }
 
-    fn starting(&self, state: &RootState) -> Option<PartitionId> {
+    fn starting(&self, state: &ClusterMetadata) -> Option<PartitionId> {
         let may_start = |partition| self.table.failure(partition).is_none_or(|failure| failure.is_transient());
         let assigned = state.metadata_replica_on(&self.ctx.info);
         if assigned.is_some()
             && self.table.metadata_replica().map(|replica| replica.id()) != assigned
-            && may_start(ROOT_PARTITION)
+            && may_start(METADATA_PARTITION)
         {
-            return Some(ROOT_PARTITION);
+            return Some(METADATA_PARTITION);
         }
         state.map.sets.iter().find_map(|set| {
             let assigned = set.partitions.iter().filter(|of| state.replica_on(of, self.ctx.info.id).is_some());
             assigned.map(|of| of.id).find(|id| match self.table.hosted(*id) {
-                Some(hosted) => hosted.incarnation < set.incarnation && !hosted.replica.is_out(),
+                Some(hosted) => hosted.incarnation < set.incarnation && !hosted.replica.is_halted(),
                 None => may_start(*id),
             })
         })
@@ -146,7 +146,7 @@ impl Recovery {
     /// The inventories of all members that are not lost, as of exactly this metadata.
     pub(super) async fn inspect_survivors(
         &self,
-        state: &RootState,
+        state: &ClusterMetadata,
         lost: &[NodeId],
     ) -> Result<BTreeMap<NodeId, Inventory>, ErrorBody> {
         let (me, version, mut calls) = (self.ctx.info.id, state.map.version, Vec::new());
@@ -188,7 +188,7 @@ impl Recovery {
 }
 
 /// Includes those in entries that the recovery will commit.
-fn newer_schemas(state: &RootState, all: &[Arc<HostedReplica>]) -> Vec<FeatureGroup> {
+fn newer_schemas(state: &ClusterMetadata, all: &[Arc<HostedReplica>]) -> Vec<FeatureGroup> {
     let mut newer = BTreeMap::new();
     let mut note = |group: &FeatureGroup| {
         if state.catalog.group(group.id).is_some_and(|known| known.group.schema_version < group.schema_version) {
@@ -206,7 +206,7 @@ fn newer_schemas(state: &RootState, all: &[Arc<HostedReplica>]) -> Vec<FeatureGr
     newer.into_values().collect()
 }
 
-fn is_survivor(state: &RootState, lost: &[NodeId], node: NodeId) -> bool {
+fn is_survivor(state: &ClusterMetadata, lost: &[NodeId], node: NodeId) -> bool {
     !lost.contains(&node) && state.map.node(node).is_some_and(|known| known.incarnation != NO_INCARNATION)
 }
 

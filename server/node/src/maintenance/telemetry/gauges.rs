@@ -49,7 +49,7 @@ impl Telemetry {
             "queue",
             "stoa_queue_held",
             "Current depth of each node-wide queue; 0 for queues that track only their peak.",
-            self.ctx.env.context.bounds.held(),
+            self.ctx.env.context.bounds.current_values(),
         );
         gauges.by(
             "queue",
@@ -95,7 +95,7 @@ impl Telemetry {
             "Number of replica moves in progress in the whole cluster.",
             status.moves.len() as u64,
         );
-        let lacked = hosted.iter().map(|of| of.replica.followers_lack()).max().unwrap_or(0);
+        let lacked = hosted.iter().map(|of| of.replica.follower_lag()).max().unwrap_or(0);
         gauges.one(
             "stoa_replication_lag_entries",
             "Largest number of log entries by which a follower lags behind a leader on this node. Reported by the \

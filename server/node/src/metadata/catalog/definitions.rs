@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use stoa_catalog::{Catalog, SearchIndex, Who};
+use stoa_catalog::{Catalog, Principal, SearchIndex};
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::access::{ApiKey, KeysRequest};
 use stoa_protocol::catalog::Definition;
@@ -16,8 +16,8 @@ use stoa_protocol::message::ApplyRequest;
 use stoa_protocol::search::{SearchAnswer, SearchRequest};
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::COMMAND_BYTES_MAX;
-use stoa_raft::root::command::Definitions;
-use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::metadata::command::Definitions;
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::CatalogRequests;
 use super::defaults::check_json_defaults;
@@ -43,7 +43,7 @@ impl CatalogRequests {
     pub(crate) async fn definitions(
         &self,
         request: &DefinitionsRequest,
-        who: &Who,
+        who: &Principal,
     ) -> Result<Extended<DefinitionsAnswer>, ErrorBody> {
         let now = self.ctx.state();
         let (state, skip) = match request.after {
@@ -73,7 +73,7 @@ impl CatalogRequests {
             if at % DEFINITIONS_PER_YIELD == 0 {
                 tokio::task::yield_now().await;
             }
-            if let Some(definition) = definition.filter(|definition| now.catalog.sees_definition(who, definition)) {
+            if let Some(definition) = definition.filter(|definition| now.catalog.may_see_definition(who, definition)) {
                 let extended = state.catalog.extension_entry(&definition);
                 bytes += definition.to_bytes().len() + extended.as_ref().map_or(0, |of| of.to_bytes().len());
                 extensions.extend(extended);
@@ -86,20 +86,20 @@ impl CatalogRequests {
     /// Returns the result that a change would have on the current catalog, without applying it.
     pub(crate) async fn plan(
         &self,
-        (who, request): (Who, Extended<ChangeRequest>),
+        (who, request): (Principal, Extended<ChangeRequest>),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         check_change(&self.ctx.state().catalog, &who, &request)?;
-        let command = RootCommand::Change(request.base).with(request.extensions);
+        let command = MetadataCommand::Change(request.base).with(request.extensions);
         self.metadata.wait_for_upgrade(&command, limit / 4 * 3).await;
-        let mut next = RootState::clone(&self.ctx.state());
+        let mut next = ClusterMetadata::clone(&self.ctx.state());
         run_blocking(move || next.apply(&command)).await
     }
 
     /// Checks, audits and commits a change.
     pub(crate) async fn change(
         &self,
-        (who, request): (Who, Extended<ChangeRequest>),
+        (who, request): (Principal, Extended<ChangeRequest>),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let state = self.ctx.state();
@@ -107,7 +107,7 @@ impl CatalogRequests {
         self.check_removed_mirrors(&request.base.definitions, attempt.limit).await?;
         let changes =
             describe_changes(&state.catalog, &request.base.definitions, &request.extensions, &request.base.gone);
-        let command = RootCommand::Change(request.base).with(request.extensions);
+        let command = MetadataCommand::Change(request.base).with(request.extensions);
         let Some(changes) = changes else { return self.metadata.change_catalog(command, attempt).await };
         let number = self.access.audit(&who, "change", changes).await?;
         let done = self.metadata.change_catalog(command, attempt).await;
@@ -116,7 +116,12 @@ impl CatalogRequests {
     }
 
     /// Lists, adds or revokes the API keys of a project. The caller must be allowed to change the project.
-    pub(crate) async fn keys(&self, request: KeysRequest, who: &Who, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) async fn keys(
+        &self,
+        request: KeysRequest,
+        who: &Principal,
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
         let project = match &request {
             KeysRequest::List(project) | KeysRequest::Add(ApiKey { project, .. }) => project,
             KeysRequest::Remove(of) => &of.project,
@@ -135,10 +140,10 @@ impl CatalogRequests {
             KeysRequest::Remove(of) => Some(serde_json::json!({"ended": of.name, "project": of.project})),
         };
         let Some(details) = details else {
-            return self.metadata.change_catalog(RootCommand::Keys(request), attempt).await;
+            return self.metadata.change_catalog(MetadataCommand::Keys(request), attempt).await;
         };
         let number = self.access.audit(who, "key", details).await?;
-        let done = self.metadata.change_catalog(RootCommand::Keys(request), attempt).await;
+        let done = self.metadata.change_catalog(MetadataCommand::Keys(request), attempt).await;
         self.access.audit_outcome(who, number, &done).await;
         done
     }
@@ -147,7 +152,7 @@ impl CatalogRequests {
     pub(crate) async fn search(
         &self,
         request: SearchRequest,
-        who: Who,
+        who: Principal,
         limit: Duration,
     ) -> Result<SearchAnswer, ErrorBody> {
         let (search_index, state, clock) =
@@ -161,7 +166,7 @@ impl CatalogRequests {
                     "the deadline expired while waiting for other searches",
                 ));
             }
-            index.follow(&state.catalog);
+            index.update(&state.catalog);
             index.search(&request, &who)
         })
         .await
@@ -202,12 +207,12 @@ impl CatalogRequests {
     pub(crate) async fn define(&self, request: ApplyRequest, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
         check_json_defaults(&request.definitions)?;
         self.metadata
-            .change_catalog(RootCommand::Define(Definitions { definitions: request.definitions }), attempt)
+            .change_catalog(MetadataCommand::Define(Definitions { definitions: request.definitions }), attempt)
             .await
     }
 }
 
-fn check_change(catalog: &Catalog, who: &Who, request: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
+fn check_change(catalog: &Catalog, who: &Principal, request: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
     catalog.may_change(who, &request.base.definitions, &request.base.gone)?;
     // `may_change` lets anyone repeat an unchanged definition.
     for project in request.extensions.keys().filter_map(Subject::project) {

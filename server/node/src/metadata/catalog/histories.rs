@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use stoa_catalog::{Catalog, Records, Who};
+use stoa_catalog::{Catalog, Principal, Records};
 use stoa_cluster::records::RecordChange;
 use stoa_protocol::about::Subject;
 use stoa_protocol::history::{HistoriesAnswer, HistoryReport, HistoryStatus, check_location};
@@ -11,7 +11,7 @@ use stoa_protocol::message::GroupRequest;
 use stoa_protocol::source_status::{PROBLEM_BYTES_MAX, WORKER_NAME_BYTES_MAX};
 use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion, Wire};
-use stoa_raft::root::RootMachine;
+use stoa_raft::metadata::MetadataMachine;
 
 use super::CatalogRequests;
 use super::older_clients::refuse_unchecked_load;
@@ -27,7 +27,7 @@ pub(crate) struct Recorded {
 }
 
 impl Recorded {
-    pub(super) fn of(machine: &RootMachine) -> Self {
+    pub(super) fn of(machine: &MetadataMachine) -> Self {
         let state = machine.state();
         let (catalog, records) = (state.catalog.clone(), state.records.clone());
         Self { catalog, records, version: state.map.version, restoring: state.backups().restoring }
@@ -35,12 +35,13 @@ impl Recorded {
 
     /// Feature groups that are being restored are left out, so that an archiver copies their rows only once they are
     /// complete.
-    fn histories(&self, who: &Who, now_us: i64) -> Vec<HistoryStatus> {
+    fn histories(&self, who: &Principal, now_us: i64) -> Vec<HistoryStatus> {
         let restoring: BTreeSet<_> = self.restoring.iter().map(|(group, _)| group).collect();
         let local =
             self.catalog.histories().filter(|history| self.catalog.is_primary(&history.definition.group.project));
         let complete = local.filter(|history| !restoring.contains(&history.group));
-        let seen = complete.filter(|history| self.catalog.sees(who, &Subject::Group(history.definition.group.clone())));
+        let seen =
+            complete.filter(|history| self.catalog.may_see(who, &Subject::Group(history.definition.group.clone())));
         let seen = seen.filter(|history| !self.is_bystander(who, &history.definition.group.project));
         let mut all: Vec<_> = seen.map(|history| self.records.status(history, now_us)).collect();
         all.iter_mut().for_each(|status| status.may_archive = self.catalog.may_archive(who, status.group_id).is_ok());
@@ -49,8 +50,8 @@ impl Recorded {
     }
 
     /// Another cluster deals with a project's histories only while it takes the project over.
-    fn is_bystander(&self, who: &Who, project: &str) -> bool {
-        matches!(who, Who::Cluster(_)) && !self.catalog.is_moving_to(who, project)
+    fn is_bystander(&self, who: &Principal, project: &str) -> bool {
+        matches!(who, Principal::Cluster(_)) && !self.catalog.is_moving_to(who, project)
     }
 
     fn group(&self, id: FeatureGroupId) -> Result<&FeatureGroup, ErrorBody> {
@@ -62,14 +63,14 @@ impl Recorded {
 impl CatalogRequests {
     /// The status of all histories if this node leads the metadata group. It contacts no other node.
     pub(crate) async fn local_histories(&self) -> Option<Vec<HistoryStatus>> {
-        let replica = self.table.metadata_replica().filter(|replica| replica.leads())?;
-        let recorded = replica.ask_machine(Recorded::of).await.ok()?;
-        Some(recorded.histories(&Who::Node, self.clock.cluster_time_us()))
+        let replica = self.table.metadata_replica().filter(|replica| replica.is_leader())?;
+        let recorded = replica.query_machine(Recorded::of).await.ok()?;
+        Some(recorded.histories(&Principal::Node, self.clock.cluster_time_us()))
     }
 
     pub(crate) async fn histories(
         &self,
-        who: &Who,
+        who: &Principal,
         client_version: Option<u32>,
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
@@ -88,7 +89,7 @@ impl CatalogRequests {
 
     pub(crate) async fn report_history(
         &self,
-        (who, (group, mut report)): (Who, (FeatureGroupId, HistoryReport)),
+        (who, (group, mut report)): (Principal, (FeatureGroupId, HistoryReport)),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let recorded = self.metadata.read_metadata(attempt.limit, Recorded::of).await?;
@@ -111,7 +112,7 @@ impl CatalogRequests {
 
     pub(crate) async fn flush_history(
         &self,
-        (who, group): (Who, FeatureGroupId),
+        (who, group): (Principal, FeatureGroupId),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let recorded = self.metadata.read_metadata(attempt.limit, Recorded::of).await?;
@@ -126,7 +127,7 @@ impl CatalogRequests {
 
     pub(crate) async fn moved_after(
         &self,
-        (who, group): (Who, FeatureGroupId),
+        (who, group): (Principal, FeatureGroupId),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;

@@ -1,13 +1,13 @@
 //! Lists the contents of the local copy of the catalog.
 
-use stoa_catalog::{Catalog, KnownGroup, KnownView, Sight, Who};
+use stoa_catalog::{Catalog, KnownGroup, KnownView, Principal, Visibility};
 use stoa_protocol::FeatureGroup;
 use stoa_protocol::about::Subject;
 use stoa_protocol::catalog::{Entity, ProjectDefinition};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::listing::{CatalogItem, ItemKind, LIST_BYTES_MAX, ListAnswer, ListRequest};
 use stoa_protocol::source::SourceDefinition;
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 /// An item of the catalog.
 enum Known<'a> {
@@ -19,7 +19,7 @@ enum Known<'a> {
 }
 
 /// Returns one page of the items that the caller may see, starting after `request.after`.
-pub fn list(state: &RootState, request: &ListRequest, who: &Who) -> ListAnswer {
+pub fn list(state: &ClusterMetadata, request: &ListRequest, who: &Principal) -> ListAnswer {
     let catalog = &state.catalog;
     let is_after = |kind, name: &String| request.after.as_ref().is_none_or(|(k, n)| (kind, name) > (*k, n));
     let projects = catalog.projects().map(|project| (ItemKind::Project, project.name.clone(), Known::Project(project)));
@@ -42,7 +42,7 @@ pub fn list(state: &RootState, request: &ListRequest, who: &Who) -> ListAnswer {
 }
 
 /// Summarizes an item, or returns `None` if the caller may not see it.
-fn item(catalog: &Catalog, who: &Who, name: String, known: &Known<'_>) -> Option<CatalogItem> {
+fn item(catalog: &Catalog, who: &Principal, name: String, known: &Known<'_>) -> Option<CatalogItem> {
     let plain = |kind, name: String, description: &str| CatalogItem {
         kind,
         name,
@@ -53,7 +53,7 @@ fn item(catalog: &Catalog, who: &Who, name: String, known: &Known<'_>) -> Option
     };
     Some(match known {
         Known::Project(project) => {
-            let is_seen = catalog.sees(who, &Subject::Project(project.name.clone()));
+            let is_seen = catalog.may_see(who, &Subject::Project(project.name.clone()));
             return is_seen.then(|| plain(ItemKind::Project, name, &project.description));
         }
         Known::Entity(entity) => {
@@ -62,20 +62,20 @@ fn item(catalog: &Catalog, who: &Who, name: String, known: &Known<'_>) -> Option
         Known::Group(group) => CatalogItem {
             keys: group.entity.keys.clone(),
             of: vec![group.entity.name.clone()],
-            features: match catalog.sight(who, group) {
-                Sight::All => group.live_features().count() as u32,
-                Sight::Some(some) => some.len() as u32,
-                Sight::Nothing => return None,
+            features: match catalog.visibility(who, group) {
+                Visibility::All => group.live_features().count() as u32,
+                Visibility::Some(some) => some.len() as u32,
+                Visibility::Nothing => return None,
             },
             ..plain(ItemKind::Group, name, &group.description)
         },
-        Known::View(known @ KnownView { view, on_demand, .. }) if catalog.sees_view(who, view) => CatalogItem {
+        Known::View(known @ KnownView { view, on_demand, .. }) if catalog.may_see_view(who, view) => CatalogItem {
             keys: view.keys.clone(),
             of: catalog.groups_of(view).map(FeatureGroup::full_name).collect(),
             features: (known.returned_features() + on_demand.as_ref().map_or(0, |of| of.features.len())) as u32,
             ..plain(ItemKind::View, name, &view.description)
         },
-        Known::Source(source) if catalog.sees(who, &Subject::Source(name.clone())) => CatalogItem {
+        Known::Source(source) if catalog.may_see(who, &Subject::Source(name.clone())) => CatalogItem {
             of: vec![source.topic.clone(), source.group.to_string()],
             ..plain(ItemKind::Source, name, &source.description)
         },

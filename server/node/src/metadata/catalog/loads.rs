@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_cluster::records::RecordChange;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::checks::{CHECKS_MAX, CheckResult, CheckResults};
@@ -20,14 +20,14 @@ use crate::metadata::propose::Attempt;
 impl CatalogRequests {
     pub(crate) async fn list_loads(
         &self,
-        (who, FullName { project, name, version }): (Who, FullName),
+        (who, FullName { project, name, version }): (Principal, FullName),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let (catalog, loads) =
             self.metadata.read_metadata(limit, |of| (of.state().catalog.clone(), of.state().loads.clone())).await?;
         let group = catalog.open_group(&who, &GroupRequest { project, name, version })?;
         // A grant does not reveal who writes a feature group, or from where.
-        if !catalog.sees(&who, &Subject::Project(group.project.clone())) {
+        if !catalog.may_see(&who, &Subject::Project(group.project.clone())) {
             let message = format!("{who} needs a role in project {} to list its loads", group.project);
             return Err(ErrorBody::new(ErrorCode::Forbidden, message));
         }
@@ -36,7 +36,7 @@ impl CatalogRequests {
 
     pub(crate) async fn record_load(
         &self,
-        (who, (mut load, elapsed_us)): (Who, (Load, u64)),
+        (who, (mut load, elapsed_us)): (Principal, (Load, u64)),
         client_version: Option<u32>,
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
@@ -76,7 +76,7 @@ impl CatalogRequests {
 
     pub(crate) async fn set_table_position(
         &self,
-        (who, mut position): (Who, TablePosition),
+        (who, mut position): (Principal, TablePosition),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let catalog = self.metadata.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;

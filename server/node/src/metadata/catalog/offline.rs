@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_cluster::records::RecordChange;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::history::HistoryStatus;
 use stoa_protocol::message::GroupRequest;
 use stoa_protocol::offline::UnservedList;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, Wire};
-use stoa_raft::root::RootCommand;
+use stoa_raft::metadata::MetadataCommand;
 
 use super::CatalogRequests;
 use super::training::readable_view;
@@ -43,7 +43,7 @@ pub(crate) async fn run(catalog: Arc<CatalogRequests>) {
 }
 
 impl CatalogRequests {
-    pub(crate) async fn list_unserved(&self, (who, of): (Who, Option<Subject>)) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) async fn list_unserved(&self, (who, of): (Principal, Option<Subject>)) -> Result<Vec<u8>, ErrorBody> {
         let state = self.ctx.state();
         let catalog = &state.catalog;
         let ids = match of.clone() {
@@ -63,7 +63,7 @@ impl CatalogRequests {
         for known in &groups {
             let Some(why) = state.unserved(&known.group) else { continue };
             let name = FullName::parse("", &known.group.full_name())?;
-            list.groups.extend(catalog.sees(&who, &Subject::Group(name.clone())).then_some((name, why)));
+            list.groups.extend(catalog.may_see(&who, &Subject::Group(name.clone())).then_some((name, why)));
         }
         // This request authorizes a training set in place of an online read, which would be audited.
         if let Some(Subject::View(view)) = of.filter(|_| !list.groups.is_empty()) {
@@ -79,17 +79,17 @@ impl CatalogRequests {
 
     pub(crate) async fn finish_refill(
         &self,
-        (who, id): (Who, FeatureGroupId),
+        (who, id): (Principal, FeatureGroupId),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let state = self.ctx.state();
         let group = known_group(&state, id)?;
         state.catalog.may_write(&who, id)?;
-        if who != Who::Node {
+        if who != Principal::Node {
             state.catalog.check_primary(&group.project)?;
         }
         let number = self.access.audit(&who, "refill complete", json!({"group": group.full_name()})).await?;
-        let done = self.metadata.change_catalog(RootCommand::FinishRefill(id), attempt).await;
+        let done = self.metadata.change_catalog(MetadataCommand::FinishRefill(id), attempt).await;
         self.access.audit_outcome(&who, number, &done).await;
         done
     }
@@ -110,7 +110,7 @@ impl CatalogRequests {
             }
             Some(ticket) if history.report.flush_done >= ticket && !self.metadata.is_held(&history.group) => {
                 self.metadata
-                    .change_catalog(RootCommand::EmptyGroup((id, self.clock.cluster_time_us())), attempt)
+                    .change_catalog(MetadataCommand::EmptyGroup((id, self.clock.cluster_time_us())), attempt)
                     .await?;
                 tracing::info!(group = %history.group, "deleted the online rows of an offline-only feature group");
             }

@@ -1,6 +1,6 @@
 //! Adapts responses to clients that do not support every [form of definition](stoa_protocol::requirements).
 
-use stoa_catalog::{Catalog, Who};
+use stoa_catalog::{Catalog, Principal};
 use stoa_protocol::backup::CatalogExport;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::DefinitionsAnswer;
@@ -16,7 +16,7 @@ use stoa_protocol::search::{FoundKind, SearchAnswer};
 use stoa_protocol::tagged::{Tag, Tagged, TaggedFields};
 use stoa_protocol::versions::{
     AGGREGATES_VERSION, EXPRESSIONS_VERSION, EXTENSIONS_VERSION, QUALITY_VERSION, RANKING_VERSION, SOURCES_VERSION,
-    SPOKEN_VERSIONS,
+    SUPPORTED_VERSIONS,
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire};
 
@@ -42,7 +42,7 @@ pub(crate) fn encode_view(
             format!("view {} reads a feature group with aggregates; upgrade this client", view.view.full_name());
         return Err(ErrorBody::new(ErrorCode::BadRequest, message));
     }
-    if client_version < Some(SPOKEN_VERSIONS.1) {
+    if client_version < Some(SUPPORTED_VERSIONS.1) {
         check_definitions(&catalog.view(view.view.id).map(|known| known.to_definition()), client_version)?;
     }
     let (hidden, mut response) = (catalog.hidden_features(&view.view), Tagged::from(view));
@@ -52,7 +52,12 @@ pub(crate) fn encode_view(
 }
 
 /// Encodes the response to `Group`. An older client gets no checks, and leaves them to the leaders.
-pub(crate) fn encode_group(group: FeatureGroup, catalog: &Catalog, who: &Who, client_version: Option<u32>) -> Vec<u8> {
+pub(crate) fn encode_group(
+    group: FeatureGroup,
+    catalog: &Catalog,
+    who: &Principal,
+    client_version: Option<u32>,
+) -> Vec<u8> {
     let (checks, mut response) = (catalog.visible_checks(who, &group), Tagged::from(group));
     let is_sent = client_version >= Some(QUALITY_VERSION) && !checks.all.is_empty();
     response.fields.set(GROUP_CHECKS, is_sent.then_some(&checks));
@@ -68,7 +73,7 @@ pub(crate) fn mark_unchecked(load: &mut Load) {
 
 /// Such a load ignores an error from its first record, but not from the `Histories` request that follows. Only the
 /// principal links the two, so its other older clients get this error too until the load has ended.
-pub(crate) fn refuse_unchecked_load(loads: &[Load], who: &Who, now_us: i64) -> Result<(), ErrorBody> {
+pub(crate) fn refuse_unchecked_load(loads: &[Load], who: &Principal, now_us: i64) -> Result<(), ErrorBody> {
     let is_starting = |load: &&Load| {
         load.outcome == LoadOutcome::Running
             && now_us - load.started_us < INTERRUPTED_AFTER_US
@@ -97,7 +102,7 @@ pub(crate) fn check_definitions<'d>(
     client_version: Option<u32>,
 ) -> Result<(), ErrorBody> {
     let supported = client_version.unwrap_or(0).max(RANKING_VERSION - 1);
-    let is_newer = |definition: &&Definition| supported < SPOKEN_VERSIONS.1 && version_of(definition) > supported;
+    let is_newer = |definition: &&Definition| supported < SUPPORTED_VERSIONS.1 && version_of(definition) > supported;
     let Some(newer) = definitions.into_iter().find(is_newer) else { return Ok(()) };
     let (id, version) = (newer.id(), version_of(newer));
     let message = format!("{id} needs a release that supports cluster version {version}; upgrade this client");
@@ -127,7 +132,7 @@ pub(crate) trait ListsDefinitions: Wire {
     fn encode_for(mut self, catalog: &Catalog, client_version: Option<u32>) -> Vec<u8> {
         // Clients state their version since sources were introduced.
         let version = client_version.unwrap_or(0).max(SOURCES_VERSION - 1);
-        if version < SPOKEN_VERSIONS.1 {
+        if version < SUPPORTED_VERSIONS.1 {
             self.limit_to(version, catalog);
         }
         self.encode()

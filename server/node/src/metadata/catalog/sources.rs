@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use stoa_catalog::{Catalog, KnownSource, SourceProgress, Who};
+use stoa_catalog::{Catalog, KnownSource, Principal, SourceProgress};
 use stoa_cluster::sources::StampedReport;
 use stoa_protocol::field_path::PATH_BYTES_MAX;
 use stoa_protocol::source_counts::{COUNTS, DetailMap, OPTIONS_VERSION, SourceDetails};
@@ -14,7 +14,7 @@ use stoa_protocol::source_status::{
 use stoa_protocol::tagged::TaggedFields;
 use stoa_protocol::versions::STREAMS_VERSION;
 use stoa_protocol::{ErrorBody, MapVersion, Wire};
-use stoa_raft::root::{RootCommand, RootMachine};
+use stoa_raft::metadata::{MetadataCommand, MetadataMachine};
 
 use super::CatalogRequests;
 use crate::metadata::propose::Attempt;
@@ -30,7 +30,7 @@ struct Sources {
 }
 
 impl Sources {
-    fn of(machine: &RootMachine) -> Self {
+    fn of(machine: &MetadataMachine) -> Self {
         let state = machine.state();
         Self { version: state.map.version, catalog: state.catalog.clone(), progress: state.progress.clone() }
     }
@@ -44,8 +44,8 @@ impl CatalogRequests {
 
     /// Like [`Self::local_sources`], with the counters of each source.
     pub(crate) async fn local_source_counts(&self) -> Option<SourceDetails> {
-        let replica = self.table.metadata_replica().filter(|replica| replica.leads())?;
-        let Sources { version, catalog, progress } = replica.ask_machine(Sources::of).await.ok()?;
+        let replica = self.table.metadata_replica().filter(|replica| replica.is_leader())?;
+        let Sources { version, catalog, progress } = replica.query_machine(Sources::of).await.ok()?;
         let now_us = self.clock.cluster_time_us();
         let local = catalog.sources().filter(|source| catalog.is_primary(&source.definition.project));
         let sources: Vec<_> = local.map(|source| progress.status(source, now_us)).collect();
@@ -56,13 +56,13 @@ impl CatalogRequests {
 
     pub(crate) async fn source_status(
         &self,
-        (who, request): (Who, SourcesRequest),
+        (who, request): (Principal, SourcesRequest),
         fields: &TaggedFields,
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let Sources { version, catalog, progress } = self.metadata.read_metadata(limit, Sources::of).await?;
         let is_wanted = |source: &&KnownSource| {
-            catalog.sees_source(&who, source)
+            catalog.may_see_source(&who, source)
                 && catalog.is_primary(&source.definition.project)
                 && Some(source.definition.full_name()) > request.after
         };
@@ -94,7 +94,7 @@ impl CatalogRequests {
 
     pub(crate) async fn report_sources(
         &self,
-        (who, mut report): (Who, WorkerReport),
+        (who, mut report): (Principal, WorkerReport),
         fields: &TaggedFields,
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
@@ -115,7 +115,7 @@ impl CatalogRequests {
             return Ok(ReportAnswer { version, now_us }.to_bytes());
         }
         for source in &mut report.sources {
-            if let Err(error) = progress.check_room(source.epoch, &source.partitions) {
+            if let Err(error) = progress.check_limits(source.epoch, &source.partitions) {
                 (source.kind, source.problem, source.partitions) = (ReportKind::Stop, Some(error.message), Vec::new());
             }
             source.problem.iter_mut().for_each(|problem| truncate(problem, PROBLEM_BYTES_MAX));
@@ -124,18 +124,18 @@ impl CatalogRequests {
         let attempt = Attempt { limit, id: None };
         for source in report.sources.iter().filter(|source| source.kind == ReportKind::Stop) {
             let reason = source.problem.clone().unwrap_or_else(|| format!("stopped by worker {}", report.worker));
-            self.metadata.propose_once(RootCommand::StopSource((source.epoch, reason)), attempt).await?;
+            self.metadata.propose_once(MetadataCommand::StopSource((source.epoch, reason)), attempt).await?;
         }
         let command = match counts.all.is_empty() {
-            true => RootCommand::ReportSources(StampedReport { now_us, report }),
-            false => RootCommand::ReportCounts((StampedReport { now_us, report }, counts)),
+            true => MetadataCommand::ReportSources(StampedReport { now_us, report }),
+            false => MetadataCommand::ReportCounts((StampedReport { now_us, report }, counts)),
         };
         self.metadata.propose_once(command, attempt).await
     }
 
     pub(crate) async fn control_source(
         &self,
-        (who, control): (Who, SourceControl),
+        (who, control): (Principal, SourceControl),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let Sources { catalog, .. } = self.metadata.read_metadata(attempt.limit, Sources::of).await?;
@@ -149,19 +149,19 @@ impl CatalogRequests {
             SourceAction::Rewind(to) => serde_json::json!({"rewound": control.name, "to": to.to_string()}),
         };
         let number = self.access.audit(&who, "source", details).await?;
-        let done = self.metadata.propose_once(RootCommand::ControlSource(control), attempt).await;
+        let done = self.metadata.propose_once(MetadataCommand::ControlSource(control), attempt).await;
         self.access.audit_outcome(&who, number, &done).await;
         done
     }
 }
 
 /// An older worker must not run a source whose options it would ignore.
-fn may_run(catalog: &Catalog, who: &Who, source: &KnownSource, options_version: Option<u32>) -> bool {
-    catalog.may_write(who, source.group).is_ok() && catalog.suits_worker(&source.definition, options_version)
+fn may_run(catalog: &Catalog, who: &Principal, source: &KnownSource, options_version: Option<u32>) -> bool {
+    catalog.may_write(who, source.group).is_ok() && catalog.worker_can_run(&source.definition, options_version)
 }
 
 /// A source that runs in this cluster.
-fn local_source<'c>(catalog: &'c Catalog, who: &Who, name: &str) -> Result<&'c KnownSource, ErrorBody> {
+fn local_source<'c>(catalog: &'c Catalog, who: &Principal, name: &str) -> Result<&'c KnownSource, ErrorBody> {
     let source = catalog.open_source(who, name)?;
     catalog.check_primary(&source.definition.project).map(|()| source)
 }

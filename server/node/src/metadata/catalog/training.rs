@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use stoa_catalog::{Catalog, KnownView, Who};
+use stoa_catalog::{Catalog, KnownView, Principal};
 use stoa_cluster::records::RecordChange;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::message::ViewRequest;
@@ -23,11 +23,11 @@ const PAGE_BYTES: usize = 1 << 20;
 impl CatalogRequests {
     pub(crate) async fn training_sets(
         &self,
-        (who, request): (Who, TrainingSetsRequest),
+        (who, request): (Principal, TrainingSetsRequest),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let Recorded { catalog, records, .. } = self.metadata.read_metadata(limit, Recorded::of).await?;
-        let is_visible = |set: &&TrainingSet| catalog.sees(&who, &Subject::View(set.view.clone()));
+        let is_visible = |set: &&TrainingSet| catalog.may_see(&who, &Subject::View(set.view.clone()));
         let (sets, more) = match request {
             TrainingSetsRequest::Named(name) => {
                 let set = records.training_set(&name).filter(is_visible).ok_or_else(|| {
@@ -61,14 +61,14 @@ impl CatalogRequests {
 
     pub(crate) async fn training_exports(
         &self,
-        (who, after): (Who, Option<ExportKey>),
+        (who, after): (Principal, Option<ExportKey>),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let Recorded { catalog, records, .. } = self.metadata.read_metadata(limit, Recorded::of).await?;
         // The access rules of a dropped project are gone, so only operators see its exports.
         let is_visible = |export: &&TrainingExport| match catalog.project(&export.view.project) {
             Some(project) if catalog.is_moving_to(&who, &project.name) => true,
-            Some(project) => catalog.sees(&who, &Subject::Project(project.name.clone())),
+            Some(project) => catalog.may_see(&who, &Subject::Project(project.name.clone())),
             None => catalog.may_operate(&who).is_ok(),
         };
         let (exports, more) = page(records.exports(after).filter(is_visible).cloned());
@@ -77,7 +77,7 @@ impl CatalogRequests {
 
     pub(crate) async fn change_training(
         &self,
-        (who, mut change): (Who, TrainingChange),
+        (who, mut change): (Principal, TrainingChange),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let recorded = self.metadata.read_metadata(attempt.limit, Recorded::of).await?;
@@ -92,7 +92,7 @@ impl CatalogRequests {
 /// Checks a change and fills in the fields that the cluster sets. Returns its audit event.
 fn admit(
     Recorded { catalog, records, .. }: &Recorded,
-    who: &Who,
+    who: &Principal,
     change: &mut TrainingChange,
     now_us: i64,
 ) -> Result<(&'static str, Value), ErrorBody> {
@@ -137,7 +137,7 @@ fn admit(
 }
 
 /// An export names a view, or a feature group whose history it holds. If both have that name, it counts for both.
-fn exported_entities(catalog: &Catalog, who: &Who, name: &FullName) -> Result<BTreeSet<String>, ErrorBody> {
+fn exported_entities(catalog: &Catalog, who: &Principal, name: &FullName) -> Result<BTreeSet<String>, ErrorBody> {
     let mut entities = BTreeSet::from_iter(group_entity(catalog, who, name));
     match readable_view(catalog, who, name) {
         Ok(view) => entities.extend(view.definition.entities.iter().map(|of| of.entity.clone())),
@@ -148,12 +148,16 @@ fn exported_entities(catalog: &Catalog, who: &Who, name: &FullName) -> Result<BT
 }
 
 /// The entity of a feature group, if the caller has a role in its project.
-fn group_entity(catalog: &Catalog, who: &Who, name: &FullName) -> Option<String> {
+fn group_entity(catalog: &Catalog, who: &Principal, name: &FullName) -> Option<String> {
     let known = catalog.group_named(&name.project, &name.name, name.version)?;
     catalog.role(who, &name.project).map(|_| known.group.entity.name.clone())
 }
 
-pub(crate) fn readable_view<'a>(catalog: &'a Catalog, who: &Who, name: &FullName) -> Result<&'a KnownView, ErrorBody> {
+pub(crate) fn readable_view<'a>(
+    catalog: &'a Catalog,
+    who: &Principal,
+    name: &FullName,
+) -> Result<&'a KnownView, ErrorBody> {
     let FullName { project, name, version } = name.clone();
     let id = catalog.open_view(who, &ViewRequest { project, name, version })?.view.id;
     let known = catalog.view(id).expect("it was just opened");

@@ -19,7 +19,7 @@ use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::repartition::{Part, Repartition, Stage, TransferRequest};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, LogIndex, NodeId, PartitionId, PartitionSetId};
 use stoa_raft::{COMMAND_BYTES_MAX, CallError, PartitionMachine};
-use stoa_store::{Command, Export, ExportPart, Finish, Round, Transfer};
+use stoa_store::{Command, Export, ExportPart, Finish, RepartitionStep, Round};
 
 use super::SEALED_MAX;
 use crate::context::tasks::lock;
@@ -60,7 +60,7 @@ impl Placement {
     pub(super) async fn copy(&self, source: &HostedReplica, id: PartitionSetId) -> Result<(), ErrorBody> {
         let partition = source.replica.partition();
         let plan = active_plan(self, id)?;
-        self.propose_transfer(source, Transfer::Leave(id.0)).await?;
+        self.propose_transfer(source, RepartitionStep::Begin(id.0)).await?;
         let mut copier = Copier {
             placement: self,
             source,
@@ -70,7 +70,7 @@ impl Placement {
             leaders: Mutex::default(),
         };
         copier.copied_through =
-            copier.send_to_all(|_| Transfer::Mark(Round { source: partition, as_of: LogIndex(0) })).await?;
+            copier.send_to_all(|_| RepartitionStep::Mark(Round { source: partition, as_of: LogIndex(0) })).await?;
         let mut states = self.ctx.state.subscribe();
         for rounds in 1.. {
             let start = self.ctx.now();
@@ -78,7 +78,7 @@ impl Placement {
             let took = self.ctx.now().since(start);
             let query = Round { as_of: LogIndex(0), ..round };
             copier.copied_through = copier
-                .send_to_all(|at| Transfer::Mark(if copier.copied_through[at] == ALL { query } else { round }))
+                .send_to_all(|at| RepartitionStep::Mark(if copier.copied_through[at] == ALL { query } else { round }))
                 .await?;
             let plan = active_plan(self, id)?;
             if plan.stage() == Stage::Copying && !may_seal(rounds, bytes, took)? {
@@ -93,10 +93,10 @@ impl Placement {
             }
         }
         active_plan(self, id)?;
-        let sealed = self.propose_transfer(source, Transfer::Seal(id.0)).await?;
+        let sealed = self.propose_transfer(source, RepartitionStep::Seal(id.0)).await?;
         let (finish, _) = copier.round().await?;
-        let finished = copier.send_to_all(|_| Transfer::Finish(finish.clone()));
-        let (opened, _) = try_join(finished, self.propose_transfer(source, Transfer::Retire(id.0))).await?;
+        let finished = copier.send_to_all(|_| RepartitionStep::Finish(finish.clone()));
+        let (opened, _) = try_join(finished, self.propose_transfer(source, RepartitionStep::Retire(id.0))).await?;
         self.report_stage(id, partition, Stage::Switched, [vec![sealed], opened].concat()).await?;
         tracing::info!(partition = partition.0, "copied the partition's rows to the partitions that replace it");
         Ok(())
@@ -138,7 +138,7 @@ impl Copier<'_> {
                 ExportPart::Rows(at, import) if self.copied_through[at] != ALL && !is_left_out => {
                     let size = import.rows.len();
                     bytes += size;
-                    sent.push(self.send(&self.plan.targets[at], self.entry(Transfer::Rows(import))));
+                    sent.push(self.send(&self.plan.targets[at], self.entry(RepartitionStep::Rows(import))));
                     // Later rounds race against writes, and the last one blocks them.
                     if self.copied_through[at] == LogIndex(0) {
                         let mut quota = Box::pin(self.placement.ctx.env.wait_to_send(size));
@@ -169,20 +169,20 @@ impl Copier<'_> {
         let export = move |machine: &PartitionMachine| {
             machine.partition().export(source, after, targets, |group| !state.was_dropped(group))
         };
-        self.source.replica.ask_machine(export).await
+        self.source.replica.query_machine(export).await
     }
 
     /// Sends each target the command for its position in the plan, and returns their results.
-    async fn send_to_all(&self, transfer: impl Fn(usize) -> Transfer) -> Result<Vec<LogIndex>, ErrorBody> {
+    async fn send_to_all(&self, transfer: impl Fn(usize) -> RepartitionStep) -> Result<Vec<LogIndex>, ErrorBody> {
         let targets = self.plan.targets.iter().enumerate();
         let sent: Vec<_> = targets.map(|(at, target)| self.send(target, self.entry(transfer(at)))).collect();
         try_join_all(sent).await
     }
 
     /// Encodes a command with the source's time, so that a target's time is never behind it.
-    fn entry(&self, transfer: Transfer) -> Bytes {
+    fn entry(&self, transfer: RepartitionStep) -> Bytes {
         let stamp_us = self.placement.clock.stamp(self.source).us.max(self.source.view.reader().time_us());
-        Command::Transfer { stamp_us, transfer }.encode()
+        Command::Repartition { stamp_us, transfer }.encode()
     }
 
     /// Sends a command with retries. All of these commands are idempotent.
@@ -207,7 +207,7 @@ impl Copier<'_> {
             lock(&self.leaders).remove(&target.partition);
             let is_final =
                 error.code == ErrorCode::MemoryFull || error.code.class() == stoa_protocol::ErrorClass::Reject;
-            if is_final || attempts == ATTEMPTS_MAX || !self.source.replica.leads() {
+            if is_final || attempts == ATTEMPTS_MAX || !self.source.replica.is_leader() {
                 return Err(error);
             }
             hint = error.leader.filter(|leader| *leader != to);
@@ -225,7 +225,7 @@ impl Copier<'_> {
             .placement
             .table
             .hosted(target)
-            .map(|hosted| hosted.replica.heard_leader().unwrap_or(self.placement.ctx.info.id));
+            .map(|hosted| hosted.replica.live_leader().unwrap_or(self.placement.ctx.info.id));
         let state = self.placement.ctx.state();
         let in_turn = || state.map.partition(target).map(|of| of.replicas[(attempt - 1) % of.replicas.len()].node);
         let to = here.filter(|_| !attempt.is_multiple_of(4)).or(known).or_else(in_turn);

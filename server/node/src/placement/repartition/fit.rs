@@ -11,8 +11,8 @@ use stoa_protocol::PartitionId;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::repartition::RepartitionRequest;
 use stoa_protocol::versions::REPARTITION_VERSION;
-use stoa_raft::root::RootState;
-use stoa_raft::root::repartitions::UNENDED_MAX;
+use stoa_raft::metadata::ClusterMetadata;
+use stoa_raft::metadata::repartitions::UNFINISHED_MAX;
 
 use crate::context::options::Fit;
 use crate::placement::Placement;
@@ -55,7 +55,7 @@ impl Fitter {
             Some(Candidate {
                 bytes: placement.bytes_to_copy(partition).filter(|_| state.move_of(partition).is_none())?,
                 apply_load: self.loads.get(&partition)?.average(),
-                may_request: placement.table.hosted(partition)?.replica.leads()
+                may_request: placement.table.hosted(partition)?.replica.is_leader()
                     && !self.paused.contains_key(&partition),
             })
         };
@@ -84,7 +84,7 @@ impl Fitter {
     }
 
     /// Filling a new partition and catching up do not count as load.
-    fn observe(&mut self, placement: &Placement, state: &RootState, now: BootTime) {
+    fn observe(&mut self, placement: &Placement, state: &ClusterMetadata, now: BootTime) {
         let elapsed = self.last_step.replace(now).map_or(Duration::ZERO, |last| now.since(last));
         let before = std::mem::take(&mut self.loads);
         let hosted = state.map.partitions_in_use().filter_map(|of| placement.table.hosted(of.id));
@@ -97,16 +97,16 @@ impl Fitter {
     }
 }
 
-fn can_repartition(state: &RootState, set: &PartitionSet) -> bool {
-    let unended = || state.unended().filter(|of| of.set == set.id);
-    let is_free = unended().all(|of| of.has_switched()) && unended().count() < UNENDED_MAX;
+fn can_repartition(state: &ClusterMetadata, set: &PartitionSet) -> bool {
+    let unended = || state.unfinished_repartitions().filter(|of| of.set == set.id);
+    let is_free = unended().all(|of| of.has_switched()) && unended().count() < UNFINISHED_MAX;
     is_free && !set.is_aside() && state.cluster_version >= REPARTITION_VERSION
 }
 
 impl Placement {
     /// The logical size of a partition, if a replica serves here and this node has the memory for a second copy.
     fn bytes_to_copy(&self, partition: PartitionId) -> Option<u64> {
-        let hosted = self.table.hosted(partition).filter(|of| of.replica.is_caught_up() && !of.replica.is_out())?;
+        let hosted = self.table.hosted(partition).filter(|of| of.replica.is_caught_up() && !of.replica.is_halted())?;
         let (reader, usage) = (hosted.view.reader(), self.memory.memory_usage());
         let memory = hosted.is_open(&reader).then(|| reader.memory())?;
         (usage.max == 0 || usage.used + memory.total < usage.max).then_some(memory.logical_bytes)

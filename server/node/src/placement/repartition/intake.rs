@@ -6,7 +6,7 @@ use bytes::Bytes;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::repartition::TransferRequest;
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
-use stoa_store::{Command, Transfer};
+use stoa_store::{Command, RepartitionStep};
 
 use crate::placement::Placement;
 use crate::replicas::hosted::HostedReplica;
@@ -20,7 +20,7 @@ impl Placement {
     ) -> Result<LogIndex, ErrorBody> {
         let (partition, entry) = (request.partition, Bytes::from(request.command));
         let hosted = self.table.hosted_leader(partition)?;
-        if !self.ctx.state().is_coming(partition) {
+        if !self.ctx.state().is_pending_target(partition) {
             return Err(ErrorBody::new(
                 ErrorCode::Conflict,
                 format!("partition {partition} is not accepting rows from other partitions"),
@@ -32,8 +32,11 @@ impl Placement {
         }
         // A committed command that cannot be decoded would halt every replica.
         match Command::decode(&entry)? {
-            Command::Transfer { transfer: Transfer::Rows(_), .. } => self.memory.check_memory_for_rows(&hosted)?,
-            Command::Define(_) | Command::Transfer { transfer: Transfer::Mark(_) | Transfer::Finish(_), .. } => {}
+            Command::Repartition { transfer: RepartitionStep::Rows(_), .. } => {
+                self.memory.check_memory_for_rows(&hosted)?
+            }
+            Command::Define(_)
+            | Command::Repartition { transfer: RepartitionStep::Mark(_) | RepartitionStep::Finish(_), .. } => {}
             _ => {
                 return Err(ErrorBody::new(
                     ErrorCode::BadRequest,

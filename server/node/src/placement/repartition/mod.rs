@@ -17,16 +17,16 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::{BootTime, JoinSet};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::repartition::{Repartition, RepartitionReport, RepartitionRequest, RepartitionsAnswer, Stage};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, PartitionId, PartitionSetId};
-use stoa_raft::root::repartitions::Repartitioning;
-use stoa_raft::root::{RootCommand, RootState};
-use stoa_store::{Command, Transfer};
+use stoa_raft::metadata::repartitions::Repartitioning;
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
+use stoa_store::{Command, RepartitionStep};
 
 use super::Placement;
 use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
@@ -75,7 +75,7 @@ pub(crate) async fn drive(placement: Arc<Placement>) {
         }
         let (state, now) = (states.borrow_and_update().clone(), placement.ctx.now());
         let since = |of: &Repartition| seen.get(&of.id).copied().filter(|(stage, _)| *stage == of.stage());
-        seen = state.unended().map(|of| (of.id, since(of).unwrap_or((of.stage(), now)))).collect();
+        seen = state.unfinished_repartitions().map(|of| (of.id, since(of).unwrap_or((of.stage(), now)))).collect();
         for hosted in placement.table.all_leading() {
             for (id, duty) in placement.duties(&state, &seen, &hosted) {
                 let key = (hosted.replica.partition(), id, duty);
@@ -104,7 +104,7 @@ impl Placement {
     /// Starts or aborts a split or merge on an operator's request.
     pub(crate) async fn repartition(
         &self,
-        (who, request): (Who, RepartitionRequest),
+        (who, request): (Principal, RepartitionRequest),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let number = self.access.audit(&who, "placement", serde_json::json!({"asked": format!("{request:?}")})).await?;
@@ -121,13 +121,14 @@ impl Placement {
 
     /// Commits the report of a stage. Fails unless this node leads the metadata group.
     pub(crate) async fn handle_repartition_report(&self, report: RepartitionReport) -> Result<Vec<u8>, ErrorBody> {
-        self.metadata.propose(RootCommand::ReportRepartition(report), PEER_TIMEOUT).await.map(|_| Vec::new())
+        self.metadata.propose(MetadataCommand::ReportRepartition(report), PEER_TIMEOUT).await.map(|_| Vec::new())
     }
 
-    fn duties(&self, state: &RootState, seen: &Seen, hosted: &HostedReplica) -> Vec<(PartitionSetId, Duty)> {
+    fn duties(&self, state: &ClusterMetadata, seen: &Seen, hosted: &HostedReplica) -> Vec<(PartitionSetId, Duty)> {
         let partition = hosted.replica.partition();
         let Some(repartition) = state.repartition_from(partition) else {
-            let given_up = hosted.view.reader().leaving().map(PartitionSetId).filter(|id| state.was_given_up(*id));
+            let given_up =
+                hosted.view.reader().repartition_id().map(PartitionSetId).filter(|id| state.was_aborted(*id));
             return given_up.into_iter().map(|id| (id, Duty::Stay)).collect();
         };
         let (source, own) = repartition.source(partition).expect("it was found by this source");
@@ -159,7 +160,7 @@ impl Placement {
         let done = match duty {
             Duty::Copy => self.copy_or_abort(hosted, id).await,
             Duty::GiveUp => self.abort(id, "the source partition has rejected writes for too long").await,
-            Duty::Stay => self.propose_transfer(hosted, Transfer::Stay(id.0)).await.map(drop),
+            Duty::Stay => self.propose_transfer(hosted, RepartitionStep::Abort(id.0)).await.map(drop),
             Duty::End => self.report_stage(id, partition, Stage::Ended, Vec::new()).await,
         };
         if let Err(error) = done {
@@ -172,7 +173,7 @@ impl Placement {
         let mut first_failure = None;
         loop {
             let Err(error) = self.copy(hosted, id).await else { return Ok(()) };
-            if !hosted.replica.leads() || self.ctx.state().repartition(id).is_none_or(Repartition::has_switched) {
+            if !hosted.replica.is_leader() || self.ctx.state().repartition(id).is_none_or(Repartition::has_switched) {
                 return Err(error);
             }
             let is_hopeless = matches!(error.code, ErrorCode::MemoryFull | ErrorCode::TooLarge);
@@ -203,7 +204,7 @@ impl Placement {
 
     /// A split places replicas only on nodes that respond now. A node that was shut down for good stays in the map, and
     /// would be chosen for having the fewest replicas.
-    async fn repartition_command(&self, request: RepartitionRequest) -> RootCommand {
+    async fn repartition_command(&self, request: RepartitionRequest) -> MetadataCommand {
         let state = self.ctx.state();
         let has_choice = matches!(request, RepartitionRequest::Split(_)) && state.map.nodes.len() > state.zones().len();
         let ping = |node: &NodeInfo| {
@@ -214,7 +215,7 @@ impl Placement {
             .boxed()
         };
         let pings: Vec<_> = state.map.nodes.iter().filter(|_| has_choice).map(ping).collect();
-        RootCommand::Repartition(Repartitioning {
+        MetadataCommand::Repartition(Repartitioning {
             asked: request,
             answering: join_all(pings).await.into_iter().flatten().collect(),
         })
@@ -229,12 +230,12 @@ impl Placement {
     ) -> Result<(), ErrorBody> {
         let report = RepartitionReport { id, source, stage, indices };
         let body = encode_request(&Caller::default(), &report);
-        self.metadata.submit(Kind::ReportRepartition, &body, &RootCommand::ReportRepartition(report)).await
+        self.metadata.submit(Kind::ReportRepartition, &body, &MetadataCommand::ReportRepartition(report)).await
     }
 
     /// Proposes a step to the log of a source that this node leads.
-    async fn propose_transfer(&self, hosted: &HostedReplica, transfer: Transfer) -> Result<LogIndex, ErrorBody> {
-        let command = Command::Transfer { stamp_us: self.clock.stamp(hosted).us, transfer };
+    async fn propose_transfer(&self, hosted: &HostedReplica, transfer: RepartitionStep) -> Result<LogIndex, ErrorBody> {
+        let command = Command::Repartition { stamp_us: self.clock.stamp(hosted).us, transfer };
         intake::propose(hosted, command.encode(), PEER_TIMEOUT).await
     }
 }

@@ -7,13 +7,13 @@ mod sample;
 
 use std::collections::BTreeSet;
 
-use stoa_catalog::{Catalog, Who};
+use stoa_catalog::{Catalog, Principal};
 use stoa_protocol::about::{FullName, Subject};
-use stoa_protocol::facts::{EXAMPLES_MAX, FactsAnswer, FactsRequest, ReaderFacts, RowFacts};
 use stoa_protocol::key::KeyBlock;
 use stoa_protocol::message::{GroupRequest, ViewRequest};
+use stoa_protocol::statistics::{EXAMPLES_MAX, ReaderStatistics, RowStatistics, StatisticsAnswer, StatisticsRequest};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, PartitionId};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::Reads;
 
@@ -28,10 +28,10 @@ const READERS_LISTED_MAX: usize = 1_000;
 impl Reads {
     pub(crate) async fn statistics(
         &self,
-        request: &FactsRequest,
-        who: &Who,
-        state: &RootState,
-    ) -> Result<FactsAnswer, ErrorBody> {
+        request: &StatisticsRequest,
+        who: &Principal,
+        state: &ClusterMetadata,
+    ) -> Result<StatisticsAnswer, ErrorBody> {
         let catalog = &state.catalog;
         let mut about = catalog.about(&request.of).cloned();
         match request.of.clone() {
@@ -52,7 +52,7 @@ impl Reads {
                     .for_each(|(_, nulls)| *nulls = None);
                 let readers =
                     self.access.gate.readers.statistics(|reader| reader.groups.contains(&group.id), self.ctx.now());
-                Ok(FactsAnswer {
+                Ok(StatisticsAnswer {
                     about,
                     partitions,
                     rows,
@@ -64,7 +64,7 @@ impl Reads {
                 let name = view.full_name();
                 let readers = self.access.gate.readers.statistics(|reader| reader.view == name, self.ctx.now());
                 let readers = visible_readers(readers, catalog, who, &view.project);
-                Ok(FactsAnswer { about, partitions: Vec::new(), rows: RowFacts::default(), readers })
+                Ok(StatisticsAnswer { about, partitions: Vec::new(), rows: RowStatistics::default(), readers })
             }
             other => Err(ErrorBody::new(
                 ErrorCode::BadRequest,
@@ -74,7 +74,12 @@ impl Reads {
     }
 
     /// Keys reveal who has a row, so the caller needs a role in the project and permission to read all features.
-    pub(crate) fn example_keys(&self, id: FeatureGroupId, who: &Who, state: &RootState) -> Result<KeyBlock, ErrorBody> {
+    pub(crate) fn example_keys(
+        &self,
+        id: FeatureGroupId,
+        who: &Principal,
+        state: &ClusterMetadata,
+    ) -> Result<KeyBlock, ErrorBody> {
         let catalog = &state.catalog;
         let Some(group) =
             catalog.group(id).map(|known| &known.group).filter(|group| catalog.role(who, &group.project).is_some())
@@ -96,7 +101,7 @@ impl Reads {
         }
         let mut keys = KeyBlock::new();
         for hosted in hosted {
-            hosted.view.reader().examples(id, EXAMPLES_MAX - keys.len(), &mut keys);
+            hosted.view.reader().sample_keys(id, EXAMPLES_MAX - keys.len(), &mut keys);
         }
         Ok(keys)
     }
@@ -105,16 +110,17 @@ impl Reads {
         &self,
         group: &FeatureGroup,
         request: &[PartitionId],
-        state: &RootState,
-    ) -> (Vec<PartitionId>, RowFacts) {
+        state: &ClusterMetadata,
+    ) -> (Vec<PartitionId>, RowStatistics) {
         let of_set = state.map.set(group.set).map_or(1, |set| set.partitions.len());
         let sample = SAMPLE_ROWS.div_ceil(of_set).min(VALUES_PER_YIELD / group.features.len().max(1));
-        let (mut partitions, mut rows) = (Vec::new(), RowFacts::default());
+        let (mut partitions, mut rows) = (Vec::new(), RowStatistics::default());
         for partition in request.iter().take(of_set).collect::<BTreeSet<_>>() {
             let Some(hosted) = self.table.hosted(*partition) else { continue };
             let reader = hosted.view.reader();
-            if hosted.replica.is_caught_up() && hosted.replica.trouble().is_none() && !reader.is_cold(group.id) {
-                rows.add(self.ctx.background().run_unpaced(|| reader.facts(group.id, sample)));
+            if hosted.replica.is_caught_up() && hosted.replica.halt_reason().is_none() && !reader.is_hydrating(group.id)
+            {
+                rows.add(self.ctx.background().run_unpaced(|| reader.statistics(group.id, sample)));
                 partitions.push(*partition);
                 tokio::task::yield_now().await;
             }
@@ -123,11 +129,16 @@ impl Reads {
     }
 }
 
-fn visible_readers(mut readers: Vec<ReaderFacts>, catalog: &Catalog, who: &Who, project: &str) -> Vec<ReaderFacts> {
+fn visible_readers(
+    mut readers: Vec<ReaderStatistics>,
+    catalog: &Catalog,
+    who: &Principal,
+    project: &str,
+) -> Vec<ReaderStatistics> {
     for reader in &mut readers {
-        if !catalog.sees_reader(who, project, reader.view.split_once('/').map(|(by, _)| by)) {
+        if !catalog.may_see_reader(who, project, reader.view.split_once('/').map(|(by, _)| by)) {
             (reader.who, reader.view) = Default::default();
         }
     }
-    ReaderFacts::merged(readers).into_iter().take(READERS_LISTED_MAX).collect()
+    ReaderStatistics::merged(readers).into_iter().take(READERS_LISTED_MAX).collect()
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::row_count::{CountPage, CountRequest};
 use stoa_protocol::{ErrorBody, ErrorCode, OnExpired};
 
@@ -15,7 +15,7 @@ const PAGE_ROWS: usize = 1 << 17;
 impl Reads {
     pub(crate) async fn count_rows(
         &self,
-        (who, request): (Who, CountRequest),
+        (who, request): (Principal, CountRequest),
         limit: Duration,
     ) -> Result<CountPage, ErrorBody> {
         let state = self.ctx.state();
@@ -24,15 +24,15 @@ impl Reads {
         state.catalog.check_primary(&group.project)?;
         let hosted = self.table.hosted_leader(request.partition)?;
         if request.first_hash == 0 {
-            hosted.replica.wait_applied(hosted.replica.barrier(limit).await?, limit).await?;
+            hosted.replica.wait_applied(hosted.replica.read_index(limit).await?, limit).await?;
         }
         hosted.check_not_retired()?;
         let reader = hosted.view.reader();
-        if !hosted.is_open(&reader) || (request.ttl_us.is_some() && reader.is_cold(group.id)) {
+        if !hosted.is_open(&reader) || (request.ttl_us.is_some() && reader.is_hydrating(group.id)) {
             let message = format!("partition {} is still loading its rows", request.partition);
             return Err(ErrorBody::new(ErrorCode::NotReady, message));
         }
-        let Some(ttl_us) = request.ttl_us else { return Ok((reader.facts(group.id, 0).rows, None)) };
+        let Some(ttl_us) = request.ttl_us else { return Ok((reader.statistics(group.id, 0).rows, None)) };
         let now_us = self.clock.cluster_time_us();
         let serves_last = group.ttl.is_some_and(|ttl| ttl.on_expired == OnExpired::ServeLast);
         let oldest_us = if serves_last { i64::MIN } else { group.expired_before(now_us) };

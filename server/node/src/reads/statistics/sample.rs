@@ -3,23 +3,23 @@
 
 use std::collections::BTreeSet;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::PeerIdentity;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::codec::put_list;
 use stoa_protocol::drift::IgnoreDrift;
 use stoa_protocol::key::KeyBlock;
 use stoa_protocol::message::Caller;
-use stoa_protocol::read::{Projection, ReadBody, ReadLevel, ReadRequest, RowStatus, SectionResult};
-use stoa_protocol::row_block::{AnswerWriter, SectionRows, parse_answer};
+use stoa_protocol::read::{Projection, ReadBody, ReadLevel, ReadRequest, RowStatus, SubResponse};
+use stoa_protocol::row_block::{AnswerWriter, SubResponseRows, parse_answer};
 use stoa_protocol::sample::{
     DETAILED_FEATURES_MAX, DETAILS, SAMPLE_FEATURES_MAX, SAMPLE_ROWS_MAX, SampleAnswer, SampleDetails, SampleRequest,
     WANTED_DETAILS,
 };
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, LogIndex, OnExpired, Width, Wire};
-use stoa_raft::root::RootState;
-use stoa_store::{SectionSource, read_sections};
+use stoa_raft::metadata::ClusterMetadata;
+use stoa_store::{SubRequestSource, read_sub_requests};
 
 use super::measures::{DetailTally, Tally};
 use crate::access::generations::check_scan;
@@ -38,7 +38,7 @@ impl Reads {
         &self,
         (from, caller): (&PeerIdentity, Caller),
         Tagged { message: request, fields }: &Tagged<SampleRequest>,
-        state: &RootState,
+        state: &ClusterMetadata,
     ) -> Result<Vec<u8>, ErrorBody> {
         if request.rows > SAMPLE_ROWS_MAX || request.features.len() > SAMPLE_FEATURES_MAX {
             let message = format!("a sample is limited to {SAMPLE_ROWS_MAX} rows and {SAMPLE_FEATURES_MAX} features");
@@ -69,7 +69,7 @@ impl Reads {
             ReadRequest { level: ReadLevel::default(), projections, keys: KeyBlock::new(), sections: Vec::new() };
         let read = ReadBody { caller, request: read, claim: [&of_caller, &of_projections], bytes: 0 };
         // The cluster's own drift monitoring is not a reader, and uses no project's quota.
-        let admitted = if matches!(who, Who::Node) {
+        let admitted = if matches!(who, Principal::Node) {
             state.catalog.check_readable(group.id, &projection.features)?;
             None
         } else {
@@ -102,11 +102,11 @@ impl Reads {
             let Some(hosted) = self.table.hosted(*partition) else { continue };
             let reader = hosted.view.reader();
             let is_serving =
-                hosted.replica.is_caught_up() && hosted.replica.trouble().is_none() && hosted.is_open(&reader);
-            if is_serving && !reader.is_cold(group.id) {
+                hosted.replica.is_caught_up() && hosted.replica.halt_reason().is_none() && hosted.is_open(&reader);
+            if is_serving && !reader.is_hydrating(group.id) {
                 sources.push((
                     *partition,
-                    reader.facts(group.id, 0).rows,
+                    reader.statistics(group.id, 0).rows,
                     self.time_of(&hosted, self.ctx.now()),
                     reader,
                 ));
@@ -123,11 +123,11 @@ impl Reads {
             let share = |rows: u64| (rows * wanted / stored.max(1)) as usize;
             let (count, mut keys) = (share(before + rows) - share(before), KeyBlock::new());
             before += rows;
-            reader.examples(group.id, count, &mut keys);
+            reader.sample_keys(group.id, count, &mut keys);
             let bytes_max = collector.bytes + SAMPLE_BYTES_MAX / wanted.max(1) as usize * count;
             for first in (0..keys.len()).step_by(step) {
                 let keys = keys.range(first, step.min(keys.len() - first));
-                let source = SectionSource { reader: &reader, at_least: LogIndex(0), time_us, keys };
+                let source = SubRequestSource { reader: &reader, at_least: LogIndex(0), time_us, keys };
                 let serves_last = group.ttl.is_some_and(|ttl| ttl.on_expired == OnExpired::ServeLast);
                 match self
                     .ctx
@@ -152,7 +152,7 @@ impl Reads {
 }
 
 /// Those of `features` that are in the feature group's `ignore_drift`.
-fn ignored(state: &RootState, group: &FeatureGroup, features: &[u16]) -> Vec<u16> {
+fn ignored(state: &ClusterMetadata, group: &FeatureGroup, features: &[u16]) -> Vec<u16> {
     let name = FullName { project: group.project.clone(), name: group.name.clone(), version: group.version };
     let option = state.catalog.extensions(&Subject::Group(name)).and_then(|all| all.value::<IgnoreDrift>().ok()?);
     let names = option.unwrap_or_default().features;
@@ -171,10 +171,10 @@ fn rows_per_step(group: &FeatureGroup, projection: &Projection) -> usize {
     (STEP_BYTES_MAX / projection.features.iter().map(bytes_max).sum::<usize>()).clamp(1, STEP_ROWS_MAX)
 }
 
-fn read(projection: &Projection, source: SectionSource<'_>) -> Option<SectionRows> {
+fn read(projection: &Projection, source: SubRequestSource<'_>) -> Option<SubResponseRows> {
     let mut writer = AnswerWriter::new(1);
-    let head = read_sections(projection, &[source], &mut writer).pop()?.ok()?;
-    parse_answer(writer.finish(&[SectionResult::Rows(head)]).into_body().into()).ok()?.pop()?.ok()
+    let head = read_sub_requests(projection, &[source], &mut writer).pop()?.ok()?;
+    parse_answer(writer.finish(&[SubResponse::Rows(head)]).into_body().into()).ok()?.pop()?.ok()
 }
 
 /// Turns rows into one sample per feature.
@@ -191,7 +191,7 @@ impl Collector {
         Self { features: features.iter().map(empty).collect(), sampled: 0, expired: 0, bytes: 0 }
     }
 
-    fn add(&mut self, rows: &SectionRows, serves_expired: bool) {
+    fn add(&mut self, rows: &SubResponseRows, serves_expired: bool) {
         let types: Vec<_> = rows.types().collect();
         for row in 0..rows.rows() {
             match rows.status(row) {

@@ -8,18 +8,20 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_cluster::history_starts::LogMarks;
-use stoa_env::{BootTime, Bounds, Gauge, Taken, planted};
+use stoa_env::{BootTime, Bounds, Gauge, Reservation, planted};
 use stoa_protocol::change_position::ChangePosition;
-use stoa_protocol::change_stream::{Follower, FollowersAnswer, HOLD_BYTES_MAX, RegisterRequest, ReleaseRequest};
+use stoa_protocol::change_stream::{
+    AcknowledgeRequest, Consumer, ConsumersAnswer, RETAINED_BYTES_MAX, RegisterRequest,
+};
 use stoa_protocol::codec::{Wire, check_name};
 use stoa_protocol::federation::mirror_consumer;
 use stoa_protocol::history::HISTORY_CONSUMER;
-use stoa_protocol::message::RoomAnswer;
+use stoa_protocol::message::MemoryUsageAnswer;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, LogIndex, PartitionId};
-use stoa_raft::root::followers::Register;
-use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::metadata::consumers::Register;
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::ChangeStreams;
 use crate::access::visibility::{followed, known_group};
@@ -51,7 +53,7 @@ pub(crate) struct Consumers {
 pub(super) type Retention = BTreeMap<PartitionId, (Arc<HostedReplica>, LogIndex)>;
 
 impl Consumers {
-    pub(crate) fn new(bounds: &Bounds, state: &RootState, log_bytes: u64) -> Self {
+    pub(crate) fn new(bounds: &Bounds, state: &ClusterMetadata, log_bytes: u64) -> Self {
         let requests = bounds.node_gauge("requests for changes", REQUESTS_MAX);
         Self {
             requests,
@@ -62,14 +64,14 @@ impl Consumers {
         }
     }
 
-    pub(crate) fn reserve_request(&self) -> Result<Taken<'_>, ErrorBody> {
+    pub(crate) fn reserve_request(&self) -> Result<Reservation<'_>, ErrorBody> {
         let full = || {
             ErrorBody::new(
                 ErrorCode::Overloaded,
                 format!("this node has reached its limit of {REQUESTS_MAX} concurrent change stream requests"),
             )
         };
-        self.requests.take(1).ok_or_else(full)
+        self.requests.try_reserve(1).ok_or_else(full)
     }
 
     pub(super) fn stalled_since(&self) -> MutexGuard<'_, BTreeMap<u64, BootTime>> {
@@ -85,45 +87,45 @@ impl ChangeStreams {
     /// Registers or removes a consumer.
     pub(crate) async fn register(
         &self,
-        (who, request): (Who, RegisterRequest),
+        (who, request): (Principal, RegisterRequest),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let state = self.ctx.state();
         let owns_project = may_manage(&state, &who, request.group)?;
         check_name("the consumer name", &request.name)?;
-        if let Who::Cluster(name) = &who {
+        if let Principal::Cluster(name) = &who {
             state.catalog.check_primary(&known_group(&state, request.group)?.project)?;
             if request.name != mirror_consumer(name) {
                 return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may only register its own consumer")));
             }
             // A mirror asks at each attempt, which must not fill the audit log.
-            if state.followers_of(request.group).any(|known| known.name == request.name) {
+            if state.consumers_of(request.group).any(|known| known.name == request.name) {
                 return self.list_consumers((who, request.group));
             }
         }
         let group = known_group(&state, request.group)?.full_name();
         let details = serde_json::json!({"group": group, "name": request.name, "hold_bytes": request.hold_bytes});
         let number = self.access.audit(&who, "follower", details).await?;
-        let command = RootCommand::Register(Register { request, by: who.to_string(), owns_project });
+        let command = MetadataCommand::Register(Register { request, by: who.to_string(), owns_project });
         let done = self.metadata.change_catalog(command, attempt).await;
         self.access.audit_outcome(&who, number, &done).await;
         done
     }
 
     /// The consumers of a feature group.
-    pub(crate) fn list_consumers(&self, (who, group): (Who, FeatureGroupId)) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) fn list_consumers(&self, (who, group): (Principal, FeatureGroupId)) -> Result<Vec<u8>, ErrorBody> {
         let state = self.ctx.state();
         may_manage(&state, &who, group)?;
-        let followers = state.followers_of(group).cloned().collect();
-        Ok(FollowersAnswer { version: state.map.version, followers }.to_bytes())
+        let followers = state.consumers_of(group).cloned().collect();
+        Ok(ConsumersAnswer { version: state.map.version, followers }.to_bytes())
     }
 
     /// Records the position up to which a consumer no longer needs the log.
-    pub(crate) fn acknowledge(&self, (who, request): (Who, ReleaseRequest)) -> Result<Vec<u8>, ErrorBody> {
-        let (state, ReleaseRequest { name, position }) = (self.ctx.state(), request);
+    pub(crate) fn acknowledge(&self, (who, request): (Principal, AcknowledgeRequest)) -> Result<Vec<u8>, ErrorBody> {
+        let (state, AcknowledgeRequest { name, position }) = (self.ctx.state(), request);
         let owns_project = may_manage(&state, &who, position.group)?;
         check_name("the consumer name", &name)?;
-        let consumer = state.followers_of(position.group).find(|known| known.name == name);
+        let consumer = state.consumers_of(position.group).find(|known| known.name == name);
         let Some((consumer, start)) = consumer.zip(start_of(&state, position.group)) else {
             return Err(ErrorBody::new(ErrorCode::NotFound, format!("the feature group has no consumer {name}")));
         };
@@ -163,13 +165,18 @@ impl ChangeStreams {
         trim(&mut preferred, bytes_max, &Retention::new());
         trim(&mut retention, bytes_max, &preferred);
         for hosted in hosted {
-            hosted.replica.hold_log(retention.get(&hosted.replica.partition()).map(|(_, after)| *after));
+            hosted.replica.retain_log(retention.get(&hosted.replica.partition()).map(|(_, after)| *after));
         }
     }
 
     /// Whether a consumer still needs entries before `until` from a partition that was split or merged. Keeping it also
     /// keeps its rows, so this is false once memory or log space runs out.
-    pub(crate) fn is_needed_by_consumer(&self, state: &RootState, hosted: &HostedReplica, until: LogIndex) -> bool {
+    pub(crate) fn is_needed_by_consumer(
+        &self,
+        state: &ClusterMetadata,
+        hosted: &HostedReplica,
+        until: LogIndex,
+    ) -> bool {
         let (partition, marks) = (hosted.replica.partition(), state.log_marks());
         let needs = |consumer| {
             self.retention_for(state, &marks, consumer).get(&partition).is_some_and(|(_, after)| *after < until)
@@ -180,7 +187,7 @@ impl ChangeStreams {
     }
 
     /// For each partition, the IDs of its consumers, each with the index after which the log is retained for it.
-    pub(crate) fn consumer_positions(&self, state: &RootState) -> BTreeMap<PartitionId, Vec<(u64, LogIndex)>> {
+    pub(crate) fn consumer_positions(&self, state: &ClusterMetadata) -> BTreeMap<PartitionId, Vec<(u64, LogIndex)>> {
         let (marks, mut positions) = (state.log_marks(), BTreeMap::<_, Vec<_>>::new());
         for consumer in &state.followers {
             for (partition, (_, after)) in self.retention_for(state, &marks, consumer) {
@@ -190,7 +197,7 @@ impl ChangeStreams {
         positions
     }
 
-    fn retention_for(&self, state: &RootState, marks: &LogMarks, consumer: &Follower) -> Retention {
+    fn retention_for(&self, state: &ClusterMetadata, marks: &LogMarks, consumer: &Consumer) -> Retention {
         let (newest, log_bytes) = self.consumers.at_start;
         let has_acknowledged = self.consumers.acknowledged().contains_key(&consumer.id);
         let forgotten = if !has_acknowledged && Some(consumer.id) <= newest { log_bytes } else { 0 };
@@ -200,14 +207,14 @@ impl ChangeStreams {
     }
 
     /// The entries that a consumer may still request, regardless of any limit.
-    pub(super) fn unacknowledged(&self, state: &RootState, marks: &LogMarks, consumer: &Follower) -> Retention {
+    pub(super) fn unacknowledged(&self, state: &ClusterMetadata, marks: &LogMarks, consumer: &Consumer) -> Retention {
         let acknowledged = self.consumers.acknowledged().get(&consumer.id).cloned();
         let from_start = || {
             let mut start = start_of(state, consumer.group)?;
             let created = marks.start_of(consumer.group).filter(|created| {
                 is_archiver(state, consumer) && created.check_leads_to(&start, &state.repartitions).is_ok()
             });
-            start.rewind(&state.unended().cloned().collect::<Vec<_>>());
+            start.rewind(&state.unfinished_repartitions().cloned().collect::<Vec<_>>());
             Some(Arc::new(created.unwrap_or(start)))
         };
         let ahead = acknowledged.or_else(from_start).map(|position| logs_ahead(&position, state)).unwrap_or_default();
@@ -215,7 +222,7 @@ impl ChangeStreams {
             let hosted = self.table.hosted(partition)?;
             // The rows that were copied into a target are not changes.
             let reader = hosted.view.reader();
-            let filled = reader.opened().or_else(|| state.is_coming(partition).then(|| reader.applied()));
+            let filled = reader.opened().or_else(|| state.is_pending_target(partition).then(|| reader.applied()));
             Some((partition, (hosted, after.max(filled.unwrap_or_default()))))
         };
         ahead.into_iter().filter_map(hold).collect()
@@ -227,20 +234,20 @@ impl ChangeStreams {
         if log.full || log.live_bytes > log_max / 4 * 3 {
             return 0;
         }
-        (log_max / RETAINED_SHARE).min(HOLD_BYTES_MAX).min(spare_memory(&self.memory.memory_usage()))
+        (log_max / RETAINED_SHARE).min(RETAINED_BYTES_MAX).min(spare_memory(&self.memory.memory_usage()))
     }
 }
 
 /// The consumers' share of the memory, but at most half of what rows leave free, so that retained logs never cause
 /// writes to be rejected.
-fn spare_memory(usage: &RoomAnswer) -> u64 {
+fn spare_memory(usage: &MemoryUsageAnswer) -> u64 {
     let left = usage.max.saturating_sub(usage.used.saturating_sub(usage.log));
     if usage.max == 0 { u64::MAX } else { (usage.max / RETAINED_SHARE).min(left / 2) }
 }
 
 /// Checks that the caller may manage its own consumers of a feature group. Returns whether it may also manage those of
 /// others.
-fn may_manage(state: &RootState, who: &Who, group: FeatureGroupId) -> Result<bool, ErrorBody> {
+fn may_manage(state: &ClusterMetadata, who: &Principal, group: FeatureGroupId) -> Result<bool, ErrorBody> {
     match state.catalog.may_define(who, &known_group(state, group)?.project) {
         Ok(()) => Ok(true),
         Err(_) if state.catalog.may_mirror(who, known_group(state, group)?) => Ok(false),
@@ -248,14 +255,14 @@ fn may_manage(state: &RootState, who: &Who, group: FeatureGroupId) -> Result<boo
     }
 }
 
-fn start_of(state: &RootState, group: FeatureGroupId) -> Option<ChangePosition> {
+fn start_of(state: &ClusterMetadata, group: FeatureGroupId) -> Option<ChangePosition> {
     let set = state.map.set(state.catalog.group(group)?.group.set)?;
     Some(ChangePosition::start(state.map.cluster, group, set))
 }
 
 /// The logs that a consumer reads from a position on, each with its start index. This includes the targets of later
 /// splits and merges.
-fn logs_ahead(position: &ChangePosition, state: &RootState) -> BTreeMap<PartitionId, LogIndex> {
+fn logs_ahead(position: &ChangePosition, state: &ClusterMetadata) -> BTreeMap<PartitionId, LogIndex> {
     let mut logs: BTreeMap<_, _> = position.ranges.iter().map(|range| (range.partition, range.index)).collect();
     for repartition in &state.repartitions {
         if repartition.source_parts().any(|source| logs.contains_key(&source.partition)) {
@@ -265,7 +272,7 @@ fn logs_ahead(position: &ChangePosition, state: &RootState) -> BTreeMap<Partitio
     logs
 }
 
-pub(crate) fn is_archiver(state: &RootState, consumer: &Follower) -> bool {
+pub(crate) fn is_archiver(state: &ClusterMetadata, consumer: &Consumer) -> bool {
     consumer.name == HISTORY_CONSUMER && state.catalog.history(consumer.group).is_some()
 }
 
@@ -314,7 +321,8 @@ mod tests {
 
     #[test]
     fn retained_logs_yield_memory_to_rows() {
-        let spare = |used| spare_memory(&RoomAnswer { max: 800, used, log: 100, ..RoomAnswer::default() });
+        let spare =
+            |used| spare_memory(&MemoryUsageAnswer { max: 800, used, log: 100, ..MemoryUsageAnswer::default() });
         assert_eq!([200, 800, 950].map(spare), [100, 50, 0]);
     }
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::backlog::{Backlog, BacklogAnswer};
-use stoa_protocol::change_stream::Follower;
+use stoa_protocol::change_stream::Consumer;
 use stoa_protocol::{ErrorBody, FeatureGroupId, Wire};
 
 use super::ChangeStreams;
@@ -18,7 +18,7 @@ const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 
 impl ChangeStreams {
     /// Whether a feature group has had history since its creation, and where history began if that is still known.
-    pub(crate) fn history_start(&self, (who, group): (Who, FeatureGroupId)) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) fn history_start(&self, (who, group): (Principal, FeatureGroupId)) -> Result<Vec<u8>, ErrorBody> {
         let state = self.ctx.state();
         let current = state.catalog.current_generation(group);
         followed(&state, &who, current)?;
@@ -30,7 +30,7 @@ impl ChangeStreams {
     pub(crate) fn history_backlog(&self) -> BacklogAnswer {
         let (state, now, node_max) = (self.ctx.state(), self.ctx.now(), self.retained_bytes_max());
         let marks = state.log_marks();
-        let backlog = |consumer: &Follower| {
+        let backlog = |consumer: &Consumer| {
             let mut backlog = Backlog {
                 group: consumer.group,
                 set: state.catalog.group(consumer.group)?.group.set,

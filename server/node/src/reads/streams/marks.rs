@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::aggregate::{Layout, State};
 use stoa_protocol::streams::{MarksPage, MarksRequest, StreamMark, StreamMarks};
 use stoa_protocol::{ErrorBody, ErrorCode};
@@ -15,7 +15,7 @@ use crate::access::visibility::known_group;
 impl ChangeStreams {
     pub(crate) async fn stream_marks(
         &self,
-        (who, ((partition, id), after)): (Who, MarksRequest),
+        (who, ((partition, id), after)): (Principal, MarksRequest),
         limit: Duration,
     ) -> Result<MarksPage, ErrorBody> {
         let (metadata, mut page) = (self.ctx.state(), MarksPage::default());
@@ -34,7 +34,9 @@ impl ChangeStreams {
             let scanned = machine.partition().scan(id, after.as_deref(), |_| true);
             scanned.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))
         };
-        let Some(Scanned { rows, bookmark }) = hosted.replica.ask_in_background(scan).await?? else { return Ok(page) };
+        let Some(Scanned { rows, bookmark }) = hosted.replica.query_in_background(scan).await?? else {
+            return Ok(page);
+        };
         let (mut state, mut marks) = (State::new(&layout), StreamMarks::new());
         let now_us = hosted.view.time_us(self.ctx.now());
         for row in rows.decode(group)? {

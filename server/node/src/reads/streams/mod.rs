@@ -13,17 +13,17 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::PeerIdentity;
-use stoa_protocol::change_stream::{CHANGES_WAIT_MS_MAX, ChangesAnswer, ChangesRequest, PartitionChanges, Stretch};
+use stoa_protocol::change_stream::{CHANGES_WAIT_MS_MAX, ChangesAnswer, ChangesRequest, LogRange, PartitionChanges};
 use stoa_protocol::codec::{Wire, put_list};
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::key::KeyBlock;
 use stoa_protocol::message::{Caller, decode_request};
 use stoa_protocol::read::{Projection, ReadBody, ReadLevel, ReadRequest};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, LogIndex, PartitionId, PartitionSetId};
-use stoa_raft::root::RootState;
-use stoa_raft::{Replica, Scan};
+use stoa_raft::metadata::ClusterMetadata;
+use stoa_raft::{ChangeScan, Replica};
 
 use self::consumers::Consumers;
 use crate::access::Access;
@@ -90,22 +90,22 @@ impl ChangeStreams {
             let (old, current) = discarded(&state, (&caller, &who)).filter(|(old, _)| old.id == request.group).unzip();
             let group = &*streamed(&state, (&caller, &who), current.unwrap_or(request.group))?;
             let logged = old.as_ref().unwrap_or(group);
-            if matches!(who, Who::Cluster(_)) {
+            if matches!(who, Principal::Cluster(_)) {
                 self.access.audit_bulk(&who, "mirror", &group.project).await?;
             }
             check_partitions(&state, group, &request)?;
-            let mut scan = Scan::default();
+            let mut scan = ChangeScan::default();
             let places = request.after.iter().zip(&start);
             let partitions = places.map(|(at, (_, start))| self.changes_of(&state, logged, *at, *start, &mut scan));
             let (response, cost) = self.ctx.background().measure(|| ChangesAnswer { partitions: partitions.collect() });
             // Only a consumer with a backlog waits, so that one that keeps up gets its changes promptly.
-            match scan.is_spent() {
+            match scan.is_exhausted() {
                 true => self.ctx.background().pay_cpu(cost).await,
                 false => self.ctx.background().charge_cpu(cost),
             }
             let has_result =
                 !skip_empty(&mut request, &response) || request.after.iter().any(|of| is_at_end(&state, *of));
-            if has_result || scan.is_spent() || self.ctx.now() >= end {
+            if has_result || scan.is_exhausted() || self.ctx.now() >= end {
                 let rows = response.partitions.iter().map(rows_of).sum();
                 return self.admit_response((from, &caller, &who), &state, group, (&response, rows), body.len());
             }
@@ -117,20 +117,20 @@ impl ChangeStreams {
     /// while it waited.
     pub(crate) fn changes_of(
         &self,
-        state: &RootState,
+        state: &ClusterMetadata,
         group: &FeatureGroup,
         (partition, after): (PartitionId, Option<LogIndex>),
         start: Option<LogIndex>,
-        scan: &mut Scan,
+        scan: &mut ChangeScan,
     ) -> PartitionChanges {
         if is_at_end(state, (partition, after)) {
             return match after {
-                Some(through) if after != start => PartitionChanges::Found(Stretch { through, batches: Vec::new() }),
+                Some(through) if after != start => PartitionChanges::Found(LogRange { through, batches: Vec::new() }),
                 // A client that does not support splits must not conclude that these keys have no more changes.
                 _ => PartitionChanges::Unavailable,
             };
         }
-        let Some(hosted) = self.table.hosted(partition).filter(|hosted| !hosted.replica.is_out()) else {
+        let Some(hosted) = self.table.hosted(partition).filter(|hosted| !hosted.replica.is_halted()) else {
             return PartitionChanges::Unavailable;
         };
         let (applied, is_fresh) = (hosted.view.reader().applied(), self.is_fresh(&hosted));
@@ -139,11 +139,11 @@ impl ChangeStreams {
             Some(after) if is_fresh || after < applied => match hosted.replica.changes(group, after, scan) {
                 // The entries that were passed are not part of the gap.
                 PartitionChanges::Gone(_) if start.is_some_and(|start| start < after) => {
-                    PartitionChanges::Found(Stretch { through: after, batches: Vec::new() })
+                    PartitionChanges::Found(LogRange { through: after, batches: Vec::new() })
                 }
                 found => found,
             },
-            None if is_fresh => PartitionChanges::Found(Stretch { through: applied, batches: Vec::new() }),
+            None if is_fresh => PartitionChanges::Found(LogRange { through: applied, batches: Vec::new() }),
             _ => PartitionChanges::Unavailable,
         }
     }
@@ -158,7 +158,8 @@ impl ChangeStreams {
             // A read index would make the leader log the time, so the group would never quiesce. A retired partition
             // has no staleness bound.
             let follows = || hosted.leaderless_for(now) <= STALENESS_MAX && !self.ctx.env.wal.stats().full;
-            let is_in_touch = if replica.leads() { replica.quorum_acked().is_some_and(is_recent) } else { follows() };
+            let is_in_touch =
+                if replica.is_leader() { replica.quorum_acked().is_some_and(is_recent) } else { follows() };
             return replica.is_caught_up() && is_in_touch;
         }
         hosted.freshness.record_read(now);
@@ -177,15 +178,15 @@ impl ChangeStreams {
     /// request does not count toward its project's concurrency limit.
     fn admit_response(
         &self,
-        (from, caller, who): (&PeerIdentity, &Caller, &Who),
-        state: &RootState,
+        (from, caller, who): (&PeerIdentity, &Caller, &Principal),
+        state: &ClusterMetadata,
         group: &FeatureGroup,
         (response, rows): (&impl Wire, usize),
         request_bytes: usize,
     ) -> Result<FramedBody, ErrorBody> {
         let mut body = FramedBody::with_capacity(0);
         // Mirrors have no quota, and their own audit records.
-        if rows == 0 || matches!(who, Who::Cluster(_) | Who::Node) {
+        if rows == 0 || matches!(who, Principal::Cluster(_) | Principal::Node) {
             self.access.gate.charge(&state.catalog, who, caller.behalf().0, 0, request_bytes)?;
             response.put(body.out());
             return Ok(body);
@@ -210,7 +211,7 @@ impl ChangeStreams {
     }
 }
 
-fn check_partitions(state: &RootState, group: &FeatureGroup, request: &ChangesRequest) -> Result<(), ErrorBody> {
+fn check_partitions(state: &ClusterMetadata, group: &FeatureGroup, request: &ChangesRequest) -> Result<(), ErrorBody> {
     if may_be_of_set(state, group.set, request) {
         return Ok(());
     }
@@ -223,7 +224,7 @@ fn check_partitions(state: &RootState, group: &FeatureGroup, request: &ChangesRe
 
 /// Whether a request names at least one partition, without duplicates, and each belongs to the set now, in the past, or
 /// possibly in newer metadata.
-pub(crate) fn may_be_of_set(state: &RootState, set: PartitionSetId, request: &ChangesRequest) -> bool {
+pub(crate) fn may_be_of_set(state: &ClusterMetadata, set: PartitionSetId, request: &ChangesRequest) -> bool {
     let set = state.map.set(set).filter(|set| set.incarnation == request.incarnation);
     let mut left: BTreeSet<PartitionId> = set.iter().flat_map(|set| &set.partitions).map(|of| of.id).collect();
     let repartitions = state.repartitions.iter().filter(|of| set.is_some_and(|set| set.id == of.set));
@@ -236,7 +237,7 @@ pub(crate) fn may_be_of_set(state: &RootState, set: PartitionSetId, request: &Ch
 }
 
 /// Whether a partition was split or merged, and has no changes after an index.
-fn is_at_end(state: &RootState, (partition, after): (PartitionId, Option<LogIndex>)) -> bool {
+fn is_at_end(state: &ClusterMetadata, (partition, after): (PartitionId, Option<LogIndex>)) -> bool {
     let left = state.repartition_from(partition).filter(|of| of.has_switched()).and_then(|of| of.source(partition));
     left.is_some_and(|(source, _)| after >= Some(source.index))
 }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_env::PeerIdentity;
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::message::decode_request;
@@ -13,7 +13,7 @@ use stoa_protocol::stored_rows::{RowLayout, StoredRows};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire};
 use stoa_raft::PartitionMachine;
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 use stoa_store::{Scanned, scan_order};
 
 use super::ChangeStreams;
@@ -41,7 +41,7 @@ impl ChangeStreams {
         } else {
             group = streamed(&state, (&caller, &who), request.group)?;
         }
-        if matches!(who, Who::Cluster(_)) {
+        if matches!(who, Principal::Cluster(_)) {
             self.access.audit_bulk(&who, "mirror", &group.project).await?;
         }
         let group = &*group;
@@ -66,7 +66,7 @@ impl ChangeStreams {
 
     async fn scan(
         &self,
-        state: &RootState,
+        state: &ClusterMetadata,
         group: &FeatureGroup,
         request: ScanRequest,
         keys: Option<KeyList>,
@@ -85,7 +85,7 @@ impl ChangeStreams {
         if keys.as_ref().is_some_and(|list| list.keys.len() > SCAN_KEYS_MAX) {
             return Err(refusal(ErrorCode::TooLarge, &format!("a request can have up to {SCAN_KEYS_MAX} keys")));
         }
-        let hosted = self.table.hosted(partition).filter(|hosted| !hosted.replica.is_out());
+        let hosted = self.table.hosted(partition).filter(|hosted| !hosted.replica.is_halted());
         let hosted = hosted.ok_or_else(|| refusal(ErrorCode::NotHere, "this node has no replica"))?;
         let reader = hosted.view.reader();
         // The target of a split or merge opens once it has every write of its sources.
@@ -107,7 +107,7 @@ impl ChangeStreams {
             };
             scanned.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))
         };
-        let (rows, bookmark) = match hosted.replica.ask_in_background(read).await?? {
+        let (rows, bookmark) = match hosted.replica.query_in_background(read).await?? {
             Some(Scanned { rows, bookmark }) => (redact(rows, group)?, bookmark),
             None => (StoredRows::new(RowLayout::new(group, 0), Default::default())?, None),
         };
@@ -116,7 +116,11 @@ impl ChangeStreams {
 }
 
 /// Accepts the keys that the caller has not read from another partition before a split or merge.
-fn unread(state: &RootState, group: &FeatureGroup, request: &ScanRequest) -> impl Fn(&[u8]) -> bool + Send + use<> {
+fn unread(
+    state: &ClusterMetadata,
+    group: &FeatureGroup,
+    request: &ScanRequest,
+) -> impl Fn(&[u8]) -> bool + Send + use<> {
     let others = request.bookmarks.iter().filter(|bookmark| bookmark.partition != request.partition);
     let read: Vec<_> = others
         .filter_map(|bookmark| {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_protocol::health::Fault;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::versions::{GENERATIONS_VERSION, LOADS_VERSION};
@@ -58,7 +58,10 @@ impl ClusterTime {
     }
 
     /// Sets cluster time on this node to the median wall clock, if that matches the operator's.
-    pub(crate) async fn accept_clocks(&self, (who, expected_us): (Who, Option<i64>)) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) async fn accept_clocks(
+        &self,
+        (who, expected_us): (Principal, Option<i64>),
+    ) -> Result<Vec<u8>, ErrorBody> {
         let Some(clock) = ClusterClock::from_wall_clocks(&self.sample_clocks().await, self.ctx.now()) else {
             let message = "no majority of the reachable clocks agrees on the time; correct the clocks first";
             return Err(ErrorBody::new(ErrorCode::Conflict, message));

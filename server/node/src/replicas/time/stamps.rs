@@ -59,7 +59,7 @@ impl ClusterTime {
     /// for cluster time, because the log of an idle partition is no guide. On failure, reads use the last known time.
     pub(crate) async fn stamp_if_due(&self, hosted: &HostedReplica, limit: Duration) {
         let end = self.ctx.now().plus(limit);
-        if !hosted.view.expires() || !hosted.replica.leads() {
+        if !hosted.view.expires() || !hosted.replica.is_leader() {
             return;
         }
         _ = self.wait_for_time(limit).await;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use stoa_env::{BootTime, Channel, JoinSet};
 use stoa_protocol::codec::Wire;
-use stoa_protocol::message::{Caller, Empty, Kind, RoomAnswer, encode_request};
+use stoa_protocol::message::{Caller, Empty, Kind, MemoryUsageAnswer, encode_request};
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, RowBatch, RowOp};
 
 use super::MemoryAdmission;
@@ -52,10 +52,10 @@ pub(crate) struct NodeLimit {
 
 #[derive(Debug, Default)]
 struct Readings {
-    own: RoomAnswer,
+    own: MemoryUsageAnswer,
     in_use: UsageEstimate,
     /// The peers that are full, and when they reported it.
-    full: BTreeMap<NodeId, (RoomAnswer, BootTime)>,
+    full: BTreeMap<NodeId, (MemoryUsageAnswer, BootTime)>,
 }
 
 /// Estimates how much of the process's memory is in use. The allocator may keep what rows have freed, which is then
@@ -79,7 +79,7 @@ impl UsageEstimate {
     }
 }
 
-fn is_full(usage: &RoomAnswer) -> bool {
+fn is_full(usage: &MemoryUsageAnswer) -> bool {
     usage.max > 0 && usage.used >= usage.max
 }
 
@@ -95,7 +95,7 @@ impl NodeLimit {
 
 impl MemoryAdmission {
     /// This node's memory usage and limit at the last measurement.
-    pub(crate) fn memory_usage(&self) -> RoomAnswer {
+    pub(crate) fn memory_usage(&self) -> MemoryUsageAnswer {
         self.node_limit.lock().own
     }
 
@@ -113,7 +113,7 @@ impl MemoryAdmission {
         {
             let mut known = self.node_limit.lock();
             let used = known.in_use.update(own, rows + log);
-            let (was, now) = (known.own, RoomAnswer { max, used, own, mapped, rows, log });
+            let (was, now) = (known.own, MemoryUsageAnswer { max, used, own, mapped, rows, log });
             known.own = now;
             self.node_limit.update_full_flag(&known);
             if is_full(&now) != is_full(&was) {
@@ -151,7 +151,7 @@ impl MemoryAdmission {
         let (now, mut answered) = (self.ctx.now(), BTreeMap::new());
         join_each(calls, |(node, response)| {
             // An earlier release does not know this request, and has no limit.
-            if let Ok(Ok(usage)) = response.map(|bytes| RoomAnswer::from_bytes(&bytes)) {
+            if let Ok(Ok(usage)) = response.map(|bytes| MemoryUsageAnswer::from_bytes(&bytes)) {
                 answered.insert(node, (usage, now));
             }
         })

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use stoa_catalog::{Sight, Who};
+use stoa_catalog::{Principal, Visibility};
 use stoa_env::BootTime;
 use stoa_protocol::memory_quota::{GroupUsage, NodeUsage, ProjectMemory};
 use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{FeatureGroupId, MapVersion};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::MemoryAdmission;
 use crate::context::tasks::lock;
@@ -47,7 +47,7 @@ struct Totals {
     /// For each project, an upper bound on the rows that are still in snapshot files.
     unloaded: BTreeMap<String, u64>,
     tombstones: BTreeMap<String, u64>,
-    /// As in `RoomAnswer::rows`.
+    /// As in `MemoryUsageAnswer::rows`.
     rows: u64,
 }
 
@@ -84,13 +84,15 @@ impl MemoryAdmission {
     }
 
     /// The response to [`WANTS_USAGE`](stoa_protocol::memory_quota::WANTS_USAGE).
-    pub(crate) fn usage_for(&self, who: &Who, is_detailed: bool) -> NodeUsage {
+    pub(crate) fn usage_for(&self, who: &Principal, is_detailed: bool) -> NodeUsage {
         let (catalog, mut usage) = (&self.ctx.state().catalog, NodeUsage::default());
-        let sees = |id| catalog.group(id).is_some_and(|known| catalog.sight(who, &known.group) != Sight::Nothing);
+        let sees =
+            |id| catalog.group(id).is_some_and(|known| catalog.visibility(who, &known.group) != Visibility::Nothing);
         usage.projects = self.project_memory();
         usage.projects.retain_mut(|of| {
             of.groups.retain(|group| is_detailed && sees(group.id));
-            (is_detailed || of.limit.is_some()) && (matches!(who, Who::Node) || catalog.uses_project(who, &of.project))
+            (is_detailed || of.limit.is_some())
+                && (matches!(who, Principal::Node) || catalog.uses_project(who, &of.project))
         });
         usage
     }
@@ -130,7 +132,7 @@ impl MemoryAdmission {
 
     /// Free slots do not count, because a project cannot release them. Nor do dropped generations, or the second copy
     /// during a split or merge.
-    fn sum_replicas(&self, state: &RootState) -> Totals {
+    fn sum_replicas(&self, state: &ClusterMetadata) -> Totals {
         let (catalog, mut totals) = (&state.catalog, Totals::default());
         let in_use: BTreeSet<_> = state.map.partitions_in_use().map(|of| of.id).collect();
         let mut generations = BTreeMap::<FeatureGroupId, (u64, u64, u64)>::new();
@@ -143,7 +145,7 @@ impl MemoryAdmission {
                 *bytes += used.total - used.dead - used.overhead;
                 *tombstones +=
                     (used.keys + used.lanes + used.index) / (used.rows + used.tombstones).max(1) * used.tombstones;
-                *unloaded += if reader.is_cold(id) { used.logical_bytes / 2 * 3 } else { 0 };
+                *unloaded += if reader.is_hydrating(id) { used.logical_bytes / 2 * 3 } else { 0 };
             }
         }
         for (id, (bytes, unloaded, tombstones)) in generations {
@@ -168,7 +170,7 @@ impl MemoryAdmission {
     }
 
     /// `None` if no feature group of the cluster's own projects needs protection on this node.
-    fn mirror_budget(&self, state: &RootState, rows: u64, projects: usize) -> Option<MirrorBudget> {
+    fn mirror_budget(&self, state: &ClusterMetadata, rows: u64, projects: usize) -> Option<MirrorBudget> {
         let (usage, catalog) = (self.memory_usage(), &state.catalog);
         if projects == 0 || usage.max == 0 || state.cluster_version < QUALITY_VERSION {
             return None;
@@ -184,7 +186,7 @@ impl MemoryAdmission {
         })
     }
 
-    fn is_replaying_logs(&self, state: &RootState) -> bool {
+    fn is_replaying_logs(&self, state: &ClusterMetadata) -> bool {
         let mut local =
             state.map.partitions_in_use().filter(|of| of.replicas.iter().any(|of| of.node == self.ctx.info.id));
         self.meter.uptime(self.ctx.now()) < STARTUP

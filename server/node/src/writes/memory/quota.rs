@@ -13,11 +13,11 @@ use std::time::Duration;
 use stoa_env::{BootTime, Channel, JoinSet};
 use stoa_protocol::aggregate::Layout;
 use stoa_protocol::memory_quota::{ProjectMemory, USAGE, WANTS_USAGE};
-use stoa_protocol::message::{Caller, Empty, Kind, RoomAnswer, encode_request};
+use stoa_protocol::message::{Caller, Empty, Kind, MemoryUsageAnswer, encode_request};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, MapVersion, NodeId, RowBatch, RowOp, Width, Wire};
-use stoa_store::Fate;
+use stoa_store::KeyStatus;
 
 use super::MemoryAdmission;
 use super::node_limit::{POLL_TIMEOUT, READING_VALID, nodes_of};
@@ -227,12 +227,12 @@ impl MemoryAdmission {
                 async move { (node, peers.call(node, Channel::Liveness, Kind::Room, &body, POLL_TIMEOUT).await) },
             );
         }
-        let decode = |bytes: &[u8]| Tagged::<RoomAnswer>::from_bytes(bytes).ok()?.fields.value(USAGE).ok()?;
+        let decode = |bytes: &[u8]| Tagged::<MemoryUsageAnswer>::from_bytes(bytes).ok()?.fields.value(USAGE).ok()?;
         join_each(calls, |(node, response)| {
             responses.push((node, response.ok().and_then(|bytes| Some(decode(&bytes)?.projects))));
         })
         .await;
-        responses.push((self.ctx.info.id, Some(self.usage_for(&stoa_catalog::Who::Node, false).projects)));
+        responses.push((self.ctx.info.id, Some(self.usage_for(&stoa_catalog::Principal::Node, false).projects)));
         responses
     }
 }
@@ -244,7 +244,7 @@ pub(crate) fn count_unknown<'k>(
     keys: impl Iterator<Item = &'k [u8]>,
 ) -> usize {
     let reader = hosted.view.reader();
-    keys.filter(|key| reader.fate(group.id, key) == Fate::None).count()
+    keys.filter(|key| reader.key_status(group.id, key) == KeyStatus::None).count()
 }
 
 /// What a new row takes besides its encoding: features that it omits have their full width.

@@ -11,9 +11,9 @@ use serde::Serialize;
 use stoa_protocol::health::{Cause, Fault, NodeHealth};
 use stoa_protocol::hydration::Hydration;
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
-use stoa_protocol::message::{ReplicaStatus, RoomAnswer};
+use stoa_protocol::message::{MemoryUsageAnswer, ReplicaStatus};
 use stoa_protocol::traffic::{AGES_S, DURATIONS_S, INTERVAL_US, Interval, quantile};
-use stoa_protocol::{ClusterMap, NodeId, PartitionId, ROOT_PARTITION};
+use stoa_protocol::{ClusterMap, METADATA_PARTITION, NodeId, PartitionId};
 use utoipa::ToSchema;
 
 use super::ApiResult;
@@ -106,7 +106,7 @@ struct Finding {
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster", responses((status = 200, description = "The current cluster status", body = Cluster)))]
 pub(super) async fn get_cluster(server: State<Arc<ServerState>>, caller: ApiCaller) -> ApiResult<Cluster> {
     let (state, client) = (caller.node().state(), &caller.client);
-    let memory_usages = join_all(ids(&state.map).map(|node| client.room(node, NODE_LIMIT)));
+    let memory_usages = join_all(ids(&state.map).map(|node| client.memory_usage(node, NODE_LIMIT)));
     let (overview, memory_usages, hydrations) =
         join3(Overview::collect(client, NODE_LIMIT), memory_usages, survey::hydrations(client, NODE_LIMIT)).await;
     let mut memory_usages: BTreeMap<_, _> = ids(&state.map).zip(memory_usages).collect();
@@ -121,7 +121,7 @@ pub(super) async fn get_cluster(server: State<Arc<ServerState>>, caller: ApiCall
         .collect();
     let of_sets = map.partitions_in_use().map(|partition| (partition.id, &partition.replicas));
     let replicas = survey::by_partition(&overview.nodes);
-    let all = std::iter::once((ROOT_PARTITION, &map.root)).chain(of_sets);
+    let all = std::iter::once((METADATA_PARTITION, &map.root)).chain(of_sets);
     let partitions: Vec<_> =
         all.map(|(id, placed)| partition(id, placed, replicas.get(&id).map_or(&[], |statuses| statuses))).collect();
     let in_service = nodes.iter().filter(|of| of.in_service);
@@ -161,7 +161,7 @@ fn node(
     overview: &Overview,
     info: &NodeInfo,
     pool: &str,
-    memory: Option<RoomAnswer>,
+    memory: Option<MemoryUsageAnswer>,
     hydration: Option<&Hydration>,
 ) -> Node {
     let (status, faults) = (overview.nodes[&info.id].as_ref(), overview.faults(info.id));
@@ -210,7 +210,7 @@ fn partition(id: PartitionId, placed: &[ReplicaInfo], statuses: &[(NodeId, Repli
 fn without_leader(partitions: &[Partition]) -> impl Iterator<Item = Finding> {
     let mut lost: BTreeSet<u64> = partitions.iter().filter(|of| of.leader.is_none()).map(|of| of.partition).collect();
     let metadata_problem =
-        lost.remove(&ROOT_PARTITION.0).then(|| "The catalog has no leader and cannot be changed.".to_owned());
+        lost.remove(&METADATA_PARTITION.0).then(|| "The catalog has no leader and cannot be changed.".to_owned());
     let data_problem = (!lost.is_empty()).then(|| {
         format!(
             "No leader for {} of {} partitions: writes to them are blocked, and reads may be stale.",

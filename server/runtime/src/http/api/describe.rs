@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Json;
 use serde::Serialize;
-use stoa_catalog::{Catalog, Sight, Who};
+use stoa_catalog::{Catalog, Principal, Visibility};
 use stoa_protocol::about::{About, AboutFeature, FullName, Subject};
 use stoa_protocol::drift::{DriftInterval, IgnoreDrift};
 use stoa_protocol::expression::Program;
@@ -146,10 +146,10 @@ impl OnDemandFeature {
 pub(super) async fn get_group(caller: ApiCaller, UrlPath(path): UrlPath<NamePath>) -> ApiResult<Description> {
     let (group, state) = (caller.group(&path).await?, caller.node().state());
     let (describer, sight) =
-        (FeatureDescriber::new(&state.catalog, &caller.who, &group), state.catalog.sight(&caller.who, &group));
+        (FeatureDescriber::new(&state.catalog, &caller.who, &group), state.catalog.visibility(&caller.who, &group));
     let shown = group
         .live_features()
-        .filter(|(at, _)| sight == Sight::All || matches!(&sight, Sight::Some(some) if some.contains(at)));
+        .filter(|(at, _)| sight == Visibility::All || matches!(&sight, Visibility::Some(some) if some.contains(at)));
     Ok(Json(Description {
         name: group.full_name(),
         features: shown.map(|(at, feature)| describer.feature(&feature.name, at)).collect(),
@@ -196,7 +196,7 @@ pub(super) async fn get_view(caller: ApiCaller, UrlPath(path): UrlPath<NamePath>
     }))
 }
 
-fn annotations(catalog: &Catalog, who: &Who, of: Subject) -> Description {
+fn annotations(catalog: &Catalog, who: &Principal, of: Subject) -> Description {
     let may_change = of.project().is_some_and(|project| catalog.may_define(who, project).is_ok());
     let cluster = of.project().and_then(|project| cluster_of(catalog, project));
     // A grant does not reveal the names of other features.
@@ -226,7 +226,7 @@ struct FeatureDescriber<'a> {
 }
 
 impl<'a> FeatureDescriber<'a> {
-    fn new(catalog: &'a Catalog, who: &Who, group: &'a FeatureGroup) -> Self {
+    fn new(catalog: &'a Catalog, who: &Principal, group: &'a FeatureGroup) -> Self {
         let name = FullName { project: group.project.clone(), name: group.name.clone(), version: group.version };
         let (about, places) = (catalog.about(&Subject::Group(name)), group.places());
         let annotated = about

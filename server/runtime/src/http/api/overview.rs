@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::Json;
 use futures_util::future::join;
 use serde::{Deserialize, Serialize};
-use stoa_catalog::{Catalog, Sight, Who};
+use stoa_catalog::{Catalog, Principal, Visibility};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::history::{HistoryState, HistoryStatus};
 use stoa_protocol::training::TrainingSet;
@@ -128,7 +128,7 @@ struct Contents<'a> {
 
 fn overview(
     catalog: &Catalog,
-    who: &Who,
+    who: &Principal,
     (histories, sets): (&[HistoryStatus], &[TrainingSet]),
     after: &str,
 ) -> Overview {
@@ -176,7 +176,7 @@ fn overview(
         views.truncate(VIEWS_MAX);
         contents.groups.sort_by_key(|(group, _)| (&group.name, group.version));
         // A grant shows a feature group, but not its project's details.
-        let subject = Some(Subject::Project(name.into())).filter(|subject| catalog.sees(who, subject));
+        let subject = Some(Subject::Project(name.into())).filter(|subject| catalog.may_see(who, subject));
         let definition = subject.as_ref().and(catalog.project(name));
         ProjectOverview {
             name: name.into(),
@@ -200,17 +200,17 @@ fn overview(
     }
 }
 
-fn contents<'a>(catalog: &'a Catalog, who: &Who) -> BTreeMap<&'a str, Contents<'a>> {
-    let seen = catalog.projects().filter(|project| catalog.sees(who, &Subject::Project(project.name.clone())));
+fn contents<'a>(catalog: &'a Catalog, who: &Principal) -> BTreeMap<&'a str, Contents<'a>> {
+    let seen = catalog.projects().filter(|project| catalog.may_see(who, &Subject::Project(project.name.clone())));
     let mut projects: BTreeMap<_, _> = seen.map(|project| (project.name.as_str(), Contents::default())).collect();
-    for view in catalog.views().map(|known| &known.view).filter(|view| catalog.sees_view(who, view)) {
+    for view in catalog.views().map(|known| &known.view).filter(|view| catalog.may_see_view(who, view)) {
         projects.entry(&view.project).or_default().views.push(view);
     }
     for group in catalog.groups().map(|known| &known.group) {
-        let features = match catalog.sight(who, group) {
-            Sight::All => group.live_features().count(),
-            Sight::Some(some) => some.len(),
-            Sight::Nothing => continue,
+        let features = match catalog.visibility(who, group) {
+            Visibility::All => group.live_features().count(),
+            Visibility::Some(some) => some.len(),
+            Visibility::Nothing => continue,
         };
         projects.entry(&group.project).or_default().groups.push((group, features));
     }

@@ -53,8 +53,8 @@ struct Reader {
     idle_us: u64,
 }
 
-impl From<stoa_client::Facts> for Facts {
-    fn from(facts: stoa_client::Facts) -> Self {
+impl From<stoa_client::Statistics> for Facts {
+    fn from(facts: stoa_client::Statistics) -> Self {
         let (target_us, newest) = (facts.about.and_then(|about| about.fresh_us), facts.rows.newest_event_us);
         let reads_per_s = facts.readers.iter().fold(0.0, |sum, reader| sum + reader.per_minute as f64 / 60.0);
         let named = facts.readers.into_iter().filter(|reader| !reader.who.is_empty());
@@ -91,7 +91,7 @@ pub(super) async fn group_facts(caller: ApiCaller, UrlPath(path): UrlPath<NamePa
     let has_targets = state.catalog.about(&subject).is_some_and(|about| about.fresh_us.is_some())
         || state.catalog.extensions(&subject).is_some_and(Extensions::has::<FeatureFreshness>);
     let targets = async { if has_targets { freshness(&client, &group).await } else { None } };
-    let (facts, targets) = futures_util::future::join(client.group_facts(&group), targets).await;
+    let (facts, targets) = futures_util::future::join(client.group_statistics(&group), targets).await;
     let facts = facts?;
     let shares = group
         .live_features()
@@ -105,7 +105,7 @@ pub(super) async fn group_facts(caller: ApiCaller, UrlPath(path): UrlPath<NamePa
     responses((status = 200, description = "Current statistics", body = Facts)))]
 pub(super) async fn view_facts(caller: ApiCaller, UrlPath(path): UrlPath<NamePath>) -> ApiResult<Facts> {
     let (client, _) = caller.locate_view(&path).await?;
-    Ok(Json(client.view_facts(path.full()?).await?.into()))
+    Ok(Json(client.view_statistics(path.full()?).await?.into()))
 }
 
 /// Sample keys, usable as the body of a read request.

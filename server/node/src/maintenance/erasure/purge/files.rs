@@ -8,9 +8,9 @@ use futures_util::future::join_all;
 use stoa_env::BootTime;
 use stoa_protocol::history::HISTORY_CONSUMER;
 use stoa_protocol::purge::PurgeRound;
-use stoa_protocol::{LogIndex, MapVersion, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
-use stoa_raft::root::{RootMachine, RootState};
-use stoa_raft::{Life, Replica};
+use stoa_protocol::{LogIndex, METADATA_PARTITION, MapVersion, NodeId, PartitionId, ReplicaId};
+use stoa_raft::metadata::{ClusterMetadata, MetadataMachine};
+use stoa_raft::{Replica, ReplicaMarker};
 
 use super::{CHECK_TIMEOUT, between, pause_after};
 use crate::context::tasks::lock;
@@ -90,7 +90,7 @@ pub(crate) async fn run(eraser: Arc<Eraser>) {
 }
 
 impl Eraser {
-    async fn purge_files(&self, state: &RootState, purge: &mut Purge) -> Step {
+    async fn purge_files(&self, state: &ClusterMetadata, purge: &mut Purge) -> Step {
         let mut unmarked = self.mark_led_partitions(state, purge.round.id).await;
         let (consumers, mut waiting) = (self.streams.consumer_positions(state), Vec::new());
         for partition in state.map.sets.iter().flat_map(|set| &set.partitions) {
@@ -121,10 +121,10 @@ impl Eraser {
     }
 
     /// Returns why marks could not be logged.
-    async fn mark_led_partitions(&self, state: &RootState, round: MapVersion) -> BTreeMap<PartitionId, String> {
+    async fn mark_led_partitions(&self, state: &ClusterMetadata, round: MapVersion) -> BTreeMap<PartitionId, String> {
         let unmarked = self.table.hosted_where(|hosted| {
             // A later mark shows that this node's metadata is behind.
-            hosted.replica.leads() && is_in_use(hosted) && hosted.view.reader().purge_mark().round < round
+            hosted.replica.is_leader() && is_in_use(hosted) && hosted.view.reader().purge_mark().round < round
         });
         let mut reasons = BTreeMap::new();
         for some in unmarked.chunks(MARKS_MAX) {
@@ -135,13 +135,13 @@ impl Eraser {
     }
 
     /// The metadata log holds the profiles of dropped training sets. Its snapshots reuse no files, so it needs no mark.
-    async fn purge_metadata(&self, state: &RootState, purge: &mut Purge) -> Step {
+    async fn purge_metadata(&self, state: &ClusterMetadata, purge: &mut Purge) -> Step {
         let Some(replica) =
-            self.table.metadata_replica().filter(|replica| !purge.purged.contains(&(ROOT_PARTITION, replica.id())))
+            self.table.metadata_replica().filter(|replica| !purge.purged.contains(&(METADATA_PARTITION, replica.id())))
         else {
             return Ok(());
         };
-        let version = replica.ask_machine(|machine: &RootMachine| machine.state().map.version).await;
+        let version = replica.query_machine(|machine: &MetadataMachine| machine.state().map.version).await;
         if version.map_err(|error| error.message)? < purge.round.id {
             return Err("its replica is catching up".to_owned());
         }
@@ -151,7 +151,7 @@ impl Eraser {
     /// `consumers` has the ID of each registered consumer, and the index that it has acknowledged.
     async fn purge_replica(
         &self,
-        state: &RootState,
+        state: &ClusterMetadata,
         replica: &Replica,
         mark: LogIndex,
         consumers: &[(u64, LogIndex)],
@@ -159,7 +159,7 @@ impl Eraser {
     ) -> Step {
         let (key, now) = ((replica.partition(), replica.id()), self.ctx.now());
         let (mark, marked) = *purge.marks.entry(key).or_insert((mark, now));
-        if let Some(problem) = replica.trouble() {
+        if let Some(problem) = replica.halt_reason() {
             return Err(format!("its replica has halted: {problem}"));
         }
         if mark > LogIndex(0) && !replica.is_compacted_through(mark) {
@@ -205,7 +205,7 @@ impl Eraser {
     }
 
     /// Whether there is time to wait for followers and consumers. The monotonic clock bounds it on both sides.
-    fn can_wait(&self, state: &RootState, Purge { round, began, .. }: &Purge, marked: BootTime) -> bool {
+    fn can_wait(&self, state: &ClusterMetadata, Purge { round, began, .. }: &Purge, marked: BootTime) -> bool {
         let (now, reserve) = (self.ctx.now(), self.purging.period() / 8);
         let has_time = now.since(*began) + reserve < between(round.started_us, round.deadline_us);
         (has_time && !self.is_purge_urgent(state)) || now.since(marked) < reserve.min(GRACE_MAX)
@@ -227,25 +227,27 @@ impl Eraser {
     }
 
     /// The last step, once the replicas that belong here are purged.
-    async fn purge_shared_files(&self, state: &RootState, purge: &mut Purge) -> Step {
+    async fn purge_shared_files(&self, state: &ClusterMetadata, purge: &mut Purge) -> Step {
         let failed = |error: std::io::Error| format!("cannot list the snapshots: {error}");
         let is_placed = |id| state.map.partition(id).is_some_and(|of| state.replica_on(of, self.ctx.info.id).is_some());
         let mut left = BTreeSet::from_iter(self.ctx.env.wal.groups_with_entries().into_iter().map(PartitionId));
         left.extend(self.table.all_hosted().iter().map(|hosted| hosted.replica.partition()));
         let listed = self.ctx.env.groups_with_files().await.map_err(failed)?;
         for partition in Vec::from_iter(listed.difference(&left).copied()) {
-            if is_placed(partition) || partition == ROOT_PARTITION {
+            if is_placed(partition) || partition == METADATA_PARTITION {
                 continue;
             }
             if self.ctx.env.has_snapshot_before(partition, LogIndex(u64::MAX)).await.map_err(failed)? {
                 left.insert(partition);
-                if let Ok(Some(Life::Gone(_) | Life::Begins(_))) = self.ctx.env.life_of(partition).await {
+                if let Ok(Some(ReplicaMarker::Removed(_) | ReplicaMarker::Initializing(_))) =
+                    self.ctx.env.read_marker(partition).await
+                {
                     // A crash has interrupted its deletion. This makes the hosting task repeat it.
                     lock(&self.table.recovered).entry(partition.0).or_default();
                 }
             }
         }
-        match left.into_iter().find(|id| *id != ROOT_PARTITION && !is_placed(*id)) {
+        match left.into_iter().find(|id| *id != METADATA_PARTITION && !is_placed(*id)) {
             Some(partition) => Err(format!("partition {partition}: a removed replica has not been deleted yet")),
             None => self.rewrite_log(purge).await,
         }

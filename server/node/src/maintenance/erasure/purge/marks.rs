@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use stoa_protocol::{FeatureGroup, MapVersion};
-use stoa_raft::root::RootState;
+use stoa_raft::metadata::ClusterMetadata;
 use stoa_store::Command;
 
 use crate::context::PEER_TIMEOUT;
@@ -14,7 +14,7 @@ impl Eraser {
     /// The error says what it waits for.
     pub(super) async fn mark_purge(
         &self,
-        state: &RootState,
+        state: &ClusterMetadata,
         hosted: &HostedReplica,
         round: MapVersion,
     ) -> Result<(), String> {
@@ -26,7 +26,7 @@ impl Eraser {
             // An erasure does not delete from a dropped feature group or a discarded generation.
             let (definitions, reader) = (hosted.view.definitions(), hosted.view.reader());
             let mut dropped = definitions.iter().filter(is_covered).filter(|group| state.was_dropped(group.id));
-            match dropped.any(|group| reader.facts(group.id, 0).rows > 0) {
+            match dropped.any(|group| reader.statistics(group.id, 0).rows > 0) {
                 true => Err("removing the rows of a dropped feature group".to_owned()),
                 false => Ok(()),
             }

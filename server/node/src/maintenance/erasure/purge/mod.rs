@@ -11,7 +11,7 @@ pub(crate) mod schedule;
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
-use stoa_catalog::Who;
+use stoa_catalog::Principal;
 use stoa_cluster::purges::PurgeCommand;
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::erasure::Salt;
@@ -19,7 +19,7 @@ use stoa_protocol::message::{Caller, Empty, encode_request};
 use stoa_protocol::purge::{PurgeProgress, PurgeStatus};
 use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, MapVersion, NodeId, Wire};
-use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::Eraser;
 use crate::context::LOOP_INTERVAL;
@@ -68,32 +68,40 @@ impl Eraser {
         status
     }
 
-    pub(crate) async fn describe_purges(&self, who: &Who, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) async fn describe_purges(&self, who: &Principal, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
         self.ctx.wait_version(self.metadata.newest_version(limit).await?.version, limit).await?;
         let state = self.ctx.state();
-        if !state.erasures.lists().any(|list| state.catalog.sees_erasures(who, &list.id().scope)) {
+        if !state.erasures.lists().any(|list| state.catalog.may_see_erasures(who, &list.id().scope)) {
             state.catalog.may_operate(who)?;
         }
         Ok(self.purge_status().await.to_bytes())
     }
 
-    pub(crate) async fn start_purge(&self, (who, salt): (Who, Salt), attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) async fn start_purge(
+        &self,
+        (who, salt): (Principal, Salt),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
         let state = self.ctx.state();
         match state.erasures.list(salt) {
             Ok(list) => state.catalog.may_erase(&who, &list.id().scope)?,
             Err(_) => state.catalog.may_operate(&who)?,
         }
-        self.metadata.change_catalog(RootCommand::Purge(PurgeCommand::Request), attempt).await
+        self.metadata.change_catalog(MetadataCommand::Purge(PurgeCommand::Request), attempt).await
     }
 
-    pub(crate) fn purge_progress(&self, who: &Who) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) fn purge_progress(&self, who: &Principal) -> Result<Vec<u8>, ErrorBody> {
         self.ctx.state().catalog.may_operate(who)?;
         Ok(lock(&self.purging.progress).to_bytes())
     }
 
-    pub(crate) async fn repeat_purge(&self, (who, salt): (Who, Salt), attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) async fn repeat_purge(
+        &self,
+        (who, salt): (Principal, Salt),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
         self.ctx.state().catalog.may_operate(&who)?;
-        self.metadata.change_catalog(RootCommand::Purge(PurgeCommand::Repeat(salt)), attempt).await
+        self.metadata.change_catalog(MetadataCommand::Purge(PurgeCommand::Repeat(salt)), attempt).await
     }
 
     /// Call it after deleting erased rows. If the partition's mark may precede the deletes, it schedules another purge.
@@ -104,7 +112,7 @@ impl Eraser {
             return Ok(());
         }
         let (body, command) = (encode_request(&Caller::default(), &salt), PurgeCommand::Repeat(salt));
-        Box::pin(self.metadata.submit(AnyKind::Added(AddedKind::RepeatPurge), &body, &RootCommand::Purge(command)))
+        Box::pin(self.metadata.submit(AnyKind::Added(AddedKind::RepeatPurge), &body, &MetadataCommand::Purge(command)))
             .await
     }
 
@@ -116,13 +124,13 @@ impl Eraser {
     }
 
     /// Whether the running purge is so close to its deadline that nothing may delay it.
-    pub(crate) fn is_purge_urgent(&self, state: &RootState) -> bool {
+    pub(crate) fn is_purge_urgent(&self, state: &ClusterMetadata) -> bool {
         let left = state.purges().running.map(|round| between(self.clock.cluster_time_us(), round.deadline_us));
         left.is_some_and(|left| left <= self.purging.period() / 8)
     }
 
     /// The nodes that have not found their files purged at a metadata version or later, each with the reason.
-    async fn unpurged_nodes(&self, state: &RootState, version: MapVersion) -> Vec<(NodeId, String)> {
+    async fn unpurged_nodes(&self, state: &ClusterMetadata, version: MapVersion) -> Vec<(NodeId, String)> {
         let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
         let kind = AnyKind::Added(AddedKind::CheckPurge);
         let mut responses = self.ctx.broadcast::<PurgeProgress>(&nodes, kind, &Empty, CHECK_TIMEOUT).await;
@@ -136,7 +144,7 @@ impl Eraser {
     }
 }
 
-fn has_work(state: &RootState) -> bool {
+fn has_work(state: &ClusterMetadata) -> bool {
     state.cluster_version >= QUALITY_VERSION && state.has_unpurged_erasures()
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use stoa_cluster::purges::PurgeCommand;
 use stoa_env::BootTime;
 use stoa_protocol::purge::Purges;
-use stoa_raft::root::{RootCommand, RootState};
+use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::{PAUSE_MAX, between, has_work, pause_after};
 use crate::context::PEER_TIMEOUT;
@@ -35,7 +35,7 @@ pub(crate) async fn run(eraser: Arc<Eraser>) {
             Times { now_us, period: eraser.purging.period(), uptime: now.since(started), waited: now.since(seen.1) };
         if eraser.table.leads_metadata()
             && let Some(command) = eraser.next_purge_command(&state, &purges, times).await
-            && let Err(error) = eraser.metadata.propose(RootCommand::Purge(command), PEER_TIMEOUT).await
+            && let Err(error) = eraser.metadata.propose(MetadataCommand::Purge(command), PEER_TIMEOUT).await
         {
             tracing::debug!(%error, ?command, "cannot advance the purge");
         }
@@ -46,7 +46,7 @@ pub(crate) async fn run(eraser: Arc<Eraser>) {
 }
 
 impl Eraser {
-    async fn next_purge_command(&self, state: &RootState, purges: &Purges, times: Times) -> Option<PurgeCommand> {
+    async fn next_purge_command(&self, state: &ClusterMetadata, purges: &Purges, times: Times) -> Option<PurgeCommand> {
         let version = state.purge_check_version();
         if purges.running.is_some() && self.unpurged_nodes(state, version).await.is_empty() {
             return Some(PurgeCommand::Finish((version, times.now_us)));

@@ -1,5 +1,4 @@
-//! Temporary aliases for renamed items, until the other crates use the new names.
-#![allow(missing_docs, clippy::missing_errors_doc)]
+//! The former names of methods that applications can reach through `stoa::node::Node`. New code must not use them.
 
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::catalog::{Definition, GrantDefinition};
@@ -12,10 +11,6 @@ use stoa_protocol::{ErrorBody, FeatureGroup, FeatureGroupId, FeatureView};
 use crate::{
     ApplyContext, Catalog, Change, ErasureLog, Erasures, KnownSource, LoadRecords, Principal, Records, SearchIndex,
     SourceProgress, Visibility,
-};
-pub use crate::{
-    ApplyContext as Around, HiddenGeneration as Hidden, Principal as Who, TransactionCounts as Changed,
-    Visibility as Sight, assigned_pools as pools_named,
 };
 
 #[doc(hidden)]

@@ -18,7 +18,7 @@ use crate::error::of_read;
 type Outcome = Result<Answer, ReadError>;
 
 #[pyclass(frozen)]
-pub struct Mailbox(ProcessLocal<Arc<Mutex<State>>>);
+pub struct CompletionQueue(ProcessLocal<Arc<Mutex<State>>>);
 
 struct State {
     /// Holds one unread byte whenever `done` is not empty.
@@ -30,7 +30,7 @@ struct State {
 }
 
 #[pymethods]
-impl Mailbox {
+impl CompletionQueue {
     #[new]
     fn new() -> PyResult<Self> {
         let (wake_reader, wake_writer) = UnixStream::pair()?;
@@ -63,7 +63,7 @@ impl Mailbox {
     }
 }
 
-impl Mailbox {
+impl CompletionQueue {
     pub fn expect(&self, engine: &Engine, read: impl Future<Output = Outcome> + Send + 'static) -> u64 {
         let (shared, mut state) = (self.0.clone(), lock(&self.0));
         state.last += 1;

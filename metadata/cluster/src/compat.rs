@@ -1,24 +1,15 @@
-//! Old names that other crates still use.
-#![allow(missing_docs)]
+//! The former names of methods that applications can reach through `stoa::node::Node`. New code must not use them.
 
-pub use crate::{consumers as followers, diff as difference};
-
-use std::sync::Arc;
-
-use stoa_protocol::change_stream::Follower;
+use stoa_protocol::change_stream::Consumer;
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::repartition::Repartition;
 use stoa_protocol::{FeatureGroupId, NodeId, PartitionId, PartitionSetId};
 
-use crate::RootState;
-pub use crate::command::{INITIAL_REPLICA_ID as FIRST_REPLICA, INITIAL_REPLICAS as FIRST_REPLICAS};
-pub use crate::diff::HISTORY_MAX as REMEMBERED_MAX;
-pub use crate::moves::MOVES_PER_NODE_MAX as MOVES_AT_ONCE;
-pub use crate::repartitions::UNFINISHED_MAX as UNENDED_MAX;
-pub use crate::state::placeholder_addr as nowhere;
+use crate::ClusterMetadata;
 
-impl RootState {
-    pub fn followers_of(&self, group: FeatureGroupId) -> impl Iterator<Item = &Follower> {
+#[doc(hidden)]
+impl ClusterMetadata {
+    pub fn followers_of(&self, group: FeatureGroupId) -> impl Iterator<Item = &Consumer> {
         self.consumers_of(group)
     }
     pub fn is_coming(&self, partition: PartitionId) -> bool {
@@ -38,11 +29,5 @@ impl RootState {
     }
     pub fn has_other_data(&self, node: &NodeInfo) -> bool {
         self.has_different_disk(node)
-    }
-}
-
-impl crate::diff::History {
-    pub fn note(&mut self, state: &Arc<RootState>) {
-        self.push(state);
     }
 }

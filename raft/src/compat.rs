@@ -1,92 +1,17 @@
-//! Old names that other crates still use.
-#![allow(missing_docs)]
+//! The former names of methods that applications can reach through `stoa::node::Node`. New code must not use them.
 
-use std::io;
 use std::time::Duration;
 
 use stoa_env::BootTime;
-use stoa_protocol::pulse::{Beat, Echo};
+use stoa_protocol::heartbeat::{GroupHeartbeat, HeartbeatReply};
 use stoa_protocol::read::ConfirmBy;
 use stoa_protocol::{ErrorBody, LogIndex, NodeId, PartitionId, ReplicaId};
 
 use crate::replica::quiescence::Heartbeats;
 use crate::wal::RecoveredGroup;
-use crate::{
-    ChangeScan, CompactionLimits, Machine, MessageBatcher, RaftResponse, RaftStatus, Replica, ReplicaEnvironment,
-    ReplicaMarker, RollbackChecks,
-};
+use crate::{CompactionLimits, Machine, RaftStatus, RaftTiming, Replica};
 
-pub mod root {
-    pub use crate::metadata::{MetadataMachine as RootMachine, *};
-    pub use stoa_cluster::followers;
-
-    pub mod difference {
-        pub use crate::metadata::diff::{History, apply_diff as apply_difference, encode_diff as difference};
-    }
-}
-
-pub use crate::{
-    ApplyResults as Verdicts, ApplyScheduler as ApplyTurns, ChangeScan as Scan, CompactionLimits as CutBounds,
-    DurableAck as Promise, LogPosition as LogPlace, MessageBatcher as Couriers, RaftRequest as RaftCall,
-    RaftResponse as RaftAnswer, RaftStatus as Standing, ReplicaMarker as Life, RollbackChecks as Vouched,
-    decode_batch as open_bundle, decode_envelope as open_envelope, decode_message as open_message,
-    encode_message as seal, handle_batch as answer_bundle,
-};
-
-impl MessageBatcher {
-    pub fn begin_bundles(&self) {
-        self.enable_batching()
-    }
-
-    pub fn set_slack(&self, extra: Duration) {
-        self.set_extra_timeout(extra)
-    }
-}
-
-impl RaftResponse {
-    pub fn is_followed(&self) -> bool {
-        self.is_append_accepted()
-    }
-}
-
-impl ChangeScan {
-    pub fn is_spent(&self) -> bool {
-        self.is_exhausted()
-    }
-}
-
-impl RollbackChecks {
-    pub fn add(&self, node: NodeId) -> bool {
-        self.record_pass(node)
-    }
-
-    pub fn by(&self, node: NodeId) -> bool {
-        self.has_passed(node)
-    }
-
-    pub fn withdraw(&self) {
-        self.clear()
-    }
-}
-
-impl ReplicaEnvironment {
-    pub async fn life_of(&self, partition: PartitionId) -> io::Result<Option<ReplicaMarker>> {
-        self.read_marker(partition).await
-    }
-
-    pub async fn begin_life(&self, partition: PartitionId, id: ReplicaId) -> io::Result<()> {
-        self.prepare_replica(partition, id).await
-    }
-
-    pub async fn end_life(&self, partition: PartitionId, id: ReplicaId) -> io::Result<()> {
-        self.remove_replica(partition, id).await
-    }
-
-    pub async fn end_group(&self, partition: PartitionId) -> io::Result<()> {
-        self.remove_group(partition).await
-    }
-}
-
+#[doc(hidden)]
 impl Replica {
     pub fn trouble(&self) -> Option<String> {
         self.halt_reason()
@@ -134,11 +59,11 @@ impl Replica {
         self.coalesced_heartbeats(is_overloaded, may_campaign)
     }
 
-    pub fn echo(&self, from: NodeId, heartbeat: &Beat) -> Echo {
+    pub fn echo(&self, from: NodeId, heartbeat: &GroupHeartbeat) -> HeartbeatReply {
         self.handle_coalesced_heartbeat(from, heartbeat)
     }
 
-    pub fn on_echo(&self, heartbeat: &Beat, reply: Echo, sent_at: BootTime) {
+    pub fn on_echo(&self, heartbeat: &GroupHeartbeat, reply: HeartbeatReply, sent_at: BootTime) {
         self.on_heartbeat_reply(heartbeat, reply, sent_at)
     }
 
@@ -188,5 +113,12 @@ impl Replica {
 
     pub fn standing(&self) -> RaftStatus {
         self.raft_status()
+    }
+}
+
+#[doc(hidden)]
+impl RaftTiming {
+    pub fn pulse(&self) -> Duration {
+        self.tick()
     }
 }
