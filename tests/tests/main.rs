@@ -14,6 +14,7 @@ mod loads;
 mod node;
 mod operations;
 mod release_upgrades;
+mod source;
 
 use std::path::Path;
 
