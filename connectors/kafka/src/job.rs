@@ -1,4 +1,4 @@
-//! The parsed command line, as `server/cli/src/ingest.rs` passes it.
+//! The parsed command line, as `server/cli/src/kafka/ingest.rs` passes it.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
 //! Estimates the memory that a load needs on each node. The sizes follow the store's row layout, and
-//! `python/tests/recovery/test_memory_quotas.py` compares them with measured usage.
+//! `tests/platform/test_memory_quotas.py` compares them with measured usage.
 
 use std::fmt;
 use std::sync::Arc;

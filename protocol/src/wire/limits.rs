@@ -27,7 +27,7 @@ pub const KEY_COLUMN_BYTES_MAX: usize = 1_024;
 pub const KEY_BYTES_MAX: usize = 4_096;
 
 /// Maximum number of features in a feature group. Users import tables with 3,000 features. If every feature comes from
-/// a different event, the per-value event times of a row just fit in one value (`store/src/times.rs`).
+/// a different event, the per-value event times of a row just fit in one value (`store/src/layout/times.rs`).
 pub const GROUP_FEATURES_MAX: usize = 3_600;
 
 /// Maximum number of features in a feature group before cluster version 5.

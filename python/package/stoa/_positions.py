@@ -1,4 +1,4 @@
-"""Change stream positions for releases from before cluster version 15. See protocol/src/change_position.rs."""
+"""Change stream positions for releases from before cluster version 15. See protocol/src/topology/change_position.rs."""
 
 import struct
 import zlib

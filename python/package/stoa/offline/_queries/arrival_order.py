@@ -1,4 +1,4 @@
-"""Replays events in arrival order, to find those that the online store applied (store/src/group_writer/apply.rs)."""
+"""Replays events in arrival order, to find those that the online store applied (store/src/table/writer/apply.rs)."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""`stoa rebuild`. It starts in server/cli/src/rebuild.rs, and docs/internals/generations.md describes its steps."""
+"""`stoa rebuild`. It starts in server/cli/src/recovery/rebuild.rs, and docs/internals/generations.md describes its steps."""
 
 import json
 import time

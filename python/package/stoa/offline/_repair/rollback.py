@@ -1,4 +1,4 @@
-"""The part of `stoa rollback` that returns a feature group to a time in its history. See server/cli/src/rollback.rs."""
+"""The part of `stoa rollback` that returns a feature group to a time in its history. See server/cli/src/recovery/rollback.rs."""
 
 import json
 import os
@@ -38,7 +38,7 @@ from .refill_events import replay
 _EARLY_US_MAX = 86_400 * 10**6
 # Writes this long after a load count as a separate change.
 _LATER_US = 3_600 * 10**6
-# As in server/cli/src/rollback/target.rs.
+# As in server/cli/src/recovery/rollback/target.rs.
 _RETRY_WITHIN_US = 12 * 3_600 * 10**6
 # Five times the difference between nodes while cluster time follows a clock step.
 SKEW_US_MAX = 250_000

@@ -3,7 +3,7 @@
 1. For each role (a feature group and the view keys that it is read by) and each set of features that are written
    together, an as-of join on keys and times finds the `_order` of the row that each label takes.
 2. A join on `_order` fetches the values, so that only those of chosen rows are ever sorted.
-3. One projection applies deletes, TTL and defaults, as store/src/expiry.rs does.
+3. One projection applies deletes, TTL and defaults, as store/src/read/expiry.rs does.
 
 With chained lookups, the first two steps run in rounds. The same projection gives the links that a round is keyed by.
 """

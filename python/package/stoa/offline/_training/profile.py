@@ -1,6 +1,6 @@
 """Builds a feature's entry in a profile, from a sample of its values.
 
-server/node/src/telemetry/measures.rs measures online values in the same way.
+server/node/src/reads/statistics/measures.rs measures online values in the same way.
 
 Each function returns one entry per level of `DETAIL`.
 """

@@ -16,7 +16,7 @@ from ... import _native
 PERCENTILES = (1, 5, 25, 50, 75, 95, 99)
 # Rarer values could identify a person.
 COUNT_MIN = 10
-# These three equal the constants of protocol/src/sample.rs.
+# These three equal the constants of protocol/src/rows/sample.rs.
 CATEGORY_CHARS_MAX = 64
 DIRECTION_DIMENSIONS = 16
 SAMPLE_ROWS_MAX = 4_096
@@ -140,7 +140,7 @@ def _roundest(low: float, high: float) -> float:
 
 
 def _mix(seeds: NDArray[np.uint64]) -> NDArray[np.uint64]:
-    """SplitMix64, as in protocol/src/sample.rs."""
+    """SplitMix64, as in protocol/src/rows/sample.rs."""
     state = seeds + np.uint64(0x9E3779B97F4A7C15)
     state = (state ^ state >> np.uint64(30)) * np.uint64(0xBF58476D1CE4E5B9)
     state = (state ^ state >> np.uint64(27)) * np.uint64(0x94D049BB133111EB)

@@ -1,4 +1,4 @@
-"""The output of `stoa load --json` for an offline-only feature group. It follows server/cli/src/load/report.rs."""
+"""The output of `stoa load --json` for an offline-only feature group. It follows server/cli/src/rows/load/report.rs."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

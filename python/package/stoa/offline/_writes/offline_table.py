@@ -1,6 +1,6 @@
 """Records which version of a Delta table an offline-only feature group has.
 
-The rules are in server/cli/src/load/table.rs.
+The rules are in server/cli/src/rows/load/table.rs.
 """
 
 import os

@@ -7,7 +7,7 @@ import java.util.Set;
 import java.util.TreeSet;
 import java.util.stream.Collectors;
 
-/** Matches the caller's zone with those of the nodes, by the rules of {@code protocol/src/zone.rs}. */
+/** Matches the caller's zone with those of the nodes, by the rules of {@code protocol/src/topology/zone.rs}. */
 final class Zones {
     private Zones() {}
 
