@@ -15,8 +15,9 @@ use crate::error::{AdminError, RowsError, admin_error};
 use crate::write::writer::Group;
 
 impl<T: Transport> Client<T> {
-    /// The feature groups that serve no reads: among all, among those of a view, or the given one. The result is at
-    /// least as new as the last definition that this client has opened, and needs no metadata leader.
+    /// Lists the feature groups that serve no online reads. `of` limits the result to one feature group, or to those of
+    /// a view. The result is at least as new as the last definition that this client has fetched, and needs no metadata
+    /// leader.
     ///
     /// # Errors
     /// [`AdminError`]. For a view, rejected unless the caller may read all of its features.
@@ -29,7 +30,7 @@ impl<T: Transport> Client<T> {
         }
     }
 
-    /// Why a feature group, such as `shop/prices@1`, serves no reads, if that is so.
+    /// Why a feature group, such as `shop/prices@1`, serves no online reads, or `None` if it serves them.
     ///
     /// # Errors
     /// [`AdminError`]: rejected if the caller cannot see it.
@@ -46,7 +47,8 @@ impl<T: Transport> Client<T> {
         Ok(self.unserved(group).await?.is_some_and(Unserved::is_offline))
     }
 
-    /// Lets a feature group that was offline-only serve reads, once its replicas have applied the end of its refill.
+    /// Enables reads of a formerly offline-only feature group after its refill, which loads its online rows. First
+    /// waits until the replicas have applied the refill up to `end`.
     ///
     /// # Errors
     /// [`AdminError`]: rejected if the caller may not write it, or it is offline-only again.
@@ -59,7 +61,7 @@ impl<T: Transport> Client<T> {
 }
 
 impl<T: Transport> Group<T> {
-    /// Deletes of these keys as row batches, for the history of an offline-only feature group.
+    /// Builds row batches that delete these keys, to be written to the history of an offline-only feature group.
     ///
     /// # Errors
     /// If a key does not fit the entity.

@@ -1,4 +1,5 @@
-//! Downloads and caches the erasure lists, for backups and for keeping erased events out of history.
+//! Downloads and caches the erasure lists (salted hashes of erased keys), for backups and for keeping erased events out
+//! of history.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,13 +15,13 @@ use crate::error::{AdminError, CallError, admin_error};
 
 const WHAT: &str = "erasure list request";
 
-/// The lists that a client has downloaded. Its filters share them.
+/// The lists that a client has downloaded. All of its erasure filters share them.
 #[derive(Default)]
 pub(crate) struct ErasureListCache(Mutex<BTreeMap<Salt, Arc<Records>>>);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Records {
-    /// Revisions cannot be compared across a recovery, which changes the epoch of this version.
+    /// The map version at the last download. Its epoch reveals a recovery, across which revisions cannot be compared.
     as_of: MapVersion,
     revision: u64,
     pub(crate) erased: BTreeMap<KeyHash, Erasure>,
@@ -55,7 +56,8 @@ impl<T: Transport> Client<T> {
     }
 }
 
-/// Treats an unsupported request as an empty list. Such a node keeps the cluster below the version that has erasures.
+/// Returns no lists if the node does not support the request. A node that old keeps the cluster version below the one
+/// that introduced erasures, so there are none.
 pub(crate) fn lists_or_empty(
     answer: Result<ListsAnswer, CallError>,
     version: MapVersion,

@@ -39,7 +39,7 @@ pub(crate) async fn housekeep<T: Transport>(shared: Arc<Shared<T>>, seeds: Vec<A
 }
 
 async fn ping_loop<T: Transport>(shared: &Shared<T>) {
-    // Pings can outlast an iteration, so that a silent node does not delay the recovery of others.
+    // Pings can outlast an iteration, so that an unresponsive node does not delay the recovery of others.
     let mut pings = FuturesUnordered::new();
     loop {
         if pings.is_empty() {

@@ -1,4 +1,4 @@
-//! Tracks a peer's response latency over the last few seconds.
+//! Tracks a peer's response latency over the last few seconds, which determines when a read is hedged.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ const HALF_WINDOW: Duration = Duration::from_secs(5);
 /// The fewest samples that give a meaningful percentile.
 const SAMPLES_MIN: u32 = 20;
 
-/// Four buckets for each power of two of microseconds, which gives an error of at most 19 %. 80 buckets reach one
+/// Four buckets for each power of two of microseconds, which gives an error of at most 25 %. 80 buckets reach one
 /// second.
 const BUCKETS: usize = 80;
 
@@ -21,8 +21,8 @@ pub struct LatencyDigest {
     current: [u32; BUCKETS],
     previous: [u32; BUCKETS],
     rotated_at: BootTime,
-    /// The cached percentile, and for how many more samples it is reused. That is less than 1 % of the samples behind
-    /// it.
+    /// The cached percentile, and how many more samples may be recorded before it is recomputed: less than 1 % of the
+    /// samples that it was computed from.
     cached: Option<(Duration, u32)>,
 }
 

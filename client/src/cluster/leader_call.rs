@@ -25,15 +25,15 @@ use crate::error::{CallError, WriteError, local_error};
 
 /// How long a responsive leader gets for a slow administrative request before it is sent again.
 pub(crate) const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
-/// How long one node gets to assess the cluster's health. It may have to wait for silent nodes twice.
+/// How long one node gets to assess the cluster's health. It may have to wait for unresponsive nodes twice.
 pub(crate) const ASSESSMENT_LIMIT: Duration = Duration::from_secs(4);
 
 /// How long a node with a pending request may leave a ping and everything else unanswered. It is about as long as its
 /// followers wait before an election.
 const SILENCE_MAX: Duration = Duration::from_millis(600);
 
-/// For this long, about the length of an election, a silent node gets a request only after it has responded to a ping.
-/// Otherwise the request would wait there while a new leader is ready.
+/// For this long, about the length of an election, an unresponsive node gets a request only after it has responded to a
+/// ping. Otherwise the request would wait there while a new leader is ready.
 const PROBE_PERIOD: Duration = Duration::from_secs(2);
 const PROBE_LIMIT: Duration = Duration::from_millis(100);
 /// A batch that is resent to a slow leader adds to its load, and its events are then reported as duplicates.
@@ -365,8 +365,8 @@ async fn probe_if_silent<T: Transport>(
 }
 
 /// Calls a node, and pings it whenever it has been silent for a while: a slow leader responds to pings, and a dead one
-/// does not. A request that may be resent stops waiting for a silent node before `limit`. Returns the outcome, and
-/// whether the node was still responsive at the end.
+/// does not. A request that may be resent stops waiting for an unresponsive node before `limit`. Returns the outcome,
+/// and whether the node was still responsive at the end.
 pub(crate) async fn call_watched<T: Transport>(
     shared: &Shared<T>,
     (node, to): (NodeId, Peer),

@@ -1,9 +1,10 @@
-//! Admission control for the reads of one view.
+//! Admission control for the reads of one view. Reads with a long deadline, and those that may wait for a leader, a
+//! position or quota, bypass it.
 //!
 //! Normally any number of reads may wait for their first response. When reads arrive faster than they are served, each
-//! waits longer than the last, until all miss their deadlines. Sending a read is too expensive to leave the rejection
-//! to nodes. Under overload, the client therefore admits as many reads as are served within the base latency plus
-//! [`QUEUE_DELAY_TARGET`] (Little's law), and rejects the others immediately.
+//! waits longer than the last, until all miss their deadlines. Letting nodes reject the excess is not enough, because
+//! sending a read is itself expensive. Under overload, the client therefore admits as many reads as are served within
+//! the base latency plus [`QUEUE_DELAY_TARGET`] (Little's law), and rejects the others immediately.
 //!
 //! A burst is not overload, and neither are many callers that each wait for their response: their queue does not keep
 //! growing.
@@ -23,7 +24,7 @@ const LIMIT_MIN: u64 = 24;
 const BACKLOG_MIN: u64 = 256;
 /// How often the limit is recomputed.
 const WINDOW: Duration = Duration::from_millis(10);
-/// How long a backlog must last to count as overload. It exceeds the time needed to eject a silent node.
+/// How long a backlog must last to count as overload. It exceeds the time needed to eject an unresponsive node.
 const BURST: Duration = Duration::from_millis(30);
 /// Overload ends when no read has been rejected for this long.
 const RECOVERY_TIME: Duration = Duration::from_millis(200);
@@ -61,7 +62,9 @@ struct Window {
     began: BootTime,
     answered: u64,
     fastest: Option<Duration>,
+    /// Reads that a node rejected as `Overloaded`.
     rejected: u64,
+    /// Reads that missed their deadline.
     missed: u64,
 }
 
@@ -98,13 +101,13 @@ impl State {
         let grows = |(since, then): (BootTime, u64)| {
             now.since(since) >= BURST && (self.waiting > then + then / 4 || are_many(window.missed))
         };
-        let begins = are_many(window.rejected) || self.backlog.is_some_and(grows);
-        let rejected = self.limit.map(|(_, rejected)| rejected).max(begins.then_some(window.began));
+        let is_overloaded = are_many(window.rejected) || self.backlog.is_some_and(grows);
+        let rejected = self.limit.map(|(_, rejected)| rejected).max(is_overloaded.then_some(window.began));
         let capacity =
             window.answered as f64 * (self.base_latency + QUEUE_DELAY_TARGET).div_duration_f64(now.since(window.began));
         // A limit that rejected nothing is no evidence of the nodes' capacity, so it doubles.
-        let is_slack = |(_, rejected): &(u64, BootTime)| *rejected < window.began && !begins;
-        let capacity = self.limit.filter(is_slack).map_or(capacity as u64, |(limit, _)| limit.saturating_mul(2));
+        let was_not_reached = |(_, rejected): &(u64, BootTime)| *rejected < window.began && !is_overloaded;
+        let capacity = self.limit.filter(was_not_reached).map_or(capacity as u64, |(limit, _)| limit.saturating_mul(2));
         self.limit = rejected.filter(|at| now.since(*at) < RECOVERY_TIME).map(|at| (LIMIT_MIN.max(capacity), at));
     }
 }

@@ -1,4 +1,4 @@
-//! The request inputs of a read.
+//! Request inputs: the values that a caller supplies with a read, from which on-demand features are computed.
 
 use stoa_protocol::calendar::DAY_US;
 use stoa_protocol::expression::Vector;

@@ -6,7 +6,7 @@ use stoa_protocol::limits::READ_ROWS_MAX;
 use crate::error::RowsError;
 use crate::read::inputs::Inputs;
 
-/// Entity keys, row by row under named columns. The names are those of the view's key columns, in any order.
+/// A table of entity keys with named columns. The names are those of the view's key columns, in any order.
 ///
 /// ```
 /// # use stoa_client::Rows;
@@ -21,7 +21,7 @@ pub struct Rows {
     columns: Vec<String>,
     /// In row-major order.
     values: Vec<KeyValue>,
-    /// Which of `values` are null. It ends with the last null.
+    /// The null mask of `values`. It extends only to the last null, so it is empty if there are none.
     nulls: Vec<bool>,
     rows: usize,
     pub(crate) inputs: Option<Box<Inputs>>,
@@ -48,7 +48,7 @@ impl Rows {
     /// rows.
     #[inline]
     pub fn push(&mut self, values: &[KeyValue]) -> Result<(), RowsError> {
-        self.check_room(values.len())?;
+        self.check_push(values.len())?;
         for value in values {
             // Most keys are integers, which are copied without a call to `clone`.
             self.values.push(if let KeyValue::Int(number) = value { KeyValue::Int(*number) } else { value.clone() });
@@ -61,7 +61,7 @@ impl Rows {
     /// need that key are `NotFound` in this row, and the others are read.
     #[inline]
     pub fn push_nullable(&mut self, values: &[Option<KeyValue>]) -> Result<(), RowsError> {
-        self.check_room(values.len())?;
+        self.check_push(values.len())?;
         for value in values {
             match value {
                 Some(KeyValue::Int(number)) => self.values.push(KeyValue::Int(*number)),
@@ -93,7 +93,7 @@ impl Rows {
         &self.columns
     }
 
-    /// The values of all rows under a column.
+    /// The values of one column, in row order.
     pub(crate) fn column(&self, column: usize) -> impl Iterator<Item = &KeyValue> {
         self.values.chunks_exact(self.columns.len()).map(move |row| &row[column])
     }
@@ -118,7 +118,7 @@ impl Rows {
     }
 
     #[inline(always)]
-    fn check_room(&self, values: usize) -> Result<(), RowsError> {
+    fn check_push(&self, values: usize) -> Result<(), RowsError> {
         if values != self.columns.len() {
             return Err(RowsError::Count { row: self.rows, given: values, columns: self.columns.clone() });
         }

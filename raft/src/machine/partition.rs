@@ -37,7 +37,7 @@ pub struct PartitionMachine {
     /// Used only to record when a timestamp was applied. The replicated state never depends on it.
     clock: Arc<dyn Clock>,
     view: PartitionView,
-    /// The file of each snapshot chunk, for error messages, until all rows are hydrated.
+    /// The file of each snapshot chunk, for error messages. Kept until all rows are hydrated (loaded into memory).
     files: Vec<PathBuf>,
     writers: RecentWriters,
 }
@@ -133,12 +133,13 @@ impl PartitionView {
         self.time.now_us(now)
     }
 
-    /// Whether a timestamp is far ahead of the time that this replica has seen pass, as after a long downtime.
+    /// Whether a timestamp would make the partition time leap far ahead of this replica's estimate, as after a long
+    /// downtime.
     pub fn would_leap(&self, stamp_us: i64, now: BootTime) -> bool {
         self.time.would_leap(stamp_us, now)
     }
 
-    /// Microseconds since this replica applied such a timestamp, or `i64::MAX`.
+    /// Microseconds since the partition time last leapt on this replica, or `i64::MAX` if it never has.
     pub fn since_leap_us(&self, now: BootTime) -> i64 {
         self.time.since_leap_us(now)
     }
@@ -175,18 +176,19 @@ impl PartitionMachine {
         self.partition.session(session)
     }
 
-    /// The most recently used of the remembered writer sessions whose ID has this upper half.
+    /// The most recently used of the remembered writer sessions whose ID has these upper 64 bits.
     pub fn newest_session(&self, upper_half: u64) -> Option<u128> {
         self.partition.newest_session(upper_half)
     }
 
-    /// The last writes to a feature group, for a load that ran in this session before.
+    /// The last writes to a feature group. A repeated load uses them to decide whether it can resume its earlier
+    /// `session` instead of writing all rows again.
     pub fn recent_writes(&self, group: FeatureGroupId, session: u128) -> RecentWrites {
         let mut recent = self.writers.of(group);
-        // The time of the last write is unknown after a start from a snapshot.
+        // The time of the last write is unknown after a start from a snapshot. An upper bound is used instead.
         let is_empty = recent.has_only_fill || self.partition.groups().all(|known| known.id != group);
-        let at_most_us = if is_empty { i64::MIN } else { self.partition.time_us() };
-        recent.written_us = self.view.reader().statistics(group, 0).written_us.unwrap_or(at_most_us);
+        let upper_bound_us = if is_empty { i64::MIN } else { self.partition.time_us() };
+        recent.written_us = self.view.reader().statistics(group, 0).written_us.unwrap_or(upper_bound_us);
         recent.has_session = self.session(session).last > 0;
         recent
     }
@@ -218,7 +220,7 @@ impl PartitionMachine {
                 Ok(out.into())
             }
             Outcome::Refused(error) => Err(error.into()),
-            Outcome::Damaged(error) => Err(ApplyError::Damaged(damage(&self.files, &error).to_string())),
+            Outcome::Damaged(error) => Err(ApplyError::Damaged(snapshot_error(&self.files, &error).to_string())),
         }
     }
 
@@ -282,14 +284,14 @@ impl Machine for PartitionMachine {
             true => self.partition.snapshot_with_deltas(base.as_ref()),
             false => self.partition.snapshot_over(base.as_ref()),
         };
-        Box::new(parts.map(move |part| part.map_err(|error| damage(&files, &error))))
+        Box::new(parts.map(move |part| part.map_err(|error| snapshot_error(&files, &error))))
     }
 
     fn restore(&mut self, chunks: Vec<SnapshotChunk>) -> io::Result<()> {
         let (sources, files) =
             chunks.into_iter().map(|chunk| (chunk.source, chunk.file)).unzip::<_, _, Vec<_>, Vec<_>>();
         let restored = Partition::restore(self.options.clone(), sources);
-        let (partition, reader) = restored.map_err(|error| damage(&files, &error))?;
+        let (partition, reader) = restored.map_err(|error| snapshot_error(&files, &error))?;
         (self.files, self.writers) = (files, RecentWriters::default());
         let before = std::mem::replace(&mut self.partition, partition).time_us();
         self.publish_time(before);
@@ -317,13 +319,13 @@ impl Machine for PartitionMachine {
                 self.files = Vec::new();
                 Ok(false)
             }
-            hydrated => hydrated.map_err(|error| damage(&self.files, &error)),
+            hydrated => hydrated.map_err(|error| snapshot_error(&self.files, &error)),
         }
     }
 }
 
 /// The error for a damaged snapshot, with the name of the affected file if it is known.
-fn damage(files: &[PathBuf], error: &RestoreError) -> io::Error {
+fn snapshot_error(files: &[PathBuf], error: &RestoreError) -> io::Error {
     let file = error.chunk().and_then(|chunk| files.get(chunk as usize));
     let place = file.map_or_else(String::new, |file| format!(" ({})", file.display()));
     io::Error::new(io::ErrorKind::InvalidData, format!("cannot load this replica's snapshot: {error}{place}"))

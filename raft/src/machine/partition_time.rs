@@ -79,13 +79,13 @@ impl PartitionTime {
         self.advance(stamp_us, now);
     }
 
-    /// Whether a timestamp is far ahead of the time that this replica has seen pass.
+    /// Whether a timestamp would make the partition time leap far ahead of this replica's estimate.
     pub fn would_leap(&self, stamp_us: i64, now: BootTime) -> bool {
         let offset = self.offset.load(Ordering::Relaxed);
         offset != UNKNOWN && stamp_us.saturating_sub(micros(now)).saturating_sub(offset) > LEAP_US_MIN
     }
 
-    /// Microseconds since such a timestamp was applied, or `i64::MAX`.
+    /// Microseconds since the last leap, or `i64::MAX` if there was none.
     pub fn since_leap_us(&self, now: BootTime) -> i64 {
         micros(now).saturating_sub(self.leapt_at.load(Ordering::Relaxed))
     }

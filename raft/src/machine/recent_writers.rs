@@ -1,4 +1,5 @@
-//! Tracks which sessions wrote to each feature group last. This is not replicated state, and no snapshot has it.
+//! Tracks which sessions wrote to each feature group last, so that a repeated bulk load can skip files whose rows
+//! nothing has overwritten since. This is not replicated state, and no snapshot has it.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,8 @@ use stoa_store::{Command, Outcome};
 
 use crate::machine::partition::PartitionView;
 
-/// A command that loads more files than this is repeated in full.
+/// The most sessions remembered per feature group. Repeating a `stoa load` of more files than this writes them all
+/// again.
 const SESSIONS_MAX: usize = 64;
 
 #[derive(Default)]
@@ -29,8 +31,10 @@ impl RecentWriters {
             }
             (_, Outcome::Wrote(answer)) if answer.repeated => {}
             (Command::Write { step, batch, .. }, Outcome::Wrote(answer)) => {
-                let is_final = step.is_none() || answer.older.is_empty() || stays_superseded(batch.group(), view);
-                self.write(batch, step.filter(|_| is_final));
+                // `older` lists the rows that were superseded. If a repeat could apply them, it must not be skipped.
+                let can_skip_repeat =
+                    step.is_none() || answer.older.is_empty() || stays_superseded(batch.group(), view);
+                self.write(batch, step.filter(|_| can_skip_repeat));
             }
             (Command::WriteRemainder { step, batch: Some(batch), .. }, Outcome::Wrote(_)) => {
                 self.write(batch, step.filter(|_| stays_superseded(batch.group(), view)));
@@ -73,7 +77,8 @@ impl RecentWriters {
     }
 }
 
-/// Whether rows that had no effect would have none in a later load. A load time advances, and tombstones expire.
+/// Whether rows that were superseded would also be superseded in a later load. That is not so if the load time serves
+/// as event time, because it advances, or if there are tombstones, because they expire.
 fn stays_superseded(id: FeatureGroupId, view: &PartitionView) -> bool {
     view.definitions().iter().any(|group| group.id == id && group.event_time.is_some())
         && view.reader().memory_by_group().1.iter().all(|(group, memory)| *group != id || memory.tombstones == 0)

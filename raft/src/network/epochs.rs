@@ -9,8 +9,10 @@ use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 #[derive(Debug, Default)]
 pub struct Epochs {
     own: AtomicU64,
-    seen: AtomicU64,
-    seen_at: AtomicU64,
+    /// The highest epoch that a peer has reported while it was ahead of this node.
+    peer_epoch: AtomicU64,
+    /// The ID of the last peer that reported an epoch above this node's.
+    peer_node: AtomicU64,
     peer_timeline: AtomicU64,
 }
 
@@ -29,12 +31,12 @@ impl Epochs {
     /// Records the epoch of another node.
     pub fn observe(&self, node: NodeId, epoch: u64) {
         if epoch > self.own() {
-            self.seen_at.store(node.0, Ordering::Release);
-            self.seen.fetch_max(epoch, Ordering::AcqRel);
+            self.peer_node.store(node.0, Ordering::Release);
+            self.peer_epoch.fetch_max(epoch, Ordering::AcqRel);
         }
     }
 
-    /// Records the timeline in another node's response.
+    /// Records the [timeline](stoa_protocol::timeline) in another node's response.
     pub fn observe_timeline(&self, timeline: TimelineId) {
         if timeline != TimelineId::NONE && timeline != self.peer_timeline() {
             self.peer_timeline.store(timeline.bits(), Ordering::Release);
@@ -49,10 +51,11 @@ impl Epochs {
     /// A node that knows of a recovery which this node's metadata lacks.
     #[inline]
     pub fn node_ahead(&self) -> Option<NodeId> {
-        (self.seen.load(Ordering::Acquire) > self.own()).then(|| NodeId(self.seen_at.load(Ordering::Acquire)))
+        (self.peer_epoch.load(Ordering::Acquire) > self.own()).then(|| NodeId(self.peer_node.load(Ordering::Acquire)))
     }
 
-    /// The error for a message that must not pass between epochs. A remaining member catches up, so it can be retried.
+    /// The error for a message between nodes in different epochs. It is retryable, because a node that is still a
+    /// member after the recovery fetches the new metadata.
     pub fn outdated(node: impl std::fmt::Display) -> ErrorBody {
         let message = format!("{node} has metadata from before the cluster was recovered with `stoa recover`");
         ErrorBody::new(ErrorCode::NotReady, message)

@@ -21,8 +21,9 @@ pub struct RaftStatus {
     pub term: u64,
     /// Whether it believes that it is the leader of that term.
     pub leads: bool,
-    /// On a leader, the time since it sent the last message that a quorum acknowledged. It is `None` once a leadership
-    /// transfer has begun: the next leader does not wait for the lease, so this one serves no more lease reads.
+    /// On a leader, the age of its lease: the time since it sent the last message that a quorum acknowledged. `None`
+    /// once a leadership transfer has begun, because the next leader does not wait for the lease to expire, so this one
+    /// must stop serving lease reads.
     pub quorum_age: Option<Duration>,
     /// The index of its last entry.
     pub last: Option<u64>,
@@ -40,7 +41,7 @@ impl Replica {
     /// This replica's current Raft state.
     pub fn raft_status(&self) -> RaftStatus {
         let metrics = self.metrics();
-        let place = |id: &Option<LogId>| id.map(|id| LogPosition { index: id.index, term: id.leader_id.term });
+        let position = |id: &Option<LogId>| id.map(|id| LogPosition { index: id.index, term: id.leader_id.term });
         RaftStatus {
             partition: self.partition(),
             replica: self.id(),
@@ -51,10 +52,10 @@ impl Replica {
                 .filter(|_| !self.is_transferring_leadership(metrics.current_term))
                 .map(|acked| self.context.since(acked.into_inner())),
             last: metrics.last_log_index,
-            committed: place(&metrics.local_committed),
-            applied: place(&metrics.last_applied),
-            snapshot: place(&metrics.snapshot),
-            purged: place(&metrics.purged),
+            committed: position(&metrics.local_committed),
+            applied: position(&metrics.last_applied),
+            snapshot: position(&metrics.snapshot),
+            purged: position(&metrics.purged),
         }
     }
 
@@ -82,8 +83,9 @@ impl Replica {
     /// The number of entries that the slowest follower lacks, or 0 if this replica is not the leader.
     pub fn follower_lag(&self) -> u64 {
         let metrics = self.metrics();
-        let reached = metrics.replication.iter().flatten().map(|(_, id)| id.as_ref().map_or(0, |id| id.index)).min();
-        metrics.last_log_index.zip(reached).map_or(0, |(last, reached)| last.saturating_sub(reached))
+        let min_matched =
+            metrics.replication.iter().flatten().map(|(_, id)| id.as_ref().map_or(0, |id| id.index)).min();
+        metrics.last_log_index.zip(min_matched).map_or(0, |(last, min_matched)| last.saturating_sub(min_matched))
     }
 
     /// The time spent applying entries since this replica started.

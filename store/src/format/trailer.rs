@@ -12,11 +12,11 @@ use crate::layout::digest::GroupDigest;
 /// The longest hash prefix of a range. It allows 512 KiB chunks for half a terabyte of rows.
 const DEPTH_MAX: u32 = 20;
 
-/// The maximum number of runs per feature group. A lookup of a key that is not hydrated may search each of them. With
-/// 32, about 500 equal deltas are merged once each before any is merged twice.
+/// The maximum number of runs per feature group. A lookup of a key that is not yet loaded into memory may search each
+/// of them. With 32, about 500 deltas of equal size can be written before any of them is merged a second time.
 pub(crate) const RUNS_MAX: usize = 32;
 
-/// A `known` value that means all features of the feature group.
+/// The value of [`GroupSummary::known`] that stands for all features of the feature group.
 pub(crate) const KNOWS_ALL: u16 = u16::MAX;
 
 /// The trailer's entry for one row chunk.
@@ -62,11 +62,13 @@ pub(crate) struct GroupSummary {
     pub tombstones: u64,
     /// The total length of keys and variable-width values, which counts toward the logical size.
     pub variable_bytes: u64,
-    /// The number of rows with per-value event times, and the number of features that the other rows were written with.
+    /// The number of rows with per-value event times.
     pub timed: u64,
+    /// The number of features that rows without per-value event times were written with. Later features were never
+    /// written in those rows.
     pub known: u16,
-    /// The length in bits of the hash prefix that identifies a range. In [`ChunkLayout::Ranges`], a chunk has rows of
-    /// only one range.
+    /// Keys are divided into ranges by this many leading bits of their hash. In [`ChunkLayout::Ranges`], a chunk has
+    /// rows of only one range.
     pub depth: u32,
     /// Its chunks, run by run.
     pub chunks: Vec<ChunkEntry>,
@@ -178,10 +180,10 @@ impl GroupSummary {
     }
 
     fn check(&self) -> Result<(), DecodeError> {
-        let have_all = self.runs.is_empty() || Run::chunks_of(&self.runs) == self.chunks.len();
-        if !have_all || self.runs.len() > RUNS_MAX || !self.runs.is_sorted_by_key(|run| run.applied) {
-            let right = format!("up to {RUNS_MAX}, oldest first, covering all of its chunks");
-            return Err(DecodeError::invalid("the run count of a feature group", self.runs.len(), right));
+        let covers_all_chunks = self.runs.is_empty() || Run::chunks_of(&self.runs) == self.chunks.len();
+        if !covers_all_chunks || self.runs.len() > RUNS_MAX || !self.runs.is_sorted_by_key(|run| run.applied) {
+            let expected = format!("up to {RUNS_MAX}, oldest first, covering all of its chunks");
+            return Err(DecodeError::invalid("the run count of a feature group", self.runs.len(), expected));
         }
         let rows = self.chunks.iter().map(|chunk| u64::from(chunk.rows)).sum::<u64>();
         let fits = |keys: u64| keys == rows || (keys < rows && self.runs.len() > 1);

@@ -10,7 +10,7 @@ use crate::memory::prefetch::{prefetch, prefetch_all};
 const LINE_ROWS: usize = 16;
 /// The prefetch distance in rows. The hardware prefetcher cannot follow dozens of columns, and a batch has left the CPU
 /// caches by the time it is committed.
-const AHEAD: usize = 2 * LINE_ROWS;
+const PREFETCH_ROWS: usize = 2 * LINE_ROWS;
 
 /// The columns of a batch, without dropped features, sorted by their location in the row. The batch itself uses schema
 /// order, which can differ.
@@ -18,7 +18,7 @@ pub(crate) struct BatchColumns<'a> {
     /// Runs of adjacent 4-byte features that have no nulls in this batch.
     fixed4: Vec<Run<'a>>,
     /// The validity bits of those features, as a byte offset in the row and a mask.
-    present: Vec<(usize, u8)>,
+    validity_masks: Vec<(usize, u8)>,
     /// All other columns.
     pub rest: Vec<Column<'a>>,
 }
@@ -42,7 +42,7 @@ pub(crate) struct Column<'a> {
 impl<'a> BatchColumns<'a> {
     /// The batch must match the feature group that `plan` was made for.
     pub fn new(plan: &LayoutPlan, batch: &'a RowBatch) -> Self {
-        let mut all = Self { fixed4: Vec::new(), present: Vec::new(), rest: Vec::new() };
+        let mut all = Self { fixed4: Vec::new(), validity_masks: Vec::new(), rest: Vec::new() };
         for column in individual_columns(plan, batch) {
             match column.fixed4(batch.rows()) {
                 Some(values) => all.push_fixed4(plan, &column.loc, values),
@@ -53,31 +53,31 @@ impl<'a> BatchColumns<'a> {
     }
 
     fn push_fixed4(&mut self, plan: &LayoutPlan, loc: &FeatureLocation, values: &'a [[u8; 4]]) {
-        prefetch_all(&values[..values.len().min(AHEAD + LINE_ROWS)]);
+        prefetch_all(&values[..values.len().min(PREFETCH_ROWS + LINE_ROWS)]);
         let at = plan.starts[loc.column_group] + loc.offset;
         match self.fixed4.last_mut() {
             Some(run) if run.at + run.columns.len() * 4 == at => run.columns.push(values),
             _ => self.fixed4.push(Run { at, columns: vec![values] }),
         }
         let validity_at = plan.starts[loc.validity_group] + loc.validity_byte;
-        match self.present.last_mut() {
+        match self.validity_masks.last_mut() {
             Some((byte, mask)) if *byte == validity_at => *mask |= loc.validity_mask,
-            _ => self.present.push((validity_at, loc.validity_mask)),
+            _ => self.validity_masks.push((validity_at, loc.validity_mask)),
         }
     }
 
-    /// Copies one row's values of the dense 4-byte columns into `version`.
+    /// Copies one row's values of the dense 4-byte columns into `buffer`.
     #[inline]
-    pub fn set_fixed4(&self, row: usize, version: &mut RowBuffer) {
+    pub fn set_fixed4(&self, row: usize, buffer: &mut RowBuffer) {
         for Run { at, columns } in &self.fixed4 {
             // The columns are prefetched in rotation, so that each is prefetched once per cache line.
-            let in_turn = columns.iter().skip(row % LINE_ROWS).step_by(LINE_ROWS);
-            in_turn.filter_map(|column| column.get(row + AHEAD)).for_each(prefetch);
-            let values = version.bytes[*at..*at + columns.len() * 4].as_chunks_mut::<4>().0;
+            let to_prefetch = columns.iter().skip(row % LINE_ROWS).step_by(LINE_ROWS);
+            to_prefetch.filter_map(|column| column.get(row + PREFETCH_ROWS)).for_each(prefetch);
+            let values = buffer.bytes[*at..*at + columns.len() * 4].as_chunks_mut::<4>().0;
             values.iter_mut().zip(columns).for_each(|(value, column)| *value = column[row]);
         }
-        for (byte, mask) in &self.present {
-            version.bytes[*byte] |= mask;
+        for (byte, mask) in &self.validity_masks {
+            buffer.bytes[*byte] |= mask;
         }
     }
 }
@@ -132,15 +132,15 @@ mod tests {
         batch.upsert(&key, 1, 0, &values).unwrap();
         let batch = batch.finish().unwrap();
         let columns = BatchColumns::new(&plan, &batch);
-        let mut version = RowBuffer::default();
-        version.clear(&plan);
-        columns.set_fixed4(0, &mut version);
+        let mut buffer = RowBuffer::default();
+        buffer.clear(&plan);
+        columns.set_fixed4(0, &mut buffer);
         for (loc, value) in plan.features.iter().zip(&values) {
             let mut bytes = Vec::new();
             value.encode(loc.ty, &mut bytes).unwrap();
             let is_set = loc.width == 4;
-            assert_eq!(version.is_present(&plan, loc), is_set);
-            assert_eq!(version.value(&plan, loc) == bytes, is_set, "{order:?}: {loc:?}");
+            assert_eq!(buffer.is_present(&plan, loc), is_set);
+            assert_eq!(buffer.value(&plan, loc) == bytes, is_set, "{order:?}: {loc:?}");
         }
         assert_eq!(columns.rest.iter().map(|column| column.feature).collect::<Vec<_>>(), [3]);
         columns.fixed4.len()

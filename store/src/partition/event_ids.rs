@@ -1,7 +1,8 @@
-//! Makes writes of events with IDs idempotent.
+//! Guards the deduplication of events by ID. A key remembers only its recent IDs, so older events cannot be checked.
 //!
-//! A session or an origin shows that a batch is not a retry, so its events count even if their IDs cannot be checked.
-//! Any other batch may be a retry, and applies only if all of its IDs can be checked.
+//! A writer session or an origin (a source stream and offset) proves that a batch is not a retry, so its events are
+//! aggregated even if their IDs cannot be checked. Any other batch may be a retry, and is applied only if all of its
+//! IDs can be checked.
 
 use stoa_protocol::aggregate::{EventBatch, IdCheck, State};
 use stoa_protocol::text::timestamp;
@@ -11,7 +12,8 @@ use super::{Partition, check_batch};
 use crate::command::Command;
 
 impl Partition {
-    /// The time of a batch's newest event that its key may have counted and forgotten. Only hydrated rows are examined.
+    /// The time of the newest event in `batch` that may be a duplicate of one whose ID its key no longer remembers.
+    /// Only hydrated rows (those already loaded from the snapshot) are examined.
     pub fn newest_forgotten(&self, batch: &RowBatch) -> Option<i64> {
         let rows = self.find_events(batch, |state, events, row| {
             state.is_unchecked(events, row, self.time_us) && !state.starts_after(batch.event_time(row))
@@ -19,8 +21,8 @@ impl Partition {
         rows.into_iter().map(|row| batch.event_time(row)).max()
     }
 
-    /// Whether a batch may repeat an event that the generation of its copy does not have. Only hydrated rows are
-    /// examined.
+    /// Whether an event may be a duplicate in the generation of `batch`, but is not a known duplicate in the generation
+    /// of `copy`, which has the same events. Only hydrated rows are examined.
     pub fn repeats_uncopied(&self, batch: &RowBatch, copy: &RowBatch) -> bool {
         let now_us = self.time_us;
         let repeats = self.find_events(batch, |state, events, row| state.check_id(events, row, now_us) != IdCheck::New);
@@ -29,7 +31,8 @@ impl Partition {
         repeats.iter().any(|row| copied.binary_search(row).is_err())
     }
 
-    /// Empty unless the batch fits a feature group with event IDs.
+    /// The indexes of the batch's rows that satisfy `test`. Empty unless the batch is valid for a feature group with
+    /// event IDs.
     fn find_events(&self, batch: &RowBatch, test: impl Fn(&State<'_>, &EventBatch<'_>, usize) -> bool) -> Vec<usize> {
         let found = self.tables.get(&batch.group()).and_then(|writer| {
             let layout = writer.table.aggregates.as_deref().filter(|layout| layout.has_event_id())?;
@@ -39,6 +42,7 @@ impl Partition {
         found.unwrap_or_default()
     }
 
+    /// The error for a write that has neither a session nor origins, if one of its events is too old to be checked.
     pub(super) fn reject_unchecked(&self, command: &Command) -> Option<ErrorBody> {
         let (Command::Write { stamp_us, step: None, batch } | Command::WriteCopied { stamp_us, step: None, batch, .. }) =
             command

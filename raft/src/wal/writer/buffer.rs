@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::wal::frame::{self, FrameFields, frame_bytes};
 
-/// The body of an entry of at least this size becomes its own part. Copying a smaller one is cheaper.
+/// An entry body of at least this size is written without copying, as its own part. Copying a smaller one is cheaper.
 const SHARED_BYTES_MIN: usize = 4 << 10;
 
 #[derive(Default)]

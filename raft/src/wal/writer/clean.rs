@@ -1,9 +1,9 @@
 //! Segment cleaning: copies the live entries of an old segment to the current one, as `Moved` frames, so that the old
 //! one can be deleted.
 //!
-//! A group purges only entries that its snapshot covers, and keeps some of those. An idle group, or one without a
-//! quorum, would therefore pin the oldest segment and all later ones forever. The log would reach its size limit, and
-//! the node would reject all writes. So the writer cleans segments when space runs low.
+//! A Raft group purges only entries that its snapshot covers, and retains even some of those. An idle group, or one
+//! without a quorum, would therefore pin the oldest segment and all later ones forever. The log would reach its size
+//! limit, and the node would reject all writes. So the writer cleans segments when space runs low.
 //!
 //! A crash is safe after each step:
 //! 1. Read the old segment, and append its live entries to the current one.
@@ -30,13 +30,14 @@ impl Writer {
         self.live_bytes() > self.options.max_live_bytes / 2 || self.lacks_reserve()
     }
 
-    /// The oldest segment, if a rewrite has yet to remove it.
+    /// The oldest segment, if it predates the last `Wal::rewrite` call. It is then cleaned however much of it is live.
     pub(super) fn segment_to_rewrite(&self) -> Option<u64> {
         self.segments.front().map(|oldest| oldest.id).filter(|id| *id < self.rewrite_before)
     }
 
-    /// Whether to clean the oldest segment now. When space is low, that is worthwhile if at most half of some run of
-    /// oldest segments is live. Preambles do not count, because the segment that receives the copies has one too.
+    /// Whether to clean the oldest segment now. When space is low, that is worthwhile if, for some n, the n oldest
+    /// segments are at most half live. Segment preambles do not count as freed, because the segment that receives the
+    /// copies has one too.
     pub(super) fn wants_cleaning(&self) -> bool {
         if self.segment_to_rewrite().is_some_and(|id| id < self.pinned_from() && !self.lacks_reserve()) {
             return true;
@@ -44,13 +45,14 @@ impl Writer {
         if !self.is_low_on_space() {
             return false;
         }
-        let pin = self.pinned_from();
-        let older = self.segments.iter().take(self.segments.len() - 1).take_while(|segment| segment.id < pin);
+        let first_pinned = self.pinned_from();
+        let older = self.segments.iter().take(self.segments.len() - 1).take_while(|segment| segment.id < first_pinned);
         let (mut moved, mut freed) = (0, 0);
         for segment in older {
             let live: u64 =
                 self.live_groups(segment).map(|(group, entries)| entries.live_bytes(self.purged(group))).sum();
-            // On a full disk, the copy must fit in the space of the released reserve and leave some for votes.
+            // On a full disk, only the released reserve space is free. The copy must fit in it and leave room for
+            // votes.
             if self.lacks_reserve() && live > self.options.reserve_bytes / 16 {
                 return false;
             }
@@ -65,12 +67,12 @@ impl Writer {
 
     /// Copies the live entries of the oldest segment, and deletes it.
     pub(super) async fn clean_oldest(&mut self) -> Result<(), WalError> {
-        let doing = "reading an old segment to reclaim it";
+        let operation = "reading an old segment to reclaim it";
         let oldest = self.segments.front().expect("there is always a current segment");
-        let (id, wanted) = (oldest.id, self.wanted(oldest));
+        let (id, ranges) = (oldest.id, self.live_ranges(oldest));
         let path = self.dir.join(segment_name(id));
-        let file = self.disk.read(&path, SEGMENT_FILE_BYTES_MAX).await.map_err(|e| WalError::failed(doing, e))?;
-        let Some(entries) = live_entries(&file, id, self.salt, &wanted) else {
+        let file = self.disk.read(&path, SEGMENT_FILE_BYTES_MAX).await.map_err(|e| WalError::failed(operation, e))?;
+        let Some(entries) = live_entries(&file, id, self.salt, &ranges) else {
             // The file is corrupt, and is the only evidence of that. Keep it, so that the next recovery finds the
             // affected groups.
             tracing::error!(
@@ -99,8 +101,8 @@ impl Writer {
         Ok(())
     }
 
-    /// The live entries of each group in a segment, as an exclusive lower and an inclusive upper index.
-    fn wanted(&self, segment: &super::Segment) -> BTreeMap<u64, (Option<u64>, u64)> {
+    /// The index range of each group's live entries in a segment, as an exclusive lower and an inclusive upper bound.
+    fn live_ranges(&self, segment: &super::Segment) -> BTreeMap<u64, (Option<u64>, u64)> {
         let live_groups =
             self.live_groups(segment).map(|(group, GroupEntries { last, .. })| (group, (self.purged(group), last)));
         live_groups.collect()
@@ -118,12 +120,12 @@ fn live_entries(
     file: &Bytes,
     segment: u64,
     salt: u32,
-    wanted: &BTreeMap<u64, (Option<u64>, u64)>,
+    ranges: &BTreeMap<u64, (Option<u64>, u64)>,
 ) -> Option<Vec<(u64, u64, Bytes)>> {
     let mut groups: BTreeMap<u64, BTreeMap<u64, Bytes>> = BTreeMap::new();
     for item in frame::scan(file, segment, salt) {
         let Item::Frame(header, payload) = item else { return None };
-        if !wanted.contains_key(&header.group) {
+        if !ranges.contains_key(&header.group) {
             continue;
         }
         let entries = groups.entry(header.group).or_default();
@@ -137,7 +139,7 @@ fn live_entries(
     }
     let mut live = Vec::new();
     for (group, entries) in groups {
-        let (purged, last) = wanted[&group];
+        let (purged, last) = ranges[&group];
         let needed = entries.into_iter().filter(|(index, _)| purged.is_none_or(|upto| *index > upto) && *index <= last);
         live.extend(needed.map(|(index, payload)| (group, index, payload)));
     }

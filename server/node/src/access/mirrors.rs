@@ -1,4 +1,4 @@
-//! What other clusters may request, and which features a mirror may copy.
+//! Authorization for other clusters: which requests they may send, and which features their mirrors may copy.
 
 use std::borrow::Cow;
 
@@ -13,7 +13,8 @@ use stoa_raft::metadata::ClusterMetadata;
 use super::generations::check_scan;
 use super::visibility::{followed, known_group};
 
-/// A feature group as a backup may scan it. In a mirror, features without a grant count as dropped.
+/// The definition that a backup scans. In a mirror, features without a grant are marked as dropped. A fenced copy (the
+/// rows of a former primary) keeps all its features.
 pub(crate) fn backed_up<'c>(catalog: &Catalog, group: &'c FeatureGroup) -> Result<Cow<'c, FeatureGroup>, ErrorBody> {
     let mut group = Cow::Borrowed(group);
     let Some(federation) = catalog.federation().filter(|federation| federation.mirror(group.id).is_some()) else {
@@ -26,25 +27,28 @@ pub(crate) fn backed_up<'c>(catalog: &Catalog, group: &'c FeatureGroup) -> Resul
     Ok(group)
 }
 
-/// Limits other clusters to the requests that their agents need.
+/// Limits other clusters to the requests that their federation agents need.
 pub(crate) fn check_kind(who: &Principal, kind: ControlKind) -> Result<(), ErrorBody> {
     use ControlKind as K;
     let for_sync = matches!(kind, K::Map | K::Version | K::Sync);
     let for_mirrors = matches!(kind, K::Group | K::CommitIndex | K::Repartitions | K::Register | K::Release);
-    let for_moves = matches!(kind, K::Fence | K::Sources | K::ErasureLists | K::ErasurePage | K::Federate);
+    let for_promotion = matches!(kind, K::Fence | K::Sources | K::ErasureLists | K::ErasurePage | K::Federate);
     let for_records = matches!(kind, K::TrainingSets | K::TrainingExports | K::Histories | K::FlushHistory);
-    match !matches!(who, Principal::Cluster(_)) || for_sync || for_mirrors || for_moves || for_records {
+    match !matches!(who, Principal::Cluster(_)) || for_sync || for_mirrors || for_promotion || for_records {
         true => Ok(()),
         false => Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not send {kind:?} requests"))),
     }
 }
 
-/// The writer of a mirror is a node that sends its epoch in place of a project.
+/// The mirror epoch of a write, or `None` if it is not from a mirror. A mirror writes as a node, and sends its epoch (a
+/// fencing token) in the project field.
 pub(crate) fn mirror_epoch(who: &Principal, project: &str) -> Option<u64> {
     if matches!(who, Principal::Node) { project.parse().ok() } else { None }
 }
 
-/// A feature group as the caller may scan or stream it. For a mirror, features without a grant count as dropped.
+/// The definition that the caller may scan or stream. For a mirror, features without a grant are marked as dropped.
+///
+/// A mirror sends a fingerprint of the features that it expects in `caller.project`, and is rejected on a mismatch.
 pub(crate) fn streamed<'s>(
     state: &'s ClusterMetadata,
     (caller, who): (&Caller, &Principal),
@@ -60,15 +64,16 @@ pub(crate) fn streamed<'s>(
     if let Principal::Cluster(name) = who {
         catalog.check_replacement_confirmed(name, group)?;
     }
+    // Older releases omit the fingerprint's suffix for aggregates, and would count events twice.
     if group.has_aggregates() && allowed.fingerprint() == caller.project {
         let message = format!("{} has aggregates; upgrade {who} to mirror it", group.full_name());
         return Err(ErrorBody::new(ErrorCode::WrongVersion, message));
     }
-    let agrees = catalog.mirror_fingerprint(&allowed, group) == caller.project;
-    if !(agrees && catalog.is_offline(group)) {
+    let fingerprint_matches = catalog.mirror_fingerprint(&allowed, group) == caller.project;
+    if !(fingerprint_matches && catalog.is_offline(group)) {
         state.check_served(id)?;
     }
-    if !agrees {
+    if !fingerprint_matches {
         return Err(ErrorBody::new(ErrorCode::Conflict, "the two clusters do not have the same grants yet"));
     }
     if state.is_restoring(id) {
@@ -81,7 +86,7 @@ pub(crate) fn streamed<'s>(
     Ok(group)
 }
 
-/// Rows without the features that [`streamed`] has dropped. Of the aggregates' state, the granted part stays.
+/// Removes the features that [`streamed`] has marked as dropped. The aggregate state keeps only its granted part.
 pub(crate) fn redact(rows: StoredRows, group: &FeatureGroup) -> Result<StoredRows, DecodeError> {
     if !group.features.last().is_some_and(|last| last.is_aggregate_state() && last.dropped) {
         return rows.convert(group);

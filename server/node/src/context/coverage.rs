@@ -1,4 +1,5 @@
-//! Counts the found, missing and expired rows per view and feature group, and compares them with their baselines.
+//! Counts the found, missing and expired rows per view and feature group, and compares each miss rate with its
+//! baseline.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,18 +19,19 @@ use super::baseline::Baseline;
 use super::metrics::{OTHER, register};
 use super::tasks::lock;
 
-/// The pairs of a view and a feature group that a node watches. Their findings fit one frame.
+/// The most (view, feature group) pairs that a node tracks. The report on all of them must fit in one frame.
 const WATCHED_MAX: usize = 20_000;
-/// The pairs with series of their own. A rise in any other is still reported by name.
+/// The most pairs that get their own Prometheus labels. A rise in any other pair's miss rate is still reported by name.
 const NAMED_MAX: usize = 1_000;
 /// A window stays open until it has this many rows.
 const WINDOW_ROWS_MIN: u64 = 200;
 /// A pair is left out of reports after this long without a read.
 const IDLE_US_MAX: i64 = 3_600_000_000;
-/// How often baselines are saved while none appears, rises or recovers.
+/// How often changed baselines are saved. They are saved at once when one is established, or a miss rate rises above
+/// its baseline or recovers.
 const SAVE_EVERY_US: i64 = 600_000_000;
 
-/// The rows read of one pair: found, missing and expired.
+/// The number of found, missing and expired rows that were read for one pair.
 #[derive(Debug, Default)]
 pub struct RowCounters(Sharded<[AtomicU64; 3]>);
 
@@ -58,10 +60,11 @@ pub(crate) struct CoverageTable(Mutex<Table>);
 #[derive(Default)]
 struct Table {
     watched: BTreeMap<Pair, Watch>,
+    /// The number of pairs with their own Prometheus labels.
     named: usize,
     /// Reads without a view, and of pairs that are not or no longer watched.
     other: Arc<RowCounters>,
-    /// The time since a baseline first changed after the last save.
+    /// The age of the oldest unsaved change to a baseline. It is set to `SAVE_EVERY_US` to force a save.
     unsaved_us: Option<i64>,
 }
 
@@ -70,9 +73,9 @@ struct Watch {
     counters: Arc<RowCounters>,
     is_named: bool,
     /// The counters at the end of the last interval.
-    seen: [u64; 3],
+    last_counts: [u64; 3],
     idle_us: i64,
-    /// The rows and the length of the open window, and of the one before.
+    /// The row counts and duration in microseconds of the current window, and of the previous one.
     open: (RowCounts, i64),
     closed: (RowCounts, i64),
     baseline: Baseline,
@@ -105,11 +108,11 @@ impl Table {
 }
 
 impl Watch {
-    /// Ends an interval.
+    /// Adds the last interval's rows to the open window, and updates the baseline once that has enough rows.
     fn end_interval(&mut self) {
-        let before = std::mem::replace(&mut self.seen, self.counters.get());
-        self.idle_us = if self.seen == before { self.idle_us + INTERVAL_US } else { 0 };
-        self.open.0 += std::array::from_fn(|at| self.seen[at] - before[at]).into();
+        let before = std::mem::replace(&mut self.last_counts, self.counters.get());
+        self.idle_us = if self.last_counts == before { self.idle_us + INTERVAL_US } else { 0 };
+        self.open.0 += std::array::from_fn(|at| self.last_counts[at] - before[at]).into();
         self.open.1 += INTERVAL_US;
         if self.open.0.total() >= WINDOW_ROWS_MIN {
             self.closed = std::mem::take(&mut self.open);
@@ -181,8 +184,8 @@ impl NodeContext {
             let before = watch.baseline;
             watch.end_interval();
             if watch.baseline != before {
-                let due_us = if status(watch.baseline) == status(before) { 0 } else { SAVE_EVERY_US };
-                table.unsaved_us = table.unsaved_us.max(Some(due_us));
+                let age_floor_us = if status(watch.baseline) == status(before) { 0 } else { SAVE_EVERY_US };
+                table.unsaved_us = table.unsaved_us.max(Some(age_floor_us));
             }
         }
         *table.unsaved_us.as_mut()? += INTERVAL_US;
@@ -193,7 +196,7 @@ impl NodeContext {
         Some(bytes)
     }
 
-    /// Continues with saved baselines. Returns `None` if they are damaged.
+    /// Loads saved baselines. Returns `None` if they are corrupt.
     pub(crate) fn restore_coverage(&self, saved: &[u8]) -> Option<()> {
         let (bytes, _) =
             saved.split_last_chunk().filter(|(bytes, sum)| crc32fast::hash(bytes).to_le_bytes() == **sum)?;

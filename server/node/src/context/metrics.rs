@@ -20,7 +20,7 @@ pub use super::coverage::RowCounters;
 
 /// The views and feature groups that get their own series, up to 65 each. Further ones are counted as [`OTHER`].
 pub(crate) const NAMED_MAX: usize = 200;
-/// The label of reads and writes without a series of their own. It is not a valid full name.
+/// The shared label of reads and writes that do not get their own. It is not a valid full name.
 pub const OTHER: &str = "other";
 const LEVELS: [&str; 3] = ["local", "bounded", "linearizable"];
 

@@ -46,16 +46,18 @@ impl Services {
         let state = self.ctx.state();
         let catalog = &state.catalog;
         let mut attempt = Attempt { limit, id: None };
+        // Decodes, authenticates and authorizes the request, and evaluates to `(principal, request)`.
         macro_rules! request {
             ($kind:ident) => {{
                 let (_, who, request) = request!($kind, for);
                 (who, request)
             }};
-            // Also returns the project that the caller names.
+            // With `for`, also returns the project on whose behalf the caller acts.
             ($kind:ident, for) => {{
                 let (caller, Tagged { message: request, fields }) = decode_control::<of::$kind>(&body)?;
                 attempt.id = fields.value(REQUEST_ID)?;
-                // Before the checks: the first attempt may have removed what they look for, even the caller's key.
+                // Answer a retry with the stored response before any check. The first attempt may have removed
+                // something that the checks need, even the caller's API key.
                 if let Some(response) = attempt.id.and_then(|id| state.outcome(id)) {
                     return Ok(response[..].into());
                 }
@@ -102,7 +104,7 @@ impl Services {
                 }
                 Ok(page.encode_for(catalog, client_version))
             }
-            ControlKind::Plan => self.catalog.plan(unextended(request!(Plan)), limit).await,
+            ControlKind::Plan => self.catalog.plan(without_extensions(request!(Plan)), limit).await,
             ControlKind::Search => {
                 let (who, request) = request!(Search);
                 Ok(self.catalog.search(request, who, limit).await?.encode_for(catalog, client_version!(Search)))
@@ -148,7 +150,7 @@ impl Services {
                 let (who, Empty) = request!(Open);
                 Ok(self.metadata.open_projects(&who, &state).to_bytes())
             }
-            ControlKind::Change => self.catalog.change(unextended(request!(Change)), attempt).await,
+            ControlKind::Change => self.catalog.change(without_extensions(request!(Change)), attempt).await,
             ControlKind::Fates => {
                 let (project, who, request) = request!(Fates, for);
                 check_not_dropped(&state, request.group)?;
@@ -179,16 +181,16 @@ impl Services {
                 let Some(changes) = changes else {
                     return self.catalog.define(request, attempt).await.map(|body| body[..].into());
                 };
-                let number = self.access.audit(&who, "change", changes).await?;
-                let done = self.catalog.define(request, attempt).await;
-                self.access.audit_outcome(&who, number, &done).await;
-                done
+                let audit_number = self.access.audit(&who, "change", changes).await?;
+                let result = self.catalog.define(request, attempt).await;
+                self.access.audit_outcome(&who, audit_number, &result).await;
+                result
             }
             ControlKind::Drop => {
                 let (who, request) = request!(Drop);
                 catalog.may_drop(&who, &request)?;
-                let gone = catalog.ids_of(&request);
-                let changes = describe_changes(catalog, [], &ExtensionMap::new(), &gone);
+                let dropped_ids = catalog.ids_of(&request);
+                let changes = describe_changes(catalog, [], &ExtensionMap::new(), &dropped_ids);
                 let Some(changes) = changes else {
                     return self
                         .metadata
@@ -196,10 +198,10 @@ impl Services {
                         .await
                         .map(|body| body[..].into());
                 };
-                let number = self.access.audit(&who, "change", changes).await?;
-                let done = self.metadata.change_catalog(MetadataCommand::Drop(request), attempt).await;
-                self.access.audit_outcome(&who, number, &done).await;
-                done
+                let audit_number = self.access.audit(&who, "change", changes).await?;
+                let result = self.metadata.change_catalog(MetadataCommand::Drop(request), attempt).await;
+                self.access.audit_outcome(&who, audit_number, &result).await;
+                result
             }
             ControlKind::Status => {
                 let (_, Empty) = request!(Status);
@@ -244,7 +246,7 @@ impl Services {
             }
             ControlKind::Backup => {
                 Box::pin(self.maintenance.backups.backup_command(
-                    unextended(request!(Backup)),
+                    without_extensions(request!(Backup)),
                     client_version!(Backup),
                     attempt,
                 ))
@@ -255,7 +257,7 @@ impl Services {
                 Box::pin(self.maintenance.federation.federation_status(&request!(Federation).0, limit)).await
             }
             ControlKind::Federate => {
-                Box::pin(self.maintenance.federation.federate(unextended(request!(Federate)), attempt)).await
+                Box::pin(self.maintenance.federation.federate(without_extensions(request!(Federate)), attempt)).await
             }
             ControlKind::Sync => {
                 Box::pin(self.maintenance.federation.sync(request!(Sync), client_version!(Sync), limit)).await
@@ -266,7 +268,7 @@ impl Services {
             }
             ControlKind::Restore | ControlKind::Replace => {
                 let requested = request!(Restore, for);
-                // Slows down mirrors, whose threads are charged without waiting.
+                // Mirror threads charge the background CPU budget without waiting for it, so they are throttled here.
                 self.ctx.background().pay_cpu(Duration::ZERO).await;
                 // The restore may just have added to the erasure lists.
                 self.ctx.wait_version(header.map_version, (limit / 2).min(CATALOG_WAIT_MAX)).await?;
@@ -281,7 +283,7 @@ impl Services {
             ControlKind::ErasurePlan => plan(&state, request!(ErasurePlan)).map(|plan| plan.to_bytes()),
             ControlKind::Purge => {
                 let requested = request!(Purge);
-                // The rows to delete are those of the list as the caller knows it.
+                // The erasure list selects the rows to delete, so it must be at least as new as the caller's.
                 self.ctx.wait_version(header.map_version, (limit / 2).min(CATALOG_WAIT_MAX)).await?;
                 Box::pin(self.maintenance.erasure.purge(requested, Kind::Purge, limit))
                     .await
@@ -289,7 +291,7 @@ impl Services {
             }
             ControlKind::PurgeMirror => {
                 let requested = request!(PurgeMirror);
-                // The rows to delete are those of the list as the caller knows it.
+                // The erasure list selects the rows to delete, so it must be at least as new as the caller's.
                 self.ctx.wait_version(header.map_version, (limit / 2).min(CATALOG_WAIT_MAX)).await?;
                 Box::pin(self.maintenance.erasure.purge(requested, Kind::PurgeMirror, limit))
                     .await
@@ -324,10 +326,10 @@ impl Services {
             ControlKind::Placement => {
                 let (who, request) = request!(Placement);
                 let requested = serde_json::json!({"asked": format!("{request:?}")});
-                let number = self.access.audit(&who, "placement", requested).await?;
-                let done = self.placement.place(request, attempt).await;
-                self.access.audit_outcome(&who, number, &done).await;
-                done
+                let audit_number = self.access.audit(&who, "placement", requested).await?;
+                let result = self.placement.place(request, attempt).await;
+                self.access.audit_outcome(&who, audit_number, &result).await;
+                result
             }
             ControlKind::Audit => {
                 let (_, request) = request!(Audit);
@@ -361,6 +363,7 @@ impl Services {
     }
 }
 
-fn unextended<R>((who, request): (Principal, R)) -> (Principal, Extended<R>) {
+/// Wraps a request as an [`Extended`] one that has no extensions.
+fn without_extensions<R>((who, request): (Principal, R)) -> (Principal, Extended<R>) {
     (who, request.into())
 }

@@ -1,6 +1,6 @@
 //! Makes every acknowledged write reach the generation that is, or will be, current.
 //!
-//! - While a generation is staged, the entry of a write also holds a copy for it.
+//! - While a generation is staged, the log entry of each write also holds a copy for that generation (a dual write).
 //! - A write that names the previous generation is converted for the current one.
 //! - Staging and switching raise a schema version. A leader that finds a higher one in its log than in its catalog waits
 //!   for the catalog, and then writes any copy that it has missed.
@@ -24,12 +24,12 @@ use crate::access::generations::replaced;
 use crate::access::visibility::known_group;
 use crate::replicas::hosted::HostedReplica;
 
-/// The last round of a rebuild takes about a second.
+/// The retry delay while a rebuild pauses writes. Its final catch-up round takes about a second.
 const PAUSE_RETRY_MS: u32 = 100;
 
 /// A write that has been proposed.
 pub(crate) struct PendingWrite {
-    /// The batch in its entry.
+    /// The encoded batch in its log entry.
     pub rows: bytes::Bytes,
     /// The generation that the entry has a copy for.
     pub copied_to: Option<FeatureGroupId>,
@@ -55,8 +55,8 @@ impl Writes {
         batch.check(previous, i64::MAX)?;
         let retarget = Retarget::new(batch, previous, current);
         // Earlier Python clients repeat a write when they find a new ID, which would count events twice.
-        let is_possible = retarget.is_complete() && !previous.has_aggregates();
-        retarget.apply(batch).ok().filter(|_| is_possible).map(Some).ok_or_else(|| replaced(previous))
+        let can_redirect = retarget.is_complete() && !previous.has_aggregates();
+        retarget.apply(batch).ok().filter(|_| can_redirect).map(Some).ok_or_else(|| replaced(previous))
     }
 
     /// The copy to log together with a batch, if a generation is staged.
@@ -109,13 +109,14 @@ impl Writes {
         end: BootTime,
     ) -> Result<Option<(Retarget, RowBatch)>, ErrorBody> {
         let (catalog, id) = (&state.catalog, batch.group());
-        // That of the previous generation too: linearizable reads must find its retirement before this write.
+        // Log the schemas of all other generations, including the previous one. Its retirement must precede this write
+        // in the log, so that linearizable reads see it.
         for other in Vec::from_iter(catalog.other_generations(id)) {
             self.table.log_schema(hosted, other, end).await?;
         }
         let Some(to) = catalog.successor(id).filter(|_| !planted!(SkipStagedCopy)) else { return Ok(None) };
         let from = known_group(state, id)?;
-        let unfit = |why: String| {
+        let cannot_copy = |why: String| {
             let message = format!(
                 "{} is being restored or rebuilt, and this write cannot be carried over: {why}",
                 to.full_name()
@@ -124,7 +125,8 @@ impl Writes {
         };
         let staged = catalog.generations(id).and_then(|of| of.staged.as_ref());
         if staged.is_some_and(|staged| staged.id == to.id && staged.is_rebuild()) && batch.has_origins(from) {
-            // The rebuild takes these events from Kafka or history, in order. They wait while it takes the last ones.
+            // The rebuild reads these events from Kafka or history, in order, so they are not copied. They are rejected
+            // with a retryable error during its final catch-up round.
             if !state.is_paused_for(to.id, self.clock.cluster_time_us()) {
                 return Ok(None);
             }
@@ -134,21 +136,27 @@ impl Writes {
         let has_checkpoints = catalog.hidden(to.id).is_some_and(|hidden| !hidden.sources.is_empty());
         let sources_continue = staged.is_some_and(|staged| staged.id == to.id && staged.is_load()) && !has_checkpoints;
         if batch.has_origins(from) && !sources_continue {
-            // Sources replay these events after the switch. A later offset would make their keys skip that replay.
+            // Sources replay these events after the switch. A copy would raise its key's offset, and the key would then
+            // skip the replayed events.
             let sources = catalog.sources_of(id).chain(catalog.sources_of(to.id));
             let streams = Vec::from_iter(sources.map(|source| {
                 let options = catalog.source_options(&source.definition).cloned().unwrap_or_default();
                 SourceStreams::new(&source.definition.topic, Some(&StreamName::of(&options)), options.has::<Explode>())
             }));
-            return if is_from(batch, &streams) { Ok(None) } else { Err(unfit("its events have offsets".into())) };
+            return if is_from_sources(batch, &streams) {
+                Ok(None)
+            } else {
+                Err(cannot_copy("its events have offsets".into()))
+            };
         }
         let mut retarget = Retarget::new(batch, from, to);
         if !catalog.is_retired(id) {
             retarget.schema_version = COPY_SCHEMA;
         }
-        let copy = retarget.apply(batch).map_err(|error| unfit(error.to_string()))?;
-        copy.check(to, i64::MAX).map_err(|error| unfit(error.message))?;
-        // A restored row is added to the events that its key already has, so they must not repeat any of its own.
+        let copy = retarget.apply(batch).map_err(|error| cannot_copy(error.to_string()))?;
+        copy.check(to, i64::MAX).map_err(|error| cannot_copy(error.message))?;
+        // A restored row is merged with the events that its key has received meanwhile, so none of those may also be in
+        // the backup.
         let restore = staged.and_then(|staged| staged.fill).filter(|fill| fill.cause == Cause::Restore);
         if let Some(fill) = restore.filter(|_| to.is_filling() && to.has_event_id()) {
             let saved_us = fill.origin.map_or(fill.data_as_of_us, |origin| origin.finished_us);
@@ -156,15 +164,15 @@ impl Writes {
             if (0..batch.rows()).any(|row| batch.event_time(row) <= saved_us)
                 || hosted.with_loaded_rows(move |rows| rows.repeats_uncopied(&batch, &copy)).await?
             {
-                return Err(unfit("the backup may have its events; send them again after the restore".into()));
+                return Err(cannot_copy("the backup may have its events; send them again after the restore".into()));
             }
         }
         Ok(Some((retarget, copy)))
     }
 }
 
-/// Whether the origins of a batch, which are its last column, are all records of these sources.
-fn is_from(batch: &RowBatch, sources: &[SourceStreams]) -> bool {
+/// Whether all events of a batch come from these sources. Its last column holds their origins (stream and offset).
+fn is_from_sources(batch: &RowBatch, sources: &[SourceStreams]) -> bool {
     let origins = batch.column(batch.columns().len() - 1);
     let streams = (0..batch.rows()).filter_map(|row| origins.value(row)?.first_chunk().copied());
     let mut unknown = BTreeSet::from_iter(streams.map(u64::from_be_bytes));
@@ -174,7 +182,8 @@ fn is_from(batch: &RowBatch, sources: &[SourceStreams]) -> bool {
     })
 }
 
-/// Rejects rows of a fill that has been sealed, such as those of a task that outlived its job.
+/// Rejects rows for the fill (initial load) of a generation that has been sealed, such as those of a task that outlived
+/// its job.
 pub(crate) fn check_fill(state: &ClusterMetadata, batch: &RowBatch) -> Result<(), ErrorBody> {
     let id = batch.group();
     if batch.schema_version() == FILL_SCHEMA

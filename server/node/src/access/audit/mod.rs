@@ -3,7 +3,7 @@
 //! ```text
 //! audit/changes/<first record number>-<seconds>.jsonl    one JSON object per line, up to about FILE_BYTES_MAX
 //! audit/reads/…                                          the same for reads and denied requests
-//! {"chain":"changes","hash":"…","node":1,"number":7,"prev":"…","time":"2026-12-24T12:00:00Z","what":"change","who":"anna", …}
+//! {"hash":"…","chain":"changes","node":1,"number":7,"prev":"…","time":"…","what":"change","who":"anna", …}
 //! ```
 //!
 //! `hash` is the SHA-256 of the line without it, and `prev` is the hash of the previous record. Removing or changing a
@@ -66,6 +66,7 @@ const HASH_AT: usize = r#"{"hash":""#.len();
 #[derive(Debug, Clone)]
 struct Segment {
     path: PathBuf,
+    /// The number of its first record.
     first: u64,
     /// When the file was created, in seconds since 1970.
     begun: i64,
@@ -84,17 +85,21 @@ struct ChainWriter {
     dir: PathBuf,
     segments: VecDeque<Segment>,
     file: Option<BoxedFile>,
+    /// The number of the next record.
     next: u64,
+    /// The hash of the last record.
     last: String,
 }
 
 /// The audit log of a node.
 pub(crate) struct Audit {
     chains: [tokio::sync::Mutex<Option<ChainWriter>>; CHAINS.len()],
-    /// Also guards the files of the copies.
+    /// The progress of copying the logs of removed nodes (see `copies.rs`). The lock also guards the copied files.
     copying: tokio::sync::Mutex<Progress>,
     pending: Mutex<Vec<Value>>,
+    /// The number of read and denial records that were dropped since the last flush.
     lost: AtomicU64,
+    /// The state of the rate limit on denial records.
     refusals: AtomicU64,
 }
 
@@ -148,7 +153,7 @@ impl ChainWriter {
     ) -> std::io::Result<()> {
         record["number"] = self.next.into();
         record["prev"] = self.last.clone().into();
-        let (line, hash) = seal(&record.to_string());
+        let (line, hash) = hash_record(&record.to_string());
         let is_full = self.segments.back().is_some_and(|segment| segment.bytes >= FILE_BYTES_MAX);
         if self.file.is_none() || is_full {
             let begun = now_us.div_euclid(1_000_000);
@@ -190,14 +195,14 @@ impl ChainWriter {
             if self.segments.len() < 2 || !(is_old || bytes > options.bytes_max) {
                 return Ok(());
             }
-            let gone = self.segments.pop_front().expect("there are two");
-            disk.remove(&gone.path).await?;
+            let oldest = self.segments.pop_front().expect("there are two");
+            disk.remove(&oldest.path).await?;
         }
     }
 }
 
 /// Returns the line for a record, and its hash.
-fn seal(record: &str) -> (String, String) {
+fn hash_record(record: &str) -> (String, String) {
     let hash: String = digest(&SHA256, record.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     (format!("{{\"hash\":\"{hash}\",{}\n", &record[1..]), hash)
 }
@@ -206,17 +211,17 @@ fn seal(record: &str) -> (String, String) {
 pub fn check_line(line: &str) -> Option<(Value, String, bool)> {
     let hash = line.get(HASH_AT..HASH_AT + 64)?;
     let record = format!("{{{}", line.get(HASH_AT + 64 + r#"","#.len()..)?.trim_end());
-    let is_right = seal(&record).1 == hash;
-    Some((serde_json::from_str(&record).ok()?, hash.to_owned(), is_right))
+    let is_intact = hash_record(&record).1 == hash;
+    Some((serde_json::from_str(&record).ok()?, hash.to_owned(), is_intact))
 }
 
 impl Access {
-    fn record(&self, who: &dyn std::fmt::Display, what: &str, more: Value) -> Value {
+    fn record(&self, who: &dyn std::fmt::Display, what: &str, details: Value) -> Value {
         let mut record = json!({
             "node": self.ctx.info.id.0, "time": timestamp(self.ctx.env.context.clock.wall().0), "who": who.to_string(), "what": what,
         });
-        if let (Value::Object(record), Value::Object(more)) = (&mut record, more) {
-            record.extend(more);
+        if let (Value::Object(record), Value::Object(details)) = (&mut record, details) {
+            record.extend(details);
         }
         record
     }
@@ -225,8 +230,8 @@ impl Access {
     ///
     /// # Errors
     /// [`ErrorCode::DiskFull`] if the record cannot be written. The operation must then not be performed.
-    pub(crate) async fn audit(&self, who: &Principal, what: &str, more: Value) -> Result<u64, ErrorBody> {
-        let record = self.record(who, what, more);
+    pub(crate) async fn audit(&self, who: &Principal, what: &str, details: Value) -> Result<u64, ErrorBody> {
+        let record = self.record(who, what, details);
         self.write_audit(AuditChain::Changes, vec![record], true).await.map_err(|error| {
             let message = format!("cannot record the operation in the audit log: {error}");
             ErrorBody::new(ErrorCode::DiskFull, message)
@@ -259,9 +264,9 @@ impl Access {
 
     /// Queues a record of a read, if the audit settings of the projects select it.
     pub(crate) fn audit_read(&self, admitted: &Admitted, keys: usize) {
-        if let Some((who, mut more)) = admitted.record() {
-            more["keys"] = keys.into();
-            self.enqueue_record(self.record(who, "read", more));
+        if let Some((who, mut details)) = admitted.record() {
+            details["keys"] = keys.into();
+            self.enqueue_record(self.record(who, "read", details));
         }
     }
 
@@ -348,7 +353,7 @@ pub(crate) fn describe_changes<'a>(
     catalog: &Catalog,
     definitions: impl IntoIterator<Item = &'a Definition>,
     extensions: &ExtensionMap,
-    gone: &[DefinitionId],
+    dropped: &[DefinitionId],
 ) -> Option<Value> {
     // A definition and its annotations form one document.
     let mut after: BTreeMap<DefinitionId, (Option<&Definition>, Option<About>)> = BTreeMap::new();
@@ -381,17 +386,17 @@ pub(crate) fn describe_changes<'a>(
         let before = before(id);
         (before.as_ref() != Some(&text)).then(|| (id.to_string(), before, Some(text)))
     });
-    let gone = gone.iter().filter_map(|id| Some((id.to_string(), Some(before(id)?), None)));
-    let (mut listed, mut bytes, mut more) = (Vec::new(), 0, 0);
-    for (name, before, after) in changed.chain(gone) {
+    let dropped = dropped.iter().filter_map(|id| Some((id.to_string(), Some(before(id)?), None)));
+    let (mut listed, mut bytes, mut omitted) = (Vec::new(), 0, 0);
+    for (name, before, after) in changed.chain(dropped) {
         let [before, after] = [before, after].map(|text| text.map(truncate));
         bytes += name.len() + [&before, &after].into_iter().flatten().map(String::len).sum::<usize>();
         match bytes <= TEXTS_BYTES_MAX {
             true => listed.push(json!({"name": name, "before": before, "after": after})),
-            false => more += 1,
+            false => omitted += 1,
         }
     }
-    (!listed.is_empty() || more > 0).then(|| json!({"definitions": listed, "more": more}))
+    (!listed.is_empty() || omitted > 0).then(|| json!({"definitions": listed, "more": omitted}))
 }
 
 fn truncate(mut text: String) -> String {
@@ -473,8 +478,8 @@ mod tests {
         let complete: Vec<String> = lines(&disk).await.into_iter().filter(|line| line.ends_with('}')).collect();
         let mut prev = String::new();
         for (at, line) in complete.iter().enumerate() {
-            let (record, hash, is_right) = check_line(line).unwrap();
-            assert!(is_right && record["number"] == at + 1 && record["prev"] == prev.as_str(), "{line}");
+            let (record, hash, is_intact) = check_line(line).unwrap();
+            assert!(is_intact && record["number"] == at + 1 && record["prev"] == prev.as_str(), "{line}");
             prev = hash;
         }
         assert_eq!(complete.len(), 12);

@@ -47,7 +47,7 @@ pub struct Gate {
     issuer: Arc<RwLock<Result<Issuer, ErrorBody>>>,
     /// Incremented whenever `issuer` changes, to invalidate cached authorizations.
     issuer_version: Arc<AtomicU64>,
-    /// Whether a token has arrived that matches none of the keys.
+    /// Whether a token has arrived whose signature matches none of the issuer's keys.
     lacks_key: Arc<AtomicBool>,
     /// The progress of fetching the issuer's keys.
     pub key_fetches: Arc<KeyFetches>,
@@ -69,8 +69,9 @@ fn forbidden<T>(message: String) -> Result<T, ErrorBody> {
     Err(ErrorBody::new(ErrorCode::Forbidden, message))
 }
 
-/// A node of another cluster. Only those of the home cluster may act for a principal, as their HTTP API does.
-fn of_cluster(from: &PeerIdentity, named: &str, catalog: &Catalog) -> Result<Principal, ErrorBody> {
+/// Identifies a node of another cluster. Only nodes of the federation's home cluster may act on behalf of the principal
+/// in `named`, which their HTTP API does for its callers.
+fn identify_remote_node(from: &PeerIdentity, named: &str, catalog: &Catalog) -> Result<Principal, ErrorBody> {
     let found = catalog.federation().and_then(|federation| {
         let cluster = federation.clusters.iter().find(|cluster| Some(cluster.id.0) == from.cluster())?;
         Some((&cluster.name, cluster.name == federation.home))
@@ -125,7 +126,7 @@ impl Gate {
         self.authenticate(from, caller, catalog).map(|caller_identity| caller_identity.who)
     }
 
-    /// If a request was denied and its token has no groups, adds the reason to the message.
+    /// If a request was denied and the groups claim of its token could not be used, appends the reason to the message.
     pub(crate) fn explain(&self, body: &[u8], mut error: ErrorBody) -> ErrorBody {
         if error.code == ErrorCode::Forbidden
             && let Ok(caller) = Caller::get(&mut Reader::new(body))
@@ -177,7 +178,7 @@ impl Gate {
             _ if from.is_anonymous() => {
                 return forbidden("a client without a certificate must send an API key or token".into());
             }
-            _ if from.cluster().is_some() => of_cluster(from, named, catalog)?,
+            _ if from.cluster().is_some() => identify_remote_node(from, named, catalog)?,
             PeerIdentity::Node(_) if named.is_empty() => Principal::Node,
             PeerIdentity::Node(_) => Principal::Certificate(named.to_owned()),
             PeerIdentity::Client(principal) if named.is_empty() || named == principal => {
@@ -214,14 +215,14 @@ impl Gate {
         let issuer = self.issuer.read().unwrap_or_else(PoisonError::into_inner);
         let issuer = issuer.as_ref().map_err(Clone::clone)?;
         issuer.verify(token, self.clock.wall().0).or_else(|why| {
-            if why == BadToken::Unsigned && issuer.lacks_key_of(token) && self.key_fetches.request(token) {
+            if why == BadToken::BadSignature && issuer.lacks_key_of(token) && self.key_fetches.request(token) {
                 let message = format!("cannot verify the token yet: {why}; node {} is fetching them again", self.node);
                 return Err(ErrorBody {
                     retry_after_ms: KEY_FETCH_RETRY_MS,
                     ..ErrorBody::new(ErrorCode::NotReady, message)
                 });
             }
-            self.lacks_key.fetch_or(why == BadToken::Unsigned, Ordering::Relaxed);
+            self.lacks_key.fetch_or(why == BadToken::BadSignature, Ordering::Relaxed);
             forbidden(format!("invalid token: {why}"))
         })
     }

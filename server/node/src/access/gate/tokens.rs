@@ -41,7 +41,7 @@ pub struct Issuer {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadToken {
     #[error("the signature does not match any of the issuer's keys")]
-    Unsigned,
+    BadSignature,
     #[error("the issuer is not {0}")]
     Issuer(String),
     #[error("the audience does not include {0}")]
@@ -49,7 +49,7 @@ pub(crate) enum BadToken {
     #[error("it has expired")]
     Expired,
     #[error("it is not valid yet")]
-    Early,
+    NotYetValid,
     #[error("claim {0} is missing or malformed")]
     Claim(String),
     #[error("the issuer has not verified the email address")]
@@ -60,7 +60,7 @@ pub(crate) enum BadToken {
     )]
     EmailStatusMissing,
     #[error("expected a signed JSON Web Token of at most {TOKEN_BYTES_MAX} bytes")]
-    Form,
+    Malformed,
 }
 
 impl Issuer {
@@ -78,8 +78,8 @@ impl Issuer {
             let key: Jwk = serde_json::from_value(key).ok()?;
             let signs = matches!(key.common.public_key_use, None | Some(PublicKeyUse::Signature));
             let is_public = !matches!(key.algorithm, AlgorithmParameters::OctetKey(_));
-            let checks = DecodingKey::from_jwk(&key).ok().filter(|_| signs && is_public)?;
-            Some((key.common.key_id, checks))
+            let decoding_key = DecodingKey::from_jwk(&key).ok().filter(|_| signs && is_public)?;
+            Some((key.common.key_id, decoding_key))
         };
         let set: KeySet = serde_json::from_slice(key_set.strip_prefix("\u{feff}".as_bytes()).unwrap_or(key_set))?;
         Ok(Self {
@@ -97,8 +97,8 @@ impl Issuer {
 
     /// Whether the token names a key ID that is not in the key set.
     pub(super) fn lacks_key_of(&self, token: &str) -> bool {
-        let named = jsonwebtoken::decode_header(token).ok().and_then(|header| header.kid);
-        named.is_some() && self.keys.iter().all(|(id, _)| *id != named)
+        let key_id = jsonwebtoken::decode_header(token).ok().and_then(|header| header.kid);
+        key_id.is_some() && self.keys.iter().all(|(id, _)| *id != key_id)
     }
 
     /// The number of usable signing keys.
@@ -111,15 +111,15 @@ impl Issuer {
         let claims = self.claims(token)?;
         let holder = Claims { values: &claims, options: &self.config, rules: &self.rules };
         holder.check_audience()?;
-        let wrong = |claim: &str| BadToken::Claim(claim.to_owned());
-        let moment =
-            |claim| claims.get(claim).and_then(Value::as_f64).map(|s| (s * 1e6) as i64).ok_or_else(|| wrong(claim));
-        let until_us = moment("exp")?.saturating_add(LEEWAY_US);
+        let bad_claim = |claim: &str| BadToken::Claim(claim.to_owned());
+        let timestamp_us =
+            |claim| claims.get(claim).and_then(Value::as_f64).map(|s| (s * 1e6) as i64).ok_or_else(|| bad_claim(claim));
+        let until_us = timestamp_us("exp")?.saturating_add(LEEWAY_US);
         if now_us >= until_us {
             return Err(BadToken::Expired);
         }
-        if claims.contains_key("nbf") && now_us < moment("nbf")?.saturating_sub(LEEWAY_US) {
-            return Err(BadToken::Early);
+        if claims.contains_key("nbf") && now_us < timestamp_us("nbf")?.saturating_sub(LEEWAY_US) {
+            return Err(BadToken::NotYetValid);
         }
         let mut names = vec![holder.user()?];
         let hint = holder.groups().map(|groups| names.extend(groups)).err();
@@ -129,26 +129,26 @@ impl Issuer {
     /// Returns the claims of a token if the issuer has signed it.
     fn claims(&self, token: &str) -> Result<Map<String, Value>, BadToken> {
         if token.len() > TOKEN_BYTES_MAX {
-            return Err(BadToken::Form);
+            return Err(BadToken::Malformed);
         }
-        let header = jsonwebtoken::decode_header(token).map_err(|_| BadToken::Form)?;
+        let header = jsonwebtoken::decode_header(token).map_err(|_| BadToken::Malformed)?;
         // The library refuses an algorithm that is not of the key's family.
         let mut rules = Validation::new(header.alg);
         rules.set_required_spec_claims(&["iss"]);
         rules.set_issuer(&[&self.config.issuer]);
         rules.validate_aud = false;
         rules.validate_exp = false;
-        let named = self.keys.iter().filter(|(id, _)| id.is_none() || header.kid.is_none() || *id == header.kid);
-        for (_, key) in named.take(KEYS_TRIED_MAX) {
+        let candidates = self.keys.iter().filter(|(id, _)| id.is_none() || header.kid.is_none() || *id == header.kid);
+        for (_, key) in candidates.take(KEYS_TRIED_MAX) {
             return match jsonwebtoken::decode(token, key, &rules).map_err(|error| error.into_kind()) {
                 Ok(token) => Ok(token.claims),
                 Err(ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm) => continue,
                 Err(ErrorKind::InvalidIssuer) => Err(BadToken::Issuer(self.config.issuer.clone())),
                 Err(ErrorKind::MissingRequiredClaim(claim)) => Err(BadToken::Claim(claim)),
-                Err(_) => Err(BadToken::Form),
+                Err(_) => Err(BadToken::Malformed),
             };
         }
-        Err(BadToken::Unsigned)
+        Err(BadToken::BadSignature)
     }
 }
 
@@ -191,13 +191,13 @@ pub(super) mod tests {
     fn an_invalid_token_is_rejected_with_the_reason() {
         let claim = |name: &str| BadToken::Claim(name.into());
         for (name, second, why) in [
-            ("RS256", 969, BadToken::Early),
+            ("RS256", 969, BadToken::NotYetValid),
             ("RS256", 4_000_000_030, BadToken::Expired),
-            ("of the next key", 2_000, BadToken::Unsigned),
-            ("changed", 2_000, BadToken::Unsigned),
-            ("by a shared secret", 2_000, BadToken::Unsigned),
-            ("by a public key as secret", 2_000, BadToken::Unsigned),
-            ("unsigned", 2_000, BadToken::Form),
+            ("of the next key", 2_000, BadToken::BadSignature),
+            ("changed", 2_000, BadToken::BadSignature),
+            ("by a shared secret", 2_000, BadToken::BadSignature),
+            ("by a public key as secret", 2_000, BadToken::BadSignature),
+            ("unsigned", 2_000, BadToken::Malformed),
             ("other issuer", 2_000, BadToken::Issuer("https://id.example".into())),
             ("other audience", 2_000, BadToken::Audience("stoa".into())),
             ("no audience", 2_000, claim("aud")),

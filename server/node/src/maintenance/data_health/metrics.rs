@@ -10,7 +10,7 @@ use super::drift::PENDING;
 use super::findings::{Findings, owner};
 use crate::context::metrics::{OTHER, register};
 
-/// The problems, and the freshness targets, with series of their own. The worst come first.
+/// The most problems, and the most freshness targets, that get their own Prometheus labels. The worst come first.
 const NAMED_MAX: usize = 2_000;
 const SUBJECT_LABELS: [&str; 5] = ["group", "view", "source", "feature", "check"];
 

@@ -1,8 +1,8 @@
 //! Requests about the federation, from operators and from the nodes of other clusters.
 //!
-//! This service owns the report of the federation agent, and counts the synchronizations of members. It runs no loop
-//! and never calls another cluster: the agent outside this crate does that. Start at [`FederationEndpoint::federate`]
-//! and `sync.rs`.
+//! This service holds the status that the federation agent reports, and counts how often each member has synchronized.
+//! It runs no loop and never calls another cluster: the agent outside this crate does that. Start at
+//! [`FederationEndpoint::federate`] and `sync.rs`.
 
 mod consent;
 mod failover;
@@ -31,9 +31,9 @@ use crate::reads::Reads;
 use crate::replicas::table::ReplicaTable;
 use crate::replicas::time::ClusterTime;
 
-/// Steps that one audit record lists.
+/// The most steps that one audit record lists.
 const AUDITED_STEPS_MAX: usize = 200;
-/// A metadata leader that has heard no quorum for this long may have been replaced.
+/// A metadata leader that no quorum has acknowledged for this long may have been replaced.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// Serves the requests about the federation, from operators and from other clusters.
@@ -94,9 +94,10 @@ impl FederationEndpoint {
         match &command {
             C::FinishPromotion((project, _)) if catalog.is_moving_to(&who, project) => {}
             C::FinishPromotion(_) | C::Acknowledge(_) | C::Sync(_) | C::Claim(_) | C::Ready(_) | C::Diverge(_) => {
-                need_node(&who)?
+                require_node(&who)?
             }
-            // These decide whom the cluster trusts, so open projects are not enough.
+            // These decide whom the cluster trusts, so they need the administrator. `may_operate` also admits other
+            // callers while no project has access rules.
             C::Create(_) | C::Import(_) | C::AddCluster(_) | C::Join(_) if !who.is_administrator() => {
                 return Err(ErrorBody::new(
                     ErrorCode::Forbidden,
@@ -122,7 +123,7 @@ impl FederationEndpoint {
         (who, request): (Principal, ProgressRequest),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        need_node(&who)?;
+        require_node(&who)?;
         let checkpoint = match request {
             ProgressRequest::Load(group) => {
                 let progress =
@@ -135,14 +136,16 @@ impl FederationEndpoint {
     }
 }
 
-/// The primary of a project, if this cluster is federated and knows the project. For no project, a home names itself.
+/// The primary cluster of a project, if this cluster is federated and knows the project. If `project` is empty, the
+/// federation's home cluster returns itself.
 pub(crate) fn locate(catalog: &Catalog, (who, project): (Principal, String)) -> Option<ClusterInfo> {
     let federation = catalog.federation()?;
     let is_known = catalog.project(&project).is_some() || (project.is_empty() && federation.is_home());
     federation.cluster(catalog.primary(&project)).filter(|_| is_known).map(|cluster| shown_to(catalog, &who, cluster))
 }
 
-/// A cluster that must not get the caller's secret is shown without addresses, so that no client sends it there.
+/// Omits the addresses of a cluster that must not receive the caller's API key or token, so that no client sends it
+/// there.
 fn shown_to(catalog: &Catalog, who: &Principal, cluster: &ClusterInfo) -> ClusterInfo {
     match catalog.may_present(who, &cluster.name) {
         true => cluster.clone(),
@@ -150,7 +153,7 @@ fn shown_to(catalog: &Catalog, who: &Principal, cluster: &ClusterInfo) -> Cluste
     }
 }
 
-fn need_node(who: &Principal) -> Result<(), ErrorBody> {
+fn require_node(who: &Principal) -> Result<(), ErrorBody> {
     match who {
         Principal::Node => Ok(()),
         _ => Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not act as this cluster's federation agent"))),

@@ -1,7 +1,8 @@
 //! Requests about [generations](stoa_protocol::generation).
 //!
-//! All state is in the metadata. The loop in `cleanup.rs` discards hidden generations. This service does not route rows
-//! between generations; `writes/generations.rs` does. Start at [`GenerationManager::change_generation`].
+//! All state is in the metadata. The loop in `cleanup.rs` discards staged and previous generations that are no longer
+//! needed. This service does not route rows between generations; `writes/generations.rs` does. Start at
+//! [`GenerationManager::change_generation`].
 
 mod cleanup;
 mod loads;
@@ -63,6 +64,8 @@ impl GenerationManager {
         self.ctx.spawn_critical("discard generations", run(self.clone()));
     }
 
+    /// Lists the generations of the named feature group. Without a name, summarizes all visible feature groups that
+    /// have a staged or previous generation, or are unfinished.
     pub(crate) async fn list_generations(
         &self,
         (who, name): (Principal, Option<FullName>),
@@ -99,6 +102,8 @@ impl GenerationManager {
         Ok(encode(list))
     }
 
+    /// Authorizes, audits and commits a command. `checked_against` identifies the data quality checks that the client
+    /// has applied to a replacement.
     pub(crate) async fn change_generation(
         &self,
         (who, command): (Principal, GenerationCommand),

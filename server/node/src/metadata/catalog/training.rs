@@ -46,7 +46,8 @@ impl CatalogRequests {
             }
             TrainingSetsRequest::Backup((project, after)) => {
                 catalog.may_back_up(&who, project.as_deref())?;
-                // A project's view may read personal features of another project, which its owner cannot back up.
+                // A view may read personal features of another project, which the owner of the view's project may not
+                // back up. The profile has statistics of those features, so it is then omitted.
                 let copy = |set: &TrainingSet| {
                     let is_allowed =
                         catalog.may_operate(&who).is_ok() || readable_view(&catalog, &who, &set.view).is_ok();
@@ -81,7 +82,7 @@ impl CatalogRequests {
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let recorded = self.metadata.read_metadata(attempt.limit, Recorded::of).await?;
-        let (what, details) = admit(&recorded, &who, &mut change, self.clock.cluster_time_us())?;
+        let (what, details) = prepare_change(&recorded, &who, &mut change, self.clock.cluster_time_us())?;
         let number = self.access.audit(&who, what, details).await?;
         let done = self.metadata.propose_record(RecordChange::Training(change), attempt).await;
         self.access.audit_outcome(&who, number, &done).await;
@@ -90,7 +91,7 @@ impl CatalogRequests {
 }
 
 /// Checks a change and fills in the fields that the cluster sets. Returns its audit event.
-fn admit(
+fn prepare_change(
     Recorded { catalog, records, .. }: &Recorded,
     who: &Principal,
     change: &mut TrainingChange,
@@ -120,7 +121,8 @@ fn admit(
             let mut entities = exported_entities(catalog, who, &export.view)?;
             export.check()?;
             (export.created_us, export.created_by) = (now_us, who.to_string());
-            // A training set whose labels are a history is recorded twice: for that feature group, then for its view.
+            // If a training set takes its labels from a feature group's history, its export is recorded twice: first
+            // for that feature group, then for the view. Keep the entity of the first record.
             let earlier = records.exports(None).find(|of| of.path == export.path && of.key() == export.key());
             entities.extend(earlier.and_then(|of| group_entity(catalog, who, &of.view)));
             export.entities = Vec::from_iter(entities);
@@ -136,7 +138,8 @@ fn admit(
     })
 }
 
-/// An export names a view, or a feature group whose history it holds. If both have that name, it counts for both.
+/// The entities whose data an export holds, so that an erasure can find it. `name` is a view, or a feature group whose
+/// history was exported. If both have that name, the entities of both are returned.
 fn exported_entities(catalog: &Catalog, who: &Principal, name: &FullName) -> Result<BTreeSet<String>, ErrorBody> {
     let mut entities = BTreeSet::from_iter(group_entity(catalog, who, name));
     match readable_view(catalog, who, name) {

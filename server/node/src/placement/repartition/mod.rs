@@ -1,5 +1,5 @@
-//! Carries out the splits and merges in the metadata (see `stoa_cluster::repartitions`). The leader of each source does
-//! its part, and a new leader continues from the logs and the metadata.
+//! Executes the splits and merges that the metadata lists (see `stoa_cluster::repartitions`). The leader of each source
+//! partition drives its own part, and a new leader resumes from the logs and the metadata.
 //!
 //! - `copy.rs` sends the rows of a source to its targets.
 //! - `intake.rs` receives them at the leader of a target.
@@ -45,28 +45,31 @@ const CONSUMER_WAIT_MAX: Duration = Duration::from_secs(3_600);
 const FAILING_MAX: Duration = Duration::from_secs(300);
 
 /// The timeout of a ping that checks whether a node is running.
-const PING_LIMIT: Duration = Duration::from_millis(200);
+const PING_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The interval of the loop while no split or merge is in progress.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
-/// A job for the leader of a source. One task at a time runs it, and it is restarted for as long as it is due.
+/// A job for the leader of a source. One task at a time runs it, and it is restarted while `duties` still returns it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Duty {
+    /// Copy the rows to the targets.
     Copy,
-    GiveUp,
+    /// Abort, because the source has been sealed against writes for too long.
+    Abort,
     /// Resume normal operation after an abort.
-    Stay,
+    Resume,
+    /// Report that the source is no longer needed after the switch.
     End,
 }
 
-/// The stage of each split or merge, and since when this node has seen it.
-type Seen = BTreeMap<PartitionSetId, (Stage, BootTime)>;
+/// The stage of each split or merge, and when this node first observed that stage.
+type ObservedStages = BTreeMap<PartitionSetId, (Stage, BootTime)>;
 
 /// Runs the duties of all sources that this node leads.
 pub(crate) async fn drive(placement: Arc<Placement>) {
     let mut states = placement.ctx.state.subscribe();
-    let (mut tasks, mut busy, mut seen) = (JoinSet::new(), BTreeSet::new(), Seen::new());
+    let (mut tasks, mut busy, mut seen) = (JoinSet::new(), BTreeSet::new(), ObservedStages::new());
     loop {
         while let Some(ended) = tasks.try_join_next() {
             busy.remove(
@@ -124,26 +127,31 @@ impl Placement {
         self.metadata.propose(MetadataCommand::ReportRepartition(report), PEER_TIMEOUT).await.map(|_| Vec::new())
     }
 
-    fn duties(&self, state: &ClusterMetadata, seen: &Seen, hosted: &HostedReplica) -> Vec<(PartitionSetId, Duty)> {
+    fn duties(
+        &self,
+        state: &ClusterMetadata,
+        seen: &ObservedStages,
+        hosted: &HostedReplica,
+    ) -> Vec<(PartitionSetId, Duty)> {
         let partition = hosted.replica.partition();
         let Some(repartition) = state.repartition_from(partition) else {
-            let given_up =
-                hosted.view.reader().repartition_id().map(PartitionSetId).filter(|id| state.was_aborted(*id));
-            return given_up.into_iter().map(|id| (id, Duty::Stay)).collect();
+            let aborted = hosted.view.reader().repartition_id().map(PartitionSetId).filter(|id| state.was_aborted(*id));
+            return aborted.into_iter().map(|id| (id, Duty::Resume)).collect();
         };
-        let (source, own) = repartition.source(partition).expect("it was found by this source");
+        let (source, source_stage) = repartition.source(partition).expect("it was found by this source");
         let waited = self.ctx.now().since(seen[&repartition.id].1);
         let duties = match repartition.stage() {
             Stage::Copying => vec![Duty::Copy],
             Stage::Sealing => {
                 let is_late = waited > SEALED_MAX && hosted.view.reader().sealed().is_some();
-                (*own == Stage::Sealing)
+                (*source_stage == Stage::Sealing)
                     .then_some(Duty::Copy)
                     .into_iter()
-                    .chain(is_late.then_some(Duty::GiveUp))
+                    .chain(is_late.then_some(Duty::Abort))
                     .collect()
             }
-            _ if *own == Stage::Ended || waited < self.ctx.options.repartition.keep => Vec::new(),
+            _ if *source_stage == Stage::Ended || waited < self.ctx.options.repartition.keep => Vec::new(),
+            // Keep the source for lagging consumers. An urgent purge of erased rows shortens this wait.
             _ if waited < CONSUMER_WAIT_MAX
                 && (!self.erasure.is_purge_urgent(state) || waited < self.erasure.purging.period() / 8)
                 && self.streams.is_needed_by_consumer(state, hosted, source.index) =>
@@ -159,8 +167,8 @@ impl Placement {
         let partition = hosted.replica.partition();
         let done = match duty {
             Duty::Copy => self.copy_or_abort(hosted, id).await,
-            Duty::GiveUp => self.abort(id, "the source partition has rejected writes for too long").await,
-            Duty::Stay => self.propose_transfer(hosted, RepartitionStep::Abort(id.0)).await.map(drop),
+            Duty::Abort => self.abort(id, "the source partition has rejected writes for too long").await,
+            Duty::Resume => self.propose_transfer(hosted, RepartitionStep::Abort(id.0)).await.map(drop),
             Duty::End => self.report_stage(id, partition, Stage::Ended, Vec::new()).await,
         };
         if let Err(error) = done {
@@ -176,8 +184,8 @@ impl Placement {
             if !hosted.replica.is_leader() || self.ctx.state().repartition(id).is_none_or(Repartition::has_switched) {
                 return Err(error);
             }
-            let is_hopeless = matches!(error.code, ErrorCode::MemoryFull | ErrorCode::TooLarge);
-            if is_hopeless || self.ctx.now().since(*first_failure.get_or_insert(self.ctx.now())) > FAILING_MAX {
+            let is_permanent = matches!(error.code, ErrorCode::MemoryFull | ErrorCode::TooLarge);
+            if is_permanent || self.ctx.now().since(*first_failure.get_or_insert(self.ctx.now())) > FAILING_MAX {
                 return self.abort(id, &error.message).await;
             }
             tracing::debug!(partition = hosted.replica.partition().0, %error, "cannot copy rows");
@@ -206,15 +214,16 @@ impl Placement {
     /// would be chosen for having the fewest replicas.
     async fn repartition_command(&self, request: RepartitionRequest) -> MetadataCommand {
         let state = self.ctx.state();
-        let has_choice = matches!(request, RepartitionRequest::Split(_)) && state.map.nodes.len() > state.zones().len();
+        let has_placement_choice =
+            matches!(request, RepartitionRequest::Split(_)) && state.map.nodes.len() > state.zones().len();
         let ping = |node: &NodeInfo| {
             let (id, addr) = (node.id, node.addr);
             async move {
-                (id == self.ctx.info.id || self.ctx.env.peers.is_at(Some(id), addr, PING_LIMIT).await).then_some(id)
+                (id == self.ctx.info.id || self.ctx.env.peers.is_at(Some(id), addr, PING_TIMEOUT).await).then_some(id)
             }
             .boxed()
         };
-        let pings: Vec<_> = state.map.nodes.iter().filter(|_| has_choice).map(ping).collect();
+        let pings: Vec<_> = state.map.nodes.iter().filter(|_| has_placement_choice).map(ping).collect();
         MetadataCommand::Repartition(Repartitioning {
             asked: request,
             answering: join_all(pings).await.into_iter().flatten().collect(),

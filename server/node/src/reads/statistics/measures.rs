@@ -1,4 +1,5 @@
-//! What a sample records of each value. `python/package/stoa/offline/_training/profile.py` measures training sets alike.
+//! Reduces sampled feature values to numbers and categories, as `docs/internals/profiles.md` specifies.
+//! `python/package/stoa/offline/_training/profile.py` computes the same measures for training sets.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,9 +11,9 @@ use stoa_protocol::types::ItemType;
 use stoa_protocol::value::array_items;
 use stoa_protocol::{FeatureType, Value};
 
-/// Categories of a feature whose text is returned.
+/// Only this many of a feature's most frequent categories are returned with their text. The others have only a hash.
 const TEXTS_MAX: usize = 64;
-/// The leading characters of a string, and items of a vector, that details cover. Stored profiles depend on both.
+/// Only this many leading characters of a string, and items of a vector, are measured. Stored profiles depend on both.
 const TEXT_CHARS_MAX: usize = 256;
 const VECTOR_ITEMS_MAX: usize = 2_048;
 
@@ -63,10 +64,13 @@ impl Tally {
 pub(crate) struct DetailTally {
     lists: u64,
     items: Tally,
+    /// Integers, treated as categories.
     codes: Tally,
     lengths: Tally,
+    /// The character classes in each string, as a bit mask.
     shapes: Tally,
     norms: Tally,
+    /// Each vector, normalized and projected to a few dimensions.
     directions: Vec<[u8; DIRECTION_DIMENSIONS]>,
 }
 
@@ -87,7 +91,7 @@ impl DetailTally {
     }
 
     pub fn finish(mut self, feature: u16) -> FeatureDetails {
-        // In row order, they could be matched with those of another feature.
+        // Sort for privacy: in row order, the directions could be linked to those of another feature.
         self.directions.sort_unstable();
         let mut details = FeatureDetails::default();
         (details.feature, details.directions) = (feature, self.directions.concat());
@@ -137,13 +141,14 @@ impl DetailTally {
         if largest == 0.0 {
             return self.norms.add_number(0.0);
         }
-        let (mut squares, mut folded) = (0.0, [0.0; DIRECTION_DIMENSIONS]);
+        let (mut squares, mut projected) = (0.0, [0.0; DIRECTION_DIMENSIONS]);
         for (at, item) in items.iter().map(|item| item / largest).enumerate() {
             squares += item * item;
-            folded[at % DIRECTION_DIMENSIONS] += if mix(at as u64) & 1 == 0 { item } else { -item };
+            projected[at % DIRECTION_DIMENSIONS] += if mix(at as u64) & 1 == 0 { item } else { -item };
         }
         self.norms.add_number(largest * (squares / items.len() as f64).sqrt());
-        self.directions.push(folded.map(|sum| ((sum / squares.sqrt()).clamp(-1.0, 1.0) * 127.0).round() as i8 as u8));
+        self.directions
+            .push(projected.map(|sum| ((sum / squares.sqrt()).clamp(-1.0, 1.0) * 127.0).round() as i8 as u8));
     }
 }
 

@@ -1,16 +1,16 @@
-//! Cluster time: the median of the nodes' wall clocks, without its jumps.
+//! Cluster time: follows the median of the nodes' wall clocks, but ignores large steps of that median.
 //!
 //! Every time here is an offset from this node's boot clock, in microseconds, so it is constant while nothing jumps.
 //!
-//! 1. A starting node takes cluster time from a peer. If no peer has it, the cluster was down for an unknown time, and
-//!    the node takes the median wall clock. That is provisional until a majority agrees with it.
+//! 1. A starting node adopts a peer's cluster time. If no peer has one, the cluster was down for an unknown time, and
+//!    the node uses the median wall clock. That is provisional until a majority agrees with it, and then *settled*.
 //! 2. From then on it slews toward the median, but ignores one that is more than [`SKEW_US_MAX`] away.
-//! 3. It takes a peer's cluster time if that fits the median better, as after a pause that stopped its boot clock.
+//! 3. It adopts a peer's cluster time if that is closer to the median, as after a pause that stopped its boot clock.
 //! 4. A time before the newest timestamp in the node's logs is wrong, so the node returns to step 1.
 
 use stoa_env::BootTime;
 
-/// The largest difference that is not a fault. It is above leap seconds and routine NTP steps.
+/// The largest tolerated clock skew. It exceeds leap seconds and routine NTP steps.
 pub(crate) const SKEW_US_MAX: i64 = 5_000_000;
 
 /// Slewing changes the rate by one part in this many.
@@ -84,18 +84,18 @@ impl ClusterClock {
         let (median, floor) = (samples.median(), logged_us.saturating_sub(micros(now) + SKEW_US_MAX));
         let own = previous.filter(|clock| clock.is_settled).map(|clock| clock.offset_at(now));
         let own = own.filter(|offset| *offset >= floor);
-        let fits = |offset: i64| median.distance(offset) <= SKEW_US_MAX;
+        let is_near_median = |offset: i64| median.distance(offset) <= SKEW_US_MAX;
         let peers = samples.peer_times.iter().map(|time| time.nearest(own.unwrap_or(samples.own_wall.low)));
-        let peers = peers.filter(|offset| *offset >= floor && (own.is_none() || fits(*offset)));
-        let known = own.into_iter().chain(peers).min_by_key(|offset| median.distance(*offset));
-        let settled = known.or_else(|| samples.majority().filter(|offset| *offset >= floor));
-        // In doubt the earlier time is safer, because it expires nothing.
+        let peers = peers.filter(|offset| *offset >= floor && (own.is_none() || is_near_median(*offset)));
+        let closest = own.into_iter().chain(peers).min_by_key(|offset| median.distance(*offset));
+        let settled = closest.or_else(|| samples.majority().filter(|offset| *offset >= floor));
+        // While the time is provisional, the lower bound is safer, because it expires no rows early.
         let offset = settled.unwrap_or(median.low);
-        let target = if fits(offset) { median.nearest(offset) } else { offset };
+        let target = if is_near_median(offset) { median.nearest(offset) } else { offset };
         Self { offset, target, since: now, median, is_settled: settled.is_some() }
     }
 
-    /// The time of the wall clocks however far they have jumped, if a majority agrees.
+    /// Adopts the median wall clock, however far it has jumped. Returns `None` unless a majority agrees with it.
     pub fn from_wall_clocks(samples: &Samples, now: BootTime) -> Option<Self> {
         let offset = samples.majority()?;
         Some(Self { offset, target: offset, since: now, median: samples.median(), is_settled: true })

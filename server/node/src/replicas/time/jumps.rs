@@ -1,4 +1,5 @@
-//! Keeps writes in order after an accepted jump of cluster time. Clients go on using the old time until they next ask.
+//! Preserves last-write-wins order after an operator has accepted a jump of cluster time (`stoa clock accept`). Clients
+//! keep timestamping rows with the old time until they next synchronize their clocks.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use super::skew::ACCEPTED_FOR;
 use super::sync::Time;
 use crate::context::tasks::lock;
 
-/// Clients of all releases ask every 10 s.
+/// How long a client may keep using the old time. Clients of all releases synchronize every 10 s.
 const CLIENT_LAG_MAX: Duration = Duration::from_secs(11);
 const RETRY_MS: u32 = 500;
 
@@ -23,7 +24,8 @@ pub(crate) struct Jump {
 }
 
 impl Time {
-    /// A node can take the new time from a peer before the operator's request reaches it, so every step is noted.
+    /// Replaces the clock, and records any jump. A node can adopt the new time from a peer before the operator's
+    /// request reaches it, so even jumps that were not yet accepted are recorded.
     pub(super) fn set_clock(&mut self, clock: ClusterClock, now: BootTime) {
         let by_us = self.clock.replace(clock).map_or(0, |old| clock.time_us(now).saturating_sub(old.time_us(now)));
         if by_us.saturating_abs() > SKEW_US_MAX {
@@ -33,11 +35,12 @@ impl Time {
 }
 
 impl ClusterTime {
-    /// Refuses a batch that takes its event times from cluster time if it could hide a later write.
+    /// Rejects a batch whose event times come from cluster time if it could supersede a write that is made later.
     pub(crate) fn check_jump(&self, group: &FeatureGroup, batch: &RowBatch, stamp_us: i64) -> Result<(), ErrorBody> {
         let (Time { jump, accepted_until, .. }, now) = (*lock(&self.time), self.ctx.now());
         let Some(Jump { at, by_us }) = jump.filter(|_| now < accepted_until) else { return Ok(()) };
-        // Where writers supply event times, a delete has at least the time of its client's own clock.
+        // A forward jump does not affect feature groups with writer-supplied event times, because their deletes are
+        // timestamped no earlier than the client's own wall clock.
         if by_us > 0 && group.event_time.is_none() && now.since(at) < CLIENT_LAG_MAX {
             let message = "cluster time was set forward; rows without an event time wait until all clients have it";
             return Err(ErrorBody { retry_after_ms: RETRY_MS, ..ErrorBody::new(ErrorCode::NotReady, message) });

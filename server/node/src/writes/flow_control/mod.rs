@@ -96,7 +96,7 @@ pub(crate) async fn watch_followers(writes: Arc<Writes>) {
         heavy.notified().await;
         let mut lags = BTreeMap::new();
         loop {
-            let is_heavy = lock(&writes.flow_control.rates).exceed_free_rate(writes.ctx.now());
+            let is_heavy = lock(&writes.flow_control.rates).exceeds_free_rate(writes.ctx.now());
             let lagging = if is_heavy { writes.poll_followers(&mut lags).await } else { BTreeSet::new() };
             let now = writes.ctx.now();
             logged.retain(|_, when| now.since(*when) < LOG_INTERVAL);

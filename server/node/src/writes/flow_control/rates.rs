@@ -1,8 +1,9 @@
-//! How long each batch has to wait while a node lags. Bulk writes yield to streaming writes:
+//! Token buckets that compute how long each batch waits while a follower lags. The *free rate* is the write rate that
+//! is never throttled. Bulk writes yield to streaming writes:
 //!
-//! - Bulk writes get what streaming writes leave of the free rate.
-//! - Streaming writes get the whole free rate, plus as much as bulk writes send. A load therefore never delays a stream,
-//!   and a stream is throttled only if it is the larger part of the traffic.
+//! - Bulk writes get the part of the free rate that streaming writes do not use.
+//! - Streaming writes get the whole free rate, plus one byte of credit per bulk byte. A bulk load therefore never
+//!   delays a stream, and a stream is throttled only if it is the larger part of the traffic.
 
 use std::time::Duration;
 
@@ -10,11 +11,11 @@ use stoa_env::BootTime;
 
 /// The bytes per second that a leader's node accepts even while a follower lags: 4,000 rows of 48 `Float32` features.
 const FREE_RATE: u64 = 1 << 20;
-/// How much unused rate can be saved up.
+/// The burst size of a bucket, as time at the free rate.
 const BURST: Duration = Duration::from_millis(500);
 /// Batches up to this size never wait.
 const FREE_BYTES: usize = 4 << 10;
-/// The credit that streaming writes can save up: what one load has in flight.
+/// The most credit that streaming writes can accumulate: the bytes that one bulk load has in flight.
 const CREDIT_BYTES_MAX: usize = 32 << 20;
 
 /// The priority of a write in flow control.
@@ -29,17 +30,18 @@ pub(crate) enum Traffic {
 pub(crate) struct Rates {
     all: Bucket,
     streaming: Bucket,
-    /// Recent bulk bytes that streaming writes have not matched yet.
+    /// The bytes that streaming writes may send without waiting. Bulk writes add to it, and it expires at
+    /// `credit_until`.
     credit: usize,
     credit_until: BootTime,
 }
 
-/// The time at which the bytes so far would have passed at the free rate.
+/// A token bucket, stored as the time at which all bytes charged so far will have drained at the free rate.
 #[derive(Debug, Default)]
 struct Bucket(BootTime);
 
 impl Rates {
-    /// Counts a batch, and returns its wait. That is at most `hold_max`, so no writer starves.
+    /// Charges a batch, and returns how long it must wait. That is at most `hold_max`, so no writer starves.
     pub fn count(&mut self, traffic: Traffic, bytes: usize, hold_max: Duration, now: BootTime) -> Duration {
         if bytes <= FREE_BYTES {
             return Duration::ZERO;
@@ -47,12 +49,12 @@ impl Rates {
         if now > self.credit_until {
             self.credit = 0;
         }
-        let behind_all = self.all.add(bytes, hold_max, now);
+        let shared_wait = self.all.add(bytes, hold_max, now);
         match traffic {
             Traffic::Bulk => {
                 self.credit = (self.credit + bytes).min(CREDIT_BYTES_MAX);
                 self.credit_until = now.plus(BURST + hold_max);
-                behind_all
+                shared_wait
             }
             Traffic::Streaming if bytes <= self.credit => {
                 self.credit -= bytes;
@@ -62,17 +64,17 @@ impl Rates {
         }
     }
 
-    pub fn exceed_free_rate(&self, now: BootTime) -> bool {
+    pub fn exceeds_free_rate(&self, now: BootTime) -> bool {
         self.all.0 > now
     }
 }
 
 impl Bucket {
     fn add(&mut self, bytes: usize, hold_max: Duration, now: BootTime) -> Duration {
-        let ahead = self.0.since(now);
-        let takes = Duration::from_micros(bytes as u64 * 1_000_000 / FREE_RATE);
-        self.0 = now.plus((ahead + takes).min(BURST + hold_max));
-        ahead.saturating_sub(BURST)
+        let backlog = self.0.since(now);
+        let cost = Duration::from_micros(bytes as u64 * 1_000_000 / FREE_RATE);
+        self.0 = now.plus((backlog + cost).min(BURST + hold_max));
+        backlog.saturating_sub(BURST)
     }
 }
 

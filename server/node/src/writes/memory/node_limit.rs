@@ -134,8 +134,8 @@ impl MemoryAdmission {
         }
     }
 
-    /// Polls the nodes with replicas of the partitions that this one leads. A silent node blocks no writes, because the
-    /// others may form a quorum.
+    /// Polls the nodes with replicas of the partitions that this one leads. An unresponsive node blocks no writes,
+    /// because the others may form a quorum.
     async fn poll_peers(&self) {
         let led = self.table.all_leading().into_iter();
         let mut nodes: BTreeSet<NodeId> = led.flat_map(|hosted| nodes_of(&hosted)).collect();
