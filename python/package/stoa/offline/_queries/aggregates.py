@@ -1,4 +1,4 @@
-"""Window aggregates as of each label, as SQL for any `Engine`. The online rules are in protocol/src/aggregate.
+"""Window aggregates as of each label, as SQL for any `Engine`. The online rules are in protocol/src/rows/aggregate.
 
 Joining each label with the events of its window would take quadratic time for a busy key. Time is therefore cut into
 hops. An event's *tile* is the hop of its event time. Its *slot* is the hop of its `_clock`, the time from which labels
