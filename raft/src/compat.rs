@@ -5,7 +5,7 @@ use std::time::Duration;
 use stoa_env::BootTime;
 use stoa_protocol::heartbeat::{GroupHeartbeat, HeartbeatReply};
 use stoa_protocol::read::ConfirmBy;
-use stoa_protocol::{ErrorBody, LogIndex, NodeId, PartitionId, ReplicaId};
+use stoa_protocol::{ErrorBody, LogIndex, NodeId, ReplicaId};
 
 use crate::replica::quiescence::Heartbeats;
 use crate::wal::RecoveredGroup;
