@@ -1,6 +1,7 @@
 //! Logging to standard error for the server, the Kafka worker and the Kubernetes controller. `STOA_LOG` sets the filter and
 //! `STOA_LOG_FORMAT` the format. Logging never blocks, even if nothing reads standard error.
 
+mod compat;
 mod format;
 mod queue;
 
@@ -59,8 +60,7 @@ pub fn run(style: Style, default_filter: &str, program: impl FnOnce() -> anyhow:
 fn start(style: Style, default_filter: &str, format: LogFormat) -> Log {
     let log = Log::start(format);
     let given = std::env::var("STOA_LOG").ok().filter(|given| !given.is_empty());
-    // Earlier releases logged under these targets.
-    let given = given.map(|given| given.replace("stoa::node", "stoa_node").replace("stoa::load", "stoa_load"));
+    let given = given.as_deref().map(compat::with_current_targets);
     let filter = EnvFilter::try_new(given.as_deref().unwrap_or(default_filter)).unwrap_or_else(|error| {
         log.put(&format.line(Level::WARN, &format!("invalid STOA_LOG, using {default_filter:?}: {error}")));
         EnvFilter::new(default_filter)
