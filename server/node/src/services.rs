@@ -94,6 +94,6 @@ impl Services {
 impl Drop for Services {
     /// The loops hold their services, so they would otherwise keep each other alive.
     fn drop(&mut self) {
-        self.ctx.tasks.abort_all();
+        self.ctx.close();
     }
 }

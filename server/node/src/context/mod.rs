@@ -19,7 +19,7 @@ pub(crate) mod tasks;
 
 use std::future::Future;
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -71,6 +71,7 @@ pub(crate) struct NodeContext {
     /// Set when the node cannot continue, with the reason.
     pub fatal: watch::Sender<Option<String>>,
     pub tasks: TaskGroup,
+    is_closed: AtomicBool,
 }
 
 impl NodeContext {
@@ -98,6 +99,7 @@ impl NodeContext {
             coverage: CoverageTable::default(),
             fatal: watch::Sender::new(None),
             tasks: TaskGroup::new(),
+            is_closed: AtomicBool::new(false),
         })
     }
 
@@ -155,6 +157,16 @@ impl NodeContext {
     {
         let ctx = self.clone();
         self.tasks.spawn_critical(name, future, move |why| ctx.fail(why));
+        // A loop on another thread can get here while the node is being dropped.
+        if self.is_closed.load(Ordering::SeqCst) {
+            self.tasks.abort_all();
+        }
+    }
+
+    /// Aborts the background tasks, and those that are spawned later.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        self.tasks.abort_all();
     }
 
     /// Stops the node with a fatal error. Only the first reason is kept.

@@ -3,14 +3,14 @@
 //! Each folder is a service with its own state and loops, and [`Maintenance`] only assembles them. They may use the
 //! read and write paths, but must not know placement or request dispatch.
 
-mod backup;
+pub(crate) mod backup;
 pub(crate) mod data_health;
 pub(crate) mod erasure;
 pub(crate) mod federation;
 mod gc;
 mod generations;
 pub(crate) mod health;
-mod recovery;
+pub(crate) mod recovery;
 mod telemetry;
 
 use std::sync::Arc;

@@ -340,17 +340,21 @@ impl Cluster {
     /// Starts a node with the given options.
     pub(super) async fn start_with(&mut self, options: NodeOptions) -> Result<Arc<TestNode>, NodeError> {
         let node = options.node.0;
-        let world = World {
+        let started = Node::start(options, self.world(node)).await?;
+        self.net.lock().nodes.insert(addr(node), Arc::downgrade(&started));
+        self.nodes.insert(node, started.clone());
+        Ok(started)
+    }
+
+    /// The disk, network and clocks of a node.
+    pub(super) fn world(&mut self, node: u64) -> World<RealDisk, MemoryTransport> {
+        World {
             disk: RealDisk::new(&self.dir(node)).unwrap(),
             transport: MemoryTransport { net: self.net.clone(), me: node },
             clock: Arc::new(AheadClock(self.clock_offsets.get(&node).copied().unwrap_or(0))),
             entropy: Arc::new(OsEntropy),
             bounds: Bounds::default(),
-        };
-        let started = Node::start(options, world).await?;
-        self.net.lock().nodes.insert(addr(node), Arc::downgrade(&started));
-        self.nodes.insert(node, started.clone());
-        Ok(started)
+        }
     }
 
     /// Like [`Cluster::try_start`], but panics on failure.

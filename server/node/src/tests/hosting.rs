@@ -22,7 +22,7 @@ use crate::metadata::propose::Attempt;
 use crate::replicas::hosting::{LoopState, host_placed};
 
 /// Metadata with a set of `partitions` on nodes 4, 5 and 6, the first of which is `first`.
-fn placed(first: &NodeInfo, partitions: u32) -> ClusterMetadata {
+pub(super) fn placed(first: &NodeInfo, partitions: u32) -> ClusterMetadata {
     let mut state = ClusterMetadata::new(CLUSTER);
     let others = [(5, "b"), (6, "c")].map(|(id, zone)| NodeInfo {
         id: NodeId(id),

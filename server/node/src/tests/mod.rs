@@ -23,6 +23,7 @@ mod records;
 mod recovery;
 mod repartitions;
 mod schemas;
+mod services;
 mod shared_tasks;
 mod sources;
 mod tagged;

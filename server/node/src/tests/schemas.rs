@@ -289,33 +289,19 @@ async fn a_change_that_would_break_a_view_is_refused_by_name_and_a_new_version_s
 
     // The same features with other types and in another order need a new version.
     let second = "
-
 kind: feature_group
-
 project: shop
-
 name: row
-
 version: 2
-
 entity: item
-
 features: [{name: share, type: String}, {name: number, type: Float64}]
-
 ---
-
 kind: feature_view
-
 project: shop
-
 name: row
-
 version: 2
-
 entities: [item]
-
 features: [{group: shop/row@2, feature: share}, {group: shop/row@1, feature: share, as: share_1}]
-
 ";
     apply(&client, second).await;
     let mut position = Position::new();

@@ -148,11 +148,8 @@ async fn a_retry_that_overlaps_the_first_attempt_gets_its_response() {
     let client = client(&cluster).await;
     let counted = shop!(
         "event_time: at
-
 features: [{name: number, type: Int64}]
-
 aggregates: [{name: events, function: count, window: 1h}]
-
 "
     );
     apply(&client, &format!("{counted}---\n{SOURCE}")).await;
