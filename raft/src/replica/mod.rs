@@ -230,6 +230,7 @@ impl Replica {
     }
 
     /// The partition.
+    #[inline]
     pub fn partition(&self) -> PartitionId {
         self.partition
     }
@@ -295,6 +296,7 @@ impl Replica {
     }
 
     /// Whether this replica may serve reads.
+    #[inline]
     pub fn is_caught_up(&self) -> bool {
         self.caught_up.load(Ordering::Acquire)
     }
@@ -310,6 +312,7 @@ impl Replica {
     }
 
     /// Whether the replica has halted or shut down.
+    #[inline]
     pub fn is_halted(&self) -> bool {
         self.halt_reason.get().is_some()
     }

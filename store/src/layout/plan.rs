@@ -3,8 +3,7 @@
 //! A column group is an array over all rows with a fixed stride, in which the values of one row are adjacent. The cost
 //! of reading a row is the number of cache lines touched. Columns therefore share a column group up to
 //! [`COLUMN_GROUP_BYTES_MAX`], and those that views read together are [adjacent](super::column_order). A long
-//! fixed-size array, which would push its neighbors apart, gets its own column group. `stoa-bench widths` measures
-//! reads by column group width.
+//! fixed-size array, which would push its neighbors apart, gets its own column group.
 //!
 //!
 //! ```text
