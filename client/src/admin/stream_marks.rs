@@ -1,4 +1,8 @@
-//! Finds out which streams and events a feature group with aggregates has counted.
+//! Finds out which events a feature group has already added to its aggregates, so that Kafka sources and loads can
+//! avoid counting them twice.
+//!
+//! A *stream* is an ordered sequence of events, such as a Kafka partition. Each key stores a *mark* per stream: the
+//! highest offset and the newest event time that it has aggregated.
 
 use std::time::Duration;
 
@@ -13,7 +17,7 @@ use crate::cluster::routes::partition_set;
 use crate::error::WriteError;
 use crate::write::writer::Group;
 
-/// Long enough for a leader election.
+/// The deadline for one page of marks. It is long enough for a leader election.
 const PAGE_DEADLINE: Duration = Duration::from_secs(5);
 const CONCURRENT_PARTITIONS_MAX: usize = 16;
 
@@ -34,7 +38,8 @@ impl<T: Transport> Group<T> {
         Ok(all)
     }
 
-    /// The time of a batch's newest event that could count twice, because its key may have forgotten its ID.
+    /// The time of the newest event in `batch` that could be aggregated twice, because its key no longer stores event
+    /// IDs that old. Returns `None` if there is no such event.
     ///
     /// # Errors
     /// As for a write of the batch, but nothing is written.

@@ -1,4 +1,5 @@
-//! The state that all handles of one client share: the transport, the map, and the health of the nodes.
+//! The state that all handles of one client share: the transport, the cluster map (the nodes and the replicas of each
+//! partition), and the health of the nodes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,16 +35,17 @@ use crate::error::CallError;
 /// [`ReadError::Overloaded`](crate::ReadError::Overloaded).
 pub const READS_MAX: u64 = 16_384;
 
-/// The most batches in flight per client. It is twice the partitions of the largest set, which leaves room for a batch
-/// to each of them. Further writes fail with [`WriteError::Overloaded`](crate::WriteError::Overloaded).
+/// The most batches in flight per client. It is twice the maximum number of partitions in a partition set, which leaves
+/// room for a batch to each of them. Further writes fail with
+/// [`WriteError::Overloaded`](crate::WriteError::Overloaded).
 pub const WRITES_MAX: u64 = 2 * SET_PARTITIONS_MAX as u64;
 
 /// How long to wait for a needed map before requesting it again.
 const MAP_WAIT: Duration = Duration::from_millis(20);
 
-/// The most requests that may carry one sub-request. With the pauses between rounds, three replicas are asked about
-/// this often in 60 s, the longest deadline. A read should keep trying until its deadline, because a partition that
-/// lacks a leader or a schema usually recovers before then.
+/// The most attempts for one sub-request of a read. With the pauses between rounds, a read of three replicas makes
+/// about this many attempts in 60 s, the longest deadline. A read should keep trying until its deadline, because a
+/// partition that lacks a leader or a schema usually recovers before then.
 pub const SUB_REQUEST_ATTEMPTS_MAX: u8 = 200;
 
 /// The client-wide state that a [`MultiGet`](crate::multi_get::MultiGet) reads and updates.
@@ -248,7 +250,7 @@ impl<T: Transport> Shared<T> {
         self.nodes.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Whether every node is ejected.
+    /// Whether every node is ejected, that is, avoided because its requests have failed.
     pub(crate) fn all_are_ejected(&self) -> bool {
         let (nodes, state) = (self.routes().nodes(), self.nodes());
         nodes.iter().all(|node| state.peers.is_ejected(*node))
@@ -295,10 +297,12 @@ impl<T: Transport> Shared<T> {
     ) -> Result<(MapVersion, Bytes), CallError> {
         let map_version = self.routes.borrow().map().version;
         let request_id = self.next_request.fetch_add(1, Ordering::Relaxed);
-        // A node that is behind the newest version seen waits for it, instead of reporting a new definition as missing.
+        // Send the newest version seen. A node with an older map then waits for that version, instead of reporting a
+        // new definition as missing.
         let known = MapVersion(map_version.0.max(self.map_seen.load(Ordering::Relaxed)));
         let params = RequestParams { kind, request_id, cluster: self.cluster, map_version: known, remaining };
-        // An outdated read is sent all the same, because its response shows when to look the name up again.
+        // A read is sent even if a rollback has invalidated its handle, and is checked afterwards. The response shows
+        // when the caller can look up the name again.
         if kind != Kind::Read {
             self.check_scope(to, kind)?;
         }
@@ -312,7 +316,8 @@ impl<T: Transport> Shared<T> {
         if (timeline != self.timelines.current() || is_version_jump(known, seen))
             && let Err(error) = Box::pin(self.on_other_timeline(to, timeline, seen, limit)).await
         {
-            // Nodes check writes themselves. Other responses may not fit what the client has cached.
+            // The cluster may have been rebuilt or rolled back (see `timeline.rs`), so the response may not match the
+            // client's cached metadata. Writes are exempt, because nodes check those themselves.
             if result.is_ok() && kind != Kind::Write && kind != Kind::Ping {
                 return Err(CallError::Unfit { from: to.addr, what: format!("its timeline is unknown: {error}") });
             }
@@ -353,14 +358,15 @@ impl<T: Transport> Shared<T> {
         result.map(|(_, body)| body)
     }
 
-    /// Records a committed map version. Nodes that are behind it must wait from now on, and the housekeeper fetches the
-    /// map.
+    /// Records a committed map version. Later requests make nodes with an older map wait for it, and the background
+    /// task in `housekeeper.rs` fetches the map.
     pub(crate) fn observe_version(&self, version: MapVersion) {
         self.map_seen.fetch_max(version.0, Ordering::Relaxed);
         self.want_map(version);
     }
 
-    /// Whether the metadata group should be asked for its latest version, or has recently failed to respond.
+    /// Whether the client may ask the metadata group for its latest version. It may not for a while after the metadata
+    /// group has failed to respond.
     pub(crate) fn may_sync_version(&self, now: BootTime) -> bool {
         now.0 >= self.version_sync_paused_until.load(Ordering::Relaxed)
     }

@@ -1,5 +1,9 @@
-//! The keys that a view needs from its caller and the features that it reads from each group. The plan is computed
-//! once, when the view is opened.
+//! The read plan of a feature view: the keys that it needs from its caller, and the features that it reads from each
+//! feature group ("group" below). The plan is computed once, when the view is opened.
+//!
+//! A key column can come from a *link*, which is a feature of another group, like a foreign key. Such a read is
+//! *chained* and takes several rounds: each group is read in a round after those of its links. A *hidden* feature is
+//! read, for example as a link, but is not returned to the caller.
 
 use std::collections::BTreeSet;
 
@@ -20,8 +24,7 @@ pub struct ViewPlan {
     /// values.
     pub entities: Vec<EntityPlan>,
     /// The groups that are read. A group appears once for each key that it is read by, such as the buyer and the
-    /// seller.
-    /// A group whose features are all hidden has no column.
+    /// seller. A group whose features are all hidden has no column.
     pub groups: Vec<GroupPlan>,
     /// The columns of the answer, in view order.
     pub columns: Vec<ColumnPlan>,
@@ -31,16 +34,16 @@ pub struct ViewPlan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EntityPlan {
     /// Indexes in the view's key columns, in the order of the canonical key. For a [chained](GroupPlan::is_chained)
-    /// key, these are the columns that it depends on, also through its links, ascending. [`GroupPlan::key`] has its
-    /// parts.
+    /// key, they are the columns that the key depends on, directly or through links, in ascending order.
+    /// [`GroupPlan::key`] gives the source of each part of the key.
     pub columns: Vec<usize>,
-    /// How many of them decide the partition.
+    /// The number of leading key columns that determine the partition.
     pub partition_by: usize,
     /// The partition set that stores its rows.
     pub set: PartitionSetId,
 }
 
-/// What is read of one group.
+/// The features that are read from one feature group, and the key that they are read by.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupPlan {
     /// The group.
@@ -104,8 +107,8 @@ impl KeyPart {
     }
 }
 
-/// The most bytes that a response has per row besides the values: event time, status, and its partition's position and
-/// age.
+/// The most bytes that a response has per row besides the values: event time, status, and the log position and
+/// staleness of the row's partition.
 const ROW_HEAD_BYTES: usize = 9 + 16;
 /// The assumed size of a variable-width value, including its offset.
 const VARIABLE_BYTES_GUESS: usize = 4 + 32;
@@ -158,7 +161,7 @@ impl ViewPlan {
             columns: Vec::with_capacity(view.features.len()),
         };
         let lookups = definition.lookups()?;
-        // For each of `plan.groups`.
+        // The definition and the lookup of each element of `plan.groups`.
         let mut sources: Vec<(&FeatureGroup, &Lookup)> = Vec::new();
         for (wanted, lookup) in view.features.iter().zip(&lookups) {
             let group = definition.groups.iter().find(|group| group.id == wanted.group);
@@ -185,7 +188,8 @@ impl ViewPlan {
             plan.groups[at].push(wanted.feature, feature.ty);
             plan.columns.push(ColumnPlan { name: wanted.name.clone(), ty: feature.ty, group: at, place });
         }
-        // A link can follow the features that depend on it, so this needs all columns.
+        // A link can come later in the view than the features that depend on it, so keys are set once all columns
+        // exist.
         sources.into_iter().enumerate().for_each(|(at, (group, lookup))| plan.set_key(at, group, lookup));
         Ok(plan)
     }

@@ -28,8 +28,8 @@ use crate::log::types::{
 };
 use crate::wal::{RecoveredGroup, Reservation, SHARED_BYTES_MIN, Wal, WalError};
 
-/// The maximum bytes of entries that replication reads at once. It is half a frame, so that an append always fits in
-/// one.
+/// The maximum bytes of entries that replication reads at once. It is half the size limit of a network frame, so that
+/// an AppendEntries request always fits in one frame.
 pub const REPLICATION_BYTES_MAX: usize = stoa_protocol::limits::FRAME_BYTES_MAX / 2;
 
 /// The maximum size of a command. Its entry and the surrounding headers must fit in one append, or the group could
@@ -89,7 +89,7 @@ pub struct LogSize {
     pub last: u64,
 }
 
-/// The parts of a group's log that the startup check examines.
+/// The parts of a group's log that `replica/startup_check.rs` examines for signs of lost data.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LogBounds {
     pub vote: Option<Vote>,
@@ -156,8 +156,8 @@ impl GroupLog {
         false
     }
 
-    /// Returns what WAL recovery would find now, for another start in the same process. The original result may be
-    /// outdated, because a failed start can save a vote or clear the log.
+    /// Returns what WAL recovery would find now, so that a failed replica start can be retried in the same process. The
+    /// original result of recovery may be outdated, because the failed start may have saved a vote or cleared the log.
     pub(crate) fn recovered(&self) -> RecoveredGroup {
         let state = self.lock();
         RecoveredGroup {
@@ -279,7 +279,8 @@ impl GroupLog {
     }
 }
 
-/// The injected bug in which a restart forgets a granted lease, both in the voting delay and in openraft's stored vote.
+/// Whether the simulator has injected the bug in which a restart forgets a granted lease. The replica then skips its
+/// voting delay at startup, and openraft reads its stored vote as uncommitted.
 pub(crate) fn forgets_leases() -> bool {
     planted!(VoteAfterRestart)
 }

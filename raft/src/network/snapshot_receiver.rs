@@ -50,7 +50,7 @@ struct RequestLimit {
 }
 
 /// Counts one request until it is dropped.
-// Only held. The gauge falls before the permit is released.
+// The fields are never read. They drop in order, so the gauge is decremented before the permit is released.
 struct RequestPermit(#[allow(dead_code)] (GaugeGuard, OwnedSemaphorePermit));
 
 impl RequestLimit {
@@ -108,7 +108,8 @@ impl SnapshotReceiver {
         if log_order(applied.as_ref()) >= log_order(begin.meta.last_log_id.as_ref()) {
             drop_transfer(&mut slot).await?;
             drop(slot);
-            // A follower applies what the other voters have committed without waiting for its own disk.
+            // Applied does not imply durable: a follower applies committed entries without waiting for its own disk.
+            // Flush the log before acknowledging them.
             self.log.flush().await.map_err(|e| e.to_string())?;
             return Ok(RaftResponse::SnapshotInstalled(SnapshotResponse { vote: begin.vote }));
         }
@@ -202,7 +203,7 @@ impl SnapshotReceiver {
         !self.slot.try_lock().is_ok_and(|slot| slot.is_none())
     }
 
-    /// Prevents all transfers and builds from completing. See [`SnapshotStore::close`].
+    /// Prevents all snapshot transfers and local snapshot builds from completing. See [`SnapshotStore::close`].
     pub(crate) async fn close(&self) {
         self.snapshots.close().await;
     }

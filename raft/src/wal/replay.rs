@@ -1,5 +1,8 @@
-//! Replays frames in order to rebuild the state of each group. This module does no I/O: `recovery.rs` reads the files
-//! and decides which bytes are durable.
+//! Replays WAL frames in order to rebuild the state of each Raft group. This module does no I/O: `recovery.rs` reads
+//! the files and decides which bytes are durable.
+//!
+//! Corruption does not stop the replay. Each group that may have lost a vote or an entry is marked as *suspect*, with a
+//! [`Suspicion`] that records the evidence.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +25,8 @@ pub(super) struct GroupReplay {
 #[derive(Debug, Default)]
 pub(super) struct Replay {
     pub groups: BTreeMap<u64, GroupReplay>,
-    /// Damage without an intact header. It may have held the only frames of some group.
+    /// The first damage whose group is unknown, because no intact frame header names one. The damaged bytes may have
+    /// held the only frames of some group.
     pub unattributed: Option<Suspicion>,
 }
 
@@ -50,7 +54,7 @@ impl Replay {
     /// Records durable bytes that are not an intact frame. `named` has the groups that the segment's header lists.
     pub(super) fn damage(&mut self, segment: u64, offset: u64, header: Option<&FrameHeader>, named: &[u64]) {
         match header {
-            Some(header) if header.kind == Kind::Mark => {} // A mark belongs to no group.
+            Some(header) if header.kind == Kind::Mark => {} // This frame only records a durable position.
             Some(header) if header.kind != Kind::Segment => {
                 self.suspect(header.group, header, SuspicionCause::DamagedFrame);
                 self.group(header.group).state.next_sequence = header.sequence.wrapping_add(1);
@@ -108,8 +112,8 @@ impl Replay {
         self.group(header.group).state.next_sequence = header.sequence.wrapping_add(1);
     }
 
-    /// The hard state in the first segment is the only record of earlier segments. Later ones must agree with the
-    /// replayed state.
+    /// Replays the hard state with which a segment starts. In the oldest segment, it is the only record of the deleted
+    /// segments and is adopted. In later segments, it must agree with the state replayed so far.
     fn hard_state(&mut self, header: &FrameHeader, state: HardState, first_segment: bool) {
         if first_segment {
             self.groups.insert(header.group, GroupReplay { state, entries: BTreeMap::new() });
@@ -132,7 +136,8 @@ impl GroupReplay {
                 self.state.appended(header.index);
                 self.entries.insert(header.index, (header.at.segment, payload));
             }
-            // The entry was live when it was copied. If it no longer is, a purge or truncation has removed it.
+            // The entry was live when it was copied from an older segment. If it no longer is, a purge or truncation
+            // has removed it.
             Kind::Moved if self.state.holds(header.index) => {
                 self.entries.insert(header.index, (header.at.segment, payload));
             }
@@ -162,7 +167,7 @@ impl GroupReplay {
     }
 }
 
-/// A frame to copy into the new segment.
+/// A frame that recovery copies from the last segment into the new segment that it starts.
 #[derive(Debug, Clone)]
 pub(super) struct Copied {
     pub kind: Kind,

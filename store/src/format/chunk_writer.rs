@@ -1,4 +1,4 @@
-//! Encodes rows into snapshot chunks.
+//! Encodes rows into snapshot chunks, in either [`ChunkLayout`]. docs/internals/snapshots.md specifies the format.
 
 use bytes::Bytes;
 use stoa_protocol::{FeatureGroupId, Wire};
@@ -13,8 +13,8 @@ use crate::layout::plan::LayoutPlan;
 use crate::layout::row::RowBuffer;
 use crate::memory::arena::ArenaRef;
 
-/// The capacity of a snapshot file, and the size at which a run's chunk is closed. The margin lets a chunk fit in one
-/// file, and so be mapped, unless its last row is huge.
+/// The capacity of a snapshot file, and the size at which a chunk is closed in [`ChunkLayout::Runs`]. The margin lets a
+/// chunk fit in one file, so that it can be memory-mapped, unless its last row is huge.
 const FILE_BYTES: usize = 4 << 20;
 const RUN_CHUNK_BYTES_CLOSED: usize = FILE_BYTES - (256 << 10);
 
@@ -24,7 +24,8 @@ const ROWS_AT: usize = HEAD_BYTES + ROWS_HEAD_BYTES;
 pub(crate) struct ChunkWriter {
     group: FeatureGroupId,
     layout: ChunkLayout,
-    /// Room for the frame and payload headers, followed by the rows, so that the chunk can be sealed in place.
+    /// Room for the frame and payload headers, followed by the rows, so that the headers can be filled in without a
+    /// copy.
     out: Vec<u8>,
     /// For each row, the upper half of its hash, its payload offset and its checksum.
     entries: Vec<[u32; 3]>,
@@ -64,7 +65,8 @@ impl ChunkWriter {
         }
     }
 
-    /// Adds a row or a tombstone. `read` resolves one of the version's references and appends the value.
+    /// Adds `version`, which is a row or a tombstone. `read` appends the variable-width value that one of its
+    /// references points to.
     #[inline]
     pub fn put(
         &mut self,
@@ -98,7 +100,7 @@ impl ChunkWriter {
         }
     }
 
-    /// Adds a removal marker, which shadows the key's rows in older runs.
+    /// Adds a marker for a removed key. In a delta, it hides the key's rows in the base and in older deltas.
     pub fn put_removed(&mut self, hash: u64, key: &[u8]) {
         self.begin_row(hash, key, (0, 0));
         self.out.push(REMOVED);

@@ -2,9 +2,10 @@
 //! layout.
 //!
 //! The index uses extendible hashing. The first bits of the hash select a [`Segment`], which is a small open-addressing
-//! table. A full segment splits on its own, so growth never pauses for the whole table. If its prefix is as long as the
-//! directory's, the directory doubles, at 4 bytes per entry. Compaction incrementally merges sparse segments, shrinks
-//! the directory and releases free memory (`writer/compaction.rs`).
+//! table. A full segment splits on its own, so growth never pauses for the whole table. If the segment's local depth
+//! (the length of its hash prefix) equals the directory's depth, the directory doubles, at 4 bytes per entry.
+//! Compaction incrementally merges sparse segments, shrinks the directory and releases free memory
+//! (`writer/compaction.rs`).
 //!
 //! All segments are in one slab, and the directory holds their addresses. A reader therefore goes from the directory,
 //! which fits in the CPU caches, straight to the cache line with the tags and row numbers for its hash. Segments are

@@ -3,6 +3,9 @@
 //! A probe touches one line, or usually two if the first is full. All but the smallest slabs use huge pages, so that
 //! probes also avoid TLB misses. A segment holds only slots; the writer keeps its metadata separately.
 //!
+//! Each slot has a row number and a fingerprint of the key's hash, so that a probe rarely reads the row of another key.
+//! The fingerprint has two parts: a one-byte tag, as in a Swiss table, and two more bits, called the mark.
+//!
 //! ```text
 //! line    0  twelve one-byte tags: 0 empty, else the top bit and 7 bits of hash
 //!        12  twelve marks of two bits: further bits of hash
@@ -29,8 +32,8 @@ pub(super) const UNIT_BYTES: usize = UNIT_LINES * LINE_WORDS * 8;
 pub(crate) const UNIT_ENTRIES_MAX: usize = if cfg!(loom) { 7 } else { UNIT_LINES * LINE_SLOTS / 4 * 3 };
 
 /// The slab starts with one unit and doubles, so a small index takes little memory. Allocations of 2 MiB or more use
-/// huge pages. By then the index has 2 MiB, for about 200,000 rows, so a partly used huge page adds comparatively
-/// little.
+/// huge pages. An index that needs such an allocation already has 2 MiB, for about 200,000 rows, so a partly used huge
+/// page adds comparatively little.
 const GROWTH: Growth = Growth { first_slots_log2: 0, huge_bytes_min: 2 << 20 };
 
 type Line = [AtomicU64; LINE_WORDS];
@@ -128,7 +131,7 @@ impl<'a> Segment<'a> {
         let mut at = self.home(hash);
         loop {
             let line = self.line(at);
-            // Acquire: a tag is stored after its row.
+            // Acquire: a slot's tag is stored after its row number.
             let tags = [line[0].load(Ordering::Acquire), line[1].load(Ordering::Acquire)];
             for slot in slots_of(tags, hash) {
                 // Acquire: the row number is stored after the row itself.
@@ -222,7 +225,7 @@ impl<'a> ProbeLine<'a> {
 
     #[inline]
     fn tags(self) -> [u64; TAG_WORDS] {
-        // Acquire: a tag is stored after its row.
+        // Acquire: a slot's tag is stored after its row number.
         [self.line[0].load(Ordering::Acquire), self.line[1].load(Ordering::Acquire)]
     }
 

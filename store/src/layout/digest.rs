@@ -14,7 +14,8 @@ use crate::memory::arena::{Arena, ArenaRef};
 /// The reserved feature group ID under which the digest of sessions, definitions and time is reported.
 pub(crate) const STATE_DIGEST_ID: FeatureGroupId = FeatureGroupId(0);
 
-/// The number of key hash ranges that are summed separately, so that a scrub can report where replicas differ.
+/// The number of key hash ranges that are summed separately, so that a scrub (a comparison of the replicas' digests)
+/// can report where replicas differ.
 pub const DIGEST_RANGES: usize = 64;
 
 /// The first bits of the hash select the partition, and the next six select the range.
@@ -82,7 +83,7 @@ impl Scratch {
 #[derive(Default)]
 struct Fixed4Buffer {
     bytes: Vec<u8>,
-    /// The offset of the values, which leaves room for the longest head so far.
+    /// The offset of the values, which leaves room for the longest row header (see [`put_head`]) so far.
     values_at: usize,
     features: usize,
 }
@@ -251,8 +252,8 @@ fn put_eight(feature: usize, value: &[u8; 8], scratch: &mut Vec<u8>) {
     scratch.extend_from_slice(&piece);
 }
 
-/// Hashes a definition. It includes `known`, the feature count of rows without per-value times, if that is less than
-/// the schema's.
+/// Hashes a definition. `known` is the number of features that rows without per-value event times were written with. It
+/// is included only if the schema has more features than that.
 pub(crate) fn definition_digest(group: &FeatureGroup, known: u16) -> u128 {
     let mut bytes = group.to_bytes();
     if usize::from(known) < group.features.len() {

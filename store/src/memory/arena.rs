@@ -1,5 +1,8 @@
 //! Storage for variable-length values and keys. There are about two size classes per power of two, each a [`Slab`] with
 //! a free list. An 8-byte reference encodes size class, length and slot.
+//!
+//! Compaction shrinks a fragmented class. It picks a boundary slot, the writer moves the values at or above the
+//! boundary into free slots below it, and the memory above the boundary is then released.
 
 use std::sync::{Arc, OnceLock};
 
@@ -133,7 +136,7 @@ pub(crate) struct ArenaWriter {
 /// The memory usage of an arena, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ArenaBytes {
-    /// Allocated slots, including retired ones that readers may still access.
+    /// Allocated slots, including retired ones, which no row uses any more but readers may still access.
     pub used: u64,
     pub free: u64,
     /// Free lists, the unused ends of slabs, and the arena's own structures.
@@ -219,7 +222,8 @@ impl ArenaWriter {
         self.classes.iter().any(|class| class.slots.is_compacting())
     }
 
-    /// Returns up to `bytes_max` of one drained class to the operating system. Returns the number of bytes released.
+    /// Returns up to `bytes_max` to the operating system, from one class whose slots above the compaction boundary are
+    /// all free. Returns the number of bytes released.
     pub fn release(&mut self, bytes_max: usize) -> usize {
         for ((class, slab), slot_bytes) in self.classes.iter_mut().zip(&self.shared.classes).zip(CLASS_BYTES) {
             if let Some(slab) = slab.get().filter(|_| class.slots.drained()) {

@@ -1,12 +1,12 @@
 //! Deduplicates the values of one feature: equal values share one reference-counted arena slot. Readers use a shared
-//! reference like any other, and only the writer accesses the table from values to slots.
+//! reference like any other. A hash table maps values to their slots, and only the writer accesses it.
 //!
 //! Only values of up to [`VALUE_BYTES_MAX`] are looked up. The table holds at most [`ENTRIES_MAX`] values, in at most
 //! [`TEXT_BYTES_MAX`] of slots. A dictionary whose hit rate is below half is bypassed for a while, so that a feature
 //! with unique values does not pay for useless lookups. Sharing affects no response, digest or snapshot.
 //!
-//! A shared slot that is not in the table has exactly one user: entries with one user are evicted when the table is
-//! full or a bypass starts.
+//! The *users* of a slot are the rows that refer to it. Entries with one user are evicted when the table is full or a
+//! bypass starts, so a slot that is marked as shared but is not in the table has exactly one user.
 
 use std::collections::BTreeMap;
 
@@ -165,7 +165,8 @@ impl Dictionary {
         }
     }
 
-    /// Ends a window. A low hit rate starts a bypass. That, or a full table, evicts the entries with one user.
+    /// Ends a window, and starts a bypass if its hit rate was low. If the hit rate was low or the table is full, evicts
+    /// the entries with one user.
     fn end_window(&mut self) {
         let is_useful = self.hits >= self.puts / 2;
         (self.puts, self.hits) = (0, 0);

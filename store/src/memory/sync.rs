@@ -1,5 +1,6 @@
 //! The atomics for all data that readers and the writer share. They come from std, or from loom in a build with `--cfg
-//! loom`, so that the models in `src/models` can explore thread schedules and load results.
+//! loom`, so that the models in `src/models` can explore thread schedules and the values that an atomic load may
+//! return.
 
 #[cfg(loom)]
 pub(crate) use loom::sync::atomic::{AtomicPtr, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering};

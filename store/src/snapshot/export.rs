@@ -1,4 +1,7 @@
-//! Exports a partition's rows to the targets of a split or merge.
+//! Exports a partition's rows to the target partitions of a split or merge.
+//!
+//! The copy runs in rounds, each of which exports the rows written since an earlier round. The last round follows the
+//! source's seal, after which the source accepts no writes.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -22,7 +25,7 @@ use crate::table::Table;
 /// to apply.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// The number of rows examined between two pauses.
+/// The number of rows examined before the export returns [`ExportPart::Pause`].
 const PIECE_ROWS: usize = 4_096;
 
 /// One item of an [`Export`].
@@ -37,8 +40,8 @@ pub enum ExportPart {
 }
 
 /// The changes to a partition up to one log index, produced lazily on any thread. It pins memory as a
-/// [snapshot](Partition::snapshot) does. An error means that rows in the startup snapshot are corrupt, and the export
-/// must then be discarded.
+/// [snapshot](Partition::snapshot) does. An error means that rows are corrupt in the snapshot that the partition was
+/// opened from, and the export must then be discarded.
 pub struct Export {
     round: Round,
     sessions: Vec<u128>,
@@ -108,7 +111,8 @@ impl Export {
         self.round
     }
 
-    /// The final step of a sealed partition's export, for a target that has `sources` sources.
+    /// The last message to a target, which follows the last round. `sources` is the number of that target's source
+    /// partitions.
     pub fn finish(&self, sources: u8) -> Finish {
         Finish { round: self.round, sources, sessions: self.sessions.clone() }
     }
@@ -150,8 +154,8 @@ impl GroupRows {
         Ok(Some(self.part(round, target, rest)))
     }
 
-    /// Adds the row just encoded, if any, to its target's piece. If that piece was too full for it, returns the piece
-    /// and starts a new one.
+    /// Adds the row just encoded, if any, to the pending rows of its target. If it does not fit there, returns the
+    /// target and its pending rows, and starts a new buffer with this row.
     fn sort_row(&mut self, targets: &[RangeInclusive<u64>]) -> Option<(usize, Vec<u8>)> {
         let Table { definition, key_types, .. } = &*self.table;
         self.row.take_row(|key, row| {

@@ -1,4 +1,7 @@
-//! Merges the rows in memory with mapped rows or removed keys, in the order of a run.
+//! Produces a table's rows in the order in which snapshots and exports write them: by hash, and then by key.
+//!
+//! The rows in memory are merged with one other source. For a full copy, that is the *mapped* rows, which are still
+//! only in the memory-mapped snapshot that the partition was opened from. For a delta, it is the removed keys.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -20,9 +23,9 @@ const MAPPED_ROW_WORK: usize = 4;
 /// Rows ordered by hash and then by key. The set of rows is fixed at creation.
 pub(super) struct SortedRows {
     live: LiveRows,
-    /// For a full run: the rows that had not been hydrated from the startup snapshot.
+    /// For a full copy: the rows that had not been hydrated (loaded into memory) yet.
     mapped: Option<(Arc<MappedRows>, Cursor)>,
-    /// For a delta: the keys that sweeps have removed.
+    /// For a delta: the keys that garbage collection sweeps have removed.
     removed: RemovedKeys,
     version: RowBuffer,
     key: Vec<u8>,

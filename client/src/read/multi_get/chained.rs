@@ -1,4 +1,5 @@
-//! Support for chained reads: access to responses before the read ends, and adding sub-requests after it has started.
+//! Support for chained reads, in which the keys of a later round come from the responses of an earlier one. They need
+//! access to responses before the read ends, and add sub-requests after it has started.
 
 use stoa_protocol::PartitionId;
 use stoa_protocol::row_block::SubResponseRows;
@@ -7,7 +8,8 @@ use super::{MultiGet, State, SubRequest};
 use crate::read::split::SubRequestWeight;
 
 impl MultiGet {
-    /// Declares that later rounds depend on the responses. A response is then never replaced by another.
+    /// Declares that later rounds depend on the responses. A sub-request then keeps its response, because keys may
+    /// already have been derived from it.
     pub(crate) fn expect_rounds(&mut self) {
         self.is_chained = true;
     }

@@ -1,7 +1,11 @@
 //! Sends one request of a [`RowWriter`](super::RowWriter) until each of its rows is written or has failed.
 //!
-//! [`GroupWriter`] handles elections, splits and lost responses. Events without IDs use a writer session. Origins would
-//! leave a mark per writer in every key, and a restore expects events with origins to be replayed.
+//! [`GroupWriter`] handles elections, splits and lost responses. This module isolates rejected rows, retries throttled
+//! batches, and reopens a feature group that was replaced.
+//!
+//! Events for aggregates must not count twice when they are resent, so those without event IDs use a writer session.
+//! They do not use origins (a stream and an offset) as Kafka sources do, for two reasons: every key would store an
+//! offset per writer, and a restore expects the source to replay events that have origins.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -17,14 +21,16 @@ use crate::write::group_writer::rounds::unknown;
 use crate::write::group_writer::{BatchResult, GroupWriter, WriterOptions};
 use crate::write::writer::{Group, OnLostAnswer};
 
-/// How often a batch may restart with another generation, cluster or session.
+/// How many times a batch may be sent again because its writer session, feature group or cluster was replaced.
 const RESTARTS_MAX: u8 = 3;
 /// The pause before a throttled batch is sent again.
 const THROTTLE_PAUSE: Duration = Duration::from_millis(100);
-/// Part of the error for an event that is older than the event IDs that its key remembers.
+/// Part of the error message for an event that cannot be deduplicated, because it is older than the event IDs that are
+/// still stored for its key.
 const UNCHECKED_EVENT: &str = "may be a duplicate";
 
-/// The feature group that has the writer's name.
+/// The feature group to write to. `opened` is the one that the writer was opened with, and `current` is the one that
+/// its name referred to at the last lookup. They differ once the feature group has been replaced.
 pub(super) struct Target<T: Transport> {
     opened: Arc<Group<T>>,
     current: Mutex<Arc<Group<T>>>,
@@ -53,7 +59,8 @@ impl<T: Transport> Target<T> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Looks the name up again, unless another request has done so. `None` if no compatible feature group has the name.
+    /// Looks up the feature group by name again, unless another request has already replaced `used`. Returns `None` if
+    /// the lookup fails or finds an incompatible feature group.
     async fn follow(&self, used: &Arc<Group<T>>) -> Option<()> {
         if !Arc::ptr_eq(used, &self.current()) {
             return Some(());
@@ -91,7 +98,7 @@ impl<'a, T: Transport> Delivery<'a, T> {
         Self { target, writer: None }
     }
 
-    /// Returns the rows that failed.
+    /// Writes a batch, with retries, and returns the rows that failed.
     pub async fn send(&mut self, batch: &RowBatch) -> Vec<FailedRows> {
         let mut stack = vec![Attempt { rows: batch.clone(), restarts: 0, maybe_applied: false }];
         let (mut failed, mut stopped_by) = (Vec::new(), None);
@@ -107,7 +114,8 @@ impl<'a, T: Transport> Delivery<'a, T> {
             for FailedRows { rows, error } in self.write(&group, &rows).await {
                 let is_unknown = error.may_have_happened();
                 if is_unknown {
-                    // Its session would send the batch again, after the application has been told that it failed.
+                    // Drop the writer. Its session would send the batch again, after the application has been told that
+                    // the batch failed.
                     self.writer = None;
                 }
                 let again = |rows, restarts| Attempt { rows, restarts, maybe_applied: maybe_applied || is_unknown };
@@ -132,7 +140,8 @@ impl<'a, T: Transport> Delivery<'a, T> {
         failed
     }
 
-    /// Whether the error is about a session or a feature group that has a successor.
+    /// Returns whether another attempt can succeed with a new session or a replacement of the feature group. Looks up
+    /// the replacement if necessary.
     async fn restart(&self, group: &Arc<Group<T>>, error: &WriteError) -> bool {
         let is_gone = matches!(error.code(), Some(ErrorCode::NotFound | ErrorCode::WrongCluster));
         if is_gone || group.client().is_outdated() {
@@ -142,7 +151,7 @@ impl<'a, T: Transport> Delivery<'a, T> {
         error.code() == Some(ErrorCode::SessionGap)
     }
 
-    /// One attempt. The failed parts have no key in common.
+    /// Makes one attempt to write the rows, and returns the parts that failed. No two parts have a key in common.
     async fn write(&mut self, group: &Arc<Group<T>>, rows: &RowBatch) -> Vec<FailedRows> {
         let target = self.target;
         let results = async { self.writer_for(group).write_batch(&target.convert(rows, group)?).await };
@@ -168,7 +177,7 @@ impl<'a, T: Transport> Delivery<'a, T> {
     }
 }
 
-/// Whether other rows of the same partition could succeed.
+/// Whether the error is caused by particular rows, so that other rows for the same partition could succeed.
 pub(super) fn is_about_rows(error: &WriteError) -> bool {
     match error.code() {
         Some(ErrorCode::Conflict) => error.to_string().contains(UNCHECKED_EVENT),

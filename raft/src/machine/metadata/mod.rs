@@ -29,15 +29,16 @@ pub struct MetadataMachine {
 }
 
 impl MetadataMachine {
-    /// Creates the state machine of an unformed cluster, and a receiver for its future states. Commands and snapshots
-    /// that need a cluster version above `version_max` halt the replica.
+    /// Creates the state machine of a cluster that has not been bootstrapped, and a receiver for its future states.
+    /// Commands and snapshots that need a cluster version above `version_max` halt the replica.
     pub fn new(cluster: ClusterId, version_max: u32) -> (Self, watch::Receiver<Arc<ClusterMetadata>>) {
         let state = ClusterMetadata::new(cluster);
         let (publish, watch) = watch::channel(Arc::new(state.clone()));
         (Self { state, version_max, publish }, watch)
     }
 
-    /// A state machine with this state that belongs to no replica.
+    /// Creates a standalone state machine with this state. Quorum recovery uses it to apply entries and to encode a
+    /// snapshot outside Raft.
     pub(crate) fn of(state: &ClusterMetadata) -> Self {
         Self { state: state.clone(), ..Self::new(state.map.cluster, stoa_protocol::versions::SUPPORTED_VERSIONS.1).0 }
     }
@@ -65,14 +66,16 @@ impl Machine for MetadataMachine {
         let command = MetadataCommand::from_bytes(command).map_err(ApplyError::Unreadable)?;
         self.check_supported(command.version()).map_err(ApplyError::Unreadable)?;
         if let MetadataCommand::ReportSources(report) = &command {
-            // Reports are frequent and cannot fail, so the state is not copied, versioned or published.
+            // Progress reports from ingestion workers are frequent and cannot fail, so the state is not copied,
+            // versioned or published.
             return Ok(self.state.record_progress(report).into());
         }
         if let MetadataCommand::ReportCounts((report, counts)) = &command {
             return Ok(self.state.record_counts(report, counts).into());
         }
         if let MetadataCommand::Record(record) = &command {
-            // The same holds for records, except that they can be rejected. A rejected record changes nothing.
+            // Status records of histories, training sets and exports are also applied in place. They can be rejected,
+            // but a rejected record changes nothing.
             self.state.check_version(&command)?;
             return Ok(self.state.record(record)?.into());
         }

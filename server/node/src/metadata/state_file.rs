@@ -1,8 +1,8 @@
 //! Saves the metadata on disk, so that the node can start while the metadata group is down. The copy may be slightly
 //! outdated.
 //!
-//! A large catalog is not rewritten for each change. A second file holds the changes since the base file, until they
-//! grow too large.
+//! To avoid rewriting a large catalog for each change, there are two files. The base file holds a complete state, and
+//! the changes file holds the diff from that state. The base file is rewritten when the diff grows too large.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// constantly.
 const PAUSE_SHARE: u32 = 100;
 
-/// What the files hold.
+/// Tracks which version of the metadata is on disk, and writes newer ones.
 #[derive(Debug)]
 pub(crate) struct StateFiles {
     version: MapVersion,
@@ -80,7 +80,8 @@ impl StateFiles {
     }
 }
 
-/// The changes are obsolete once the base file is newer, and damage to them would invalidate it.
+/// Removes the changes file, which a new base file makes obsolete. If it stayed and were damaged, [`load_state`] would
+/// discard the base file too.
 async fn remove_changes(disk: &BoxedDisk) -> std::io::Result<()> {
     match disk.remove(Path::new(CHANGES_FILE)).await {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -99,8 +100,8 @@ pub(crate) async fn load_state(disk: &BoxedDisk, cluster: ClusterId) -> Result<C
     let state = async {
         let base = ClusterMetadata::from_bytes(verify_checksum(&bytes)?.strip_prefix(STATE_MAGIC)?).ok()?;
         let Some(changes) = &changes else { return Some(base) };
-        // Without its changes, the base would restore revoked permissions, so damaged changes invalidate it. Changes to
-        // an earlier base are already included.
+        // The base file alone could restore revoked permissions, so both files are discarded if the changes file is
+        // damaged. A changes file for an earlier base is ignored, because this base includes its changes.
         match verify_checksum(changes)?.strip_prefix(&changes_header(&base)[..]) {
             Some(changes) => apply_diff(&base, changes).await.ok(),
             None => Some(base),

@@ -1,4 +1,7 @@
 //! A node that returns with an empty data directory asks the metadata leader to rebuild its replicas.
+//!
+//! The cluster metadata registers one data directory per node, identified by a random incarnation number. The leader
+//! replaces that registration only if no running process uses the registered directory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +17,12 @@ use super::Placement;
 use crate::context::tasks::lock;
 use crate::context::{BLOCKING_CHANNEL, PEER_TIMEOUT};
 
-/// Before the first request, so that a process that is restarting on the registered directory comes first.
+/// The delay before the first request. If another process with this node ID is restarting on the registered data
+/// directory, this gives it time to come back first.
 const GRACE: Duration = Duration::from_secs(5);
 const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Ends once this data directory is registered.
+/// Requests a rebuild periodically, until this node's data directory is the registered one.
 pub(crate) async fn request_rebuild(placement: Arc<Placement>) {
     stoa_env::sleep(GRACE).await;
     loop {
@@ -35,7 +39,8 @@ pub(crate) async fn request_rebuild(placement: Arc<Placement>) {
             for to in placement.table.metadata_nodes().into_iter().filter(|to| *to != placement.ctx.info.id) {
                 match placement.ctx.env.peers.call(to, BLOCKING_CHANNEL, Kind::Rebuild, &body, PEER_TIMEOUT * 2).await {
                     Ok(_) => break,
-                    // A duplicate must not take over when the real node restarts.
+                    // Another process is running with this node ID. Stop asking, so that this duplicate does not take
+                    // over when that process restarts.
                     Err(CallError::Refused(why)) if why.code == ErrorCode::WrongIdentity => {
                         return tracing::error!("{}; this process will not replace it", why.message);
                     }
@@ -66,7 +71,7 @@ impl Placement {
         let Some(known) = health.node(requester.id).filter(|_| state.has_different_disk(requester)) else {
             return Ok(());
         };
-        // Twice, because a busy node can miss one survey.
+        // Check twice whether the registered node is running, because a busy node can miss one health survey.
         if survey.report(requester.id).is_some()
             || Survey::new(&state, &self.health.survey(None).await?.1).report(requester.id).is_some()
         {

@@ -1,4 +1,5 @@
-//! Drain, remove and pause requests: the checks that need live reports. The metadata group checks the rest.
+//! Handles an operator's requests to drain or remove a node, and to pause or resume placement. The metadata leader runs
+//! the checks that need current health reports from the nodes here. The metadata state machine checks the rest.
 
 use serde_json::json;
 use stoa_catalog::Principal;
@@ -53,8 +54,9 @@ impl Placement {
         Ok(())
     }
 
-    /// Removing a node needs cluster version 9, which a dead node with an older release would block for ever. If only
-    /// dead nodes without replicas are in the way, they are recorded as supporting it.
+    /// Removing a node needs cluster version [`PLACEMENT_VERSION`], and a dead node with an older release would block
+    /// that upgrade forever. If all nodes with older releases are down and have no replicas, this records them as
+    /// supporting that version.
     async fn unblock_upgrade(&self, node: NodeId) -> Result<(), ErrorBody> {
         let is_old = |state: &ClusterMetadata, node| {
             state.supported_versions(node).is_some_and(|(_, high)| high < PLACEMENT_VERSION)
@@ -74,7 +76,7 @@ impl Placement {
         self.metadata.catch_up_as_leader().await
     }
 
-    /// Copies the log of a node that can be removed. A node that is down is skipped, because it may never return.
+    /// Copies the audit log of a node that can be removed. A node that is down is skipped, because it may never return.
     pub(crate) async fn copy_audit_log(&self, who: &Principal, node: NodeId) -> Result<(), ErrorBody> {
         let state = self.ctx.state();
         let is_removable = state.cluster_version >= PLACEMENT_VERSION && state.replica_count(node) == 0;

@@ -1,5 +1,8 @@
-//! Coalesced heartbeats. One message per peer replaces the heartbeats of all quiescent groups, and also bounds the
-//! staleness of their replicas.
+//! Coalesced heartbeats. One message per peer replaces the heartbeats of all quiescent Raft groups (idle groups whose
+//! timers are stopped), and also bounds the staleness of their replicas.
+//!
+//! A *round* runs once per tick. It visits every replica on this node, collects their heartbeats and starts the
+//! elections that are due.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,9 +26,9 @@ const ELECTIONS_MAX: usize = 256;
 /// With more active replicas, the node counts as overloaded. Idle groups then quiesce at once, and calls get longer
 /// timeouts.
 const AWAKE_MAX: usize = 128;
-/// A round is split into parts of this many replicas, each of which delays writes by about a millisecond. The parts
-/// share the first third of the interval, so that no heartbeat is late when their number changes. Each costs a message
-/// and a wake-up, so an idle node sends only one.
+/// A round is split into parts of this many replicas, each of which delays writes by about a millisecond. The parts are
+/// spread over the first third of the tick, so that no heartbeat is late when the number of parts changes. Each part
+/// costs a message and a wake-up, so an idle node does not split its rounds.
 const PART_REPLICAS: usize = 256;
 const PARTS_MAX: usize = 8;
 
@@ -91,8 +94,8 @@ impl Tally {
     /// Collects the heartbeats of one part, and starts elections that are due. `last` is the tally of the previous
     /// round.
     async fn collect(&mut self, list: &ReplicaList, (part, parts): (usize, usize), last: Self) -> Requests {
-        // If this node has a backlog of elections, the other follower's node has one too, so each keeps to those where
-        // it ranks first.
+        // If this node has a backlog of elections, so does the node of the other follower. Each node then campaigns
+        // only where its replica is the designated successor (rank 0).
         let is_behind = last.elections > ELECTIONS_MAX;
         let mut requests = Requests::new();
         for (index, replica) in list.part(part, parts) {
@@ -120,8 +123,8 @@ impl Tally {
     }
 }
 
-/// Sends coalesced heartbeats. A round does not wait for earlier replies, so a silent peer cannot make this node seem
-/// silent.
+/// Sends coalesced heartbeats. A round does not wait for earlier replies, so an unresponsive peer cannot delay the
+/// heartbeats to other peers.
 pub(crate) async fn send_heartbeats(replicas: Arc<Replicas>) {
     let mut sent = JoinSet::new();
     let (mut last_list, mut last, mut seen) = (None, Tally::default(), None);
@@ -169,7 +172,7 @@ pub(crate) async fn send_heartbeats(replicas: Arc<Replicas>) {
 }
 
 impl Replicas {
-    /// The metadata version and the log position.
+    /// The metadata version and the WAL position. If neither changes between rounds, the node has had no activity.
     fn position(&self) -> (MapVersion, WalPosition) {
         (self.ctx.map_version(), self.ctx.env.wal.height())
     }

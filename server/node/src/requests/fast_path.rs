@@ -1,4 +1,7 @@
 //! The read fast path. Nearly all reads need no waiting, and are served on the thread that received them.
+//!
+//! The node's [`Handler`](stoa_env::Handler) methods forward to the functions of the same names here. That trait
+//! documents their contracts.
 
 use std::time::Duration;
 
@@ -14,38 +17,45 @@ use stoa_protocol::{ErrorBody, ErrorCode};
 use crate::reads::multi_partition::ReadCache;
 use crate::services::Services;
 
-/// The retry delay of a shed read. It uses up the default deadline, so that retries do not add to an overload.
+/// The retry delay for a read that is rejected under overload. It equals the default read deadline, so a client with
+/// that deadline does not retry and add to the overload.
 const RETRY_AFTER_MS: u32 = (READ_DEADLINE_US_DEFAULT / 1_000) as u32;
 
 /// The most values in a read on the fast path, where other reads queue behind it: half a millisecond of work.
 const VALUES_MAX: usize = 128 << 10;
 
+/// Classifies a read by its remaining time. Returns `None` for other requests, which never take the fast path.
 pub(crate) fn urgency(request: &[u8]) -> Option<Urgency> {
     let header = peek_header(request).filter(|header| header.kind == Kind::Read as u16)?;
     let remaining = Duration::from_micros(header.remaining_us);
     Some(if remaining <= DEADLINE_URGENT_MAX { Urgency::Urgent(remaining) } else { Urgency::Patient })
 }
 
+/// Whether the request is a write. Small writes share one task per TCP thread instead of spawning one each.
 pub(crate) fn shares_task(request: &[u8]) -> bool {
     peek_header(request).is_some_and(|header| header.kind == Kind::Write as u16)
 }
 
+/// Whether the request is background work, which belongs on a low-priority thread.
 pub(crate) fn is_bulk(request: &[u8]) -> bool {
     let kinds = [Kind::Scan, Kind::Changes, Kind::Restore, Kind::Replace].map(|kind| kind as u16);
     peek_header(request).is_some_and(|header| kinds.contains(&header.kind))
 }
 
 impl Services {
+    /// Serves a read without blocking, or returns `None` to leave it to the slow path.
     pub(crate) fn answer_now(&self, from: &PeerIdentity, request: &Bytes, waited: Duration) -> Option<Bytes> {
         self.reads.with_cache(|cache| self.respond_from_cache(cache, from, request, waited))
     }
 
+    /// Runs `stay`, which serves reads for a short window, with one cache of lookups for all of those reads.
     pub(crate) fn during_stay(&self, stay: impl FnOnce(&mut FastPath<'_>)) {
         self.reads.with_cache(|cache| {
             stay(&mut |from, request, waited| self.respond_from_cache(cache, from, request, waited))
         });
     }
 
+    /// Writes the response for a read that is shed. If `refusal` holds an earlier one, only its request ID changes.
     pub(crate) fn refuse(&self, request: &[u8], refusal: &mut Vec<u8>) {
         self.ctx.metrics.refused(ErrorCode::Overloaded);
         let request_id = peek_header(request).map_or(0, |header| header.request_id);

@@ -30,7 +30,8 @@ impl TableWriter {
         Ok(rows)
     }
 
-    /// An empty table adopts the import's implicit event times. Otherwise every imported row would need per-value
+    /// If the table is empty, adopts the import's [`ImplicitTimes`]: the number of features that a row without
+    /// per-value event times was written with. If the two numbers differed, every imported row would need per-value
     /// times.
     pub fn adopt_known(&mut self, import: &Import) {
         if self.rows + self.tombstones == 0 {

@@ -1,8 +1,9 @@
 //! The audit logs of removed nodes. The metadata leader copies a node's log, and the copies that the node holds, before
 //! it removes the node.
 //!
-//! Each page of a response becomes a file that is named after its first record. Copying a log again, as when a volume is
-//! reused, therefore takes no more space.
+//! An audit log consists of two hash chains ([`AuditChain`]), which are fetched in pages. Each page becomes a file that
+//! is named after its first record. Copying the same log again, as when a volume is reused, therefore takes no more
+//! space.
 
 use std::io;
 use std::ops::Range;
@@ -20,9 +21,11 @@ use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 use super::{CHAINS, RECORD_BYTES_MAX, RESPONSE_BYTES_MAX, check_line};
 use crate::access::Access;
 
-/// These values of [`AuditRequest::from`] number the pages of the copies. Earlier releases return no records for them.
+/// An [`AuditRequest::from`] in this range asks for a page of the copied logs instead of the node's own log. Its offset
+/// in the range is the page number. Earlier releases return no records for such a request.
 pub const COPIES: Range<u64> = (1 << 52)..(1 << 53);
-/// The `what` of the record that follows a copy. Its field `ends` has the last hash of each chain.
+/// The `what` field of the audit record that is written after a log has been copied. The record's `ends` field has the
+/// last hash of each copied chain.
 pub const COPIED: &str = "audit log copied";
 
 const PAGE_LIMIT: Duration = Duration::from_secs(5);
@@ -58,7 +61,7 @@ impl Access {
             })?;
             ends.extend(end.filter(|_| !COPIES.contains(&request.from)));
         }
-        // The page numbers of copies can shift before another request.
+        // Pruning can renumber the pages of the node's own copies, so a repeated request reads them from the start.
         progress.requests.iter_mut().filter(|of| COPIES.contains(&of.from)).for_each(|of| of.from = COPIES.start);
         self.audit(who, COPIED, json!({"from": node.0, "ends": ends})).await.map(drop)
     }
@@ -77,7 +80,8 @@ impl Access {
         Ok(AuditAnswer { lines, next: request.from + 1, more: at + 1 < pages.len() })
     }
 
-    /// Returns the hash of the last record.
+    /// Fetches and stores the pages from `stored` on, and advances `stored` to the last stored page. Returns the hash
+    /// of the last record.
     async fn copy_pages(&self, node: NodeId, stored: &mut AuditRequest) -> io::Result<Option<String>> {
         let (mut request, mut end, nodes) = (*stored, None, [node]);
         loop {
@@ -120,14 +124,14 @@ impl Access {
 }
 
 struct Summary {
-    /// Sorts by age.
+    /// The page's file name. Names sort from oldest to newest.
     name: String,
     last_time: String,
     last_hash: String,
 }
 
 impl Summary {
-    /// Absent if the page has no intact record.
+    /// Summarizes a page, or returns `None` if it has no intact record.
     fn of(page: &[u8]) -> Option<Self> {
         let text = String::from_utf8_lossy(page);
         let intact = |line: &str| check_line(line).filter(|(_, _, is_intact)| *is_intact);
@@ -143,7 +147,7 @@ fn directory(chain: AuditChain) -> PathBuf {
     Path::new("audit").join(format!("removed-{}", CHAINS[chain as usize].1))
 }
 
-/// Oldest first.
+/// The paths of a chain's copied pages, oldest first.
 async fn pages(disk: &BoxedDisk, chain: AuditChain) -> io::Result<Vec<PathBuf>> {
     let dir = directory(chain);
     let mut names = match disk.list(&dir).await {

@@ -1,4 +1,7 @@
-//! Discards hidden generations that are old or abandoned, or whose memory is needed.
+//! Discards hidden generations that are old or abandoned, or whose memory is needed. It runs on the metadata leader.
+//!
+//! A generation is one complete set of a feature group's rows. Besides the current one, there can be two hidden ones: a
+//! *staged* generation that is being filled to replace it, and the *previous* one, which is kept for a rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,14 +28,14 @@ enum Reason {
 }
 
 impl Reason {
-    /// How long it must apply without a break.
+    /// How long this reason must hold continuously before the generation is discarded.
     fn delay(self) -> Duration {
         match self {
-            // By the boot clock, so that a jump of the wall clock deletes nothing.
+            // The delay is measured on the boot clock, so that a brief jump of the wall clock deletes nothing.
             Self::Expired => Duration::from_secs(3_600),
             Self::Abandoned => Duration::from_micros(ABANDONED_AFTER_US.unsigned_abs()),
             Self::MemoryNeeded => Duration::from_secs(5),
-            // Longer, so that all previous generations go before a staged one.
+            // This delay is longer, so that previous generations are discarded before a staged one.
             Self::MemoryFull => Duration::from_secs(20),
         }
     }
@@ -47,7 +50,7 @@ impl Timers {
     fn next(&mut self, candidates: &[(FeatureGroupId, Reason)], now: BootTime) -> Option<(FeatureGroupId, Reason)> {
         self.0 = candidates.iter().map(|key| (*key, self.0.get(key).copied().unwrap_or(now))).collect();
         let due = *candidates.iter().find(|key| now.since(self.0[*key]) >= key.1.delay())?;
-        // Its memory may be enough.
+        // Discarding this generation may free enough memory, so restart the timers of the memory-related reasons.
         self.0.retain(|(_, reason), _| *reason < Reason::MemoryNeeded);
         Some(due)
     }
@@ -71,7 +74,8 @@ pub(crate) async fn run(manager: Arc<GenerationManager>) {
 }
 
 impl GenerationManager {
-    /// Oldest first.
+    /// The generations that could be discarded, with the reasons, starting with the feature group that switched
+    /// generations longest ago.
     async fn discardable(&self) -> Vec<(FeatureGroupId, Reason)> {
         let (state, now_us) = (self.ctx.state(), self.clock.cluster_time_us());
         let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));

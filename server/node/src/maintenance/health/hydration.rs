@@ -1,4 +1,5 @@
-//! This node's progress in loading rows from snapshots into memory.
+//! Reports this node's progress in hydration, which is the loading of rows from snapshot files into memory. While a
+//! node hydrates a partition, the other nodes with that partition are not considered safe to stop.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use super::Health;
 use crate::context::tasks::lock;
 use crate::replicas::catch_up::HYDRATION_DELAY_MAX;
 
-/// After this long without progress, other nodes no longer wait. Hydration may begin [`HYDRATION_DELAY_MAX`] after startup.
+/// After this long without progress, hydration no longer keeps other nodes from being stopped. It must exceed
+/// [`HYDRATION_DELAY_MAX`], because hydration may begin that long after startup.
 const STALLED_AFTER: Duration = HYDRATION_DELAY_MAX.saturating_mul(2);
 
 /// The number of rows left at the last observation, and when that number was first seen.

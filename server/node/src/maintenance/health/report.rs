@@ -1,4 +1,5 @@
-//! This node's faults, its readiness and its report.
+//! Determines this node's faults, whether it is ready for requests, and the report that it sends to other nodes for
+//! status and placement decisions.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -21,7 +22,7 @@ impl Health {
         if let Some(fault) = self.membership_fault(&state) {
             return vec![fault];
         }
-        // An idle log does not notice that its disk has filled up.
+        // An idle WAL writes nothing and so does not notice a full disk. Check the free space too.
         let no_space = lock(&self.load).disk_free_bytes.is_some_and(|free| free < DISK_FREE_MIN);
         let disk =
             self.table.disk_fault().or_else(|| no_space.then(|| Fault::new(Cause::DiskFull, "the disk is full")));
@@ -48,8 +49,9 @@ impl Health {
 
     /// Why this node should not receive requests, if so.
     ///
-    /// A node that is behind stays ready unless it knows of a healthy peer. A fault that affects every node must not
-    /// empty the load balancer, and an isolated zone keeps serving reads with their staleness.
+    /// A node that is behind stays ready unless it knows of a healthy peer. Otherwise a fault that affects every node
+    /// would remove them all from the load balancer. It also lets an isolated zone keep serving reads, which report how
+    /// stale they are.
     pub(crate) fn unready_reason(&self) -> Option<String> {
         let state = self.ctx.state();
         if let Some(fault) = self.membership_fault(&state) {
@@ -59,7 +61,8 @@ impl Health {
         let faults = self.table.disk_fault().into_iter().chain(self.data_faults(&state)).chain(self.metadata_fault());
         let unready = |fault: &Fault| match fault.cause {
             Cause::ReplicaFailed | Cause::CatchingUp => true,
-            // Losing two nodes can leave a third without a quorum. It is then no worse than any other.
+            // Losing two nodes can leave a partition without a quorum. No other node could serve that partition better
+            // than this one.
             Cause::NoQuorum => false,
             _ => has_healthy_peer,
         };
@@ -146,7 +149,8 @@ impl Health {
         Some(Fault::new(cause, format!("{detail}{udp}")))
     }
 
-    /// One fault per cause, over the voters assigned to this node. An incoming replica is expected to be behind.
+    /// Summarizes the faults of the voters assigned to this node, one per cause. A replica that is still being moved
+    /// here is left out, because it is expected to be behind.
     fn data_faults(&self, state: &ClusterMetadata) -> Vec<Fault> {
         let (mut assigned, mut found) = (0, BTreeMap::new());
         for partition in state.map.partitions_in_use() {
@@ -173,7 +177,8 @@ impl Health {
         lock(&self.findings).replicas.get(&(replica.partition(), replica.id())).copied().unwrap_or_default()
     }
 
-    /// The description is a predicate, such as "is catching up".
+    /// The fault of one replica, if any. Its description has no subject, as in "is catching up", so that the caller can
+    /// prepend one.
     fn replica_fault(&self, partition: PartitionId, id: ReplicaId, running: Option<&Replica>) -> Option<Fault> {
         let failure =
             running.map_or_else(|| self.table.failure(partition).map(|failure| failure.why), Replica::halt_reason);

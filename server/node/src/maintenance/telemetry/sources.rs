@@ -10,7 +10,8 @@ use stoa_protocol::source_status::{SourceState, SourcesAnswer};
 use super::Telemetry;
 use crate::context::metrics::register;
 
-/// A blocked metadata replica must not cost a scrape the node's other metrics.
+/// How long a scrape waits for the source metrics. If the metadata replica is blocked, the scrape must still return the
+/// node's other metrics.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl Telemetry {

@@ -1,4 +1,5 @@
-//! Samples the clocks of other nodes to keep this node's [`ClusterClock`].
+//! Periodically samples the clocks of other nodes to adjust this node's [`ClusterClock`]. Leaders timestamp commands
+//! with that clock, so that one wrong wall clock does not decide when rows expire.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,15 +19,15 @@ use super::jumps::Jump;
 use crate::context::LOOP_INTERVAL;
 use crate::context::tasks::lock;
 
-/// In a `Clock` response: the node's cluster time, once it has settled.
+/// The field of a `Clock` response that holds the node's cluster time. It is absent while that time is provisional.
 const CLUSTER_TIME: Tag<i64> = Tag::new(40);
 
 const SYNC_EVERY: Duration = Duration::from_secs(1);
-/// An idle node may wait this long, to share packets with its heartbeats.
+/// The longest interval between rounds on an idle node, which delays its samples to share packets with its heartbeats.
 const IDLE_SYNC_EVERY_MAX: Duration = Duration::from_millis(1_667);
-/// Bounds the messages in a large cluster.
+/// The most peers that are sampled per round, which bounds the number of messages in a large cluster.
 const PEERS_MAX: usize = 8;
-/// Also bounds the error of a sample.
+/// The timeout of one sample. It also bounds the sample's error, which depends on the round-trip time.
 const SAMPLE_LIMIT: Duration = Duration::from_millis(500);
 /// How often a request checks whether the first sample has arrived.
 const POLL_EVERY: Duration = Duration::from_millis(10);
@@ -39,11 +40,12 @@ type PeerSample = (Offset, Option<Offset>);
 pub(crate) struct Time {
     /// `None` until a peer has responded.
     pub clock: Option<ClusterClock>,
-    /// The newest timestamp in the node's logs at the last round.
+    /// The newest timestamp in this node's Raft logs, as of the last sampling round.
     pub logged_us: Option<i64>,
-    /// Until then, an operator has confirmed that the clocks are right even if the logs are ahead.
+    /// When an operator's confirmation (`stoa clock accept`) expires. Until then, the clocks are taken to be right even
+    /// if the logs have later timestamps.
     pub accepted_until: BootTime,
-    /// The last step of `clock`.
+    /// The most recent jump of `clock`.
     pub jump: Option<Jump>,
     /// Whether forward jumps of the wall clocks need no confirmation.
     pub follows_jumps: bool,
@@ -104,7 +106,7 @@ impl ClusterTime {
         response
     }
 
-    /// Boxed, because a request handler that calls other nodes would otherwise have a recursive type.
+    /// The future is boxed, because a request handler that calls other nodes would otherwise have a recursive type.
     fn sample_peers(&self) -> BoxFuture<'_, Vec<Option<PeerSample>>> {
         Box::pin(join_all(self.clock_peers().into_iter().map(|peer| self.sample_clock(peer))))
     }
@@ -125,7 +127,7 @@ impl ClusterTime {
         let (response, received) = (Tagged::<ClockAnswer>::from_bytes(&response).ok()?, self.ctx.now());
         let offset = |time_us| Offset::between(time_us, [sent, received]);
         let sample = (offset(response.message.wall_us), response.fields.value(CLUSTER_TIME).ok()?.map(offset));
-        // A suspend stops the timeout, but not the boot clock.
+        // The timeout does not run while the machine is suspended, so check the boot clock too, which does.
         (received.since(sent) <= SAMPLE_LIMIT).then_some(sample)
     }
 
@@ -142,12 +144,13 @@ impl ClusterTime {
         }
     }
 
-    /// For development clusters: in a virtual machine, a laptop's sleep looks like a jump of all clocks.
+    /// Accepts forward jumps of the wall clocks without confirmation. This is for development clusters: in a virtual
+    /// machine, a laptop's sleep looks like a jump of all clocks.
     pub(crate) fn follow_clock_jumps(&self) {
         lock(&self.time).follows_jumps = true;
     }
 
-    /// Nodes that this one shares partitions with, or else the metadata nodes.
+    /// The nodes to sample: those that share a partition with this one, or the metadata nodes if it has no partitions.
     fn clock_peers(&self) -> BTreeSet<NodeId> {
         let (state, mut peers, mut leaders) = (self.ctx.state(), BTreeSet::new(), BTreeSet::new());
         for partition in state.map.sets.iter().flat_map(|set| &set.partitions) {
@@ -166,7 +169,7 @@ impl ClusterTime {
     }
 }
 
-/// Leaders are known to be running.
+/// Selects up to [`PEERS_MAX`] peers. Leaders are preferred, because they are known to be running.
 fn leaders_first(peers: BTreeSet<NodeId>, leaders: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let (leading, others): (Vec<_>, Vec<_>) = peers.into_iter().partition(|node| leaders.contains(node));
     leading.into_iter().chain(others).take(PEERS_MAX).collect()
