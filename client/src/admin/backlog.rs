@@ -1,4 +1,4 @@
-//! How far archivers lag behind their change streams.
+//! Reports how far archivers (the processes that write change streams to history tables) lag behind.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use stoa_protocol::{ErrorClass, PartitionSetId, Wire};
 use crate::cluster::client::{Client, OPEN_DEADLINE};
 use crate::error::{AdminError, admin_error};
 
-/// A node that takes longer is left out.
+/// The timeout for each node. A node that takes longer is left out of the result.
 const NODE_LIMIT: Duration = Duration::from_secs(1);
 
 impl<T: Transport> Client<T> {

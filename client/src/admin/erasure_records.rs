@@ -13,7 +13,7 @@ use crate::cluster::client::Client;
 use crate::cluster::older_nodes::or_empty;
 use crate::error::AdminError;
 
-/// Long enough for a leader election.
+/// The deadline of each call. It is long enough for a leader election.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 impl<T: Transport> Client<T> {

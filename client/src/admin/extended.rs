@@ -1,6 +1,6 @@
 //! Changes to definitions that have [extensions](stoa_protocol::extension).
 //!
-//! They are operations of their own, because an older node would ignore a tagged field and so lose the extensions.
+//! These changes use separate operations, because an older node would ignore a tagged field and so lose the extensions.
 
 use std::time::Duration;
 

@@ -173,7 +173,7 @@ impl<T: Transport> Client<T> {
 
         let plan = self.plan_erasure(request).await?;
         let purge = Purge { client: self, list: &list, erased_us, keys };
-        // By index, because a closure that takes a reference would keep this future from being `Send`.
+        // Iterate by index, because a closure that takes a reference would keep this future from being `Send`.
         let purges = stream::iter(0..plan.groups.len()).map(|at| purge.group(&plan.groups[at]));
         let groups: Vec<_> = purges.buffered(CONCURRENCY).collect().await;
         let (mut later, ours) = (BTreeMap::new(), BTreeSet::from_iter(&hashes));

@@ -206,7 +206,7 @@ impl<T: Transport> Client<T> {
                 Ok(_) => break,
             }
         }
-        // In a task of its own, because `work` may block its thread for longer than the lease lasts.
+        // Renew the lease in a separate task, because `work` may block its thread for longer than the lease lasts.
         let (renewal, client, held) = (TaskGroup::new(), self.clone(), hold.clone());
         renewal.spawn("lease renewal", async move {
             loop {

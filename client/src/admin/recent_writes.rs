@@ -10,7 +10,7 @@ use stoa_protocol::recent_writes::RecentWrites;
 use crate::cluster::leader_call::Resend;
 use crate::write::writer::Group;
 
-/// Long enough for a leader election.
+/// The deadline for one partition. It is long enough for a leader election.
 const DEADLINE: Duration = Duration::from_secs(10);
 const CONCURRENT_PARTITIONS_MAX: usize = 64;
 

@@ -13,7 +13,7 @@ use crate::cluster::routes::partition_set;
 use crate::error::WriteError;
 use crate::write::writer::Group;
 
-/// Long enough for a leader election.
+/// The deadline for one page. It is long enough for a leader election.
 const PAGE_DEADLINE: Duration = Duration::from_secs(5);
 const CONCURRENT_PARTITIONS_MAX: usize = 16;
 

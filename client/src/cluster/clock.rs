@@ -1,4 +1,4 @@
-//! The time on the partition leaders' clocks, without a request for every write.
+//! Estimates cluster time (the time on the partition leaders' clocks), so that a write needs no extra request for it.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -12,15 +12,15 @@ use tokio::sync::Mutex;
 
 use crate::cluster::client::Client;
 
-/// Clocks drift by well under a millisecond in this time.
+/// The interval between synchronizations. Clocks drift by well under a millisecond in this time.
 const SYNC_EVERY: Duration = Duration::from_secs(10);
-/// After a sync that failed or was slow.
+/// The shorter interval after a synchronization that failed or was slow.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The longest round trip that gives a good sample.
 const PRECISE_US_MAX: i64 = 10_000;
-/// Smaller backward steps are hidden, to keep the time increasing. It exceeds the error of any sample.
+/// Backward steps below this size are hidden, to keep the time increasing. The limit exceeds the error of any sample.
 const STEP_HIDDEN_US_MAX: i64 = 1_000_000;
-/// A partition without a leader must not hold up writes to the others for long.
+/// The timeout of one sample. A partition without a leader must not hold up writes to the others for long.
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
@@ -103,8 +103,9 @@ impl<T: Transport> Client<T> {
         let sent = micros(self.inner.shared.now());
         let time_us = self.newest_session(partition, 0, ANSWER_LIMIT).await.ok()??.time_us;
         let received = micros(self.inner.shared.now());
-        // The leader read its clock in between. If the local clock fits that, it is the best estimate. Otherwise err
-        // early: that is reported as an older row, while a time in the future would hide the writes of others.
+        // The leader read its clock between the request and the response. If the local clock is consistent with that,
+        // it is the best estimate. Otherwise use the earliest possible time: a write that is dated too early is
+        // reported as superseded, while one that is dated in the future would hide the writes of others.
         let (earliest, local) = (time_us.saturating_sub(received), self.local_offset_us());
         let fits = (earliest..=time_us.saturating_sub(sent)).contains(&local);
         Some((if fits { local } else { earliest }, received - sent))

@@ -36,7 +36,8 @@ const SILENCE_MAX: Duration = Duration::from_millis(600);
 /// ping. Otherwise the request would wait there while a new leader is ready.
 const PROBE_PERIOD: Duration = Duration::from_secs(2);
 const PROBE_LIMIT: Duration = Duration::from_millis(100);
-/// A batch that is resent to a slow leader adds to its load, and its events are then reported as duplicates.
+/// The timeout for [`Resend::AfterLongTimeout`]. It is long because a batch that is resent to a slow leader adds to the
+/// leader's load, and the batch's events are then reported as duplicates.
 const LONG_ATTEMPT_LIMIT: Duration = Duration::from_millis(2_500);
 
 /// Whether a request is resent after its response was lost.
@@ -46,7 +47,8 @@ pub(crate) enum Resend {
     Always,
     /// Like `Always`, but a leader that answers pings gets [`LONG_ATTEMPT_LIMIT`].
     AfterLongTimeout,
-    /// It has a sequence number in a session, so the response also gives the outcome of earlier attempts.
+    /// The request is resent. It has a sequence number in a session, so the response also gives the outcome of earlier
+    /// attempts.
     InSession,
 }
 

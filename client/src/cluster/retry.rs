@@ -14,8 +14,8 @@ pub const PAUSE_FIRST: Duration = Duration::from_millis(5);
 /// The limit of the exponential backoff. A node can still ask for a longer pause.
 pub const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// The most attempts of one write or administrative call. Normally the deadline ends a call first. Three replicas that
-/// fail immediately are asked about this often in 60 s, the longest deadline.
+/// The most attempts of one write or administrative call. Normally the deadline ends a call first. With three replicas
+/// that fail immediately, a call makes about this many attempts in 60 s, the longest deadline.
 pub const CALL_ATTEMPTS_MAX: u32 = 512;
 
 const _: () = assert!(

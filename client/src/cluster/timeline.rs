@@ -1,8 +1,11 @@
-//! Notices that the cluster was rebuilt or rolled back.
+//! Detects that the cluster was rebuilt or rolled back.
 //!
-//! Every response names its [timeline](stoa_protocol::timeline). Before the client uses one from a new timeline, it
-//! fetches the cluster's timelines. If they lack the metadata that it has seen, it replaces its map, and the handles
-//! that were opened with that metadata get `NotFound`, as if their definitions had been dropped.
+//! A [timeline](stoa_protocol::timeline) identifies one branch of the cluster's history, as in PostgreSQL. A new one
+//! begins whenever all nodes restart, because their disks may have been rolled back.
+//!
+//! Every response names its timeline. Before the client uses a response from a new timeline, it fetches the cluster's
+//! list of timelines. If that history lacks the metadata that the client has seen, the client replaces its map. Handles
+//! that were opened with that metadata then get `NotFound`, as if their definitions had been dropped.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -66,9 +69,9 @@ impl KnownTimelines {
 /// What the requests of a handle depend on.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct HandleScope {
-    /// The metadata that its definition came from.
+    /// The metadata version that the handle's definition came from.
     version: MapVersion,
-    /// The only timeline in which it sends requests.
+    /// If set, the only timeline in which the handle sends requests.
     timeline: Option<TimelineId>,
 }
 
@@ -128,7 +131,7 @@ impl<T: Transport> Shared<T> {
         self.scope.timeline.is_some_and(|timeline| timeline != self.timelines.current())
     }
 
-    /// Fails if a request of this kind depends on something that is gone.
+    /// Fails if a request of this kind depends on a definition that was rolled back, or on a timeline that has ended.
     #[inline]
     pub(crate) fn check_scope(&self, to: Peer, kind: AnyKind) -> Result<(), CallError> {
         let uses_definition = matches!(kind, AnyKind::Base(Kind::Read | Kind::Write | Kind::Fates));

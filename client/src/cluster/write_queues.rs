@@ -23,13 +23,13 @@ pub(crate) struct CoalescingQueues(Mutex<BTreeMap<BatchKey, Weak<Queue>>>);
 /// The properties that batches must have in common to be combined.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BatchKey {
-    /// After a rollback, a schema version can mean other features.
+    /// The timeline, because after a rollback the same schema version can have other features.
     pub(crate) timeline: TimelineId,
     pub(crate) partition: PartitionId,
     pub(crate) group: FeatureGroupId,
     pub(crate) schema_version: u32,
     pub(crate) features: Vec<u16>,
-    /// A node that is out of memory still accepts deletes.
+    /// Deletes are kept apart from upserts, because a node that is out of memory still accepts deletes.
     pub(crate) only_deletes: bool,
     pub(crate) deadline: Duration,
     pub(crate) resend: bool,

@@ -1,4 +1,4 @@
-//! Which of a cluster's zones the caller is in.
+//! Resolves the zone name that the caller gave to one of the cluster's zones, using the cluster's aliases.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

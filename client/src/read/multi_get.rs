@@ -141,7 +141,7 @@ pub struct MultiGet {
     hedging: Hedging,
     rejection: Option<ErrorBody>,
     map_wanted: Option<MapVersion>,
-    /// When its project will have quota for it, if it has had to wait for that.
+    /// When the project will have quota for this read, if the read has had to wait for quota.
     slot: Option<QuotaSlot>,
     stats: ReadStats,
 }
@@ -567,7 +567,7 @@ impl MultiGet {
             State::Replaced(parts) if parts.is_empty() => return,
             State::Replaced(parts) => {
                 for part in parts.clone() {
-                    // A link must keep the value that was followed.
+                    // In a chained read, a part keeps its response, because later keys may have been derived from it.
                     if !self.is_chained || self.answer(part).is_none() {
                         self.replace(part, State::Replaced(0..0));
                     }

@@ -85,7 +85,7 @@ impl<T: Transport> Redefinition<T> {
             let Ok(found) = client.find_project(&opened.plan().name, AsOf::Seen).await else { continue };
             if found.inner.shared.cluster == shared.cluster {
                 drop(this);
-                // A read may switch clusters meanwhile, so this cluster's changes are not awaited for ever.
+                // A read may switch clusters meanwhile, so this cluster's changes are not awaited forever.
                 _ = stoa_env::timeout(CHECK_PAUSE_MAX, shared.routes_after(version)).await;
                 pause = CHECK_PAUSE;
                 continue;
@@ -183,7 +183,7 @@ impl<T: Transport> Redefinition<T> {
         }
         let (this, current) = (self.clone(), known.as_ref().map_or(used, |known| &known.view).clone());
         let (sender, receiver) = oneshot::channel();
-        // In a task, so that a lookup that outlasts the deadline of one read still serves the next.
+        // Spawn a task, so that a lookup that outlasts the deadline of one read still serves the next.
         used.inner.tasks.spawn("look up a dropped view", async move {
             let found = look_up(current, &this.opened).await.map(Arc::new);
             if let Ok(found) = &found {

@@ -207,8 +207,8 @@ impl Split {
         &self.sections[first..]
     }
 
-    /// Decides for each divided sub-request whether its own response is used, or those of its parts.
-    /// In a chained read both can: the parts that were answered first keep their rows.
+    /// Decides for each divided sub-request whether its own response is used, or those of its parts. In a chained read,
+    /// both can be used: the parts that were answered first keep their rows.
     pub(crate) fn choose_responses(&mut self, answers: &[Option<SubResponseRows>]) {
         for (parent, parts) in self.divided.iter().enumerate().filter(|(_, parts)| !parts.is_empty()) {
             let replaced = if answers[parent].is_some() { parts.clone() } else { parent..parent + 1 };

@@ -120,7 +120,7 @@ pub struct Changes<T: Transport> {
     ahead: Vec<Repartition>,
     /// The scan of [`After::Snapshot`] until it ends, and what is left of its last page.
     snapshot: Option<Box<(Scan<T>, Vec<Change>)>>,
-    /// Up to here, nodes are asked to respond promptly even without batches.
+    /// Up to this position, nodes are asked to respond promptly even without batches.
     catch_up_to: Option<ChangePosition>,
 }
 

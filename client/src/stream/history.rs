@@ -1,4 +1,7 @@
-//! Reads a feature group's change stream, and baselines of its stored rows, as rows of a history table.
+//! Reads a feature group's change stream as rows of a history table.
+//!
+//! A *baseline* is a scan of the stored rows, which are returned in the same form. A *barrier* is a position in the
+//! stream after all writes acknowledged so far, by which the caller can tell when it has read them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -55,7 +55,8 @@ impl<T: Transport> Client<T> {
             permit = stoa_env::timeout(wait, queue.permit.clone().acquire_owned()) => {
                 let mut permit = permit.ok();
                 while let Some(batches) = queue.take() {
-                    // A task, because cancelling this call must not cancel the others.
+                    // Spawn a task, because cancelling this call must not cancel the other calls that share the
+                    // request.
                     let (client, held) = (self.clone(), (queue.clone(), permit.take()));
                     stoa_env::spawn("combined write", async move {
                         client.write_combined(partition, batches, options).await;

@@ -73,9 +73,9 @@ pub enum BufferError {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct FailedRows {
-    /// [`RowWriter::write_batches`] accepts them again.
+    /// The rows, which can be passed to [`RowWriter::write_batches`] again.
     pub rows: RowBatch,
-    /// They were not written, unless [`WriteError::may_have_happened`].
+    /// Why the rows failed. They were not written, unless [`WriteError::may_have_happened`].
     pub error: WriteError,
 }
 

@@ -27,6 +27,8 @@ pub struct StreamEvent<'a> {
     pub values: &'a [Value],
 }
 
+/// Writes the events of replayable streams to a feature group with aggregates.
+///
 /// Push the events of each stream in order, flush, and only then store a checkpoint. After an error or a crash,
 /// continue from any earlier checkpoint. Several writers may do so at the same time.
 pub struct StreamWriter<T: Transport> {

@@ -162,7 +162,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.services.maintenance.erasure.set_purge_period(period)
     }
 
-    /// For development clusters: in a virtual machine, a laptop's sleep looks like a jump of all clocks.
+    /// Accepts forward jumps of the wall clocks without confirmation. This is for development clusters: in a virtual
+    /// machine, a laptop's sleep looks like a jump of all clocks.
     pub fn follow_clock_jumps(&self) {
         self.services.replicas.clock.follow_clock_jumps()
     }
@@ -241,8 +242,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Why this node should not receive requests, if so.
     ///
-    /// A node that is behind stays ready unless it knows of a healthy peer. A fault that affects every node must not
-    /// empty the load balancer, and an isolated zone keeps serving reads with their staleness.
+    /// A node that is behind stays ready unless it knows of a healthy peer. Otherwise a fault that affects every node
+    /// would remove them all from the load balancer. It also lets an isolated zone keep serving reads, which report how
+    /// stale they are.
     pub fn unready_reason(&self) -> Option<String> {
         self.services.maintenance.health.unready_reason()
     }

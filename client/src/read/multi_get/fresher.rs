@@ -61,7 +61,8 @@ impl MultiGet {
         context: &mut ReadContext<'_>,
     ) {
         let (node, took) = (self.requests[request].node, now.since(self.requests[request].sent));
-        // To the application the flag means that its bound was exceeded, and it has set none.
+        // Clear the `stale` flag. To the application it means that a staleness bound was exceeded, and this read has
+        // none.
         let mut lags = std::mem::take(&mut rows.head.stale);
         // A chained read keeps half of the time for its later rounds.
         let left = self.deadline.since(now) / if self.is_chained { 2 } else { 1 };
@@ -136,7 +137,8 @@ impl MultiGet {
         match candidates.min_by_key(|node| (context.peers.is_ejected(*node), sub_request.first != Some(*node))) {
             Some(node) => self.assign(at, node, reason),
             None if sub_request.asked.is_empty() => self.fall_back(at, now, context),
-            // Ejected since it was asked, perhaps only for a slow handshake. Later reads skip it.
+            // The replica's node was ejected after it was asked, perhaps only for a slow handshake. Later reads skip
+            // it.
             None => {}
         }
     }

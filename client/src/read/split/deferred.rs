@@ -48,8 +48,8 @@ pub(crate) struct Deferred<'a> {
     routes: Arc<Routes>,
     /// Ascending by round.
     entities: Vec<Entity<'a>>,
-    /// Until then a round waits for all links, which keeps it to one request per node. Afterwards each row proceeds
-    /// when its own links arrive, so that a stalled partition does not fail the rows of the others.
+    /// Until this time, a round waits for all links, which keeps it to one request per node. Afterwards each row
+    /// proceeds when its own links arrive, so that a stalled partition does not fail the rows of the others.
     batch_until: BootTime,
 }
 

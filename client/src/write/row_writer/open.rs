@@ -34,7 +34,7 @@ pub(super) struct OpenBatches {
     batches: Vec<RowBatchBuilder>,
     /// The last batch with a given key hash and event time, unless that is the first batch.
     last: BTreeMap<(u64, i64), usize>,
-    /// Of two events with one ID, the first counts, whatever their times.
+    /// Whether events have IDs. Of two events with the same ID, the first to arrive counts, whatever their times.
     has_event_id: bool,
 }
 

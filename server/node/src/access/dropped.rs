@@ -15,8 +15,8 @@ pub(crate) fn dropped(group: FeatureGroupId) -> ErrorBody {
     ErrorBody::new(ErrorCode::NotFound, message)
 }
 
-/// Rejects a read through a dropped view if the caller asks for that, with a plus sign before the view's ID. It then
-/// looks the view's name up again. Other callers keep reading while the feature groups exist.
+/// Rejects a read through a dropped view if the caller asks for that, with a plus sign before the view's ID. The caller
+/// then looks up the view's name again. Other callers keep reading while the feature groups exist.
 pub(crate) fn check_view_not_dropped(state: &ClusterMetadata, caller: &Caller) -> Result<(), ErrorBody> {
     let (_, view) = caller.behalf();
     match view.filter(|id| caller.project.contains("#+") && id.0 < state.next_id && state.catalog.view(*id).is_none()) {

@@ -13,8 +13,9 @@ pub(crate) fn replaced(group: &FeatureGroup) -> ErrorBody {
     ErrorBody::new(ErrorCode::NotFound, message)
 }
 
-/// Retiring a generation raises its schema version. A reader with the latest version of a hidden one has therefore seen
-/// a switch to it that this node has not, and is served.
+/// Rejects a read of a hidden (staged or previous) generation, unless the reader has its latest schema version.
+/// Retiring a generation raises that version, so such a reader has seen a switch to the generation that this node has
+/// not seen yet.
 pub(crate) fn check_read(state: &ClusterMetadata, projection: &Projection) -> Result<(), ErrorBody> {
     match state.catalog.hidden(projection.group).map(|hidden| &hidden.known.group) {
         Some(group) if projection.schema_version < group.schema_version + u32::from(group.is_filling()) => {
@@ -33,7 +34,8 @@ pub(crate) fn check_scan(state: &ClusterMetadata, caller: &Caller, group: &Featu
     }
 }
 
-/// A discarded generation that the caller names in place of a view, and the current one. Its changes are still in the logs.
+/// If the caller names a discarded generation in place of a view, returns its definition and the ID of the current
+/// generation. The changes of the discarded one are still in the logs.
 pub(crate) fn discarded(
     state: &ClusterMetadata,
     (caller, who): (&Caller, &Principal),

@@ -1,4 +1,4 @@
-//! Learns the share of rows that a view usually misses, and notices a rise.
+//! Learns a baseline for the share of a view's requested rows that are missing or expired, and detects a rise above it.
 
 const HOUR_US: i64 = 3_600_000_000;
 /// The baseline is a moving average over this much time with reads.
@@ -57,7 +57,8 @@ impl Baseline {
     }
 }
 
-/// The increase that counts as a rise: a doubling, but 5 to 10 percentage points, and at most half of the rows found.
+/// The increase over the usual share that counts as a rise. It equals the usual share, clamped to between 5 and 10
+/// percentage points, and is at most half of the share of rows that are usually found.
 pub(crate) fn threshold(usual: f64) -> f64 {
     usual.clamp(0.05, 0.1).min((1.0 - usual) / 2.0)
 }

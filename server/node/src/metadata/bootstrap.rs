@@ -57,7 +57,7 @@ impl Metadata {
         Ok(HelloAnswer { node: self.ctx.current_info(), formed })
     }
 
-    /// Boxed, because a request handler that calls other nodes would otherwise have a recursive type.
+    /// The future is boxed, because a request handler that calls other nodes would otherwise have a recursive type.
     fn handshake_boxed(
         &self,
         node: NodeId,

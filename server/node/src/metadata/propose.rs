@@ -27,7 +27,7 @@ const SUBMIT_ATTEMPTS_MAX: usize = 8;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Attempt {
     pub limit: Duration,
-    /// The same in every attempt. Earlier clients send none.
+    /// The request ID, which is the same in every attempt. Clients of earlier releases send none.
     pub id: Option<u128>,
 }
 
@@ -113,7 +113,8 @@ impl Metadata {
         replica.query_machine(read).await
     }
 
-    /// Does not use [`MetadataCommand::Once`], which would raise the version. Every record can be applied twice.
+    /// Proposes a change to a status record. It does not use [`MetadataCommand::Once`], which would raise the metadata
+    /// version. Applying a record twice is harmless.
     pub(crate) async fn propose_record(&self, change: RecordChange, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
         let record = Record { now_us: self.clock.cluster_time_us(), request: attempt.id, change };
         self.change_catalog(MetadataCommand::Record(record), Attempt { id: None, ..attempt }).await

@@ -35,7 +35,7 @@ pub(crate) async fn host(metadata: Arc<Metadata>) {
 }
 
 impl Metadata {
-    /// Returns false if it should be tried again.
+    /// Starts, stops or erases the metadata replica as assigned. Returns false if the call should be retried.
     pub(crate) async fn host_metadata_replica(self: &Arc<Self>) -> bool {
         if let Err(failure) = self.reconcile_metadata_replica().await {
             tracing::error!(

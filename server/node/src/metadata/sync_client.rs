@@ -32,7 +32,8 @@ const SAVE_LIMIT: Duration = Duration::from_secs(1);
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 
 impl Metadata {
-    /// A write that takes too long continues in the background. No second one queues behind it.
+    /// Saves the metadata, waiting at most [`SAVE_LIMIT`]. A write that takes longer continues in the background, and
+    /// no second write queues behind it.
     async fn save_state(self: &Arc<Self>, state: Arc<ClusterMetadata>) {
         let saved = async {
             drop(self.state_files.lock().await);

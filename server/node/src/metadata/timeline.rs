@@ -21,7 +21,7 @@ use stoa_raft::wal::RecoveredGroup;
 use super::Metadata;
 use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 
-/// In an `Epoch` request, and in its response.
+/// The field of an `Epoch` request that asks where a node's logs end. The response uses the same tag number.
 const WANTS_LOG_ENDS: Tag<TimelineId> = Tag::new(24);
 const LOG_ENDS: Tag<LogEnds> = Tag::new(24);
 
@@ -52,7 +52,7 @@ impl NodeTimeline {
         timeline
     }
 
-    /// Call before the metadata becomes visible.
+    /// Adopts the current timeline of new metadata. Call it before that metadata becomes visible.
     pub(crate) fn update(&self, state: &ClusterMetadata) {
         let timelines = state.timelines();
         self.first_version.store(timelines.first_version().0, Ordering::Release);
@@ -175,7 +175,8 @@ impl Metadata {
         Ok(response.to_bytes())
     }
 
-    /// For a replica that is newer than this process, or that ran before the timeline, this is an upper bound.
+    /// The last index of each of this node's logs in the timeline `before`. For a replica that is newer than this
+    /// process, or that ran before the timeline, the index is an upper bound.
     fn log_ends(&self, before: TimelineId) -> LogEnds {
         let serving = self.table.hosted_where(|hosted| hosted.replica.is_caught_up());
         let mut ends: BTreeMap<_, _> =
@@ -213,7 +214,7 @@ impl Metadata {
                 self.record_log_ends(&state).await?;
             }
         } else if self.is_unconfirmed() {
-            // Any response would confirm it, but a follower sends few requests.
+            // Any response from a peer would confirm the timeline, but a follower sends few requests, so send one.
             self.ctx.broadcast::<bool>(&self.table.metadata_nodes(), Kind::Epoch, &Empty, WAIT_MAX).await;
         }
         Ok(())
@@ -235,7 +236,8 @@ impl Metadata {
         seen.0.saturating_sub(self.ctx.map_version().0) >= SKIPPED_VERSIONS_MIN
     }
 
-    /// A sender without a map has cached nothing.
+    /// Whether a sender's map version is from before the current timeline. Version 0 is not, because a sender without a
+    /// map has cached nothing.
     fn predates_timeline(&self, seen: MapVersion) -> bool {
         (1..self.timeline.first_version.load(Ordering::Acquire)).contains(&seen.0)
     }

@@ -19,7 +19,7 @@ use crate::context::PEER_TIMEOUT;
 use crate::context::options::Fit;
 
 const RUN_EVERY: Duration = Duration::from_secs(1);
-/// While replicas move, so that free slots are filled quickly.
+/// The shorter interval while replicas move, so that the next move starts soon after one has finished.
 const BUSY_RUN_EVERY: Duration = Duration::from_millis(400);
 /// The most that one run adds to a timer. After a longer gap, nothing is known about the time in between.
 const STEP_MAX: Duration = Duration::from_secs(10);

@@ -3,7 +3,7 @@
 use super::Placement;
 use crate::context::tasks::lock;
 
-/// Which fixed settings give way to ones that follow the size of the node. By default, none do.
+/// Selects the fixed settings that are replaced by values derived from the size of the node. By default, none are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Scaling {
@@ -16,7 +16,7 @@ pub struct Scaling {
 }
 
 impl Placement {
-    /// Call it right after the start.
+    /// Applies these settings. Call it right after the node has started.
     pub(crate) fn set_scaling(&self, scaling: Scaling) {
         *lock(&self.scaling) = scaling;
     }

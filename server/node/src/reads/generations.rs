@@ -8,7 +8,8 @@ use stoa_protocol::read::ReadRequest;
 use super::Reads;
 
 impl Reads {
-    /// After a linearizable read, waits for any switch that its partitions have logged. The read may lack writes then.
+    /// After a linearizable read, waits until this node's catalog has any switch of generations that the read's
+    /// partitions have logged. After such a switch, the generation that was read may lack writes.
     pub(crate) async fn await_switches(&self, request: &ReadRequest, limit: Duration) -> Result<(), ErrorBody> {
         let (state, end) = (self.ctx.state(), self.ctx.now().plus(limit));
         for sub_request in &request.sections {

@@ -83,7 +83,7 @@ impl Ready<'_> {
 /// Builds the response to a read.
 pub(crate) struct ResponseBuilder<'a> {
     pub request: &'a ReadRequest,
-    /// By projection.
+    /// The row counters of each projection.
     counters: &'a [Arc<RowCounters>],
     pub writer: AnswerWriter,
     pub results: Vec<Option<SubResponse>>,

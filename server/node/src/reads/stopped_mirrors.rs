@@ -14,12 +14,12 @@ use super::Reads;
 use super::multi_get::{Ready, ResponseBuilder};
 use crate::context::tasks::lock;
 
-/// In a `Report` request that has a summary. It is absent if no mirror has stopped.
+/// The field that carries the list, in a `Report` request with a summary. It is absent if no mirror has stopped.
 pub(crate) const STOPPED_MIRRORS: Tag<StoppedList> = Tag::new(85);
 
 #[derive(Clone, Default)]
 pub(crate) struct StoppedList {
-    /// Each with the time up to which it has all writes, if known.
+    /// The stopped mirrors, each with the time up to which it has all writes, if known.
     pub mirrors: Vec<(FeatureGroupId, Option<i64>)>,
 }
 
@@ -27,7 +27,7 @@ stoa_protocol::wire_struct!(StoppedList { mirrors: list });
 
 #[derive(Default)]
 pub(crate) struct StoppedMirrors {
-    /// The [`bit`] of each listed mirror, which spares most reads of other feature groups the lock.
+    /// The [`bit`] of each listed mirror. It lets most reads of other feature groups skip the lock.
     bits: AtomicU64,
     pub list: Mutex<StoppedList>,
 }

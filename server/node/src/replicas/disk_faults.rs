@@ -11,7 +11,7 @@ use crate::context::tasks::lock;
 const SYNC_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl ReplicaTable {
-    /// Detecting a stall takes two calls, [`SYNC_WAIT_MAX`] apart.
+    /// The fault of a full or stalled disk, if any. Detecting a stall takes two calls, [`SYNC_WAIT_MAX`] apart.
     pub(crate) fn disk_fault(&self) -> Option<Fault> {
         let mut waiting = lock(&self.log_wait);
         let (log, now) = (self.ctx.env.wal.stats(), self.ctx.now());

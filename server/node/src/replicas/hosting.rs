@@ -463,8 +463,8 @@ async fn form_if_needed(
     if loop_state.forms_left > 0 && (preferred && has_quorum || replicas.ctx.now() > overdue) {
         let has_voted = hosted.replica.is_initialized().await;
         if has_voted {
-            // It voted for a replica that has initialized the group. That one sends the first entry, unless it has
-            // failed.
+            // This replica voted for another that has initialized the group. That replica sends the first entry, unless
+            // it has failed.
             let due = *loop_state.voted.entry(partition.id).or_insert_with(|| replicas.ctx.now().plus(FORM_DELAY));
             if replicas.ctx.now() < due || hosted.replica.is_receiving_snapshot() {
                 return;

@@ -1,4 +1,5 @@
-//! Replicas act on a recovery when they start, so a running node and one that has crashed take the same path.
+//! Restarts replicas after a quorum recovery. Replicas adopt the recovery's decisions only when they start, so a
+//! running node and one that has crashed take the same path.
 
 use std::sync::{Arc, PoisonError};
 

@@ -86,7 +86,8 @@ impl ReplicaTable {
         self.hosted_where(|hosted| hosted.replica.is_leader())
     }
 
-    /// A directory that holds replicas may be a volume mounted by mistake, and is left to the operator.
+    /// Whether the data directory has no partition replicas. One that has some may be a volume mounted by mistake, so
+    /// it is left to the operator instead of being rebuilt.
     pub(crate) fn is_empty(&self) -> bool {
         self.all_hosted().is_empty() && lock(&self.recovered).keys().all(|group| *group == METADATA_PARTITION.0)
     }

@@ -29,7 +29,8 @@ impl Services {
                 let (caller, request) =
                     decode_request::<Tagged<<added_operations::$kind as AddedOperation>::Request>>(body)?;
                 attempt.id = request.fields.value(REQUEST_ID)?;
-                // Before the checks, because the first attempt may have removed the caller's permission.
+                // Answer a retry with the stored response before any check, because the first attempt may have removed
+                // the caller's permission.
                 if let Some(response) = attempt.id.and_then(|id| state.outcome(id)) {
                     return Ok(response);
                 }

@@ -1,4 +1,5 @@
-//! The checks that streams and direct writes have failed recently. Loads have their results in their records.
+//! Tracks the data quality checks that streams and direct writes have failed recently. The results for loads are stored
+//! in their load records instead.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -16,11 +17,12 @@ use crate::context::tasks::lock;
 
 /// How long a failure is reported.
 const KEPT: Duration = Duration::from_secs(15 * 60);
-/// Counts start over after this time. With `mostly`, they also wait for enough rows to allow this many failures.
+/// The counts are reset after this time. For a check with a `mostly` threshold, the reset also waits until there are
+/// enough rows to allow [`WINDOW_FAILURES_MIN`] failures.
 const WINDOW: Duration = Duration::from_secs(60);
 const WINDOW_FAILURES_MIN: f64 = 10.0;
 
-/// By generation, in the order of its checks.
+/// The counts for each generation of a feature group, in the order of its checks.
 #[derive(Default)]
 pub(crate) struct CheckFailures(Mutex<BTreeMap<FeatureGroupId, Vec<Tally>>>);
 

@@ -17,7 +17,7 @@ use crate::context::tasks::lock;
 #[derive(Default)]
 pub(crate) struct CompiledChecks(Mutex<(Option<MapVersion>, BTreeMap<FeatureGroupId, Compiled>)>);
 
-/// With their fingerprint.
+/// The compiled checks of a generation and their fingerprint, if it has any.
 type Compiled = Option<(Arc<Checker>, u64)>;
 
 impl CompiledChecks {
@@ -60,7 +60,8 @@ impl Writes {
             self.count_checks(batch.group(), checker, &verdict.results);
             return Ok(());
         };
-        // The batch may have been applied before the check existed. The log then responds, and applies nothing.
+        // The batch may have been applied before the check existed. Let it through: the state machine recognizes the
+        // duplicate, and responds without applying it.
         if let Some(SessionSequence { session, sequence }) = step
             && self.session(SessionRequest { partition, session }, end.since(self.ctx.now())).await?.last >= sequence
         {

@@ -21,7 +21,7 @@ pub(crate) struct Divided {
 }
 
 impl<'a> Filter<'a> {
-    /// `None` if no list covers the group.
+    /// The filter for a feature group, or `None` if no erasure list covers it.
     pub fn of(erasures: &'a Erasures, group: &'a FeatureGroup) -> Option<Self> {
         if erasures.is_empty() {
             return None;
@@ -30,7 +30,7 @@ impl<'a> Filter<'a> {
         (!lists.is_empty()).then_some(Self { lists, group })
     }
 
-    /// `None` if every row is kept.
+    /// Divides a batch into kept and erased rows. Returns `None` if every row is kept.
     pub fn divide(&self, batch: &RowBatch) -> Option<Divided> {
         let is_kept =
             |row: usize| batch.op(row) == RowOp::Delete || Some(batch.event_time(row)) > self.cutoff_us(batch.key(row));
@@ -62,7 +62,8 @@ impl<'a> Filter<'a> {
         StoredRows::new(rows.layout().clone(), out.into())
     }
 
-    /// The same, with a tombstone for each row that is left out, so that the row it replaces goes too.
+    /// Like [`Self::retain`], but adds a tombstone for each row that is left out, so that the stored row that it would
+    /// have replaced is deleted too.
     pub fn retain_or_delete(&self, rows: &StoredRows) -> Result<StoredRows, DecodeError> {
         let mut out = self.retain(rows)?.bytes().to_vec();
         for row in rows.iter() {
@@ -93,7 +94,8 @@ pub(crate) fn has_erased_values(group: &FeatureGroup, mut row: StoredRow<'_>, cu
     row.values.iter().any(|value| value.cell != Cell::Unset && value.event.is_some_and(|(us, _)| us <= cutoff_us))
 }
 
-/// Aggregates cannot give up single events, so all go. A state that began after the erasure stays.
+/// Clears the aggregate state of a row if it has events up to the cutoff. Single events cannot be removed from
+/// aggregates, so all are. A state that began after the erasure is kept.
 fn clear_erased_state(row: &mut StoredRow<'_>, layout: &Layout, cutoff_us: i64) {
     let Some(StoredValue { cell: Cell::Value(bytes), .. }) = row.values.last_mut() else { return };
     let mut state = State::new(layout);

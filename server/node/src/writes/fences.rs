@@ -15,8 +15,8 @@ use crate::access::visibility::known_group;
 use crate::replicas::hosted::HostedReplica;
 
 impl Writes {
-    /// Returns once every write that passed the filter before this node had the erasure has been applied, or never
-    /// will be.
+    /// Returns once every write that passed the erasure filter before this call has been applied, or never will be.
+    /// This covers the writes that were admitted before this node learned of an erasure.
     pub(crate) async fn settle_writes(&self, hosted: &HostedReplica, end: BootTime) -> Result<(), ErrorBody> {
         self.await_filtered_writes(hosted, end).await?;
         let stamp = self.clock.first_stamp(hosted, end.since(self.ctx.now())).await;
@@ -27,7 +27,8 @@ impl Writes {
         hosted.check_not_retired()
     }
 
-    /// Such writes are with Raft once they have released the lock, and so before the next entry.
+    /// Waits for the writes that have passed the erasure filter. They have been handed to Raft when they release the
+    /// lock, so they precede the next entry.
     pub(crate) async fn await_filtered_writes(&self, hosted: &HostedReplica, end: BootTime) -> Result<(), ErrorBody> {
         let busy = |_| ErrorBody::new(ErrorCode::NotReady, "earlier writes to the partition have not finished");
         drop(stoa_env::timeout(end.since(self.ctx.now()) / 2, hosted.filtered_writes.write()).await.map_err(busy)?);

@@ -114,7 +114,7 @@ impl Writes {
     }
 }
 
-/// Without tombstones.
+/// The number of rows, not counting tombstones.
 fn count_rows(rows: &StoredRows) -> u64 {
     rows.iter().flat_map(RowHeader::parse).filter(|row| row.deleted_us.is_none()).count() as u64
 }

@@ -27,14 +27,15 @@ impl Backups {
         }
         let (mut leases, now, has_groups) = (lock(&self.older_leases.0), self.ctx.now(), !hold.groups.is_empty());
         leases.retain(|_, (end, _)| now < *end);
-        // A release looks like the lease of a restore without feature groups.
+        // The request that releases a lease looks like the lease request of a restore without feature groups.
         let had_groups = leases.remove(&who.to_string()).is_some_and(|(_, had_groups)| had_groups);
         if has_groups || !had_groups {
             leases.insert(who.to_string(), (now.plus(Duration::from_micros(HOLD_US)), has_groups));
         }
     }
 
-    /// For a client that states no version. Returns whether anything was withheld.
+    /// Removes revoked access from the restore of a client that states no version. Returns whether anything was
+    /// removed.
     pub(super) async fn withhold_revoked(
         &self,
         who: &Principal,

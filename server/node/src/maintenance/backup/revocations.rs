@@ -20,7 +20,8 @@ impl Backups {
         (who, (project, after)): (Principal, (Option<String>, Option<Rule>)),
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        // A restore into a cluster that has just formed must not take it for an old one.
+        // A cluster that has just formed is about to upgrade its version. Wait for that, so that a restore does not
+        // mistake it for a cluster of an old release.
         self.metadata
             .wait_for_upgrade(&MetadataCommand::Revoke((Revocations::default(), Effect::Record)), limit / 2)
             .await;

@@ -1,4 +1,5 @@
-//! Schedules the comparisons of views with their newest training sets, and keeps the results. The server runs them.
+//! Schedules drift checks, which compare a view's online values with its newest training set, and keeps the results.
+//! The comparisons run outside this crate.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,7 +21,8 @@ use crate::context::tasks::lock;
 const POLL_EVERY: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// The reason of a view that this leader has no result for. Its alert, if any, must stay.
+/// The reason that is reported for a view that this leader has not compared yet. An existing alert for the view must
+/// not be resolved meanwhile.
 pub(crate) const PENDING: &str = "pending";
 
 /// The last comparison of each view.

@@ -98,7 +98,8 @@ fn sees(catalog: &Catalog, who: &Principal, finding: &Problem) -> bool {
         (Some(Subject::View(name)), kind::DRIFTING, _) if !who.is_administrator() => catalog
             .view_named(&name.project, &name.name, name.version)
             .is_some_and(|known| catalog.may_read_view(who, &known.view).is_ok()),
-        // A project that was dropped since the evaluation may have been closed.
+        // Hide the findings of a project that was dropped since the evaluation, because access to it may have been
+        // restricted.
         _ => finding
             .label("project")
             .is_some_and(|name| catalog.project(&name).is_some() && catalog.may_see(who, &Subject::Project(name))),

@@ -1,4 +1,4 @@
-//! The problems that each node finds by itself.
+//! The data health problems that each node detects locally, and the merging of those from all nodes.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,8 @@ use super::findings::Findings;
 
 /// The share of a memory quota from which it counts as nearly full.
 const NEAR_SHARE: f64 = 0.8;
-/// Unlike a load, a write that passes does not show that the failing writer was corrected.
+/// The advice for failing writes. The problem clears only with time: unlike a successful load, a write that passes does
+/// not show that the failing writer was corrected.
 const WRITES_REMEDY: &str = "Correct the data or the check, and resend the rows unless you already have. \
                              This problem clears 15 minutes after the last failing write.";
 

@@ -95,7 +95,8 @@ impl DataHealthMonitor {
 
     /// The data health metrics if this node leads the metadata group, and none otherwise.
     pub(crate) async fn gather_data_health(self: Arc<Self>) -> Vec<MetricFamily> {
-        // Before that version, other nodes cannot be asked, and the remedies of the alerts are refused.
+        // Before `QUALITY_VERSION`, other nodes cannot be asked, and the commands that the alerts recommend are
+        // rejected.
         if !self.table.metadata_replica().is_some_and(|replica| replica.is_leader())
             || self.ctx.state().cluster_version < QUALITY_VERSION
         {

@@ -1,4 +1,5 @@
-//! The problems that the metadata leader knows of by itself.
+//! The data health problems that the metadata leader finds without asking other nodes, such as failed loads, lagging
+//! mirrors and overdue erasures.
 
 use stoa_protocol::FeatureGroup;
 use stoa_protocol::about::Subject;

@@ -18,7 +18,8 @@ const SAMPLE_LIMIT: Duration = Duration::from_secs(5);
 const STEP_ROWS: u32 = 1_024;
 
 impl DataHealthMonitor {
-    /// Runs the probes, or returns `None` if no replica of some partition can. Nodes that fail leave `responsive`.
+    /// Runs the probes on one replica of each partition. Returns `None` if no replica of some partition can run them.
+    /// Nodes that fail are removed from `responsive`.
     pub(super) async fn sample_set(
         &self,
         set: &PartitionSet,

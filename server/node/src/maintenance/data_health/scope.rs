@@ -1,4 +1,4 @@
-//! What a report is about.
+//! The scope of a data health report: the whole cluster, or one project, feature group or view.
 
 use std::collections::BTreeSet;
 

@@ -191,7 +191,8 @@ fn may_rewrite(state: &ClusterMetadata, who: &Principal, table: &KnownTable) -> 
     who.is_administrator() || state.catalog.role(who, &table.project) >= Some(Role::Writer)
 }
 
-/// A home cluster that has diverged is not trusted until the next join.
+/// Whether the caller is the federation's home cluster. A home cluster that has diverged is not trusted until the next
+/// join.
 fn is_home(state: &ClusterMetadata, who: &Principal) -> bool {
     let federation = state.catalog.federation().filter(|federation| !federation.has_diverged);
     matches!(who, Principal::Cluster(name) if federation.is_some_and(|federation| federation.home == *name))

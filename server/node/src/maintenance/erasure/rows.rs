@@ -173,7 +173,8 @@ fn look_up(
 }
 
 impl Examiner {
-    /// For erasures that arrived late. A delete at the time of the erasure leaves the newer values of a row.
+    /// Checks the individual values of a row, for an erasure that arrived late. The resulting delete is dated at the
+    /// erasure's cutoff at the latest, so it keeps the newer values of the row.
     fn examine_row(
         &self,
         group: &FeatureGroup,

@@ -14,9 +14,11 @@ use super::FederationEndpoint;
 use crate::context::tasks::lock;
 use crate::metadata::propose::Attempt;
 
-/// Somewhat less than the silence after which the CLI takes a project over in a member.
+/// The silence after which a member counts as disconnected. It is somewhat shorter than the silence after which the CLI
+/// lets a member take over a project.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
-/// A member reports a takeover after its first synchronization. The others allow for reports that fail.
+/// The synchronizations after a disconnection within which a member may report a takeover. It normally does so after
+/// the first, and the rest allow for failed reports.
 const REPORT_ROUNDS_MAX: u32 = 5;
 
 impl FederationEndpoint {
@@ -29,7 +31,8 @@ impl FederationEndpoint {
         *rounds = if was_cut_off { 0 } else { rounds.saturating_add(1) };
     }
 
-    /// At home, refuses the report of a member that was connected. The refusal is stored, so that it outlasts an outage.
+    /// In the home cluster, rejects a takeover that is reported by a member which was connected. The rejection is
+    /// stored, so that it outlasts an outage.
     pub(super) async fn check_reported(&self, takeover: &Takeover, limit: Duration) -> Result<(), ErrorBody> {
         let state = self.metadata.read_metadata(limit, |machine| machine.state().versioned()).await?;
         let Takeover { project, cluster, .. } = takeover;

@@ -1,5 +1,9 @@
 //! Requests about the federation, from operators and from the nodes of other clusters.
 //!
+//! A federation is a set of clusters that share a catalog. The *home* cluster owns the catalog, and the others are its
+//! *members*. Each project accepts writes in one cluster, its *primary*, and other clusters can keep *mirrors* of its
+//! rows.
+//!
 //! This service holds the status that the federation agent reports, and counts how often each member has synchronized.
 //! It runs no loop and never calls another cluster: the agent outside this crate does that. Start at
 //! [`FederationEndpoint::federate`] and `sync.rs`.

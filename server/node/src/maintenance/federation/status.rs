@@ -71,7 +71,7 @@ impl FederationEndpoint {
         }
     }
 
-    /// Updates the list at the metadata leader, and returns it unless it is empty.
+    /// Updates the metadata leader's list of stopped mirrors, and returns the list unless it is empty.
     pub(crate) fn find_stopped_mirrors(&self) -> Option<StoppedList> {
         let (before, state) = (lock(&self.reads.stopped_mirrors.list).clone(), self.ctx.state());
         let (reports, now_us) = (lock(&self.agent).mirrors.clone(), self.clock.cluster_time_us());

@@ -76,7 +76,8 @@ impl FederationEndpoint {
         if member.as_ref().is_some_and(|name| after.catalog.federation().and_then(|of| of.cluster(name)).is_none()) {
             return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} has left the federation")));
         }
-        // An old member notices a rollback only by a revision below its own, so it first gets the one before the restart.
+        // A member with an older release notices a rollback only by a revision below its own, so it first gets the
+        // revision from before the restart.
         if let Some((name, to)) =
             member.as_ref().filter(|_| is_old).and_then(|of| Some((of, after.unchecked_since(of)?)))
         {
@@ -84,7 +85,8 @@ impl FederationEndpoint {
             fill(&mut page, &Catalog::default(), &after.catalog.probe_share(name, to), 0);
             return Ok(page.to_bytes());
         }
-        // What it has under that revision is not its share.
+        // If such a member's revision precedes the current timeline, it may not hold that revision's share of the
+        // catalog, so a diff from there is not usable.
         let before = find(known).filter(|_| !is_old || known >= after.timelines().first_version());
         let from = before.as_ref().map(|state| state.map.version).unwrap_or_default();
         let mut page = SyncPage { from, to: version, changes: Vec::new(), next: None };

@@ -183,7 +183,7 @@ impl GarbageCollector {
         let first_hash = if group.id == from { first_hash } else { 0 };
         let after = Some((FeatureGroupId(group.id.0.saturating_add(1)), 0));
         if hosted.view.would_leap(now_us, self.ctx.now()) {
-            // This starts the pause on every replica.
+            // Logging the leap in time starts the pause of sweeps on every replica.
             hosted.replica.propose(Command::Stamp { stamp_us: now_us }.encode(), PEER_TIMEOUT).await?;
         }
         let (id, time_us, background) = (group.id, self.sweep_time(hosted, group, now_us), self.ctx.background());
@@ -213,7 +213,7 @@ impl GarbageCollector {
             pass.is_freeing = group.has_ended() && removed > 0;
             background.pay_cpu(REMOVAL_COST * removed).await;
             if removed == SWEEP_ROWS_MAX {
-                // There may be more.
+                // The sweep reached its limit, so this range may have more expired rows.
                 pass.at = Some((group.id, first_hash));
                 return Ok(());
             }
@@ -234,7 +234,7 @@ impl GarbageCollector {
         if hosted.view.since_leap_us(self.ctx.now()) < LEAP_PAUSE_US_MAX.min(retention_us(group)) {
             return None;
         }
-        // If the clocks have jumped back, they may be right.
+        // If the wall clocks have jumped back, they may be right and cluster time wrong, so use the earlier time.
         let earliest_us = now_us.saturating_add(self.clock.cluster_clock()?.ignored_jump_us().min(0));
         Some(earliest_us.saturating_sub(state.ttl_graces().extension_us(group)))
     }

@@ -9,7 +9,8 @@ use stoa_raft::metadata::ClusterMetadata;
 
 use crate::access::visibility::known_group;
 
-/// Writers may replace rows, and owners may also roll back. Whatever can carry a definition needs an operator.
+/// Checks that the caller may make this change. Writers may replace rows, and owners may also roll back. Any command
+/// that can carry a definition needs an operator.
 pub(crate) fn may_change(
     state: &ClusterMetadata,
     who: &Principal,

@@ -20,7 +20,7 @@ use crate::context::tasks::{join_each, lock};
 use crate::replicas::hosted::HostedReplica;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// While something is wrong, so that recovery shows quickly.
+/// The shorter interval while something is wrong, so that a recovery is noticed quickly.
 const RECHECK_EVERY: Duration = Duration::from_millis(400);
 const PROBE_LIMIT: Duration = Duration::from_secs(1);
 /// Lag or silence for this long is a fault. With the check interval, a fault shows within 10 s.
@@ -134,8 +134,8 @@ impl Monitor {
         }
         let mut peers: BTreeSet<NodeId> = self.shared.1.keys().copied().chain(health.table.metadata_nodes()).collect();
         if now.since(self.metadata_contact) >= TOLERATED {
-            // The metadata group may have moved while this node was down. Any node can say where.
-            // A removed seed cannot: it may have formed a cluster of its own.
+            // The metadata group may have moved while this node was down, and any node can say where to. Initial
+            // members that were removed are not asked, because they may have formed a cluster of their own.
             let removed = state.placement().removed;
             let seeds = health.ctx.options.root.iter().map(|member| member.node);
             peers.extend(seeds.filter(|seed| removed.iter().all(|(id, _)| id != seed)));

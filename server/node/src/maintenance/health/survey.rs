@@ -80,7 +80,7 @@ impl Health {
         Ok((self.ctx.state(), reports, hydrations))
     }
 
-    /// Boxed, because a request handler that calls other nodes would otherwise have a recursive type.
+    /// The future is boxed, because a request handler that calls other nodes would otherwise have a recursive type.
     pub(super) fn broadcast_for_report<A: Wire + Send + 'static>(
         &self,
         nodes: &[NodeId],

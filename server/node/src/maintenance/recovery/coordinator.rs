@@ -95,7 +95,7 @@ impl Recovery {
     /// A node that joined while this one was down looks like an outsider, but may have the most recent replicas.
     fn check_newest(&self, state: &ClusterMetadata, outsiders: &[Inventory]) -> Result<(), ErrorBody> {
         let newer = outsiders.iter().filter(|of| of.map_version > state.map.version);
-        // A member rather than an empty node that has a copy of its metadata.
+        // Among equal versions, prefer a member to an empty node that only has a copy of the metadata.
         let Some(Inventory { node, .. }) = newer.max_by_key(|of| (of.map_version, !of.is_empty)) else { return Ok(()) };
         self.ctx.env.peers.learn(node.id, node.addr);
         self.ctx.fetch_metadata(Some(node.id));
@@ -203,7 +203,7 @@ fn check_confirmed(plan: &RecoveryPlan, request: &RecoverRequest) -> Result<(), 
     refuse(ErrorCode::Conflict, format!("nothing was changed: {obstacle}"))
 }
 
-/// Raises the cluster version if necessary. All running nodes support it, and the lost ones would block it for ever.
+/// Raises the cluster version if necessary. All running nodes support it, and the lost ones would block it forever.
 fn upgrade_commands(Situation { state, .. }: &Situation<'_>) -> Vec<MetadataCommand> {
     if state.cluster_version >= BACKUP_VERSION {
         return Vec::new();

@@ -187,7 +187,8 @@ impl Recovery {
     }
 }
 
-/// Includes those in entries that the recovery will commit.
+/// The schemas in these replicas that are newer than the catalog's, including those in log entries that the recovery
+/// will commit.
 fn newer_schemas(state: &ClusterMetadata, all: &[Arc<HostedReplica>]) -> Vec<FeatureGroup> {
     let mut newer = BTreeMap::new();
     let mut note = |group: &FeatureGroup| {
@@ -216,7 +217,7 @@ pub(crate) fn too_old(node: NodeId) -> ErrorBody {
     ErrorBody::new(ErrorCode::WrongVersion, message)
 }
 
-/// Boxed, because a request handler that calls other nodes would otherwise have a recursive type.
+/// The future is boxed, because a request handler that calls other nodes would otherwise have a recursive type.
 fn inspect(
     peers: Peers,
     node: NodeId,

@@ -96,7 +96,8 @@ impl CatalogRequests {
 
     async fn empty_once_archived(&self, history: &HistoryStatus, tickets: &mut Tickets) -> Result<(), ErrorBody> {
         let (id, attempt) = (history.group_id, Attempt { limit: PEER_TIMEOUT, id: None });
-        // A baseline repairs values but not events, so only the online rows have counted those of a gap.
+        // The history has a gap. A baseline (a scan of the stored rows) restores values but not events, so the events
+        // of the gap are reflected only in the online aggregates.
         if history.report.open_gaps > 0 && known_group(&self.ctx.state(), id)?.has_aggregates() {
             return Ok(());
         }

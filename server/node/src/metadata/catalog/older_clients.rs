@@ -71,8 +71,10 @@ pub(crate) fn mark_unchecked(load: &mut Load) {
     load.details = fields.to_bytes();
 }
 
-/// Such a load ignores an error from its first record, but not from the `Histories` request that follows. Only the
-/// principal links the two, so its other older clients get this error too until the load has ended.
+/// Rejects a `Histories` request from a principal that has just started a load marked by [`mark_unchecked`]. Such a
+/// load ignores an error from its first load record, but not one from the `Histories` request that follows. Only the
+/// principal links the two requests, so the principal's other older clients get this error too until the load has
+/// ended.
 pub(crate) fn refuse_unchecked_load(loads: &[Load], who: &Principal, now_us: i64) -> Result<(), ErrorBody> {
     let is_starting = |load: &&Load| {
         load.outcome == LoadOutcome::Running

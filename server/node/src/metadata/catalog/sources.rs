@@ -120,7 +120,7 @@ impl CatalogRequests {
             }
             source.problem.iter_mut().for_each(|problem| truncate(problem, PROBLEM_BYTES_MAX));
         }
-        // Stops go first, so that the response has the version that includes them.
+        // Commit the stops first, so that the response has a metadata version that includes them.
         let attempt = Attempt { limit, id: None };
         for source in report.sources.iter().filter(|source| source.kind == ReportKind::Stop) {
             let reason = source.problem.clone().unwrap_or_else(|| format!("stopped by worker {}", report.worker));

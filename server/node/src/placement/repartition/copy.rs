@@ -27,13 +27,14 @@ use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 use crate::placement::Placement;
 use crate::replicas::hosted::HostedReplica;
 
-/// After a round of this size, the next is short enough to block writes for.
+/// After a round of at most this size, the next round is short enough that writes can be blocked during it.
 const SMALL_BYTES: usize = 1 << 20;
-/// Rounds after which a quick one is enough to seal the source, whatever its size.
+/// After this many rounds, the source is sealed as soon as a round is quick, whatever the round's size.
 const ROUNDS_USUAL: u32 = 8;
-/// Rounds that shrink by only a seventh each still get from a minute to under a second within this many.
+/// The most rounds of a copy. Even if each is only a seventh shorter than the last, this many get from a minute to
+/// under a second.
 const ROUNDS_MAX: u32 = 32;
-/// Together 1 MiB. Waiting for their commits paces the copy.
+/// The chunks that are sent concurrently, 1 MiB in total. Waiting for their commits paces the copy.
 const CHUNKS_IN_FLIGHT: usize = 4;
 /// Attempts to send one chunk. With their pauses they outlast an election, because repeating the first round is
 /// expensive.

@@ -136,7 +136,8 @@ impl ChangeStreams {
         }
         position.check_leads_to(&start, &state.repartitions)?;
         if !self.metadata.keeps_position(&position) {
-            // Its indexes may now be those of entries that the consumer has not seen.
+            // The position may predate a rollback, so its indexes may now refer to entries that the consumer has not
+            // seen.
             return Ok(Vec::new());
         }
         self.consumers.acknowledged().insert(consumer.id, Arc::new(position));

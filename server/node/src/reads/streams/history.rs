@@ -39,7 +39,8 @@ impl ChangeStreams {
                 stalled_ms: 0,
             };
             if lock(&self.blocking_purge).contains(&consumer.id) {
-                // At this share, archivers commit their position even without new rows. Loads do not wait yet.
+                // Report at least an eighth of the limit. At that backlog, archivers commit their position even without
+                // new rows, but loads are not delayed yet.
                 backlog.bytes = backlog.bytes.max(backlog.bytes_max.div_ceil(8));
             }
             Some((consumer.id, backlog))

@@ -1,4 +1,5 @@
-//! Summarizes the offset marks of a feature group, for workers that must know what it has counted.
+//! Summarizes the offset marks of a feature group: the highest offset of each event stream that its aggregates include.
+//! Ingestion workers use them to avoid counting events twice.
 
 use std::time::Duration;
 

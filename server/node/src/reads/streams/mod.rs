@@ -137,7 +137,7 @@ impl ChangeStreams {
         match after {
             // Applied entries are valid however stale the replica is.
             Some(after) if is_fresh || after < applied => match hosted.replica.changes(group, after, scan) {
-                // The entries that were passed are not part of the gap.
+                // The entries that this request has already skipped are not part of the gap, so report them first.
                 PartitionChanges::Gone(_) if start.is_some_and(|start| start < after) => {
                     PartitionChanges::Found(LogRange { through: after, batches: Vec::new() })
                 }

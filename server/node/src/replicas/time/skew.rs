@@ -46,7 +46,7 @@ impl ClusterTime {
     /// Refuses a request that is ordered by the clock if it could lose to earlier writes with later timestamps.
     pub(crate) fn check_time(&self, hosted: &HostedReplica) -> Result<(), ErrorBody> {
         match excess(hosted.logged_us(), self.cluster_time_us()) {
-            // Older clusters cannot follow the remedy.
+            // Older clusters are exempt, because they do not support the remedy (`stoa clock accept`).
             Some(behind_us) if self.ctx.state().cluster_version >= GENERATIONS_VERSION => {
                 let (seconds, partition) = (behind_us / 1_000_000, hosted.replica.partition());
                 let message =

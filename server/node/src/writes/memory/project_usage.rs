@@ -19,7 +19,7 @@ use crate::context::tasks::lock;
 /// A blocked project accepts upserts again below this percentage of its quota.
 const RESUME_PERCENT: u64 = 95;
 /// The part of a node's limit that mirrors leave to the cluster's own projects. On a small node it is raised towards
-/// the minimum, because the buffers of a running mirror alone could exceed it.
+/// [`RESERVE_BYTES_MIN`], because the buffers of a running mirror alone could exceed this percentage.
 const RESERVE_PERCENT: u64 = 10;
 const RESERVE_BYTES_MIN: u64 = 32 << 20;
 /// How long after startup replicas are expected to catch up. One without a quorum must not stop writes for good.
@@ -169,7 +169,8 @@ impl MemoryAdmission {
         totals
     }
 
-    /// `None` if no feature group of the cluster's own projects needs protection on this node.
+    /// The memory available to mirrors, or `None` if no feature group of the cluster's own projects needs protection on
+    /// this node.
     fn mirror_budget(&self, state: &ClusterMetadata, rows: u64, projects: usize) -> Option<MirrorBudget> {
         let (usage, catalog) = (self.memory_usage(), &state.catalog);
         if projects == 0 || usage.max == 0 || state.cluster_version < QUALITY_VERSION {

@@ -76,7 +76,7 @@ impl Drop for Reservation {
 }
 
 impl Ledger {
-    /// `None` if the decision needs another round.
+    /// Admits or rejects a write of `bytes`. Returns `None` if the decision needs another round of measurements.
     fn decide(
         &mut self,
         (project, quota): (&str, Option<u64>),

@@ -1,4 +1,5 @@
-//! A node's part of a purge. It stores no progress: after a restart, the same checks find out what is left.
+//! Removes erased values from this node's logs and snapshots during a purge. No progress is saved: after a restart, the
+//! same checks find out what is left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,13 +36,14 @@ type Step = Result<(), String>;
 #[derive(Default)]
 struct Purge {
     round: PurgeRound,
-    /// When this process learned of it.
+    /// When this process learned of the purge.
     began: BootTime,
-    /// When it last started a snapshot or finished a replica.
+    /// When the purge last started a snapshot or finished a replica.
     advanced: BootTime,
     /// The index of each replica's mark, and when it was found.
     marks: BTreeMap<(PartitionId, ReplicaId), (LogIndex, BootTime)>,
-    /// These stay purged: a replica accepts no entry or snapshot from before what it has applied.
+    /// The replicas that are purged. They stay purged, because a replica accepts no entry or snapshot from before what
+    /// it has applied.
     purged: BTreeSet<(PartitionId, ReplicaId)>,
     /// The numbers of purged and of deleted replicas when the write-ahead log was last rewritten.
     rewritten: Option<(usize, u64)>,
@@ -204,7 +206,8 @@ impl Eraser {
         Ok(())
     }
 
-    /// Whether there is time to wait for followers and consumers. The monotonic clock bounds it on both sides.
+    /// Whether there is time to wait for followers and consumers. The monotonic clock sets both a minimum and a maximum
+    /// for the wait, in case cluster time is wrong.
     fn can_wait(&self, state: &ClusterMetadata, Purge { round, began, .. }: &Purge, marked: BootTime) -> bool {
         let (now, reserve) = (self.ctx.now(), self.purging.period() / 8);
         let has_time = now.since(*began) + reserve < between(round.started_us, round.deadline_us);

@@ -1,4 +1,5 @@
-//! A partition's leader logs the mark of a purge, with the feature groups that its replicas must rewrite.
+//! A partition's leader logs the *mark* of a purge: an entry that lists the feature groups to rewrite. Replicas then
+//! remove their log entries and snapshots from before the mark.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use crate::maintenance::erasure::Eraser;
 use crate::replicas::hosted::HostedReplica;
 
 impl Eraser {
-    /// The error says what it waits for.
+    /// Logs the mark of a purge in a partition that this node leads. The error describes what must happen first.
     pub(super) async fn mark_purge(
         &self,
         state: &ClusterMetadata,
@@ -31,10 +32,10 @@ impl Eraser {
                 false => Ok(()),
             }
         };
-        // The first check keeps a long wait from filling the log.
+        // Check before proposing anything too, so that retries during a long wait do not fill the log.
         check_dropped()?;
         self.writes.await_filtered_writes(hosted, end).await.map_err(|error| error.message)?;
-        // It has no timestamp, so that a purge under wrong clocks does not move the partition's time.
+        // This entry has no timestamp, so that a purge under wrong clocks does not move the partition's time.
         self.table.commit(hosted, Command::Noop, end).await.map_err(|error| error.message)?;
         check_dropped()?;
 

@@ -58,7 +58,8 @@ impl Eraser {
         self.purging.period.get_or_init(|| period);
     }
 
-    /// It asks the other nodes only while a purge runs. The reasons name no definitions that a caller may not see.
+    /// The status of purges. Other nodes are asked only while a purge runs. The reasons name no definitions that a
+    /// caller may not see.
     async fn purge_status(&self) -> PurgeStatus {
         let (state, mut status) = (self.ctx.state(), PurgeStatus::default());
         status.purges = state.purges();
@@ -104,7 +105,8 @@ impl Eraser {
         self.metadata.change_catalog(MetadataCommand::Purge(PurgeCommand::Repeat(salt)), attempt).await
     }
 
-    /// Call it after deleting erased rows. If the partition's mark may precede the deletes, it schedules another purge.
+    /// Schedules another purge if the partition's mark may precede the deletion of erased rows. Call it after such a
+    /// deletion.
     pub(crate) async fn ensure_later_purge(&self, hosted: &HostedReplica, salt: Salt) -> Result<(), ErrorBody> {
         let state = self.ctx.state();
         let is_behind = hosted.view.reader().purge_mark().round > state.map.version;
@@ -148,7 +150,7 @@ fn has_work(state: &ClusterMetadata) -> bool {
     state.cluster_version >= QUALITY_VERSION && state.has_unpurged_erasures()
 }
 
-/// Zero if the second time is the earlier one.
+/// The duration between two timestamps, or zero if `to_us` is the earlier one.
 fn between(from_us: i64, to_us: i64) -> Duration {
     Duration::from_micros(to_us.saturating_sub(from_us).try_into().unwrap_or(0))
 }

@@ -18,7 +18,7 @@ struct Times {
     now_us: i64,
     period: Duration,
     uptime: Duration,
-    /// For how long it has seen the next deadline.
+    /// How long this process has known of the next deadline.
     waited: Duration,
 }
 
