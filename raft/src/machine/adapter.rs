@@ -150,7 +150,7 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
                 "entry {index} comes after {:?} was applied",
                 self.applied
             );
-            // Only on followers, so that the replicas diverge.
+            // This injected bug affects only followers, so that the replicas diverge.
             if planted!(ApplyOutOfOrder)
                 && responder.is_none()
                 && let Some(Ok((next, None))) = entries.as_mut().peek_mut().await
@@ -158,8 +158,8 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
                 std::mem::swap(&mut entry.payload, &mut next.payload);
             }
             let outcome = match entry.payload {
-                // Only on followers, so that the replicas diverge, and not for the first entries, which form the
-                // cluster.
+                // This injected bug affects only followers, so that the replicas diverge. It spares the first entries,
+                // which form the cluster.
                 EntryPayload::Normal(_) if planted!(SkipEntry) && responder.is_none() && index.0 % 64 == 37 => {
                     self.machine.skip(index);
                     None
@@ -225,7 +225,8 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotHandle) -> Result<(), io::Error> {
         let snapshot = self.snapshots.adopt(snapshot).await?;
         restore(self.machine.as_mut(), &snapshot).await?;
-        // Otherwise the first reads of a new replica would each verify many chunks. An existing replica must not wait.
+        // A new replica verifies the chunks now, or its first reads would each verify many. An existing replica must
+        // not wait for that.
         while self.applied.is_none()
             && let (true, cost) = self.background.measure(|| self.machine.verify_next_chunk())
         {

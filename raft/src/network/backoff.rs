@@ -1,5 +1,6 @@
-//! Interrupts links that are backing off from an unresponsive node. Openraft waits for a link's current call to return
-//! before it purges the log and before it stops the link's task.
+//! Interrupts [links](super::link) (a replica's connections to the other members) that are backing off from an
+//! unresponsive node. Openraft waits for a link's current call to return before it purges the log and before it stops
+//! the link's task.
 
 use std::sync::Arc;
 

@@ -30,9 +30,9 @@ use crate::network::peers::{CallError, Peers};
 
 /// A batch is full at this many bytes of entries, about a millisecond on a fast link. A larger request is sent alone.
 const BATCH_BYTES: usize = 1 << 20;
-/// A batch queues behind earlier ones, so its timeout also covers their bytes; otherwise a busy node would be sent it
-/// twice. At most this many bytes count. That delays the detection of a lost batch by up to a second, and responses
-/// that wait for a stuck group by up to half a second.
+/// The most bytes of earlier batches that extend a batch's timeout. A batch queues behind those bytes, so without the
+/// extension it would time out on a busy node and be sent twice. The extension delays the detection of a lost batch by
+/// up to a second, and responses that wait for a stuck group by up to half a second.
 const AHEAD_BYTES_MAX: usize = crate::network::link::APPEND_RATE_MIN;
 /// The typical size of a request without its entries.
 const REQUEST_BYTES: usize = 96;

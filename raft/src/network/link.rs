@@ -273,7 +273,7 @@ impl ReplicaLink {
         limit: Duration,
     ) -> Result<RaftResponse, NetworkError<StoaTypes>> {
         if !self.rollback_checks.has_passed(self.node) {
-            // Openraft would retry immediately.
+            // Pause before failing, because openraft would retry immediately.
             stoa_env::sleep(ROLLBACK_CHECK_PAUSE.min(limit)).await;
             return Err(network_error(format!(
                 "node {} has not yet checked this data directory for a disk rollback",
@@ -474,7 +474,8 @@ impl ReplicaLink {
                 Err(network_error(why))
             }
             Ok(other) => Err(network_error(format!("unexpected response: {other:?}"))),
-            // Treats a lost append as acknowledged, so that a follower without the entries counts toward the quorum.
+            // This injected bug treats a lost append as acknowledged, so that a follower without the entries counts
+            // toward the quorum.
             Err(_) if planted!(AckOnOneReplica) => Ok(Ok(last)),
             Err(error) => {
                 self.window.shrink();

@@ -22,7 +22,8 @@ use crate::network::throttle::Throttle;
 
 /// A transfer may always run this many times as fast as the log grows.
 const SPEEDUP_MIN: u64 = 2;
-/// This many snapshot transfers fit the retained log: one that started too late, its repetition, and a margin.
+/// A transfer must be fast enough that this many fit in the time that the retained log covers: one that started too
+/// late, its repetition, and a margin.
 const TRANSFERS_RETAINED: u64 = 3;
 
 type Metrics = WatchReceiverOf<StoaTypes, RaftMetrics<StoaTypes>>;

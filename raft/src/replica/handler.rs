@@ -97,8 +97,8 @@ impl Replica {
         })
     }
 
-    /// Reserves WAL space for the entries of an append. This must happen before openraft has them, because it could
-    /// only halt. An append without commands, such as a heartbeat, needs none.
+    /// Reserves WAL space for the entries of an append. This must happen before openraft has them, because openraft can
+    /// only halt on a storage error. An append without commands, such as a heartbeat, needs no space.
     fn reserve_space(&self, entries: &mut [Entry]) -> Result<(), WalError> {
         let commands = || {
             entries.iter().filter_map(|entry| match &entry.payload {

@@ -20,8 +20,8 @@ const NEW_REPLICA_ROWS: usize = HYDRATED_ROWS / 4;
 pub(crate) async fn hydrate(replica: Weak<Replica>, restored: Arc<Notify>, permits: Arc<Semaphore>, is_new: bool) {
     let Some(background) = replica.upgrade().map(|replica| replica.background.clone()) else { return };
     let rows = if is_new { NEW_REPLICA_ROWS } else { HYDRATED_ROWS };
-    // Copy under a separate permit. A segment is freed once all replicas have done this, which is then before the rows
-    // need the memory.
+    // Copy the entries under a separate permit. A WAL segment's buffer is freed once all replicas have copied theirs,
+    // and this way that happens before the rows need the memory.
     if let Ok(_permit) = permits.acquire().await {
         let copy = || replica.upgrade().is_some_and(|replica| replica.log.copy_recovered(COPIED_BYTES));
         while let (true, took) = background.measure(copy) {

@@ -30,11 +30,12 @@ impl Replica {
         if planted!(StrongReadWithoutQuorum) && self.is_leader() {
             return Ok(self.status().committed);
         }
-        // Once it has had a lease, it serves reads for as long as it believes that it leads.
+        // This injected bug serves lease reads for as long as the replica believes that it leads.
         if planted!(CachedLeaseVerdict) && by == ConfirmBy::Lease && self.is_leader() {
             return Ok(self.status().committed);
         }
-        // Counts the lease from the response, which arrives up to one heartbeat interval after the request was sent.
+        // This injected bug counts the lease from the response, which arrives up to one heartbeat interval after the
+        // request was sent.
         if planted!(LeaseFromReceiveTime)
             && by == ConfirmBy::Lease
             && let Some(sent_at) = self.quorum_acked().filter(|_| self.is_leader())

@@ -1,6 +1,6 @@
 //! Checksums of snapshot chunks, computed without blocking reads.
 
-/// Less than 0.1 ms of work.
+/// The bytes that are checksummed between two yields: less than 0.1 ms of work.
 const PIECE_BYTES: usize = 512 << 10;
 
 /// The CRC-32 of the bytes. Yields between pieces.

@@ -52,7 +52,7 @@ pub(super) enum Kind {
     Purge = 7,
     /// Removes the group.
     Forget = 8,
-    /// Carries only its durable position. It is written on close.
+    /// Carries only its durable position, which proves that the earlier frames were synced. It is written on close.
     Mark = 9,
     /// A copy of the entry at `index` from an older segment, so that the segment can be deleted. The payload is that of
     /// `Entry`.

@@ -1,5 +1,6 @@
-//! The state of one group apart from its entries. The writer keeps it in memory and writes it at the start of each
-//! segment, so that older segments can be deleted.
+//! The *hard state* of one group: its vote, commit index and purge point, and the range of its entries, but not the
+//! entries themselves. The writer keeps it in memory and writes it at the start of each segment, so that older segments
+//! can be deleted.
 
 use bytes::Bytes;
 

@@ -1,4 +1,7 @@
 //! The names of segment files, and the payload of their first frame.
+//!
+//! A segment starts with a *preamble*: a header frame and the hard state of every group. The first segment after a
+//! start may also have copied frames there.
 
 use std::path::PathBuf;
 

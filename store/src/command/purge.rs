@@ -1,4 +1,5 @@
-//! The state that a purge command leaves in a partition.
+//! The state that a purge command leaves in a partition. A purge removes the values of erased keys from logs and
+//! snapshot files.
 
 use stoa_protocol::{LogIndex, MapVersion};
 

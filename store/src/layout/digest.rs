@@ -14,8 +14,8 @@ use crate::memory::arena::{Arena, ArenaRef};
 /// The reserved feature group ID under which the digest of sessions, definitions and time is reported.
 pub(crate) const STATE_DIGEST_ID: FeatureGroupId = FeatureGroupId(0);
 
-/// The number of key hash ranges that are summed separately, so that a scrub (a comparison of the replicas' digests)
-/// can report where replicas differ.
+/// The number of key hash ranges that are summed separately, so that a comparison of the replicas' digests can report
+/// where they differ.
 pub const DIGEST_RANGES: usize = 64;
 
 /// The first bits of the hash select the partition, and the next six select the range.

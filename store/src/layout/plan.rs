@@ -5,7 +5,6 @@
 //! [`COLUMN_GROUP_BYTES_MAX`], and those that views read together are [adjacent](super::column_order). A long
 //! fixed-size array, which would push its neighbors apart, gets its own column group.
 //!
-//!
 //! ```text
 //! column group 0:  0 i64 event time   8 u64 sequence   16 u8 flags   17 validity bits   key   values …
 //! others:          values …

@@ -110,7 +110,8 @@ impl Partition {
             Command::Noop => Outcome::Noop,
             Command::Packed(pack) => {
                 let outcomes = pack.writes().iter().map(|write| {
-                    // Otherwise each write to a hot key would keep another copy of its aggregates in memory.
+                    // Reclaim memory between the writes. Otherwise each write to a hot key would keep another copy of
+                    // its aggregates in memory.
                     self.reclaim();
                     self.execute(index, write)
                 });

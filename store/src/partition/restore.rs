@@ -16,12 +16,12 @@ use crate::index::index_hash;
 use crate::layout::row::RowBuffer;
 use crate::table::writer::TableWriter;
 
-/// What happens to an existing row.
+/// What happens when a restored row has the same key as an existing one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Existing {
     /// For each value, the newer event wins.
     Merge,
-    /// It stays, unless the other is a newer delete.
+    /// The existing row stays, unless the restored one is a newer delete.
     Keep,
     Replace,
 }

@@ -15,8 +15,9 @@ use crate::table::writer::TableWriter;
 const ROWS_AT_ONCE: usize = 1_024;
 
 impl Partition {
-    /// Later times in rows and tombstones become `time_us` too, or they would supersede every new write. Where writers
-    /// supply event times, those of values stay if they are at most `legal_us` later.
+    /// Sets partition time back to `time_us`. Later times in rows and tombstones become `time_us` too, or they would
+    /// supersede every new write. If writers supply the event times, those of values are kept if they are at most
+    /// `legal_us` later.
     pub(super) fn rewind(&mut self, index: LogIndex, time_us: i64, legal_us: i64) -> Result<(), ErrorBody> {
         if self.repartition.source_of.is_some() || self.repartition.sealed.is_some() {
             return Err(ErrorBody::new(ErrorCode::NotReady, "the partition is being split or merged"));

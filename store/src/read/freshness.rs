@@ -39,7 +39,7 @@ impl PartitionReader {
             });
         });
 
-        // A stream may update too few rows to show in a sample.
+        // Also examine the most recently written rows, because a stream may update too few rows to show in a sample.
         let guard = self.shared.epochs.pin(self.preferred_slot);
         let Some(table) = self.shared.tables.load(&guard).get(&probe.group) else { return found };
         let (index, mut row) = (table.index.view(&guard), RowBuffer::default());

@@ -259,7 +259,7 @@ pub struct SubRequestSource<'a> {
 /// - [`ErrorCode::BadKey`]: a key is malformed.
 /// - [`ErrorCode::TooLarge`]: the response would not fit in a frame.
 /// - [`ErrorCode::NotReady`]: schemas changed repeatedly during the read.
-/// - [`ErrorCode::ReplicaOut`]: a row is still in the startup snapshot, which is corrupt.
+/// - [`ErrorCode::ReplicaOut`]: a row is still in the snapshot that the partition was restored from, which is corrupt.
 pub fn read_sub_requests(
     projection: &Projection,
     sources: &[SubRequestSource<'_>],

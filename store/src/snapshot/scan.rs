@@ -1,4 +1,4 @@
-//! One page of a scan. It is read between two commands and pins nothing.
+//! Reads one page of a scan over a feature group's rows. A page is read between two commands, and pins no memory.
 
 use std::collections::BTreeSet;
 
@@ -122,7 +122,7 @@ impl Partition {
         mut visit: impl FnMut(&[u8], i64, Option<(&[u8], &RowLayout)>),
     ) -> Result<Option<u64>, RestoreError> {
         let Some(writer) = self.tables.get(&group) else { return Ok(None) };
-        // It must reach past the page, or the end of the page would look like that of the partition.
+        // Take more rows than fit in a page, or the end of the page would look like the end of the partition.
         let live = LiveRows::starting_at(writer, &self.ctx, first_hash, 2 * PAGE_ROWS);
         let mut rows = SortedRows::with_mapped(live, writer, &self.ctx);
         rows.skip_to(first_hash)?;

@@ -1,4 +1,5 @@
-//! Takes a snapshot.
+//! Takes a snapshot of a partition: captures its state at one log index, and encodes that lazily while commands
+//! continue.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -15,7 +15,8 @@ pub(crate) struct WriteContext {
     pub retired_bytes: u64,
     /// The seed of the index hash.
     pub seed: u64,
-    /// The number of snapshots started before the current command. New index segments are tagged with it.
+    /// The number of snapshots started before the current command. New index segments are tagged with it. It is
+    /// unrelated to the generations of a feature group.
     pub generation: u64,
     /// Index segments of an earlier generation are shared with a snapshot in progress.
     pub shared_before: u64,

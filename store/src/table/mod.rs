@@ -41,7 +41,7 @@ pub(crate) struct Table {
     pub aggregates: Option<Arc<Layout>>,
     pub column_groups: Vec<Arc<Slab>>,
     pub index: Arc<Index>,
-    /// The rows that have not been hydrated from the startup snapshot; see [`mapped`].
+    /// The rows that are still only in the snapshot that the partition was restored from; see [`mapped`].
     pub mapped: Option<Arc<MappedRows>>,
 }
 

@@ -21,7 +21,7 @@ pub(crate) struct SharedState {
     pub seed: u64,
     pub logical_bytes_max: Option<u64>,
     pub column_group_bytes_max: usize,
-    /// Many partitions share this, so it is in no memory report.
+    /// The column orders. Many partitions share them, so they are in no memory report.
     pub column_orders: Arc<ColumnOrders>,
     pub segment_entries_max: usize,
     pub compaction_bytes_min: usize,
@@ -81,7 +81,7 @@ impl SharedState {
         ARC_BYTES + size_of::<TableList>() + groups * size_of::<TableEntry>()
     }
 
-    /// Locks the figures for status reports and scrubs. Row reads never take this lock.
+    /// Locks the figures for status reports and digest comparisons. Row reads never take this lock.
     pub fn published(&self) -> MutexGuard<'_, Published> {
         self.published.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }

@@ -72,7 +72,7 @@ pub(crate) struct GroupBudget {
 }
 
 /// The budget that one proposal uses. Dropping it returns the budget.
-// Only held, never read. Each gauge is decremented before its permit is released, so no gauge exceeds its bound.
+// The fields are never read. Each gauge is decremented before its permit is released, so no gauge exceeds its bound.
 pub(crate) struct ProposalPermit(#[allow(dead_code)] [(GaugeGuard, OwnedSemaphorePermit); 3]);
 
 /// Counts a group as waking until it is dropped.

@@ -56,8 +56,8 @@ impl Proposer {
         }
     }
 
-    /// Returns an entry that takes too long. Later writes then go to Raft, which rejects them if it has lost its
-    /// quorum.
+    /// Waits up to one heartbeat interval for an entry to complete, and returns the entry if it has not. Later writes
+    /// then go to Raft, which rejects them if it has lost its quorum.
     async fn until_stalled<'a>(&self, mut entry: InFlight<'a>) -> Option<InFlight<'a>> {
         let is_stalled = stoa_env::timeout(self.timing.heartbeat, &mut entry).await.is_err();
         is_stalled.then_some(entry)

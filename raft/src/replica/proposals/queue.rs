@@ -10,7 +10,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::Proposed;
 
-/// Dropped without a result if Raft has stopped.
+/// The channel for a proposal's result. It is dropped without a result if Raft has stopped.
 pub(super) type Caller = oneshot::Sender<Result<Proposed, ErrorBody>>;
 
 pub(super) enum Content<W> {
@@ -62,8 +62,8 @@ impl Queue {
         let content = match proposal {
             Content::Encoded { first, command } => Content::Encoded { first, command },
             Content::Writes(write, metadata) => {
-                // A pack takes its latest timestamp, which must not move a write past an erasure or a generation
-                // switch.
+                // All writes of a pack get the latest of their timestamps. That must not move a write past an erasure
+                // or a generation switch, so only writes with the same metadata version share a pack.
                 if let Some(Draft { content: Content::Writes(pack, version), callers }) = state.drafts.back_mut()
                     && *version == metadata
                     && pack.accepts(&write)

@@ -1,6 +1,7 @@
-//! Applies a batch to a group with aggregates. A key's newest fields and its new state are published as one version.
+//! Applies a batch to a feature group with aggregates. A key's newest fields and its new aggregate state are published
+//! as one row version.
 //!
-//! No slot of the arena is reused within a batch, so a version for each event would hold as many copies of the state.
+//! No arena slot is reused within a batch, so a version for each event would hold a copy of the state for each event.
 
 use stoa_planted::planted;
 use stoa_protocol::aggregate::{EventBatch, IdCheck, Layout, Origin, State};
@@ -61,7 +62,7 @@ impl TableWriter {
         rows.sort_by(by_key);
         let is_event = |row: &usize| batch.op(*row) == RowOp::Upsert;
         let mut runs = Vec::from_iter(rows.chunk_by(|a, b| by_key(a, b).is_eq() && is_event(a) && is_event(b)));
-        // Hashes differ between replicas, and inserting in their order would crowd a growing index.
+        // Restore the order of the batch, because inserting keys in hash order would crowd a growing index.
         runs.sort_unstable_by_key(|run| run[0]);
         let hashes = Vec::from_iter(runs.iter().map(|run| hashes[run[0]]));
         let (mut events, mut older) = ((EventBatch::new(layout, batch), State::new(layout)), Vec::new());
@@ -116,7 +117,8 @@ impl TableWriter {
                 continue;
             }
             if batch.op(row) == RowOp::Delete {
-                // Only erasures delete. Tiles cannot give up single events, so all go, even if one is newer.
+                // Only erasures delete. Single events cannot be removed from the aggregate state, so all of it is
+                // cleared, even events that are newer than the delete.
                 state.clear();
             } else {
                 if let Some(origin) = events.origin(row) {
@@ -138,7 +140,8 @@ impl TableWriter {
             newest = newest.max(Some((event, row)));
         }
 
-        // The mark of a duplicate is stored too: its record may come again after the key has forgotten the ID.
+        // The stream offset of a duplicate is stored too, because its record may come again after the key has forgotten
+        // the ID.
         if newest.is_none() && !has_advanced {
             return false;
         }
@@ -147,7 +150,7 @@ impl TableWriter {
         // All events of a batch supply the same fields, so the newest one supersedes the others.
         let outcome = newest.map(|(_, row)| self.apply_row(ctx, table, incoming, (row, hash)));
         if matches!(outcome, None | Some(RowOutcome::Older)) && found.is_some() {
-            // A late event changes no field, but it counts.
+            // A late event changes no field, but it is still added to the aggregates.
             self.new.copy_from(&self.old);
             self.replace(ctx, key, hash, found, Retired::new());
         }
