@@ -64,7 +64,7 @@ pub(super) fn open(wal: &Wal, recovered: RecoveredGroup) {
         // No index can follow `u64::MAX`.
         assert!(*last == u64::MAX || log.bytes_after(Some(*last)) == 0);
         assert!(entry.len() >= 10, "an entry has a format, a term and a payload");
-        assert!(!log.is_untouched(ReplicaId(1)));
+        assert!(!log.is_pristine(ReplicaId(1)));
     }
 }
 

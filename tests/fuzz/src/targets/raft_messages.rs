@@ -21,7 +21,7 @@ pub fn run(data: &[u8]) {
         let (_, message) = opened(&encode_message(&envelope, &answer));
         let again: RaftResponse = decode_message(&message).expect("what was just written");
         assert_eq!(format!("{again:?}"), format!("{answer:?}"));
-        assert!(!answer.is_followed() || matches!(answer, RaftResponse::Append(_)));
+        assert!(!answer.is_append_accepted() || matches!(answer, RaftResponse::Append(_)));
     }
 }
 
