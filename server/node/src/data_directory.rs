@@ -9,10 +9,8 @@ use stoa_raft::wal::{RecoveredGroup, Wal, WalIdentity};
 use stoa_raft::{NodeBudget, Peers, ReplicaEnvironment, RollbackChecks};
 use tokio::sync::Semaphore;
 
-use crate::context::NodeContext;
-use crate::context::error::NodeError;
 use crate::context::identity::Identity;
-use crate::context::options::{NodeOptions, RootMember, World};
+use crate::context::{NodeContext, NodeError, NodeOptions, RootMember, World};
 use crate::metadata::{preflight, state_file};
 use crate::replicas::damage::Damage;
 use crate::replicas::rollback_check::RollbackCheck;

@@ -31,12 +31,11 @@ use stoa_raft::{PartitionView, Replica};
 use tokio::sync::watch;
 
 use crate::access::gate::Gate;
-use crate::context::error::NodeError;
 use crate::context::metrics::Metrics;
-use crate::context::options::{NodeOptions, World};
+use crate::context::{NodeError, NodeOptions, World};
 use crate::placement::controller::PlacementOptions;
 use crate::placement::scaling::Scaling;
-use crate::replicas::hosted::HostedReplica;
+use crate::replicas::HostedReplica;
 use crate::requests::{LateOptions, fast_path};
 use crate::services::Services;
 use crate::writes::memory::node_limit::ProcessMemory;

@@ -6,21 +6,15 @@ use futures_util::future::BoxFuture;
 use stoa_env::{BoxedDisk, BoxedTransport};
 
 use crate::access::Access;
-use crate::context::NodeContext;
-use crate::context::error::NodeError;
-use crate::context::options::{NodeOptions, World};
+use crate::context::{NodeContext, NodeError, NodeOptions, World};
 use crate::data_directory::DataDirectory;
 use crate::maintenance::Maintenance;
 use crate::metadata::Metadata;
 use crate::metadata::catalog::CatalogRequests;
 use crate::placement::Placement;
-use crate::reads::Reads;
-use crate::reads::streams::ChangeStreams;
-use crate::replicas::Replicas;
-use crate::replicas::table::ReplicaTable;
-use crate::replicas::time::ClusterTime;
-use crate::writes::Writes;
-use crate::writes::memory::MemoryAdmission;
+use crate::reads::{ChangeStreams, Reads};
+use crate::replicas::{ClusterTime, ReplicaTable, Replicas};
+use crate::writes::{MemoryAdmission, Writes};
 
 /// The services of a node. Each holds handles only to those listed before it.
 pub(crate) struct Services {

@@ -16,7 +16,11 @@ use std::sync::Arc;
 
 use self::audit::bulk::BulkAudit;
 use self::audit::{Audit, write};
+pub(crate) use self::dropped::{check_not_dropped, dropped};
 use self::gate::Gate;
+pub(crate) use self::generations::{check_complete, check_scan, discarded, lacks_fill, open_group, replaced};
+pub(crate) use self::mirrors::{backed_up, mirror_epoch, redact, streamed};
+pub(crate) use self::visibility::{followed, known_group};
 use crate::context::NodeContext;
 
 /// Authenticates and authorizes callers, charges their quotas, and keeps the audit log.

@@ -33,14 +33,16 @@ use stoa_raft::metadata::ClusterMetadata;
 use tokio::sync::watch;
 
 use self::coverage::CoverageTable;
-use self::gauges::NodeGauges;
+pub(crate) use self::error::NodeError;
+pub(crate) use self::files::{write_atomic, write_chunks_atomic};
+pub(crate) use self::gauges::{AWAITED_MAX, NodeGauges};
 use self::idle_backoff::IdleBackoff;
 use self::metadata_cache::Fetch;
 use self::metrics::Metrics;
-use self::options::NodeOptions;
+pub(crate) use self::options::{Fit, NodeOptions, RootMember, World};
+pub(crate) use self::request_limits::CATALOG_WAIT_MAX;
 use self::request_limits::ClientRequests;
-
-use crate::context::tasks::lock;
+pub(crate) use self::tasks::{join_each, lock, run_blocking};
 
 /// The timeout of calls between nodes, unless the caller's deadline is shorter.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(2);

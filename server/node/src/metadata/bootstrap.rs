@@ -28,9 +28,7 @@ use stoa_raft::metadata::command::{CreateSet, Form};
 use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::Metadata;
-use crate::context::options::RootMember;
-use crate::context::tasks::{join_each, lock};
-use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL, PEER_TIMEOUT};
+use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL, PEER_TIMEOUT, RootMember, join_each, lock};
 
 /// How long a rejected node waits before it tries again. Each attempt adds an entry to the metadata log.
 const REJECTED_RETRY: Duration = Duration::from_secs(1);

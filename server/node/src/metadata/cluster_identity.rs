@@ -16,8 +16,7 @@ use stoa_raft::CallError;
 
 use super::Metadata;
 use super::preflight::{mismatch, ping};
-use crate::context::error::NodeError;
-use crate::context::tasks::{join_each, lock};
+use crate::context::{NodeError, join_each, lock};
 
 /// How long a node looks for a matching peer after the first mismatch. Nodes that start together find each other within
 /// two seconds, and a restart by the supervisor grants the same time again.

@@ -12,7 +12,7 @@ use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_raft::metadata::MetadataCommand;
 
 use super::Metadata;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// The holder of each feature group, and the end of its lease.
 #[derive(Default)]

@@ -33,6 +33,7 @@ use stoa_protocol::federation::MemberReport;
 use self::bootstrap::join;
 use self::cluster_identity::{IdentityCheck, check_peers};
 use self::holds::Holds;
+pub(crate) use self::propose::Attempt;
 use self::replica::host;
 use self::state_file::{StateFiles, persist_changes};
 use self::sync_client::sync_from_peers;
@@ -41,11 +42,8 @@ use self::timeline::{NodeTimeline, run};
 use self::ttl_grace::advance;
 use self::versions::upgrade_version;
 use crate::access::Access;
-use crate::context::NodeContext;
-use crate::context::tasks::lock;
-use crate::replicas::Replicas;
-use crate::replicas::table::ReplicaTable;
-use crate::replicas::time::ClusterTime;
+use crate::context::{NodeContext, lock};
+use crate::replicas::{ClusterTime, ReplicaTable, Replicas};
 
 /// Takes part in the metadata group: joins the cluster, keeps the local copy current, and proposes changes.
 pub(crate) struct Metadata {

@@ -11,8 +11,7 @@ use stoa_protocol::message::Kind;
 use stoa_protocol::{ErrorCode, NodeId};
 use stoa_raft::{CallError, Peers};
 
-use crate::context::error::NodeError;
-use crate::context::options::RootMember;
+use crate::context::{NodeError, RootMember};
 
 /// How long startup waits for a peer. A handshake between zones takes tens of milliseconds, and the peers may all be
 /// down, so this is short.

@@ -10,8 +10,8 @@ use stoa_raft::metadata::MetadataMachine;
 use stoa_raft::{Replica, ReplicaMarker};
 
 use super::{Metadata, bootstrap};
-use crate::context::tasks::lock;
-use crate::replicas::failures::Failure;
+use crate::context::lock;
+use crate::replicas::Failure;
 use crate::replicas::restart::forced_membership;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

@@ -17,9 +17,7 @@ use stoa_raft::metadata::ClusterMetadata;
 use stoa_raft::metadata::diff::{apply_diff, encode_diff};
 
 use super::Metadata;
-use crate::context::LOOP_INTERVAL;
-use crate::context::error::NodeError;
-use crate::context::files::write_chunks_atomic;
+use crate::context::{LOOP_INTERVAL, NodeError, write_chunks_atomic};
 
 const STATE_FILE: &str = "root-state";
 const STATE_MAGIC: &[u8; 8] = b"STOARS01";

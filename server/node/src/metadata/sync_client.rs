@@ -15,8 +15,7 @@ use stoa_raft::{CallError, Peers};
 use tokio::sync::{oneshot, watch};
 
 use super::Metadata;
-use crate::context::tasks::lock;
-use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL};
+use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL, lock};
 
 /// The timeout of a watch: the second for which the peer may hold it, and another for the network.
 const WATCH_CALL_LIMIT: Duration = Duration::from_secs(2);

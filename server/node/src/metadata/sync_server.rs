@@ -11,7 +11,7 @@ use stoa_protocol::{ClusterId, MapVersion};
 use stoa_raft::metadata::diff::{History, encode_diff};
 
 use super::Metadata;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// How long a request waits for a newer version.
 const WATCH_LIMIT: Duration = Duration::from_secs(1);

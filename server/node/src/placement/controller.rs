@@ -15,8 +15,7 @@ use stoa_raft::metadata::MetadataCommand;
 
 use super::repartition::fit;
 use super::{Placement, empty_disk};
-use crate::context::PEER_TIMEOUT;
-use crate::context::options::Fit;
+use crate::context::{Fit, PEER_TIMEOUT};
 
 const RUN_EVERY: Duration = Duration::from_secs(1);
 /// The shorter interval while replicas move, so that the next move starts soon after one has finished.

@@ -14,8 +14,7 @@ use stoa_raft::CallError;
 use stoa_raft::metadata::MetadataCommand;
 
 use super::Placement;
-use crate::context::tasks::lock;
-use crate::context::{BLOCKING_CHANNEL, PEER_TIMEOUT};
+use crate::context::{BLOCKING_CHANNEL, PEER_TIMEOUT, lock};
 
 /// The delay before the first request. If another process with this node ID is restarting on the registered data
 /// directory, this gives it time to come back first.

@@ -13,7 +13,7 @@ use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::Placement;
 use crate::context::PEER_TIMEOUT;
-use crate::metadata::propose::Attempt;
+use crate::metadata::Attempt;
 
 impl Placement {
     pub(crate) async fn lifecycle(

@@ -28,11 +28,9 @@ use crate::context::NodeContext;
 use crate::maintenance::erasure::Eraser;
 use crate::maintenance::health::Health;
 use crate::metadata::Metadata;
-use crate::reads::streams::ChangeStreams;
-use crate::replicas::Replicas;
-use crate::replicas::table::ReplicaTable;
-use crate::replicas::time::ClusterTime;
-use crate::writes::memory::MemoryAdmission;
+use crate::reads::ChangeStreams;
+use crate::replicas::{ClusterTime, ReplicaTable, Replicas};
+use crate::writes::MemoryAdmission;
 
 /// Moves replicas and leaders between nodes, and splits and merges partitions.
 pub(crate) struct Placement {

@@ -11,9 +11,8 @@ use stoa_raft::Replica;
 use stoa_raft::metadata::{ClusterMetadata, MetadataCommand, MetadataMachine};
 
 use super::Placement;
-use crate::context::PEER_TIMEOUT;
-use crate::context::tasks::join_each;
-use crate::metadata::propose::Attempt;
+use crate::context::{PEER_TIMEOUT, join_each};
+use crate::metadata::Attempt;
 
 /// Drives the moves of all groups that this node leads.
 pub(crate) async fn drive_moves(placement: Arc<Placement>) {

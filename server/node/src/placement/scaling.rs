@@ -1,7 +1,7 @@
 //! Settings that follow the size of the node.
 
 use super::Placement;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// Selects the fixed settings that are replaced by values derived from the size of the node. By default, none are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

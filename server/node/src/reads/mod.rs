@@ -23,13 +23,11 @@ use std::sync::Arc;
 use self::read_index::ReadIndexBatcher;
 use self::refresh::refresh_staleness;
 use self::stopped_mirrors::StoppedMirrors;
-use self::streams::ChangeStreams;
+pub(crate) use self::streams::ChangeStreams;
 use self::unwritten::EmptyPartition;
 use crate::access::Access;
 use crate::context::NodeContext;
-use crate::replicas::Replicas;
-use crate::replicas::table::ReplicaTable;
-use crate::replicas::time::ClusterTime;
+use crate::replicas::{ClusterTime, ReplicaTable, Replicas};
 
 /// Serves multi-gets at the requested consistency level, and samples of the stored rows.
 pub(crate) struct Reads {

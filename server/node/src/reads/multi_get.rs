@@ -24,10 +24,10 @@ use stoa_store::{PartitionReader, SubRequestSource, read_sub_requests};
 use super::Reads;
 use super::read_index::Confirmed;
 use super::sampling::KeySampler;
-use crate::access::generations::check_complete;
+use crate::access::check_complete;
 use crate::context::coverage::RowCounters;
 use crate::context::metrics::Answered;
-use crate::replicas::hosted::HostedReplica;
+use crate::replicas::HostedReplica;
 use crate::replicas::serving::Table;
 
 /// The staleness that a local read allows.

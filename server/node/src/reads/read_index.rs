@@ -17,9 +17,8 @@ use stoa_protocol::{LogIndex, NodeId, PartitionId};
 use tokio::sync::oneshot;
 
 use super::Reads;
-use crate::context::BLOCKING_CHANNEL;
-use crate::context::tasks::lock;
-use crate::replicas::hosted::HostedReplica;
+use crate::context::{BLOCKING_CHANNEL, lock};
+use crate::replicas::HostedReplica;
 
 /// The timeout of a round. It normally takes a few milliseconds, and a read that queues behind a round to a dead node
 /// must not use up its whole deadline.

@@ -10,8 +10,8 @@ use stoa_protocol::versions::HEARTBEAT_VERSION;
 
 use super::Reads;
 use super::read_index::{ROUND_LIMIT, RoundKey};
+use crate::replicas::HostedReplica;
 use crate::replicas::freshness::REFRESH_INTERVAL;
-use crate::replicas::hosted::HostedReplica;
 
 /// Requests read indexes for the replicas that are being read, with one message per leader node.
 pub(crate) async fn refresh_staleness(reads: Arc<Reads>) {

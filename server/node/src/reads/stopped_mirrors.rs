@@ -12,7 +12,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
 use super::Reads;
 use super::multi_get::{Ready, ResponseBuilder};
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// The field that carries the list, in a `Report` request with a summary. It is absent if no mirror has stopped.
 pub(crate) const STOPPED_MIRRORS: Tag<StoppedList> = Tag::new(85);

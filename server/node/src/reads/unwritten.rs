@@ -13,8 +13,8 @@ use stoa_store::{Command, PartitionReader, StoreOptions, SubRequestSource, read_
 
 use super::Reads;
 use super::multi_get::{Ready, ResponseBuilder};
-use crate::access::generations::lacks_fill;
-use crate::context::tasks::lock;
+use crate::access::lacks_fill;
+use crate::context::lock;
 
 /// The empty partition is reset at this many schemas, because each takes a few KiB.
 const GROUPS_MAX: usize = 4_096;

@@ -16,8 +16,7 @@ use stoa_raft::Replica;
 use super::Replicas;
 use super::hosted::HostedReplica;
 use super::table::ReplicaTable;
-use crate::context::BLOCKING_CHANNEL;
-use crate::context::tasks::{join_each, lock};
+use crate::context::{BLOCKING_CHANNEL, join_each, lock};
 
 /// The timeout of a read index request. A replica that gets no index asks again.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(500);

@@ -12,8 +12,7 @@ use stoa_env::{BoxedDisk, Disk};
 use stoa_protocol::PartitionId;
 use stoa_raft::wal::Recovered;
 
-use crate::context::error::NodeError;
-use crate::context::files::write_atomic;
+use crate::context::{NodeError, write_atomic};
 
 /// The file that records unattributed damage, as readable text.
 const FILE: &str = "damage";

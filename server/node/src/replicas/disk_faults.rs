@@ -5,7 +5,7 @@ use std::time::Duration;
 use stoa_protocol::health::{Cause, Fault};
 
 use super::table::ReplicaTable;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// How long entries may wait for a sync before the disk counts as stalled.
 const SYNC_WAIT_MAX: Duration = Duration::from_secs(2);

@@ -7,7 +7,7 @@ use stoa_protocol::{PartitionId, ReplicaId};
 use stoa_raft::wal::RecoveredGroup;
 
 use super::table::ReplicaTable;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// The pause after a transient failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

@@ -15,8 +15,7 @@ use std::time::Duration;
 use stoa_env::{BootTime, Gauge, planted};
 use stoa_protocol::LogIndex;
 
-use crate::context::gauges::AWAITED_MAX;
-use crate::context::tasks::lock;
+use crate::context::{AWAITED_MAX, lock};
 
 /// How often a replica that is being read requests a read index. With heartbeats of 100 ms, staleness stays below half
 /// a second. Each request costs two small messages per pair of nodes, because the leaders' regular heartbeats confirm

@@ -10,7 +10,7 @@ use stoa_raft::{PartitionView, Replica};
 use stoa_store::PartitionReader;
 
 use super::freshness::Freshness;
-use crate::context::gauges::NodeGauges;
+use crate::context::NodeGauges;
 
 /// What a replica has to reach before it serves.
 #[derive(Debug, Clone, Copy, Default)]

@@ -38,8 +38,7 @@ use super::failures::Failure;
 use super::hosted::HostedReplica;
 use super::removed::RemovedPartitions;
 use super::restart::forced_membership;
-use crate::context::BLOCKING_CHANNEL;
-use crate::context::tasks::{join_each, lock};
+use crate::context::{BLOCKING_CHANNEL, join_each, lock};
 
 /// How long a voter other than the preferred leader waits before it initializes a group itself.
 const FORM_DELAY: Duration = Duration::from_secs(3);

@@ -30,12 +30,17 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use self::catch_up::catch_up;
+pub(crate) use self::catch_up::{HYDRATION_DELAY_MAX, StartupCatchUp};
+pub(crate) use self::failures::Failure;
 use self::heartbeats::send_heartbeats;
+pub(crate) use self::hosted::HostedReplica;
 use self::hosting::host_partitions;
+pub(crate) use self::leader::logged_schema;
 use self::rollback_check::{RollbackCheck, report_positions, save_positions};
 use self::schemas::propagate_schemas;
-use self::table::ReplicaTable;
-use self::time::ClusterTime;
+pub(crate) use self::schemas::{propose_schema, schema_entry};
+pub(crate) use self::table::ReplicaTable;
+pub(crate) use self::time::ClusterTime;
 use crate::context::NodeContext;
 
 /// Starts and stops the replicas that the metadata assigns to this node, and keeps them connected to their peers.

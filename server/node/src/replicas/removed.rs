@@ -11,7 +11,7 @@ use stoa_protocol::{METADATA_PARTITION, MapVersion, PartitionId};
 use stoa_raft::metadata::ClusterMetadata;
 
 use super::Replicas;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// The state that is kept between scans.
 #[derive(Debug, Default)]

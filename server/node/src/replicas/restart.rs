@@ -9,7 +9,7 @@ use stoa_raft::ForcedMembership;
 use stoa_raft::metadata::ClusterMetadata;
 
 use super::Replicas;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// The membership that a replica must adopt if its group continues from it.
 pub(crate) fn forced_membership(

@@ -31,10 +31,7 @@ use stoa_protocol::{ErrorCode, NodeId};
 use stoa_raft::CallError;
 
 use super::Replicas;
-use crate::context::LOOP_INTERVAL;
-use crate::context::error::NodeError;
-use crate::context::files::write_atomic;
-use crate::context::tasks::{join_each, lock};
+use crate::context::{LOOP_INTERVAL, NodeError, join_each, lock, write_atomic};
 
 /// How often an advanced log position is reported to peers.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);

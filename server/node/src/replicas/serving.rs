@@ -9,7 +9,7 @@ use stoa_protocol::map::find_partition;
 use stoa_store::PartitionReader;
 
 use super::hosted::HostedReplica;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 pub(crate) struct Serving {
     table: RwLock<Table>,

@@ -14,8 +14,7 @@ use super::failures::Failure;
 use super::hosted::HostedReplica;
 use super::serving::Serving;
 use crate::context::idle_backoff::SCAN_INTERVAL_PER_REPLICA;
-use crate::context::tasks::lock;
-use crate::context::{LOOP_INTERVAL, NodeContext};
+use crate::context::{LOOP_INTERVAL, NodeContext, lock};
 
 /// The replicas that run on this node, and the reasons why others do not.
 pub(crate) struct ReplicaTable {

@@ -12,7 +12,7 @@ use stoa_protocol::operations::{CLIENT_VERSION, Permission, REQUEST_ID};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
-use crate::metadata::propose::Attempt;
+use crate::metadata::Attempt;
 use crate::services::Services;
 
 impl Services {

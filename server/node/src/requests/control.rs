@@ -20,17 +20,15 @@ use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::{LateOptions, decode_control};
 use crate::access::audit::describe_changes;
-use crate::access::dropped::check_not_dropped;
-use crate::access::generations::open_group;
-use crate::access::mirrors;
-use crate::context::request_limits::CATALOG_WAIT_MAX;
+use crate::access::{check_not_dropped, mirrors, open_group};
+use crate::context::CATALOG_WAIT_MAX;
 use crate::maintenance::erasure::{lists, page, plan};
 use crate::maintenance::federation;
+use crate::metadata::Attempt;
 use crate::metadata::catalog::listing::list;
 use crate::metadata::catalog::older_clients::{
     ListsDefinitions, check_definitions, check_extensions, encode_group, encode_view,
 };
-use crate::metadata::propose::Attempt;
 use crate::services::Services;
 
 impl Services {
@@ -181,10 +179,7 @@ impl Services {
                 let Some(changes) = changes else {
                     return self.catalog.define(request, attempt).await.map(|body| body[..].into());
                 };
-                let audit_number = self.access.audit(&who, "change", changes).await?;
-                let result = self.catalog.define(request, attempt).await;
-                self.access.audit_outcome(&who, audit_number, &result).await;
-                result
+                self.access.audited(&who, "change", changes, self.catalog.define(request, attempt)).await
             }
             ControlKind::Drop => {
                 let (who, request) = request!(Drop);
@@ -198,10 +193,14 @@ impl Services {
                         .await
                         .map(|body| body[..].into());
                 };
-                let audit_number = self.access.audit(&who, "change", changes).await?;
-                let result = self.metadata.change_catalog(MetadataCommand::Drop(request), attempt).await;
-                self.access.audit_outcome(&who, audit_number, &result).await;
-                result
+                self.access
+                    .audited(
+                        &who,
+                        "change",
+                        changes,
+                        self.metadata.change_catalog(MetadataCommand::Drop(request), attempt),
+                    )
+                    .await
             }
             ControlKind::Status => {
                 let (_, Empty) = request!(Status);
@@ -326,10 +325,7 @@ impl Services {
             ControlKind::Placement => {
                 let (who, request) = request!(Placement);
                 let requested = serde_json::json!({"asked": format!("{request:?}")});
-                let audit_number = self.access.audit(&who, "placement", requested).await?;
-                let result = self.placement.place(request, attempt).await;
-                self.access.audit_outcome(&who, audit_number, &result).await;
-                result
+                self.access.audited(&who, "placement", requested, self.placement.place(request, attempt)).await
             }
             ControlKind::Audit => {
                 let (_, request) = request!(Audit);

@@ -28,7 +28,7 @@ use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, memory_quota};
 use stoa_raft::Epochs;
 
 use crate::access::anonymous::AUDIT_NAME;
-use crate::context::request_limits::CATALOG_WAIT_MAX;
+use crate::context::CATALOG_WAIT_MAX;
 use crate::services::Services;
 
 /// The size of an error besides its message.

@@ -21,10 +21,8 @@ use stoa_raft::wal::WalOptions;
 use stoa_raft::{RaftRequest, RaftTiming, Replica};
 
 use crate::access::audit::AuditOptions;
-use crate::context::error::NodeError;
-use crate::context::options::RepartitionOptions;
-use crate::context::options::{NodeOptions, RootMember, World};
 use crate::node::Node;
+use crate::{NodeError, NodeOptions, RepartitionOptions, RootMember, World};
 
 pub(crate) type TestNode = Node<RealDisk, MemoryTransport>;
 

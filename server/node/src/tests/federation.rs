@@ -8,7 +8,7 @@ use stoa_protocol::{ClusterId, ErrorCode, FeatureGroup, Value};
 
 use super::cluster::{CLUSTER, Cluster, until};
 use super::schemas::{CATALOG, LIMIT, apply, client, write};
-use crate::replicas::schemas::propose_schema;
+use crate::replicas::propose_schema;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_catalog_lacks_a_logged_fence_acknowledges_no_write() {

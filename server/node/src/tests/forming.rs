@@ -10,8 +10,7 @@ use stoa_protocol::{ClusterId, ErrorCode, NodeId};
 
 use super::cluster::{CLUSTER, Cluster, addr, end_of, until};
 use super::hosting::refusal;
-use crate::context::PEER_TIMEOUT;
-use crate::context::options::{NodeOptions, RootMember};
+use crate::context::{NodeOptions, PEER_TIMEOUT, RootMember};
 
 #[tokio::test]
 async fn an_initial_member_without_its_data_learns_from_any_peer_not_to_form_a_cluster() {

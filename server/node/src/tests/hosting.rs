@@ -18,7 +18,7 @@ use stoa_raft::metadata::command::{CreateSet, Form, Join, MetadataCommand};
 
 use super::cluster::{CLUSTER, Cluster, TestNode, addr, end_of, until};
 use crate::context::{BLOCKING_CHANNEL, PEER_TIMEOUT};
-use crate::metadata::propose::Attempt;
+use crate::metadata::Attempt;
 use crate::replicas::hosting::{LoopState, host_placed};
 
 /// Metadata with a set of `partitions` on nodes 4, 5 and 6, the first of which is `first`.

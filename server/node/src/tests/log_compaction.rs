@@ -1,7 +1,7 @@
 //! When nodes compact their logs.
 
 use super::cluster::Cluster;
-use crate::replicas::catch_up::StartupCatchUp;
+use crate::replicas::StartupCatchUp;
 
 #[tokio::test]
 async fn there_is_no_budget_while_replicas_catch_up_after_a_start() {

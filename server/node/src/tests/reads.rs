@@ -13,7 +13,7 @@ use stoa_raft::metadata::command::Definitions;
 
 use super::cluster::{Cluster, TestNode, until};
 use super::fixture::shop;
-use crate::replicas::schemas::propose_schema;
+use crate::replicas::propose_schema;
 
 #[tokio::test]
 async fn a_late_sub_request_does_not_fail_the_others() {

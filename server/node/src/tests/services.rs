@@ -26,16 +26,11 @@ use crate::maintenance::erasure::Eraser;
 use crate::maintenance::federation::FederationEndpoint;
 use crate::maintenance::health::Health;
 use crate::maintenance::recovery::Recovery;
-use crate::metadata::Metadata;
-use crate::metadata::propose::Attempt;
+use crate::metadata::{Attempt, Metadata};
 use crate::placement::Placement;
-use crate::reads::Reads;
-use crate::reads::streams::ChangeStreams;
-use crate::replicas::Replicas;
-use crate::replicas::table::ReplicaTable;
-use crate::replicas::time::ClusterTime;
-use crate::writes::Writes;
-use crate::writes::memory::MemoryAdmission;
+use crate::reads::{ChangeStreams, Reads};
+use crate::replicas::{ClusterTime, ReplicaTable, Replicas};
+use crate::writes::{MemoryAdmission, Writes};
 
 /// The empty data directory of node 4, whose peers are all down. The cluster owns the files.
 async fn open() -> (Cluster, DataDirectory) {

@@ -21,10 +21,8 @@ use super::cluster::{CLUSTER, Cluster, TestNode, end_of, until};
 use super::fixture::shop;
 use super::hosting::refusal;
 use super::schemas::{LIMIT, client};
-use crate::context::error::NodeError;
-use crate::context::options::NodeOptions;
-use crate::context::{BLOCKING_CHANNEL, PEER_TIMEOUT};
-use crate::metadata::propose::Attempt;
+use crate::context::{BLOCKING_CHANNEL, NodeError, NodeOptions, PEER_TIMEOUT};
+use crate::metadata::Attempt;
 
 /// Starts a node that supports up to this version.
 async fn start(cluster: &mut Cluster, node: u64, version_max: u32) -> Result<std::sync::Arc<TestNode>, NodeError> {

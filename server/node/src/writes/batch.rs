@@ -21,13 +21,10 @@ use stoa_store::Command;
 use super::Writes;
 use super::erasure_filter::{Divided, Filter};
 use super::generations::{PendingWrite, check_fill};
-use crate::access::dropped::{check_not_dropped, dropped};
-use crate::access::mirrors::mirror_epoch;
-use crate::context::request_limits::CATALOG_WAIT_MAX;
-use crate::replicas::hosted::HostedReplica;
-use crate::replicas::leader::logged_schema;
-use crate::replicas::schemas::{propose_schema, schema_entry};
+use crate::access::{check_not_dropped, dropped, mirror_epoch};
+use crate::context::CATALOG_WAIT_MAX;
 use crate::replicas::time::stamps::Stamp;
+use crate::replicas::{HostedReplica, logged_schema, propose_schema, schema_entry};
 use crate::writes::flow_control::rates::Traffic;
 
 /// How long a write waits for an election, which saves the client from polling. It is short because this node may be

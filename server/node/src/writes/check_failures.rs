@@ -13,7 +13,7 @@ use stoa_protocol::checks::{Check, CheckResult, CheckResults, Checker};
 use stoa_protocol::{ErrorBody, FeatureGroupId};
 
 use super::Writes;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// How long a failure is reported.
 const KEPT: Duration = Duration::from_secs(15 * 60);

@@ -11,7 +11,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, MapVersion, PartitionI
 use stoa_raft::metadata::ClusterMetadata;
 
 use super::Writes;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// The checks of the generations that were written under one version of the catalog.
 #[derive(Default)]

@@ -9,8 +9,8 @@ use stoa_raft::PartitionMachine;
 use stoa_store::Partition;
 
 use super::Writes;
-use crate::access::visibility::known_group;
-use crate::replicas::hosted::HostedReplica;
+use crate::access::known_group;
+use crate::replicas::HostedReplica;
 
 impl Writes {
     pub(crate) async fn check_events(

@@ -4,9 +4,8 @@ use stoa_env::BootTime;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
 use super::Writes;
-use crate::access::visibility::known_group;
-use crate::replicas::hosted::HostedReplica;
-use crate::replicas::leader::logged_schema;
+use crate::access::known_group;
+use crate::replicas::{HostedReplica, logged_schema};
 
 impl Writes {
     /// Checks that a feature group accepts rows in this cluster, and returns the schema version that was checked.

@@ -10,9 +10,8 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, LogIndex, PartitionId,
 use stoa_store::Command;
 
 use super::Writes;
-use crate::access::generations::replaced;
-use crate::access::visibility::known_group;
-use crate::replicas::hosted::HostedReplica;
+use crate::access::{known_group, replaced};
+use crate::replicas::HostedReplica;
 
 impl Writes {
     /// Returns once every write that passed the erasure filter before this call has been applied, or never will be.

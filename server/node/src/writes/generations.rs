@@ -20,9 +20,8 @@ use stoa_raft::metadata::ClusterMetadata;
 use stoa_store::Command;
 
 use super::Writes;
-use crate::access::generations::replaced;
-use crate::access::visibility::known_group;
-use crate::replicas::hosted::HostedReplica;
+use crate::access::{known_group, replaced};
+use crate::replicas::HostedReplica;
 
 /// The retry delay while a rebuild pauses writes. Its final catch-up round takes about a second.
 const PAUSE_RETRY_MS: u32 = 100;

@@ -24,12 +24,11 @@ use std::sync::Arc;
 use self::check_failures::CheckFailures;
 use self::checks::CompiledChecks;
 use self::flow_control::{FlowControl, watch_followers};
-use self::memory::MemoryAdmission;
+pub(crate) use self::memory::MemoryAdmission;
 use crate::access::Access;
 use crate::context::NodeContext;
 use crate::metadata::Metadata;
-use crate::replicas::table::ReplicaTable;
-use crate::replicas::time::ClusterTime;
+use crate::replicas::{ClusterTime, ReplicaTable};
 
 /// Validates batches on the leader of a partition, and proposes them.
 pub(crate) struct Writes {

@@ -17,10 +17,8 @@ use stoa_store::Command;
 
 use super::Writes;
 use super::erasure_filter::Filter;
-use crate::access::generations::replaced;
-use crate::access::mirrors::mirror_epoch;
-use crate::access::visibility::known_group;
-use crate::replicas::schemas::propose_schema;
+use crate::access::{known_group, mirror_epoch, replaced};
+use crate::replicas::propose_schema;
 use crate::writes::flow_control::rates::Traffic;
 use crate::writes::memory::quota::count_unknown;
 

@@ -9,7 +9,7 @@ use stoa_env::BootTime;
 use stoa_protocol::ErrorBody;
 
 use crate::access::Access;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// A backup sends thousands of requests. One audit record covers those of a caller and project for this long.
 const RECORD_COVERS: Duration = Duration::from_secs(60);

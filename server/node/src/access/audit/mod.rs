@@ -35,7 +35,7 @@ use stoa_protocol::{ErrorBody, ErrorCode};
 use self::copies::Progress;
 use super::Access;
 use crate::access::gate::cache::Admitted;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 pub use self::copies::{COPIED, COPIES};
 pub use crate::context::options::AuditOptions;
@@ -236,6 +236,20 @@ impl Access {
             let message = format!("cannot record the operation in the audit log: {error}");
             ErrorBody::new(ErrorCode::DiskFull, message)
         })
+    }
+
+    /// Records an operation, performs it, and records it again if it has failed.
+    pub(crate) async fn audited<V>(
+        &self,
+        who: &Principal,
+        what: &str,
+        details: Value,
+        operation: impl Future<Output = Result<V, ErrorBody>>,
+    ) -> Result<V, ErrorBody> {
+        let number = self.audit(who, what, details).await?;
+        let outcome = operation.await;
+        self.audit_outcome(who, number, &outcome).await;
+        outcome
     }
 
     /// Records that an audited operation has failed, or that its outcome is unknown.

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// Remembered tokens. At the limit all are forgotten, which only delays their final rejection.
 const TOKENS_MAX: usize = 1_024;

@@ -10,7 +10,7 @@ use stoa_env::{BootTime, Sharded};
 use stoa_protocol::FeatureGroupId;
 use stoa_protocol::statistics::ReaderStatistics;
 
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// Enough for about 60,000 readers, twice the size of the authorization cache. At the limit, the half that has been
 /// idle longest is removed.

@@ -10,8 +10,8 @@ use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::metadata::MetadataCommand;
 
 use super::Backups;
+use crate::metadata::Attempt;
 use crate::metadata::catalog::defaults::check_json_defaults;
-use crate::metadata::propose::Attempt;
 
 /// A page ends after this many bytes or examined definitions, so that reads do not wait for it.
 const PAGE_BYTES: usize = 256 << 10;
@@ -94,10 +94,13 @@ impl Backups {
             BackupCommand::RestoreSource(source) => ("restore source", json!({"source": source.name})),
             BackupCommand::FinishRestore(finish) => ("restore complete", json!({"groups": finish.groups.len()})),
         };
-        let number = self.access.audit(&who, what, details).await?;
-        let done =
-            self.metadata.change_catalog(MetadataCommand::Backup(command.base).with(command.extensions), attempt).await;
-        self.access.audit_outcome(&who, number, &done).await;
-        done
+        self.access
+            .audited(
+                &who,
+                what,
+                details,
+                self.metadata.change_catalog(MetadataCommand::Backup(command.base).with(command.extensions), attempt),
+            )
+            .await
     }
 }

@@ -8,7 +8,7 @@ use stoa_protocol::{ErrorBody, Wire};
 use stoa_raft::metadata::MetadataCommand;
 
 use super::Backups;
-use crate::metadata::propose::Attempt;
+use crate::metadata::Attempt;
 
 impl Backups {
     pub(crate) async fn backup_destinations(
@@ -26,10 +26,13 @@ impl Backups {
         (who, location): (Principal, String),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let number =
-            self.access.audit(&who, "backup destination", serde_json::json!({"destination": location})).await?;
-        let done = self.metadata.change_catalog(MetadataCommand::AddBackupDestination(location), attempt).await;
-        self.access.audit_outcome(&who, number, &done).await;
-        done
+        self.access
+            .audited(
+                &who,
+                "backup destination",
+                serde_json::json!({"destination": location}),
+                self.metadata.change_catalog(MetadataCommand::AddBackupDestination(location), attempt),
+            )
+            .await
     }
 }

@@ -14,7 +14,7 @@ use self::older_clients::OlderLeases;
 use crate::access::Access;
 use crate::context::NodeContext;
 use crate::metadata::Metadata;
-use crate::replicas::time::ClusterTime;
+use crate::replicas::ClusterTime;
 
 /// Exports and restores the catalog.
 pub(crate) struct Backups {

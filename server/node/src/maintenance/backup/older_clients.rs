@@ -14,7 +14,7 @@ use stoa_protocol::backup::RestoreCatalog;
 use stoa_protocol::generation::{HOLD_US, Hold};
 
 use super::Backups;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// The lease of each operator with a client of version 15: its end, and whether it covers feature groups.
 #[derive(Default)]

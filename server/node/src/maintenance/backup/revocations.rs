@@ -9,7 +9,7 @@ use stoa_protocol::{ErrorBody, Wire};
 use stoa_raft::metadata::MetadataCommand;
 
 use super::Backups;
-use crate::metadata::propose::Attempt;
+use crate::metadata::Attempt;
 
 /// Changes that one audit record lists.
 const AUDITED_MAX: usize = 200;
@@ -41,9 +41,13 @@ impl Backups {
         let first = Vec::from_iter(page.records.iter().take(AUDITED_MAX).map(ToString::to_string));
         let details =
             serde_json::json!({"count": page.records.len(), "first": first, "applied": effect == Effect::Apply});
-        let number = self.access.audit(&who, "merge revocations", details).await?;
-        let done = self.metadata.change_catalog(MetadataCommand::Revoke((page, effect)), attempt).await;
-        self.access.audit_outcome(&who, number, &done).await;
-        done
+        self.access
+            .audited(
+                &who,
+                "merge revocations",
+                details,
+                self.metadata.change_catalog(MetadataCommand::Revoke((page, effect)), attempt),
+            )
+            .await
     }
 }

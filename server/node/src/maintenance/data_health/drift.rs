@@ -15,7 +15,7 @@ use stoa_raft::metadata::{ClusterMetadata, MetadataMachine};
 
 use super::DataHealthMonitor;
 use super::findings::Findings;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// How soon a new training set, or a new metadata leader, leads to a comparison.
 const POLL_EVERY: Duration = Duration::from_secs(5);

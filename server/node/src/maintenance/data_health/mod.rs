@@ -32,13 +32,10 @@ use self::drift::Comparisons;
 use self::findings::Findings;
 use self::scope::Scope;
 use super::federation::FederationEndpoint;
-use crate::context::NodeContext;
-use crate::context::tasks::lock;
+use crate::context::{NodeContext, lock};
 use crate::metadata::Metadata;
-use crate::replicas::table::ReplicaTable;
-use crate::replicas::time::ClusterTime;
-use crate::writes::Writes;
-use crate::writes::memory::MemoryAdmission;
+use crate::replicas::{ClusterTime, ReplicaTable};
+use crate::writes::{MemoryAdmission, Writes};
 
 /// How long a node has to send its findings.
 const NODE_LIMIT: Duration = Duration::from_secs(2);

@@ -24,11 +24,9 @@ use self::purge::Purging;
 use self::purge::schedule::run;
 use crate::access::Access;
 use crate::context::NodeContext;
-use crate::metadata::Metadata;
-use crate::metadata::propose::Attempt;
-use crate::reads::streams::ChangeStreams;
-use crate::replicas::table::ReplicaTable;
-use crate::replicas::time::ClusterTime;
+use crate::metadata::{Attempt, Metadata};
+use crate::reads::ChangeStreams;
+use crate::replicas::{ClusterTime, ReplicaTable};
 use crate::writes::Writes;
 
 /// The most entities that a scope can exclude.
@@ -101,10 +99,9 @@ impl Eraser {
         let details = serde_json::json!({
             "columns": columns, "excluded": list.scope.excluded, "erased": erased.len(), "lifted": lifted.len(),
         });
-        let number = self.access.audit(&who, "erase", details).await?;
-        let done = self.metadata.change_catalog(MetadataCommand::Erase(change), attempt).await;
-        self.access.audit_outcome(&who, number, &done).await;
-        done
+        self.access
+            .audited(&who, "erase", details, self.metadata.change_catalog(MetadataCommand::Erase(change), attempt))
+            .await
     }
 }
 

@@ -22,7 +22,7 @@ use stoa_raft::metadata::{ClusterMetadata, MetadataMachine};
 
 use super::{Eraser, check_scope};
 use crate::context::PEER_TIMEOUT;
-use crate::metadata::propose::Attempt;
+use crate::metadata::Attempt;
 
 /// The size of an update. It has room for the names of several hundred entities.
 const UPDATE_BYTES_MAX: usize = 32 << 10;
@@ -65,10 +65,7 @@ impl Eraser {
             }
             _ => return self.propose_update(&who, update, attempt).await,
         };
-        let number = self.access.audit(&who, action, details).await?;
-        let done = self.propose_update(&who, update, attempt).await;
-        self.access.audit_outcome(&who, number, &done).await;
-        done
+        self.access.audited(&who, action, details, self.propose_update(&who, update, attempt)).await
     }
 
     pub(crate) async fn list_erasures(

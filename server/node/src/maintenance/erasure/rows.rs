@@ -17,8 +17,8 @@ use stoa_raft::PartitionMachine;
 use stoa_store::{Command, KeyStatus};
 
 use super::Eraser;
-use crate::access::visibility::known_group;
-use crate::replicas::hosted::HostedReplica;
+use crate::access::known_group;
+use crate::replicas::HostedReplica;
 use crate::writes::erasure_filter::has_erased_values;
 
 /// A request stops scanning after this long, or once it has found this many rows.

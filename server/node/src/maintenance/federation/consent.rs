@@ -11,8 +11,8 @@ use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::FederationEndpoint;
-use crate::context::tasks::lock;
-use crate::metadata::propose::Attempt;
+use crate::context::lock;
+use crate::metadata::Attempt;
 
 /// The silence after which a member counts as disconnected. It is somewhat shorter than the silence after which the CLI
 /// lets a member take over a project.

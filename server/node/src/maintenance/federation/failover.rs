@@ -10,8 +10,8 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire};
 use stoa_raft::metadata::MetadataCommand;
 
 use super::{AUDITED_STEPS_MAX, FederationEndpoint};
-use crate::context::tasks::lock;
-use crate::metadata::propose::Attempt;
+use crate::context::lock;
+use crate::metadata::Attempt;
 
 /// The highest term that a member can report. It leaves room for an operator to take the project back.
 const REPORTED_TERM_MAX: u64 = 1 << 62;
@@ -44,10 +44,14 @@ impl FederationEndpoint {
             FailoverCommand::Recreate(id) => json!({"recreated": name(*id)}),
             _ => return Err(ErrorBody::new(ErrorCode::BadRequest, "unknown failover command")),
         };
-        let number = self.access.audit(&who, "federation", details).await?;
-        let done = self.metadata.change_catalog(MetadataCommand::Failover(command.into()), attempt).await;
-        self.access.audit_outcome(&who, number, &done).await;
-        done
+        self.access
+            .audited(
+                &who,
+                "federation",
+                details,
+                self.metadata.change_catalog(MetadataCommand::Failover(command.into()), attempt),
+            )
+            .await
     }
 
     pub(crate) async fn describe_copy(

@@ -29,11 +29,9 @@ use stoa_raft::metadata::MetadataCommand;
 
 use crate::access::Access;
 use crate::context::NodeContext;
-use crate::metadata::Metadata;
-use crate::metadata::propose::Attempt;
+use crate::metadata::{Attempt, Metadata};
 use crate::reads::Reads;
-use crate::replicas::table::ReplicaTable;
-use crate::replicas::time::ClusterTime;
+use crate::replicas::{ClusterTime, ReplicaTable};
 
 /// The most steps that one audit record lists.
 const AUDITED_STEPS_MAX: usize = 200;
@@ -116,10 +114,7 @@ impl FederationEndpoint {
         let details = audit_details(&command);
         let command = MetadataCommand::Federate(command.into()).with(extensions);
         let Some(details) = details else { return self.metadata.change_catalog(command, attempt).await };
-        let number = self.access.audit(&who, "federation", details).await?;
-        let done = self.metadata.change_catalog(command, attempt).await;
-        self.access.audit_outcome(&who, number, &done).await;
-        done
+        self.access.audited(&who, "federation", details, self.metadata.change_catalog(command, attempt)).await
     }
 
     pub(crate) async fn progress(

@@ -11,7 +11,7 @@ use stoa_protocol::{ErrorBody, FeatureGroup, Wire};
 use stoa_raft::metadata::{ClusterMetadata, MetadataMachine};
 
 use super::{FederationEndpoint, shown_to};
-use crate::context::tasks::lock;
+use crate::context::lock;
 use crate::reads::stopped_mirrors::StoppedList;
 
 /// What other callers see in place of a problem, which may name any project.

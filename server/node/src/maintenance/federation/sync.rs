@@ -13,8 +13,8 @@ use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::consent::refusal;
 use super::{FederationEndpoint, check_authorities};
-use crate::context::tasks::{lock, run_blocking};
-use crate::metadata::propose::Attempt;
+use crate::context::{lock, run_blocking};
+use crate::metadata::Attempt;
 
 /// How long a request waits for a change. A member's copy is therefore confirmed once a second.
 const WAIT_MAX: Duration = Duration::from_secs(1);

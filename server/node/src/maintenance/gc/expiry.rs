@@ -31,7 +31,7 @@ use stoa_store::{Command, Sweep};
 
 use super::GarbageCollector;
 use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
-use crate::replicas::hosted::HostedReplica;
+use crate::replicas::HostedReplica;
 
 /// How long sweeps pause after partition time has leapt, so that clocks that were wrong at startup can be corrected.
 const LEAP_PAUSE_US_MAX: i64 = 3_600_000_000;

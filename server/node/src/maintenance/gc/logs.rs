@@ -16,8 +16,7 @@ use stoa_protocol::versions::{PLACEMENT_VERSION, WRITES_VERSION};
 use stoa_raft::CompactionLimits;
 
 use super::GarbageCollector;
-use crate::replicas::catch_up::StartupCatchUp;
-use crate::replicas::hosted::HostedReplica;
+use crate::replicas::{HostedReplica, StartupCatchUp};
 
 /// Without incremental snapshots, a log must reach the size of the last snapshot divided by this before the budget
 /// causes another.

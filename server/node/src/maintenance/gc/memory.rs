@@ -8,7 +8,7 @@ use stoa_env::JoinSet;
 use stoa_protocol::{LogIndex, PartitionId};
 
 use super::GarbageCollector;
-use crate::context::tasks::join_each;
+use crate::context::join_each;
 
 /// How long one step of a replica's compaction may take before the loop continues without it.
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(1);

@@ -13,9 +13,8 @@ use self::expiry::sweep;
 use self::logs::compact_logs;
 use self::memory::compact_memory;
 use crate::context::NodeContext;
-use crate::reads::streams::ChangeStreams;
-use crate::replicas::table::ReplicaTable;
-use crate::replicas::time::ClusterTime;
+use crate::reads::ChangeStreams;
+use crate::replicas::{ClusterTime, ReplicaTable};
 
 /// Reclaims space: compacts logs and memory, and removes expired rows.
 pub(crate) struct GarbageCollector {

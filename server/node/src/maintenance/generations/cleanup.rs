@@ -15,7 +15,7 @@ use stoa_protocol::message::{Empty, Kind, MemoryUsageAnswer};
 
 use super::GenerationManager;
 use crate::context::PEER_TIMEOUT;
-use crate::metadata::propose::Attempt;
+use crate::metadata::Attempt;
 
 const RUN_EVERY: Duration = Duration::from_secs(1);
 

@@ -7,7 +7,7 @@ use stoa_protocol::versions::{LOADS_VERSION, STREAMS_VERSION};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 use stoa_raft::metadata::ClusterMetadata;
 
-use crate::access::visibility::known_group;
+use crate::access::known_group;
 
 /// Checks that the caller may make this change. Writers may replace rows, and owners may also roll back. Any command
 /// that can carry a definition needs an operator.

@@ -20,17 +20,14 @@ use stoa_protocol::{ErrorBody, FeatureGroupId, Wire};
 use stoa_raft::metadata::MetadataCommand;
 
 use self::cleanup::run;
-use crate::access::Access;
 use crate::access::audit::describe_changes;
-use crate::access::visibility::known_group;
+use crate::access::{Access, known_group};
 use crate::context::NodeContext;
-use crate::metadata::Metadata;
 use crate::metadata::catalog::defaults::check_json_defaults;
-use crate::metadata::propose::Attempt;
-use crate::replicas::table::ReplicaTable;
-use crate::replicas::time::ClusterTime;
+use crate::metadata::{Attempt, Metadata};
+use crate::replicas::{ClusterTime, ReplicaTable};
+use crate::writes::MemoryAdmission;
 use crate::writes::checks::check_replacement;
-use crate::writes::memory::MemoryAdmission;
 
 /// Stages, switches and discards the generations of feature groups.
 pub(crate) struct GenerationManager {
@@ -147,12 +144,12 @@ impl GenerationManager {
             GenerationCommand::Discard(id) => ("discard generation", json!({"group": name(id), "id": id.0})),
             _ => unreachable!("the protocol crate is from the same release"),
         };
-        let number = self.access.audit(&who, what, details).await?;
-        let done = self
-            .metadata
-            .change_catalog(MetadataCommand::Generation((command, self.clock.cluster_time_us())), attempt)
-            .await;
-        self.access.audit_outcome(&who, number, &done).await;
-        done
+        self.access
+            .audited(&who, what, details, async {
+                self.metadata
+                    .change_catalog(MetadataCommand::Generation((command, self.clock.cluster_time_us())), attempt)
+                    .await
+            })
+            .await
     }
 }

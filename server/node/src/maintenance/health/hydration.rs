@@ -9,8 +9,8 @@ use stoa_protocol::hydration::{HYDRATION, Hydration, WANTS_HYDRATION};
 use stoa_protocol::tagged::{Tagged, TaggedFields};
 
 use super::Health;
-use crate::context::tasks::lock;
-use crate::replicas::catch_up::HYDRATION_DELAY_MAX;
+use crate::context::lock;
+use crate::replicas::HYDRATION_DELAY_MAX;
 
 /// After this long without progress, hydration no longer keeps other nodes from being stopped. It must exceed
 /// [`HYDRATION_DELAY_MAX`], because hydration may begin that long after startup.

@@ -28,9 +28,8 @@ use super::federation::FederationEndpoint;
 use super::recovery::Recovery;
 use crate::context::NodeContext;
 use crate::metadata::Metadata;
-use crate::replicas::table::ReplicaTable;
-use crate::replicas::time::ClusterTime;
-use crate::writes::memory::MemoryAdmission;
+use crate::replicas::{ClusterTime, ReplicaTable};
+use crate::writes::MemoryAdmission;
 
 /// Assesses the health of this node and of the cluster.
 pub(crate) struct Health {

@@ -16,8 +16,8 @@ use stoa_raft::{CallError, Replica};
 
 use super::Health;
 use super::backlog::Backlog;
-use crate::context::tasks::{join_each, lock};
-use crate::replicas::hosted::HostedReplica;
+use crate::context::{join_each, lock};
+use crate::replicas::HostedReplica;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The shorter interval while something is wrong, so that a recovery is noticed quickly.

@@ -11,7 +11,7 @@ use stoa_raft::metadata::ClusterMetadata;
 
 use super::Health;
 use super::monitor::Finding;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 const DISK_FREE_MIN: u64 = 1 << 20;
 

@@ -6,7 +6,7 @@ use stoa_protocol::message::{NodeStatus, ReplicaStatus};
 use stoa_raft::Replica;
 
 use super::Health;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 impl Health {
     /// Includes lag and disk faults, because earlier releases of the CLI judge health by this text alone.

@@ -16,7 +16,7 @@ use stoa_raft::CallError;
 use stoa_raft::metadata::ClusterMetadata;
 
 use super::Health;
-use crate::context::tasks::lock;
+use crate::context::lock;
 use crate::reads::stopped_mirrors::STOPPED_MIRRORS;
 
 /// How long a node has to send its report.

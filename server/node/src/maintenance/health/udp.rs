@@ -9,7 +9,7 @@ use stoa_protocol::NodeId;
 use stoa_protocol::health::{Cause, Fault};
 
 use super::Health;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// The Kubernetes controller looks for the words "on TCP but not on UDP".
 const BLOCKED: &str = "on TCP but not on UDP; allow UDP on that port between all nodes, in firewalls, security groups \

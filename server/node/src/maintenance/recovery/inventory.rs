@@ -21,9 +21,8 @@ use stoa_raft::{CallError, Peers, Replica};
 use stoa_store::Command;
 
 use super::Recovery;
-use crate::context::BLOCKING_CHANNEL;
-use crate::context::tasks::lock;
-use crate::replicas::hosted::HostedReplica;
+use crate::context::{BLOCKING_CHANNEL, lock};
+use crate::replicas::HostedReplica;
 
 /// A node that is silent for this long counts as down.
 const INSPECT_LIMIT: Duration = Duration::from_secs(3);

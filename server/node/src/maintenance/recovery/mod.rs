@@ -16,8 +16,7 @@ use stoa_protocol::NodeId;
 use crate::access::Access;
 use crate::context::NodeContext;
 use crate::metadata::Metadata;
-use crate::replicas::table::ReplicaTable;
-use crate::replicas::time::ClusterTime;
+use crate::replicas::{ClusterTime, ReplicaTable};
 
 /// Coordinates the recovery from a lost quorum.
 pub(crate) struct Recovery {

@@ -15,9 +15,8 @@ use super::federation::FederationEndpoint;
 use super::health::Health;
 use crate::context::NodeContext;
 use crate::metadata::catalog::CatalogRequests;
-use crate::replicas::table::ReplicaTable;
-use crate::replicas::time::ClusterTime;
-use crate::writes::memory::MemoryAdmission;
+use crate::replicas::{ClusterTime, ReplicaTable};
+use crate::writes::MemoryAdmission;
 
 /// Gathers the metrics that are computed when they are scraped.
 pub(crate) struct Telemetry {

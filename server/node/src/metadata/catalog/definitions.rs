@@ -22,7 +22,7 @@ use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 use super::CatalogRequests;
 use super::defaults::check_json_defaults;
 use crate::access::audit::describe_changes;
-use crate::context::tasks::{lock, run_blocking};
+use crate::context::{lock, run_blocking};
 use crate::metadata::propose::Attempt;
 
 /// The number of definitions that are examined before other tasks get a turn.
@@ -109,10 +109,7 @@ impl CatalogRequests {
             describe_changes(&state.catalog, &request.base.definitions, &request.extensions, &request.base.gone);
         let command = MetadataCommand::Change(request.base).with(request.extensions);
         let Some(changes) = changes else { return self.metadata.change_catalog(command, attempt).await };
-        let number = self.access.audit(&who, "change", changes).await?;
-        let done = self.metadata.change_catalog(command, attempt).await;
-        self.access.audit_outcome(&who, number, &done).await;
-        done
+        self.access.audited(&who, "change", changes, self.metadata.change_catalog(command, attempt)).await
     }
 
     /// Lists, adds or revokes the API keys of a project. The caller must be allowed to change the project.
@@ -142,10 +139,9 @@ impl CatalogRequests {
         let Some(details) = details else {
             return self.metadata.change_catalog(MetadataCommand::Keys(request), attempt).await;
         };
-        let number = self.access.audit(who, "key", details).await?;
-        let done = self.metadata.change_catalog(MetadataCommand::Keys(request), attempt).await;
-        self.access.audit_outcome(who, number, &done).await;
-        done
+        self.access
+            .audited(who, "key", details, self.metadata.change_catalog(MetadataCommand::Keys(request), attempt))
+            .await
     }
 
     /// Searches the catalog, unless the deadline expires while other searches hold the index.

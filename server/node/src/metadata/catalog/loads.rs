@@ -14,7 +14,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
 use super::CatalogRequests;
 use super::older_clients::mark_unchecked;
-use crate::access::dropped::dropped;
+use crate::access::dropped;
 use crate::metadata::propose::Attempt;
 
 impl CatalogRequests {

@@ -20,8 +20,7 @@ use self::offline::run;
 use super::Metadata;
 use crate::access::Access;
 use crate::context::NodeContext;
-use crate::replicas::table::ReplicaTable;
-use crate::replicas::time::ClusterTime;
+use crate::replicas::{ClusterTime, ReplicaTable};
 
 /// Serves requests about definitions, sources, loads, histories and training sets.
 pub(crate) struct CatalogRequests {

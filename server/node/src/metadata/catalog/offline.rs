@@ -16,7 +16,7 @@ use stoa_raft::metadata::MetadataCommand;
 
 use super::CatalogRequests;
 use super::training::readable_view;
-use crate::access::visibility::known_group;
+use crate::access::known_group;
 use crate::context::PEER_TIMEOUT;
 use crate::metadata::propose::Attempt;
 
@@ -88,10 +88,14 @@ impl CatalogRequests {
         if who != Principal::Node {
             state.catalog.check_primary(&group.project)?;
         }
-        let number = self.access.audit(&who, "refill complete", json!({"group": group.full_name()})).await?;
-        let done = self.metadata.change_catalog(MetadataCommand::FinishRefill(id), attempt).await;
-        self.access.audit_outcome(&who, number, &done).await;
-        done
+        self.access
+            .audited(
+                &who,
+                "refill complete",
+                json!({"group": group.full_name()}),
+                self.metadata.change_catalog(MetadataCommand::FinishRefill(id), attempt),
+            )
+            .await
     }
 
     async fn empty_once_archived(&self, history: &HistoryStatus, tickets: &mut Tickets) -> Result<(), ErrorBody> {

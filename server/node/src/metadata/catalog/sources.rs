@@ -148,10 +148,14 @@ impl CatalogRequests {
             SourceAction::Resume => serde_json::json!({"resumed": control.name}),
             SourceAction::Rewind(to) => serde_json::json!({"rewound": control.name, "to": to.to_string()}),
         };
-        let number = self.access.audit(&who, "source", details).await?;
-        let done = self.metadata.propose_once(MetadataCommand::ControlSource(control), attempt).await;
-        self.access.audit_outcome(&who, number, &done).await;
-        done
+        self.access
+            .audited(
+                &who,
+                "source",
+                details,
+                self.metadata.propose_once(MetadataCommand::ControlSource(control), attempt),
+            )
+            .await
     }
 }
 

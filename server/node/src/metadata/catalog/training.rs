@@ -83,10 +83,9 @@ impl CatalogRequests {
     ) -> Result<Vec<u8>, ErrorBody> {
         let recorded = self.metadata.read_metadata(attempt.limit, Recorded::of).await?;
         let (what, details) = prepare_change(&recorded, &who, &mut change, self.clock.cluster_time_us())?;
-        let number = self.access.audit(&who, what, details).await?;
-        let done = self.metadata.propose_record(RecordChange::Training(change), attempt).await;
-        self.access.audit_outcome(&who, number, &done).await;
-        done
+        self.access
+            .audited(&who, what, details, self.metadata.propose_record(RecordChange::Training(change), attempt))
+            .await
     }
 }
 

@@ -22,10 +22,9 @@ use stoa_raft::{COMMAND_BYTES_MAX, CallError, PartitionMachine};
 use stoa_store::{Command, Export, ExportPart, Finish, RepartitionStep, Round};
 
 use super::SEALED_MAX;
-use crate::context::tasks::lock;
-use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
+use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT, lock};
 use crate::placement::Placement;
-use crate::replicas::hosted::HostedReplica;
+use crate::replicas::HostedReplica;
 
 /// After a round of at most this size, the next round is short enough that writes can be blocked during it.
 const SMALL_BYTES: usize = 1 << 20;

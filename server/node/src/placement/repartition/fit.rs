@@ -14,7 +14,7 @@ use stoa_protocol::versions::REPARTITION_VERSION;
 use stoa_raft::metadata::ClusterMetadata;
 use stoa_raft::metadata::repartitions::UNFINISHED_MAX;
 
-use crate::context::options::Fit;
+use crate::context::Fit;
 use crate::placement::Placement;
 use crate::placement::scaling::Scaling;
 

@@ -9,7 +9,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
 use stoa_store::{Command, RepartitionStep};
 
 use crate::placement::Placement;
-use crate::replicas::hosted::HostedReplica;
+use crate::replicas::HostedReplica;
 
 impl Placement {
     /// Validates and proposes a command, and returns its result.

@@ -30,8 +30,8 @@ use stoa_store::{Command, RepartitionStep};
 
 use super::Placement;
 use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
-use crate::metadata::propose::Attempt;
-use crate::replicas::hosted::HostedReplica;
+use crate::metadata::Attempt;
+use crate::replicas::HostedReplica;
 
 /// How long a source may reject writes before the operation is aborted. This covers two elections, and is less than the
 /// default write deadline.
@@ -110,10 +110,11 @@ impl Placement {
         (who, request): (Principal, RepartitionRequest),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let number = self.access.audit(&who, "placement", serde_json::json!({"asked": format!("{request:?}")})).await?;
-        let done = self.metadata.change_catalog(self.repartition_command(request).await, attempt).await;
-        self.access.audit_outcome(&who, number, &done).await;
-        done
+        self.access
+            .audited(&who, "placement", serde_json::json!({"asked": format!("{request:?}")}), async {
+                self.metadata.change_catalog(self.repartition_command(request).await, attempt).await
+            })
+            .await
     }
 
     /// The splits and merges that the metadata remembers.

@@ -6,7 +6,7 @@ use stoa_catalog::Principal;
 use stoa_protocol::row_count::{CountPage, CountRequest};
 use stoa_protocol::{ErrorBody, ErrorCode, OnExpired};
 
-use crate::access::visibility::known_group;
+use crate::access::known_group;
 use crate::reads::Reads;
 
 /// Rows examined per request: a few milliseconds of work.

@@ -22,8 +22,7 @@ use stoa_raft::metadata::ClusterMetadata;
 use stoa_store::{SubRequestSource, read_sub_requests};
 
 use super::measures::{DetailTally, Tally};
-use crate::access::generations::check_scan;
-use crate::access::visibility::known_group;
+use crate::access::{check_scan, known_group};
 use crate::reads::Reads;
 
 /// The most bytes that are read at once: half a frame.

@@ -24,10 +24,10 @@ use stoa_raft::metadata::consumers::Register;
 use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::ChangeStreams;
-use crate::access::visibility::{followed, known_group};
-use crate::context::tasks::lock;
-use crate::metadata::propose::Attempt;
-use crate::replicas::hosted::HostedReplica;
+use crate::access::{followed, known_group};
+use crate::context::lock;
+use crate::metadata::Attempt;
+use crate::replicas::HostedReplica;
 
 /// The limit on concurrent change stream requests. Most of them wait, and must not displace reads and writes.
 const REQUESTS_MAX: u64 = 1_024;

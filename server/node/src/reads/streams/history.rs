@@ -9,8 +9,8 @@ use stoa_protocol::{ErrorBody, FeatureGroupId, Wire};
 
 use super::ChangeStreams;
 use super::consumers::{is_archiver, retained_bytes};
-use crate::access::visibility::followed;
-use crate::context::tasks::lock;
+use crate::access::followed;
+use crate::context::lock;
 
 /// The lowest retention limit that is reported. Replicas keep about this much behind their snapshots in any case, and a
 /// node that can retain nothing must not stop loads.

@@ -11,7 +11,7 @@ use stoa_raft::PartitionMachine;
 use stoa_store::Scanned;
 
 use super::ChangeStreams;
-use crate::access::visibility::known_group;
+use crate::access::known_group;
 
 impl ChangeStreams {
     pub(crate) async fn stream_marks(

@@ -26,14 +26,11 @@ use stoa_raft::metadata::ClusterMetadata;
 use stoa_raft::{ChangeScan, Replica};
 
 use self::consumers::Consumers;
-use crate::access::Access;
-use crate::access::generations::discarded;
-use crate::access::mirrors::streamed;
+use crate::access::{Access, discarded, streamed};
 use crate::context::NodeContext;
 use crate::metadata::Metadata;
-use crate::replicas::hosted::HostedReplica;
-use crate::replicas::table::ReplicaTable;
-use crate::writes::memory::MemoryAdmission;
+use crate::replicas::{HostedReplica, ReplicaTable};
+use crate::writes::MemoryAdmission;
 
 /// The delay after a new entry, so that a busy log is read in batches.
 const BATCH_DELAY: Duration = Duration::from_millis(5);

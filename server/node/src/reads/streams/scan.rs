@@ -17,9 +17,7 @@ use stoa_raft::metadata::ClusterMetadata;
 use stoa_store::{Scanned, scan_order};
 
 use super::ChangeStreams;
-use crate::access::generations::{check_complete, check_scan};
-use crate::access::mirrors::{backed_up, redact, streamed};
-use crate::access::visibility::known_group;
+use crate::access::{backed_up, check_complete, check_scan, known_group, redact, streamed};
 
 impl ChangeStreams {
     pub(crate) async fn handle_scan(&self, from: &PeerIdentity, body: &[u8]) -> Result<FramedBody, ErrorBody> {

@@ -10,7 +10,7 @@ use super::ClusterTime;
 use super::cluster_clock::{ClusterClock, SKEW_US_MAX};
 use super::skew::ACCEPTED_FOR;
 use super::sync::Time;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// How long a client may keep using the old time. Clients of all releases synchronize every 10 s.
 const CLIENT_LAG_MAX: Duration = Duration::from_secs(11);

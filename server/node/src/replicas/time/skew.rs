@@ -13,8 +13,7 @@ use stoa_store::Command;
 use super::ClusterTime;
 use super::cluster_clock::{ClusterClock, SKEW_US_MAX};
 use super::sync::Time;
-use crate::context::PEER_TIMEOUT;
-use crate::context::tasks::lock;
+use crate::context::{PEER_TIMEOUT, lock};
 use crate::replicas::hosted::HostedReplica;
 
 const REMEDY: &str = "correct the clocks, or if they are right, run `stoa clock accept`";

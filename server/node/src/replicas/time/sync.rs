@@ -16,8 +16,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 use super::ClusterTime;
 use super::cluster_clock::{ClusterClock, Offset, Samples};
 use super::jumps::Jump;
-use crate::context::LOOP_INTERVAL;
-use crate::context::tasks::lock;
+use crate::context::{LOOP_INTERVAL, lock};
 
 /// The field of a `Clock` response that holds the node's cluster time. It is absent while that time is provisional.
 const CLUSTER_TIME: Tag<i64> = Tag::new(40);

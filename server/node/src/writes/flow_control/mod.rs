@@ -24,9 +24,8 @@ use tokio::sync::{Notify, Semaphore};
 use self::lag::{Lag, Progress};
 use self::rates::{Rates, Traffic};
 use super::Writes;
-use crate::context::BLOCKING_CHANNEL;
-use crate::context::tasks::lock;
-use crate::replicas::hosted::HostedReplica;
+use crate::context::{BLOCKING_CHANNEL, lock};
+use crate::replicas::HostedReplica;
 
 /// A write keeps a third of its time for replication, and at least this much.
 const TIME_RESERVE_MIN: Duration = Duration::from_millis(200);

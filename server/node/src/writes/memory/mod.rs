@@ -15,7 +15,7 @@ use self::node_limit::NodeLimit;
 use self::project_usage::Meter;
 use self::quota::Admission;
 use crate::context::NodeContext;
-use crate::replicas::table::ReplicaTable;
+use crate::replicas::ReplicaTable;
 
 /// Measures memory, and decides whether a write fits the limits of its nodes and the quota of its project.
 pub(crate) struct MemoryAdmission {

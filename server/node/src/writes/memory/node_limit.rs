@@ -18,8 +18,8 @@ use stoa_protocol::message::{Caller, Empty, Kind, MemoryUsageAnswer, encode_requ
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, RowBatch, RowOp};
 
 use super::MemoryAdmission;
-use crate::context::tasks::{join_each, lock};
-use crate::replicas::hosted::HostedReplica;
+use crate::context::{join_each, lock};
+use crate::replicas::HostedReplica;
 
 /// The timeout for a peer's memory report.
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_millis(300);

@@ -14,7 +14,7 @@ use stoa_protocol::{FeatureGroupId, MapVersion};
 use stoa_raft::metadata::ClusterMetadata;
 
 use super::MemoryAdmission;
-use crate::context::tasks::lock;
+use crate::context::lock;
 
 /// A blocked project accepts upserts again below this percentage of its quota.
 const RESUME_PERCENT: u64 = 95;

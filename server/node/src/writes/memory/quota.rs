@@ -21,8 +21,8 @@ use stoa_store::KeyStatus;
 
 use super::MemoryAdmission;
 use super::node_limit::{POLL_TIMEOUT, READING_VALID, nodes_of};
-use crate::context::tasks::{join_each, lock};
-use crate::replicas::hosted::HostedReplica;
+use crate::context::{join_each, lock};
+use crate::replicas::HostedReplica;
 
 /// A leader admits one of this many parts of the free memory per round. The rest covers other leaders, and copies to a
 /// staged generation.

@@ -14,10 +14,9 @@ use stoa_raft::metadata::{ClusterMetadata, MetadataMachine};
 use stoa_raft::{Replica, ReplicaMarker};
 
 use super::{CHECK_TIMEOUT, between, pause_after};
-use crate::context::tasks::lock;
+use crate::context::lock;
 use crate::maintenance::erasure::Eraser;
-use crate::replicas::catch_up::StartupCatchUp;
-use crate::replicas::hosted::HostedReplica;
+use crate::replicas::{HostedReplica, StartupCatchUp};
 
 /// Snapshots that a purge writes at a time. Each takes up to half a core.
 const SNAPSHOTS_MAX: usize = 4;

@@ -9,7 +9,7 @@ use stoa_store::Command;
 
 use crate::context::PEER_TIMEOUT;
 use crate::maintenance::erasure::Eraser;
-use crate::replicas::hosted::HostedReplica;
+use crate::replicas::HostedReplica;
 
 impl Eraser {
     /// Logs the mark of a purge in a partition that this node leads. The error describes what must happen first.

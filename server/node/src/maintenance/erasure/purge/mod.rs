@@ -22,10 +22,9 @@ use stoa_protocol::{ErrorBody, MapVersion, NodeId, Wire};
 use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::Eraser;
-use crate::context::LOOP_INTERVAL;
-use crate::context::tasks::lock;
-use crate::metadata::propose::Attempt;
-use crate::replicas::hosted::HostedReplica;
+use crate::context::{LOOP_INTERVAL, lock};
+use crate::metadata::Attempt;
+use crate::replicas::HostedReplica;
 
 /// The default time from an erasure to the deadline of its purge.
 pub const PURGE_PERIOD: Duration = Duration::from_secs(86_400);
