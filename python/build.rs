@@ -1,4 +1,7 @@
-//! Puts the program `stoa` where maturin takes it into the wheel: the one that `STOA_PROGRAM` names, or one built now.
+//! Copies the `stoa` program to `OUT_DIR`, from where maturin adds it to the wheel.
+//!
+//! `STOA_PROGRAM` names the program; `build_backend.py`, `check` and the packaging scripts set it. Without it, as in a plain
+//! `maturin build`, this script builds the program, which then shares no compiled crates with the extension.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,14 +23,14 @@ fn main() {
 fn build(out: &Path) -> PathBuf {
     let root = Path::new(&variable("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("python/ has a parent");
     let mut dir = root.join("target");
-    // The cargo that runs this script holds the lock of its directory: a second one would wait there for ever.
+    // The Cargo process that runs this script has locked its target directory. A second one would deadlock there.
     if dir.canonicalize().is_ok_and(|dir| out.canonicalize().is_ok_and(|out| out.starts_with(dir))) {
         dir.push("wheel-program");
     }
     let mut cargo = Command::new(variable("CARGO"));
     cargo.current_dir(&root).args(["build", "--release", "--locked", "--package", "stoa", "--target-dir"]).arg(&dir);
     cargo.env("CARGO_BUILD_BUILD_DIR", &dir);
-    // These are meant for the extension, and would have all that the workspace has built be built anew.
+    // These variables apply to the extension. Passing them on would recompile the crates that the workspace has built.
     for name in ["CARGO_ENCODED_RUSTFLAGS", "CARGO_BUILD_TARGET", "RUSTC_WORKSPACE_WRAPPER"] {
         cargo.env_remove(name);
     }
@@ -36,7 +39,7 @@ fn build(out: &Path) -> PathBuf {
         dir.push(variable("TARGET"));
     }
     assert!(cargo.status().is_ok_and(|status| status.success()), "the program was not built: {cargo:?}");
-    // A file that is never there: only that cargo knows whether the program is up to date, so it is asked every time.
+    // Only the nested Cargo knows whether the program is up to date. Naming a missing file reruns this script every time.
     println!("cargo::rerun-if-changed={}", out.join("always").display());
     dir.join("release/stoa")
 }
