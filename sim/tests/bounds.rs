@@ -15,7 +15,7 @@ const CRATES: [&str; 8] =
 /// The simulator has a network and disks of its own, and Prometheus gauges are not bounds.
 const OUTSIDE: [&str; 3] = ["transport: ", "disk: ", "stoa_"];
 /// The source text that precedes the name of a bounded resource where it is registered.
-const MARKS: [&str; 2] = ["gauge(", "Bounded { name: "];
+const MARKS: [&str; 2] = ["gauge(", "BoundStats { name: "];
 
 fn sources(dir: &Path, out: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(dir).expect("the sources are here").map(|entry| entry.expect("and are read").path())

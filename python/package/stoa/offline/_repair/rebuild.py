@@ -1,4 +1,7 @@
-"""`stoa rebuild`. It starts in server/cli/src/recovery/rebuild.rs, and docs/internals/generations.md describes its steps."""
+"""`stoa rebuild`.
+
+It starts in server/cli/src/recovery/rebuild.rs, and docs/internals/generations.md describes its steps.
+"""
 
 import json
 import time

@@ -1,4 +1,7 @@
-"""The part of `stoa rollback` that returns a feature group to a time in its history. See server/cli/src/recovery/rollback.rs."""
+"""The part of `stoa rollback` that returns a feature group to a time in its history.
+
+See server/cli/src/recovery/rollback.rs.
+"""
 
 import json
 import os

@@ -1,4 +1,7 @@
-"""Reads a file as row batches, through `stoa load --convert`. server/cli/src/rows/load/convert.rs describes its output."""
+"""Reads a file as row batches, through `stoa load --convert`.
+
+server/cli/src/rows/load/convert.rs describes its output.
+"""
 
 import json
 import os
