@@ -2,7 +2,7 @@
 
     write_files.py FOLDER
 
-tests/tests/loads/slow/real_writers.rs runs it, loads each file, and knows what the rows are. PySpark is left out without Java.
+tests/tests/real_writers.rs runs it, loads each file, and knows what the rows are. PySpark is left out without Java.
 """
 
 import datetime as dt
