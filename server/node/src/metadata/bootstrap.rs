@@ -1,7 +1,8 @@
 //! Forms a new cluster, and joins a node to an existing one.
 //!
 //! A cluster is formed once:
-//! 1. Each initial member starts an empty metadata replica, with the node's incarnation as its replica ID.
+//! 1. Each initial member starts an empty metadata replica. Its replica ID is the node's *incarnation*, the random
+//!    number that identifies the data directory.
 //! 2. Each handshakes with the other two. If one of them knows a cluster that was formed without this data directory,
 //!    the node has lost its data. It then forms nothing, and waits until the cluster accepts its new directory.
 //! 3. The member with the lowest ID initializes the Raft group with the three incarnations. The first leader records
@@ -33,7 +34,7 @@ use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL, PEER_TIMEOUT, RootMember, 
 /// How long a rejected node waits before it tries again. Each attempt adds an entry to the metadata log.
 const REJECTED_RETRY: Duration = Duration::from_secs(1);
 
-/// The name of the set that projects share unless they have one of their own.
+/// The name of the partition set that projects share unless they have one of their own.
 pub const DEFAULT_SET: &str = SHARED_POOL;
 
 impl Metadata {
@@ -114,7 +115,7 @@ impl Metadata {
     fn check_handshake(&self, member: &RootMember, response: &HelloAnswer) -> Result<(), String> {
         let (me, mine) = (self.ctx.info.id, ReplicaId(self.ctx.info.incarnation));
         if !response.formed.is_empty() && response.formed.iter().all(|replica| replica.id != mine) {
-            // It forms nothing, and joins once it has fetched the metadata.
+            // This node must not form another cluster. It joins the existing one once it has fetched the metadata.
             let why = format!("node {} belongs to a cluster that was formed without this data directory", member.node);
             if response.formed.iter().any(|replica| replica.node == me) {
                 self.table.reject_data_directory(why.clone());
@@ -189,7 +190,7 @@ impl Metadata {
     /// Addresses get reused: a restarted node may have the address of another node that is still down. That other node
     /// then gets a placeholder address until it joins again.
     async fn free_address(&self, node: &NodeInfo, limit: Duration) -> Result<(), ErrorBody> {
-        // Boxed for the same reason as `handshake_boxed`.
+        // The future is boxed for the same reason as in `handshake_boxed`.
         let is_at = |node: NodeId, addr| -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
             Box::pin(self.ctx.env.peers.is_at(Some(node), addr, limit / 2))
         };

@@ -1,4 +1,5 @@
-//! The leases of running restores, replacements and rollbacks. The metadata leader keeps them in memory.
+//! A *hold* is a short lease on feature groups that a client renews during a restore, replacement or rollback. It keeps
+//! others from dropping those feature groups or holding them too. The metadata leader keeps holds only in memory.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -1,4 +1,5 @@
-//! Records where the logs end before a history is enabled, which is where its archiver starts.
+//! Before a feature group's history is enabled, commits a *log mark*: the applied index of every partition. The
+//! archiver starts there, and so does not mistake earlier, compacted entries for a gap.
 
 use std::time::Duration;
 
@@ -60,8 +61,8 @@ impl Metadata {
     }
 }
 
-/// Whether a command may complete the move of a project with history to this cluster. The writes of its mirror are
-/// before the mark.
+/// Whether a command may complete the move of a project with history to this cluster. That needs a mark too, which then
+/// follows the writes of the project's mirror.
 fn brings_history(state: &ClusterMetadata, command: &MetadataCommand) -> bool {
     let (MetadataCommand::Federate(command), Some(federation)) = (command.split().0, state.catalog.federation()) else {
         return false;

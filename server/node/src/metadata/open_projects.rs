@@ -1,5 +1,5 @@
-//! Reports the open projects, quota usage, and the age of the local permissions. They normally lag by milliseconds, but
-//! an isolated node keeps using the last ones that it received.
+//! Reports the *open* projects, which have no access rules, along with quota usage and the age of this node's copy of
+//! the permissions. That copy normally lags by milliseconds, but an isolated node keeps using the last one it received.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -83,7 +83,7 @@ impl Metadata {
     ) -> Result<Vec<u8>, ErrorBody> {
         let is_rejected = response.as_ref().is_err_and(|error| error.code.class() == ErrorClass::Reject);
         let Some(id) = attempt.id.filter(|_| is_rejected) else { return response };
-        // Checks read the node's copy or the state machine, and either can be ahead.
+        // The checks read either the node's copy or the state machine. Either can be ahead, so look in both.
         let mut earlier = self.ctx.state().outcome(id);
         if let (None, Some(replica)) = (&earlier, self.table.metadata_replica()) {
             let lookup = replica.query_machine(move |machine: &MetadataMachine| machine.state().outcome(id));

@@ -58,12 +58,13 @@ impl Metadata {
             self.ctx.options.root.iter().any(|member| member.node == self.ctx.info.id) && !is_obsolete(initial);
         let assigned = state.metadata_replica_on(&self.ctx.info).or(bootstraps.then_some(initial));
         let failed = |error| Failure::of_start(assigned.unwrap_or_default(), &error, self.ctx.now());
-        // Issued IDs rise, and all of them come after the initial one.
+        // Replica IDs are issued in rising order. The initial ID is random, so it is ranked before all of them.
         let order = |id: ReplicaId| if id == initial { 0 } else { id.0 };
         let follows =
             |marker: ReplicaMarker, id| marker == ReplicaMarker::Initializing(id) || order(marker.id()) < order(id);
         match (self.ctx.env.read_marker(METADATA_PARTITION).await.map_err(failed)?, assigned) {
-            // The files may be newer than this node's copy of the metadata.
+            // Start an active replica even if it is not assigned, because its files may be newer than this node's copy
+            // of the metadata.
             (Some(ReplicaMarker::Active(id)), _) if !is_obsolete(id) => self.start_metadata_replica(id, false).await,
             (None, Some(id)) => self.start_metadata_replica(id, false).await,
             (Some(marker), Some(id)) if follows(marker, id) => {

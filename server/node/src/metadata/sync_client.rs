@@ -20,10 +20,12 @@ use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL, lock};
 /// The timeout of a watch: the second for which the peer may hold it, and another for the network.
 const WATCH_CALL_LIMIT: Duration = Duration::from_secs(2);
 
-/// Every step of a move sends the whole map. Pausing this long per node bounds what a large cluster fetches per second.
+/// The pause between fetches while replicas move, per node of the cluster. Every step of a move sends the whole map, so
+/// this bounds what a large cluster fetches per second.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(2);
 
-/// How long new metadata waits to be saved. A stalled disk must not keep a revoked key valid.
+/// The longest that new metadata waits for its save before it takes effect. A stalled disk must not keep a revoked API
+/// key valid.
 const SAVE_LIMIT: Duration = Duration::from_secs(1);
 
 /// The pause after metadata that cannot be decoded. It comes from a newer release, so only an upgrade of this node
@@ -66,7 +68,8 @@ impl Metadata {
                 self.sync_server.history().push(&state);
                 self.timeline.update(&state);
                 *known = state;
-                // Last, because the version implies the epoch and the timeline.
+                // Store the version last, because a thread that sees it relies on the epoch and the timeline being
+                // updated.
                 self.ctx.state_version.store(known.map.version.0, std::sync::atomic::Ordering::Release);
             }
             // A concurrent call may have set the addresses of an older version while this one was being saved.

@@ -30,7 +30,6 @@ pub(crate) struct SyncServer {
     large: Mutex<VecDeque<Diff>>,
 }
 
-/// A difference between two versions.
 #[derive(Debug, Clone)]
 struct Diff {
     from: MapVersion,

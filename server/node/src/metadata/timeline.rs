@@ -1,5 +1,9 @@
-//! A node cannot tell a restart from a volume rollback, so it trusts the [timeline](stoa_protocol::timeline) on its disk
-//! only once a running peer confirms it. If none does, the metadata leader starts a new one.
+//! Confirms or starts this node's timeline, and refuses requests that were prepared in a lost one.
+//!
+//! A [*timeline*](stoa_protocol::timeline) is a period in which the cluster's state cannot have been rolled back: it
+//! ends when all nodes are down at once. A node cannot tell a restart from a volume rollback, so it trusts the timeline
+//! on its disk only once a running peer confirms it. If none does, the metadata leader starts a new one, and records
+//! where each log ended so that clients can check their stream positions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +33,7 @@ const LOG_ENDS: Tag<LogEnds> = Tag::new(24);
 const WAIT_MAX: Duration = Duration::from_millis(500);
 const POLL: Duration = Duration::from_millis(10);
 
-/// This process's place among the timelines.
+/// The timelines that this process has seen, confirmed and proposed, and where its logs ended when it started.
 #[derive(Debug, Default)]
 pub(crate) struct NodeTimeline {
     /// The newest timeline in this node's metadata, and its first map version.
@@ -80,12 +84,12 @@ impl Metadata {
         current
     }
 
-    /// Refuses a request that its sender may have prepared in a lost history. The response tells it the timeline.
-    /// Reads pass: clients check their responses, and lost IDs are not reused.
+    /// Refuses a request that its sender may have prepared from state that a rollback has erased. The response tells
+    /// the sender the current timeline. Reads pass, because clients check their responses and lost IDs are not reused.
     pub(crate) fn check_timeline(&self, kind: AnyKind, seen: MapVersion) -> Result<(), ErrorBody> {
         let has_positions =
             matches!(kind, AnyKind::Base(Kind::Changes | Kind::Scan | Kind::CommitIndex | Kind::ReportSources));
-        // The survivors of a lost quorum may have missed a timeline.
+        // `Recover` is exempt, because the survivors of a lost quorum may have missed a timeline.
         let is_change = matches!(kind.right(), Permission::Write | Permission::Define | Permission::Operate)
             && kind != Kind::Recover;
         if !has_positions && !is_change {
@@ -102,7 +106,8 @@ impl Metadata {
         if has_positions { self.check_same_timeline(seen) } else { Ok(()) }
     }
 
-    /// Refuses a request that continues from a position, unless its sender knows of every possible rollback.
+    /// Refuses a request that continues from a stream or scan position, unless the timeline is confirmed and the
+    /// sender's map version belongs to it. Otherwise the sender may not know of a rollback.
     pub(crate) fn check_same_timeline(&self, seen: MapVersion) -> Result<(), ErrorBody> {
         let message = if self.is_unconfirmed() {
             "all nodes have restarted, and the metadata group has not started a new timeline yet"
@@ -127,7 +132,8 @@ impl Metadata {
         self.check_timeline(kind, seen)
     }
 
-    /// Keeps a cluster that is just forming from issuing the same first IDs as its predecessor.
+    /// Waits briefly for a new cluster to leave its first version, after which it can start a timeline. Without one, a
+    /// rebuilt cluster would issue the same first IDs as its predecessor.
     pub(crate) async fn await_first_timeline(&self, limit: Duration) {
         let is_forming = || {
             let state = self.ctx.state();
@@ -136,13 +142,14 @@ impl Metadata {
         self.wait_while(limit, || self.ctx.options.versions.1 >= GENERATIONS_VERSION && is_forming()).await;
     }
 
-    /// Whether a position is known not to come from a lost history.
+    /// Whether a change stream position is known to have survived all rollbacks.
     pub(crate) fn keeps_position(&self, position: &ChangePosition) -> bool {
         [TimelineId::NONE, self.confirmed_timeline()].contains(&position.timeline())
             || (!self.is_unconfirmed() && self.ctx.state().timelines().judge_position(position) == PositionStatus::Kept)
     }
 
-    /// Starts a timeline unless one is confirmed. It precedes every metadata command, so none reuses an ID or a version.
+    /// Starts a timeline unless one is confirmed. This runs before every metadata command, so that no command reuses an
+    /// ID or a version that a rollback has erased.
     pub(crate) async fn ensure_timeline(&self, limit: Duration) -> Result<(), ErrorBody> {
         let Some(replica) = self.table.metadata_replica().filter(|_| self.needs_timeline()) else { return Ok(()) };
         let begin = async {
@@ -220,7 +227,8 @@ impl Metadata {
         Ok(())
     }
 
-    /// The first timeline waits for the default partition set, whose IDs stay small.
+    /// Whether a timeline must be started. The first one waits until the default partition set exists, because a
+    /// timeline skips many IDs and that set's IDs should stay small.
     pub(crate) fn needs_timeline(&self) -> bool {
         let state = self.ctx.state();
         self.confirmed_timeline() == TimelineId::NONE
@@ -250,7 +258,7 @@ impl Metadata {
     }
 }
 
-/// Confirms or starts the timeline, and completes its record.
+/// Confirms or starts the timeline. On the metadata leader, also records where the logs of the previous one ended.
 pub(crate) async fn run(metadata: Arc<Metadata>) {
     loop {
         if let Err(error) = metadata.advance_timeline().await {

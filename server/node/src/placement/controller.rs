@@ -20,7 +20,8 @@ use crate::context::{Fit, PEER_TIMEOUT};
 const RUN_EVERY: Duration = Duration::from_secs(1);
 /// The shorter interval while replicas move, so that the next move starts soon after one has finished.
 const BUSY_RUN_EVERY: Duration = Duration::from_millis(400);
-/// The most that one run adds to a timer. After a longer gap, nothing is known about the time in between.
+/// The most time that one run adds to the planner's timers. After a longer gap, nothing is known about the time in
+/// between.
 const STEP_MAX: Duration = Duration::from_secs(10);
 
 /// The settings of automatic placement. Those of the current metadata leader apply to the whole cluster, except for
@@ -97,7 +98,7 @@ impl Controller {
                 .propose(MetadataCommand::Plan(Actions { actions: actions.clone() }), PEER_TIMEOUT)
                 .await?;
             actions.iter().for_each(log);
-            // The next run must see these moves.
+            // Update the local copy of the metadata, so that the next run sees these moves.
             placement.metadata.catch_up_as_leader().await?;
         }
         Ok(())

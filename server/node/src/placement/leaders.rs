@@ -44,7 +44,8 @@ fn preferred_leaders(state: &ClusterMetadata) -> BTreeMap<PartitionId, NodeId> {
     partitions.map(|of| of.id).zip(balance(&nodes)).collect()
 }
 
-/// Picks one node from each list. It terminates, because each move lowers the sum of the squared leader counts.
+/// Picks one node from each list, so that the nodes are picked about equally often. The loop terminates, because each
+/// move lowers the sum of the squared leader counts.
 fn balance(choices: &[Vec<NodeId>]) -> Vec<NodeId> {
     let mut preferred_leaders: Vec<NodeId> = choices.iter().map(|nodes| nodes[0]).collect();
     let mut led: BTreeMap<NodeId, usize> = choices.iter().flatten().map(|node| (*node, 0)).collect();
@@ -69,7 +70,7 @@ fn balance(choices: &[Vec<NodeId>]) -> Vec<NodeId> {
 struct LoopState {
     /// The partitions whose preferred leader is this node, as of a map version.
     preferred_here: (MapVersion, Vec<PartitionId>),
-    /// For those that another node leads, that node and since when.
+    /// For each of those partitions that another node leads: that node, and since when.
     followed: BTreeMap<PartitionId, (NodeId, BootTime)>,
 }
 

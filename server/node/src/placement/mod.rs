@@ -32,7 +32,6 @@ use crate::reads::ChangeStreams;
 use crate::replicas::{ClusterTime, ReplicaTable, Replicas};
 use crate::writes::MemoryAdmission;
 
-/// Moves replicas and leaders between nodes, and splits and merges partitions.
 pub(crate) struct Placement {
     ctx: Arc<NodeContext>,
     access: Arc<Access>,

@@ -31,7 +31,7 @@ pub(crate) async fn drive_moves(placement: Arc<Placement>) {
         if let Some(replica) = placement.table.metadata_replica().filter(|replica| replica.is_leader()) {
             driven.spawn(async move { remove_metadata_learners(&replica).await });
         }
-        // Created first, so that a change of the metadata during the calls ends an idle sleep.
+        // Create the sleep before the calls run, so that a change of the metadata during them ends it.
         let pause = placement.ctx.scan_sleep(placement.table.scan_interval());
         join_each(driven, |()| {}).await;
         pause.await;
@@ -51,8 +51,8 @@ async fn remove_learner(replica: &Replica, learner: ReplicaId) {
     }
 }
 
-/// Removes such learners from the metadata group. Its replica IDs are not issued in order, so this needs a linearizable
-/// read of the metadata.
+/// Removes the learners of aborted moves from the metadata group. That group's replica IDs are not issued in order, so
+/// this needs a linearizable read of the metadata.
 async fn remove_metadata_learners(replica: &Replica) {
     if replica.members().learners.is_empty() {
         return;
@@ -80,7 +80,8 @@ impl Placement {
         let partition = moved.partition;
         let step = match partition {
             METADATA_PARTITION => match self.table.metadata_replica() {
-                // A metadata leader that is voted out could not record the end of its own move.
+                // A metadata leader that is being removed transfers leadership first, because it could not record the
+                // end of its own move.
                 Some(metadata_replica)
                     if metadata_replica.id() == moved.from.id
                         && self.table.transfer_to_any(&metadata_replica, 0).await =>

@@ -1,4 +1,4 @@
-//! Settings that follow the size of the node.
+//! Selects the placement settings that are derived from the node's cores and memory instead of being fixed.
 
 use super::Placement;
 use crate::context::lock;

@@ -1,4 +1,4 @@
-//! Keeps linearizable reads from missing the writes that follow a switch of generations.
+//! Keeps linearizable reads from missing the writes that follow a switch of [generations](stoa_protocol::generation).
 
 use std::time::Duration;
 

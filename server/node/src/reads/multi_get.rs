@@ -58,12 +58,12 @@ pub(crate) struct ReadyBatch<'a> {
 
 /// A sub-request that can be served now.
 pub(crate) struct Ready<'a> {
-    /// Its index in the request.
+    /// The index of the sub-request in its request.
     pub at: usize,
     pub reader: Cow<'a, PartitionReader>,
-    /// The bound on its staleness, or `None` if that is unknown.
+    /// The bound on the replica's staleness, or `None` if that is unknown.
     pub age: Option<Duration>,
-    /// Whether it may be staler than the read allows.
+    /// Whether the replica may be staler than the read allows.
     pub exceeds_bound: bool,
     /// Whether the replica lags or has no quorum.
     pub is_behind: bool,
@@ -103,7 +103,7 @@ impl<'a> ResponseBuilder<'a> {
     pub(crate) fn count_rows(&mut self, projection: u16, heads: &[Result<SubResponseHeader, ErrorBody>]) {
         let mut counts = RowCounts::default();
         std::iter::from_fn(|| self.writer.count_block()).for_each(|block| counts += block);
-        // The rows of a failed sub-request look like missing ones.
+        // The rows of a failed sub-request look like missing ones, so count only those that were served.
         if counts.missing > 0 {
             let served: u64 = heads.iter().flatten().map(|head| u64::from(head.rows)).sum();
             counts.missing = served.saturating_sub(counts.found + counts.expired);
@@ -388,7 +388,7 @@ impl Reads {
         now: BootTime,
     ) -> Ready<'r> {
         hosted.freshness.record_read(now);
-        // This precedes reading the rows, so they can only be newer.
+        // Staleness is measured before the rows are read, so the rows can only be newer than reported.
         let reached = hosted.reached(&reader, reader.applied());
         Ready {
             at,

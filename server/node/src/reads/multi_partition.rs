@@ -194,7 +194,7 @@ impl Reads {
         received: BootTime,
     ) -> Option<Vec<Routing>> {
         let ReadLevel::Local { max_staleness, on_stale } = request.level else { return None };
-        // Each key counts with its length, as on the wire.
+        // Each key also counts two bytes for its length, as on the wire.
         let key_bytes = request.sections.iter().map(|of| keys_of(request, of).1.bytes() + 2 * of.keys as usize);
         let is_fit = |of: &SubRequest| (of.partition, of.at_least.0) == (MULTI_PARTITION, 0) && of.keys > 0;
         if key_bytes.sum::<usize>() > KEY_BYTES_MAX || !request.sections.iter().all(is_fit) {
@@ -214,8 +214,8 @@ impl Reads {
         request.sections.iter().map(find).collect()
     }
 
-    /// Caches the readers for these keys, and returns [`Routing::numbers`]. After `None`, the feature group's cache is
-    /// invalid.
+    /// Caches the readers for these keys, and returns [`Routing::numbers`]. If it returns `None`, the caller must
+    /// discard the feature group's cache.
     fn load_partitions(
         &self,
         cache: &mut ReadCache<'_, '_>,
@@ -298,7 +298,7 @@ impl Reads {
             Some(result)
         };
         let results: Vec<_> = request.sections.iter().zip(found).map(read).collect::<Option<_>>()?;
-        // Counted only now, because a read that fails halfway is repeated. Each sub-request has one block.
+        // Rows are counted only now, because a read that fails halfway is repeated. Each sub-request has one block.
         for (sub_request, counts) in request.sections.iter().zip(std::iter::from_fn(|| response.count_block())) {
             counters[usize::from(sub_request.projection)].add(counts);
         }

@@ -1,8 +1,9 @@
 //! Batched ReadIndex. One message requests the commit indexes of all partitions that a peer leads. Linearizable reads
 //! need them, and [staleness](crate::replicas::freshness) is measured from them.
 //!
-//! One round per leader is in flight at a time. Reads that arrive meanwhile join the next, because a result is valid
-//! only for reads that arrived before its round began. A hundred reads thus cost one message.
+//! Such a message and its response are a *round*. One round per leader is in flight at a time. Reads that arrive
+//! meanwhile join the next, because a result is valid only for reads that arrived before its round began. A hundred
+//! reads thus cost one message.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -194,7 +195,7 @@ impl Reads {
 /// Runs the rounds for a key one after another, until none is pending.
 async fn run_rounds(reads: Arc<Reads>, key: RoundKey) {
     while let Some(PendingRound { wanted, waiting }) = reads.rounds.take(key) {
-        // Taken before the request is sent, because staleness counts from here.
+        // Take the time before the request is sent, because staleness counts from here.
         let sent_at = reads.ctx.env.context.clock.boot();
         let confirmed = reads.fetch_indexes(key, wanted.clone()).await;
         // The injected bug uses the arrival of the response, which does not show when the index was current.

@@ -30,11 +30,11 @@ use crate::writes::flow_control::rates::Traffic;
 /// How long a write waits for an election, which saves the client from polling. It is short because this node may be
 /// the isolated one.
 const ELECTION_WAIT_MAX: Duration = Duration::from_millis(200);
-/// With many replicas, it waits this many scan intervals instead, up to a lease. Hundreds of elections take longer, and
-/// retries would slow them further.
+/// With many replicas, a write waits this many scan intervals instead, up to a lease. Hundreds of elections take
+/// longer, and retries would slow them further.
 const ELECTION_WAIT_SCANS: u32 = 3;
 
-/// How long a write waits for a split or merge to finish. It is short for the same reason.
+/// How long a write waits for a split or merge to finish. It is short because this node may be isolated.
 const SEAL_WAIT_MAX: Duration = Duration::from_millis(200);
 
 impl Writes {
@@ -142,7 +142,7 @@ impl Writes {
             }
         }
 
-        // 5. Propose it. Before acknowledging, handle any fence or generation that was logged meanwhile.
+        // 5. Propose the command. Before acknowledging, handle any fence or change of generations logged meanwhile.
         let proposed = hosted.replica.propose_write(entry, command, &state, limit).await?;
         self.ctx.metrics.batches_proposed.inc();
         self.ctx.metrics.entries_proposed.inc_by(u64::from(proposed.position == 0));
@@ -197,14 +197,15 @@ impl Writes {
         if group.has_ended() {
             return Err(dropped(group.id));
         }
-        // After a rollback, a later event of a stream would make aggregates skip the replay of the lost ones.
+        // After a volume rollback, a later event of a stream would make aggregates skip the replay of the lost events.
+        // The writer must therefore know the current timeline.
         if step.is_none() && group.has_aggregates() {
             self.metadata.check_same_timeline(seen_version)?;
         }
         // By now, the local catalog has the feature group.
         self.ctx.state().catalog.may_write(who, group.id)?;
         if epoch.is_none() && self.ctx.state().catalog.is_offline(group) {
-            // The writer may know that the feature group is online again.
+            // The writer may have a newer catalog, in which the feature group is online again.
             Box::pin(self.ctx.wait_version(seen_version, limit / 2)).await?;
             self.ctx.state().catalog.check_online(group)?;
         }
@@ -345,7 +346,8 @@ impl Writes {
         }
     }
 
-    /// The usual cause of an event in the future is a local time east of Greenwich that was taken for UTC.
+    /// Adds advice to an `EventInFuture` error. Its usual cause is a local time east of Greenwich that was taken for
+    /// UTC.
     fn with_time_hint(&self, mut error: ErrorBody) -> ErrorBody {
         if error.code == ErrorCode::EventInFuture {
             error.message.push_str(". Check the time zone: times without an offset are read as UTC");

@@ -65,7 +65,8 @@ impl Writes {
         if let Some((checker, _)) = self.compiled_checks.of(&state, id).filter(|(_, current)| *current == fingerprint) {
             self.update_tallies(id, &checker, |_, tally| {
                 results.failed().find(|result| result.name == tally.check.name).into_iter().for_each(|result| {
-                    // The writer has evaluated a whole data frame.
+                    // The writer has evaluated a whole data frame, so its result counts as a failure without any
+                    // sampling margin.
                     tally.last_failure = Some((now, result.clone()));
                     if tally.check.rejects_rows() {
                         tally.add(result, now);
@@ -109,7 +110,8 @@ impl Tally {
         }
     }
 
-    /// A node sees only a sample of a stream, so `mostly` must be missed by more than three standard deviations.
+    /// Whether the check fails in this window. A node sees only a sample of a stream, so `mostly` must be missed by
+    /// more than three standard deviations.
     fn is_failing(&self) -> bool {
         self.window.failed as f64 > self.allowed().map_or(0.0, |allowed| allowed + 3.0 * (allowed + 1.0).sqrt())
     }

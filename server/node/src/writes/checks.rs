@@ -1,4 +1,4 @@
-//! Enforces [checks](stoa_protocol::checks) before a batch is proposed.
+//! Enforces [data quality checks](stoa_protocol::checks) before a batch is proposed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,7 +13,7 @@ use stoa_raft::metadata::ClusterMetadata;
 use super::Writes;
 use crate::context::lock;
 
-/// The checks of the generations that were written under one version of the catalog.
+/// A cache of the compiled checks of each generation that is written. It is cleared when the catalog version changes.
 #[derive(Default)]
 pub(crate) struct CompiledChecks(Mutex<(Option<MapVersion>, BTreeMap<FeatureGroupId, Compiled>)>);
 
@@ -67,7 +67,7 @@ impl Writes {
         {
             return Ok(());
         }
-        // The writer may know that the check has been removed.
+        // The writer may have a newer catalog, in which the check has been removed.
         self.ctx.wait_version(seen_version, end.since(self.ctx.now()) / 2).await?;
         if self.pending_checks(batch.group(), None).is_none_or(|current| current.checks() != checker.checks()) {
             let changed = ErrorBody::new(ErrorCode::NotReady, "the feature group's checks have just changed");
@@ -78,7 +78,8 @@ impl Writes {
     }
 }
 
-/// Only a client can check a whole load. To replace all rows, it must have used the current checks.
+/// Rejects a replacement of all rows unless its client has applied the current checks. Only a client can check a whole
+/// load.
 pub(crate) fn check_replacement(
     state: &ClusterMetadata,
     command: &GenerationCommand,

@@ -1,4 +1,5 @@
-//! Drops erased events before the leader proposes them, so that they reach no log, snapshot or change stream.
+//! Drops erased events before the leader proposes them, so that they reach no log, snapshot or change stream. An event
+//! is erased if its key is on an [erasure list](stoa_protocol::erasure), and its time is at most the key's cutoff.
 
 use stoa_catalog::{ErasureList, Erasures};
 use stoa_protocol::aggregate::{Layout, State};

@@ -1,4 +1,5 @@
-//! Looks up the event IDs of a batch before it is written.
+//! Tells a writer, before it sends a batch, whether events could be counted twice. Aggregates skip duplicates by event
+//! ID, but each key remembers only some of its IDs.
 
 use std::time::Duration;
 

@@ -8,8 +8,9 @@ use crate::access::known_group;
 use crate::replicas::{HostedReplica, logged_schema};
 
 impl Writes {
-    /// Checks that a feature group accepts rows in this cluster, and returns the schema version that was checked.
-    /// A fence raises that version, so a catalog that is behind the partition's log is not trusted.
+    /// Checks that a feature group accepts rows in this cluster, and returns the schema version that was checked. A
+    /// [fence](super::fences) logs a higher version, so this first waits for the catalog to catch up with the
+    /// partition's log.
     pub(crate) async fn check_writable(
         &self,
         hosted: &HostedReplica,

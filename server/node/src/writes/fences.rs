@@ -1,4 +1,6 @@
-//! Fences: after one, every write that was admitted earlier has been applied or rejected.
+//! A *fence* is a barrier in a partition's log: after it, every write that was admitted earlier has been applied or
+//! rejected. Erasures, changes of generations and moves of a project to another cluster use fences to wait for the
+//! writes that were checked against older metadata.
 
 use std::time::Duration;
 

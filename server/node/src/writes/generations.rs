@@ -1,4 +1,4 @@
-//! Makes every acknowledged write reach the generation that is, or will be, current.
+//! Makes every acknowledged write reach the [generation](stoa_protocol::generation) that is, or will be, current.
 //!
 //! - While a generation is staged, the log entry of each write also holds a copy for that generation (a dual write).
 //! - A write that names the previous generation is converted for the current one.
@@ -43,7 +43,7 @@ impl Writes {
         seen_version: MapVersion,
         end: BootTime,
     ) -> Result<Option<RowBatch>, ErrorBody> {
-        // The writer may know of a switch to this generation.
+        // The writer may have a newer catalog, in which this generation has become current.
         self.ctx.wait_version(seen_version, end.since(self.ctx.now()) / 2).await?;
         let (state, id) = (self.ctx.state(), batch.group());
         let Some(current) = state.catalog.successor(id).filter(|_| state.catalog.is_retired(id)) else {
@@ -73,7 +73,8 @@ impl Writes {
         self.copy_for_successor(hosted, &state, batch, end).await
     }
 
-    /// Called before a write is acknowledged if the partition's schema has changed since it was checked.
+    /// Writes the copy that a write's log entry lacks, if any. Call it before acknowledging a write during which the
+    /// partition's schema has changed.
     pub(crate) async fn complete_copy(
         &self,
         hosted: &HostedReplica,

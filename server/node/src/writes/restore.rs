@@ -52,7 +52,8 @@ impl Writes {
             }
             None => self.access.audit_bulk(&who, "restore", &group.project).await?,
         }
-        // After its first copy, a mirror of aggregates streams whole rows.
+        // After its first copy, a mirror of aggregates receives its changes as whole rows, which count as streaming
+        // traffic.
         let is_stream = epoch.is_some()
             && group.has_aggregates()
             && state.catalog.group(group.id).is_some()

@@ -1,4 +1,5 @@
-//! Reports the progress of writer sessions, from which clients learn the outcome of their batches.
+//! Reports the progress of writer sessions, from which clients learn the outcome of their batches. A *session* numbers
+//! its batches in each partition, and each number is applied once.
 
 use std::time::Duration;
 

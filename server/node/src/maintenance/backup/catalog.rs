@@ -1,4 +1,4 @@
-//! Exports and restores the catalog.
+//! Exports the catalog in pages for a backup, and commits the metadata commands of backups and restores.
 
 use serde_json::json;
 use stoa_catalog::Principal;
@@ -13,7 +13,7 @@ use super::Backups;
 use crate::metadata::Attempt;
 use crate::metadata::catalog::defaults::check_json_defaults;
 
-/// A page ends after this many bytes or examined definitions, so that reads do not wait for it.
+/// A page ends after this many bytes or examined definitions, so that building it does not delay reads.
 const PAGE_BYTES: usize = 256 << 10;
 const PAGE_DEFINITIONS: u32 = 256;
 
@@ -53,7 +53,8 @@ impl Backups {
                 let extended = state.catalog.extension_entry(&entry.definition);
                 bytes += entry.to_bytes().len() + extended.as_ref().map_or(0, |of| of.to_bytes().len());
                 extensions.extend(extended);
-                // Restored as an online feature group, an unfilled one would report its keys as missing.
+                // A feature group that serves no reads yet is exported as offline-only. If it were restored as an
+                // online one, it would report its keys as missing.
                 if let Some((id, subject)) = entry.group.zip(entry.definition.subject())
                     && state.check_served(id).is_err()
                 {
@@ -73,7 +74,7 @@ impl Backups {
     ) -> Result<Vec<u8>, ErrorBody> {
         let (what, details) = match &mut command.base {
             BackupCommand::Completed(started_us) => {
-                // A time in the future would silence the alert until then.
+                // A time in the future would silence the alert on the age of backups until that time.
                 *started_us = self.clock.cluster_time_us().min(*started_us);
                 ("backup complete", json!({"started_us": started_us}))
             }

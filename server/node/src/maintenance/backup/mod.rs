@@ -16,7 +16,6 @@ use crate::context::NodeContext;
 use crate::metadata::Metadata;
 use crate::replicas::ClusterTime;
 
-/// Exports and restores the catalog.
 pub(crate) struct Backups {
     ctx: Arc<NodeContext>,
     access: Arc<Access>,

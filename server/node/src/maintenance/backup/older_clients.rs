@@ -1,7 +1,7 @@
 //! Keeps the restores of clients from before cluster version 15 from undoing revocations.
 //!
-//! Later clients apply the revocation list themselves, unless `--restore-access` is given. They state their version from
-//! 16 on. Those of version 15 are recognized by the lease that they hold throughout a restore.
+//! Later clients apply the revocation list themselves, unless `--restore-access` is given. Clients state their version
+//! from 16 on. Those of version 15 are recognized by the lease ([`Hold`]) that they renew throughout a restore.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

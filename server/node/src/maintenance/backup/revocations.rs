@@ -1,4 +1,5 @@
-//! Serves and changes the revocation list.
+//! Serves and changes the [revocation list](stoa_protocol::revocation), which keeps a restore from bringing back
+//! revoked access.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use stoa_raft::metadata::MetadataCommand;
 use super::Backups;
 use crate::metadata::Attempt;
 
-/// Changes that one audit record lists.
+/// The most revocations that one audit record lists.
 const AUDITED_MAX: usize = 200;
 
 impl Backups {

@@ -17,7 +17,8 @@ use super::DataHealthMonitor;
 use super::findings::Findings;
 use crate::context::lock;
 
-/// How soon a new training set, or a new metadata leader, leads to a comparison.
+/// The longest interval between checks for due comparisons. It bounds the delay after a new training set or a change of
+/// the metadata leader.
 const POLL_EVERY: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 

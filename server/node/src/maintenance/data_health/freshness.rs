@@ -14,16 +14,17 @@ use stoa_raft::metadata::ClusterMetadata;
 use super::findings::Findings;
 use super::{DataHealthMonitor, duration, name_of, percent, subject_of, yield_periodically};
 
-/// Low enough for incremental jobs, and too high for a few manual corrections.
+/// The default share of rows that must be fresh. It is low enough for incremental jobs to reach, and too high for a few
+/// manual corrections.
 const SHARE_DEFAULT: f64 = 0.01;
 /// The rows sampled per feature group. About 41 of them then make up the default share.
 const SAMPLE_ROWS: usize = 4_096;
-/// The times returned for all targets of a feature group, if its sample can be small enough.
+/// The sample is reduced so that about this many event times are returned for all targets of a feature group.
 const TIMES_MAX: f64 = 4_096.0;
-/// The feature groups per request, which then has a response of about 2 MiB at most.
+/// The feature groups per request. This limits a response to about 2 MiB.
 const PAGE_GROUPS: usize = 64;
 
-/// A target, and the position of its feature.
+/// A freshness target, preceded by the position of its feature, or by `None` if it is for the whole feature group.
 type Target = (Option<u16>, Freshness);
 
 impl DataHealthMonitor {
@@ -88,7 +89,8 @@ fn targets(catalog: &Catalog, group: &FeatureGroup, has_source: bool) -> Vec<Tar
     let (subject, mut targets) = (subject_of(group), Vec::new());
     let options = catalog.extensions(&subject);
     if let Some(target_us) = catalog.about(&subject).and_then(|about| about.fresh_us) {
-        // A member that only has a grant does not know the sources. The project's own cluster is stricter.
+        // A federation member that only has a grant does not know the sources, so it assumes that there is one. The
+        // project's own cluster applies the stricter share.
         let may_stream = group.has_aggregates()
             || has_source
             || catalog.federation().is_some_and(|of| !of.is_home() && !catalog.hosts(&of.name, &group.project));
@@ -128,7 +130,7 @@ fn as_of(sample: &TimeSample, share: f64) -> Option<i64> {
     }
 }
 
-/// `basis` begins the sentence that states the cause.
+/// Records whether a target is met, and adds a problem if not. `basis` begins the sentence that states the cause.
 fn evaluate_target(
     mut target: Freshness,
     as_of_us: Option<i64>,

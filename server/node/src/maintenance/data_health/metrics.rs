@@ -1,4 +1,5 @@
-//! Exports an evaluation. The data alerts use `stoa_data_problems`, so they always agree with the report.
+//! Exports an evaluation of data health as Prometheus metrics. The data alerts use `stoa_data_problems`, so they always
+//! agree with the report.
 
 use prometheus::proto::MetricFamily;
 use prometheus::{GaugeVec, Opts, Registry};

@@ -41,7 +41,8 @@ use crate::writes::{MemoryAdmission, Writes};
 const NODE_LIMIT: Duration = Duration::from_secs(2);
 /// How long a scrape waits for an evaluation before it uses the previous one.
 const SCRAPE_LIMIT: Duration = Duration::from_secs(1);
-/// The limit if there is no previous evaluation. A new leader usually waits `NODE_LIMIT` for the node that it replaced.
+/// The wait if there is no previous evaluation. It is longer, because a new leader usually waits `NODE_LIMIT` for the
+/// node that it replaced.
 const FIRST_SCRAPE_LIMIT: Duration = Duration::from_secs(4);
 /// The feature groups or findings that are handled before reads get a turn.
 const STEP_ITEMS: usize = 256;
@@ -49,7 +50,7 @@ const STEP_ITEMS: usize = 256;
 const REUSE_PER_TARGET: Duration = Duration::from_millis(50);
 const REUSE_PER_GROUP: Duration = Duration::from_millis(2);
 const REUSE_MAX: Duration = Duration::from_secs(60);
-/// An older evaluation is not exported.
+/// An evaluation older than this is not exported as metrics.
 const EXPORTED_AGE_MAX: Duration = Duration::from_secs(180);
 
 /// Evaluates the freshness, missing rows, drift and pipelines of feature groups.
@@ -64,7 +65,7 @@ pub(crate) struct DataHealthMonitor {
     drift: Mutex<Comparisons>,
     /// Held while the whole cluster is evaluated.
     evaluating: tokio::sync::Mutex<()>,
-    /// The last such evaluation, and when it began.
+    /// The last evaluation of the whole cluster, and when it began.
     last: Mutex<Option<(Arc<Findings>, BootTime)>>,
 }
 

@@ -17,7 +17,7 @@ use super::{DataHealthMonitor, duration, subject_of};
 
 /// A failed load is reported until the next one ends, or for this long: a weekend.
 const FAILED_LOAD_US_MAX: i64 = 3 * 86_400_000_000;
-/// The overdue erasures that are counted. Their states are costly to compute.
+/// The most overdue erasures that are counted, because their states are costly to compute.
 const ERASURES_MAX: usize = 100;
 /// The threshold of the alert `StoaMirrorLagging`.
 const MIRROR_LAG_US_MAX: i64 = 30_000_000;
@@ -67,7 +67,7 @@ fn evaluate_loads(state: &ClusterMetadata, group: &FeatureGroup, findings: &mut 
             if !is_last || result.outcome() == CheckOutcome::Passed {
                 continue;
             }
-            // The check says why the load was refused.
+            // If this check refused the latest load, report only the check, because it gives the reason.
             failure.take_if(|_| at == 0 && !result.warns && load.counts.written == 0);
             let writes = format!("the load of {} {} ago", load.input, duration(now_us - load.updated_us));
             let problem = of_check(load.group.clone(), result, &writes);
@@ -126,7 +126,7 @@ fn of_source(source: &SourceStatus, mismatches: usize) -> Option<Problem> {
     )
 }
 
-/// Every caller sees this, so it names no erasure, entity or table.
+/// The problem for overdue erasures. Every caller sees it, so it names no erasure, entity or table.
 fn of_erasures(state: &ClusterMetadata, now_us: i64) -> Option<Problem> {
     let deadlines = Vec::from_iter(state.overdue_erasures(now_us).take(ERASURES_MAX).map(|of| of.deadline_us));
     let late_us = now_us.saturating_sub(*deadlines.iter().min()?);

@@ -1,4 +1,4 @@
-//! Samples event times from one replica of every partition.
+//! Samples event times from one replica of every partition, so that freshness targets can be evaluated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;

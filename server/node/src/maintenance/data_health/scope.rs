@@ -9,7 +9,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup};
 
 use super::name_of;
 
-/// The default is the whole cluster.
+/// What a report covers. The default is the whole cluster.
 #[derive(Default)]
 pub(crate) struct Scope {
     pub subject: Option<Subject>,
@@ -40,12 +40,13 @@ impl Scope {
         Ok(Self { subject, groups: groups.iter().map(name_of).collect() })
     }
 
-    /// Whether it is one feature group or view.
+    /// Whether the scope is a single feature group or view.
     pub fn is_narrow(&self) -> bool {
         matches!(self.subject, Some(Subject::Group(_) | Subject::View(_)))
     }
 
-    /// The report on a project is taken from the evaluation of all feature groups.
+    /// The feature groups to evaluate. For a project these are all of them, because its report is filtered from the
+    /// evaluation of the whole cluster.
     pub fn evaluated_groups<'a>(&self, catalog: &'a Catalog) -> Vec<&'a FeatureGroup> {
         if !self.is_narrow() {
             return catalog.groups().map(|known| &known.group).collect();
@@ -54,7 +55,7 @@ impl Scope {
         named.map(|known| &known.group).collect()
     }
 
-    /// Whether it includes a finding about `subject`, which may also concern a feature group.
+    /// Whether the scope includes a finding about `subject`. `group` is the feature group in the finding's labels.
     pub fn includes(&self, subject: &Subject, group: Option<&str>) -> bool {
         match (&self.subject, subject) {
             (None, _) => true,

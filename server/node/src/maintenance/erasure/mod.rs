@@ -1,4 +1,8 @@
-//! Erasure of keys: the erasure lists and their records, the deletion of stored rows, and the purge of old files.
+//! Erasure of keys, as requested by `stoa forget`.
+//!
+//! An *erasure list* holds salted hashes of the erased keys, each with a *cutoff*: the time up to which its events are
+//! erased. An erasure adds keys to a list and deletes their rows. A [`purge`] later removes the old values from logs
+//! and snapshots.
 //!
 //! This service owns the progress of the running purge. Its loops schedule purges and purge this node's files. It does
 //! not filter new writes; `writes/erasure_filter.rs` does. Start at [`Eraser::erase`], then read `rows.rs` and

@@ -24,12 +24,12 @@ use super::{Eraser, check_scope};
 use crate::context::PEER_TIMEOUT;
 use crate::metadata::Attempt;
 
-/// The size of an update. It has room for the names of several hundred entities.
+/// The size limit of an update. It has room for the names of several hundred entities.
 const UPDATE_BYTES_MAX: usize = 32 << 10;
 
 impl Eraser {
-    /// On the metadata leader, finishes the erasures that are done. Returns the metadata with its records, and the
-    /// cluster time, if others are pending.
+    /// On the metadata leader, finishes the erasures that are done. If any are still pending, returns the metadata,
+    /// including the erasure records, and the cluster time.
     pub(crate) async fn pending_erasures(&self) -> Option<(ClusterMetadata, i64)> {
         let replica = self.table.metadata_replica().filter(|replica| replica.is_leader())?;
         let state = replica.query_machine(|machine: &MetadataMachine| machine.state().clone()).await.ok()?;

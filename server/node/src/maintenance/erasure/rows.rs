@@ -1,4 +1,5 @@
-//! Deletes the stored rows of erased keys. The leader finds them itself, so the caller needs no permission to read.
+//! Deletes the stored rows of erased keys. A partition's leader finds them itself, so the caller needs no permission to
+//! read. The request is named `Purge`, but is separate from the [purge of files](super::purge).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,7 +66,7 @@ impl Eraser {
 
         let examiner = Arc::new(Examiner { list, hasher, erased_us });
         let (mut later, mut deleted, mut next) = (BTreeMap::new(), 0, None);
-        // All generations order their keys alike, so the others are scanned as far as the named one.
+        // All generations of a feature group order their keys alike, so the others are scanned as far as the named one.
         for id in Vec::from_iter([group].into_iter().chain(state.catalog.other_generations(group.id)).map(|of| of.id)) {
             let mut from = None;
             loop {
@@ -89,7 +90,8 @@ impl Eraser {
             }
         }
         self.ensure_later_purge(&hosted, salt).await?;
-        // Deletes after a fence do not reach the next primary.
+        // If the project has begun to move to another cluster, these deletes may not reach that cluster, so they must
+        // not be acknowledged.
         if state.catalog.is_primary(&group.project) {
             self.ctx.state().catalog.check_writable(group, None)?;
         }
@@ -119,7 +121,8 @@ impl Eraser {
         Ok(())
     }
 
-    /// Scans from an index position on, one page between two commands. Also returns where to continue.
+    /// Scans for erased keys from an index position on. Each page is read between two applied commands. Returns the
+    /// matches, and the position to continue from.
     async fn find(
         &self,
         hosted: &HostedReplica,

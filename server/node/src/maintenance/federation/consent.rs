@@ -1,4 +1,5 @@
-//! A mirror's cluster may take over a project on its own only while it cannot reach a cluster that could consent.
+//! Checks forced takeovers, in which a cluster with a mirror makes itself a project's primary. It may do so only while
+//! it cannot reach a cluster that could consent.
 
 use std::time::Duration;
 
@@ -17,8 +18,8 @@ use crate::metadata::Attempt;
 /// The silence after which a member counts as disconnected. It is somewhat shorter than the silence after which the CLI
 /// lets a member take over a project.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
-/// The synchronizations after a disconnection within which a member may report a takeover. It normally does so after
-/// the first, and the rest allow for failed reports.
+/// A member may report a takeover only within this many synchronizations after a disconnection. It normally does so
+/// after the first, and the rest allow for failed reports.
 const REPORT_ROUNDS_MAX: u32 = 5;
 
 impl FederationEndpoint {
@@ -42,7 +43,8 @@ impl FederationEndpoint {
             return Ok(());
         }
         if !state.refused_takeovers(cluster).contains(project) {
-            // Older CLIs fail over in the member even if it can reach home.
+            // Older CLIs fail over in the member even if it can reach the home cluster, so a takeover from a primary
+            // that is lost is accepted too.
             let owner = &known.definition.cluster;
             let last_contact = lock(&self.metadata.member_reports).get(owner).map(|(at, _)| *at);
             let is_owner_lost = state.catalog.federation().is_some_and(|of| of.home != *owner)
@@ -56,7 +58,7 @@ impl FederationEndpoint {
         Err(ErrorBody::new(ErrorCode::Conflict, refusal(&state, project, cluster)))
     }
 
-    /// In a member that is cut off from home, refuses to depose a primary that it still mirrors.
+    /// In a member that is cut off from the home cluster, refuses to take over from a primary that it still mirrors.
     pub(super) fn check_owner_lost(&self, catalog: &Catalog, takeover: &Takeover) -> Result<(), ErrorBody> {
         let (project, owner) = (&takeover.project, catalog.primary(&takeover.project));
         if catalog.federation().is_none_or(|of| of.is_home() || of.name != takeover.cluster || of.home == owner) {

@@ -1,4 +1,7 @@
-//! Requests that follow the loss of a cluster, and the checks that protect a last copy.
+//! Handles the loss of a federated cluster: takeovers of its projects, and queries about the copies that are left.
+//!
+//! A former primary that learns of a takeover keeps its rows as a *fenced copy*, which is neither read nor written
+//! until an operator decides what to do with it.
 
 use std::time::Duration;
 
@@ -84,7 +87,8 @@ impl FederationEndpoint {
     }
 }
 
-/// A member may tell its home that it has taken over a project, but only one of which it may hold all rows.
+/// Whether the caller is a member that tells its home cluster of its own takeover. It may report only a project of
+/// which it may hold all rows.
 fn may_report(catalog: &Catalog, who: &Principal, takeover: &Takeover) -> bool {
     matches!(who, Principal::Cluster(name) if *name == takeover.cluster)
         && catalog.federation().is_some_and(|federation| federation.is_home())

@@ -38,7 +38,6 @@ const AUDITED_STEPS_MAX: usize = 200;
 /// A metadata leader that no quorum has acknowledged for this long may have been replaced.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// Serves the requests about the federation, from operators and from other clusters.
 pub(crate) struct FederationEndpoint {
     ctx: Arc<NodeContext>,
     access: Arc<Access>,
@@ -70,7 +69,7 @@ impl FederationEndpoint {
         })
     }
 
-    /// Where the federation agent reports to this node.
+    /// The shared report that the federation agent updates and this service reads.
     pub(crate) fn agent_report(&self) -> Arc<Mutex<AgentReport>> {
         self.agent.clone()
     }
@@ -98,8 +97,8 @@ impl FederationEndpoint {
             C::FinishPromotion(_) | C::Acknowledge(_) | C::Sync(_) | C::Claim(_) | C::Ready(_) | C::Diverge(_) => {
                 require_node(&who)?
             }
-            // These decide whom the cluster trusts, so they need the administrator. `may_operate` also admits other
-            // callers while no project has access rules.
+            // These commands decide whom the cluster trusts, so they need the administrator. `may_operate` also admits
+            // other callers while no project has access rules.
             C::Create(_) | C::Import(_) | C::AddCluster(_) | C::Join(_) if !who.is_administrator() => {
                 return Err(ErrorBody::new(
                     ErrorCode::Forbidden,
@@ -159,7 +158,8 @@ fn require_node(who: &Principal) -> Result<(), ErrorBody> {
     }
 }
 
-/// Node certificates name no cluster, so clusters that share a CA could act as each other.
+/// Rejects a cluster that shares a CA with another. Node certificates name no cluster, so the two could act as each
+/// other.
 fn check_authorities(catalog: &Catalog, name: &str, contact: &Contact) -> Result<(), ErrorBody> {
     let mut others = catalog.federation().into_iter().flat_map(|of| &of.clusters).filter(|other| other.name != name);
     others.find(|other| share_authority(&other.contact.authorities, &contact.authorities)).map_or(Ok(()), |other| {

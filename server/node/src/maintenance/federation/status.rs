@@ -14,10 +14,10 @@ use super::{FederationEndpoint, shown_to};
 use crate::context::lock;
 use crate::reads::stopped_mirrors::StoppedList;
 
-/// What other callers see in place of a problem, which may name any project.
+/// What callers other than operators see in place of a member's problems, which may name any project.
 const HIDDEN_PROBLEM: &str = "some changes have not been applied; admin can see the details";
 
-/// A resumed mirror stays listed until its lag is below this.
+/// A mirror that has resumed stays in the list of stopped mirrors until its lag is below this.
 const CAUGHT_UP_US: i64 = 5_000_000;
 
 impl FederationEndpoint {

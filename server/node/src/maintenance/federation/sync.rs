@@ -1,4 +1,5 @@
-//! Serves each member the changes to its share of the catalog.
+//! In the home cluster, serves each member the changes to its *share*: the part of the catalog that the member needs.
+//! Members long-poll, and identify what they have by a *revision*, which is the home cluster's metadata version.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use crate::metadata::Attempt;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// A page ends after this many bytes. With the largest definition it still fits a frame.
 const PAGE_BYTES: usize = 1 << 20;
-/// The problems that are kept of a member, and the length of each.
+/// The most problems that are kept of a member's report, and the length limit of each.
 const PROBLEMS_MAX: usize = 20;
 const PROBLEM_CHARS_MAX: usize = 500;
 
@@ -85,8 +86,8 @@ impl FederationEndpoint {
             fill(&mut page, &Catalog::default(), &after.catalog.probe_share(name, to), 0);
             return Ok(page.to_bytes());
         }
-        // If such a member's revision precedes the current timeline, it may not hold that revision's share of the
-        // catalog, so a diff from there is not usable.
+        // If an older member's revision precedes the current [timeline](stoa_protocol::timeline), the member may not
+        // hold that revision's share of the catalog, so a diff from there is not usable.
         let before = find(known).filter(|_| !is_old || known >= after.timelines().first_version());
         let from = before.as_ref().map(|state| state.map.version).unwrap_or_default();
         let mut page = SyncPage { from, to: version, changes: Vec::new(), next: None };
@@ -134,7 +135,8 @@ impl FederationEndpoint {
         };
         let mut updated = known.clone();
         updated.contact = std::mem::take(&mut report.contact);
-        // A bad contact must not keep revocations from the member.
+        // Invalid contact details are only reported, because failing the request would keep revocations from the
+        // member.
         if updated != *known
             && let Err(error) = updated
                 .check()

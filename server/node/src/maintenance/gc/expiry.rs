@@ -33,7 +33,8 @@ use super::GarbageCollector;
 use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 use crate::replicas::HostedReplica;
 
-/// How long sweeps pause after partition time has leapt, so that clocks that were wrong at startup can be corrected.
+/// The longest pause of sweeps after partition time has leapt, so that clocks that were wrong at startup can be
+/// corrected.
 const LEAP_PAUSE_US_MAX: i64 = 3_600_000_000;
 
 /// The rows that one step examines: a few milliseconds of work.
@@ -228,7 +229,8 @@ impl GarbageCollector {
             return Some(now_us);
         }
         let state = self.ctx.state();
-        // The partition may have a shorter TTL before this node has its grace period.
+        // Wait until the catalog has the partition's schema version. Otherwise the partition could have a shortened TTL
+        // whose grace period this node does not know yet.
         state.catalog.group(group.id).filter(|known| known.group.schema_version == group.schema_version)?;
         // A longer pause would save nothing: by then, the rows from before the leap are due by any clock.
         if hosted.view.since_leap_us(self.ctx.now()) < LEAP_PAUSE_US_MAX.min(retention_us(group)) {

@@ -21,8 +21,8 @@ use crate::replicas::{HostedReplica, StartupCatchUp};
 /// Without incremental snapshots, a log must reach the size of the last snapshot divided by this before the budget
 /// causes another.
 const WRITTEN_SHARE: u64 = 16;
-/// It must also reach the budget divided by this. With many groups, half of an equal share is enough, so that at least
-/// one qualifies.
+/// A log must also reach the budget divided by this. With many groups, half of an equal share is enough, so that at
+/// least one qualifies.
 const BUDGET_SHARE: u64 = 64;
 /// The most snapshots that the budget starts at once. They mostly wait for the disk, and merges can hold a slot for
 /// long.
@@ -94,7 +94,7 @@ impl GarbageCollector {
 struct WalSpace {
     live_bytes: u64,
     live_bytes_max: u64,
-    /// Whether its disk is full.
+    /// Whether the disk of the write-ahead log is full.
     is_full: bool,
     replicas: u64,
     leaders: u64,
@@ -137,7 +137,7 @@ impl WalSpace {
 struct LogSize {
     after: u64,
     written: u64,
-    /// Whether it can take a snapshot now, which would shorten the log.
+    /// Whether the group can take a snapshot now, which would shorten its log.
     helps: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Garbage collection.
+//! Garbage collection: reclaims the disk space of old log entries and the memory of expired or deleted rows.
 //!
 //! This service has no shared state, and runs three independent loops: `logs.rs` compacts the Raft logs, `expiry.rs`
 //! removes expired rows, and `memory.rs` compacts memory. It serves no requests, and never changes the metadata.
@@ -16,7 +16,6 @@ use crate::context::NodeContext;
 use crate::reads::ChangeStreams;
 use crate::replicas::{ClusterTime, ReplicaTable};
 
-/// Reclaims space: compacts logs and memory, and removes expired rows.
 pub(crate) struct GarbageCollector {
     ctx: Arc<NodeContext>,
     table: Arc<ReplicaTable>,

@@ -1,7 +1,5 @@
-//! Discards hidden generations that are old or abandoned, or whose memory is needed. It runs on the metadata leader.
-//!
-//! A generation is one complete set of a feature group's rows. Besides the current one, there can be two hidden ones: a
-//! *staged* generation that is being filled to replace it, and the *previous* one, which is kept for a rollback.
+//! Discards staged and previous [generations](super) that are old or abandoned, or whose memory is needed. It runs on
+//! the metadata leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

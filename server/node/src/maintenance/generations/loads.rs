@@ -1,4 +1,4 @@
-//! The rules for generations that loads fill.
+//! Who may change a feature group's [generations](super), and how those that loads fill appear to older clients.
 
 use stoa_catalog::Principal;
 use stoa_protocol::generation::{Activation, Cause, Fill, GenerationCommand, Generations};
@@ -59,8 +59,9 @@ pub(crate) fn may_change(
     }
 }
 
-/// Older clients cannot decode the causes of loads. They see a restore of unknown origin, after which an
-/// archiver takes a new baseline. A staged load has no cause for them, because a staged restore would stop their backups.
+/// Replaces the causes of load generations, which older clients cannot decode. Those clients see a restore from an
+/// unknown backup, after which an archiver scans all rows again. A staged load has no cause for them, because a staged
+/// restore would stop their backups.
 pub(crate) fn hide_causes(of: &mut Generations, client_version: Option<u32>) {
     let is_unknown = |cause: Cause| {
         cause.is_load() && client_version < Some(if cause == Cause::Rebuild { STREAMS_VERSION } else { LOADS_VERSION })

@@ -1,4 +1,9 @@
-//! Requests about [generations](stoa_protocol::generation).
+//! Requests that replace all rows of a feature group, as restores, full loads and rollbacks do.
+//!
+//! A [*generation*](stoa_protocol::generation) is one complete set of a feature group's rows, with its own ID and
+//! schema. Readers see the *current* one, and up to two others are *hidden*. A *staged* generation is first *filled*
+//! with the new rows, then *sealed*, which ends the fill, and becomes current at the *switch*. The generation that it
+//! replaces is kept for a rollback, and is called *previous* or *retired*.
 //!
 //! All state is in the metadata. The loop in `cleanup.rs` discards staged and previous generations that are no longer
 //! needed. This service does not route rows between generations; `writes/generations.rs` does. Start at
@@ -29,7 +34,6 @@ use crate::replicas::{ClusterTime, ReplicaTable};
 use crate::writes::MemoryAdmission;
 use crate::writes::checks::check_replacement;
 
-/// Stages, switches and discards the generations of feature groups.
 pub(crate) struct GenerationManager {
     ctx: Arc<NodeContext>,
     access: Arc<Access>,
@@ -85,7 +89,7 @@ impl GenerationManager {
         let all =
             catalog.all_generations().filter(|of| of.staged.is_some() || of.previous.is_some() || of.is_unfinished);
         list.groups.extend(all.cloned());
-        // Feature groups that a restore has created, and is still filling.
+        // Also list the feature groups that a restore has created and is still filling.
         for (id, _) in state.backups().restoring.into_iter().filter(|(id, _)| catalog.generations(*id).is_none()) {
             let mut created = Generations::new(FullName::parse("", &known_group(&state, id)?.full_name())?, id);
             created.is_unfinished = true;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use stoa_env::BootTime;
 
-/// The observations that are kept. Further ones are merged into the last, which can only overstate a lag that is
+/// The most observations that are kept. Further ones are merged into the last, which can only overstate a lag that is
 /// already long.
 const OBSERVATIONS_MAX: usize = 64;
 
@@ -13,7 +13,7 @@ const OBSERVATIONS_MAX: usize = 64;
 pub(crate) struct Backlog(VecDeque<(u64, BootTime)>);
 
 impl Backlog {
-    /// Records both positions and returns the lag.
+    /// Records this node's position and the peer's, and returns the lag.
     pub fn observe(&mut self, ours: u64, theirs: u64, now: BootTime) -> Duration {
         self.0.retain(|(position, _)| *position > ours);
         if theirs > self.0.back().map_or(ours, |(position, _)| *position) {

@@ -31,7 +31,6 @@ use crate::metadata::Metadata;
 use crate::replicas::{ClusterTime, ReplicaTable};
 use crate::writes::MemoryAdmission;
 
-/// Assesses the health of this node and of the cluster.
 pub(crate) struct Health {
     ctx: Arc<NodeContext>,
     table: Arc<ReplicaTable>,

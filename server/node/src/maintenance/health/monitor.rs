@@ -1,5 +1,6 @@
-//! Probes the nodes that this one shares partitions with. Comparing positions detects lag whatever its cause, and
-//! probing every pair detects a broken link between two followers, which Raft would only notice in an election.
+//! The health check loop, which probes the nodes that this one shares partitions with. Comparing applied indexes
+//! detects lag whatever its cause, and probing every pair detects a broken link between two followers, which Raft would
+//! only notice in an election.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,14 +47,14 @@ pub(crate) struct Findings {
 pub(crate) struct Finding {
     /// [`Cause::NoQuorum`] or [`Cause::Lagging`], and its duration.
     pub behind: Option<(Cause, Duration)>,
-    /// Whether it has caught up with its peers at least once since it started.
+    /// Whether the replica has caught up with its peers at least once since it started.
     pub has_caught_up: bool,
     pub keys_per_s: u64,
 }
 
 struct Tracked {
     backlog: Backlog,
-    /// When it was last in contact with a quorum.
+    /// When the replica was last in contact with a quorum.
     contact: BootTime,
     has_caught_up: bool,
 }
@@ -153,7 +154,8 @@ impl Monitor {
                 let body = encode_request(&Caller::default(), &request);
                 let response = match peers.call(to, Channel::Liveness, Kind::Probe, &body, PROBE_LIMIT).await {
                     Ok(bytes) => ProbeAnswer::from_bytes(&bytes).ok()?,
-                    // An earlier release: it is reachable, and that is all we learn.
+                    // A peer with an earlier release does not know this request. Its refusal shows only that it is
+                    // reachable.
                     Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => ProbeAnswer::default(),
                     Err(_) => return None,
                 };

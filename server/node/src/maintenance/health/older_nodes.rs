@@ -1,4 +1,5 @@
-//! Reports for nodes that run a release without the health model, derived from their status during a rolling upgrade.
+//! Derives health reports from the `Status` responses of nodes whose release cannot send such reports. This is needed
+//! during a rolling upgrade.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use stoa_raft::metadata::ClusterMetadata;
 
 use super::Health;
 
-/// How long such a node gets to reach what its peers had committed. It does not detect its own lag.
+/// How long an older node gets to reach what its peers had committed. It does not detect its own lag.
 const CATCH_UP: Duration = Duration::from_millis(500);
 
 type Committed = BTreeMap<PartitionId, LogIndex>;

@@ -1,4 +1,4 @@
-//! The position of each replica, for `stoa status`.
+//! Builds this node's response to `stoa status`: the log position and any trouble of each replica.
 
 use stoa_protocol::METADATA_PARTITION;
 use stoa_protocol::health::Cause;
@@ -9,7 +9,8 @@ use super::Health;
 use crate::context::lock;
 
 impl Health {
-    /// Includes lag and disk faults, because earlier releases of the CLI judge health by this text alone.
+    /// The status of one replica. Its `trouble` includes lag and disk faults, because earlier releases of the CLI judge
+    /// health by that text alone.
     fn replica_status(&self, replica: &Replica, disk: Option<&str>) -> ReplicaStatus {
         let mut status = replica.status();
         if status.trouble.is_empty() {

@@ -1,4 +1,5 @@
-//! Collects the reports of all nodes. Any node can, so health is available without a metadata leader.
+//! A *survey* collects the health reports of all nodes. Any node can run one, so the cluster's health is available
+//! without a metadata leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +41,8 @@ impl Health {
         Ok(assessed.insert((Survey::new(&state, &reports).assess_with(&hydrations), began)).0.clone())
     }
 
-    /// The reports of all nodes, and metadata that is at least as new. Passes `summary` on to them.
+    /// Returns the reports of all nodes, and metadata that is at least as new as theirs. Also sends the nodes
+    /// `summary`.
     pub(crate) async fn survey(
         &self,
         summary: Option<ClusterSummary>,
@@ -100,7 +102,7 @@ impl Health {
         summary.filter(|(_, at)| self.ctx.now().since(*at) < SUMMARY_VALID).map(|(summary, _)| summary)
     }
 
-    /// The map, once there is one.
+    /// The cluster map, or an error that explains why the cluster has not been formed yet.
     pub(crate) fn formed_map<'s>(&self, state: &'s ClusterMetadata) -> Result<&'s ClusterMap, ErrorBody> {
         if !state.map.sets.is_empty() {
             return Ok(&state.map);

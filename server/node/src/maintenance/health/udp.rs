@@ -14,7 +14,8 @@ use crate::context::lock;
 /// The Kubernetes controller looks for the words "on TCP but not on UDP".
 const BLOCKED: &str = "on TCP but not on UDP; allow UDP on that port between all nodes, in firewalls, security groups \
                        and network policies";
-/// How long a node that missed a survey is probed. Only the metadata leader surveys without being asked.
+/// How long a node that missed a survey stays listed for probing. This is long, because only the metadata leader
+/// surveys without being asked.
 const UNREPORTED_FOR: Duration = Duration::from_secs(300);
 
 impl Health {

@@ -25,7 +25,8 @@ fn refuse<V>(code: ErrorCode, message: impl Into<String>) -> Result<V, ErrorBody
 }
 
 impl Recovery {
-    /// Runs in its own task, so that a caller who disconnects cannot interrupt the commit.
+    /// Plans a recovery, and commits it if the request confirms the plan. The work runs in its own task, so that a
+    /// caller who disconnects cannot interrupt the commit.
     pub(crate) fn recover(
         self: &Arc<Self>,
         (who, mut request): (Principal, RecoverRequest),
@@ -55,7 +56,7 @@ impl Recovery {
         if let Some(old) = survivors.values().chain(&replacements).find(|node| node.versions.1 < BACKUP_VERSION) {
             return Err(too_old(old.node.id));
         }
-        // The request was authorized by metadata that may have been older.
+        // Authorize the request again, because the first check may have used older metadata.
         state.catalog.may_operate(who)?;
         let situation = Situation { state: &state, lost, survivors: &survivors, replacements: &replacements };
         let base = self.base_metadata(&situation).await?;
@@ -92,7 +93,8 @@ impl Recovery {
         }
     }
 
-    /// A node that joined while this one was down looks like an outsider, but may have the most recent replicas.
+    /// Fails, and starts a fetch, if an outsider (a node that is not a known survivor) has newer metadata. A node that
+    /// joined while this one was down looks like an outsider, but may have the most recent replicas.
     fn check_newest(&self, state: &ClusterMetadata, outsiders: &[Inventory]) -> Result<(), ErrorBody> {
         let newer = outsiders.iter().filter(|of| of.map_version > state.map.version);
         // Among equal versions, prefer a member to an empty node that only has a copy of the metadata.
@@ -203,7 +205,8 @@ fn check_confirmed(plan: &RecoveryPlan, request: &RecoverRequest) -> Result<(), 
     refuse(ErrorCode::Conflict, format!("nothing was changed: {obstacle}"))
 }
 
-/// Raises the cluster version if necessary. All running nodes support it, and the lost ones would block it forever.
+/// The commands that raise the cluster version to one with recovery, if it is lower. All running nodes support that
+/// version, and the lost ones would block the upgrade forever.
 fn upgrade_commands(Situation { state, .. }: &Situation<'_>) -> Vec<MetadataCommand> {
     if state.cluster_version >= BACKUP_VERSION {
         return Vec::new();

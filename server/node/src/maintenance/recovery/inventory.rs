@@ -1,4 +1,5 @@
-//! Lists the replicas on this node, and collects the same list from other nodes.
+//! Builds this node's *inventory*, the list of its replicas and their log positions, and collects the inventories of
+//! other nodes. A recovery is planned from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -28,7 +29,8 @@ use crate::replicas::HostedReplica;
 const INSPECT_LIMIT: Duration = Duration::from_secs(3);
 
 impl Recovery {
-    /// Responds to a coordinator, if possible with the same metadata.
+    /// Returns this node's inventory to a coordinator, after a short attempt to fetch the coordinator's metadata
+    /// version.
     pub(crate) async fn handle_inspect(&self, from: NodeId, version: MapVersion) -> Inventory {
         if self.ctx.map_version() < version {
             // The coordinator may have joined, or changed its address, while this node was down.
@@ -43,7 +45,8 @@ impl Recovery {
 
     fn inventory(&self) -> Inventory {
         let state = self.ctx.state();
-        // Checked first: a replica that starts in between must not be taken for a missing one.
+        // Look for starting replicas before listing the running ones, so that a replica that starts in between is not
+        // taken for a missing one.
         let starting = self.starting(&state);
         let hosted = self.table.hosted_where(|hosted| !hosted.replica.is_halted());
         let replica = self
@@ -111,7 +114,7 @@ impl Recovery {
         }
     }
 
-    /// Remembers where a possible replacement listens.
+    /// Remembers the address of a probe's sender if the metadata lacks it, because the sender may replace a lost node.
     pub(crate) fn record_sender(&self, node: NodeId, addr: SocketAddr) {
         let is_known = self.ctx.state().map.node(node).is_some_and(|known| known.addr == addr);
         let mut unregistered = lock(&self.unregistered);

@@ -18,7 +18,6 @@ use crate::context::NodeContext;
 use crate::metadata::Metadata;
 use crate::replicas::{ClusterTime, ReplicaTable};
 
-/// Coordinates the recovery from a lost quorum.
 pub(crate) struct Recovery {
     ctx: Arc<NodeContext>,
     access: Arc<Access>,

@@ -25,7 +25,8 @@ impl Gauges {
 }
 
 impl Telemetry {
-    /// All metrics.
+    /// The node's counters and the gauges of this file. The metrics that only the metadata leader exports are gathered
+    /// separately.
     pub(crate) fn gather(&self) -> Vec<MetricFamily> {
         let gauges = Gauges::default();
         self.of_replicas(&gauges);

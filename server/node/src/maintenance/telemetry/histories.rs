@@ -1,4 +1,5 @@
-//! The metrics of histories. Only the metadata leader has current reports, so only it exports them.
+//! The metrics of feature histories (see `metadata/catalog/histories.rs`). Only the metadata leader has the archivers'
+//! current reports, so only it exports them.
 
 use prometheus::proto::MetricFamily;
 use prometheus::{GaugeVec, Opts, Registry};

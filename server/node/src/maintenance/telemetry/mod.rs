@@ -18,7 +18,6 @@ use crate::metadata::catalog::CatalogRequests;
 use crate::replicas::{ClusterTime, ReplicaTable};
 use crate::writes::MemoryAdmission;
 
-/// Gathers the metrics that are computed when they are scraped.
 pub(crate) struct Telemetry {
     ctx: Arc<NodeContext>,
     table: Arc<ReplicaTable>,

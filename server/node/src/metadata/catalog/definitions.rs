@@ -30,7 +30,7 @@ const DEFINITIONS_PER_YIELD: u32 = 256;
 /// The size of a log entry besides the change itself.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// A member polls its home once a second. After this long without a request it may be lost.
+/// A federation member polls its home cluster once a second. After this long without a request, the member may be lost.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 const SILENCE_RETRY_MS: u32 = 200;
 
@@ -181,7 +181,7 @@ impl CatalogRequests {
             if catalog.is_primary(project) || catalog.groups_of_project(project).next().is_none() {
                 continue;
             }
-            // Members report only to the leader.
+            // Members report only to the metadata leader, so fail unless this node is the leader.
             self.metadata.newest_version(limit).await?;
             let seen = lock(&self.metadata.member_reports).get(&known.cluster).map(|(at, _)| *at);
             if seen.is_none_or(|at| self.ctx.now().since(at) > SILENCE_MAX) {
@@ -210,7 +210,7 @@ impl CatalogRequests {
 
 fn check_change(catalog: &Catalog, who: &Principal, request: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
     catalog.may_change(who, &request.base.definitions, &request.base.gone)?;
-    // `may_change` lets anyone repeat an unchanged definition.
+    // `may_change` lets anyone repeat an unchanged definition, so its options need a check of their own.
     for project in request.extensions.keys().filter_map(Subject::project) {
         catalog.may_define(who, project)?;
     }

@@ -1,4 +1,6 @@
-//! The status of histories. Only the metadata group's replicas have it, so its leader serves these requests.
+//! Requests about the status of histories. A feature group's *history* is an offline table of its past rows, which a
+//! client called the *archiver* writes from the change stream. Only the metadata group's replicas have the archivers'
+//! reports, so its leader serves these requests.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,8 +35,8 @@ impl Recorded {
         Self { catalog, records, version: state.map.version, restoring: state.backups().restoring }
     }
 
-    /// Feature groups that are being restored are left out, so that an archiver copies their rows only once they are
-    /// complete.
+    /// The histories that the caller may see. Feature groups that are being restored are left out, so that an archiver
+    /// copies their rows only once they are complete.
     fn histories(&self, who: &Principal, now_us: i64) -> Vec<HistoryStatus> {
         let restoring: BTreeSet<_> = self.restoring.iter().map(|(group, _)| group).collect();
         let local =
@@ -49,7 +51,7 @@ impl Recorded {
         all
     }
 
-    /// Another cluster deals with a project's histories only while it takes the project over.
+    /// Whether the caller is another cluster that is not taking the project over, and so has no use for its histories.
     fn is_bystander(&self, who: &Principal, project: &str) -> bool {
         matches!(who, Principal::Cluster(_)) && !self.catalog.is_moving_to(who, project)
     }
@@ -94,7 +96,8 @@ impl CatalogRequests {
     ) -> Result<Vec<u8>, ErrorBody> {
         let recorded = self.metadata.read_metadata(attempt.limit, Recorded::of).await?;
         let catalog = &recorded.catalog;
-        // An operator who moves a project tells its mirror where the table is.
+        // In a mirror, an operator may report too: one who moves the project here tells this cluster where the table
+        // is.
         if catalog.is_primary(&recorded.group(group)?.project) || catalog.may_operate(&who).is_err() {
             catalog.may_archive(&who, group)?;
         }

@@ -9,7 +9,6 @@ use stoa_protocol::listing::{CatalogItem, ItemKind, LIST_BYTES_MAX, ListAnswer, 
 use stoa_protocol::source::SourceDefinition;
 use stoa_raft::metadata::ClusterMetadata;
 
-/// An item of the catalog.
 enum Known<'a> {
     Project(&'a ProjectDefinition),
     Entity(&'a Entity),

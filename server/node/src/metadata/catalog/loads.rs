@@ -1,4 +1,5 @@
-//! The records of loads, served by the leader of the metadata group.
+//! Requests about the [records of loads](stoa_protocol::loads). A *load* is a bulk write of a file or table, whose
+//! client reports its progress here. The metadata leader serves these requests.
 
 use std::time::Duration;
 
@@ -44,10 +45,12 @@ impl CatalogRequests {
         let group = state.catalog.open_group(&who, &GroupRequest { project, name, version })?;
         state.catalog.may_write(&who, group.id)?;
         check_details(&load)?;
-        // Leaders cannot check a whole load, and never see the rows that go straight to history.
+        // Only the client can apply all data quality checks: partition leaders cannot check a whole load, and never see
+        // the rows that go straight to history.
         let is_offline = load.mode == LoadMode::Backfill || state.catalog.is_offline(&group);
         let mut unchecked = CheckResults::default();
-        // This is how older clients name the deletes of an offline-only feature group.
+        // Older clients apply no checks. Their deletes from an offline-only feature group need none, and are recorded
+        // as a merge with the input "deletes".
         let skips_checks =
             client_version < Some(QUALITY_VERSION) && (load.mode, &*load.input) != (LoadMode::Merge, "deletes");
         if skips_checks
@@ -90,7 +93,8 @@ impl CatalogRequests {
     }
 }
 
-/// The results of checks have their own limits.
+/// Limits the size of a load's details. The results of checks do not count, because their number and names are limited
+/// separately.
 fn check_details(load: &Load) -> Result<(), ErrorBody> {
     let (results, mut rest) = (load.checks(), load.clone());
     if (1..=CHECKS_MAX).contains(&results.len()) {

@@ -22,7 +22,6 @@ use crate::access::Access;
 use crate::context::NodeContext;
 use crate::replicas::{ClusterTime, ReplicaTable};
 
-/// Serves requests about definitions, sources, loads, histories and training sets.
 pub(crate) struct CatalogRequests {
     ctx: Arc<NodeContext>,
     access: Arc<Access>,

@@ -22,7 +22,7 @@ use crate::metadata::propose::Attempt;
 
 const RUN_EVERY: Duration = Duration::from_millis(500);
 
-/// The flush that each emptying feature group waits for.
+/// For each feature group whose online rows are to be deleted, the ticket of the flush that its archiver must confirm.
 type Tickets = BTreeMap<FeatureGroupId, u64>;
 
 /// Deletes the online rows of an offline-only feature group once its archiver has confirmed that the history has them.
@@ -105,7 +105,7 @@ impl CatalogRequests {
         if history.report.open_gaps > 0 && known_group(&self.ctx.state(), id)?.has_aggregates() {
             return Ok(());
         }
-        // A recovery discards flush requests.
+        // A recovery discards flush requests, so request another flush if the metadata no longer has this ticket.
         match tickets.get(&id).copied().filter(|ticket| *ticket <= history.flush_requested) {
             None => {
                 _ = tickets.insert(

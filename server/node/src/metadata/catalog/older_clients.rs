@@ -20,7 +20,7 @@ use stoa_protocol::versions::{
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire};
 
-/// Set in the details of a running load that writes straight to history and knows no checks.
+/// A flag in the details of a running load that writes straight to history, and whose client cannot apply checks.
 const UNCHECKED: Tag<bool> = Tag::new(90);
 
 /// Encodes the response to `View`. An older client would return only the stored features, so it gets an error.
@@ -130,7 +130,7 @@ pub(crate) trait ListsDefinitions: Wire {
         self.to_bytes()
     }
 
-    /// Encodes it for a client that supports cluster versions up to this one, if the client said so.
+    /// Encodes the response for a client that supports cluster versions up to `client_version`, if it has stated one.
     fn encode_for(mut self, catalog: &Catalog, client_version: Option<u32>) -> Vec<u8> {
         // Clients state their version since sources were introduced.
         let version = client_version.unwrap_or(0).max(SOURCES_VERSION - 1);
@@ -142,7 +142,7 @@ pub(crate) trait ListsDefinitions: Wire {
 }
 
 impl<R: ListsDefinitions> ListsDefinitions for Extended<R> {
-    /// A client that knows the envelope gets unknown extensions too, and sends them back with a change.
+    /// A client that can decode [`Extended`] gets all extensions, even unknown ones, and sends them back with a change.
     fn limit_to(&mut self, version: u32, catalog: &Catalog) {
         self.base.limit_to(version, catalog);
         if version < EXTENSIONS_VERSION {
@@ -156,7 +156,8 @@ impl<R: ListsDefinitions> ListsDefinitions for Extended<R> {
 }
 
 impl ListsDefinitions for DefinitionsAnswer {
-    /// The annotations of a removed definition go too. Otherwise `apply --delete` would find them and delete it.
+    /// Also omits the annotations of an omitted definition. Otherwise `apply --delete` would find them and delete the
+    /// definition.
     fn limit_to(&mut self, version: u32, catalog: &Catalog) {
         let is_supported = |definition: &Definition| can_decode(version, definition);
         self.definitions.retain(|definition| {
@@ -176,7 +177,7 @@ impl ListsDefinitions for CatalogExport {
 impl ListsDefinitions for ListAnswer {
     fn limit_to(&mut self, version: u32, _: &Catalog) {
         if version < SOURCES_VERSION {
-            // Sources come last.
+            // Sources come last in a listing, so once a page reaches them, nothing is left for this client.
             self.more &= self.items.last().is_none_or(|item| item.kind != ItemKind::Source);
             self.items.retain(|item| item.kind != ItemKind::Source);
         }

@@ -159,12 +159,12 @@ impl CatalogRequests {
     }
 }
 
-/// An older worker must not run a source whose options it would ignore.
+/// Whether a worker may run a source. It needs permission to write, and must support all of the source's options.
 fn may_run(catalog: &Catalog, who: &Principal, source: &KnownSource, options_version: Option<u32>) -> bool {
     catalog.may_write(who, source.group).is_ok() && catalog.worker_can_run(&source.definition, options_version)
 }
 
-/// A source that runs in this cluster.
+/// Finds a source by name. Fails unless this cluster is its project's primary, where the source runs.
 fn local_source<'c>(catalog: &'c Catalog, who: &Principal, name: &str) -> Result<&'c KnownSource, ErrorBody> {
     let source = catalog.open_source(who, name)?;
     catalog.check_primary(&source.definition.project).map(|()| source)

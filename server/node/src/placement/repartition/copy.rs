@@ -2,8 +2,9 @@
 //!
 //! 1. Each round sends what has changed since the last round that all targets have completed. The first sends all rows.
 //! 2. After a small round, or a quick one that follows many, the source reports to the metadata group. Once all sources
-//!    have reported, each is sealed.
-//! 3. After a final round, the source retires and reports again. The metadata group then switches to the targets.
+//!    have reported, each is *sealed*: it rejects writes.
+//! 3. After a final round, the source *retires*, because the targets may now take over at any moment, and reports
+//!    again. The metadata group then switches to the targets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -35,8 +36,8 @@ const ROUNDS_USUAL: u32 = 8;
 const ROUNDS_MAX: u32 = 32;
 /// The chunks that are sent concurrently, 1 MiB in total. Waiting for their commits paces the copy.
 const CHUNKS_IN_FLIGHT: usize = 4;
-/// Attempts to send one chunk. With their pauses they outlast an election, because repeating the first round is
-/// expensive.
+/// The most attempts to send one chunk. With their pauses they outlast an election, because repeating the first round
+/// is expensive.
 const ATTEMPTS_MAX: usize = 60;
 /// The pause between the rounds of a source that waits for the other source of a merge.
 const WAIT: Duration = Duration::from_millis(200);
@@ -139,7 +140,7 @@ impl Copier<'_> {
                     let size = import.rows.len();
                     bytes += size;
                     sent.push(self.send(&self.plan.targets[at], self.entry(RepartitionStep::Rows(import))));
-                    // Later rounds race against writes, and the last one blocks them.
+                    // Only the first round is rate-limited. Later ones race against writes, and the last blocks them.
                     if self.copied_through[at] == LogIndex(0) {
                         let mut quota = Box::pin(self.placement.ctx.env.wait_to_send(size));
                         loop {

@@ -83,7 +83,8 @@ impl Fitter {
         }
     }
 
-    /// Filling a new partition and catching up do not count as load.
+    /// Updates the apply load of each partition. Copying rows into a new partition and catching up do not count as
+    /// load.
     fn observe(&mut self, placement: &Placement, state: &ClusterMetadata, now: BootTime) {
         let elapsed = self.last_step.replace(now).map_or(Duration::ZERO, |last| now.since(last));
         let before = std::mem::take(&mut self.loads);

@@ -1,5 +1,6 @@
-//! Executes the splits and merges that the metadata lists (see `stoa_cluster::repartitions`). The leader of each source
-//! partition drives its own part, and a new leader resumes from the logs and the metadata.
+//! Executes the splits and merges that the metadata lists (see `stoa_cluster::repartitions`). Each copies the rows of
+//! its *source* partitions to new *target* partitions, which replace the sources at the *switch*. The leader of each
+//! source drives its own part, and a new leader resumes from the logs and the metadata.
 //!
 //! - `copy.rs` sends the rows of a source to its targets.
 //! - `intake.rs` receives them at the leader of a target.
@@ -177,7 +178,7 @@ impl Placement {
         }
     }
 
-    /// Retries while this node leads the source.
+    /// Retries the copy while this node leads the source. Aborts after a permanent error, or after [`FAILING_MAX`].
     async fn copy_or_abort(&self, hosted: &HostedReplica, id: PartitionSetId) -> Result<(), ErrorBody> {
         let mut first_failure = None;
         loop {

@@ -38,7 +38,7 @@ impl Tally {
         let mut counts: Vec<_> =
             self.counts.into_iter().map(|(text, count)| (count, category_hash(&text), text)).collect();
         counts.sort_unstable_by_key(|(count, hash, _)| (Reverse(*count), *hash));
-        // A string that only one row has, such as an email address, may identify that row.
+        // Omit the text of a string that only one row has, because it may identify that row, as an email address does.
         let category = |(rank, (count, hash, text))| Category {
             hash,
             count,
@@ -100,7 +100,7 @@ impl DetailTally {
         details
     }
 
-    /// The items of one list are correlated, so only one of them is taken.
+    /// Measures one pseudorandom item of a list. The items of one list are correlated, so the others are skipped.
     fn add_list(&mut self, item: ItemType, bytes: &[u8]) {
         self.lists += 1;
         let mut items = array_items(item, bytes).flatten();

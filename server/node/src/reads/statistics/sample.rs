@@ -113,7 +113,7 @@ impl Reads {
         }
         let stored: u64 = sources.iter().map(|(_, rows, ..)| rows).sum();
         let wanted = u64::from(request.rows).min(stored);
-        // Once per request: waiting after every step could exceed its deadline.
+        // Wait for the background CPU budget only once per request. Waiting after every step could exceed the deadline.
         self.ctx.background().pay_cpu(std::time::Duration::ZERO).await;
         let mut response = SampleAnswer::default();
         let (step, mut before) = (rows_per_step(group, projection), 0);
@@ -134,7 +134,8 @@ impl Reads {
                     .run_unpaced(|| read(projection, source).map(|rows| collector.add(&rows, serves_last)))
                 {
                     Some(()) => {}
-                    // Another replica is asked, unless some of this one's rows are in the sample already.
+                    // Leave the partition out of the response, so that the client asks another replica. That is not
+                    // possible once some of its rows are in the sample.
                     None if first == 0 => continue 'partitions,
                     None => break,
                 }

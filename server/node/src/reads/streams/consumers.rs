@@ -44,8 +44,8 @@ pub(crate) struct Consumers {
     stalled_since: Mutex<BTreeMap<u64, BootTime>>,
     /// Whether there were any consumers at the last check.
     were_any: AtomicBool,
-    /// The newest consumer and the size of the log at startup. Those consumers may already have acknowledged any of
-    /// these bytes.
+    /// The ID of the newest consumer at startup, and the size of the write-ahead log then. Consumers up to that ID may
+    /// already have acknowledged any of those bytes.
     at_start: (Option<u64>, u64),
 }
 
@@ -98,7 +98,7 @@ impl ChangeStreams {
             if request.name != mirror_consumer(name) {
                 return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may only register its own consumer")));
             }
-            // A mirror asks at each attempt, which must not fill the audit log.
+            // A mirror registers again at each attempt. Return early, so that this does not fill the audit log.
             if state.consumers_of(request.group).any(|known| known.name == request.name) {
                 return self.list_consumers((who, request.group));
             }
@@ -170,8 +170,8 @@ impl ChangeStreams {
         }
     }
 
-    /// Whether a consumer still needs entries before `until` from a partition that was split or merged. Keeping it also
-    /// keeps its rows, so this is false once memory or log space runs out.
+    /// Whether a consumer still needs entries before `until` from a partition that was split or merged. Keeping the
+    /// partition also keeps its rows, so this is false once memory or log space runs out.
     pub(crate) fn is_needed_by_consumer(
         &self,
         state: &ClusterMetadata,
@@ -221,7 +221,8 @@ impl ChangeStreams {
         let ahead = acknowledged.or_else(from_start).map(|position| logs_ahead(&position, state)).unwrap_or_default();
         let hold = |(partition, after): (PartitionId, LogIndex)| {
             let hosted = self.table.hosted(partition)?;
-            // The rows that were copied into a target are not changes.
+            // The rows that a split or merge has copied into its target are not changes, so their entries are not
+            // retained.
             let reader = hosted.view.reader();
             let filled = reader.opened().or_else(|| state.is_pending_target(partition).then(|| reader.applied()));
             Some((partition, (hosted, after.max(filled.unwrap_or_default()))))
@@ -229,7 +230,8 @@ impl ChangeStreams {
         ahead.into_iter().filter_map(hold).collect()
     }
 
-    /// Writes have priority, so nothing is retained when the log or its disk is nearly full.
+    /// The most log bytes that all consumers together may retain. Writes have priority, so this is 0 when the log or
+    /// its disk is nearly full.
     pub(super) fn retained_bytes_max(&self) -> u64 {
         let (log, log_max) = (self.ctx.env.wal.stats(), self.ctx.options.wal.max_live_bytes);
         if log.full || log.live_bytes > log_max / 4 * 3 {

@@ -1,4 +1,5 @@
-//! What a node does for archivers besides streaming: it records where their streams start, and reports their backlogs.
+//! Serves *archivers*, the consumers that copy a feature group's changes into its history table. It tells them where
+//! their streams start, and reports their backlogs so that loads can wait for them.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,8 @@
-//! Summarizes the offset marks of a feature group: the highest offset of each event stream that its aggregates include.
-//! Ingestion workers use them to avoid counting events twice.
+//! Summarizes the offset marks of a feature group with aggregates, so that ingestion workers avoid counting events
+//! twice.
+//!
+//! An event's [*origin*](stoa_protocol::aggregate::Origin) is its stream, such as a Kafka partition, and its offset
+//! there. Each key keeps a *mark* per stream: the highest offset that its aggregates include.
 
 use std::time::Duration;
 

@@ -182,7 +182,7 @@ impl ChangeStreams {
         request_bytes: usize,
     ) -> Result<FramedBody, ErrorBody> {
         let mut body = FramedBody::with_capacity(0);
-        // Mirrors have no quota, and their own audit records.
+        // Mirrors are not charged for rows, and are audited separately.
         if rows == 0 || matches!(who, Principal::Cluster(_) | Principal::Node) {
             self.access.gate.charge(&state.catalog, who, caller.behalf().0, 0, request_bytes)?;
             response.put(body.out());
@@ -190,7 +190,8 @@ impl ChangeStreams {
         }
         let projections = vec![Projection {
             group: group.id,
-            // Reads must wait for the seal of a staged generation, but an archiver follows its fill.
+            // A staged generation refuses reads until its seal raises the schema version. An archiver streams its rows
+            // while it is still being filled, so use the version that it will have.
             schema_version: group.schema_version + u32::from(group.is_filling()),
             features: group.live_features().map(|(at, _)| at).collect(),
         }];

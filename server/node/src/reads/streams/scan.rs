@@ -1,4 +1,5 @@
-//! Scan requests. They have the permissions, quotas and audit records of change streams.
+//! Scans, which return a partition's stored rows in pages, for backups, mirrors and consumers. They have the
+//! permissions, quotas and audit records of change streams.
 
 use std::borrow::Cow;
 
@@ -72,7 +73,7 @@ impl ChangeStreams {
         let ScanRequest { partition, at_least, .. } = request;
         let refusal = |code, why: &str| ErrorBody::new(code, format!("cannot scan partition {partition}: {why}"));
         let incarnation = state.map.set(group.set).map(|set| set.incarnation);
-        // An older client that resumes the cursor of a newer one sends its timeline too.
+        // Strip the timeline from the incarnation. An older client that resumes the cursor of a newer one sends it too.
         let asked = Some(stoa_protocol::timeline::TimelineId::NONE.label(request.incarnation));
         if incarnation > asked {
             return Err(refusal(ErrorCode::Conflict, "the cluster was recovered after the scan began; start it again"));
@@ -113,7 +114,7 @@ impl ChangeStreams {
     }
 }
 
-/// Accepts the keys that the caller has not read from another partition before a split or merge.
+/// Returns a filter for the keys that the caller has not already read from another partition before a split or merge.
 fn unread(
     state: &ClusterMetadata,
     group: &FeatureGroup,

@@ -1,8 +1,8 @@
 //! Decides whether a peer lags in a way that throttling can help. This is a state machine without a clock.
 //!
-//! For each partition, it marks the leader's applied index, and sets a new mark once the peer has reached it. The peer
-//! lags while a mark is overdue. Writes are not throttled for a peer that makes no progress, as with a stalled disk,
-//! nor indefinitely for one that is too slow.
+//! For each partition, it remembers the leader's applied index as a *mark*, and sets a new mark once the peer has
+//! reached it. The peer lags while a mark is overdue. Writes are not throttled for a peer that makes no progress, as
+//! with a stalled disk, nor indefinitely for one that is too slow.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use stoa_protocol::{LogIndex, PartitionId};
 const LAG_MIN: Duration = Duration::from_millis(150);
 /// A peer counts as stalled if it has made no progress toward an overdue mark for this long.
 const STALL_MAX: Duration = Duration::from_secs(2);
-/// The limit while it has replicas to start, which show no progress until they have replayed their logs.
+/// The stall limit while the peer has replicas to start, which show no progress until they have replayed their logs.
 const STARTUP_STALL_MAX: Duration = Duration::from_secs(10);
 /// A mark is ignored after this long.
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
@@ -40,7 +40,7 @@ struct Mark {
 #[derive(Debug, Default)]
 pub(crate) struct Lag {
     marks: BTreeMap<PartitionId, Mark>,
-    /// When it last made progress toward an overdue mark.
+    /// When the peer last made progress toward an overdue mark.
     moved: Option<BootTime>,
     was_silent: bool,
 }

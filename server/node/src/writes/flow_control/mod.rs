@@ -29,8 +29,8 @@ use crate::replicas::HostedReplica;
 
 /// A write keeps a third of its time for replication, and at least this much.
 const TIME_RESERVE_MIN: Duration = Duration::from_millis(200);
-/// The total size of throttled batches. Further ones pass. Together with the proposed ones, they leave part of the
-/// node's request budget for reads.
+/// The limit on the total size of throttled batches. Further batches are not delayed. Together with the proposed ones,
+/// they leave part of the node's request budget for reads.
 const THROTTLED_BYTES_MAX: usize = 64 << 20;
 /// The interval between polls of the followers, and their timeout.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -45,7 +45,7 @@ pub(crate) struct FlowControl {
     /// Notified of writes beyond the free rate.
     heavy: Arc<Notify>,
     lagging: Mutex<BTreeSet<NodeId>>,
-    /// Unlike a watch channel, this wakes batches in order, which the batches of a load depend on.
+    /// Notified when `lagging` changes. Unlike a watch channel, it wakes batches in order, which loads depend on.
     changed: Notify,
     capacity: Semaphore,
 }

@@ -17,7 +17,6 @@ use self::quota::Admission;
 use crate::context::NodeContext;
 use crate::replicas::ReplicaTable;
 
-/// Measures memory, and decides whether a write fits the limits of its nodes and the quota of its project.
 pub(crate) struct MemoryAdmission {
     ctx: Arc<NodeContext>,
     table: Arc<ReplicaTable>,

@@ -22,7 +22,8 @@ const RESUME_PERCENT: u64 = 95;
 /// [`RESERVE_BYTES_MIN`], because the buffers of a running mirror alone could exceed this percentage.
 const RESERVE_PERCENT: u64 = 10;
 const RESERVE_BYTES_MIN: u64 = 32 << 20;
-/// How long after startup replicas are expected to catch up. One without a quorum must not stop writes for good.
+/// How long after startup a replica that is catching up makes the usage count as unknown. The time is limited, because
+/// a replica without a quorum must not stop writes for good.
 const STARTUP: Duration = Duration::from_secs(30);
 /// A measurement is reused for this many times as long as it took, which bounds its share of a core.
 const REUSE_FACTOR: u32 = 20;
@@ -47,7 +48,7 @@ struct Totals {
     /// For each project, an upper bound on the rows that are still in snapshot files.
     unloaded: BTreeMap<String, u64>,
     tombstones: BTreeMap<String, u64>,
-    /// As in `MemoryUsageAnswer::rows`.
+    /// The memory of all rows on this node, as in `MemoryUsageAnswer::rows`.
     rows: u64,
 }
 
@@ -130,8 +131,8 @@ impl MemoryAdmission {
         last.insert(Arc::new(Measurement { projects, tombstones, valid_until, version })).clone()
     }
 
-    /// Free slots do not count, because a project cannot release them. Nor do dropped generations, or the second copy
-    /// during a split or merge.
+    /// Sums the memory of this node's replicas by feature group. Free slots do not count, because a project cannot
+    /// release them. Nor do dropped generations, or the second copy during a split or merge.
     fn sum_replicas(&self, state: &ClusterMetadata) -> Totals {
         let (catalog, mut totals) = (&state.catalog, Totals::default());
         let in_use: BTreeSet<_> = state.map.partitions_in_use().map(|of| of.id).collect();
@@ -180,7 +181,7 @@ impl MemoryAdmission {
             Vec::from_iter(state.map.sets.iter().filter(|of| of.share_of(self.ctx.info.id) > 0.0).map(|of| of.id));
         let mut local = catalog.groups().map(|known| &known.group).filter(|group| sets.contains(&group.set));
         local.any(|group| catalog.is_primary(&group.project) && !catalog.is_offline(group)).then(|| MirrorBudget {
-            // The process was measured up to half a second ago.
+            // The process was measured up to half a second ago, so add the growth of rows and logs since then.
             node_used: (usage.used + rows + self.ctx.env.wal.bytes_in_memory()).saturating_sub(usage.rows + usage.log),
             node_max: usage.max,
             projects: projects as u64,

@@ -1,8 +1,9 @@
 //! Enforces memory quotas at the leader, before a write is proposed. Replicas measure different sizes, so none of them
 //! may refuse a logged write.
 //!
-//! After each round of measurements, a leader admits only a fraction of what is free on the partition's fullest node,
-//! and then measures again. Rounds are therefore rare far from the limit, and precede every batch close to it.
+//! In a *round*, a leader fetches each project's usage from the nodes of its partitions. It then admits only a fraction
+//! of what is free on a partition's fullest node before it measures again. Rounds are therefore rare far from the
+//! limit, and precede every batch close to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
@@ -27,9 +28,10 @@ use crate::replicas::HostedReplica;
 /// A leader admits one of this many parts of the free memory per round. The rest covers other leaders, and copies to a
 /// staged generation.
 const CREDIT_PARTS: u64 = 8;
-/// The oldest round that justifies a refusal, so that a remedy takes effect at once.
+/// A write is refused only on measurements newer than this, so that freeing memory takes effect at once.
 const REFUSAL_AGE_MAX: Duration = Duration::from_millis(200);
-/// The oldest round that admits a write. While writes keep coming, rounds run more often in the background.
+/// A write is admitted only on measurements newer than this. While writes keep coming, rounds run more often in the
+/// background.
 const ADMISSION_AGE_MAX: Duration = Duration::from_secs(2);
 /// How often a waiting write is considered again, and the shortest pause between rounds.
 const POLL: Duration = Duration::from_millis(5);
@@ -59,7 +61,7 @@ struct Ledger {
 struct Account {
     admitted: u64,
     finished: Arc<AtomicU64>,
-    /// What had finished when the last round began.
+    /// The value of `finished` when the last round began. That round has measured these bytes.
     measured: u64,
 }
 
@@ -87,12 +89,13 @@ impl Ledger {
         self.has_writes = true;
         let age = now.since(self.measured.filter(|(_, measured)| *measured >= version)?.0);
         let reports = nodes.iter().filter_map(|node| self.reports.get(node)?.0.get(project));
-        // A node's catalog may be behind.
+        // Ignore reports with another quota, because that node's catalog may be behind.
         let reports = Vec::from_iter(reports.filter(|of| of.quota == quota));
         if let Some(full) = reports.iter().find(|of| of.blocked) {
             return (age < REFUSAL_AGE_MAX).then(|| Err(full.refusal()));
         }
-        // In a rolling restart, the other replicas show that there is room.
+        // A node that is still loading rows does not know its usage. One node that does is enough, so that writes
+        // continue in a rolling restart.
         let is_unknown = !reports.is_empty() && reports.iter().all(|of| of.may_be_full);
         let free = reports.iter().filter_map(|of| of.free()).min().unwrap_or(u64::MAX);
         let account = self.accounts.entry(project.to_owned()).or_default();
@@ -118,14 +121,16 @@ impl MemoryAdmission {
             true => count_unknown(hosted, group, (0..batch.rows()).map(|row| batch.key(row))),
             false => batch.rows(),
         };
-        // A mirror needs no allowance, because it repeats the refused deletes for the rows that it has.
+        // Only the primary needs the allowance for tombstones. A mirror repeats refused deletes for the rows that it
+        // has.
         if only_deletes && self.ctx.state().catalog.is_primary(&group.project) {
             return self.check_tombstones(group, new_rows).map(|()| None);
         }
         self.reserve_memory(hosted, group, || (new_rows(), batch.bytes().len()), end).await
     }
 
-    /// Decides by this node's usage, so that a delete never waits for another node.
+    /// Rejects deletes whose new tombstones would exceed the quota's allowance. It uses only this node's usage, so that
+    /// a delete never waits for another node.
     fn check_tombstones(&self, group: &FeatureGroup, count: impl FnOnce() -> usize) -> Result<(), ErrorBody> {
         let Some(quota) = self.ctx.state().catalog.memory_quota(&group.project) else { return Ok(()) };
         let keys @ 1.. = count() else { return Ok(()) };
@@ -204,7 +209,7 @@ impl MemoryAdmission {
                 continue;
             };
             ledger.silent.remove(&node);
-            // Rounds can overlap.
+            // Rounds can overlap, so keep a report from a round that began later.
             if ledger.reports.get(&node).is_none_or(|(_, at)| *at <= began) {
                 ledger.reports.insert(node, (projects.into_iter().map(|of| (of.project.clone(), of)).collect(), began));
             }

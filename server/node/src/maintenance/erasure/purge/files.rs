@@ -1,5 +1,5 @@
-//! Removes erased values from this node's logs and snapshots during a purge. No progress is saved: after a restart, the
-//! same checks find out what is left.
+//! Removes erased values from this node's logs and snapshots during a purge, by compacting each replica through its
+//! [mark](super::marks). No progress is saved: after a restart, the same checks find out what is left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,18 +18,18 @@ use crate::context::lock;
 use crate::maintenance::erasure::Eraser;
 use crate::replicas::{HostedReplica, StartupCatchUp};
 
-/// Snapshots that a purge writes at a time. Each takes up to half a core.
+/// The most snapshots that a purge writes at a time. Each takes up to half a core.
 const SNAPSHOTS_MAX: usize = 4;
-/// Marks that are proposed at a time.
+/// The most marks that are proposed at a time.
 const MARKS_MAX: usize = 64;
-/// How long entries stay after the mark in any case, for consumers that are not registered.
+/// The minimum time from finding a mark to compacting the log, so that unregistered consumers can read the entries.
 const KEEP_MIN: Duration = Duration::from_secs(1);
 /// How long followers and registered consumers are waited for even in an overdue purge, as after a long downtime.
 const GRACE_MAX: Duration = Duration::from_secs(300);
 /// A follower is not waited for once its node has been silent for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// The error says what the purge waits for.
+/// The result of one step of a purge. The error says what the purge waits for.
 type Step = Result<(), String>;
 
 #[derive(Default)]
@@ -121,10 +121,10 @@ impl Eraser {
         }
     }
 
-    /// Returns why marks could not be logged.
+    /// Logs the mark in each partition that this node leads and that lacks it. Returns the reason for each failure.
     async fn mark_led_partitions(&self, state: &ClusterMetadata, round: MapVersion) -> BTreeMap<PartitionId, String> {
         let unmarked = self.table.hosted_where(|hosted| {
-            // A later mark shows that this node's metadata is behind.
+            // A mark of a later purge shows that this node's metadata is behind, so that partition is skipped too.
             hosted.replica.is_leader() && is_in_use(hosted) && hosted.view.reader().purge_mark().round < round
         });
         let mut reasons = BTreeMap::new();
@@ -135,7 +135,8 @@ impl Eraser {
         reasons
     }
 
-    /// The metadata log holds the profiles of dropped training sets. Its snapshots reuse no files, so it needs no mark.
+    /// Purges the metadata replica, whose log holds the profiles of dropped training sets. Its snapshots reuse no
+    /// files, so it needs no mark.
     async fn purge_metadata(&self, state: &ClusterMetadata, purge: &mut Purge) -> Step {
         let Some(replica) =
             self.table.metadata_replica().filter(|replica| !purge.purged.contains(&(METADATA_PARTITION, replica.id())))
@@ -149,7 +150,8 @@ impl Eraser {
         self.purge_replica(state, &replica, replica.status().applied, &[], purge).await
     }
 
-    /// `consumers` has the ID of each registered consumer, and the index that it has acknowledged.
+    /// Advances the purge of one replica: takes a snapshot, compacts the log through `mark`, and deletes earlier
+    /// snapshots. `consumers` has the ID of each registered consumer, and the index that it has acknowledged.
     async fn purge_replica(
         &self,
         state: &ClusterMetadata,
@@ -180,7 +182,7 @@ impl Eraser {
                     let group = group.map_or_else(|| consumer.group.to_string(), |known| known.group.full_name());
                     let name = &consumer.name;
                     let remedy = if name == HISTORY_CONSUMER {
-                        // This copy of the metadata lacks the archivers' reports.
+                        // This copy of the metadata lacks the archivers' reports, so the remedy covers both cases.
                         "run `stoa archive`, or see `stoa history status` if it is running"
                     } else {
                         "start or remove it"
@@ -228,7 +230,8 @@ impl Eraser {
         Ok(())
     }
 
-    /// The last step, once the replicas that belong here are purged.
+    /// Checks that removed replicas have been deleted, and then rewrites the write-ahead log. This is the last step,
+    /// after the replicas that are assigned to this node have been purged.
     async fn purge_shared_files(&self, state: &ClusterMetadata, purge: &mut Purge) -> Step {
         let failed = |error: std::io::Error| format!("cannot list the snapshots: {error}");
         let is_placed = |id| state.map.partition(id).is_some_and(|of| state.replica_on(of, self.ctx.info.id).is_some());
@@ -244,7 +247,7 @@ impl Eraser {
                 if let Ok(Some(ReplicaMarker::Removed(_) | ReplicaMarker::Initializing(_))) =
                     self.ctx.env.read_marker(partition).await
                 {
-                    // A crash has interrupted its deletion. This makes the hosting task repeat it.
+                    // A crash has interrupted the replica's deletion. This entry makes the hosting task repeat it.
                     lock(&self.table.recovered).entry(partition.0).or_default();
                 }
             }
@@ -272,7 +275,8 @@ impl Eraser {
     }
 }
 
-/// A sealed partition keeps the rows that are erased in its successors, and an unopened one is still receiving rows.
+/// Whether a partition can be marked. The sealed source of a split or merge cannot, because it keeps the rows that are
+/// erased in its targets. Nor can a target that is still receiving rows.
 fn is_in_use(hosted: &HostedReplica) -> bool {
     let reader = hosted.view.reader();
     hosted.is_open(&reader) && reader.sealed().is_none()

@@ -1,7 +1,8 @@
-//! Purges erased values from logs and snapshots. `docs/internals/purge.md` explains why the steps suffice.
+//! A *purge* removes the log entries and snapshots that may still hold erased values, on every node and by a deadline.
+//! It deletes no rows itself. `docs/internals/purge.md` explains why the steps suffice.
 //!
 //! - `schedule.rs`: the metadata leader starts and finishes purges.
-//! - `marks.rs`: each partition's leader logs a mark.
+//! - `marks.rs`: each partition's leader logs a *mark*, an entry that divides the old data from the new.
 //! - `files.rs`: each node removes what it stores from before the marks.
 
 pub(crate) mod files;
@@ -52,7 +53,7 @@ impl Purging {
 }
 
 impl Eraser {
-    /// Sets the time from an erasure to the deadline of its purge. Call it once, right after the start.
+    /// Sets the time from an erasure to the deadline of its purge. Call it once, right after the node has started.
     pub(crate) fn set_purge_period(&self, period: Duration) {
         self.purging.period.get_or_init(|| period);
     }
@@ -130,7 +131,7 @@ impl Eraser {
         left.is_some_and(|left| left <= self.purging.period() / 8)
     }
 
-    /// The nodes that have not found their files purged at a metadata version or later, each with the reason.
+    /// The nodes that have not confirmed a finished purge as of metadata `version` or later, each with the reason.
     async fn unpurged_nodes(&self, state: &ClusterMetadata, version: MapVersion) -> Vec<(NodeId, String)> {
         let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
         let kind = AnyKind::Added(AddedKind::CheckPurge);

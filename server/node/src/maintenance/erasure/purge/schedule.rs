@@ -55,7 +55,7 @@ impl Eraser {
     }
 }
 
-/// What to do about erasures that no purge has started on.
+/// The command to propose, if any, for the erasures that no purge covers yet: set a deadline, or start a purge.
 fn schedule(purges: &Purges, Times { now_us, period, uptime, waited }: Times) -> Option<PurgeCommand> {
     let after = |duration: Duration| now_us.saturating_add(duration.as_micros() as i64);
     let Some(deadline_us) = purges.next_deadline_us else { return Some(PurgeCommand::Schedule(after(period))) };
