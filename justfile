@@ -38,7 +38,7 @@ count:
 
 # Runs the demo.
 demo:
-    cargo run --profile demo -- demo
+    cargo run --release -- demo
 
 # Runs the checks required before merging.
 ci:
