@@ -289,7 +289,12 @@ pub const BUGS: &[InjectedBug] = &[
         needs "aggregates", with_aggregates),
     bug!(RetiredStaysFresh, "server/node/src/replicas/hosted.rs", STALENESS,
         "A split or merged partition still reports itself as up to date.",
-        needs "splits and merges, a node with an old map", |plan| with_repartitions(plan, &[CutPair, Loss])),
+        needs "splits and merges, a node with an old map", |plan| {
+        // A node must miss the new map while it still reaches the old leader. With three nodes, that is too rare.
+        with_repartitions(plan, &[CutPair, Bridge]);
+        plan.nodes = 6;
+        plan.overlap = 2;
+    }),
     bug!(PassSourcesEarly, "client/src/stream/changes.rs", CHANGES,
         "A change stream leaves source partitions before their end.",
         needs "splits and merges, a change stream consumer", |plan| {
