@@ -28,7 +28,8 @@ END
 
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 packages=(etcd=3.4 kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4.2 opentofu=1.11)
-export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$repository/target} PYTHONPATH=$repository/tests/kubernetes
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$repository/target}
+export PYTHONPATH=$repository/tests/kubernetes:$repository/tests/harness
 
 install_tools() {
   local prefix=$repository/target/kubernetes

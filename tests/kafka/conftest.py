@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from harness.broker import Broker
-from harness.downloads import download
-from harness.pipeline import Pipeline
-from harness.registry import Registry, RegistryProxy
-from harness.serializers import Serializers
-from harness.store import Store
-from harness.tools import missing, program
+from kafka_services.broker import Broker
+from kafka_services.downloads import download
+from kafka_services.pipeline import Pipeline
+from kafka_services.registry import Registry, RegistryProxy
+from kafka_services.serializers import Serializers
+from kafka_services.store import Store
+from kafka_services.tools import missing, program
 
 os.environ["NO_PROXY"] = os.environ["no_proxy"] = "127.0.0.1,localhost"
 os.environ["STOA_DEV_RANDOM_PORTS"] = "1"

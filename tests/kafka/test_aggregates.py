@@ -6,8 +6,8 @@ import subprocess
 
 import pytest
 
-from harness.downloads import REPOSITORY
-from harness.pipeline import Record, price
+from kafka_services.downloads import REPOSITORY
+from kafka_services.pipeline import Record, price
 
 GROUP = {"aggregates": [{"name": "events", "function": "count", "window": "1d"}]}
 

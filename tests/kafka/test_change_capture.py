@@ -7,8 +7,8 @@ import time
 
 import pytest
 
-from harness.pipeline import PAST_MS, Record
-from harness.tools import full
+from kafka_services.pipeline import PAST_MS, Record
+from kafka_services.tools import full
 
 TIMED = {"event_time": {"column": "at", "unit": "ms"}}
 UNCHANGED = "__debezium_unavailable_value"

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from harness.pipeline import price
+from kafka_services.pipeline import price
 
 RANGE = {"name": "price_range", "expression": "price BETWEEN 0 AND 500"}
 CHEAP = {"name": "cheap", "expression": "price < 2", "mostly": 0.9}

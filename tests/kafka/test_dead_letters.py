@@ -6,8 +6,8 @@ import struct
 
 import pytest
 
-from harness.pipeline import PAST_MS, Record, header, price
-from harness.tools import full
+from kafka_services.pipeline import PAST_MS, Record, header, price
+from kafka_services.tools import full
 
 
 def listed(pipeline):

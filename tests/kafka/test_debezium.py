@@ -9,10 +9,10 @@ from datetime import UTC, datetime
 
 import pytest
 
-from harness.debezium import Debezium
-from harness.pipeline import Pipeline
-from harness.postgres import postgres
-from harness.tools import full
+from kafka_services.debezium import Debezium
+from kafka_services.pipeline import Pipeline
+from kafka_services.postgres import postgres
+from kafka_services.tools import full
 
 pytestmark = full
 _markers = itertools.count(-7_000_001, -1)

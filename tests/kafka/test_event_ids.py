@@ -2,7 +2,7 @@
 
 import pytest
 
-from harness.pipeline import Pipeline, Record
+from kafka_services.pipeline import Pipeline, Record
 from test_streams import GROUP, counts, events, source, time_of
 
 

@@ -1,8 +1,8 @@
 """Each of three brokers crashes in turn while records flow. Run by `.ci/nightly streams`."""
 
-from harness.brokers import three_brokers
-from harness.pipeline import Pipeline
-from harness.tools import full
+from kafka_services.brokers import three_brokers
+from kafka_services.pipeline import Pipeline
+from kafka_services.tools import full
 from test_faults import AGGREGATES, PARTITIONS, WORKER_OPTIONS, Stream, aggregate, compute
 
 

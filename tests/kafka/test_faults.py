@@ -10,7 +10,7 @@ from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from harness.pipeline import PAST_MS, WAIT_S, Pipeline, Record, offsets
+from kafka_services.pipeline import PAST_MS, WAIT_S, Pipeline, Record, offsets
 
 RECORDS = int(os.environ.get("STOA_TEST_RECORDS", 40_000))
 # Most rows get only a few records, so that a lost record is likely to change the result.

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from harness.pipeline import PAST_MS, Record, price
-from harness.serializers import PRICE_SCHEMA, avro_schema, compile_proto, plain_avro
-from harness.tools import program
+from kafka_services.pipeline import PAST_MS, Record, price
+from kafka_services.serializers import PRICE_SCHEMA, avro_schema, compile_proto, plain_avro
+from kafka_services.tools import program
 
 PAST = datetime.fromtimestamp(PAST_MS // 1000, UTC)
 JSON_SCHEMA = {"$schema": "http://json-schema.org/draft-07/schema#", "title": "Price", "type": "object"}

@@ -7,8 +7,8 @@ import socket
 import subprocess
 
 from cluster import until
-from harness.downloads import DOWNLOADS, REPOSITORY
-from harness.tools import full, program
+from kafka_services.downloads import DOWNLOADS, REPOSITORY
+from kafka_services.tools import full, program
 from ports import free_ports
 
 SCRIPT = REPOSITORY / "deploy/kafka.sh"

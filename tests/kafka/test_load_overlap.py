@@ -2,7 +2,7 @@
 
 from datetime import UTC, datetime, timedelta
 
-from harness.pipeline import Record
+from kafka_services.pipeline import Record
 
 GROUP = {"event_time": "at", "aggregates": [{"name": "events", "function": "count", "window": "1d"}]}
 

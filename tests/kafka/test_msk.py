@@ -9,8 +9,8 @@ from urllib.parse import parse_qsl
 
 import pytest
 
-from harness.logins import LoginRecorder, Service
-from harness.tools import full
+from kafka_services.logins import LoginRecorder, Service
+from kafka_services.tools import full
 
 REGION, ROLE = "eu-north-1", "arn:aws:iam::123456789012:role/ingest"
 SECRET, SESSION = "hidden/key+", "hidden/session+=="

@@ -6,9 +6,9 @@ from base64 import b64encode, urlsafe_b64encode
 
 import pytest
 
-from harness.logins import LoginRecorder, Request, Service
-from harness.pipeline import price
-from harness.tools import full
+from kafka_services.logins import LoginRecorder, Request, Service
+from kafka_services.pipeline import price
+from kafka_services.tools import full
 
 SECRET = "client-secret"
 BASIC = b64encode(f"stoa:{SECRET}".encode()).decode()

@@ -11,9 +11,9 @@ from datetime import UTC, datetime
 import pytest
 from confluent_kafka import TopicPartition
 
-from harness.pipeline import PAST_MS, Pipeline, Record, offsets, price, prices
-from harness.store import Store
-from harness.tools import program
+from kafka_services.pipeline import PAST_MS, Pipeline, Record, offsets, price, prices
+from kafka_services.store import Store
+from kafka_services.tools import program
 
 
 def time_text(ms):

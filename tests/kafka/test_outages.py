@@ -5,8 +5,8 @@ import time
 
 import pytest
 
-from harness.pipeline import PAST_MS, Pipeline, Record, offsets, price, prices
-from harness.tools import full
+from kafka_services.pipeline import PAST_MS, Pipeline, Record, offsets, price, prices
+from kafka_services.tools import full
 
 SHORT_SESSION = ("-X", "session.timeout.ms=6000", "-X", "heartbeat.interval.ms=500")
 

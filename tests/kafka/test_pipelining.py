@@ -7,9 +7,9 @@ import time
 
 import pytest
 
-from harness.pipeline import PAST_MS, WAIT_S, Pipeline, offsets, price, prices
-from harness.store import Store
-from harness.tools import full
+from kafka_services.pipeline import PAST_MS, WAIT_S, Pipeline, offsets, price, prices
+from kafka_services.store import Store
+from kafka_services.tools import full
 from test_change_capture import change
 
 pytestmark = full

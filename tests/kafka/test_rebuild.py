@@ -10,8 +10,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from harness.pipeline import PAST_MS, Record
-from harness.store import Store
+from kafka_services.pipeline import PAST_MS, Record
+from kafka_services.store import Store
 from test_change_capture import repeat_snapshot
 
 pytestmark = pytest.mark.skipif("STOA_PYTHON" not in os.environ, reason="slow, and needs the Python package")

@@ -5,9 +5,9 @@ import json
 from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
 from confluent_kafka.schema_registry import Schema
 
-from harness.pipeline import Record
-from harness.serializers import avro_schema, plain_avro
-from harness.tools import full
+from kafka_services.pipeline import Record
+from kafka_services.serializers import avro_schema, plain_avro
+from kafka_services.tools import full
 
 OLD = avro_schema("Price", product_id="long", price="long", stock="long")
 SWAPPED = avro_schema("Price", product_id="long", stock="long", price="long")

@@ -3,10 +3,10 @@
 import pytest
 from confluent_kafka.admin import ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion
 
-from harness.broker import PASSWORD, USER
-from harness.certificates import STORE_PASSWORD
-from harness.pipeline import price
-from harness.tools import full
+from kafka_services.broker import PASSWORD, USER
+from kafka_services.certificates import STORE_PASSWORD
+from kafka_services.pipeline import price
+from kafka_services.tools import full
 
 LOGIN = f'required \\\n    username="{USER}" \\\n    password="{PASSWORD}";'
 PROPERTIES = {

@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 
 import pytest
 
-from harness.broker import Broker
-from harness.pipeline import PAST_MS, Pipeline, Record
-from harness.tools import full
+from kafka_services.broker import Broker
+from kafka_services.pipeline import PAST_MS, Pipeline, Record
+from kafka_services.tools import full
 
 GROUP = {"aggregates": [{"name": "events", "function": "count", "window": "1d"}]}
 

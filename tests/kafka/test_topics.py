@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from harness.pipeline import PAST_MS, WAIT_S, Record, offsets, price, prices
+from kafka_services.pipeline import PAST_MS, WAIT_S, Record, offsets, price, prices
 
 
 def transactional(pipeline):

@@ -6,9 +6,9 @@ from decimal import Decimal
 
 import pytest
 
-from harness.downloads import REPOSITORY
-from harness.pipeline import price
-from harness.serializers import avro_schema
+from kafka_services.downloads import REPOSITORY
+from kafka_services.pipeline import price
+from kafka_services.serializers import avro_schema
 
 COUNT = {"name": "events", "function": "count", "window": "1d"}
 

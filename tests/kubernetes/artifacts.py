@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from harness.tools import REPOSITORY
+from kubernetes_cluster.tools import REPOSITORY
 
 VERSION = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 INSTALLED = Path(os.environ.get("STOA_TEST_INSTALLED", ""))

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 import yaml  # type: ignore[import-untyped]
 
-from harness.api import Json
-from harness.tools import REPOSITORY, run
+from kubernetes_cluster.api import Json
+from kubernetes_cluster.tools import REPOSITORY, run
 
 CHART = REPOSITORY / "deploy/helm/stoa"
 VARIANTS = {

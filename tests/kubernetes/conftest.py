@@ -6,9 +6,9 @@ import uuid
 
 import pytest
 
-from harness import sandbox, tools
-from harness.control_plane import ControlPlane
-from harness.kubelet import Kubelet
+from kubernetes_cluster import sandbox, tools
+from kubernetes_cluster.control_plane import ControlPlane
+from kubernetes_cluster.kubelet import Kubelet
 
 
 def pytest_configure(config):

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from artifacts import INSTALLED, NOTICES, PACKAGES, PROGRAMS, VERSION, artifact, installed, write_prices
-from harness.tools import REPOSITORY, run, wait_for
+from kubernetes_cluster.tools import REPOSITORY, run, wait_for
 
 pytestmark = installed
 

@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from chart import CHART, VARIANTS, render, settings, template
-from harness.tools import REPOSITORY, CommandError, run
+from kubernetes_cluster.tools import REPOSITORY, CommandError, run
 
 AUTOSCALED = "serviceMonitor: {enabled: true}\ningest: {enabled: true, brokers: ['k:1'], "
 JOIN = "join: {enabled: true, name: ranking, homeSeeds: ['h:1'], "

@@ -8,8 +8,8 @@ import subprocess
 import pytest
 
 from chart import VARIANTS, full, install, program, render
-from harness.control_plane import ZONE_LABEL
-from harness.tools import REPOSITORY, CommandError, run, wait_for
+from kubernetes_cluster.control_plane import ZONE_LABEL
+from kubernetes_cluster.tools import REPOSITORY, CommandError, run, wait_for
 
 CUSTOM_RESOURCES = ("ServiceMonitor", "PrometheusRule", "ScaledObject")
 

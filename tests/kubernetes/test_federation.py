@@ -7,7 +7,7 @@ import pytest
 from chart import full, program
 from e2e.release import Release
 from e2e.steps.lifecycle import VALUES
-from harness.tools import wait_for
+from kubernetes_cluster.tools import wait_for
 
 pytestmark = full
 

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from chart import full, program
-from harness.tools import REPOSITORY, run
+from kubernetes_cluster.tools import REPOSITORY, run
 
 DRIFT = 3
 

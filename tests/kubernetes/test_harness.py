@@ -2,8 +2,8 @@
 
 import pytest
 
-from harness.api import ApiError
-from harness.tools import wait_for
+from kubernetes_cluster.api import ApiError
+from kubernetes_cluster.tools import wait_for
 
 
 @pytest.fixture

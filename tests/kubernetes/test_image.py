@@ -8,11 +8,11 @@ import pytest
 from artifacts import INSTALLED, NOTICES, PROGRAMS, VERSION, artifact, installed, write_prices
 from chart import VARIANTS
 from e2e.release import Release
-from harness import provisioner
-from harness.kubelet import Kubelet
-from harness.network import GATEWAY
-from harness.runtime import Mount
-from harness.tools import REPOSITORY, run, wait_for
+from kubernetes_cluster import provisioner
+from kubernetes_cluster.kubelet import Kubelet
+from kubernetes_cluster.network import GATEWAY
+from kubernetes_cluster.runtime import Mount
+from kubernetes_cluster.tools import REPOSITORY, run, wait_for
 
 pytestmark = installed
 

@@ -7,7 +7,7 @@ import uuid
 import pytest
 
 from chart import full, program, render, settings
-from harness.tools import REPOSITORY, CommandError, run
+from kubernetes_cluster.tools import REPOSITORY, CommandError, run
 
 ROOT_MODULE = """
 provider "helm" {

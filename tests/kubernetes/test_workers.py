@@ -13,9 +13,9 @@ import yaml
 
 from chart import VARIANTS, full, install, program
 from e2e.release import Release
-from harness import provisioner
-from harness.network import GATEWAY
-from harness.tools import REPOSITORY, CommandError, run, wait_for
+from kubernetes_cluster import provisioner
+from kubernetes_cluster.network import GATEWAY
+from kubernetes_cluster.tools import REPOSITORY, CommandError, run, wait_for
 
 pytestmark = full
 

@@ -9,9 +9,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from harness import sandbox, tools
-from harness.control_plane import ControlPlane
-from harness.kubelet import Kubelet
+from kubernetes_cluster import sandbox, tools
+from kubernetes_cluster.control_plane import ControlPlane
+from kubernetes_cluster.kubelet import Kubelet
 
 from . import steps, workload
 from .faults import FAULTS

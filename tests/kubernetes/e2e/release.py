@@ -9,14 +9,14 @@ from contextlib import closing, contextmanager
 from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
 
-from harness.api import Json
-from harness.control_plane import ZONES, ControlPlane
-from harness.dns import is_ready
-from harness.kubelet import Kubelet
-from harness.pod import Pod
-from harness.references import secret_data
-from harness.sandbox import SCRATCH
-from harness.tools import REPOSITORY, run
+from kubernetes_cluster.api import Json
+from kubernetes_cluster.control_plane import ZONES, ControlPlane
+from kubernetes_cluster.dns import is_ready
+from kubernetes_cluster.kubelet import Kubelet
+from kubernetes_cluster.pod import Pod
+from kubernetes_cluster.references import secret_data
+from kubernetes_cluster.sandbox import SCRATCH
+from kubernetes_cluster.tools import REPOSITORY, run
 
 CHART = REPOSITORY / "deploy/helm/stoa"
 

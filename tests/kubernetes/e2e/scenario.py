@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple, TypeVar
 
-from harness.api import Json
-from harness.control_plane import ControlPlane
-from harness.kubelet import Kubelet
-from harness.tools import tail, wait_for
+from kubernetes_cluster.api import Json
+from kubernetes_cluster.control_plane import ControlPlane
+from kubernetes_cluster.kubelet import Kubelet
+from kubernetes_cluster.tools import tail, wait_for
 
 from .killer import Killer
 from .release import Release

@@ -3,11 +3,11 @@
 import json
 import socket
 
-from harness.api import Json
-from harness.control_plane import ControlPlane
-from harness.dns import is_ready
-from harness.sandbox import SCRATCH
-from harness.tools import WAIT_SECONDS_MAX, wait_for
+from kubernetes_cluster.api import Json
+from kubernetes_cluster.control_plane import ControlPlane
+from kubernetes_cluster.dns import is_ready
+from kubernetes_cluster.sandbox import SCRATCH
+from kubernetes_cluster.tools import WAIT_SECONDS_MAX, wait_for
 
 from .release import Release
 

@@ -1,7 +1,7 @@
 """The invariant that nodes of two zones are never down together, checked by observing the processes."""
 
-from harness.pod import Pod
-from harness.tools import wait_for
+from kubernetes_cluster.pod import Pod
+from kubernetes_cluster.tools import wait_for
 
 from .release import Release, label
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 
-from harness.control_plane import ZONE_LABEL
+from kubernetes_cluster.control_plane import ZONE_LABEL
 
 from ..release import merged
 from ..scenario import Scenario

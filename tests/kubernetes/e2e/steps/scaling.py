@@ -6,8 +6,8 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from harness import provisioner
-from harness.control_plane import ZONES
+from kubernetes_cluster import provisioner
+from kubernetes_cluster.control_plane import ZONES
 
 from .. import pressure
 from ..scenario import Scenario, say

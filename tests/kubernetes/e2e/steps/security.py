@@ -5,8 +5,8 @@ import socket
 import ssl
 import time
 
-from harness.sandbox import SCRATCH
-from harness.tools import run
+from kubernetes_cluster.sandbox import SCRATCH
+from kubernetes_cluster.tools import run
 
 from ..release import CHART, Release, merged
 from ..scenario import Scenario

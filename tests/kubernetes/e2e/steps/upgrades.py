@@ -4,9 +4,9 @@ import json
 import os
 from pathlib import Path
 
-from harness.api import Json
-from harness.sandbox import SCRATCH
-from harness.tools import REPOSITORY, run
+from kubernetes_cluster.api import Json
+from kubernetes_cluster.sandbox import SCRATCH
+from kubernetes_cluster.tools import REPOSITORY, run
 
 from ..scenario import CRASHING_IMAGE, Scenario
 from .lifecycle import OLD_VERSION, VALUES, claim_ids, programs

@@ -3,7 +3,7 @@
 import os
 import shutil
 
-from harness import provisioner
+from kubernetes_cluster import provisioner
 
 from ..scenario import Scenario
 from .lifecycle import claim_ids

@@ -14,7 +14,7 @@ from confluent_kafka.schema_registry.json_schema import JSONSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufSerializer
 from confluent_kafka.serialization import SerializationContext
 
-from harness.registry import Registry
+from kafka_services.registry import Registry
 
 
 def avro_schema(name: str = "Price", /, **fields: Any) -> dict[str, Any]:

@@ -26,8 +26,8 @@ from confluent_kafka import (
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic, OffsetSpec
 
 from cluster import until
-from harness.certificates import write_certificates
-from harness.downloads import REPOSITORY
+from kafka_services.certificates import write_certificates
+from kafka_services.downloads import REPOSITORY
 from ports import free_ports
 
 USER, PASSWORD = "ingest", "sasl-password"

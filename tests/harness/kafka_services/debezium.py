@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from cluster import until
-from harness.downloads import DOWNLOADS
-from harness.postgres import Postgres
+from kafka_services.downloads import DOWNLOADS
+from kafka_services.postgres import Postgres
 from ports import free_ports
 
 POM = Path(__file__).with_name("connect") / "pom.xml"

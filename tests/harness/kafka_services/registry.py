@@ -10,7 +10,7 @@ import requests
 from confluent_kafka.schema_registry import SchemaRegistryClient
 
 from cluster import until
-from harness.downloads import REGISTRY_JAR
+from kafka_services.downloads import REGISTRY_JAR
 from ports import free_ports
 
 API = "/apis/ccompat/v6"

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from harness.broker import Broker
+from kafka_services.broker import Broker
 
 
 @contextmanager

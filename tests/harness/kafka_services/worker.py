@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from harness.tools import program
+from kafka_services.tools import program
 
 
 class Worker:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from cluster import until
-from harness.tools import program
+from kafka_services.tools import program
 from ports import free_ports
 
 

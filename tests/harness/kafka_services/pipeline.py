@@ -13,9 +13,9 @@ import pyarrow.parquet
 from confluent_kafka import Message, Producer
 
 from cluster import until
-from harness.broker import Broker
-from harness.store import Store
-from harness.worker import Worker
+from kafka_services.broker import Broker
+from kafka_services.store import Store
+from kafka_services.worker import Worker
 
 # An hour ago: within Kafka's retention and the feature group's late horizon.
 PAST_MS = (int(time.time()) - 3600) * 1000
