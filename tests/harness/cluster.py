@@ -4,7 +4,6 @@ import os
 import re
 import shutil
 import subprocess
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Self, TypeVar
@@ -13,6 +12,7 @@ import requests
 
 from node_processes import NodeProcesses
 from ports import free_ports
+from waiting import poll
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 NODES = (1, 2, 3)
@@ -21,15 +21,16 @@ T = TypeVar("T")
 
 def until(what: str, look: Callable[[], T | None], limit_s: float = 90) -> T:
     """Waits until `look` gives something that is true."""
-    end = time.monotonic() + limit_s
-    while True:
+
+    def observe() -> T | None:
         try:
-            if found := look():
-                return found
+            return look()
         except requests.ConnectionError:
-            pass
-        assert time.monotonic() < end, f"waited in vain for {what}"
-        time.sleep(0.1)
+            return None
+
+    found = poll(observe, seconds=limit_s, interval=0.1)
+    assert found, f"waited in vain for {what}"
+    return found
 
 
 class Cluster(NodeProcesses):

@@ -10,11 +10,20 @@ T = TypeVar("T")
 WAIT_SECONDS_MAX = 120
 
 
-def poll(observe: Callable[[], T], accept: Callable[[T], object] = bool, seconds: float = WAIT_SECONDS_MAX) -> T:
-    """Returns the first accepted observation, or the last one when time runs out."""
+def poll(
+    observe: Callable[[], T],
+    accept: Callable[[T], object] = bool,
+    seconds: float = WAIT_SECONDS_MAX,
+    *,
+    interval: float | None = None,
+) -> T:
+    """Returns the first accepted observation, or the last one when time runs out.
+
+    It sleeps for `interval` seconds between observations. By default, the pause grows from 50 ms to 1 s.
+    """
     end, pause = time.monotonic() + seconds, 0.05
     while not accept(seen := observe()) and time.monotonic() < end:
-        time.sleep(pause)
+        time.sleep(pause if interval is None else interval)
         pause = min(pause * 1.5, 1)
     return seen
 

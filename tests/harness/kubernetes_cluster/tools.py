@@ -3,10 +3,11 @@
 import os
 import shlex
 import subprocess
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
+
+from waiting import poll
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 # Only a hang should reach this, even on a busy machine.
@@ -34,11 +35,8 @@ def run(*command: str | Path, stdin: str = "") -> str:
 
 def wait_for(what: str, condition: Callable[[], T | None], seconds: float = WAIT_SECONDS_MAX) -> T:
     """Returns the first true value of `condition`."""
-    deadline = time.monotonic() + seconds
-    while not (value := condition()):
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"waited {seconds} s for {what}")
-        time.sleep(0.3)
+    if not (value := poll(condition, seconds=seconds, interval=0.3)):
+        raise TimeoutError(f"waited {seconds} s for {what}")
     return value
 
 
