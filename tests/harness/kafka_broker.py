@@ -13,21 +13,28 @@ from waiting import WAIT_SECONDS_MAX
 SCRIPT = Path(__file__).parents[2] / "deploy/kafka.sh"
 
 
-class Kafka:
+class KafkaProcess:
+    """Starts and stops one broker with `deploy/kafka.sh`. The script reads its settings from `env`."""
+
     def __init__(self, directory: Path) -> None:
         port, controller_port = free_ports(2)
         self.address = f"127.0.0.1:{port}"
-        self._env = os.environ | {
+        self.controller_address = f"127.0.0.1:{controller_port}"
+        self.env = os.environ | {
             "STOA_KAFKA_PORT": str(port),
             "STOA_KAFKA_CONTROLLER_PORT": str(controller_port),
             "STOA_KAFKA_DIR": str(directory),
         }
 
     def start(self) -> None:
-        subprocess.run([SCRIPT, "start"], env=self._env, check=True)
+        subprocess.run([SCRIPT, "start"], env=self.env, check=True)
 
     def stop(self) -> None:
-        subprocess.run([SCRIPT, "stop"], env=self._env, check=True)
+        subprocess.run([SCRIPT, "stop"], env=self.env, check=True)
+
+
+class Kafka(KafkaProcess):
+    """A broker with the script's default settings."""
 
     def create(self, topic: str, partitions: int) -> None:
         from confluent_kafka.admin import AdminClient, NewTopic

@@ -52,7 +52,7 @@ def test_five_commands_lead_from_a_topic_to_a_read(tmp_path):
 
 def test_starting_a_running_broker_changes_nothing(broker):
     pid = (broker.dir / "pid").read_text()
-    broker.script("start")
+    broker.start()
     assert (broker.dir / "pid").read_text() == pid
 
 

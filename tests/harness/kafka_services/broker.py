@@ -6,7 +6,6 @@ import shutil
 import signal
 import socket
 import struct
-import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -26,26 +25,26 @@ from confluent_kafka import (
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic, OffsetSpec
 
 from cluster import until
+from kafka_broker import KafkaProcess
 from kafka_services.certificates import write_certificates
-from kafka_services.downloads import REPOSITORY
 from ports import free_ports
 
 USER, PASSWORD = "ingest", "sasl-password"
 T = TypeVar("T")
 
 
-class Broker:
+class Broker(KafkaProcess):
     """Has a plaintext listener, one with TLS and SASL, and one that requires client certificates."""
 
     def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
         self.dir = directory
         self.certs = directory / "certs"
         write_certificates(self.certs)
-        ports = free_ports(4)
-        self.address, controller, self.sasl_address, self.mtls_address = (f"127.0.0.1:{port}" for port in ports)
+        self.sasl_address, self.mtls_address = (f"127.0.0.1:{port}" for port in free_ports(2))
         security = "org.apache.kafka.common.security"
-        properties = f"""
-            listeners=PLAINTEXT://{self.address},CONTROLLER://{controller},SASL_SSL://{self.sasl_address},SSL://{self.mtls_address}
+        self.env["STOA_KAFKA_PROPERTIES"] = f"""
+            listeners=PLAINTEXT://{self.address},CONTROLLER://{self.controller_address},SASL_SSL://{self.sasl_address},SSL://{self.mtls_address}
             ssl.keystore.type=PEM
             ssl.keystore.location={self.certs}/broker.pem
             ssl.truststore.type=PEM
@@ -61,13 +60,6 @@ class Broker:
             auto.create.topics.enable=false
             log.cleaner.backoff.ms=200
         """
-        self.env = {
-            **os.environ,
-            "STOA_KAFKA_PORT": str(ports[0]),
-            "STOA_KAFKA_CONTROLLER_PORT": str(ports[1]),
-            "STOA_KAFKA_DIR": str(directory),
-            "STOA_KAFKA_PROPERTIES": properties,
-        }
         self.client = {
             "bootstrap.servers": self.address,
             "reconnect.backoff.max.ms": 500,
@@ -76,7 +68,7 @@ class Broker:
 
     def __enter__(self) -> Self:
         try:
-            self.script("start")
+            self.start()
         except BaseException:
             self.__exit__()
             raise
@@ -84,11 +76,8 @@ class Broker:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.script("stop")
+        self.stop()
         shutil.rmtree(self.dir / "data", ignore_errors=True)
-
-    def script(self, *arguments: str) -> None:
-        subprocess.run([REPOSITORY / "deploy/kafka.sh", *arguments], env=self.env, check=True)
 
     def kill(self) -> None:
         self._signal(signal.SIGKILL)
@@ -97,10 +86,10 @@ class Broker:
     def killed(self) -> Iterator[None]:
         self.kill()
         try:
-            self.script("stop")
+            self.stop()
             yield
         finally:
-            self.script("start")
+            self.start()
 
     @contextmanager
     def frozen(self) -> Iterator[None]:
