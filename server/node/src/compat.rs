@@ -14,8 +14,8 @@ use crate::node::Node;
 
 #[doc(hidden)]
 impl<D: Disk, T: Transport> Node<D, T> {
-    pub async fn hand_over_all(&self, limit: Duration) {
-        self.transfer_all_leadership(limit).await
+    pub async fn hand_over_all(&self, timeout: Duration) {
+        self.transfer_all_leadership(timeout).await
     }
 
     pub fn learn_named(&self, node: NodeId, addr: SocketAddr) {

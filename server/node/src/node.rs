@@ -1,7 +1,7 @@
 //! The public type of a node. It has no logic of its own: each method calls one of the [services](crate::services).
 
 use std::collections::BTreeMap;
-use std::future::Future;
+
 use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -36,7 +36,7 @@ use crate::context::{NodeError, NodeOptions, World};
 use crate::placement::controller::PlacementOptions;
 use crate::placement::scaling::Scaling;
 use crate::replicas::HostedReplica;
-use crate::requests::{LateOptions, fast_path};
+use crate::requests::{PostStartOptions, fast_path};
 use crate::services::Services;
 use crate::writes::memory::node_limit::ProcessMemory;
 
@@ -101,8 +101,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Handles one request frame. Bytes that are not a frame get an empty response.
     pub async fn handle_frame(self: &Arc<Self>, from: &PeerIdentity, request: Bytes) -> Bytes {
-        let late = LateOptions { spans: self.spans.get(), zone_aliases: self.zone_aliases.get() };
-        self.services.handle_frame(late, from, request).await
+        let options = PostStartOptions { spans: self.spans.get(), zone_aliases: self.zone_aliases.get() };
+        self.services.handle_frame(options, from, request).await
     }
 
     /// Starts automatic placement. Call it once on every node.
@@ -111,10 +111,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Transfers all leadership to other nodes before a shutdown, so that clients need not wait for elections. Gives up
-    /// after `limit`, or after two rounds in which no transfer starts.
-    pub async fn transfer_all_leadership(&self, limit: Duration) {
-        compiled_here!(self, |services, limit: Duration| -> () {
-            services.placement.transfer_all_leadership(limit).await
+    /// after `timeout`, or after two rounds in which no transfer starts.
+    pub async fn transfer_all_leadership(&self, timeout: Duration) {
+        compiled_here!(self, |services, timeout: Duration| -> () {
+            services.placement.transfer_all_leadership(timeout).await
         })
     }
 
@@ -123,9 +123,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.services.maintenance.health.note_stopping()
     }
 
-    /// Waits up to `limit` until no client request is in progress.
-    pub async fn finish_requests(&self, limit: Duration) {
-        compiled_here!(self, |services, limit: Duration| -> () { services.ctx.finish_requests(limit).await })
+    /// Waits up to `timeout` until no client request is in progress.
+    pub async fn finish_requests(&self, timeout: Duration) {
+        compiled_here!(self, |services, timeout: Duration| -> () { services.ctx.finish_requests(timeout).await })
     }
 
     /// Waits until the node cannot continue, and returns the reason.
@@ -143,7 +143,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 impl<D: Disk, T: Transport> Node<D, T> {
     /// Records the address that a peer's configured host name resolves to.
     pub fn set_configured_addr(&self, node: NodeId, addr: SocketAddr) {
-        self.services.ctx.set_configured_addr(node, addr)
+        self.services.ctx.env.peers.learn_configured(node, addr)
     }
 
     /// Records what this node's advertised host name resolves to. The node registers again if the address has changed.
@@ -182,7 +182,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// This node's identity, with the address that it had at startup.
     pub fn info(&self) -> &NodeInfo {
-        self.services.ctx.info()
+        &self.services.ctx.info
     }
 
     /// This node's identity, with the address that it advertises now.
@@ -213,10 +213,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Cluster time in microseconds since 1970.
     ///
     /// # Errors
-    /// If no peer has responded since the node started, and none does within `limit`.
-    pub async fn wait_for_time(&self, limit: Duration) -> Result<i64, ErrorBody> {
-        compiled_here!(self, |services, limit: Duration| -> Result<i64, ErrorBody> {
-            services.replicas.clock.wait_for_time(limit).await
+    /// If no peer has responded since the node started, and none does within `timeout`.
+    pub async fn wait_for_time(&self, timeout: Duration) -> Result<i64, ErrorBody> {
+        compiled_here!(self, |services, timeout: Duration| -> Result<i64, ErrorBody> {
+            services.replicas.clock.wait_for_time(timeout).await
         })
     }
 
@@ -356,7 +356,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// The status of all sources if this node leads the metadata group. It contacts no other node.
     pub async fn local_sources(&self) -> Option<SourcesAnswer> {
-        compiled_here!(self, |services| -> Option<SourcesAnswer> { services.catalog.local_sources().await })
+        compiled_here!(self, |services| -> Option<SourcesAnswer> {
+            Some(services.catalog.local_source_counts().await?.answer)
+        })
     }
 
     /// The checks that have failed on this node in the last 15 minutes, and are unchanged since.
@@ -404,7 +406,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Where the federation agent reports to this node.
     pub fn agent_report(&self) -> Arc<Mutex<AgentReport>> {
-        self.services.maintenance.federation.agent_report()
+        self.services.maintenance.federation.agent.clone()
     }
 
     /// Whether this node should run the federation agent.

@@ -16,7 +16,8 @@ use crate::reads::{ChangeStreams, Reads};
 use crate::replicas::{ClusterTime, ReplicaTable, Replicas};
 use crate::writes::{MemoryAdmission, Writes};
 
-/// The services of a node. Each holds handles only to those listed before it.
+/// The services of a node. Each holds handles only to those listed before it. Most get the lowest
+/// ones, such as the context and the clock, from the [`Metadata`] that they are built on.
 pub(crate) struct Services {
     pub ctx: Arc<NodeContext>,
     pub access: Arc<Access>,
@@ -59,14 +60,13 @@ impl Services {
         let clock = ClusterTime::new(&access, &table);
         let replicas = Replicas::new(&clock, rollback_check);
         let metadata = Metadata::new(&access, &replicas);
-        let catalog = CatalogRequests::new(&access, &clock, &metadata);
+        let catalog = CatalogRequests::new(&metadata);
         let memory = MemoryAdmission::new(&table);
-        let writes = Writes::new(&access, &clock, &metadata, &memory);
-        let streams = ChangeStreams::new(&access, &table, &metadata, &memory);
+        let writes = Writes::new(&metadata, &memory);
+        let streams = ChangeStreams::new(&metadata, &memory);
         let reads = Reads::new(&access, &replicas, &streams);
-        let maintenance = Maintenance::new(&access, &replicas, &metadata, &catalog, &writes, &reads);
-        let placement =
-            Placement::new(&access, &replicas, &metadata, &memory, &streams, &maintenance.erasure, &maintenance.health);
+        let maintenance = Maintenance::new(&metadata, &catalog, &writes, &reads);
+        let placement = Placement::new(&metadata, &memory, &streams, &maintenance.erasure, &maintenance.health);
         Self { ctx, access, replicas, metadata, catalog, writes, reads, maintenance, placement }
     }
 

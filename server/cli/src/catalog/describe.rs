@@ -4,8 +4,6 @@ mod usage;
 
 use anyhow::{Context, bail};
 use clap::Args;
-use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa_client::plan::ViewPlan;
 use stoa_client::{AdminError, Client, Statistics, View, WriteError};
 use stoa_definitions::{write_aggregate_as, write_definition, write_event_id, write_extensions};
@@ -18,12 +16,12 @@ use stoa_protocol::expression::Program;
 use stoa_protocol::extension::Extension;
 use stoa_protocol::statistics::RowStatistics;
 use stoa_protocol::{ErrorCode, Feature, FeatureGroup, FeatureView, OnExpired, Storage, Value};
-use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::REQUEST_LIMIT;
 use stoa_runtime::operator::checks::CheckDefinition;
 use stoa_runtime::operator::source_counts::CountedSource;
 
 use crate::common::format::{duration, new_table};
+use crate::common::options::Options;
 use crate::common::terminal::print_line;
 use crate::common::{locate, values};
 use crate::kafka::source::{NOT_A_SOURCE, is_source_name};
@@ -39,16 +37,13 @@ pub struct DescribeCommand {
     /// Show the view if a feature group has the same name.
     #[arg(long)]
     view: bool,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    connect: Connect,
+    options: Options,
 }
 
 impl DescribeCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
-        let client = locate::client_or_local(&self.connect, &self.name).await?;
+        let client = locate::client_or_local(&self.options.connect, &self.name).await?;
         if self.view {
             return self.show_view(&client, &client.view(&self.name).await?).await;
         }
@@ -124,7 +119,7 @@ impl DescribeCommand {
             text += &usage::line("cluster", &cluster);
             json["cluster"] = cluster.into();
         }
-        print_line(&if self.json { json.to_string() } else { text }).map(|()| 0)
+        self.options.print(&json, &text).map(|()| 0)
     }
 
     async fn show_source(&self, client: &Client<QuicTransport>) -> anyhow::Result<u8> {
@@ -134,7 +129,7 @@ impl DescribeCommand {
                 + &write_extensions(&details.extensions(source));
             let mut json = serde_json::to_value(CountedSource::new(&details, source))?;
             json["definition"] = definition.trim_end().into();
-            print_line(&if self.json { json.to_string() } else { definition.trim_end().to_owned() })?;
+            print_line(&if self.options.json { json.to_string() } else { definition.trim_end().to_owned() })?;
         }
         Ok(0)
     }
@@ -146,8 +141,8 @@ impl DescribeCommand {
             .columns
             .iter()
             .map(|column| [column.name.clone(), column.ty.to_string(), view.groups[column.group].name.clone()]);
-        let mut table = Table::new();
-        table.load_style(UTF8_FULL_CONDENSED).set_header(["feature", "type", "group"]).add_rows(features.clone());
+        let mut table = new_table(["feature", "type", "group"]);
+        table.add_rows(features.clone());
         let keys: Vec<String> = view.keys.iter().map(|key| format!("{} {}", key.name, key.ty)).collect();
         let mut as_text = format!("view {}\nkeys         {}", view.name, keys.join(", "));
         as_text.extend((!view.columns.is_empty()).then(|| format!("\n{table}")));
@@ -191,9 +186,7 @@ fn add_hidden(stored: &ViewPlan, returned: &ViewPlan, as_text: &mut String, as_j
     let hidden = stored.columns.iter().filter(|column| !returned.columns.contains(column));
     let rows =
         hidden.map(|column| [column.name.clone(), column.ty.to_string(), stored.groups[column.group].name.clone()]);
-    let mut table = Table::new();
-    table.load_style(UTF8_FULL_CONDENSED).set_header(["hidden feature", "type", "group"]).add_rows(rows.clone());
-    *as_text += &format!("\n{table}");
+    *as_text += &format!("\n{}", new_table(["hidden feature", "type", "group"]).add_rows(rows.clone()));
     as_json["hidden"] =
         rows.map(|[name, ty, group]| serde_json::json!({"name": name, "type": ty, "group": group})).collect();
 }
@@ -229,8 +222,8 @@ fn add_on_demand(program: &Program, as_text: &mut String, as_json: &mut serde_js
 }
 
 /// Older nodes have no statistics, so a failure only prints a warning and the definition is still shown.
-fn or_warn(facts: Result<Statistics, AdminError>) -> Option<Statistics> {
-    facts.inspect_err(|error| eprintln!("stoa: row and reader statistics are unavailable: {error}")).ok()
+fn or_warn(stats: Result<Statistics, AdminError>) -> Option<Statistics> {
+    stats.inspect_err(|error| eprintln!("stoa: row and reader statistics are unavailable: {error}")).ok()
 }
 
 fn text(group: &FeatureGroup, rows: &RowStatistics) -> String {

@@ -8,9 +8,9 @@ use stoa_client::{Client, Gathered};
 use stoa_env::QuicTransport;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::search::{LineageAnswer, LineageRequest, Link};
-use stoa_runtime::cli::Connect;
 
 use crate::common::locate::warn_about_missing;
+use crate::common::options::Options;
 use crate::common::terminal::print_line;
 use crate::kafka::source::{NOT_A_SOURCE, is_source_name};
 
@@ -26,19 +26,16 @@ pub struct LineageCommand {
     /// PROJECT/NAME.
     #[arg(value_name = "NAME")]
     name: String,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    connect: Connect,
+    options: Options,
 }
 
 impl LineageCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
-        let client = self.connect.client().await?;
+        let client = self.options.connect.client().await?;
         let Gathered { found: answer, missing } = self.fetch(&client).await?;
         let (clusters, missing) = (client.clusters_of(answer.projects()).await, warn_about_missing(&missing));
-        if self.json {
+        if self.options.json {
             let links = |links: &[Link]| -> serde_json::Value {
                 links.iter().map(|link| serde_json::json!({"from": link.from, "to": link.to})).collect()
             };

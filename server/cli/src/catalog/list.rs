@@ -5,10 +5,10 @@ use comfy_table::Table;
 use stoa_protocol::listing::{CatalogItem, ItemKind};
 use stoa_protocol::text::timestamp;
 use stoa_protocol::training::TrainingSet;
-use stoa_runtime::cli::Connect;
 use stoa_runtime::operator::REQUEST_LIMIT;
 
 use crate::common::format::new_table;
+use crate::common::options::Options;
 use crate::common::terminal::print_line;
 
 const EXAMPLES: &str = "Examples:
@@ -24,11 +24,8 @@ pub struct ListCommand {
     /// Only items of this kind. Training sets are listed only with this option.
     #[arg(long, value_enum)]
     kind: Option<Kind>,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    connect: Connect,
+    options: Options,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -43,7 +40,7 @@ enum Kind {
 
 impl ListCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
-        let client = self.connect.client().await?;
+        let client = self.options.connect.client().await?;
         let kind = match self.kind {
             None => None,
             Some(Kind::Project) => Some(ItemKind::Project),
@@ -61,7 +58,7 @@ impl ListCommand {
         items.retain(|item| kind.is_none_or(|kind| item.kind == kind));
         items.retain(|item| self.name.as_ref().is_none_or(|name| item.name.contains(name.as_str())));
         items.sort_by_cached_key(|item| (item.kind, by_version(&item.name)));
-        match self.json {
+        match self.options.json {
             true => print_line(&serde_json::Value::from_iter(items.iter().map(json)).to_string())?,
             false if items.is_empty() => print_line("no matches in the catalog")?,
             false => print_line(&table(&items).to_string())?,
@@ -71,7 +68,7 @@ impl ListCommand {
 
     fn list_training_sets(&self, mut sets: Vec<TrainingSet>) -> anyhow::Result<u8> {
         sets.retain(|set| self.name.as_ref().is_none_or(|name| set.name.contains(name.as_str())));
-        match self.json {
+        match self.options.json {
             true => print_line(&serde_json::Value::from_iter(sets.iter().map(training_set_json)).to_string())?,
             false if sets.is_empty() => print_line("no matches in the catalog")?,
             false => print_line(&training_set_table(&sets).to_string())?,

@@ -2,14 +2,13 @@
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa_protocol::NodeId;
 use stoa_protocol::placement::NodeState;
 use stoa_runtime::cli::NodeCommand;
 use stoa_runtime::operator::{self, NodeList, NodeProgress, Wait, mib};
 
 use crate::common::block_on;
+use crate::common::format::new_table;
 use crate::common::options::{WaitOptions, hint_upgrade};
 use crate::common::terminal::note;
 
@@ -102,9 +101,8 @@ impl Action {
 }
 
 fn text(list: &NodeList) -> String {
-    let (mut table, mut faults) = (Table::new(), String::new());
     let header = ["node", "zone", "pool", "address", "replicas", "MiB", "metadata", "can stop", "health", "state"];
-    table.load_style(UTF8_FULL_CONDENSED).set_header(header);
+    let (mut table, mut faults) = (new_table(header), String::new());
     let yes_no = |yes| String::from(if yes { "yes" } else { "no" });
     for node in &list.nodes {
         table.add_row([

@@ -17,7 +17,7 @@ use crate::common::terminal::{note, print_line};
 pub struct Options {
     /// Print JSON.
     #[arg(long)]
-    json: bool,
+    pub json: bool,
     #[command(flatten)]
     pub connect: Connect,
 }

@@ -2,9 +2,9 @@
 
 use clap::Args;
 use stoa_definitions::Applied;
-use stoa_runtime::cli::Connect;
 
 use crate::common::confirm::{confirm, confirm_clusters};
+use crate::common::options::Options;
 use crate::common::terminal::{note, print_line};
 use crate::definitions::files::Files;
 
@@ -19,24 +19,21 @@ const EXAMPLES: &str = "Examples:
 pub struct ApplyCommand {
     #[command(flatten)]
     files: Files,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    connect: Connect,
+    options: Options,
 }
 
 impl ApplyCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let definitions = self.files.load()?;
-        let client = self.connect.client().await?;
+        let client = self.options.connect.client().await?;
         let Applied { defined, unchanged, deleted, losses, version, warnings, .. } =
             stoa_definitions::apply(&client, definitions, self.files.deletes()).await?;
         warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
         losses.iter().for_each(|(name, loss)| note(&format!("{name}: {loss}")));
         // Confirm even if nothing changed, so that repeating the command repeats the check.
         let (unconfirmed, clusters) = (confirm(&client).await, confirm_clusters(&client).await);
-        if self.json {
+        if self.options.json {
             let version = version.0;
             let json = serde_json::json!({
                 "defined": defined, "unchanged": unchanged, "deleted": deleted, "version": version,

@@ -2,8 +2,8 @@
 
 use clap::Args;
 use stoa_definitions::Planned;
-use stoa_runtime::cli::Connect;
 
+use crate::common::options::Options;
 use crate::common::terminal::{note, print_line};
 use crate::definitions::files::Files;
 
@@ -23,20 +23,17 @@ pub struct PlanCommand {
     /// Exit with status 3 if there are changes, or 0 if there are none.
     #[arg(long)]
     check: bool,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    connect: Connect,
+    options: Options,
 }
 
 impl PlanCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let wanted = self.files.load()?;
-        let client = self.connect.client().await?;
+        let client = self.options.connect.client().await?;
         let Planned { changes, warnings, .. } = stoa_definitions::plan(&client, wanted, self.files.deletes()).await?;
         warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
-        match self.json {
+        match self.options.json {
             true => print_line(&serde_json::json!(changes.list()).to_string())?,
             false => {
                 let [created, changed, deleted, unchanged] = changes.counts();

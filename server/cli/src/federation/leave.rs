@@ -72,8 +72,8 @@ impl LeaveCommand {
         let name = &status.name;
         for mirror in &status.mirrors {
             let (group, project) = (mirror.group.to_string(), &mirror.group.project);
-            let facts = client.group_statistics(client.group(&group).await?.definition()).await?;
-            let (rows, bound) = (facts.rows.rows, if facts.partitions_missing.is_empty() { "" } else { "at least " });
+            let stats = client.group_statistics(client.group(&group).await?.definition()).await?;
+            let (rows, bound) = (stats.rows.rows, if stats.partitions_missing.is_empty() { "" } else { "at least " });
             note(&format!(
                 "Cluster {name} will drop its mirror of {group} ({bound}{rows} rows) and the views that read it."
             ));

@@ -1,13 +1,11 @@
 //! `stoa federation status`, and what `stoa status` says about the federation.
 
 use clap::Args;
-use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use serde_json::{Value, json};
 use stoa_protocol::federation_status::{FederationStatus, MirrorState};
 use stoa_runtime::operator::federation::{CatalogCopy, FederatedCluster, Federation};
 
-use crate::common::format::delay;
+use crate::common::format::{delay, new_table};
 use crate::common::options::Options;
 
 /// Projects that the table lists for one cluster. The JSON has all.
@@ -55,9 +53,8 @@ fn text(federation: &Federation) -> String {
     if federation.clusters.is_empty() {
         return "this cluster is not part of a federation; see `stoa federation join`".to_owned();
     }
-    let (mut clusters, mut mirrors) = (Table::new(), Table::new());
-    clusters.load_style(UTF8_FULL_CONDENSED).set_header(["cluster", "role", "health", "catalog age", "projects"]);
-    mirrors.load_style(UTF8_FULL_CONDENSED).set_header(["mirror", "from", "in", "state", "lag"]);
+    let mut clusters = new_table(["cluster", "role", "health", "catalog age", "projects"]);
+    let mut mirrors = new_table(["mirror", "from", "in", "state", "lag"]);
     for cluster in &federation.clusters {
         let mut projects = Vec::from_iter(cluster.projects.iter().take(PROJECTS_SHOWN).cloned()).join(", ");
         if cluster.projects.len() > PROJECTS_SHOWN {

@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand, value_parser};
-use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 use stoa_backup::{BackupOptions, Listed, Manifest, Pruned, Retention, back_up};
@@ -17,7 +15,7 @@ use stoa_protocol::text::timestamp;
 use stoa_runtime::cli::Connect;
 
 use self::options::{Access, select_project, take_project};
-use crate::common::format::time;
+use crate::common::format::{new_table, time};
 use crate::common::options::hint_upgrade;
 use crate::common::terminal::{note, print_line};
 
@@ -241,9 +239,8 @@ fn to_json(manifest: &Manifest) -> Value {
 }
 
 fn list_text(listed: &[Listed], dest: &str) -> String {
-    let (mut table, mut damage) = (Table::new(), String::new());
     let header = ["backup", "started", "project", "feature groups", "rows", "size", "added"];
-    table.load_style(UTF8_FULL_CONDENSED).set_header(header);
+    let (mut table, mut damage) = (new_table(header), String::new());
     for Listed { number, manifest } in listed {
         match manifest.as_ref().map(|manifest| (manifest, manifest.totals())) {
             Err(error) => damage += &format!("\nBackup {number} cannot be restored: {error}"),

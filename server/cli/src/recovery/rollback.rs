@@ -17,10 +17,10 @@ use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::generation::{GenerationCommand, Generations};
 use stoa_protocol::search::LineageRequest;
 use stoa_protocol::text::timestamp;
-use stoa_runtime::cli::Connect;
 
 use self::target::Target;
 use crate::common::format::{duration, time};
+use crate::common::options::Options;
 use crate::common::terminal::{note, print_line, require_confirmation};
 use crate::common::{locate, python};
 
@@ -54,11 +54,8 @@ pub struct RollbackCommand {
     /// Show what would be undone, without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    connect: Connect,
+    options: Options,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -71,7 +68,7 @@ enum Hidden {
 
 impl RollbackCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
-        let client = locate::client_for(&self.connect, &self.group).await?;
+        let client = locate::client_for(&self.options.connect, &self.group).await?;
         let generations = client.generations(&self.group).await?;
         if self.discard.is_some() {
             return self.change(&client, &generations).await;
@@ -123,7 +120,7 @@ impl RollbackCommand {
                     "group": self.group, "dry_run": self.dry_run, "summary": summary,
                     "undoes_writes_since": timestamp(to_us), "replaced_rows": 0, "rows": found.rows,
                 });
-                print_line(&if self.json { report.to_string() } else { summary })?;
+                self.options.print(&report, &summary)?;
                 return Ok(0);
             }
         }
@@ -134,8 +131,8 @@ impl RollbackCommand {
     /// Continues in python/package/stoa/offline/_repair/rollback.py.
     fn run_job(&self, mut job: Value) -> anyhow::Result<u8> {
         (job["group"], job["previous"]) = (self.group.as_str().into(), (self.to == Some(Target::Previous)).into());
-        (job["yes"], job["dry_run"], job["json"]) = (self.yes.into(), self.dry_run.into(), self.json.into());
-        python::execute(&self.connect, python::job("rollback", &job)?)
+        (job["yes"], job["dry_run"], job["json"]) = (self.yes.into(), self.dry_run.into(), self.options.json.into());
+        python::execute(&self.options.connect, python::job("rollback", &job)?)
     }
 
     /// Switches to the previous generation, or discards a hidden one.
@@ -161,7 +158,7 @@ impl RollbackCommand {
                 plan(client, generations, &current, &hidden).await?
             }
         };
-        if !self.json {
+        if !self.options.json {
             print_line(&text)?;
         }
         if !self.dry_run {
@@ -172,7 +169,7 @@ impl RollbackCommand {
         }
         (report["group"], report["dry_run"]) = (self.group.as_str().into(), self.dry_run.into());
         report["summary"] = text.into();
-        match (self.json, self.dry_run, self.discard) {
+        match (self.options.json, self.dry_run, self.discard) {
             (true, ..) => print_line(&report.to_string())?,
             (_, true, _) => print_line("Nothing was changed.")?,
             (.., None) => print_line(&format!("Rolled back. To undo this, run `stoa rollback {name} --to previous`."))?,

@@ -9,9 +9,9 @@ use stoa_env::{Entropy, OsEntropy, QuicTransport};
 use stoa_protocol::key_status::{Deletion, KeyStatus};
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{KeyType, KeyValue};
-use stoa_runtime::cli::Connect;
 use stoa_runtime::cli::keys::{KEYS_HELP, parse_key, parse_keys};
 
+use crate::common::options::Options;
 use crate::common::terminal::print_line;
 use crate::common::{python, values};
 
@@ -34,11 +34,8 @@ pub struct DeleteCommand {
     /// Event time of the delete. Rows with a newer event time are kept. Default: now.
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    connect: Connect,
+    options: Options,
 }
 
 /// The result of deleting one row.
@@ -68,7 +65,7 @@ impl DeleteCommand {
                 other => unreachable!("a Timestamp was parsed as {other:?}"),
             },
         };
-        let client = crate::common::locate::client_for(&self.connect, &self.group).await?;
+        let client = crate::common::locate::client_for(&self.options.connect, &self.group).await?;
         let group = client.group(&self.group).await?;
         anyhow::ensure!(
             !group.definition().has_aggregates(),
@@ -84,12 +81,12 @@ impl DeleteCommand {
         if client.is_offline(&self.group).await? {
             let batches = group.delete_batches(&distinct_keys(&group, &rows), event_time)?;
             let batches = Vec::from_iter(batches.iter().map(|batch| stoa_protocol::text::binary(batch.bytes())));
-            let job =
-                serde_json::json!({"command": "delete", "group": self.group, "batches": batches, "json": self.json});
-            return python::execute(&self.connect, job);
+            let Options { json, connect } = &self.options;
+            let job = serde_json::json!({"command": "delete", "group": self.group, "batches": batches, "json": json});
+            return python::execute(connect, job);
         }
         let rows = delete(&group, distinct_keys(&group, &rows), event_time).await?;
-        match self.json {
+        match self.options.json {
             true => print_line(&json(&group, &rows, event_time).to_string())?,
             false => print_line(&rows.iter().map(|row| line(&group, row)).collect::<Vec<_>>().join("\n"))?,
         }

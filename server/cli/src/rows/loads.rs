@@ -1,13 +1,12 @@
 //! `stoa loads`: the recent loads of a feature group.
 
 use clap::Args;
-use comfy_table::Table;
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa_load::details;
 use stoa_protocol::loads::{Load, LoadMode, LoadOutcome, Loads};
 use stoa_protocol::text::timestamp;
 use stoa_runtime::operator::loads::LoadList;
 
+use crate::common::format::new_table;
 use crate::common::locate::client_for;
 use crate::common::options::Options;
 
@@ -32,9 +31,8 @@ impl LoadsCommand {
     }
 
     fn text(&self, found: &Loads) -> String {
-        let mut table = Table::new();
-        let header = ["started", "took", "outcome", "mode", "principal", "input", "rows"];
-        table.load_style(UTF8_FULL_CONDENSED).set_header(header).add_rows(found.loads.iter().map(row));
+        let mut table = new_table(["started", "took", "outcome", "mode", "principal", "input", "rows"]);
+        table.add_rows(found.loads.iter().map(row));
         let loads =
             if found.loads.is_empty() { format!("{} has no recorded loads", self.group) } else { table.to_string() };
         let tables = found.current_tables().map(|(of, version)| format!("loaded version {version} of {}", of.location));

@@ -6,7 +6,7 @@ use stoa_protocol::read::Projection;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, PartitionId, ViewId};
 use stoa_raft::metadata::ClusterMetadata;
 
-use super::dropped::dropped;
+use super::visibility::dropped;
 
 pub(crate) fn replaced(group: &FeatureGroup) -> ErrorBody {
     let message = format!("the rows of {} were replaced by a load, restore or rollback; reopen it", group.full_name());
@@ -55,7 +55,7 @@ pub(crate) fn check_complete(state: &ClusterMetadata, id: FeatureGroupId) -> Res
 }
 
 /// Whether a replica at this index has not applied the rows that a current generation was filled with.
-pub(crate) fn lacks_fill(
+pub(crate) fn is_behind_fill(
     state: &ClusterMetadata,
     id: FeatureGroupId,
     partition: PartitionId,

@@ -11,11 +11,14 @@ use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, FeatureGroup, FeatureGrou
 use stoa_raft::metadata::ClusterMetadata;
 
 use super::generations::check_scan;
-use super::visibility::{followed, known_group};
+use super::visibility::{group_to_consume, known_group};
 
 /// The definition that a backup scans. In a mirror, features without a grant are marked as dropped. A fenced copy (the
 /// rows of a former primary) keeps all its features.
-pub(crate) fn backed_up<'c>(catalog: &Catalog, group: &'c FeatureGroup) -> Result<Cow<'c, FeatureGroup>, ErrorBody> {
+pub(crate) fn group_to_back_up<'c>(
+    catalog: &Catalog,
+    group: &'c FeatureGroup,
+) -> Result<Cow<'c, FeatureGroup>, ErrorBody> {
     let mut group = Cow::Borrowed(group);
     let Some(federation) = catalog.federation().filter(|federation| federation.mirror(group.id).is_some()) else {
         return catalog.check_primary(&group.project).map(|()| group);
@@ -49,7 +52,7 @@ pub(crate) fn mirror_epoch(who: &Principal, project: &str) -> Option<u64> {
 /// The definition that the caller may scan or stream. For a mirror, features without a grant are marked as dropped.
 ///
 /// A mirror sends a fingerprint of the features that it expects in `caller.project`, and is rejected on a mismatch.
-pub(crate) fn streamed<'s>(
+pub(crate) fn group_to_stream<'s>(
     state: &'s ClusterMetadata,
     (caller, who): (&Caller, &Principal),
     id: FeatureGroupId,
@@ -58,7 +61,7 @@ pub(crate) fn streamed<'s>(
     check_scan(state, caller, group)?;
     let allowed = match who {
         Principal::Cluster(name) if catalog.may_mirror(who, group) => catalog.features_at(name, group),
-        _ => return followed(state, who, id).map(Cow::Borrowed),
+        _ => return group_to_consume(state, who, id).map(Cow::Borrowed),
     };
     catalog.check_primary(&group.project)?;
     if let Principal::Cluster(name) = who {
@@ -86,7 +89,8 @@ pub(crate) fn streamed<'s>(
     Ok(group)
 }
 
-/// Removes the features that [`streamed`] has marked as dropped. The aggregate state keeps only its granted part.
+/// Removes the features that [`group_to_stream`] has marked as dropped. The aggregate state keeps only its granted
+/// part.
 pub(crate) fn redact(rows: StoredRows, group: &FeatureGroup) -> Result<StoredRows, DecodeError> {
     if !group.features.last().is_some_and(|last| last.is_aggregate_state() && last.dropped) {
         return rows.convert(group);

@@ -6,7 +6,6 @@
 
 pub(crate) mod anonymous;
 pub mod audit;
-pub(crate) mod dropped;
 pub mod gate;
 pub(crate) mod generations;
 pub(crate) mod mirrors;
@@ -16,11 +15,11 @@ use std::sync::Arc;
 
 use self::audit::bulk::BulkAudit;
 use self::audit::{Audit, write};
-pub(crate) use self::dropped::{check_not_dropped, dropped};
+
 use self::gate::Gate;
-pub(crate) use self::generations::{check_complete, check_scan, discarded, lacks_fill, open_group, replaced};
-pub(crate) use self::mirrors::{backed_up, mirror_epoch, redact, streamed};
-pub(crate) use self::visibility::{followed, known_group};
+pub(crate) use self::generations::{check_complete, check_scan, discarded, is_behind_fill, open_group, replaced};
+pub(crate) use self::mirrors::{group_to_back_up, group_to_stream, mirror_epoch, redact};
+pub(crate) use self::visibility::{check_not_dropped, dropped, group_to_consume, known_group};
 use crate::context::NodeContext;
 
 /// Authenticates and authorizes callers, charges their quotas, and keeps the audit log.

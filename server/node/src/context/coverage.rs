@@ -14,10 +14,10 @@ use stoa_protocol::codec::{Reader, get_list, put_list};
 use stoa_protocol::data_health::{Coverage, NodeFindings, Problem, RowCounts, kind};
 use stoa_protocol::traffic::INTERVAL_US;
 
-use super::NodeContext;
 use super::baseline::Baseline;
 use super::metrics::{OTHER, register};
 use super::tasks::lock;
+use super::{NodeContext, verify_checksum};
 
 /// The most (view, feature group) pairs that a node tracks. The report on all of them must fit in one frame.
 const WATCHED_MAX: usize = 20_000;
@@ -198,8 +198,7 @@ impl NodeContext {
 
     /// Loads saved baselines. Returns `None` if they are corrupt.
     pub(crate) fn restore_coverage(&self, saved: &[u8]) -> Option<()> {
-        let (bytes, _) =
-            saved.split_last_chunk().filter(|(bytes, sum)| crc32fast::hash(bytes).to_le_bytes() == **sum)?;
+        let bytes = verify_checksum(saved)?;
         let baselines: Vec<(Pair, Baseline)> = get_list(&mut Reader::new(bytes), "baselines").ok()?;
         let mut table = lock(&self.coverage.0);
         for (pair, baseline) in baselines {

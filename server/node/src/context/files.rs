@@ -17,10 +17,7 @@ pub(crate) async fn write_chunks_atomic<D: Disk>(
     pieces: impl Iterator<Item = Vec<u8>>,
 ) -> std::io::Result<()> {
     let new = PathBuf::from(format!("{name}.new"));
-    match disk.remove(&new).await {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    remove_if_exists(disk, &new).await?;
     let mut file = disk.create(&new).await?;
     for bytes in pieces {
         file.append(bytes.into()).await?;
@@ -29,4 +26,30 @@ pub(crate) async fn write_chunks_atomic<D: Disk>(
     drop(file);
     disk.rename(&new, Path::new(name)).await?;
     disk.sync_dir(Path::new("")).await
+}
+
+/// Removes a file. It is no error if there is none.
+pub(crate) async fn remove_if_exists<D: Disk>(disk: &D, path: &Path) -> std::io::Result<()> {
+    match disk.remove(path).await {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Reads a file in the data directory, if it exists.
+pub(crate) async fn read_if_exists<D: Disk>(
+    disk: &D,
+    name: &str,
+    bytes_max: usize,
+) -> std::io::Result<Option<bytes::Bytes>> {
+    match disk.read(Path::new(name), bytes_max).await {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// The bytes before the CRC-32 at the end of `file`, or `None` if they do not match it.
+pub(crate) fn verify_checksum(file: &[u8]) -> Option<&[u8]> {
+    let (body, crc) = file.split_last_chunk()?;
+    (crc32fast::hash(body).to_le_bytes() == *crc).then_some(body)
 }

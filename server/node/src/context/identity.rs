@@ -5,13 +5,11 @@
 //! "STOAID01", u128 cluster, u64 node, u64 incarnation, string zone, u32 CRC-32 of all before
 //! ```
 
-use std::path::Path;
-
 use stoa_env::{Disk, Entropy};
 use stoa_protocol::codec::{Reader, Wire};
 use stoa_protocol::{ClusterId, NodeId};
 
-use super::files::write_atomic;
+use super::files::{read_if_exists, write_atomic};
 
 const MAGIC: &[u8; 8] = b"STOAID01";
 const FILE: &str = "identity";
@@ -82,14 +80,10 @@ impl Identity {
         wanted: Identity,
         entropy: &dyn Entropy,
     ) -> Result<(Self, bool), IdentityError> {
-        let bytes = match disk.read(Path::new(FILE), FILE_BYTES_MAX).await {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                // The top bit is set because zero means "none", and small numbers could collide with other IDs.
-                let incarnation = entropy.next_u64() | 1 << 63;
-                return Ok((Self { incarnation, ..wanted }, false));
-            }
-            Err(error) => return Err(error.into()),
+        let Some(bytes) = read_if_exists(disk, FILE, FILE_BYTES_MAX).await? else {
+            // The top bit is set because zero means "none", and small numbers could collide with other IDs.
+            let incarnation = entropy.next_u64() | 1 << 63;
+            return Ok((Self { incarnation, ..wanted }, false));
         };
         let found = Self::decode(&bytes).map_err(IdentityError::Damaged)?;
         if found.cluster != wanted.cluster {
@@ -106,8 +100,7 @@ impl Identity {
 
     /// Writes the identity file atomically and durably.
     pub async fn write<D: Disk>(&self, disk: &D) -> Result<(), IdentityError> {
-        write_atomic(disk, FILE, self.encode()).await?;
-        Ok(())
+        Ok(write_atomic(disk, FILE, self.encode()).await?)
     }
 
     fn encode(&self) -> Vec<u8> {

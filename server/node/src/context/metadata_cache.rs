@@ -37,12 +37,12 @@ impl NodeContext {
 
     /// Waits until the local metadata has reached a version that the caller has seen, so that this node does not deny a
     /// change that another has accepted.
-    pub(crate) async fn wait_version(&self, version: MapVersion, limit: Duration) -> Result<(), ErrorBody> {
+    pub(crate) async fn wait_version(&self, version: MapVersion, timeout: Duration) -> Result<(), ErrorBody> {
         if self.map_version() < version {
             self.fetch_metadata(None);
         }
         let mut watch = self.state.subscribe();
-        let waited = stoa_env::timeout(limit, watch.wait_for(|state| state.map.version >= version)).await;
+        let waited = stoa_env::timeout(timeout, watch.wait_for(|state| state.map.version >= version)).await;
         match waited {
             Ok(Ok(_)) => Ok(()),
             _ => {

@@ -100,6 +100,7 @@ impl Default for Metrics {
         let histograms =
             |name, help, ends, labels| register(&registry, HistogramVec::new(times(name, help, ends), labels));
         let histogram = |name, help| register(&registry, Histogram::with_opts(times(name, help, &DURATIONS_S)));
+        let counter = |name: &str, help: &str| register(&registry, IntCounter::new(name, help));
         let counters =
             |name: &str, help: &str, label| register(&registry, IntCounterVec::new(Opts::new(name, help), &[label]));
         let refusals = counters(
@@ -145,46 +146,25 @@ impl Default for Metrics {
                 "Latency of write batches, measured on the partition leader.",
             ),
             syncs: histogram("stoa_log_fsync_duration_seconds", "Latency of write-ahead log fsync calls."),
-            rows_written: register(
-                &registry,
-                IntCounter::new("stoa_written_rows_total", "Number of rows written to partitions led by this node."),
-            ),
-            declined: register(
-                &registry,
-                IntCounter::new(
-                    "stoa_declined_reads_total",
-                    "Number of reads that had to fall back to more expensive per-partition sub-requests. Each client \
+            rows_written: counter("stoa_written_rows_total", "Number of rows written to partitions led by this node."),
+            declined: counter(
+                "stoa_declined_reads_total",
+                "Number of reads that had to fall back to more expensive per-partition sub-requests. Each client \
                      retries the multi-partition form once per second for each view.",
-                ),
             ),
-            held_bulk: register(
-                &registry,
-                IntCounter::new(
-                    "stoa_held_bulk_writes_total",
-                    "Number of throttled batches that belong to loads, restores and mirror copies.",
-                ),
+            held_bulk: counter(
+                "stoa_held_bulk_writes_total",
+                "Number of throttled batches that belong to loads, restores and mirror copies.",
             ),
-            batches_proposed: register(
-                &registry,
-                IntCounter::new(
-                    "stoa_write_batches_proposed_total",
-                    "Number of write batches that this node has proposed and committed as leader.",
-                ),
+            batches_proposed: counter(
+                "stoa_write_batches_proposed_total",
+                "Number of write batches that this node has proposed and committed as leader.",
             ),
-            entries_proposed: register(
-                &registry,
-                IntCounter::new(
-                    "stoa_write_entries_proposed_total",
-                    "Number of log entries that this node has packed write batches into.",
-                ),
+            entries_proposed: counter(
+                "stoa_write_entries_proposed_total",
+                "Number of log entries that this node has packed write batches into.",
             ),
-            held: register(
-                &registry,
-                IntCounter::new(
-                    "stoa_held_writes_total",
-                    "Number of write batches throttled because of a lagging node.",
-                ),
-            ),
+            held: counter("stoa_held_writes_total", "Number of write batches throttled because of a lagging node."),
             views: Arc::default(),
             past: Arc::default(),
             overloads: refusals.with_label_values(&[format!("{:?}", ErrorCode::Overloaded)]),

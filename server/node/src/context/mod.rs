@@ -17,7 +17,6 @@ mod peers;
 pub(crate) mod request_limits;
 pub(crate) mod tasks;
 
-use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -27,14 +26,14 @@ use stoa_env::{BootTime, Channel, TaskGroup};
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::read::ConfirmBy;
 use stoa_protocol::versions::HEARTBEAT_VERSION;
-use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
+use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_raft::ReplicaEnvironment;
 use stoa_raft::metadata::ClusterMetadata;
 use tokio::sync::watch;
 
 use self::coverage::CoverageTable;
 pub(crate) use self::error::NodeError;
-pub(crate) use self::files::{write_atomic, write_chunks_atomic};
+pub(crate) use self::files::{read_if_exists, remove_if_exists, verify_checksum, write_atomic, write_chunks_atomic};
 pub(crate) use self::gauges::{AWAITED_MAX, NodeGauges};
 use self::idle_backoff::IdleBackoff;
 use self::metadata_cache::Fetch;
@@ -115,11 +114,6 @@ impl NodeContext {
         &self.env.budget.background
     }
 
-    /// Records the address that a peer's configured host name resolves to.
-    pub(crate) fn set_configured_addr(&self, node: NodeId, addr: SocketAddr) {
-        self.env.peers.learn_configured(node, addr);
-    }
-
     /// Records what this node's advertised host name resolves to. The node registers again if the address has changed.
     pub(crate) fn set_resolved_addr(&self, addr: SocketAddr) {
         *lock(&self.resolved_addr) = Some(addr);
@@ -132,11 +126,6 @@ impl NodeContext {
     /// This node's identity, with the address that it advertises now.
     pub(crate) fn current_info(&self) -> NodeInfo {
         NodeInfo { addr: self.resolved_addr().unwrap_or(self.info.addr), ..self.info.clone() }
-    }
-
-    /// This node's identity, with the address that it had at startup.
-    pub(crate) fn info(&self) -> &NodeInfo {
-        &self.info
     }
 
     /// Waits until the node cannot continue, and returns the reason.
@@ -214,5 +203,10 @@ impl NodeContext {
     /// The current boot time.
     pub(crate) fn now(&self) -> BootTime {
         self.env.context.clock.boot()
+    }
+
+    /// This node's own wall clock in microseconds since 1970. It can differ from cluster time.
+    pub(crate) fn wall_us(&self) -> i64 {
+        self.env.context.clock.wall().0
     }
 }

@@ -77,9 +77,9 @@ fn overloaded(what: &str) -> ErrorBody {
 }
 
 impl NodeContext {
-    /// Waits up to `limit` until no client request is in progress.
-    pub(crate) async fn finish_requests(&self, limit: Duration) {
-        let until = self.now().plus(limit);
+    /// Waits up to `timeout` until no client request is in progress.
+    pub(crate) async fn finish_requests(&self, timeout: Duration) {
+        let until = self.now().plus(timeout);
         while !self.requests.is_empty() && self.now() < until {
             stoa_env::sleep(Duration::from_millis(OVERLOADED_RETRY_MS.into())).await;
         }

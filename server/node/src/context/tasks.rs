@@ -27,11 +27,8 @@ pub(crate) async fn join_each<V: Send + 'static>(mut tasks: JoinSet<V>, mut done
     while let Some(ended) = tasks.join_next().await {
         match ended {
             Ok(value) => done(value),
-            Err(error) => {
-                if let Ok(panic) = error.try_into_panic() {
-                    std::panic::resume_unwind(panic);
-                }
-            }
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            Err(_) => {}
         }
     }
 }

@@ -24,11 +24,9 @@ use self::generations::GenerationManager;
 use self::health::Health;
 use self::recovery::Recovery;
 use self::telemetry::Telemetry;
-use crate::access::Access;
 use crate::metadata::Metadata;
 use crate::metadata::catalog::CatalogRequests;
 use crate::reads::Reads;
-use crate::replicas::Replicas;
 use crate::writes::Writes;
 
 /// The services that keep the data and the cluster in order, apart from placement.
@@ -41,27 +39,34 @@ pub(crate) struct Maintenance {
     pub recovery: Arc<Recovery>,
     pub health: Arc<Health>,
     pub data_health: Arc<DataHealthMonitor>,
-    pub telemetry: Arc<Telemetry>,
+    pub telemetry: Telemetry,
 }
 
 impl Maintenance {
     pub(crate) fn new(
-        access: &Arc<Access>,
-        replicas: &Replicas,
         metadata: &Arc<Metadata>,
         catalog: &Arc<CatalogRequests>,
         writes: &Arc<Writes>,
         reads: &Arc<Reads>,
     ) -> Self {
-        let gc = GarbageCollector::new(&replicas.clock, &reads.streams);
-        let backups = Backups::new(access, &replicas.clock, metadata);
-        let generations = GenerationManager::new(access, &replicas.clock, metadata, &writes.memory);
-        let erasure = Eraser::new(access, &replicas.clock, metadata, writes, &reads.streams);
-        let federation = FederationEndpoint::new(access, &replicas.clock, metadata, reads);
-        let recovery = Recovery::new(access, &replicas.clock, metadata);
-        let health = Health::new(&replicas.clock, metadata, &writes.memory, &federation, &recovery);
-        let data_health = DataHealthMonitor::new(&replicas.clock, metadata, &writes.memory, writes, &federation);
-        let telemetry = Telemetry::new(&replicas.clock, catalog, &writes.memory, &erasure, &federation, &health);
+        let gc = GarbageCollector::new(&metadata.clock, &reads.streams);
+        let backups = Backups::new(metadata);
+        let generations = GenerationManager::new(metadata, &writes.memory);
+        let erasure = Eraser::new(metadata, writes, &reads.streams);
+        let federation = FederationEndpoint::new(metadata, reads);
+        let recovery = Recovery::new(metadata);
+        let health = Health::new(metadata, &writes.memory, &federation, &recovery);
+        let data_health = DataHealthMonitor::new(metadata, writes, &federation);
+        let telemetry = Telemetry {
+            ctx: metadata.ctx.clone(),
+            table: metadata.table.clone(),
+            clock: metadata.clock.clone(),
+            catalog: catalog.clone(),
+            memory: writes.memory.clone(),
+            erasure: erasure.clone(),
+            federation: federation.clone(),
+            health: health.clone(),
+        };
         Self { gc, backups, generations, erasure, federation, recovery, health, data_health, telemetry }
     }
 

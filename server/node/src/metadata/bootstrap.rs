@@ -12,11 +12,11 @@
 //! A crash at any step is safe, because both Raft and the metadata reject forming again with other incarnations.
 
 use std::collections::BTreeMap;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use stoa_cluster::state::placeholder_addr;
 use stoa_env::{Channel, JoinSet};
 use stoa_protocol::codec::Wire;
@@ -56,17 +56,9 @@ impl Metadata {
         Ok(HelloAnswer { node: self.ctx.current_info(), formed })
     }
 
-    /// The future is boxed, because a request handler that calls other nodes would otherwise have a recursive type.
-    fn handshake_boxed(
-        &self,
-        node: NodeId,
-    ) -> Pin<Box<dyn Future<Output = Result<HelloAnswer, CallError>> + Send + '_>> {
-        Box::pin(self.handshake(node))
-    }
-
     async fn handshake(&self, node: NodeId) -> Result<HelloAnswer, CallError> {
-        let body = encode_request(&Caller::default(), &HelloRequest { node: self.ctx.current_info() });
-        let response = self.ctx.env.peers.call(node, Channel::Liveness, Kind::Hello, &body, PEER_TIMEOUT).await?;
+        let request = HelloRequest { node: self.ctx.current_info() };
+        let response = self.ctx.call(node, Channel::Liveness, Kind::Hello, &request, PEER_TIMEOUT).await?;
         HelloAnswer::from_bytes(&response).map_err(|e| CallError::BadAnswer { node, why: e.to_string() })
     }
 
@@ -102,7 +94,7 @@ impl Metadata {
                     infos.push(response.node);
                 }
                 Err(error) => {
-                    self.identity_check.record_failure(member.node, &error, self.ctx.env.context.clock.boot());
+                    self.identity_check.record_failure(member.node, &error, self.ctx.now());
                     missing = Some(error.to_string());
                 }
             }
@@ -122,28 +114,19 @@ impl Metadata {
             }
             return Err(why);
         }
-        let why = if response.node.zone != member.zone || response.node.id != member.node {
-            format!(
-                "{} identifies as node {} in zone {}, but the local configuration expects node {} in zone {}",
-                self.ctx.env.peers.addr(member.node).map_or_else(|| "a node".to_owned(), |addr| addr.to_string()),
-                response.node.id,
-                response.node.zone,
-                member.node,
-                member.zone
-            )
-        } else {
+        if response.node.zone == member.zone && response.node.id == member.node {
             return Ok(());
-        };
+        }
+        let why = format!(
+            "{} identifies as node {} in zone {}, but the local configuration expects node {} in zone {}",
+            self.ctx.env.peers.addr(member.node).map_or_else(|| "a node".to_owned(), |addr| addr.to_string()),
+            response.node.id,
+            response.node.zone,
+            member.node,
+            member.zone
+        );
         self.ctx.fail(why.clone());
         Err(why)
-    }
-
-    fn join_request(&self) -> JoinRequest {
-        JoinRequest {
-            cluster: self.ctx.options.cluster,
-            node: self.ctx.current_info(),
-            versions: self.ctx.options.versions,
-        }
     }
 
     /// Adds a node to the cluster. Only the metadata leader can. The address takes effect only once it is committed, so
@@ -152,7 +135,7 @@ impl Metadata {
         &self,
         request: &JoinRequest,
         pool: Option<String>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, ErrorBody> {
         if request.cluster != self.ctx.options.cluster {
             let message = format!(
@@ -167,10 +150,11 @@ impl Metadata {
             version_max: request.versions.1,
         };
         let state = self.ctx.state();
+        // The handshake is boxed, because a request handler that calls other nodes would have a recursive type.
         if state.has_different_disk(&request.node)
             && state.supported_versions(request.node.id) != Some(request.versions)
             && let Some(known) = state.map.node(request.node.id)
-            && let Ok(Ok(response)) = stoa_env::timeout(limit, self.handshake_boxed(known.id)).await
+            && let Ok(Ok(response)) = stoa_env::timeout(timeout, self.handshake(known.id).boxed()).await
             && response.node.incarnation == known.incarnation
         {
             let message = format!(
@@ -179,21 +163,19 @@ impl Metadata {
             );
             return Err(ErrorBody::new(ErrorCode::WrongIdentity, message));
         }
-        self.free_address(&request.node, limit).await?;
+        self.free_address(&request.node, timeout).await?;
         let command = match pool {
             Some(pool) => MetadataCommand::JoinPool((join, pool)),
             None => MetadataCommand::Join(join),
         };
-        self.propose(command, limit).await
+        self.propose(command, timeout).await
     }
 
     /// Addresses get reused: a restarted node may have the address of another node that is still down. That other node
     /// then gets a placeholder address until it joins again.
-    async fn free_address(&self, node: &NodeInfo, limit: Duration) -> Result<(), ErrorBody> {
+    async fn free_address(&self, node: &NodeInfo, timeout: Duration) -> Result<(), ErrorBody> {
         // The future is boxed for the same reason as in `handshake_boxed`.
-        let is_at = |node: NodeId, addr| -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
-            Box::pin(self.ctx.env.peers.is_at(Some(node), addr, limit / 2))
-        };
+        let is_at = |node: NodeId, addr| self.ctx.env.peers.is_at(Some(node), addr, timeout / 2).boxed();
         let state = self.ctx.state();
         let Some(gone) = state.map.nodes.iter().find(|other| other.addr == node.addr && other.id != node.id) else {
             return Ok(());
@@ -205,16 +187,13 @@ impl Metadata {
         }
         let node = NodeInfo { addr: placeholder_addr(gone.id), ..gone.clone() };
         let join = stoa_raft::metadata::command::Join { node, version_min, version_max };
-        self.propose(MetadataCommand::Join(join), limit / 2).await.map(drop)
+        self.propose(MetadataCommand::Join(join), timeout / 2).await.map(drop)
     }
 }
 
 /// Forms the cluster and creates its default partition set. Runs on every initial member until that set exists.
 pub(crate) async fn form(metadata: Arc<Metadata>) {
-    loop {
-        if !metadata.ctx.state().map.sets.is_empty() {
-            return;
-        }
+    while metadata.ctx.state().map.sets.is_empty() {
         if let Err(why) = form_step(&metadata).await {
             tracing::debug!(why, "the cluster is not formed yet");
         }
@@ -277,7 +256,7 @@ pub(crate) async fn join(metadata: Arc<Metadata>) {
         {
             join_step(&metadata).await;
         }
-        let refused = lock(&metadata.table.refused).is_some();
+        let refused = lock(&metadata.table.rejection).is_some();
         drop(state);
         metadata.ctx.idle_sleep(if refused { REJECTED_RETRY } else { LOOP_INTERVAL }).await;
     }
@@ -289,7 +268,8 @@ fn has_pools(state: &ClusterMetadata) -> bool {
 
 async fn join_step(metadata: &Arc<Metadata>) {
     let (pool, state) = (&metadata.ctx.options.pool, metadata.ctx.state());
-    let request = metadata.join_request();
+    let (options, node) = (&metadata.ctx.options, metadata.ctx.current_info());
+    let request = JoinRequest { cluster: options.cluster, node, versions: options.versions };
     let (kind, body) = match !has_pools(&state) || state.pool_of(metadata.ctx.info.id) == pool {
         true => (Kind::Join, encode_request(&Caller::default(), &request)),
         false => (Kind::JoinPool, encode_request(&Caller::default(), &(request.clone(), pool.clone()))),
@@ -306,7 +286,7 @@ async fn join_step(metadata: &Arc<Metadata>) {
                 Ok(_) => Ok(()),
                 Err(CallError::Refused(error)) if error.code != ErrorCode::WrongCluster => Err(error),
                 Err(error) => {
-                    metadata.identity_check.record_failure(to, &error, metadata.ctx.env.context.clock.boot());
+                    metadata.identity_check.record_failure(to, &error, metadata.ctx.now());
                     Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string()))
                 }
             },

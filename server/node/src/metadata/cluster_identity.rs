@@ -7,7 +7,7 @@
 //! 3. It stops if all peers mismatch, or if one does and none has matched within [`MISMATCH_WAIT_MAX`].
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use stoa_env::{BootTime, JoinSet};
@@ -24,7 +24,7 @@ const MISMATCH_WAIT_MAX: Duration = Duration::from_secs(15);
 /// The pause between two rounds of pings.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout of a ping.
-const PING_LIMIT: Duration = Duration::from_secs(1);
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The results of the identity check since this node started.
 #[derive(Default)]
@@ -41,46 +41,42 @@ struct Results {
 }
 
 impl IdentityCheck {
-    fn lock(&self) -> MutexGuard<'_, Results> {
-        lock(&self.0)
-    }
-
     /// Records that a peer belongs to this cluster.
     pub(crate) fn record_match(&self, node: NodeId) {
-        let mut known = self.lock();
-        known.has_match = true;
-        known.mismatches.remove(&node);
+        let mut results = lock(&self.0);
+        results.has_match = true;
+        results.mismatches.remove(&node);
     }
 
     /// Records a failed call. If the error shows an identity mismatch, it is logged once per peer.
     pub(crate) fn record_failure(&self, node: NodeId, error: &CallError, now: BootTime) {
         let Some(why) = mismatch(error) else { return tracing::debug!(to = node.0, %error, "no response") };
-        let mut known = self.lock();
-        known.since.get_or_insert(now);
-        if known.mismatches.insert(node, why).is_none() {
+        let mut results = lock(&self.0);
+        results.since.get_or_insert(now);
+        if results.mismatches.insert(node, why).is_none() {
             tracing::error!(to = node.0, %error, "cluster identity mismatch between this node and a peer");
         }
     }
 
     /// Describes the mismatches, unless a peer has matched.
     pub(crate) fn problem(&self) -> Option<String> {
-        let known = self.lock();
-        if known.has_match || known.mismatches.is_empty() {
+        let results = lock(&self.0);
+        if results.has_match || results.mismatches.is_empty() {
             return None;
         }
-        Some(NodeError::Strangers { each: known.describe() }.to_string())
+        Some(NodeError::Strangers { each: results.describe() }.to_string())
     }
 
     fn has_match(&self) -> bool {
-        self.lock().has_match
+        lock(&self.0).has_match
     }
 
     /// Returns an error if the node must stop. `peers` is the number of other metadata nodes.
     fn fatal_error(&self, peers: usize, now: BootTime) -> Option<NodeError> {
-        let known = self.lock();
-        let alone = known.since.is_some_and(|since| now.since(since) >= MISMATCH_WAIT_MAX);
-        let all = known.mismatches.len() >= peers.max(2);
-        (!known.has_match && (all || alone)).then(|| NodeError::Strangers { each: known.describe() })
+        let results = lock(&self.0);
+        let has_waited = results.since.is_some_and(|since| now.since(since) >= MISMATCH_WAIT_MAX);
+        let all = results.mismatches.len() >= peers.max(2);
+        (!results.has_match && (all || has_waited)).then(|| NodeError::Strangers { each: results.describe() })
     }
 }
 
@@ -98,17 +94,17 @@ pub(crate) async fn check_peers(metadata: Arc<Metadata>) {
         let mut pings = JoinSet::new();
         for to in peer_ids.iter().copied() {
             let peers = metadata.ctx.env.peers.clone();
-            pings.spawn(async move { (to, ping(&peers, to, PING_LIMIT).await) });
+            pings.spawn(async move { (to, ping(&peers, to, PING_TIMEOUT).await) });
         }
         join_each(pings, |(to, response)| match response {
             Ok(()) => metadata.identity_check.record_match(to),
-            Err(error) => metadata.identity_check.record_failure(to, &error, metadata.ctx.env.context.clock.boot()),
+            Err(error) => metadata.identity_check.record_failure(to, &error, metadata.ctx.now()),
         })
         .await;
         if metadata.identity_check.has_match() {
             return;
         }
-        if let Some(why) = metadata.identity_check.fatal_error(peer_ids.len(), metadata.ctx.env.context.clock.boot()) {
+        if let Some(why) = metadata.identity_check.fatal_error(peer_ids.len(), metadata.ctx.now()) {
             return metadata.ctx.fail(why.to_string());
         }
         stoa_env::sleep(CHECK_INTERVAL).await;
@@ -127,16 +123,16 @@ mod tests {
 
     #[test]
     fn one_mismatch_is_tolerated_for_a_while_and_two_are_fatal() {
-        let (start, end) = (BootTime(5), BootTime(5).plus(MISMATCH_WAIT_MAX));
+        let (start, deadline) = (BootTime(5), BootTime(5).plus(MISMATCH_WAIT_MAX));
         let identity_check = IdentityCheck::default();
         assert!(
-            identity_check.fatal_error(2, end).is_none() && identity_check.problem().is_none(),
+            identity_check.fatal_error(2, deadline).is_none() && identity_check.problem().is_none(),
             "nobody has answered yet"
         );
         identity_check.record_failure(NodeId(2), &untrusted(), start);
         assert!(identity_check.fatal_error(2, start).is_none());
         assert!(identity_check.problem().unwrap().contains("another authority's"));
-        assert!(identity_check.fatal_error(2, end).is_some(), "the other one is silent for too long");
+        assert!(identity_check.fatal_error(2, deadline).is_some(), "the other one is silent for too long");
         identity_check.record_failure(NodeId(3), &untrusted(), start);
         assert!(identity_check.fatal_error(2, start).is_some());
     }

@@ -23,9 +23,9 @@ impl Metadata {
     pub(crate) async fn hold_groups(
         &self,
         (who, hold): (Principal, Hold),
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        self.newest_version(limit).await?;
+        self.newest_version(timeout).await?;
         let (state, now) = (self.ctx.state(), self.ctx.now());
         for FullName { project, name, version } in &hold.groups {
             let group = state.catalog.find_group(project, name, *version);

@@ -17,11 +17,11 @@ use super::Metadata;
 use super::propose::Attempt;
 
 /// How long a definition waits for a node to report its indexes. One replica of each partition is enough.
-const PROBE_LIMIT: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Metadata {
     /// Commits a [mark](stoa_cluster::history_starts) if `command` would enable the history of a feature group.
-    pub(crate) async fn mark_logs_before(&self, command: &MetadataCommand, limit: Duration) -> Result<(), ErrorBody> {
+    pub(crate) async fn mark_logs_before(&self, command: &MetadataCommand, timeout: Duration) -> Result<(), ErrorBody> {
         let definitions: Vec<&Definition> = match command.split().0 {
             MetadataCommand::Define(_) | MetadataCommand::Change(_) | MetadataCommand::Federate(_) => {
                 command.definitions()
@@ -39,16 +39,16 @@ impl Metadata {
         {
             return Ok(());
         }
-        let applied = self.applied_indexes(&state, PROBE_LIMIT.min(limit / 4)).await;
-        self.propose_once(MetadataCommand::MarkLogs(applied), Attempt { limit, id: None }).await.map(drop)
+        let applied = self.applied_indexes(&state, PROBE_TIMEOUT.min(timeout / 4)).await;
+        self.propose_once(MetadataCommand::MarkLogs(applied), Attempt { timeout, id: None }).await.map(drop)
     }
 
-    async fn applied_indexes(&self, state: &ClusterMetadata, limit: Duration) -> AppliedIndexes {
+    async fn applied_indexes(&self, state: &ClusterMetadata, timeout: Duration) -> AppliedIndexes {
         let sets = state.map.sets.iter().filter(|set| !set.is_aside());
         let partitions = sets.clone().flat_map(|set| &set.partitions).map(|partition| partition.id).collect();
         let request = ProbeRequest { sender: self.ctx.current_info().addr, partitions };
         let nodes: Vec<_> = state.map.nodes.iter().map(|node| node.id).collect();
-        let responses = self.ctx.broadcast::<ProbeAnswer>(&nodes, Kind::Probe, &request, limit).await;
+        let responses = self.ctx.broadcast::<ProbeAnswer>(&nodes, Kind::Probe, &request, timeout).await;
         let highest = |at: usize, partition| {
             let own = self.table.hosted(partition).map(|hosted| hosted.view.reader().applied());
             let others = responses.values().flatten().filter_map(|response| response.applied.get(at));

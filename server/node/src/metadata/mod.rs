@@ -30,28 +30,23 @@ use std::sync::{Arc, Mutex};
 use stoa_env::BootTime;
 use stoa_protocol::federation::MemberReport;
 
-use self::bootstrap::join;
 use self::cluster_identity::{IdentityCheck, check_peers};
 use self::holds::Holds;
 pub(crate) use self::propose::Attempt;
-use self::replica::host;
 use self::state_file::{StateFiles, persist_changes};
-use self::sync_client::sync_from_peers;
 use self::sync_server::SyncServer;
 use self::timeline::{NodeTimeline, run};
-use self::ttl_grace::advance;
-use self::versions::upgrade_version;
 use crate::access::Access;
 use crate::context::{NodeContext, lock};
 use crate::replicas::{ClusterTime, ReplicaTable, Replicas};
 
 /// Takes part in the metadata group: joins the cluster, keeps the local copy current, and proposes changes.
 pub(crate) struct Metadata {
-    ctx: Arc<NodeContext>,
-    access: Arc<Access>,
-    table: Arc<ReplicaTable>,
-    clock: Arc<ClusterTime>,
-    replicas: Arc<Replicas>,
+    pub(crate) ctx: Arc<NodeContext>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) table: Arc<ReplicaTable>,
+    pub(crate) clock: Arc<ClusterTime>,
+    pub(crate) replicas: Arc<Replicas>,
     pub(crate) sync_server: SyncServer,
     /// The copy of the metadata on disk.
     state_files: tokio::sync::Mutex<StateFiles>,
@@ -87,13 +82,13 @@ impl Metadata {
     /// Starts the replica of the metadata group, if this node has one, and then the background loops.
     pub(crate) async fn start(self: &Arc<Self>) {
         Box::pin(self.host_metadata_replica()).await;
-        self.ctx.spawn_critical("host the metadata replica", host(self.clone()));
-        self.ctx.spawn_critical("advance TTL grace periods", advance(self.clone()));
+        self.ctx.spawn_critical("host the metadata replica", replica::host(self.clone()));
+        self.ctx.spawn_critical("advance TTL grace periods", ttl_grace::advance(self.clone()));
         self.ctx.spawn_critical("check the cluster identity", check_peers(self.clone()));
-        self.ctx.spawn_critical("upgrade the cluster version", upgrade_version(self.clone()));
+        self.ctx.spawn_critical("upgrade the cluster version", versions::upgrade_version(self.clone()));
         self.ctx.spawn_critical("confirm the timeline", run(self.clone()));
-        self.ctx.spawn_critical("join", join(self.clone()));
+        self.ctx.spawn_critical("join", bootstrap::join(self.clone()));
         self.ctx.spawn_critical("persist the metadata", persist_changes(self.clone()));
-        self.ctx.spawn_critical("sync the metadata from peers", sync_from_peers(self.clone()));
+        self.ctx.spawn_critical("sync the metadata from peers", sync_client::sync_from_peers(self.clone()));
     }
 }

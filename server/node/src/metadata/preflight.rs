@@ -15,7 +15,7 @@ use crate::context::{NodeError, RootMember};
 
 /// How long startup waits for a peer. A handshake between zones takes tens of milliseconds, and the peers may all be
 /// down, so this is short.
-const PREFLIGHT_LIMIT: Duration = Duration::from_millis(500);
+const PREFLIGHT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the reason if an error shows that the peer belongs to another cluster.
 pub(crate) fn mismatch(error: &CallError) -> Option<String> {
@@ -27,11 +27,11 @@ pub(crate) fn mismatch(error: &CallError) -> Option<String> {
 }
 
 /// Succeeds if a peer belongs to this cluster. Another node of this cluster at the peer's address counts too.
-pub(crate) async fn ping(peers: &Peers, node: NodeId, limit: Duration) -> Result<(), CallError> {
-    let ask = async || peers.call(node, Channel::Liveness, Kind::Ping, &[], limit).await.map(drop);
+pub(crate) async fn ping(peers: &Peers, node: NodeId, timeout: Duration) -> Result<(), CallError> {
+    let ask = async || peers.call(node, Channel::Liveness, Kind::Ping, &[], timeout).await.map(drop);
     let Some(addr) = peers.addr(node) else { return ask().await };
     match ask().await {
-        Err(error) if mismatch(&error).is_some() => match peers.is_at(None, addr, limit).await {
+        Err(error) if mismatch(&error).is_some() => match peers.is_at(None, addr, timeout).await {
             true => Ok(()),
             // The peer's address may have changed meanwhile.
             false if peers.addr(node) != Some(addr) => ask().await,
@@ -49,7 +49,7 @@ pub(crate) async fn check(peers: &Peers, members: &[RootMember], me: NodeId) -> 
     let mut pings = JoinSet::new();
     for node in members.iter().map(|member| member.node).filter(|node| *node != me) {
         let peers = peers.clone();
-        pings.spawn(async move { ping(&peers, node, PREFLIGHT_LIMIT).await });
+        pings.spawn(async move { ping(&peers, node, PREFLIGHT_TIMEOUT).await });
     }
     let mut mismatches = Vec::new();
     while let Some(ended) = pings.join_next().await {

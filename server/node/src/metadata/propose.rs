@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use stoa_catalog::Principal;
 use stoa_cluster::outcomes::Once;
 use stoa_cluster::records::{Record, RecordChange};
 use stoa_env::planted;
@@ -26,14 +27,14 @@ const SUBMIT_ATTEMPTS_MAX: usize = 8;
 /// One attempt of a client's request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Attempt {
-    pub limit: Duration,
+    pub timeout: Duration,
     /// The request ID, which is the same in every attempt. Clients of earlier releases send none.
     pub id: Option<u128>,
 }
 
 impl Metadata {
     /// Waits until the cluster version allows a command, if an upgrade is imminent.
-    pub(crate) async fn wait_for_upgrade(&self, command: &MetadataCommand, limit: Duration) {
+    pub(crate) async fn wait_for_upgrade(&self, command: &MetadataCommand, timeout: Duration) {
         // A cluster is upgraded within two seconds after it forms or its last node is upgraded. A node that has not
         // joined yet counts as supporting only the first version.
         let joins = |state: &ClusterMetadata, node| {
@@ -44,33 +45,45 @@ impl Metadata {
         };
         let is_ready = |state: &ClusterMetadata| state.check_version(command).is_ok() || is_final(state);
         let mut state = self.ctx.state.subscribe();
-        let _ = stoa_env::timeout(limit.min(UPGRADE_WAIT_MAX), state.wait_for(|state| is_ready(state))).await;
+        let _ = stoa_env::timeout(timeout.min(UPGRADE_WAIT_MAX), state.wait_for(|state| is_ready(state))).await;
     }
 
     pub(crate) async fn change_catalog(
         &self,
         command: MetadataCommand,
-        Attempt { limit, id }: Attempt,
+        Attempt { timeout, id }: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let end = self.ctx.now().plus(limit);
+        let deadline = self.ctx.now().plus(timeout);
         self.check_holds(&command)?;
-        self.await_first_timeline(limit).await;
-        self.wait_for_upgrade(&command, end.since(self.ctx.now())).await;
-        Box::pin(self.mark_logs_before(&command, end.since(self.ctx.now()))).await?;
-        self.propose_once(command, Attempt { limit: end.since(self.ctx.now()), id }).await
+        self.await_first_timeline(timeout).await;
+        self.wait_for_upgrade(&command, deadline.since(self.ctx.now())).await;
+        Box::pin(self.mark_logs_before(&command, deadline.since(self.ctx.now()))).await?;
+        self.propose_once(command, Attempt { timeout: deadline.since(self.ctx.now()), id }).await
+    }
+
+    /// Records in the audit log that `who` does `what`, and then calls [`Self::change_catalog`].
+    pub(crate) async fn change_audited(
+        &self,
+        who: &Principal,
+        what: &str,
+        details: serde_json::Value,
+        command: MetadataCommand,
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        self.access.audited(who, what, details, self.change_catalog(command, attempt)).await
     }
 
     /// Proposes a command so that it is applied at most once, however many attempts arrive.
     pub(crate) async fn propose_once(
         &self,
         command: MetadataCommand,
-        Attempt { limit, id }: Attempt,
+        Attempt { timeout, id }: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let command = match id.filter(|_| self.ctx.state().cluster_version >= PLACEMENT_VERSION) {
             Some(id) => MetadataCommand::Once(Once { id, command: Box::new(command) }),
             None => command,
         };
-        let answer = Box::pin(self.propose(command, limit)).await;
+        let answer = Box::pin(self.propose(command, timeout)).await;
         answer.map(|bytes| bytes.to_vec()).map_err(|error| self.with_leader_hint(error))
     }
 
@@ -87,29 +100,29 @@ impl Metadata {
         let mut earlier = self.ctx.state().outcome(id);
         if let (None, Some(replica)) = (&earlier, self.table.metadata_replica()) {
             let lookup = replica.query_machine(move |machine: &MetadataMachine| machine.state().outcome(id));
-            earlier = stoa_env::timeout(attempt.limit, lookup).await.ok().and_then(Result::ok).flatten();
+            earlier = stoa_env::timeout(attempt.timeout, lookup).await.ok().and_then(Result::ok).flatten();
         }
         earlier.map_or(response, Ok)
     }
 
     /// Returns a metadata version that includes every change committed before this call, confirmed by a quorum. Nodes
     /// wait for that version before they respond to a client that has seen it.
-    pub(crate) async fn newest_version(&self, limit: Duration) -> Result<VersionAnswer, ErrorBody> {
-        self.read_metadata(limit, |machine| VersionAnswer { version: machine.state().map.version }).await
+    pub(crate) async fn newest_version(&self, timeout: Duration) -> Result<VersionAnswer, ErrorBody> {
+        self.read_metadata(timeout, |machine| VersionAnswer { version: machine.state().map.version }).await
     }
 
     /// A linearizable read of the metadata group's state machine. It fails unless this node is the leader.
     pub(crate) async fn read_metadata<V: Send + 'static>(
         &self,
-        limit: Duration,
+        timeout: Duration,
         read: fn(&MetadataMachine) -> V,
     ) -> Result<V, ErrorBody> {
         let Some(replica) = self.table.metadata_replica() else {
             let message = format!("node {} has no metadata replica", self.ctx.info.id);
             return Err(self.with_leader_hint(ErrorBody::new(ErrorCode::NotLeader, message)));
         };
-        let index = replica.read_index(limit).await.map_err(|error| self.with_leader_hint(error))?;
-        replica.wait_applied(index, limit).await?;
+        let index = replica.read_index(timeout).await.map_err(|error| self.with_leader_hint(error))?;
+        replica.wait_applied(index, timeout).await?;
         replica.query_machine(read).await
     }
 
@@ -173,23 +186,23 @@ impl Metadata {
     }
 
     /// Proposes a command to the local metadata replica. Fails with `NotLeader` unless that is the leader.
-    pub(crate) async fn propose(&self, command: MetadataCommand, limit: Duration) -> Result<Bytes, ErrorBody> {
+    pub(crate) async fn propose(&self, command: MetadataCommand, timeout: Duration) -> Result<Bytes, ErrorBody> {
         let Some(replica) = self.table.metadata_replica() else {
             return Err(ErrorBody::new(ErrorCode::NotLeader, "this node has no metadata group replica"));
         };
         if self.ctx.state().check_version(&command).is_err() && !planted!(ProposeUngated) {
             // The local copy may be outdated, so the committed state decides.
-            let applied = replica.read_index(limit).await?;
-            replica.wait_applied(applied, limit).await?;
+            let applied = replica.read_index(timeout).await?;
+            replica.wait_applied(applied, timeout).await?;
             let checked = command.clone();
             replica.query_machine(move |machine: &MetadataMachine| machine.state().check_version(&checked)).await??;
         }
-        Box::pin(self.ensure_timeline(limit)).await?;
+        Box::pin(self.ensure_timeline(timeout)).await?;
         let command = command.to_bytes();
         // A committed command that cannot be decoded would halt every replica, so one that exceeds a format limit is
         // rejected here.
         MetadataCommand::from_bytes(&command)?;
-        let reply = replica.propose(command.into(), limit).await?;
+        let reply = replica.propose(command.into(), timeout).await?;
         reply.outcome.unwrap_or(Ok(Bytes::new()))
     }
 }

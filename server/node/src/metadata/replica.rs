@@ -99,7 +99,7 @@ impl Metadata {
             Failure::of_start(id, &error, self.ctx.now())
         })?;
         self.table.forget_recovered(METADATA_PARTITION);
-        *self.table.root.write().unwrap_or_else(|e| e.into_inner()) = Some(replica);
+        *self.table.metadata.write().unwrap_or_else(|e| e.into_inner()) = Some(replica);
         self.ctx.spawn_critical(
             "sync the metadata from the replica",
             super::sync_client::sync_from_replica(self.clone(), watch),
@@ -110,7 +110,7 @@ impl Metadata {
 
     async fn stop_metadata_replica(&self, replica: &Replica) {
         self.table.transfer_to_any(replica, 0).await;
-        *self.table.root.write().unwrap_or_else(|e| e.into_inner()) = None;
+        *self.table.metadata.write().unwrap_or_else(|e| e.into_inner()) = None;
         replica.shutdown().await;
         tracing::info!(replica = replica.id().0, "stopped a metadata replica that is not assigned to this node");
     }

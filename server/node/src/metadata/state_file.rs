@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_env::{BoxedDisk, Disk};
+use stoa_env::BoxedDisk;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::versions::CATALOG_VERSION;
 use stoa_protocol::{ClusterId, MapVersion};
@@ -17,7 +17,9 @@ use stoa_raft::metadata::ClusterMetadata;
 use stoa_raft::metadata::diff::{apply_diff, encode_diff};
 
 use super::Metadata;
-use crate::context::{LOOP_INTERVAL, NodeError, write_chunks_atomic};
+use crate::context::{
+    LOOP_INTERVAL, NodeError, read_if_exists, remove_if_exists, verify_checksum, write_chunks_atomic,
+};
 
 const STATE_FILE: &str = "root-state";
 const STATE_MAGIC: &[u8; 8] = b"STOARS01";
@@ -56,7 +58,8 @@ impl StateFiles {
                 self.base = None;
                 self.base = Some((state.clone(), write_base(disk, state).await?));
                 if state.cluster_version >= CATALOG_VERSION {
-                    remove_changes(disk).await?;
+                    // If the obsolete changes file stayed and were damaged, `load_state` would discard the base too.
+                    remove_if_exists(disk, Path::new(CHANGES_FILE)).await?;
                 }
             }
         }
@@ -75,15 +78,6 @@ impl StateFiles {
         file.extend(encode_diff(base, state).await);
         crc32fast::hash(&file).put(&mut file);
         (file.len() < bytes / CHANGES_SHARE).then_some(file)
-    }
-}
-
-/// Removes the changes file, which a new base file makes obsolete. If it stayed and were damaged, [`load_state`] would
-/// discard the base file too.
-async fn remove_changes(disk: &BoxedDisk) -> std::io::Result<()> {
-    match disk.remove(Path::new(CHANGES_FILE)).await {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
     }
 }
 
@@ -112,17 +106,8 @@ pub(crate) async fn load_state(disk: &BoxedDisk, cluster: ClusterId) -> Result<C
 }
 
 async fn read(disk: &BoxedDisk, name: &str) -> Result<Option<Bytes>, NodeError> {
-    match disk.read(Path::new(name), STATE_BYTES_MAX).await {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(NodeError::Io { doing: format!("reading {name}"), source }),
-    }
-}
-
-/// Returns the contents of a file without its checksum, if that is correct.
-fn verify_checksum(file: &[u8]) -> Option<&[u8]> {
-    let (body, crc) = file.split_last_chunk()?;
-    (crc32fast::hash(body).to_le_bytes() == *crc).then_some(body)
+    let read = read_if_exists(disk, name, STATE_BYTES_MAX).await;
+    read.map_err(|source| NodeError::Io { doing: format!("reading {name}"), source })
 }
 
 /// Saves catalog changes in the background. Changes to nodes and placement are saved before they take effect.

@@ -18,7 +18,7 @@ use super::Metadata;
 use crate::context::{BLOCKING_CHANNEL, LOOP_INTERVAL, lock};
 
 /// The timeout of a watch: the second for which the peer may hold it, and another for the network.
-const WATCH_CALL_LIMIT: Duration = Duration::from_secs(2);
+const WATCH_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pause between fetches while replicas move, per node of the cluster. Every step of a move sends the whole map, so
 /// this bounds what a large cluster fetches per second.
@@ -26,14 +26,14 @@ const PAUSE_PER_NODE: Duration = Duration::from_millis(2);
 
 /// The longest that new metadata waits for its save before it takes effect. A stalled disk must not keep a revoked API
 /// key valid.
-const SAVE_LIMIT: Duration = Duration::from_secs(1);
+const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause after metadata that cannot be decoded. It comes from a newer release, so only an upgrade of this node
 /// helps.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 
 impl Metadata {
-    /// Saves the metadata, waiting at most [`SAVE_LIMIT`]. A write that takes longer continues in the background, and
+    /// Saves the metadata, waiting at most [`SAVE_TIMEOUT`]. A write that takes longer continues in the background, and
     /// no second write queues behind it.
     async fn save_state(self: &Arc<Self>, state: Arc<ClusterMetadata>) {
         let saved = async {
@@ -42,7 +42,7 @@ impl Metadata {
             self.ctx.tasks.spawn("save the metadata", async move { _ = done.send(metadata.write_state(&state).await) });
             wait.await
         };
-        let _saved_later = stoa_env::timeout(SAVE_LIMIT, saved).await;
+        let _saved_later = stoa_env::timeout(SAVE_TIMEOUT, saved).await;
     }
 
     /// Installs newer metadata: updates the peer addresses, saves it if nodes or placement have changed, and then
@@ -79,12 +79,9 @@ impl Metadata {
     }
 
     fn learn_addresses(&self, state: &ClusterMetadata) {
-        state
-            .map
-            .nodes
-            .iter()
-            .filter(|n| n.id != self.ctx.info.id)
-            .for_each(|n| self.ctx.env.peers.learn(n.id, n.addr));
+        for node in state.map.nodes.iter().filter(|node| node.id != self.ctx.info.id) {
+            self.ctx.env.peers.learn(node.id, node.addr);
+        }
     }
 }
 
@@ -116,14 +113,8 @@ pub(crate) async fn sync_from_peers(metadata: Arc<Metadata>) {
             || metadata.table.disk_fault().is_some()
         {
             let newer = lock(&metadata.ctx.fetch.from).take();
-            for to in metadata
-                .table
-                .metadata_nodes()
-                .into_iter()
-                .chain(newer)
-                .chain(ahead)
-                .filter(|id| *id != metadata.ctx.info.id)
-            {
+            let sources = metadata.table.metadata_nodes().into_iter().chain(newer).chain(ahead);
+            for to in sources.filter(|id| *id != metadata.ctx.info.id) {
                 if watched.insert(to) {
                     watches.spawn(watch_one(metadata.ctx.env.peers.clone(), to, metadata.ctx.state()));
                     metadata.ctx.gauges.watches.observe_len(watches.len());
@@ -185,11 +176,11 @@ async fn fetch(peers: &Peers, to: NodeId, known: &ClusterMetadata) -> Result<Wat
     let (mut piece, mut current_diff, mut received) = (None, None, Vec::new());
     loop {
         let body = encode_request(&Caller::default(), &MetadataSyncRequest { known: version, piece });
-        let response = match peers.call(to, BLOCKING_CHANNEL, Kind::Follow, &body, WATCH_CALL_LIMIT).await {
+        let response = match peers.call(to, BLOCKING_CHANNEL, Kind::Follow, &body, WATCH_CALL_TIMEOUT).await {
             // An earlier release does not know this request, and sends the whole state instead.
             Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => {
                 let body = encode_request(&Caller::default(), &WatchRequest { known: version });
-                let whole = peers.call(to, BLOCKING_CHANNEL, Kind::Watch, &body, WATCH_CALL_LIMIT).await?;
+                let whole = peers.call(to, BLOCKING_CHANNEL, Kind::Watch, &body, WATCH_CALL_TIMEOUT).await?;
                 return Ok((!whole.is_empty()).then(|| ClusterMetadata::from_bytes(&whole)).transpose());
             }
             response => response?,
@@ -214,14 +205,8 @@ async fn fetch(peers: &Peers, to: NodeId, known: &ClusterMetadata) -> Result<Wat
         }
         received.extend_from_slice(&bytes);
         if received.len() as u64 >= total {
-            let empty;
-            let before = match from == version {
-                true => known,
-                false => {
-                    empty = ClusterMetadata::new(known.map.cluster);
-                    &empty
-                }
-            };
+            let empty = (from != version).then(|| ClusterMetadata::new(known.map.cluster));
+            let before = empty.as_ref().unwrap_or(known);
             return Ok(apply_diff(before, &received).await.map(Some));
         }
         piece = Some((newest, received.len() as u64));

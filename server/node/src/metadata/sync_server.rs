@@ -14,7 +14,7 @@ use super::Metadata;
 use crate::context::lock;
 
 /// How long a request waits for a newer version.
-const WATCH_LIMIT: Duration = Duration::from_secs(1);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The size limit of one response.
 const CHUNK_BYTES_MAX: usize = 4 << 20;
@@ -46,13 +46,9 @@ impl SyncServer {
         lock(&self.history)
     }
 
-    fn large(&self) -> MutexGuard<'_, VecDeque<Diff>> {
-        lock(&self.large)
-    }
-
     /// A cached diff to `to`, from `known` or from the empty state.
     fn cached(&self, known: MapVersion, to: MapVersion) -> Option<Diff> {
-        let mut large = self.large();
+        let mut large = lock(&self.large);
         let is = |from| move |one: &Diff| (one.from, one.to) == (from, to);
         let at = large.iter().position(is(known)).or_else(|| large.iter().position(is(MapVersion(0))))?;
         let found = large.remove(at)?;
@@ -72,7 +68,7 @@ impl SyncServer {
         let from = before.map.version;
         let diff = Diff { from, to, bytes: Bytes::from(encode_diff(&before, &after).await) };
         if diff.bytes.len() > CHUNK_BYTES_MAX {
-            let mut large = self.large();
+            let mut large = lock(&self.large);
             if large.len() == LARGE_DIFFS_MAX {
                 large.pop_front();
             }
@@ -85,15 +81,15 @@ impl SyncServer {
 impl Metadata {
     /// Handles the watch of an earlier release. Returns the whole state once it is newer than the caller's, or nothing
     /// after a timeout.
-    pub(crate) async fn handle_watch(&self, request: WatchRequest, limit: Duration) -> Bytes {
-        match self.newer_than(request.known, limit).await {
+    pub(crate) async fn handle_watch(&self, request: WatchRequest, timeout: Duration) -> Bytes {
+        match self.newer_than(request.known, timeout).await {
             Some(_) => self.ctx.state().to_bytes().into(),
             None => Bytes::new(),
         }
     }
 
     /// Returns a chunk of the diff to newer metadata, or nothing if there is none before the timeout.
-    pub(crate) async fn handle_sync(&self, request: MetadataSyncRequest, limit: Duration) -> Bytes {
+    pub(crate) async fn handle_sync(&self, request: MetadataSyncRequest, timeout: Duration) -> Bytes {
         let MetadataSyncRequest { known, piece } = request;
         let (mut diff, mut at) = (None, 0);
         if let Some((to, next)) = piece {
@@ -101,22 +97,22 @@ impl Metadata {
         }
         if diff.as_ref().is_none_or(|diff| at as usize >= diff.bytes.len()) {
             // This is the first chunk, or the requested version has left the history, so start with the newest version.
-            let Some(newest) = self.newer_than(known, limit).await else { return Bytes::new() };
+            let Some(newest) = self.newer_than(known, timeout).await else { return Bytes::new() };
             (diff, at) = (self.sync_server.difference(known, newest).await, 0);
         }
         let Some(Diff { from, to, bytes }) = diff else { return Bytes::new() };
         let end = bytes.len().min(at as usize + CHUNK_BYTES_MAX);
         if end == bytes.len() {
-            self.sync_server.large().retain(|large| (large.from, large.to) != (from, to));
+            lock(&self.sync_server.large).retain(|large| (large.from, large.to) != (from, to));
         }
         let total = bytes.len() as u64;
         MetadataSyncAnswer { from, to, total, at, bytes: bytes[at as usize..end].to_vec() }.to_bytes().into()
     }
 
-    async fn newer_than(&self, known: MapVersion, limit: Duration) -> Option<MapVersion> {
+    async fn newer_than(&self, known: MapVersion, timeout: Duration) -> Option<MapVersion> {
         let mut watch = self.ctx.state.subscribe();
         let newer = watch.wait_for(|state| state.map.version > known);
-        let state = stoa_env::timeout(limit.min(WATCH_LIMIT), newer).await.ok()?.ok()?;
+        let state = stoa_env::timeout(timeout.min(WATCH_TIMEOUT), newer).await.ok()?.ok()?;
         Some(state.map.version)
     }
 }

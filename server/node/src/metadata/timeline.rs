@@ -124,22 +124,22 @@ impl Metadata {
         &self,
         kind: AnyKind,
         seen: MapVersion,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<(), ErrorBody> {
         let _permit = self.ctx.requests.reserve_catalog_wait()?;
         self.ctx.fetch_metadata(None);
-        self.wait_while(limit, || self.is_unconfirmed() || self.is_far_behind(seen)).await;
+        self.wait_while(timeout, || self.is_unconfirmed() || self.is_far_behind(seen)).await;
         self.check_timeline(kind, seen)
     }
 
     /// Waits briefly for a new cluster to leave its first version, after which it can start a timeline. Without one, a
     /// rebuilt cluster would issue the same first IDs as its predecessor.
-    pub(crate) async fn await_first_timeline(&self, limit: Duration) {
+    pub(crate) async fn await_first_timeline(&self, timeout: Duration) {
         let is_forming = || {
             let state = self.ctx.state();
             state.cluster_version == FIRST_VERSION && state.catalog.groups().next().is_none()
         };
-        self.wait_while(limit, || self.ctx.options.versions.1 >= GENERATIONS_VERSION && is_forming()).await;
+        self.wait_while(timeout, || self.ctx.options.versions.1 >= GENERATIONS_VERSION && is_forming()).await;
     }
 
     /// Whether a change stream position is known to have survived all rollbacks.
@@ -150,12 +150,12 @@ impl Metadata {
 
     /// Starts a timeline unless one is confirmed. This runs before every metadata command, so that no command reuses an
     /// ID or a version that a rollback has erased.
-    pub(crate) async fn ensure_timeline(&self, limit: Duration) -> Result<(), ErrorBody> {
+    pub(crate) async fn ensure_timeline(&self, timeout: Duration) -> Result<(), ErrorBody> {
         let Some(replica) = self.table.metadata_replica().filter(|_| self.needs_timeline()) else { return Ok(()) };
         let begin = async {
             let _proposing = self.timeline.proposing.lock().await;
             // The responses of the quorum also confirm the timeline, if any of its nodes can.
-            self.ctx.wait_version(self.newest_version(limit).await?.version, limit).await?;
+            self.ctx.wait_version(self.newest_version(timeout).await?.version, timeout).await?;
             if !self.needs_timeline() {
                 return Ok(());
             }
@@ -163,11 +163,11 @@ impl Metadata {
             let (after, id) = (state.timelines().current(), TimelineId::from_bits(entropy.next_u64()));
             self.timeline.proposed.store(id.bits(), Ordering::Release);
             let command = MetadataCommand::BeginTimeline(BeginTimeline { after, id, random: entropy.next_u64() });
-            replica.propose(command.to_bytes().into(), limit).await?.outcome.transpose()?;
+            replica.propose(command.to_bytes().into(), timeout).await?.outcome.transpose()?;
             tracing::info!(timeline = id.bits(), "started a timeline");
-            self.ctx.wait_version(MapVersion(state.map.version.0 + 1), limit).await
+            self.ctx.wait_version(MapVersion(state.map.version.0 + 1), timeout).await
         };
-        match stoa_env::timeout(limit, begin).await {
+        match stoa_env::timeout(timeout, begin).await {
             // The caller's own command has not been proposed, so its outcome is known.
             Err(_) | Ok(Err(ErrorBody { code: ErrorCode::OutcomeUnknown, .. })) => {
                 Err(ErrorBody::new(ErrorCode::NoQuorum, "the metadata group could not start a timeline in time"))
@@ -214,7 +214,7 @@ impl Metadata {
     }
 
     async fn advance_timeline(&self) -> Result<(), ErrorBody> {
-        if self.table.metadata_replica().is_some_and(|replica| replica.is_leader()) {
+        if self.table.metadata_leader().is_some() {
             self.ensure_timeline(PEER_TIMEOUT).await?;
             let state = self.ctx.state();
             if state.timelines().pending().next().is_some() {
@@ -250,9 +250,9 @@ impl Metadata {
         (1..self.timeline.first_version.load(Ordering::Acquire)).contains(&seen.0)
     }
 
-    async fn wait_while(&self, limit: Duration, holds: impl Fn() -> bool) {
-        let end = self.ctx.now().plus(WAIT_MAX.min(limit / 2));
-        while holds() && self.ctx.now() < end {
+    async fn wait_while(&self, timeout: Duration, holds: impl Fn() -> bool) {
+        let deadline = self.ctx.now().plus(WAIT_MAX.min(timeout / 2));
+        while holds() && self.ctx.now() < deadline {
             stoa_env::sleep(POLL).await;
         }
     }

@@ -15,11 +15,8 @@ use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 /// On the metadata leader, upgrades the cluster version as soon as all nodes support a later one.
 pub(crate) async fn upgrade_version(metadata: Arc<Metadata>) {
     loop {
-        if let Some(version) = metadata
-            .ctx
-            .state()
-            .upgradable_version()
-            .filter(|_| metadata.table.metadata_replica().is_some_and(|r| r.is_leader()))
+        if let Some(version) = metadata.ctx.state().upgradable_version()
+            && metadata.table.metadata_leader().is_some()
         {
             match metadata.propose(MetadataCommand::RaiseVersion(version), PEER_TIMEOUT).await {
                 Ok(_) => tracing::info!(version, "raised the cluster version; all nodes support it"),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use stoa_cluster::health::Survey;
 use stoa_protocol::map::NodeInfo;
-use stoa_protocol::message::{Caller, Kind, ReplaceNode, encode_request};
+use stoa_protocol::message::{Kind, ReplaceNode};
 use stoa_protocol::{ErrorBody, ErrorCode, ReplicaId};
 use stoa_raft::CallError;
 use stoa_raft::metadata::MetadataCommand;
@@ -26,17 +26,13 @@ pub(crate) async fn request_rebuild(placement: Arc<Placement>) {
     stoa_env::sleep(GRACE).await;
     loop {
         let state = placement.ctx.state();
-        if state
-            .map
-            .node(placement.ctx.info.id)
-            .is_some_and(|known| known.incarnation == placement.ctx.info.incarnation)
-        {
+        if state.is_registered(&placement.ctx.info) {
             return;
         }
         if state.has_different_disk(&placement.ctx.info) && placement.table.is_empty() {
-            let body = encode_request(&Caller::default(), &placement.ctx.current_info());
+            let info = placement.ctx.current_info();
             for to in placement.table.metadata_nodes().into_iter().filter(|to| *to != placement.ctx.info.id) {
-                match placement.ctx.env.peers.call(to, BLOCKING_CHANNEL, Kind::Rebuild, &body, PEER_TIMEOUT * 2).await {
+                match placement.ctx.call(to, BLOCKING_CHANNEL, Kind::Rebuild, &info, PEER_TIMEOUT * 2).await {
                     Ok(_) => break,
                     // Another process is running with this node ID. Stop asking, so that this duplicate does not take
                     // over when that process restarts.
@@ -47,7 +43,7 @@ pub(crate) async fn request_rebuild(placement: Arc<Placement>) {
                         if matches!(why.code, ErrorCode::Conflict | ErrorCode::MoveUnderWay) =>
                     {
                         let why = format!("this node's data is missing and cannot be rebuilt yet: {}", why.message);
-                        if lock(&placement.table.refused).replace(why.clone()).as_ref() != Some(&why) {
+                        if lock(&placement.table.rejection).replace(why.clone()).as_ref() != Some(&why) {
                             tracing::warn!("{why}");
                         }
                     }

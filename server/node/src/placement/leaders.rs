@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use stoa_env::BootTime;
 use stoa_protocol::heartbeat::TransferLeadershipRequest;
 use stoa_protocol::map::PartitionInfo;
-use stoa_protocol::message::{Caller, Kind, encode_request};
+use stoa_protocol::message::Kind;
 use stoa_protocol::{MapVersion, NodeId, PartitionId};
 use stoa_raft::Replica;
 use stoa_raft::metadata::ClusterMetadata;
@@ -53,12 +53,12 @@ fn balance(choices: &[Vec<NodeId>]) -> Vec<NodeId> {
     let mut has_moved = true;
     while std::mem::take(&mut has_moved) {
         for (preferred, nodes) in preferred_leaders.iter_mut().zip(choices) {
-            if let Some(&idlest) =
+            if let Some(&least_loaded) =
                 nodes.iter().min_by_key(|node| led[node]).filter(|node| led[node] + 1 < led[preferred])
             {
                 *led.entry(*preferred).or_default() -= 1;
-                *led.entry(idlest).or_default() += 1;
-                (*preferred, has_moved) = (idlest, true);
+                *led.entry(least_loaded).or_default() += 1;
+                (*preferred, has_moved) = (least_loaded, true);
             }
         }
     }
@@ -71,7 +71,7 @@ struct LoopState {
     /// The partitions whose preferred leader is this node, as of a map version.
     preferred_here: (MapVersion, Vec<PartitionId>),
     /// For each of those partitions that another node leads: that node, and since when.
-    followed: BTreeMap<PartitionId, (NodeId, BootTime)>,
+    current_leaders: BTreeMap<PartitionId, (NodeId, BootTime)>,
 }
 
 impl LoopState {
@@ -83,24 +83,24 @@ impl LoopState {
                 preferred_leaders(&state).into_iter().filter(|(_, preferred)| *preferred == placement.ctx.info.id);
             self.preferred_here = (state.map.version, here.map(|(partition, _)| partition).collect());
         }
-        let (before, mut transfer_requests) = (std::mem::take(&mut self.followed), BTreeMap::<_, Vec<_>>::new());
+        let (before, mut transfer_requests) = (std::mem::take(&mut self.current_leaders), BTreeMap::<_, Vec<_>>::new());
         let is_settled = |partition: &&PartitionId| {
             state.move_of(**partition).is_none() && state.repartition_from(**partition).is_none()
         };
         for &partition in self.preferred_here.1.iter().filter(is_settled) {
-            let serves =
+            let serving =
                 placement.table.hosted(partition).filter(|of| of.replica.is_caught_up() && !of.replica.is_halted());
-            let Some(leader) = serves.and_then(|of| of.replica.leader()).filter(|at| *at != placement.ctx.info.id)
+            let Some(leader) = serving.and_then(|of| of.replica.leader()).filter(|at| *at != placement.ctx.info.id)
             else {
                 continue;
             };
             let since = before.get(&partition).filter(|(was, _)| *was == leader).map_or(now, |(_, since)| *since);
-            if placement.ctx.options.lead_after.is_some_and(|steady| now.since(since) >= steady)
+            if placement.ctx.options.lead_after.is_some_and(|delay| now.since(since) >= delay)
                 && transfer_requests.entry(leader).or_default().len() < REQUESTED_TRANSFERS_MAX
             {
                 transfer_requests.entry(leader).or_default().push(partition);
             } else {
-                self.followed.insert(partition, (leader, since));
+                self.current_leaders.insert(partition, (leader, since));
             }
         }
         transfer_requests
@@ -116,7 +116,7 @@ pub(crate) async fn balance_leaders(placement: Arc<Placement>) {
             if attempts == 0 {
                 tracing::warn!("{problem}: moving all leaders off this node");
             }
-            loop_state.followed.clear();
+            loop_state.current_leaders.clear();
             placement.transfer_once(attempts, &mut BTreeSet::new()).await;
             attempts += 1;
             stoa_env::sleep(TRANSFER_RETRY).await;
@@ -128,9 +128,8 @@ pub(crate) async fn balance_leaders(placement: Arc<Placement>) {
             if *is_leaving {
                 return;
             }
-            let body = encode_request(&Caller::default(), &TransferLeadershipRequest { partitions });
-            if let Err(error) =
-                placement.ctx.env.peers.call(leader, BLOCKING_CHANNEL, Kind::Claim, &body, PEER_TIMEOUT).await
+            let request = TransferLeadershipRequest { partitions };
+            if let Err(error) = placement.ctx.call(leader, BLOCKING_CHANNEL, Kind::Claim, &request, PEER_TIMEOUT).await
             {
                 tracing::debug!(leader = leader.0, %error, "leadership transfer request failed");
             }
@@ -150,21 +149,21 @@ impl Placement {
         join_all(request.partitions.iter().take(REQUESTED_TRANSFERS_MAX).copied().map(grant)).await;
     }
 
-    /// Transfers all leadership before a shutdown. Gives up after `limit`, or after two rounds in which no transfer
+    /// Transfers all leadership before a shutdown. Gives up after `timeout`, or after two rounds in which no transfer
     /// starts.
-    pub(crate) async fn transfer_all_leadership(&self, limit: Duration) {
+    pub(crate) async fn transfer_all_leadership(&self, timeout: Duration) {
         self.health.note_stopping();
         let attempts = async {
             *self.is_leaving.lock().await = true;
-            let (mut begun, mut failed_rounds) = (BTreeSet::new(), 0);
+            let (mut started, mut failed_rounds) = (BTreeSet::new(), 0);
             while !self.led().is_empty() && failed_rounds < 2 {
-                let before = begun.len();
-                self.transfer_once(0, &mut begun).await;
-                failed_rounds = if begun.len() > before { 0 } else { failed_rounds + 1 };
+                let before = started.len();
+                self.transfer_once(0, &mut started).await;
+                failed_rounds = if started.len() > before { 0 } else { failed_rounds + 1 };
                 stoa_env::sleep(LOOP_INTERVAL).await;
             }
         };
-        let _the_rest_is_elected = stoa_env::timeout(limit, attempts).await;
+        let _the_rest_is_elected = stoa_env::timeout(timeout, attempts).await;
     }
 
     fn led(&self) -> Vec<Arc<Replica>> {
@@ -173,17 +172,17 @@ impl Placement {
     }
 
     /// Starts a transfer for each group that this node leads. Each attempt begins with a different voter, because one
-    /// may be unable to lead. Groups that are in `begun` for their term are skipped, or a second voter would campaign
+    /// may be unable to lead. Groups that are in `started` for their term are skipped, or a second voter would campaign
     /// against the first.
-    async fn transfer_once(&self, attempt: usize, begun: &mut BTreeSet<(PartitionId, u64)>) {
+    async fn transfer_once(&self, attempt: usize, started: &mut BTreeSet<(PartitionId, u64)>) {
         let to_any = async |replica: Arc<Replica>| {
             let term = replica.raft_status().term;
             self.table.transfer_to_any(&replica, attempt).await.then_some((replica.partition(), term))
         };
         let mut led = self.led();
-        led.retain(|replica| !begun.contains(&(replica.partition(), replica.raft_status().term)));
+        led.retain(|replica| !started.contains(&(replica.partition(), replica.raft_status().term)));
         for some in led.chunks(CONCURRENT_TRANSFERS_MAX) {
-            begun.extend(join_all(some.iter().cloned().map(to_any)).await.into_iter().flatten());
+            started.extend(join_all(some.iter().cloned().map(to_any)).await.into_iter().flatten());
         }
     }
 }

@@ -22,8 +22,8 @@ impl Placement {
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         self.metadata.catch_up_as_leader().await?;
-        let number = self.access.audit(&who, "placement", serde_json::json!({"asked": format!("{request:?}")})).await?;
-        let done = async {
+        let details = json!({"asked": format!("{request:?}")});
+        let change = async {
             match request {
                 LifecycleRequest::Drain(node) => {
                     let (state, reports) = self.health.survey(None).await?;
@@ -34,9 +34,7 @@ impl Placement {
             }
             self.metadata.change_catalog(MetadataCommand::Lifecycle(request), attempt).await
         };
-        let done = done.await;
-        self.access.audit_outcome(&who, number, &done).await;
-        done
+        self.access.audited(&who, "placement", details, change).await
     }
 
     async fn prepare_removal(&self, who: &Principal, node: NodeId) -> Result<(), ErrorBody> {

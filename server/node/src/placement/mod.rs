@@ -17,11 +17,6 @@ pub(crate) mod scaling;
 
 use std::sync::{Arc, Mutex};
 
-use self::leaders::balance_leaders;
-use self::moves::drive_moves;
-use self::rebuild::rebuild;
-use self::repartition::drive;
-use self::repartition::fit::fit;
 use self::scaling::Scaling;
 use crate::access::Access;
 use crate::context::NodeContext;
@@ -29,7 +24,7 @@ use crate::maintenance::erasure::Eraser;
 use crate::maintenance::health::Health;
 use crate::metadata::Metadata;
 use crate::reads::ChangeStreams;
-use crate::replicas::{ClusterTime, ReplicaTable, Replicas};
+use crate::replicas::{ClusterTime, ReplicaTable};
 use crate::writes::MemoryAdmission;
 
 pub(crate) struct Placement {
@@ -37,7 +32,6 @@ pub(crate) struct Placement {
     access: Arc<Access>,
     table: Arc<ReplicaTable>,
     clock: Arc<ClusterTime>,
-    replicas: Arc<Replicas>,
     metadata: Arc<Metadata>,
     memory: Arc<MemoryAdmission>,
     streams: Arc<ChangeStreams>,
@@ -50,8 +44,6 @@ pub(crate) struct Placement {
 
 impl Placement {
     pub(crate) fn new(
-        access: &Arc<Access>,
-        replicas: &Arc<Replicas>,
         metadata: &Arc<Metadata>,
         memory: &Arc<MemoryAdmission>,
         streams: &Arc<ChangeStreams>,
@@ -59,11 +51,10 @@ impl Placement {
         health: &Arc<Health>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            ctx: replicas.ctx.clone(),
-            access: access.clone(),
-            table: replicas.table.clone(),
-            clock: replicas.clock.clone(),
-            replicas: replicas.clone(),
+            ctx: metadata.ctx.clone(),
+            access: metadata.access.clone(),
+            table: metadata.table.clone(),
+            clock: metadata.clock.clone(),
             metadata: metadata.clone(),
             memory: memory.clone(),
             streams: streams.clone(),
@@ -76,14 +67,14 @@ impl Placement {
 
     /// Starts the background loops.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_critical("balance leaders", balance_leaders(self.clone()));
-        self.ctx.spawn_critical("drive moves", drive_moves(self.clone()));
-        self.ctx.spawn_critical("split and merge", drive(self.clone()));
+        self.ctx.spawn_critical("balance leaders", leaders::balance_leaders(self.clone()));
+        self.ctx.spawn_critical("drive moves", moves::drive_moves(self.clone()));
+        self.ctx.spawn_critical("split and merge", repartition::drive(self.clone()));
         if let Some(settings) = self.ctx.options.repartition.fit {
-            self.ctx.spawn_critical("fit partitions", fit(self.clone(), settings));
+            self.ctx.spawn_critical("fit partitions", repartition::fit::fit(self.clone(), settings));
         }
         if let Some(after) = self.ctx.options.rebuild_after {
-            self.ctx.spawn_critical("rebuild replicas", rebuild(self.clone(), after));
+            self.ctx.spawn_critical("rebuild replicas", rebuild::rebuild(self.clone(), after));
         }
     }
 }

@@ -28,7 +28,7 @@ pub(crate) async fn drive_moves(placement: Arc<Placement>) {
                 driven.spawn(async move { remove_learner(&hosted.replica, learner).await });
             }
         }
-        if let Some(replica) = placement.table.metadata_replica().filter(|replica| replica.is_leader()) {
+        if let Some(replica) = placement.table.metadata_leader() {
             driven.spawn(async move { remove_metadata_learners(&replica).await });
         }
         // Create the sleep before the calls run, so that a change of the metadata during them ends it.
@@ -40,9 +40,9 @@ pub(crate) async fn drive_moves(placement: Arc<Placement>) {
 
 /// The learners of aborted moves: their IDs are known to the metadata, but no move has them as its target.
 fn unknown_learners(replica: &Replica, state: &ClusterMetadata) -> Vec<ReplicaId> {
-    let coming = state.move_of(replica.partition()).map(|moved| moved.to.id);
+    let incoming = state.move_of(replica.partition()).map(|moved| moved.to.id);
     let learners = replica.members().learners.into_iter().map(|(id, _)| id);
-    learners.filter(|id| Some(*id) != coming && state.knows_replica(*id)).collect()
+    learners.filter(|id| Some(*id) != incoming && state.knows_replica(*id)).collect()
 }
 
 async fn remove_learner(replica: &Replica, learner: ReplicaId) {
@@ -60,10 +60,10 @@ async fn remove_metadata_learners(replica: &Replica) {
     let removed: Result<(), ErrorBody> = async {
         let index = replica.read_index(PEER_TIMEOUT).await?;
         replica.wait_applied(index, PEER_TIMEOUT).await?;
-        let coming = replica
+        let incoming = replica
             .query_machine(|machine: &MetadataMachine| machine.state().move_of(METADATA_PARTITION).map(|m| m.to.id))
             .await?;
-        for (learner, _) in replica.members().learners.into_iter().filter(|(id, _)| Some(*id) != coming) {
+        for (learner, _) in replica.members().learners.into_iter().filter(|(id, _)| Some(*id) != incoming) {
             replica.remove_learner(learner, PEER_TIMEOUT).await?;
         }
         Ok(())

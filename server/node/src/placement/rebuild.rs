@@ -28,22 +28,22 @@ type Lost = (PartitionId, ReplicaId);
 /// Rebuilds the replicas that have been permanently failed for `after`.
 pub(crate) async fn rebuild(placement: Arc<Placement>, after: Duration) {
     let mut since: BTreeMap<Lost, BootTime> = BTreeMap::new();
-    let mut begun: BTreeMap<PartitionId, BootTime> = BTreeMap::new();
+    let mut started: BTreeMap<PartitionId, BootTime> = BTreeMap::new();
     loop {
         placement.ctx.scan_sleep(CHECK_INTERVAL).await;
         let (state, now) = (placement.ctx.state(), placement.ctx.now());
         let lost = placement.lost_replicas(&state);
-        since.retain(|which, _| lost.iter().any(|(_, lost)| lost == which));
-        begun.retain(|_, at| now.since(*at) < RETRY_AFTER);
-        let mut due = lost.into_iter().filter(|(_, which)| {
-            now.since(*since.entry(*which).or_insert(now)) >= after && !begun.contains_key(&which.0)
-        });
-        let Some((partition, which)) = due.next() else { continue };
+        since.retain(|key, _| lost.iter().any(|(_, lost)| lost == key));
+        started.retain(|_, at| now.since(*at) < RETRY_AFTER);
+        let mut due = lost
+            .into_iter()
+            .filter(|(_, key)| now.since(*since.entry(*key).or_insert(now)) >= after && !started.contains_key(&key.0));
+        let Some((partition, key)) = due.next() else { continue };
         // Run the filter on the rest too, so that their timers start. They wait for a later check.
         due.for_each(drop);
-        since.insert(which, now);
-        if placement.replace_here(&state, partition, which.1).await {
-            begun.insert(which.0, now);
+        since.insert(key, now);
+        if placement.replace_here(&state, partition, key.1).await {
+            started.insert(key.0, now);
         }
     }
 }
@@ -51,13 +51,12 @@ pub(crate) async fn rebuild(placement: Arc<Placement>, after: Duration) {
 impl Placement {
     /// The replicas assigned to this node that neither retrying nor waiting can repair.
     fn lost_replicas<'a>(&self, state: &'a ClusterMetadata) -> Vec<(&'a PartitionInfo, Lost)> {
-        let is_ours =
-            state.map.node(self.ctx.info.id).is_some_and(|known| known.incarnation == self.ctx.info.incarnation);
-        let partitions = state.map.sets.iter().flat_map(|set| &set.partitions).filter(|_| is_ours);
+        let is_registered = state.is_registered(&self.ctx.info);
+        let partitions = state.map.sets.iter().flat_map(|set| &set.partitions).filter(|_| is_registered);
         let here = partitions.filter_map(|partition| {
             let replica = partition.replicas.iter().find(|replica| replica.node == self.ctx.info.id)?;
-            let stays = state.move_of(partition.id).is_none();
-            (stays && self.is_lost(partition.id, replica.id)).then_some((partition, (partition.id, replica.id)))
+            let is_settled = state.move_of(partition.id).is_none();
+            (is_settled && self.is_lost(partition.id, replica.id)).then_some((partition, (partition.id, replica.id)))
         });
         here.collect()
     }
@@ -73,7 +72,7 @@ impl Placement {
     /// started.
     async fn replace_here(&self, state: &ClusterMetadata, partition: &PartitionInfo, replica: ReplicaId) -> bool {
         let id = partition.id;
-        if !self.replicas.is_removable_voter(state, partition, replica).await {
+        if !self.metadata.replicas.is_removable_voter(state, partition, replica).await {
             tracing::debug!(partition = id.0, replica = replica.0, "a failed replica cannot be safely discarded yet");
             return false;
         }

@@ -13,15 +13,15 @@ impl Reads {
     pub(crate) async fn key_status(
         &self,
         request: &KeyStatusRequest,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<KeyStatusAnswer, ErrorBody> {
         if request.keys.len() > READ_ROWS_MAX {
             let message = format!("{} keys exceed the limit of {READ_ROWS_MAX} per request", request.keys.len());
             return Err(ErrorBody::new(ErrorCode::TooLarge, message));
         }
         let hosted = self.table.hosted_leader(request.partition)?;
-        let index = hosted.replica.read_index(limit).await?;
-        hosted.replica.wait_applied(index, limit).await?;
+        let index = hosted.replica.read_index(timeout).await?;
+        hosted.replica.wait_applied(index, timeout).await?;
         hosted.check_not_retired()?;
         let late_horizon_us = hosted.view.definition(request.group).map_or(0, |group| group.late_horizon_us);
         let reader = hosted.view.reader();

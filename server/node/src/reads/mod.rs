@@ -6,7 +6,6 @@
 //! Start at `Reads::handle_read` in `multi_get.rs`. Most reads take `fast_path.rs` and `multi_partition.rs`.
 
 mod fast_path;
-mod generations;
 mod key_status;
 mod multi_get;
 pub(crate) mod multi_partition;
@@ -21,7 +20,6 @@ mod unwritten;
 use std::sync::Arc;
 
 use self::read_index::ReadIndexBatcher;
-use self::refresh::refresh_staleness;
 use self::stopped_mirrors::StoppedMirrors;
 pub(crate) use self::streams::ChangeStreams;
 use self::unwritten::EmptyPartition;
@@ -60,6 +58,6 @@ impl Reads {
 
     /// Starts the background loop.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_critical("refresh staleness", refresh_staleness(self.clone()));
+        self.ctx.spawn_critical("refresh staleness", refresh::refresh_staleness(self.clone()));
     }
 }

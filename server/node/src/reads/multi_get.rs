@@ -159,21 +159,21 @@ impl<'a> ResponseBuilder<'a> {
 
 impl Reads {
     /// Serves all sub-requests, starting with those that are ready. The others wait for up to three quarters of
-    /// `limit`, so that the response still reaches the caller in time.
+    /// `timeout`, so that the response still reaches the caller in time.
     pub(crate) async fn read(
         self: &Arc<Self>,
         request: &ReadRequest,
         counters: &[Arc<RowCounters>],
-        limit: Duration,
+        timeout: Duration,
     ) -> (FramedBody, Answered) {
-        let received = self.ctx.env.context.clock.boot();
-        let end = received.plus(limit / 4 * 3);
+        let received = self.ctx.now();
+        let deadline = received.plus(timeout / 4 * 3);
         let mut builder = ResponseBuilder::new(request, counters);
         match request.level {
             ReadLevel::Local { max_staleness, on_stale } => {
-                self.read_local(&mut builder, StalenessBound { max_staleness, on_stale, received }, end).await;
+                self.read_local(&mut builder, StalenessBound { max_staleness, on_stale, received }, deadline).await;
             }
-            ReadLevel::Linearizable { by } => self.read_linearizable(&mut builder, by, end).await,
+            ReadLevel::Linearizable { by } => self.read_linearizable(&mut builder, by, deadline).await,
         }
         builder.finish(Form::Full, |error| error.map_version = self.ctx.map_version())
     }
@@ -242,7 +242,12 @@ impl Reads {
         }
     }
 
-    async fn read_local(self: &Arc<Self>, builder: &mut ResponseBuilder<'_>, bound: StalenessBound, end: BootTime) {
+    async fn read_local(
+        self: &Arc<Self>,
+        builder: &mut ResponseBuilder<'_>,
+        bound: StalenessBound,
+        deadline: BootTime,
+    ) {
         let sections = &builder.request.sections;
         let mut ready = Vec::with_capacity(sections.len());
         let (mut waiting, mut partitions) = (Vec::new(), BTreeSet::new());
@@ -274,14 +279,14 @@ impl Reads {
         }
         let confirmed = match partitions.is_empty() {
             true => Confirmed::new(),
-            false => self.confirmed(partitions, ConfirmBy::ReadIndex, end).await,
+            false => self.confirmed(partitions, ConfirmBy::ReadIndex, deadline).await,
         };
         let mut ready = Vec::with_capacity(waiting.len());
         // Waiting in sequence takes no longer than in parallel, because all share one deadline.
         for at in waiting {
             let sub_request = &builder.request.sections[at];
             let index = confirmed.get(&sub_request.partition).copied().unwrap_or_default();
-            match self.wait_local(at, sub_request, index, bound, end).await {
+            match self.wait_local(at, sub_request, index, bound, deadline).await {
                 Ok(prepared) => ready.push(prepared),
                 Err(error) => builder.fail(at, error),
             }
@@ -297,14 +302,14 @@ impl Reads {
         sub_request: &SubRequest,
         index: LogIndex,
         bound: StalenessBound,
-        end: BootTime,
+        deadline: BootTime,
     ) -> Result<Ready<'static>, ErrorBody> {
         let hosted = self.serving(sub_request)?;
-        let waited = self.wait_applied(&hosted, sub_request.at_least.max(index), end).await;
+        let waited = self.wait_applied(&hosted, sub_request.at_least.max(index), deadline).await;
         if hosted.view.reader().applied() < sub_request.at_least {
             waited?;
         }
-        let prepared = self.prepare(&hosted, at, Some(bound), self.ctx.env.context.clock.boot());
+        let prepared = self.prepare(&hosted, at, Some(bound), self.ctx.now());
         if prepared.exceeds_bound
             && self.ctx.state().repartition_from(sub_request.partition).is_some_and(Repartition::has_switched)
         {
@@ -322,15 +327,15 @@ impl Reads {
 
     /// Serves a linearizable read: requests read indexes, once per leader, and waits until they are applied. If
     /// confirmation by heartbeat is unavailable, it uses ReadIndex, which is no weaker.
-    async fn read_linearizable(self: &Arc<Self>, builder: &mut ResponseBuilder<'_>, by: ConfirmBy, end: BootTime) {
+    async fn read_linearizable(self: &Arc<Self>, builder: &mut ResponseBuilder<'_>, by: ConfirmBy, deadline: BootTime) {
         let by = if by == ConfirmBy::Heartbeat { self.confirms_by() } else { by };
         let sections = &builder.request.sections;
         let served = sections.iter().filter(|sub_request| self.serving(sub_request).is_ok());
         let partitions: BTreeSet<_> = served.map(|sub_request| sub_request.partition).collect();
-        let confirmed = self.confirmed(partitions, by, end).await;
+        let confirmed = self.confirmed(partitions, by, deadline).await;
         let mut ready = Vec::with_capacity(sections.len());
         for (at, sub_request) in sections.iter().enumerate() {
-            match self.wait_confirmed(at, sub_request, &confirmed, end).await {
+            match self.wait_confirmed(at, sub_request, &confirmed, deadline).await {
                 Ok(prepared) => ready.push(prepared),
                 Err(error) => builder.fail(at, error),
             }
@@ -343,7 +348,7 @@ impl Reads {
         at: usize,
         sub_request: &SubRequest,
         confirmed: &Confirmed,
-        end: BootTime,
+        deadline: BootTime,
     ) -> Result<Ready<'static>, ErrorBody> {
         let hosted = self.serving(sub_request)?;
         let Some(index) = confirmed.get(&sub_request.partition).copied() else {
@@ -352,15 +357,15 @@ impl Reads {
             return Err(ErrorBody { leader: hosted.replica.leader(), ..ErrorBody::new(ErrorCode::NoQuorum, message) });
         };
         let index = index.max(sub_request.at_least);
-        self.wait_applied(&hosted, index, end).await?;
+        self.wait_applied(&hosted, index, deadline).await?;
         hosted.check_not_retired()?;
-        let prepared = self.prepare(&hosted, at, None, self.ctx.env.context.clock.boot());
+        let prepared = self.prepare(&hosted, at, None, self.ctx.now());
         // The replica has every write that was acknowledged before the request arrived.
         Ok(Ready { age: Some(Duration::ZERO), exceeds_bound: false, confirmed: Some(index), ..prepared })
     }
 
-    async fn wait_applied(&self, hosted: &HostedReplica, index: LogIndex, end: BootTime) -> Result<(), ErrorBody> {
-        let left = end.since(self.ctx.env.context.clock.boot());
+    async fn wait_applied(&self, hosted: &HostedReplica, index: LogIndex, deadline: BootTime) -> Result<(), ErrorBody> {
+        let left = deadline.since(self.ctx.now());
         if hosted.view.reader().applied() >= index || left.is_zero() {
             return Ok(());
         }
@@ -405,7 +410,7 @@ impl Reads {
     pub(crate) fn time_of(&self, hosted: &HostedReplica, now: BootTime) -> i64 {
         match hosted.view.expires() {
             false => i64::MIN,
-            true if planted!(TimeByOwnCalendar) => self.ctx.env.context.clock.wall().0,
+            true if planted!(TimeByOwnCalendar) => self.ctx.wall_us(),
             true => hosted.view.time_us(now),
         }
     }
@@ -413,15 +418,7 @@ impl Reads {
     /// The replica for a sub-request, if it is on this node and serving.
     fn serving(&self, sub_request: &SubRequest) -> Result<Arc<HostedReplica>, ErrorBody> {
         let partition = sub_request.partition;
-        let Some(hosted) = self.table.hosted(partition) else {
-            let (code, message) = match self.table.failure(partition) {
-                Some(failure) => (ErrorCode::ReplicaOut, format!("partition {partition}: {}", failure.why)),
-                None => {
-                    (ErrorCode::NotHere, format!("node {} has no replica of partition {partition}", self.ctx.info.id))
-                }
-            };
-            return Err(ErrorBody::new(code, message));
-        };
+        let Some(hosted) = self.table.hosted(partition) else { return Err(self.table.not_hosted(partition)) };
         if let Some(why) = hosted.replica.halt_reason() {
             return Err(ErrorBody::new(ErrorCode::Halted, format!("partition {partition}: {why}")));
         }
@@ -436,7 +433,7 @@ impl Reads {
         self: &Arc<Self>,
         from: &PeerIdentity,
         body: &[u8],
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<FramedBody, ErrorBody> {
         let (read, state) = (ReadBody::decode(body)?, self.ctx.state());
         let _span = Span::begin(SpanKind::Internal, || "read replicas".into());
@@ -452,16 +449,31 @@ impl Reads {
         }
         let counters = admitted.row_counters(&self.ctx.coverage, &read.request, &state.catalog);
         self.ctx.background().note_read(self.ctx.now(), Duration::ZERO);
-        let (response, summary) = self.read(&read.request, counters, limit).await;
+        let (response, summary) = self.read(&read.request, counters, timeout).await;
         admitted.count(&self.ctx.metrics, &read.request, summary, self.ctx.now());
         admitted.answered(response.len());
         if state.catalog.has_hidden() && matches!(read.request.level, ReadLevel::Linearizable { .. }) {
-            Box::pin(self.await_switches(&read.request, limit)).await?;
+            Box::pin(self.await_switches(&read.request, timeout)).await?;
         }
         if self.ctx.map_version() != state.map.version {
             // The read may have waited long enough for its permission to be revoked.
             self.access.gate.may_read(from, &read, &self.ctx.state())?;
         }
         Ok(response)
+    }
+
+    /// After a linearizable read, waits until this node's catalog has any switch of generations that the read's
+    /// partitions have logged. After such a switch, the generation that was read may lack writes.
+    pub(crate) async fn await_switches(&self, request: &ReadRequest, timeout: Duration) -> Result<(), ErrorBody> {
+        let (state, deadline) = (self.ctx.state(), self.ctx.now().plus(timeout));
+        for sub_request in &request.sections {
+            let id = request.projections[usize::from(sub_request.projection)].group;
+            if state.catalog.other_generations(id).next().is_some()
+                && let Some(hosted) = self.table.hosted(sub_request.partition)
+            {
+                self.table.catalog_for(&hosted, id, deadline).await?;
+            }
+        }
+        Ok(())
     }
 }

@@ -196,8 +196,8 @@ impl Reads {
         let ReadLevel::Local { max_staleness, on_stale } = request.level else { return None };
         // Each key also counts two bytes for its length, as on the wire.
         let key_bytes = request.sections.iter().map(|of| keys_of(request, of).1.bytes() + 2 * of.keys as usize);
-        let is_fit = |of: &SubRequest| (of.partition, of.at_least.0) == (MULTI_PARTITION, 0) && of.keys > 0;
-        if key_bytes.sum::<usize>() > KEY_BYTES_MAX || !request.sections.iter().all(is_fit) {
+        let is_supported = |of: &SubRequest| (of.partition, of.at_least.0) == (MULTI_PARTITION, 0) && of.keys > 0;
+        if key_bytes.sum::<usize>() > KEY_BYTES_MAX || !request.sections.iter().all(is_supported) {
             return None;
         }
         let bound = StalenessBound { max_staleness, on_stale, received };

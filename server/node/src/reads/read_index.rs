@@ -6,24 +6,23 @@
 //! reads thus cost one message.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use stoa_env::{BootTime, Bounds, Gauge, planted};
-use stoa_protocol::codec::Wire;
 use stoa_protocol::limits::NODES_MAX;
-use stoa_protocol::message::{Caller, Kind, ReadIndexAnswer, ReadIndexRequest, encode_request};
+use stoa_protocol::message::ReadIndexRequest;
 use stoa_protocol::read::ConfirmBy;
 use stoa_protocol::{LogIndex, NodeId, PartitionId};
 use tokio::sync::oneshot;
 
 use super::Reads;
-use crate::context::{BLOCKING_CHANNEL, lock};
+use crate::context::lock;
 use crate::replicas::HostedReplica;
 
 /// The timeout of a round. It normally takes a few milliseconds, and a read that queues behind a round to a dead node
 /// must not use up its whole deadline.
-pub(crate) const ROUND_LIMIT: Duration = Duration::from_millis(300);
+pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The most reads that wait for one round. Further ones fail. Each takes one pointer here, and has already been
 /// admitted by the transport.
@@ -84,7 +83,7 @@ impl ReadIndexBatcher {
     /// Adds partitions and a waiter to the next round. Returns true if none is in flight, so that the caller must start
     /// it. A waiter beyond the limit is dropped, which fails its read.
     fn join(&self, key: RoundKey, partitions: impl IntoIterator<Item = PartitionId>, waiter: Option<Waiter>) -> bool {
-        let mut queues = self.lock();
+        let mut queues = lock(&self.queues);
         let begins = !queues.contains_key(&key);
         let next = queues.entry(key).or_default();
         next.wanted.extend(partitions);
@@ -98,17 +97,13 @@ impl ReadIndexBatcher {
 
     /// Takes the next round, or removes the key if that is empty.
     fn take(&self, key: RoundKey) -> Option<PendingRound> {
-        let mut queues = self.lock();
+        let mut queues = lock(&self.queues);
         let next = std::mem::take(queues.get_mut(&key)?);
         if next.wanted.is_empty() {
             queues.remove(&key);
             return None;
         }
         Some(next)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<RoundKey, PendingRound>> {
-        lock(&self.queues)
     }
 }
 
@@ -125,13 +120,13 @@ impl Reads {
         }
     }
 
-    /// Returns commit indexes that were confirmed after this call began. Partitions that are not confirmed by `end` are
-    /// left out.
+    /// Returns commit indexes that were confirmed after this call began. Partitions that are not confirmed by
+    /// `deadline` are left out.
     pub(crate) async fn confirmed(
         self: &Arc<Self>,
         partitions: impl IntoIterator<Item = PartitionId>,
         by: ConfirmBy,
-        end: BootTime,
+        deadline: BootTime,
     ) -> Confirmed {
         let mut queues: BTreeMap<RoundKey, BTreeSet<PartitionId>> = BTreeMap::new();
         for partition in partitions {
@@ -148,7 +143,7 @@ impl Reads {
         let mut confirmed = Confirmed::new();
         // Waiting in sequence takes no longer than in parallel, because all share one deadline.
         for (partitions, receiver) in rounds {
-            let left = end.since(self.ctx.env.context.clock.boot());
+            let left = deadline.since(self.ctx.now());
             if let Ok(Ok(indexes)) = stoa_env::timeout(left, receiver).await {
                 let index = |partition| Some((partition, *indexes.get(&partition)?));
                 confirmed.extend(partitions.into_iter().filter_map(index));
@@ -160,22 +155,9 @@ impl Reads {
     /// Requests the indexes from the leader.
     async fn fetch_indexes(&self, key: RoundKey, wanted: BTreeSet<PartitionId>) -> Confirmed {
         let request = ReadIndexRequest { by: key.by, partitions: wanted.into_iter().collect() };
-        let response = match key.leader == self.ctx.info.id {
-            true => Some(self.replicas.confirm_read_indexes(&request, ROUND_LIMIT).await),
-            false => {
-                let body = encode_request(&Caller::default(), &request);
-                let sent =
-                    self.ctx.env.peers.call(key.leader, BLOCKING_CHANNEL, Kind::Barrier, &body, ROUND_LIMIT).await;
-                sent.ok().and_then(|bytes| ReadIndexAnswer::from_bytes(&bytes).ok())
-            }
-        };
-        let committed = response.map(|response| response.committed).unwrap_or_default();
-        request
-            .partitions
-            .into_iter()
-            .zip(committed)
-            .filter_map(|(partition, index)| Some((partition, index?)))
-            .collect()
+        let committed = self.replicas.request_read_indexes(key.leader, &request, ROUND_TIMEOUT).await;
+        let indexes = request.partitions.into_iter().zip(committed);
+        indexes.filter_map(|(partition, index)| Some((partition, index?))).collect()
     }
 
     /// Updates the staleness of replicas from a round. Lease reads do not count, because staleness must not depend on
@@ -196,10 +178,10 @@ impl Reads {
 async fn run_rounds(reads: Arc<Reads>, key: RoundKey) {
     while let Some(PendingRound { wanted, waiting }) = reads.rounds.take(key) {
         // Take the time before the request is sent, because staleness counts from here.
-        let sent_at = reads.ctx.env.context.clock.boot();
+        let sent_at = reads.ctx.now();
         let confirmed = reads.fetch_indexes(key, wanted.clone()).await;
         // The injected bug uses the arrival of the response, which does not show when the index was current.
-        let sent_at = if planted!(StalenessByLocalClock) { reads.ctx.env.context.clock.boot() } else { sent_at };
+        let sent_at = if planted!(StalenessByLocalClock) { reads.ctx.now() } else { sent_at };
         reads.record_round(key, sent_at, &wanted, &confirmed);
         let confirmed = Arc::new(confirmed);
         // A read that has timed out no longer listens.

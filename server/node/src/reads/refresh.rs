@@ -9,7 +9,7 @@ use stoa_protocol::read::ConfirmBy;
 use stoa_protocol::versions::HEARTBEAT_VERSION;
 
 use super::Reads;
-use super::read_index::{ROUND_LIMIT, RoundKey};
+use super::read_index::{ROUND_TIMEOUT, RoundKey};
 use crate::replicas::HostedReplica;
 use crate::replicas::freshness::REFRESH_INTERVAL;
 
@@ -30,7 +30,7 @@ pub(crate) async fn refresh_staleness(reads: Arc<Reads>) {
 
 impl Reads {
     fn refresh(self: &Arc<Self>) {
-        let (now, by) = (self.ctx.env.context.clock.boot(), self.confirms_by());
+        let (now, by) = (self.ctx.now(), self.confirms_by());
         // Coalesced heartbeats refresh a quiescent replica, unless they fail.
         let awaits_heartbeat = |hosted: &HostedReplica| {
             let confirmed_at = BootTime(hosted.freshness.confirmed_at.load(Ordering::Relaxed));
@@ -57,7 +57,7 @@ impl Reads {
 /// Uses heartbeats, unless a round could time out before the next one or a node may not support them. ReadIndex is no
 /// weaker, but costs a message to a quorum.
 fn confirms_by(heartbeat: Duration, cluster_version: u32) -> ConfirmBy {
-    let is_frequent = heartbeat <= ROUND_LIMIT / 2;
+    let is_frequent = heartbeat <= ROUND_TIMEOUT / 2;
     match is_frequent && cluster_version >= HEARTBEAT_VERSION {
         true => ConfirmBy::Heartbeat,
         false => ConfirmBy::ReadIndex,

@@ -44,9 +44,9 @@ impl StoppedList {
 
 impl Reads {
     pub(crate) fn set_stopped_mirrors(&self, list: Option<StoppedList>) {
-        let mut known = lock(&self.stopped_mirrors.list);
-        *known = list.unwrap_or_default();
-        self.stopped_mirrors.bits.store(known.mirrors.iter().fold(0, |bits, (id, _)| bits | bit(*id)), Relaxed);
+        let mut current = lock(&self.stopped_mirrors.list);
+        *current = list.unwrap_or_default();
+        self.stopped_mirrors.bits.store(current.mirrors.iter().fold(0, |bits, (id, _)| bits | bit(*id)), Relaxed);
     }
 
     #[inline]

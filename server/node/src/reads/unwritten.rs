@@ -13,7 +13,7 @@ use stoa_store::{Command, PartitionReader, StoreOptions, SubRequestSource, read_
 
 use super::Reads;
 use super::multi_get::{Ready, ResponseBuilder};
-use crate::access::lacks_fill;
+use crate::access::is_behind_fill;
 use crate::context::lock;
 
 /// The empty partition is reset at this many schemas, because each takes a few KiB.
@@ -67,7 +67,7 @@ impl Reads {
                     let wanted = sub_request(ready).at_least.max(ready.confirmed.unwrap_or_default());
                     !ready.reader.has_group(group.id)
                         && *applied >= wanted
-                        && !lacks_fill(&state, group.id, sub_request(ready).partition, *applied)
+                        && !is_behind_fill(&state, group.id, sub_request(ready).partition, *applied)
                 })
                 .collect();
             if absent.is_empty() {

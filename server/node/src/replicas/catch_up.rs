@@ -51,9 +51,9 @@ impl StartupCatchUp {
 /// Lets started replicas serve once they have applied a read index from their leader, with one request per leader node.
 /// Hydration begins when all are serving.
 pub(crate) async fn catch_up(replicas: Arc<Replicas>) {
-    let (mut first, mut hydrates) = (StartupCatchUp::of(&replicas.table), false);
+    let (mut startup, mut hydrates) = (StartupCatchUp::of(&replicas.table), false);
     loop {
-        if !hydrates && first.is_over(&replicas.table) {
+        if !hydrates && startup.is_over(&replicas.table) {
             replicas.ctx.env.hydration_permits.add_permits(stoa_env::background::parallelism());
             hydrates = true;
         }
@@ -96,31 +96,38 @@ impl Replicas {
     fn waits_for_time(&self, hosted: &HostedReplica) -> bool {
         let mut barrier = lock(&hosted.barrier);
         let now = self.ctx.now();
-        now.since(*barrier.timeless.get_or_insert(now)) < TIME_WAIT_MAX
+        now.since(*barrier.time_awaited_since.get_or_insert(now)) < TIME_WAIT_MAX
     }
 
     async fn fetch_barriers(self: Arc<Self>, leader: NodeId, waiting: Vec<Arc<HostedReplica>>) {
         let partitions: Vec<PartitionId> = waiting.iter().map(|hosted| hosted.replica.partition()).collect();
         let request = ReadIndexRequest { by: ConfirmBy::ReadIndex, partitions };
-        let response = match leader == self.ctx.info.id {
-            true => Some(self.confirm_read_indexes(&request, READ_INDEX_TIMEOUT).await),
-            false => {
-                let body = encode_request(&Caller::default(), &request);
-                let sent =
-                    self.ctx.env.peers.call(leader, BLOCKING_CHANNEL, Kind::Barrier, &body, READ_INDEX_TIMEOUT).await;
-                sent.ok().and_then(|bytes| ReadIndexAnswer::from_bytes(&bytes).ok())
-            }
-        };
-        for (hosted, index) in waiting.iter().zip(response.map(|a| a.committed).unwrap_or_default()) {
+        let committed = self.request_read_indexes(leader, &request, READ_INDEX_TIMEOUT).await;
+        for (hosted, index) in waiting.iter().zip(committed) {
             lock(&hosted.barrier).index = index;
         }
     }
 
+    /// Asks `leader`, which may be this node, for the read index of each partition. Returns none if the call fails.
+    pub(crate) async fn request_read_indexes(
+        &self,
+        leader: NodeId,
+        request: &ReadIndexRequest,
+        timeout: Duration,
+    ) -> Vec<Option<LogIndex>> {
+        if leader == self.ctx.info.id {
+            return self.confirm_read_indexes(request, timeout).await.committed;
+        }
+        let body = encode_request(&Caller::default(), request);
+        let sent = self.ctx.env.peers.call(leader, BLOCKING_CHANNEL, Kind::Barrier, &body, timeout).await;
+        sent.ok().and_then(|bytes| ReadIndexAnswer::from_bytes(&bytes).ok()).map_or_else(Vec::new, |of| of.committed)
+    }
+
     /// Confirms the commit indexes of partitions that this node leads, concurrently. Those that take more than three
-    /// quarters of `limit` are left out, so that the others reach the caller in time.
-    pub(crate) async fn confirm_read_indexes(&self, request: &ReadIndexRequest, limit: Duration) -> ReadIndexAnswer {
-        let limit = limit / 4 * 3;
-        let end = self.ctx.now().plus(limit);
+    /// quarters of `timeout` are left out, so that the others reach the caller in time.
+    pub(crate) async fn confirm_read_indexes(&self, request: &ReadIndexRequest, timeout: Duration) -> ReadIndexAnswer {
+        let timeout = timeout / 4 * 3;
+        let deadline = self.ctx.now().plus(timeout);
         // The request comes from a peer, so it may have duplicates and unknown partitions.
         let wanted: BTreeMap<PartitionId, Arc<HostedReplica>> = request
             .partitions
@@ -130,8 +137,8 @@ impl Replicas {
         let by = request.by;
         let calls = wanted.into_iter().map(|(partition, hosted)| async move {
             // Log the time first, so that a replica that has applied the index has it.
-            self.clock.stamp_if_due(&hosted, limit / 2).await;
-            Some((partition, hosted.replica.confirm_leadership(by, end.since(self.ctx.now())).await.ok()?))
+            self.clock.stamp_if_due(&hosted, timeout / 2).await;
+            Some((partition, hosted.replica.confirm_leadership(by, deadline.since(self.ctx.now())).await.ok()?))
         });
         let calls: FuturesUnordered<_> = calls.collect();
         let confirmed: BTreeMap<PartitionId, LogIndex> = calls.filter_map(std::future::ready).collect().await;

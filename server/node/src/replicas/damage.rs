@@ -6,13 +6,12 @@
 //! data directory.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
-use stoa_env::{BoxedDisk, Disk};
+use stoa_env::BoxedDisk;
 use stoa_protocol::PartitionId;
 use stoa_raft::wal::Recovered;
 
-use crate::context::{NodeError, write_atomic};
+use crate::context::{NodeError, read_if_exists, write_atomic};
 
 /// The file that records unattributed damage, as readable text.
 const FILE: &str = "damage";
@@ -50,10 +49,8 @@ async fn unknown(disk: &BoxedDisk, recovered: &Recovered) -> Result<Option<Strin
         let doing = format!("{doing} the file {FILE}");
         move |source| NodeError::Io { doing, source }
     };
-    match disk.read(Path::new(FILE), FILE_BYTES_MAX).await {
-        Ok(bytes) => return Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        Err(error) => return Err(io("reading")(error)),
+    if let Some(bytes) = read_if_exists(disk, FILE, FILE_BYTES_MAX).await.map_err(io("reading"))? {
+        return Ok(Some(String::from_utf8_lossy(&bytes).into_owned()));
     }
     let Some(suspicion) = &recovered.unattributed else { return Ok(None) };
     let text = format!(

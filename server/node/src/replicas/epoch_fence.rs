@@ -9,7 +9,7 @@ use stoa_env::{Channel, PeerIdentity};
 use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::frame::FrameHeader;
-use stoa_protocol::message::{Caller, Empty, Kind, encode_request};
+use stoa_protocol::message::{Empty, Kind};
 use stoa_protocol::operations::Permission;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 use stoa_raft::{CallError, Epochs};
@@ -19,9 +19,9 @@ use crate::context::LOOP_INTERVAL;
 
 /// How long nodes that start together wait for the others. It is finite because two zones must be able to start while the
 /// third is down.
-const STARTUP_CHECK_LIMIT: Duration = Duration::from_secs(3);
+const STARTUP_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// One request of that check.
-const ATTEMPT_LIMIT: Duration = Duration::from_millis(500);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Replicas {
     /// Whether this node has missed a recovery that the sender of a request, or another node, knows of.
@@ -64,16 +64,15 @@ impl Replicas {
         let others = state.map.nodes.iter().filter(|node| node.id != self.ctx.info.id);
         let mut responses: FuturesUnordered<_> = others.map(|node| self.wait_for_epoch(node.id)).collect();
         let enough = async { while responses.next().await == Some(false) {} };
-        if stoa_env::timeout(STARTUP_CHECK_LIMIT, enough).await.is_err() {
+        if stoa_env::timeout(STARTUP_CHECK_TIMEOUT, enough).await.is_err() {
             tracing::info!("starting replication although some nodes have not responded");
         }
         self.epoch_checked.store(true, Ordering::Release);
     }
 
     async fn wait_for_epoch(&self, node: NodeId) -> bool {
-        let body = encode_request(&Caller::default(), &Empty);
         loop {
-            match self.ctx.env.peers.call(node, Channel::Liveness, Kind::Epoch, &body, ATTEMPT_LIMIT).await {
+            match self.ctx.call(node, Channel::Liveness, Kind::Epoch, &Empty, ATTEMPT_TIMEOUT).await {
                 Ok(response) => return bool::from_bytes(&response).unwrap_or(false),
                 // An earlier release, which has no such check to finish.
                 Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => return true,

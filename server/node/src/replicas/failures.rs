@@ -1,8 +1,10 @@
-//! Records why replicas have failed to start, and whether to try again.
+//! Records why replicas have failed to start, and whether to try again. Also detects a full or stalled disk from the
+//! progress of the write-ahead log.
 
 use std::time::Duration;
 
 use stoa_env::BootTime;
+use stoa_protocol::health::{Cause, Fault};
 use stoa_protocol::{PartitionId, ReplicaId};
 use stoa_raft::wal::RecoveredGroup;
 
@@ -11,6 +13,8 @@ use crate::context::lock;
 
 /// The pause after a transient failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How long entries may wait for a sync before the disk counts as stalled.
+const SYNC_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Why a replica does not start.
 #[derive(Debug, Clone)]
@@ -89,7 +93,7 @@ impl ReplicaTable {
             return Some(failure.why);
         }
         let known = lock(&self.recovered).contains_key(&partition.0);
-        if known || erased { None } else { self.lost.clone() }
+        if known || erased { None } else { self.unattributed_damage.clone() }
     }
 
     pub(crate) fn failure(&self, partition: PartitionId) -> Option<Failure> {
@@ -104,20 +108,34 @@ impl ReplicaTable {
 
     /// Records that the cluster has registered another data directory for this node, and logs the remedy once.
     pub(crate) fn reject_data_directory(&self, why: String) {
-        let mut refused = lock(&self.refused);
-        if refused.is_none() {
+        let mut rejection = lock(&self.rejection);
+        if rejection.is_none() {
             let id = self.ctx.info.id;
             let why = format!(
                 "{why}: this node's data is missing, so none of its replicas were started. Restore its data \
                  directory, or rebuild the replicas in this one with `stoa replica replace --node {id}`"
             );
             tracing::error!(why, "this node is not part of the cluster");
-            *refused = Some(why);
+            *rejection = Some(why);
         }
     }
 
     /// Records that the cluster has registered this data directory.
     pub(crate) fn accept_data_directory(&self) {
-        *lock(&self.refused) = None;
+        *lock(&self.rejection) = None;
+    }
+
+    /// The fault of a full or stalled disk, if any. Detecting a stall takes two calls, [`SYNC_WAIT_MAX`] apart.
+    pub(crate) fn disk_fault(&self) -> Option<Fault> {
+        let mut waiting = lock(&self.log_wait);
+        let (log, now) = (self.ctx.env.wal.stats(), self.ctx.now());
+        let done = [log.syncs, log.live_bytes];
+        let since = waiting.filter(|(then, _)| *then == done).map_or(now, |(_, since)| since);
+        *waiting = (log.queue_bytes > 0).then_some((done, since));
+        let stalled = waiting.is_some() && now.since(since) >= SYNC_WAIT_MAX;
+        match log.full {
+            true => Some(Fault::new(Cause::DiskFull, "the disk is full")),
+            false => stalled.then(|| Fault::new(Cause::DiskStalled, "the disk is unresponsive")),
+        }
     }
 }

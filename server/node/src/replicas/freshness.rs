@@ -8,8 +8,8 @@
 //! The bound can be too high by the duration of the request, but is never too low, whatever other clocks show.
 
 use std::collections::VecDeque;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use stoa_env::{BootTime, Gauge, planted};
@@ -67,7 +67,7 @@ impl Freshness {
     #[inline]
     pub(crate) fn reached(&self, applied: LogIndex) -> Option<BootTime> {
         if applied.0 >= self.next.load(Ordering::Acquire) {
-            self.reach(applied, &mut self.lock());
+            self.reach(applied, &mut lock(&self.awaited));
         }
         match self.reached.load(Ordering::Acquire) {
             NEVER => None,
@@ -78,7 +78,7 @@ impl Freshness {
     /// Records that the leader has confirmed `index`, for a request sent at `sent_at`.
     pub(crate) fn record_confirmed(&self, sent_at: BootTime, index: LogIndex) {
         self.confirmed_at.fetch_max(sent_at.0, Ordering::Relaxed);
-        let mut awaited = self.lock();
+        let mut awaited = lock(&self.awaited);
         if awaited.back().is_some_and(|(_, newest)| *newest >= sent_at) {
             return; // Rounds can finish out of order, and the later one gives the tighter bound.
         }
@@ -125,10 +125,6 @@ impl Freshness {
         }
         self.next.store(awaited.front().map_or(u64::MAX, |(index, _)| index.0), Ordering::Release);
     }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(LogIndex, BootTime)>> {
-        lock(&self.awaited)
-    }
 }
 
 #[cfg(test)]
@@ -164,7 +160,7 @@ mod tests {
         let fresh = fresh();
         for round in 1..100 {
             note(&fresh, round * 1_000, round * 10);
-            assert!(fresh.lock().len() <= AWAITED_MAX);
+            assert!(lock(&fresh.awaited).len() <= AWAITED_MAX);
         }
         assert_eq!(fresh.gauge.bound_and_high(), (AWAITED_MAX as u64, AWAITED_MAX as u64));
         assert_eq!(reached(&fresh, 70), Some(7_000), "the oldest are kept");

@@ -36,18 +36,18 @@ const PARTS_MAX: usize = 8;
 /// a thousand `Arc`s would be a quarter of a round's cost.
 struct ReplicaList {
     hosted: Vec<Arc<HostedReplica>>,
-    root: Option<Arc<Replica>>,
+    metadata: Option<Arc<Replica>>,
 }
 
 impl ReplicaList {
     fn of(replicas: &Replicas, last: Option<Arc<Self>>) -> Arc<Self> {
-        let (root, all) =
+        let (metadata, all) =
             (replicas.table.metadata_replica(), replicas.table.partitions.read().unwrap_or_else(|e| e.into_inner()));
         let is_same = |last: &Arc<Self>| {
-            last.root.as_ref().map(Arc::as_ptr) == root.as_ref().map(Arc::as_ptr)
+            last.metadata.as_ref().map(Arc::as_ptr) == metadata.as_ref().map(Arc::as_ptr)
                 && last.hosted.iter().map(Arc::as_ptr).eq(all.values().map(Arc::as_ptr))
         };
-        last.filter(is_same).unwrap_or_else(|| Arc::new(Self { hosted: all.values().cloned().collect(), root }))
+        last.filter(is_same).unwrap_or_else(|| Arc::new(Self { hosted: all.values().cloned().collect(), metadata }))
     }
 
     fn parts(&self) -> usize {
@@ -56,20 +56,21 @@ impl ReplicaList {
 
     /// The replicas of one part, with their indexes. The metadata replica comes first, so that its election does too.
     fn part(&self, part: usize, parts: usize) -> impl Iterator<Item = (usize, &Replica)> {
-        let root = self.root.as_deref().filter(|_| part == 0).map(|root| (self.hosted.len(), root));
-        let border = |part| self.hosted.len() * part / parts;
-        root.into_iter().chain((border(part)..border(part + 1)).map(|index| (index, &*self.hosted[index].replica)))
+        let metadata = self.metadata.as_deref().filter(|_| part == 0).map(|metadata| (self.hosted.len(), metadata));
+        let boundary = |part| self.hosted.len() * part / parts;
+        let data = (boundary(part)..boundary(part + 1)).map(|index| (index, &*self.hosted[index].replica));
+        metadata.into_iter().chain(data)
     }
 
     /// Handles the reply to the heartbeat of the replica at an index.
-    fn handle_reply(&self, index: usize, beat: &GroupHeartbeat, echo: HeartbeatReply, sent_at: BootTime) {
+    fn handle_reply(&self, index: usize, beat: &GroupHeartbeat, reply: HeartbeatReply, sent_at: BootTime) {
         let Some(hosted) = self.hosted.get(index) else {
-            return self.root.iter().for_each(|root| root.on_heartbeat_reply(beat, echo, sent_at));
+            return self.metadata.iter().for_each(|metadata| metadata.on_heartbeat_reply(beat, reply, sent_at));
         };
-        hosted.replica.on_heartbeat_reply(beat, echo, sent_at);
+        hosted.replica.on_heartbeat_reply(beat, reply, sent_at);
         // If rows expire, readers must keep requesting read indexes, because those make the leader advance partition
         // time.
-        if echo == HeartbeatReply::Same && !hosted.view.expires() {
+        if reply == HeartbeatReply::Same && !hosted.view.expires() {
             hosted.freshness.record_confirmed(sent_at, beat.index);
             hosted.freshness.set_check_failed(false);
         }
@@ -127,7 +128,7 @@ impl Tally {
 /// heartbeats to other peers.
 pub(crate) async fn send_heartbeats(replicas: Arc<Replicas>) {
     let mut sent = JoinSet::new();
-    let (mut last_list, mut last, mut seen) = (None, Tally::default(), None);
+    let (mut last_list, mut last, mut last_position) = (None, Tally::default(), None);
     for number in 0_u64.. {
         while let Some(ended) = sent.try_join_next() {
             ended.unwrap_or_else(|error: tokio::task::JoinError| std::panic::resume_unwind(error.into_panic()));
@@ -136,8 +137,8 @@ pub(crate) async fn send_heartbeats(replicas: Arc<Replicas>) {
         let (began, wall) = (clock.boot(), clock.wall());
         let (list, mut tally) = (ReplicaList::of(&replicas, last_list.take()), Tally::default());
         replicas.table.serving.renew(&list.hosted);
-        let parts =
-            if replicas.ctx.idle_backoff.is_idle() && seen == Some(replicas.position()) { 1 } else { list.parts() };
+        let is_idle = replicas.ctx.idle_backoff.is_idle() && last_position == Some(replicas.position());
+        let parts = if is_idle { 1 } else { list.parts() };
         for part in 0..parts {
             let pause = began.plus(timing.tick() / 3 * part as u32 / parts as u32).since(clock.boot());
             if !pause.is_zero() {
@@ -162,7 +163,7 @@ pub(crate) async fn send_heartbeats(replicas: Arc<Replicas>) {
                 Duration::ZERO
             });
         }
-        let idle = replicas.end_round(number, tally, &mut seen);
+        let idle = replicas.end_round(number, tally, &mut last_position);
         (last_list, last) = (Some(list), tally);
         // Idle nodes align their rounds. Each then wakes once to both send and reply, while its replicas are in the CPU
         // cache.
@@ -177,15 +178,15 @@ impl Replicas {
         (self.ctx.map_version(), self.ctx.env.wal.height())
     }
 
-    /// Ends a round, and returns whether the node is idle. `seen` is its position after the previous round.
-    fn end_round(&self, number: u64, tally: Tally, seen: &mut Option<(MapVersion, WalPosition)>) -> bool {
+    /// Ends a round, and returns whether the node is idle. `last_position` is its position after the previous round.
+    fn end_round(&self, number: u64, tally: Tally, last_position: &mut Option<(MapVersion, WalPosition)>) -> bool {
         let state = self.ctx.state();
         if state.cluster_version >= WRITES_VERSION {
             self.ctx.env.batcher.enable_batching();
         }
         // A group may have woken and quiesced again between two rounds.
         let found = self.position();
-        let idle = seen.replace(found) == Some(found)
+        let idle = last_position.replace(found) == Some(found)
             && tally.quiescent == tally.replicas
             && tally.replicas > 0
             && state.moves.is_empty()
@@ -206,41 +207,41 @@ impl Replicas {
                 format!("node {from} has not yet confirmed that this data directory is up to date"),
             ));
         }
-        let (now, root) = (self.ctx.now(), self.table.metadata_replica());
+        let (now, metadata) = (self.ctx.now(), self.table.metadata_replica());
         let all = self.table.partitions.read().unwrap_or_else(|e| e.into_inner());
-        let echo = |beat: &GroupHeartbeat| {
+        let reply = |beat: &GroupHeartbeat| {
             if beat.partition == METADATA_PARTITION {
-                return Some(root.as_ref()?.handle_coalesced_heartbeat(from, beat));
+                return Some(metadata.as_ref()?.handle_coalesced_heartbeat(from, beat));
             }
             let hosted = all.get(&beat.partition)?;
-            let echo = hosted.replica.handle_coalesced_heartbeat(from, beat);
-            if beat.leads && echo == HeartbeatReply::Same {
-                hosted.followed.store(now.0, Ordering::Relaxed);
+            let reply = hosted.replica.handle_coalesced_heartbeat(from, beat);
+            if beat.leads && reply == HeartbeatReply::Same {
+                hosted.leader_seen_at.store(now.0, Ordering::Relaxed);
             }
-            Some(echo)
+            Some(reply)
         };
         Ok(HeartbeatAnswer {
-            echoes: request.beats.iter().map(|beat| echo(beat).unwrap_or(HeartbeatReply::Absent)).collect(),
+            echoes: request.beats.iter().map(|beat| reply(beat).unwrap_or(HeartbeatReply::Absent)).collect(),
         })
     }
 }
 
 async fn send_to_peer(
     peers: Peers,
-    (to, limit): (NodeId, Duration),
+    (to, timeout): (NodeId, Duration),
     (list, indexes): (Arc<ReplicaList>, Vec<usize>),
     request: HeartbeatRequest,
     sent_at: BootTime,
 ) {
     let body = encode_request(&Caller::default(), &request);
-    let response = peers.call(to, Channel::Liveness, Kind::Pulse, &body, limit).await;
+    let response = peers.call(to, Channel::Liveness, Kind::Pulse, &body, timeout).await;
     let echoes = match response.map(|bytes| HeartbeatAnswer::from_bytes(&bytes)) {
         Ok(Ok(response)) if response.echoes.len() == indexes.len() => response.echoes,
         // The peer is alive but needs ordinary heartbeats: it runs an earlier release, or has just started.
         Ok(_) | Err(CallError::Refused(_)) => vec![HeartbeatReply::Differs; indexes.len()],
         Err(_) => return,
     };
-    for ((index, beat), echo) in indexes.into_iter().zip(&request.beats).zip(echoes) {
-        list.handle_reply(index, beat, echo, sent_at);
+    for ((index, beat), reply) in indexes.into_iter().zip(&request.beats).zip(echoes) {
+        list.handle_reply(index, beat, reply, sent_at);
     }
 }

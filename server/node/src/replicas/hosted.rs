@@ -18,7 +18,7 @@ pub(crate) struct Barrier {
     /// An index that the leader has confirmed, once known.
     pub index: Option<LogIndex>,
     /// When the replica first reached such an index while partition time was still unknown.
-    pub timeless: Option<BootTime>,
+    pub time_awaited_since: Option<BootTime>,
 }
 
 /// One partition's replica on this node.
@@ -30,7 +30,7 @@ pub(crate) struct HostedReplica {
     /// What it has to reach before it serves.
     pub(crate) barrier: Mutex<Barrier>,
     /// When it last heard from a leader, or else when it started, in boot time.
-    pub(crate) followed: AtomicU64,
+    pub(crate) leader_seen_at: AtomicU64,
     /// The bound on its staleness.
     pub(crate) freshness: Freshness,
     /// Whether it started as the target of a split or merge. It can then be caught up without having its rows yet.
@@ -51,7 +51,7 @@ impl HostedReplica {
             replica,
             view,
             barrier: Mutex::default(),
-            followed: AtomicU64::new(now.0),
+            leader_seen_at: AtomicU64::new(now.0),
             freshness: Freshness::new(gauges.awaited.clone()),
             is_repartition_target: false,
             incarnation: 0,
@@ -88,7 +88,7 @@ impl HostedReplica {
     /// Whether it has applied what its leader has confirmed since it started.
     #[cfg(test)]
     pub(crate) fn has_reached_barrier(&self) -> bool {
-        self.replica.is_caught_up() || crate::context::tasks::lock(&self.barrier).timeless.is_some()
+        self.replica.is_caught_up() || crate::context::tasks::lock(&self.barrier).time_awaited_since.is_some()
     }
 
     /// The time since it last heard from a leader, or zero if it is the leader.
@@ -96,7 +96,7 @@ impl HostedReplica {
         if self.replica.is_leader() {
             Duration::ZERO
         } else {
-            now.since(BootTime(self.followed.load(Ordering::Relaxed)))
+            now.since(BootTime(self.leader_seen_at.load(Ordering::Relaxed)))
         }
     }
 }

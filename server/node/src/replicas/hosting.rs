@@ -25,7 +25,7 @@ use std::time::Duration;
 use stoa_catalog::KnownView;
 use stoa_env::{BootTime, JoinSet, planted};
 use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo};
-use stoa_protocol::message::{Caller, Kind, RedundancyCheckRequest, encode_request};
+use stoa_protocol::message::{Kind, RedundancyCheckRequest};
 use stoa_protocol::{FeatureGroupId, METADATA_PARTITION, MapVersion, NodeId, PartitionId, ReplicaId};
 use stoa_raft::metadata::ClusterMetadata;
 use stoa_raft::metadata::command::INITIAL_REPLICAS;
@@ -173,7 +173,7 @@ async fn start_concurrently(
     loop_state: &mut LoopState,
 ) -> bool {
     let threads = tokio::runtime::Handle::current().metrics().num_workers();
-    let (mut starts, mut begun) = (JoinSet::new(), Vec::new());
+    let (mut starts, mut started) = (JoinSet::new(), Vec::new());
     for (incarnation, partition) in missing(replicas, state) {
         let id = partition.id;
         let Some(replica) = state.replica_on(partition, replicas.ctx.info.id) else { continue };
@@ -189,7 +189,7 @@ async fn start_concurrently(
                 std::panic::resume_unwind(panic);
             }
         }
-        begun.push((partition, replica));
+        started.push((partition, replica));
         let (replicas, state, orders) = (replicas.clone(), state.clone(), loop_state.column_orders(state));
         starts.spawn(async move {
             match start_one(&replicas, &state, incarnation, (id, replica), orders).await {
@@ -199,11 +199,11 @@ async fn start_concurrently(
         });
     }
     join_each(starts, |()| {}).await;
-    begun.retain(|(partition, _)| replicas.table.hosted(partition.id).is_some());
-    for (partition, replica) in &begun {
-        loop_state.record_start(partition, *replica, begun.len(), replicas.ctx.now());
+    started.retain(|(partition, _)| replicas.table.hosted(partition.id).is_some());
+    for (partition, replica) in &started {
+        loop_state.record_start(partition, *replica, started.len(), replicas.ctx.now());
     }
-    !begun.is_empty()
+    !started.is_empty()
 }
 
 /// The partitions without a running, failed or damaged replica here, each with the incarnation of its set.
@@ -245,9 +245,7 @@ async fn host_one(
     };
     if let Err(error) = done {
         let replica = placed.unwrap_or_default();
-        replicas
-            .table
-            .fail_replica(partition.id, Failure::of_start(replica, &error, replicas.ctx.env.context.clock.boot()));
+        replicas.table.fail_replica(partition.id, Failure::of_start(replica, &error, replicas.ctx.now()));
     }
 }
 
@@ -255,7 +253,7 @@ async fn host_one(
 /// election may need its vote.
 async fn stop_replaced(replicas: &Arc<Replicas>, hosted: &Arc<HostedReplica>, loop_state: &mut LoopState) -> bool {
     let partition = hosted.replica.partition();
-    let now = replicas.ctx.env.context.clock.boot();
+    let now = replicas.ctx.now();
     let since = *loop_state.leaving.entry(partition).or_insert(now);
     let leads = hosted.replica.is_leader();
     let follows = hosted.replica.leader().is_some_and(|leader| leader != replicas.ctx.info.id);
@@ -326,15 +324,12 @@ impl Replicas {
             return hosted.replica.check_removable(replica, REMOVAL_CHECK_TIMEOUT).await.is_ok();
         }
         let request = RedundancyCheckRequest { partition: partition.id, replica };
-        let body: Arc<[u8]> = encode_request(&Caller::default(), &request).into();
+
         let mut nodes: BTreeSet<NodeId> = partition.replicas.iter().map(|replica| replica.node).collect();
         nodes.extend(state.move_of(partition.id).map(|moved| moved.to.node));
         let mut calls = JoinSet::new();
         for to in nodes.into_iter().filter(|to| *to != self.ctx.info.id) {
-            let (peers, body) = (self.ctx.env.peers.clone(), body.clone());
-            calls.spawn(
-                async move { peers.call(to, BLOCKING_CHANNEL, Kind::Spare, &body, REMOVAL_CHECK_TIMEOUT).await },
-            );
+            calls.spawn(self.ctx.call(to, BLOCKING_CHANNEL, Kind::Spare, &request, REMOVAL_CHECK_TIMEOUT));
         }
         // Only the leader can respond with success.
         while let Some(answered) = calls.join_next().await {
@@ -410,18 +405,14 @@ async fn start_placed(
             if stopped || failed || replicas.table.damaged(partition.id, false).is_some() {
                 return Ok(());
             }
-            let hosted =
-                match start_one(replicas, state, set.incarnation, (partition.id, id), loop_state.column_orders(state))
-                    .await
-                {
-                    Ok(hosted) => hosted,
-                    // Record the failure for the old replica, not for its replacement.
-                    Err(error) => {
-                        replicas.table.fail_replica(partition.id, Failure::of_start(id, &error, replicas.ctx.now()));
-                        return Ok(());
-                    }
-                };
-            replicas.add_hosted(hosted);
+            match start_one(replicas, state, set.incarnation, (partition.id, id), loop_state.column_orders(state)).await
+            {
+                Ok(hosted) => replicas.add_hosted(hosted),
+                // Record the failure for the old replica, not for its replacement.
+                Err(error) => {
+                    replicas.table.fail_replica(partition.id, Failure::of_start(id, &error, replicas.ctx.now()))
+                }
+            }
             return Ok(());
         }
         Some(_) => {
@@ -471,11 +462,11 @@ async fn form_if_needed(
         }
         loop_state.forms_left -= 1;
         let mut members: Vec<_> = partition.replicas.iter().map(|replica| (replica.id, replica.node)).collect();
-        let mate = |other: &&NodeInfo| other.zone == replicas.ctx.info.zone && other.id != replicas.ctx.info.id;
+        let same_zone = |other: &&NodeInfo| other.zone == replicas.ctx.info.zone && other.id != replicas.ctx.info.id;
         if planted!(TwoReplicasInOneZone)
-            && let Some(mate) = replicas.ctx.state().map.nodes.iter().find(mate)
+            && let Some(same_zone) = replicas.ctx.state().map.nodes.iter().find(same_zone)
         {
-            members[2].1 = mate.id;
+            members[2].1 = same_zone.id;
         }
         if has_voted {
             tracing::info!(

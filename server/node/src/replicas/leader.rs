@@ -15,10 +15,10 @@ use super::table::ReplicaTable;
 
 impl ReplicaTable {
     /// An index that covers every acknowledged write to the partition's keys.
-    pub(crate) async fn commit_index(&self, partition: PartitionId, limit: Duration) -> Result<LogIndex, ErrorBody> {
+    pub(crate) async fn commit_index(&self, partition: PartitionId, timeout: Duration) -> Result<LogIndex, ErrorBody> {
         let hosted = self.hosted_leader(partition)?;
-        let index = hosted.replica.read_index(limit).await?;
-        hosted.replica.wait_applied(index, limit).await?;
+        let index = hosted.replica.read_index(timeout).await?;
+        hosted.replica.wait_applied(index, timeout).await?;
         hosted.check_not_retired().map(|()| index)
     }
 
@@ -26,9 +26,9 @@ impl ReplicaTable {
         &self,
         hosted: &HostedReplica,
         command: Command,
-        end: BootTime,
+        deadline: BootTime,
     ) -> Result<(), ErrorBody> {
-        let outcome = hosted.replica.propose(command.encode(), end.since(self.ctx.now())).await?.outcome;
+        let outcome = hosted.replica.propose(command.encode(), deadline.since(self.ctx.now())).await?.outcome;
         outcome.transpose().map(drop)
     }
 
@@ -37,7 +37,7 @@ impl ReplicaTable {
         &self,
         hosted: &HostedReplica,
         id: FeatureGroupId,
-        end: BootTime,
+        deadline: BootTime,
     ) -> Result<Arc<ClusterMetadata>, ErrorBody> {
         let logged = logged_schema(hosted, id);
         let is_current = |state: &Arc<ClusterMetadata>| {
@@ -46,7 +46,7 @@ impl ReplicaTable {
         if !is_current(&self.ctx.state()) {
             self.ctx.fetch_metadata(None);
             let mut states = self.ctx.subscribe();
-            _ = stoa_env::timeout(end.since(self.ctx.now()) / 2, states.wait_for(is_current)).await;
+            _ = stoa_env::timeout(deadline.since(self.ctx.now()) / 2, states.wait_for(is_current)).await;
         }
         let behind = || ErrorBody::new(ErrorCode::SchemaNotReady, "this node's catalog is behind");
         Some(self.ctx.state()).filter(is_current).ok_or_else(behind)
@@ -57,13 +57,14 @@ impl ReplicaTable {
         &self,
         hosted: &HostedReplica,
         group: &FeatureGroup,
-        end: BootTime,
+        deadline: BootTime,
     ) -> Result<(), ErrorBody> {
         let is_logged = || logged_schema(hosted, group.id) >= group.schema_version;
         if is_logged() {
             return Ok(());
         }
-        let proposed = propose_schema(hosted, group, self.ctx.state().cluster_version, end.since(self.ctx.now())).await;
+        let proposed =
+            propose_schema(hosted, group, self.ctx.state().cluster_version, deadline.since(self.ctx.now())).await;
         let why =
             proposed.map_or_else(|error| error.message, |()| "the partition has not logged the schema".to_owned());
         if is_logged() { Ok(()) } else { Err(ErrorBody::new(ErrorCode::SchemaNotReady, why)) }
@@ -83,15 +84,7 @@ impl ReplicaTable {
     }
 
     pub(crate) fn hosted_leader(&self, partition: PartitionId) -> Result<Arc<HostedReplica>, ErrorBody> {
-        let Some(hosted) = self.hosted(partition) else {
-            let (code, message) = match self.failure(partition) {
-                Some(failure) => (ErrorCode::ReplicaOut, format!("partition {partition}: {}", failure.why)),
-                None => {
-                    (ErrorCode::NotHere, format!("node {} has no replica of partition {partition}", self.ctx.info.id))
-                }
-            };
-            return Err(ErrorBody::new(code, message));
-        };
+        let Some(hosted) = self.hosted(partition) else { return Err(self.not_hosted(partition)) };
         if !hosted.replica.is_leader() {
             let message = format!("node {} is not the leader of partition {partition}", self.ctx.info.id);
             return Err(ErrorBody {
@@ -100,6 +93,14 @@ impl ReplicaTable {
             });
         }
         Ok(hosted)
+    }
+
+    /// The error for a request to a partition that has no running replica on this node.
+    pub(crate) fn not_hosted(&self, partition: PartitionId) -> ErrorBody {
+        if let Some(failure) = self.failure(partition) {
+            return ErrorBody::new(ErrorCode::ReplicaOut, format!("partition {partition}: {}", failure.why));
+        }
+        ErrorBody::new(ErrorCode::NotHere, format!("node {} has no replica of partition {partition}", self.ctx.info.id))
     }
 }
 

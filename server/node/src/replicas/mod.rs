@@ -8,7 +8,6 @@
 
 pub(crate) mod catch_up;
 pub(crate) mod damage;
-mod disk_faults;
 mod epoch_fence;
 pub(crate) mod failures;
 pub(crate) mod freshness;
@@ -16,7 +15,6 @@ mod heartbeats;
 pub(crate) mod hosted;
 pub mod hosting;
 pub(crate) mod leader;
-mod metadata_group;
 mod raft_messages;
 mod removed;
 pub(crate) mod restart;
@@ -29,15 +27,11 @@ pub(crate) mod time;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use self::catch_up::catch_up;
 pub(crate) use self::catch_up::{HYDRATION_DELAY_MAX, StartupCatchUp};
 pub(crate) use self::failures::Failure;
-use self::heartbeats::send_heartbeats;
 pub(crate) use self::hosted::HostedReplica;
-use self::hosting::host_partitions;
 pub(crate) use self::leader::logged_schema;
 use self::rollback_check::{RollbackCheck, report_positions, save_positions};
-use self::schemas::propagate_schemas;
 pub(crate) use self::schemas::{propose_schema, schema_entry};
 pub(crate) use self::table::ReplicaTable;
 pub(crate) use self::time::ClusterTime;
@@ -66,10 +60,10 @@ impl Replicas {
 
     /// Starts the background loops.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_critical("host partitions", host_partitions(self.clone()));
-        self.ctx.spawn_critical("propagate schemas", propagate_schemas(self.clone()));
-        self.ctx.spawn_critical("catch up", catch_up(self.clone()));
-        self.ctx.spawn_critical("send heartbeats", send_heartbeats(self.clone()));
+        self.ctx.spawn_critical("host partitions", hosting::host_partitions(self.clone()));
+        self.ctx.spawn_critical("propagate schemas", schemas::propagate_schemas(self.clone()));
+        self.ctx.spawn_critical("catch up", catch_up::catch_up(self.clone()));
+        self.ctx.spawn_critical("send heartbeats", heartbeats::send_heartbeats(self.clone()));
         self.clock.start();
     }
 

@@ -34,7 +34,7 @@ impl Replicas {
                 Some(hosted) if hosted.replica.id() == envelope.to => {
                     let response = hosted.replica.handle(call).await;
                     if response.is_append_accepted() {
-                        hosted.followed.store(self.ctx.env.context.clock.boot().0, Ordering::Relaxed);
+                        hosted.leader_seen_at.store(self.ctx.now().0, Ordering::Relaxed);
                     }
                     response
                 }

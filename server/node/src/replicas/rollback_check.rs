@@ -20,18 +20,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use stoa_env::{Bounds, BoxedDisk, Channel, Disk, Gauge, JoinSet, planted};
-use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
+use stoa_protocol::codec::{Reader, Wire, get_list, put_list};
 use stoa_protocol::limits::NODES_MAX;
-use stoa_protocol::message::{Caller, Kind, RollbackCheckAnswer, RollbackCheckRequest, WalPosition, encode_request};
+use stoa_protocol::message::{Kind, RollbackCheckAnswer, RollbackCheckRequest, WalPosition};
 use stoa_protocol::{ErrorCode, NodeId};
 use stoa_raft::CallError;
 
 use super::Replicas;
-use crate::context::{LOOP_INTERVAL, NodeError, join_each, lock, write_atomic};
+use crate::context::{LOOP_INTERVAL, NodeError, join_each, lock, read_if_exists, verify_checksum, write_atomic};
 
 /// How often an advanced log position is reported to peers.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -48,8 +48,8 @@ const DIRECTORIES_MAX: usize = 2;
 const FILE: &str = "witness";
 const MAGIC: &[u8; 8] = b"STOAWIT1";
 /// The file that marks the directory as outdated, with the reason.
-const OLD_FILE: &str = "old-image";
-const OLD_FILE_BYTES_MAX: usize = 4 << 10;
+const OUTDATED_FILE: &str = "old-image";
+const OUTDATED_FILE_BYTES_MAX: usize = 4 << 10;
 /// Fits all nodes, with two directories each.
 const FILE_BYTES_MAX: usize = 64 + NODES_MAX * (12 + DIRECTORIES_MAX * 24);
 
@@ -66,23 +66,15 @@ stoa_protocol::wire_struct!(PeerPosition { incarnation, height });
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct PeerPositions {
     node: NodeId,
-    of: Vec<PeerPosition>,
+    positions: Vec<PeerPosition>,
 }
 
-impl Wire for PeerPositions {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.node.put(out);
-        put_list(&self.of, out);
-    }
-    fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { node: Wire::get(input)?, of: get_list(input, "data directories")? })
-    }
-}
+stoa_protocol::wire_struct!(PeerPositions { node, positions: list });
 
 /// The log positions of peers, and what they know of this node's.
 #[derive(Debug)]
 pub(crate) struct RollbackCheck {
-    known: Mutex<State>,
+    inner: Mutex<State>,
     gauges: Gauges,
 }
 
@@ -102,7 +94,7 @@ struct State {
     /// The last position that each peer has acknowledged.
     reported: BTreeMap<NodeId, WalPosition>,
     /// The error, if a peer has detected a rollback of this data directory.
-    old: Option<String>,
+    outdated_reason: Option<String>,
     /// Peers that have sent Raft messages before the check with them has passed.
     unknown: BTreeSet<NodeId>,
 }
@@ -110,12 +102,9 @@ struct State {
 impl RollbackCheck {
     /// Loads the saved positions. A missing or damaged file counts as empty, because running peers report theirs again.
     pub async fn load(disk: &BoxedDisk, bounds: &Bounds) -> Result<Self, NodeError> {
-        let bytes = match disk.read(Path::new(FILE), FILE_BYTES_MAX).await {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                return Ok(Self::new(BTreeMap::new(), bounds));
-            }
-            Err(source) => return Err(NodeError::Io { doing: format!("reading the file {FILE}"), source }),
+        let failed = |source| NodeError::Io { doing: format!("reading the file {FILE}"), source };
+        let Some(bytes) = read_if_exists(disk, FILE, FILE_BYTES_MAX).await.map_err(failed)? else {
+            return Ok(Self::new(BTreeMap::new(), bounds));
         };
         let seen = decode(&bytes).unwrap_or_else(|| {
             tracing::warn!("the file {FILE} is damaged; the recorded log positions of other nodes are lost");
@@ -132,30 +121,26 @@ impl RollbackCheck {
             unknown: bounds.node_gauge("witness: nodes to be asked to vouch", NODES_MAX as u64),
         };
         gauges.nodes.observe_len(seen.len());
-        Self { known: Mutex::new(State { seen, ..State::default() }), gauges }
+        Self { inner: Mutex::new(State { seen, ..State::default() }), gauges }
     }
 
     /// Fails if an earlier startup has marked the data directory as outdated.
     pub async fn check(disk: &BoxedDisk) -> Result<(), NodeError> {
-        match disk.read(Path::new(OLD_FILE), OLD_FILE_BYTES_MAX).await {
+        match disk.read(Path::new(OUTDATED_FILE), OUTDATED_FILE_BYTES_MAX).await {
             Ok(why) => Err(NodeError::FoundOld { why: String::from_utf8_lossy(&why).into_owned() }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-            Err(source) => Err(NodeError::Io { doing: format!("reading the file {OLD_FILE}"), source }),
+            Err(source) => Err(NodeError::Io { doing: format!("reading the file {OUTDATED_FILE}"), source }),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        lock(&self.known)
     }
 
     /// Records a peer's position, and returns the highest seen for that data directory. `current` is the peer's
     /// registered directory, which is never evicted for another.
     fn observe(&self, from: NodeId, reported: &RollbackCheckRequest, current: Option<u64>) -> WalPosition {
-        let mut known = self.lock();
-        if !known.seen.contains_key(&from) && known.seen.len() >= NODES_MAX {
+        let mut inner = lock(&self.inner);
+        if !inner.seen.contains_key(&from) && inner.seen.len() >= NODES_MAX {
             return reported.height;
         }
-        let of = known.seen.entry(from).or_default();
+        let of = inner.seen.entry(from).or_default();
         let before = of.iter().find(|position| position.incarnation == reported.incarnation).copied();
         let seen = before.map_or(reported.height, |before| before.height.max(reported.height));
         if before.is_some_and(|before| before.height == seen) {
@@ -170,20 +155,20 @@ impl RollbackCheck {
         }
         of.push(PeerPosition { incarnation: reported.incarnation, height: seen });
         self.gauges.directories.observe_len(of.len());
-        self.gauges.nodes.observe_len(known.seen.len());
-        known.changed = true;
+        self.gauges.nodes.observe_len(inner.seen.len());
+        inner.changed = true;
         if restarted {
-            known.reported.remove(&from);
+            inner.reported.remove(&from);
         }
         seen
     }
 
     /// Schedules a check with a peer that has sent a Raft message.
     fn request_check(&self, node: NodeId) {
-        let mut known = self.lock();
-        if known.unknown.len() < NODES_MAX {
-            known.unknown.insert(node);
-            self.gauges.unknown.observe_len(known.unknown.len());
+        let mut inner = lock(&self.inner);
+        if inner.unknown.len() < NODES_MAX {
+            inner.unknown.insert(node);
+            self.gauges.unknown.observe_len(inner.unknown.len());
         }
     }
 }
@@ -191,19 +176,17 @@ impl RollbackCheck {
 fn encode(seen: &BTreeMap<NodeId, Vec<PeerPosition>>) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     let list: Vec<PeerPositions> =
-        seen.iter().map(|(node, of)| PeerPositions { node: *node, of: of.clone() }).collect();
+        seen.iter().map(|(node, of)| PeerPositions { node: *node, positions: of.clone() }).collect();
     put_list(&list, &mut out);
     crc32fast::hash(&out).put(&mut out);
     out
 }
 
 fn decode(bytes: &[u8]) -> Option<BTreeMap<NodeId, Vec<PeerPosition>>> {
-    let (body, crc) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
-    let body = (crc32fast::hash(body).to_le_bytes() == crc).then_some(body)?;
-    let mut input = Reader::new(body.strip_prefix(MAGIC)?);
+    let mut input = Reader::new(verify_checksum(bytes)?.strip_prefix(MAGIC)?);
     let list: Vec<PeerPositions> = get_list(&mut input, "nodes").ok()?;
     input.finish().ok()?;
-    Some(list.into_iter().map(|node| (node.node, node.of)).collect())
+    Some(list.into_iter().map(|node| (node.node, node.positions)).collect())
 }
 
 impl Replicas {
@@ -226,18 +209,15 @@ impl Replicas {
     fn checking_peers(&self) -> BTreeSet<NodeId> {
         let me = self.ctx.info.id;
         let state = self.ctx.state();
-        let mut nodes = std::mem::take(&mut self.rollback_check.lock().unknown);
+        let mut nodes = std::mem::take(&mut lock(&self.rollback_check.inner).unknown);
         for partition in state.map.sets.iter().flat_map(|set| &set.partitions) {
-            let coming = state.move_of(partition.id).map(|moved| moved.to);
-            let placed = partition.replicas.iter().chain(&coming).map(|replica| replica.node);
+            let incoming = state.move_of(partition.id).map(|moved| moved.to);
+            let placed = partition.replicas.iter().chain(&incoming).map(|replica| replica.node);
             if placed.clone().any(|node| node == me) {
                 nodes.extend(placed);
             }
         }
-        let members: Vec<NodeId> = match state.map.root.is_empty() {
-            true => self.ctx.options.root.iter().map(|member| member.node).collect(),
-            false => state.map.root.iter().map(|replica| replica.node).collect(),
-        };
+        let members = self.table.metadata_nodes();
         if members.contains(&me) || self.table.metadata_replica().is_some() {
             nodes.extend(members);
         }
@@ -258,18 +238,16 @@ impl Replicas {
             // log.
             let passed = self.ctx.env.rollback_checks.has_passed(to);
             let height = if passed { self.ctx.env.wal.height() } else { self.ctx.env.wal.found_height() };
-            if passed && self.rollback_check.lock().reported.get(&to) == Some(&height) {
+            if passed && lock(&self.rollback_check.inner).reported.get(&to) == Some(&height) {
                 continue;
             }
-            let (peers, incarnation) = (self.ctx.env.peers.clone(), self.ctx.info.incarnation);
-            calls.spawn(async move {
-                let body = encode_request(&Caller::default(), &RollbackCheckRequest { incarnation, height });
-                (to, height, peers.call(to, Channel::Liveness, Kind::Witness, &body, CHECK_TIMEOUT).await)
-            });
+            let request = RollbackCheckRequest { incarnation: self.ctx.info.incarnation, height };
+            let call = self.ctx.call(to, Channel::Liveness, Kind::Witness, &request, CHECK_TIMEOUT);
+            calls.spawn(async move { (to, height, call.await) });
         }
         join_each(calls, |(to, height, response)| self.handle_check_response(to, height, response)).await;
-        let old = self.rollback_check.lock().old.clone();
-        if let Some(why) = old {
+        let outdated_reason = lock(&self.rollback_check.inner).outdated_reason.clone();
+        if let Some(why) = outdated_reason {
             self.stop_as_outdated(why).await;
         }
         checking_peers.iter().all(|node| self.ctx.env.rollback_checks.has_passed(*node))
@@ -277,7 +255,7 @@ impl Replicas {
 
     /// Stops the node, and marks its data directory so that it does not start again.
     pub(crate) async fn stop_as_outdated(&self, why: String) {
-        if let Err(error) = write_atomic(&self.ctx.env.disk, OLD_FILE, why.clone().into_bytes()).await {
+        if let Err(error) = write_atomic(&self.ctx.env.disk, OUTDATED_FILE, why.clone().into_bytes()).await {
             tracing::error!(%error, "cannot mark the data directory as outdated");
         }
         self.ctx.fail(why);
@@ -295,13 +273,13 @@ impl Replicas {
         if seen > reported && !planted!(BelieveOldDisk) {
             let error = NodeError::OldDisk { node: self.ctx.info.id, by, seen, found: self.ctx.env.wal.found_height() };
             self.ctx.env.rollback_checks.clear();
-            self.rollback_check.lock().old = Some(error.to_string());
+            lock(&self.rollback_check.inner).outdated_reason = Some(error.to_string());
             return;
         }
-        if self.rollback_check.lock().old.is_some() {
+        if lock(&self.rollback_check.inner).outdated_reason.is_some() {
             return;
         }
-        self.rollback_check.lock().reported.insert(by, reported);
+        lock(&self.rollback_check.inner).reported.insert(by, reported);
         if self.ctx.env.rollback_checks.record_pass(by) {
             tracing::debug!(by = by.0, "a peer confirmed that this data directory is up to date");
         }
@@ -310,16 +288,16 @@ impl Replicas {
     /// Saves the positions of peers, if they have changed.
     async fn write_positions(&self) {
         let bytes = {
-            let mut known = self.rollback_check.lock();
-            if !std::mem::take(&mut known.changed) {
+            let mut inner = lock(&self.rollback_check.inner);
+            if !std::mem::take(&mut inner.changed) {
                 return;
             }
-            encode(&known.seen)
+            encode(&inner.seen)
         };
         if let Err(error) = write_atomic(&self.ctx.env.disk, FILE, bytes).await {
             // A full or failing disk is handled by the log. This write is simply retried.
             tracing::warn!(%error, "cannot save the log positions of other nodes");
-            self.rollback_check.lock().changed = true;
+            lock(&self.rollback_check.inner).changed = true;
         }
     }
 }
@@ -370,7 +348,7 @@ mod tests {
             WalPosition { segment: 3, offset: 0 },
             "it is the one that the cluster knows"
         );
-        assert_eq!(rollback_check.lock().seen[&NodeId(3)].len(), DIRECTORIES_MAX);
+        assert_eq!(lock(&rollback_check.inner).seen[&NodeId(3)].len(), DIRECTORIES_MAX);
     }
 
     #[tokio::test]
@@ -378,21 +356,21 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
         assert!(RollbackCheck::check(&disk).await.is_ok());
-        write_atomic(&disk, OLD_FILE, b"it is old".to_vec()).await.unwrap();
+        write_atomic(&disk, OUTDATED_FILE, b"it is old".to_vec()).await.unwrap();
         let refused = RollbackCheck::check(&disk).await.unwrap_err().to_string();
-        assert!(refused.contains("it is old") && refused.contains(OLD_FILE), "{refused}");
+        assert!(refused.contains("it is old") && refused.contains(OUTDATED_FILE), "{refused}");
     }
 
     #[test]
     fn a_restarted_peer_gets_the_position_again() {
         let rollback_check = RollbackCheck::new(BTreeMap::new(), &Bounds::default());
-        let report_positions = || rollback_check.lock().reported.insert(NodeId(3), WalPosition::default());
+        let report_positions = || lock(&rollback_check.inner).reported.insert(NodeId(3), WalPosition::default());
         rollback_check.observe(NodeId(3), &reported(7, 2, 100), None);
         report_positions();
         rollback_check.observe(NodeId(3), &reported(7, 2, 200), None);
-        assert!(rollback_check.lock().reported.contains_key(&NodeId(3)));
+        assert!(lock(&rollback_check.inner).reported.contains_key(&NodeId(3)));
         rollback_check.observe(NodeId(3), &reported(7, 3, 0), None);
-        assert!(!rollback_check.lock().reported.contains_key(&NodeId(3)), "every start begins a segment");
+        assert!(!lock(&rollback_check.inner).reported.contains_key(&NodeId(3)), "every start begins a segment");
     }
 
     #[tokio::test]
@@ -404,11 +382,11 @@ mod tests {
             rollback_check.observe(NodeId(node), &reported(7, 2, 100), None);
             rollback_check.observe(NodeId(node), &reported(8, 2, 100), None);
         }
-        let seen = rollback_check.lock().seen.clone();
+        let seen = lock(&rollback_check.inner).seen.clone();
         assert_eq!(seen.len(), NODES_MAX, "no more than there are nodes");
         let bytes = encode(&seen);
         write_atomic(&disk, FILE, bytes.clone()).await.unwrap();
-        assert_eq!(RollbackCheck::load(&disk, &Bounds::default()).await.unwrap().lock().seen, seen);
+        assert_eq!(lock(&RollbackCheck::load(&disk, &Bounds::default()).await.unwrap().inner).seen, seen);
         let small = encode(&seen.into_iter().take(1).collect());
         for bit in 0..small.len() * 8 {
             let mut copy = small.clone();

@@ -81,10 +81,10 @@ pub(crate) async fn propose_schema(
     hosted: &HostedReplica,
     group: &FeatureGroup,
     cluster_version: u32,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<(), ErrorBody> {
     let Some(command) = schema_entry(group, cluster_version) else { return Ok(()) };
-    if let Some(Err(error)) = hosted.replica.propose(command, limit).await?.outcome {
+    if let Some(Err(error)) = hosted.replica.propose(command, timeout).await?.outcome {
         tracing::error!(group = group.full_name(), %error, "a schema was rejected");
     }
     Ok(())

@@ -11,6 +11,7 @@ use stoa_store::PartitionReader;
 use super::hosted::HostedReplica;
 use crate::context::lock;
 
+#[derive(Default)]
 pub(crate) struct Serving {
     table: RwLock<Table>,
     /// Earlier snapshots that reads still hold for one cache window. They are dropped here, so that a read never has to
@@ -19,6 +20,7 @@ pub(crate) struct Serving {
 }
 
 /// Sorted by partition ID.
+#[derive(Default)]
 pub(crate) struct Table(Arc<[(PartitionId, Served)]>);
 
 pub(crate) struct Served {
@@ -29,10 +31,6 @@ pub(crate) struct Served {
 }
 
 impl Serving {
-    pub fn new() -> Self {
-        Self { table: RwLock::new(Table(Arc::new([]))), replaced: Mutex::default() }
-    }
-
     pub fn table(&self) -> Table {
         Table(self.table.read().unwrap_or_else(PoisonError::into_inner).0.clone())
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use stoa_env::{BootTime, BoundStats};
-use stoa_protocol::{METADATA_PARTITION, PartitionId};
+use stoa_protocol::{METADATA_PARTITION, NodeId, PartitionId};
 use stoa_raft::Replica;
 use stoa_raft::wal::RecoveredGroup;
 
@@ -20,16 +20,16 @@ use crate::context::{LOOP_INTERVAL, NodeContext, lock};
 pub(crate) struct ReplicaTable {
     pub(crate) ctx: Arc<NodeContext>,
     /// The replica of the metadata group.
-    pub(crate) root: RwLock<Option<Arc<Replica>>>,
+    pub(crate) metadata: RwLock<Option<Arc<Replica>>>,
     pub(crate) partitions: RwLock<BTreeMap<PartitionId, Arc<HostedReplica>>>,
     pub(crate) serving: Serving,
     /// The logs that were found at startup, until their replicas start.
     pub(crate) recovered: Mutex<BTreeMap<u64, RecoveredGroup>>,
     pub(crate) failures: Mutex<BTreeMap<PartitionId, Failure>>,
     /// Why the cluster rejects this node's data directory, if it does.
-    pub(crate) refused: Mutex<Option<String>>,
+    pub(crate) rejection: Mutex<Option<String>>,
     /// Why replicas that are missing from the write-ahead log must not start, if it is damaged.
-    pub(super) lost: Option<String>,
+    pub(super) unattributed_damage: Option<String>,
     /// The log's syncs and size when a write began to wait for it, and when that was.
     pub(super) log_wait: Mutex<Option<([u64; 2], BootTime)>>,
 }
@@ -38,13 +38,13 @@ impl ReplicaTable {
     pub(crate) fn new(ctx: &Arc<NodeContext>, recovered: BTreeMap<u64, RecoveredGroup>, damage: Damage) -> Arc<Self> {
         Arc::new(Self {
             ctx: ctx.clone(),
-            root: RwLock::default(),
+            metadata: RwLock::default(),
             partitions: RwLock::default(),
-            serving: Serving::new(),
+            serving: Serving::default(),
             recovered: Mutex::new(recovered),
             failures: Mutex::new(damage.groups.into_iter().map(|(id, why)| (id, Failure::of_log(why))).collect()),
-            refused: Mutex::default(),
-            lost: damage.unknown,
+            rejection: Mutex::default(),
+            unattributed_damage: damage.unknown,
             log_wait: Mutex::default(),
         })
     }
@@ -101,13 +101,54 @@ impl ReplicaTable {
     pub(crate) fn is_catching_up(&self) -> bool {
         let state = self.ctx.state();
         let partitions = state.map.sets.iter().flat_map(|set| &set.partitions);
-        let mut ours = partitions.filter(|partition| partition.replicas.iter().any(|r| r.node == self.ctx.info.id));
-        ours.any(|partition| {
+        let mut assigned = partitions.filter(|partition| partition.replicas.iter().any(|r| r.node == self.ctx.info.id));
+        assigned.any(|partition| {
             let hosted = self.hosted(partition.id);
             // Do not wait for a replica that has failed to start.
-            let may_come = self.failure(partition.id).is_none();
-            may_come
+            let may_start = self.failure(partition.id).is_none();
+            may_start
                 && hosted.is_none_or(|hosted| !hosted.replica.is_caught_up() && hosted.replica.halt_reason().is_none())
         })
+    }
+
+    /// This node's replica of the metadata group, if it has one.
+    pub(crate) fn metadata_replica(&self) -> Option<Arc<Replica>> {
+        self.metadata.read().unwrap_or_else(|e| e.into_inner()).clone()
+    }
+
+    /// This node's replica of the metadata group, if it considers itself the leader.
+    pub(crate) fn metadata_leader(&self) -> Option<Arc<Replica>> {
+        self.metadata_replica().filter(|replica| replica.is_leader())
+    }
+
+    /// Whether the local metadata replica receives updates: it has not halted, is a member, and hears from a leader.
+    /// One that was replaced while the node was down has no leader.
+    pub(crate) fn has_working_metadata_replica(&self) -> bool {
+        let works = |replica: &Replica| replica.halt_reason().is_none() && replica.is_member();
+        self.metadata_replica().is_some_and(|replica| works(&replica) && replica.live_leader().is_some())
+    }
+
+    /// Whether this node leads the metadata group and has recently heard from a quorum.
+    pub(crate) fn leads_metadata(&self) -> bool {
+        let acked = self.metadata_leader().and_then(|replica| replica.quorum_acked());
+        acked.is_some_and(|acked| self.ctx.now().since(acked) < self.ctx.leaderless_max())
+    }
+
+    /// The members of the metadata group: the known leader first, then those in this zone, then the others.
+    pub(crate) fn metadata_nodes(&self) -> Vec<NodeId> {
+        let state = self.ctx.state();
+        let mut nodes: Vec<NodeId> = match state.map.root.is_empty() {
+            true => self.ctx.options.root.iter().map(|member| member.node).collect(),
+            false => state.map.root.iter().map(|replica| replica.node).collect(),
+        };
+        let zone_of = |id: &NodeId| {
+            let known = state.map.node(*id).map(|n| n.zone.clone());
+            known.or_else(|| self.ctx.options.root.iter().find(|m| m.node == *id).map(|m| m.zone.clone()))
+        };
+        nodes.sort_by_key(|id| zone_of(id).as_deref() != Some(self.ctx.info.zone.as_str()));
+        if let Some(leader) = self.metadata_replica().and_then(|root| root.leader()) {
+            nodes.sort_by_key(|id| *id != leader);
+        }
+        nodes
     }
 }

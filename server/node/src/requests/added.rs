@@ -12,6 +12,7 @@ use stoa_protocol::operations::{CLIENT_VERSION, Permission, REQUEST_ID};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
+use crate::maintenance::Maintenance;
 use crate::metadata::Attempt;
 use crate::services::Services;
 
@@ -21,9 +22,9 @@ impl Services {
         from: &PeerIdentity,
         kind: AddedKind,
         body: &[u8],
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let (state, mut attempt) = (self.ctx.state(), Attempt { limit, id: None });
+        let (state, mut attempt) = (self.ctx.state(), Attempt { timeout, id: None });
         macro_rules! request {
             ($kind:ident) => {{
                 let (caller, request) =
@@ -54,94 +55,68 @@ impl Services {
                 request.fields.value(CLIENT_VERSION)?
             }};
         }
+        let Maintenance { backups, data_health, erasure, federation, generations, .. } = &self.maintenance;
         let response = match kind {
             AddedKind::ChangeExtended => self.catalog.change(request!(ChangeExtended), attempt).await,
-            AddedKind::PlanExtended => self.catalog.plan(request!(PlanExtended), limit).await,
+            AddedKind::PlanExtended => self.catalog.plan(request!(PlanExtended), timeout).await,
             AddedKind::BackupExtended => {
-                self.maintenance
-                    .backups
-                    .backup_command(request!(BackupExtended), client_version!(BackupExtended), attempt)
-                    .await
+                backups.backup_command(request!(BackupExtended), client_version!(BackupExtended), attempt).await
             }
             AddedKind::ListGenerations => {
-                self.maintenance
-                    .generations
-                    .list_generations(request!(ListGenerations), client_version!(ListGenerations), limit)
-                    .await
+                generations.list_generations(request!(ListGenerations), client_version!(ListGenerations), timeout).await
             }
-            AddedKind::ListRecentWrites => self.writes.recent_writes(request!(ListRecentWrites), limit).await,
+            AddedKind::ListRecentWrites => self.writes.recent_writes(request!(ListRecentWrites), timeout).await,
             AddedKind::ChangeGeneration => {
                 let checked_against =
                     decode_request::<Tagged<GenerationCommand>>(body)?.1.fields.value(CHECKED_AGAINST)?;
-                self.maintenance
-                    .generations
-                    .change_generation(request!(ChangeGeneration), checked_against, attempt)
-                    .await
+                generations.change_generation(request!(ChangeGeneration), checked_against, attempt).await
             }
             AddedKind::HoldGroups => {
                 let request = request!(HoldGroups);
-                self.maintenance.backups.record_older_lease(&request, client_version!(HoldGroups));
-                self.metadata.hold_groups(request, limit).await
+                backups.record_older_lease(&request, client_version!(HoldGroups));
+                self.metadata.hold_groups(request, timeout).await
             }
-            AddedKind::FenceGeneration => self.writes.fence_generation(request!(FenceGeneration), limit).await,
-            AddedKind::FederateExtended => {
-                self.maintenance.federation.federate(request!(FederateExtended), attempt).await
-            }
-            AddedKind::ListRevocations => {
-                self.maintenance.backups.list_revocations(request!(ListRevocations), limit).await
-            }
-            AddedKind::MergeRevocations => {
-                self.maintenance.backups.merge_revocations(request!(MergeRevocations), attempt).await
-            }
+            AddedKind::FenceGeneration => self.writes.fence_generation(request!(FenceGeneration), timeout).await,
+            AddedKind::FederateExtended => federation.federate(request!(FederateExtended), attempt).await,
+            AddedKind::ListRevocations => backups.list_revocations(request!(ListRevocations), timeout).await,
+            AddedKind::MergeRevocations => backups.merge_revocations(request!(MergeRevocations), attempt).await,
             AddedKind::ListBackupDestinations => {
-                self.maintenance.backups.backup_destinations(request!(ListBackupDestinations), limit).await
+                backups.backup_destinations(request!(ListBackupDestinations), timeout).await
             }
             AddedKind::AddBackupDestination => {
-                self.maintenance.backups.add_backup_destination(request!(AddBackupDestination), attempt).await
+                backups.add_backup_destination(request!(AddBackupDestination), attempt).await
             }
-            AddedKind::DescribePurges => {
-                self.maintenance.erasure.describe_purges(&request!(DescribePurges).0, limit).await
-            }
-            AddedKind::StartPurge => self.maintenance.erasure.start_purge(request!(StartPurge), attempt).await,
-            AddedKind::CheckPurge => self.maintenance.erasure.purge_progress(&request!(CheckPurge).0),
-            AddedKind::RepeatPurge => self.maintenance.erasure.repeat_purge(request!(RepeatPurge), attempt).await,
-            AddedKind::UpdateErasures => {
-                Box::pin(self.maintenance.erasure.update_erasures(request!(UpdateErasures), attempt)).await
-            }
-            AddedKind::ListErasures => {
-                Box::pin(self.maintenance.erasure.list_erasures(request!(ListErasures), limit)).await
-            }
-            AddedKind::ListHistoryWork => {
-                self.maintenance.erasure.list_history_work(request!(ListHistoryWork).0, limit).await
-            }
+            AddedKind::DescribePurges => erasure.describe_purges(&request!(DescribePurges).0, timeout).await,
+            AddedKind::StartPurge => erasure.start_purge(request!(StartPurge), attempt).await,
+            AddedKind::CheckPurge => erasure.purge_progress(&request!(CheckPurge).0),
+            AddedKind::RepeatPurge => erasure.repeat_purge(request!(RepeatPurge), attempt).await,
+            AddedKind::UpdateErasures => Box::pin(erasure.update_erasures(request!(UpdateErasures), attempt)).await,
+            AddedKind::ListErasures => Box::pin(erasure.list_erasures(request!(ListErasures), timeout)).await,
+            AddedKind::ListHistoryWork => erasure.list_history_work(request!(ListHistoryWork).0, timeout).await,
             AddedKind::ListHistoryDestinations => {
-                self.maintenance.erasure.list_history_destinations(request!(ListHistoryDestinations), limit).await
+                erasure.list_history_destinations(request!(ListHistoryDestinations), timeout).await
             }
-            AddedKind::Failover => self.maintenance.federation.failover(request!(Failover), attempt).await,
-            AddedKind::DescribeCopy => self.maintenance.federation.describe_copy(request!(DescribeCopy), limit).await,
-            AddedKind::MovedAfter => self.catalog.moved_after(request!(MovedAfter), limit).await,
-            AddedKind::CountRows => Ok(self.reads.count_rows(request!(CountRows), limit).await?.to_bytes()),
+            AddedKind::Failover => federation.failover(request!(Failover), attempt).await,
+            AddedKind::DescribeCopy => federation.describe_copy(request!(DescribeCopy), timeout).await,
+            AddedKind::MovedAfter => self.catalog.moved_after(request!(MovedAfter), timeout).await,
+            AddedKind::CountRows => Ok(self.reads.count_rows(request!(CountRows), timeout).await?.to_bytes()),
             AddedKind::GetDataHealth => {
-                Ok(Box::pin(self.maintenance.data_health.report_data_health(request!(GetDataHealth), limit))
-                    .await?
-                    .to_bytes())
+                Ok(Box::pin(data_health.report_data_health(request!(GetDataHealth), timeout)).await?.to_bytes())
             }
             AddedKind::ListFindings => {
-                Ok(self.maintenance.data_health.local_findings(from_node(request!(ListFindings))?.as_ref()).to_bytes())
+                Ok(data_health.local_findings(from_node(request!(ListFindings))?.as_ref()).to_bytes())
             }
-            AddedKind::SampleTimes => {
-                Ok(self.maintenance.data_health.sample_times(&from_node(request!(SampleTimes))?).await.to_bytes())
-            }
-            AddedKind::CheckEvents => Ok(self.writes.check_events(request!(CheckEvents), limit).await?.to_bytes()),
+            AddedKind::SampleTimes => Ok(data_health.sample_times(&from_node(request!(SampleTimes))?).await.to_bytes()),
+            AddedKind::CheckEvents => Ok(self.writes.check_events(request!(CheckEvents), timeout).await?.to_bytes()),
             AddedKind::ListStreamMarks => {
-                Ok(self.reads.streams.stream_marks(request!(ListStreamMarks), limit).await?.to_bytes())
+                Ok(self.reads.streams.stream_marks(request!(ListStreamMarks), timeout).await?.to_bytes())
             }
             AddedKind::AcceptClocks => self.replicas.clock.accept_clocks(request!(AcceptClocks)).await,
             AddedKind::RecordLoad => {
                 self.catalog.record_load(request!(RecordLoad), client_version!(RecordLoad), attempt).await
             }
             AddedKind::ReportChecks => self.writes.report_checks(request!(ReportChecks)),
-            AddedKind::ListLoads => self.catalog.list_loads(request!(ListLoads), limit).await,
+            AddedKind::ListLoads => self.catalog.list_loads(request!(ListLoads), timeout).await,
             AddedKind::SetTablePosition => self.catalog.set_table_position(request!(SetTablePosition), attempt).await,
             AddedKind::ListUnserved => self.catalog.list_unserved(request!(ListUnserved)).await,
             AddedKind::FinishRefill => self.catalog.finish_refill(request!(FinishRefill), attempt).await,

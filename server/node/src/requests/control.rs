@@ -18,12 +18,13 @@ use stoa_protocol::zone::{WANTS_ZONE_ALIASES, ZONE_ALIASES, ZoneAliases};
 use stoa_protocol::{ErrorBody, ErrorCode, memory_quota};
 use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
-use super::{LateOptions, decode_control};
+use super::{PostStartOptions, decode_control};
 use crate::access::audit::describe_changes;
 use crate::access::{check_not_dropped, mirrors, open_group};
 use crate::context::CATALOG_WAIT_MAX;
 use crate::maintenance::erasure::{lists, page, plan};
-use crate::maintenance::federation;
+
+use crate::maintenance::{Maintenance, federation};
 use crate::metadata::Attempt;
 use crate::metadata::catalog::listing::list;
 use crate::metadata::catalog::older_clients::{
@@ -34,16 +35,16 @@ use crate::services::Services;
 impl Services {
     pub(super) async fn handle_control(
         &self,
-        late: LateOptions<'_>,
+        options: PostStartOptions<'_>,
         from: &PeerIdentity,
         header: &FrameHeader,
         kind: ControlKind,
         body: Bytes,
     ) -> Result<FramedBody, ErrorBody> {
-        let limit = Duration::from_micros(header.remaining_us);
+        let timeout = Duration::from_micros(header.remaining_us);
         let state = self.ctx.state();
         let catalog = &state.catalog;
-        let mut attempt = Attempt { limit, id: None };
+        let mut attempt = Attempt { timeout, id: None };
         // Decodes, authenticates and authorizes the request, and evaluates to `(principal, request)`.
         macro_rules! request {
             ($kind:ident) => {{
@@ -72,11 +73,12 @@ impl Services {
                 decode_control::<of::$kind>(&body)?.1.fields.value(CLIENT_VERSION)?
             };
         }
+        let Maintenance { backups, erasure, federation, health, recovery, .. } = &self.maintenance;
         let answer = match kind {
             ControlKind::Ping => Ok(Vec::new()),
             ControlKind::Map => {
                 let (_, Empty) = request!(Map);
-                self.handle_map(&state, late.zone_aliases, &decode_control::<of::Map>(&body)?.1.fields)
+                self.handle_map(&state, options.zone_aliases, &decode_control::<of::Map>(&body)?.1.fields)
             }
             ControlKind::View => {
                 let (who, request) = request!(View);
@@ -102,10 +104,10 @@ impl Services {
                 }
                 Ok(page.encode_for(catalog, client_version))
             }
-            ControlKind::Plan => self.catalog.plan(without_extensions(request!(Plan)), limit).await,
+            ControlKind::Plan => self.catalog.plan(without_extensions(request!(Plan)), timeout).await,
             ControlKind::Search => {
                 let (who, request) = request!(Search);
-                Ok(self.catalog.search(request, who, limit).await?.encode_for(catalog, client_version!(Search)))
+                Ok(self.catalog.search(request, who, timeout).await?.encode_for(catalog, client_version!(Search)))
             }
             ControlKind::Lineage => {
                 let (who, request) = request!(Lineage);
@@ -155,26 +157,26 @@ impl Services {
                 catalog.may_read(&who, request.group, &[])?;
                 catalog.check_readable(request.group, &[])?;
                 let _charged = self.access.gate.charge(catalog, &who, &project, request.keys.len(), body.len())?;
-                self.reads.key_status(&request, limit).await.map(|answer| answer.to_bytes())
+                self.reads.key_status(&request, timeout).await.map(|answer| answer.to_bytes())
             }
             // These need no permission: they reveal only session IDs that writers chose, and their sequence numbers.
             ControlKind::Session => {
                 let (_, request) = request!(Session);
-                self.writes.session(request, limit).await.map(|answer| answer.to_bytes())
+                self.writes.session(request, timeout).await.map(|answer| answer.to_bytes())
             }
             ControlKind::NewestSession => {
                 let (_, NewestSessionRequest { partition, upper_half }) = request!(NewestSession);
                 let request = NewestSessionsRequest { partition, upper_halves: vec![upper_half] };
-                self.writes.newest_session(request, limit).await.map(|answer| answer.to_bytes())
+                self.writes.newest_session(request, timeout).await.map(|answer| answer.to_bytes())
             }
             ControlKind::NewestSessions => {
                 let (_, request) = request!(NewestSessions);
-                self.writes.newest_session(request, limit).await.map(|answer| answer.to_bytes())
+                self.writes.newest_session(request, timeout).await.map(|answer| answer.to_bytes())
             }
             ControlKind::Apply => {
                 let (who, request) = request!(Apply);
                 catalog.may_change(&who, &request.definitions, &[])?;
-                self.catalog.check_removed_mirrors(&request.definitions, limit).await?;
+                self.catalog.check_removed_mirrors(&request.definitions, timeout).await?;
                 let changes = describe_changes(catalog, &request.definitions, &ExtensionMap::new(), &[]);
                 let Some(changes) = changes else {
                     return self.catalog.define(request, attempt).await.map(|body| body[..].into());
@@ -186,115 +188,88 @@ impl Services {
                 catalog.may_drop(&who, &request)?;
                 let dropped_ids = catalog.ids_of(&request);
                 let changes = describe_changes(catalog, [], &ExtensionMap::new(), &dropped_ids);
+                let command = MetadataCommand::Drop(request);
                 let Some(changes) = changes else {
-                    return self
-                        .metadata
-                        .change_catalog(MetadataCommand::Drop(request), attempt)
-                        .await
-                        .map(|body| body[..].into());
+                    return self.metadata.change_catalog(command, attempt).await.map(|body| body[..].into());
                 };
-                self.access
-                    .audited(
-                        &who,
-                        "change",
-                        changes,
-                        self.metadata.change_catalog(MetadataCommand::Drop(request), attempt),
-                    )
-                    .await
+                self.metadata.change_audited(&who, "change", changes, command, attempt).await
             }
             ControlKind::Status => {
                 let (_, Empty) = request!(Status);
-                Ok(self.maintenance.health.status().to_bytes())
+                Ok(health.status().to_bytes())
             }
             ControlKind::Health => {
                 let (_, Empty) = request!(Health);
-                Box::pin(self.maintenance.health.cluster_health()).await.map(|health| health.to_bytes())
+                Box::pin(health.cluster_health()).await.map(|answer| answer.to_bytes())
             }
-            ControlKind::Recover => {
-                self.maintenance.recovery.recover(request!(Recover)).await.map(|plan| plan.to_bytes())
-            }
+            ControlKind::Recover => recovery.recover(request!(Recover)).await.map(|plan| plan.to_bytes()),
             ControlKind::Lifecycle => Box::pin(self.placement.lifecycle(request!(Lifecycle), attempt)).await,
             ControlKind::CommitIndex => {
-                self.replicas.table.commit_index(request!(CommitIndex).1, limit).await.map(|index| index.to_bytes())
+                self.replicas.table.commit_index(request!(CommitIndex).1, timeout).await.map(|index| index.to_bytes())
             }
             ControlKind::ExportCatalog => {
-                let export = Box::pin(self.maintenance.backups.export_catalog(request!(ExportCatalog))).await?;
+                let export = Box::pin(backups.export_catalog(request!(ExportCatalog))).await?;
                 check_extensions(&export.extensions, client_version!(ExportCatalog))?;
                 Ok(export.encode_for(catalog, client_version!(ExportCatalog)))
             }
             ControlKind::Sources => {
                 let fields = decode_control::<of::Sources>(&body)?.1.fields;
-                Box::pin(self.catalog.source_status(request!(Sources), &fields, limit)).await
+                Box::pin(self.catalog.source_status(request!(Sources), &fields, timeout)).await
             }
             ControlKind::ReportSources => {
                 let fields = decode_control::<of::ReportSources>(&body)?.1.fields;
-                Box::pin(self.catalog.report_sources(request!(ReportSources), &fields, limit)).await
+                Box::pin(self.catalog.report_sources(request!(ReportSources), &fields, timeout)).await
             }
             ControlKind::ControlSource => Box::pin(self.catalog.control_source(request!(ControlSource), attempt)).await,
             ControlKind::Histories => {
-                Box::pin(self.catalog.histories(&request!(Histories).0, client_version!(Histories), limit)).await
+                Box::pin(self.catalog.histories(&request!(Histories).0, client_version!(Histories), timeout)).await
             }
             ControlKind::ReportHistory => Box::pin(self.catalog.report_history(request!(ReportHistory), attempt)).await,
             ControlKind::FlushHistory => Box::pin(self.catalog.flush_history(request!(FlushHistory), attempt)).await,
-            ControlKind::TrainingSets => Box::pin(self.catalog.training_sets(request!(TrainingSets), limit)).await,
+            ControlKind::TrainingSets => Box::pin(self.catalog.training_sets(request!(TrainingSets), timeout)).await,
             ControlKind::TrainingExports => {
-                Box::pin(self.catalog.training_exports(request!(TrainingExports), limit)).await
+                Box::pin(self.catalog.training_exports(request!(TrainingExports), timeout)).await
             }
             ControlKind::ChangeTraining => {
                 Box::pin(self.catalog.change_training(request!(ChangeTraining), attempt)).await
             }
             ControlKind::Backup => {
-                Box::pin(self.maintenance.backups.backup_command(
-                    without_extensions(request!(Backup)),
-                    client_version!(Backup),
-                    attempt,
-                ))
-                .await
+                Box::pin(backups.backup_command(without_extensions(request!(Backup)), client_version!(Backup), attempt))
+                    .await
             }
             ControlKind::Locate => Ok(federation::locate(catalog, request!(Locate)).to_bytes()),
-            ControlKind::Federation => {
-                Box::pin(self.maintenance.federation.federation_status(&request!(Federation).0, limit)).await
-            }
+            ControlKind::Federation => Box::pin(federation.federation_status(&request!(Federation).0, timeout)).await,
             ControlKind::Federate => {
-                Box::pin(self.maintenance.federation.federate(without_extensions(request!(Federate)), attempt)).await
+                Box::pin(federation.federate(without_extensions(request!(Federate)), attempt)).await
             }
-            ControlKind::Sync => {
-                Box::pin(self.maintenance.federation.sync(request!(Sync), client_version!(Sync), limit)).await
-            }
-            ControlKind::Progress => Box::pin(self.maintenance.federation.progress(request!(Progress), attempt)).await,
+            ControlKind::Sync => Box::pin(federation.sync(request!(Sync), client_version!(Sync), timeout)).await,
+            ControlKind::Progress => Box::pin(federation.progress(request!(Progress), attempt)).await,
             ControlKind::Fence => {
-                Box::pin(self.writes.fence_writes(request!(Fence), limit)).await.map(|index| index.to_bytes())
+                Box::pin(self.writes.fence_writes(request!(Fence), timeout)).await.map(|index| index.to_bytes())
             }
             ControlKind::Restore | ControlKind::Replace => {
                 let requested = request!(Restore, for);
                 // Mirror threads charge the background CPU budget without waiting for it, so they are throttled here.
                 self.ctx.background().pay_cpu(Duration::ZERO).await;
                 // The restore may just have added to the erasure lists.
-                self.ctx.wait_version(header.map_version, (limit / 2).min(CATALOG_WAIT_MAX)).await?;
-                let counts = Box::pin(self.writes.restore_rows(requested, kind, limit)).await?;
+                self.ctx.wait_version(header.map_version, (timeout / 2).min(CATALOG_WAIT_MAX)).await?;
+                let counts = Box::pin(self.writes.restore_rows(requested, kind, timeout)).await?;
                 let mut response = Tagged::from(Empty);
                 response.fields.set(RESTORE_COUNTS, client_version!(Restore).map(|_| &counts));
                 Ok(response.to_bytes())
             }
-            ControlKind::Erase => Box::pin(self.maintenance.erasure.erase(request!(Erase), attempt)).await,
+            ControlKind::Erase => Box::pin(erasure.erase(request!(Erase), attempt)).await,
             ControlKind::ErasureLists => Ok(lists(&state, &request!(ErasureLists).0).to_bytes()),
             ControlKind::ErasurePage => page(&state, request!(ErasurePage)).map(|page| page.to_bytes()),
             ControlKind::ErasurePlan => plan(&state, request!(ErasurePlan)).map(|plan| plan.to_bytes()),
-            ControlKind::Purge => {
-                let requested = request!(Purge);
+            ControlKind::Purge | ControlKind::PurgeMirror => {
+                let (requested, kind) = match kind {
+                    ControlKind::Purge => (request!(Purge), Kind::Purge),
+                    _ => (request!(PurgeMirror), Kind::PurgeMirror),
+                };
                 // The erasure list selects the rows to delete, so it must be at least as new as the caller's.
-                self.ctx.wait_version(header.map_version, (limit / 2).min(CATALOG_WAIT_MAX)).await?;
-                Box::pin(self.maintenance.erasure.purge(requested, Kind::Purge, limit))
-                    .await
-                    .map(|purged| purged.to_bytes())
-            }
-            ControlKind::PurgeMirror => {
-                let requested = request!(PurgeMirror);
-                // The erasure list selects the rows to delete, so it must be at least as new as the caller's.
-                self.ctx.wait_version(header.map_version, (limit / 2).min(CATALOG_WAIT_MAX)).await?;
-                Box::pin(self.maintenance.erasure.purge(requested, Kind::PurgeMirror, limit))
-                    .await
-                    .map(|purged| purged.to_bytes())
+                self.ctx.wait_version(header.map_version, (timeout / 2).min(CATALOG_WAIT_MAX)).await?;
+                Box::pin(erasure.purge(requested, kind, timeout)).await.map(|purged| purged.to_bytes())
             }
             ControlKind::Memory => {
                 let (who, Empty) = request!(Memory);
@@ -311,8 +286,7 @@ impl Services {
             }
             ControlKind::Room => {
                 let ((who, Empty), fields) = (request!(Room), decode_control::<of::Room>(&body)?.1.fields);
-                let mut response =
-                    self.maintenance.health.with_hydration(self.writes.memory.memory_usage(), &fields)?;
+                let mut response = health.with_hydration(self.writes.memory.memory_usage(), &fields)?;
                 let wanted = fields.value(memory_quota::WANTS_USAGE)?;
                 let usage = wanted.map(|is_detailed| self.writes.memory.usage_for(&who, is_detailed));
                 response.fields.set(memory_quota::USAGE, usage.as_ref());
@@ -320,7 +294,7 @@ impl Services {
             }
             ControlKind::Version => {
                 let (_, Empty) = request!(Version);
-                self.metadata.newest_version(limit).await.map(|answer| answer.to_bytes())
+                self.metadata.newest_version(timeout).await.map(|answer| answer.to_bytes())
             }
             ControlKind::Placement => {
                 let (who, request) = request!(Placement);

@@ -44,7 +44,7 @@ fn decode_control<O: Operation>(body: &[u8]) -> Result<(Caller, Tagged<O::Reques
 
 /// The options that the process sets on a [`Node`](crate::Node) after it has started.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct LateOptions<'a> {
+pub(crate) struct PostStartOptions<'a> {
     pub spans: Option<&'a SpanSink>,
     pub zone_aliases: Option<&'a ZoneAliases>,
 }
@@ -53,14 +53,14 @@ impl Services {
     /// Handles one frame. Bytes that are not a frame get an empty response.
     pub(crate) fn handle_frame<'a>(
         &'a self,
-        late: LateOptions<'a>,
+        options: PostStartOptions<'a>,
         from: &'a PeerIdentity,
         request: Bytes,
     ) -> BoxFuture<'a, Bytes> {
-        Box::pin(self.respond(late, from, request))
+        Box::pin(self.respond(options, from, request))
     }
 
-    async fn respond(&self, late: LateOptions<'_>, from: &PeerIdentity, request: Bytes) -> Bytes {
+    async fn respond(&self, options: PostStartOptions<'_>, from: &PeerIdentity, request: Bytes) -> Bytes {
         let (header, body) = match decode_frame(&request) {
             Ok(parts) => parts,
             Err(FrameError::NotAFrame | FrameError::Damaged(_)) => return Bytes::new(),
@@ -73,9 +73,9 @@ impl Services {
             }
         };
         if header.kind == Kind::Traced as u16 {
-            return Box::pin(self.handle_traced(late, from, header, body)).await;
+            return Box::pin(self.handle_traced(options, from, header, body)).await;
         }
-        self.response_frame(from, &header, &body, self.dispatch(late, from, &header, body.clone()).await)
+        self.response_frame(from, &header, &body, self.dispatch(options, from, &header, body.clone()).await)
     }
 
     /// Encodes the response to the request with this header and body.
@@ -148,7 +148,7 @@ impl Services {
 
     pub(crate) async fn dispatch(
         &self,
-        late: LateOptions<'_>,
+        options: PostStartOptions<'_>,
         from: &PeerIdentity,
         header: &FrameHeader,
         body: Bytes,
@@ -166,7 +166,7 @@ impl Services {
             return Err(ErrorBody::new(ErrorCode::WrongCluster, message));
         }
         self.replicas.check_epoch(from, kind, header)?;
-        let limit = Duration::from_micros(header.remaining_us);
+        let timeout = Duration::from_micros(header.remaining_us);
         // Pings are exempt from the request limits, because they show whether a node is alive. So are peers: their few
         // connections bound their cost, and no client can be served without them. Their requests for HTTP callers do
         // count.
@@ -180,7 +180,7 @@ impl Services {
             && self.ctx.state().catalog.has_hidden()
         {
             let _permit = self.ctx.requests.reserve_catalog_wait()?;
-            self.ctx.wait_version(header.map_version, (limit / 2).min(CATALOG_WAIT_MAX)).await?;
+            self.ctx.wait_version(header.map_version, (timeout / 2).min(CATALOG_WAIT_MAX)).await?;
         }
         if (is_of_catalog || kind == Kind::Health) && self.ctx.map_version() < header.map_version {
             // Requests that carry definitions are rare and interactive, so they may be larger.
@@ -196,15 +196,17 @@ impl Services {
             let _permit = counted.then(|| self.ctx.requests.reserve_catalog_wait()).transpose()?;
             let _bytes = (counted && may_be_large).then(|| self.ctx.requests.reserve(body.len())).transpose()?;
             // Time out early, so that the error reaches the caller before its deadline.
-            self.ctx.wait_version(header.map_version, (limit / 4 * 3).min(CATALOG_WAIT_MAX)).await?;
+            self.ctx.wait_version(header.map_version, (timeout / 4 * 3).min(CATALOG_WAIT_MAX)).await?;
         }
         let _permit = counted.then(|| self.ctx.requests.reserve(body.len())).transpose()?;
         if self.metadata.check_timeline(kind, header.map_version).is_err() {
-            Box::pin(self.metadata.await_timeline(kind, header.map_version, limit)).await?;
+            Box::pin(self.metadata.await_timeline(kind, header.map_version, timeout)).await?;
         }
         let kind = match kind {
             AnyKind::Base(kind) => kind,
-            AnyKind::Added(kind) => return Ok(Box::pin(self.handle_added(from, kind, &body, limit)).await?[..].into()),
+            AnyKind::Added(kind) => {
+                return Ok(Box::pin(self.handle_added(from, kind, &body, timeout)).await?[..].into());
+            }
         };
         match kind.route() {
             Route::Node(kind) => {
@@ -214,17 +216,17 @@ impl Services {
                         format!("{kind:?} requests are accepted only from cluster nodes"),
                     ));
                 };
-                Box::pin(self.handle_peer(*id, kind, body, limit)).await.map(|body| body[..].into())
+                Box::pin(self.handle_peer(*id, kind, body, timeout)).await.map(|body| body[..].into())
             }
-            Route::Data(DataKind::Read) => self.reads.handle_read(from, &body, limit).await,
-            Route::Data(DataKind::Changes) => Box::pin(self.reads.streams.handle_changes(from, &body, limit)).await,
+            Route::Data(DataKind::Read) => self.reads.handle_read(from, &body, timeout).await,
+            Route::Data(DataKind::Changes) => Box::pin(self.reads.streams.handle_changes(from, &body, timeout)).await,
             Route::Data(DataKind::Scan) => Box::pin(self.reads.streams.handle_scan(from, &body)).await,
             Route::Data(DataKind::Write) => self.writes.handle_write(from, header, &body).await,
             Route::Data(DataKind::Traced) => {
                 Err(ErrorBody::new(ErrorCode::Forbidden, "traced requests cannot be nested"))
             }
             // Boxed, or the future of every write would be as large as that of the largest control request.
-            Route::Control(kind) => Box::pin(self.handle_control(late, from, header, kind, body)).await,
+            Route::Control(kind) => Box::pin(self.handle_control(options, from, header, kind, body)).await,
         }
     }
 }

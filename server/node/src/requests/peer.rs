@@ -21,7 +21,7 @@ impl Services {
         from: u64,
         kind: NodeKind,
         body: Bytes,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         macro_rules! request {
             ($kind:ident) => {
@@ -32,7 +32,7 @@ impl Services {
             NodeKind::Raft => self.replicas.handle_raft(from, body).await,
             NodeKind::Bundle => {
                 let one = |call| async move { self.replicas.handle_raft(from, call).await.unwrap_or_default() };
-                Ok(handle_batch(&body, limit, one).await?)
+                Ok(handle_batch(&body, timeout, one).await?)
             }
             NodeKind::Claim => {
                 self.placement.handle_transfer_request(NodeId(from), &request!(Claim)).await;
@@ -53,21 +53,19 @@ impl Services {
                     let message = format!("node {from} cannot join as node {}", request.node.id);
                     return Err(ErrorBody::new(ErrorCode::Forbidden, message));
                 }
-                self.metadata.handle_join(&request, pool, limit).await.map(|bytes| bytes.to_vec())
+                self.metadata.handle_join(&request, pool, timeout).await.map(|bytes| bytes.to_vec())
             }
-            NodeKind::Watch => Ok(self.metadata.handle_watch(request!(Watch), limit).await.to_vec()),
-            NodeKind::Follow => Ok(self.metadata.handle_sync(request!(Follow), limit).await.to_vec()),
+            NodeKind::Watch => Ok(self.metadata.handle_watch(request!(Watch), timeout).await.to_vec()),
+            NodeKind::Follow => Ok(self.metadata.handle_sync(request!(Follow), timeout).await.to_vec()),
             NodeKind::Barrier => {
                 let request = request!(Barrier);
                 self.ctx.check_confirm_supported(request.by)?;
-                Ok(self.replicas.confirm_read_indexes(&request, limit).await.to_bytes())
+                Ok(self.replicas.confirm_read_indexes(&request, timeout).await.to_bytes())
             }
             NodeKind::Move => self.placement.handle_move_report(&request!(Move)).await.map(|bytes| bytes.to_vec()),
-            NodeKind::Transfer => self
-                .placement
-                .handle_repartition_command(request!(Transfer), limit)
-                .await
-                .map(|response| response.to_bytes()),
+            NodeKind::Transfer => {
+                Ok(self.placement.handle_repartition_command(request!(Transfer), timeout).await?.to_bytes())
+            }
             NodeKind::ReportRepartition => self.placement.handle_repartition_report(request!(ReportRepartition)).await,
             NodeKind::Witness => Ok(self.replicas.handle_rollback_check(NodeId(from), &request!(Witness)).to_bytes()),
             NodeKind::Clock => {
@@ -81,7 +79,7 @@ impl Services {
                         format!("node {} has no replica of partition {}", self.ctx.info.id, request.partition);
                     return Err(ErrorBody::new(ErrorCode::NotHere, message));
                 };
-                hosted.replica.check_removable(request.replica, limit).await.map(|()| Vec::new())
+                hosted.replica.check_removable(request.replica, timeout).await.map(|()| Vec::new())
             }
             NodeKind::Probe => Ok(self.maintenance.health.handle_probe(NodeId(from), &request!(Probe)).to_bytes()),
             NodeKind::Report => {

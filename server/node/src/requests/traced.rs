@@ -11,13 +11,13 @@ use stoa_protocol::message::Kind;
 use stoa_protocol::traffic::TraceHead;
 use stoa_protocol::{Reader, Wire};
 
-use super::LateOptions;
+use super::PostStartOptions;
 use crate::services::Services;
 
 impl Services {
     pub(crate) async fn handle_traced(
         &self,
-        late: LateOptions<'_>,
+        options: PostStartOptions<'_>,
         from: &PeerIdentity,
         header: FrameHeader,
         body: Bytes,
@@ -28,10 +28,10 @@ impl Services {
             Err(error) => return self.error_frame(header.request_id, error.into()),
         };
         let (header, body) = (FrameHeader { kind: head.kind, ..header }, body.slice(input.position()..));
-        let sink = late.spans.cloned().unwrap_or_else(|| Arc::new(|_| {}));
+        let sink = options.spans.cloned().unwrap_or_else(|| Arc::new(|_| {}));
         let name = format!("stoa/{:?}", AnyKind::from_number(head.kind).unwrap_or(Kind::Traced.into()));
         let mut span = Trace { id: head.trace, parent: head.span, sink }.span(SpanKind::Server, name);
-        let response = span.child_context().scope(self.dispatch(late, from, &header, body.clone())).await;
+        let response = span.child_context().scope(self.dispatch(options, from, &header, body.clone())).await;
         span.error = response.as_ref().err().map(|error| format!("{:?}", error.code));
         self.response_frame(from, &header, &body, response)
     }

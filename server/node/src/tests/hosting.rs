@@ -78,7 +78,7 @@ async fn one_command_rebuilds_a_node_without_its_data_including_its_metadata_rep
     leader
         .services
         .placement
-        .place(PlacementRequest::Node(request), Attempt { limit: PEER_TIMEOUT, id: None })
+        .place(PlacementRequest::Node(request), Attempt { timeout: PEER_TIMEOUT, id: None })
         .await
         .unwrap();
     until("all has come to its end", || {
@@ -113,7 +113,7 @@ async fn a_replica_moves_within_its_zone_and_the_old_one_is_erased_for_good() {
     leader
         .services
         .placement
-        .place(PlacementRequest::Replica(request), Attempt { limit: PEER_TIMEOUT, id: None })
+        .place(PlacementRequest::Replica(request), Attempt { timeout: PEER_TIMEOUT, id: None })
         .await
         .unwrap();
     until("it has moved", || {
@@ -347,7 +347,8 @@ async fn a_follower_without_a_leader_says_so_and_serves_on() {
         |id: u64| cluster.node(id).services.replicas.table.all_hosted().iter().any(|hosted| hosted.replica.is_leader());
     until("the partition has a leader", || (1..=3).any(leads)).await;
     let follower = (1..=3).find(|id| !leads(*id)).unwrap();
-    let followed = || cluster.node(follower).services.replicas.table.all_hosted()[0].followed.load(Ordering::Relaxed);
+    let followed =
+        || cluster.node(follower).services.replicas.table.all_hosted()[0].leader_seen_at.load(Ordering::Relaxed);
     let before = followed();
     until("it hears from its leader", || followed() > before).await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != follower).collect();

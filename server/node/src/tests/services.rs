@@ -92,7 +92,7 @@ async fn metadata_without_a_replica_redirects_to_a_member_in_its_zone() {
 async fn writes_are_rejected_by_a_replica_that_does_not_lead() {
     let (_cluster, access, replicas) = lowest().await;
     let (metadata, memory) = (Metadata::new(&access, &replicas), MemoryAdmission::new(&replicas.table));
-    let writes = Writes::new(&access, &replicas.clock, &metadata, &memory);
+    let writes = Writes::new(&metadata, &memory);
     let request = WriteRequest { partition: host_one_partition(&replicas).await, step: None, batch: Vec::new() };
     let error = writes.write(request, &Principal::Node, "", MapVersion(0), LIMIT).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::NotLeader);
@@ -102,7 +102,7 @@ async fn writes_are_rejected_by_a_replica_that_does_not_lead() {
 async fn reads_fail_on_a_replica_that_has_not_caught_up() {
     let (_cluster, access, replicas) = lowest().await;
     let (metadata, memory) = (Metadata::new(&access, &replicas), MemoryAdmission::new(&replicas.table));
-    let reads = Reads::new(&access, &replicas, &ChangeStreams::new(&access, &replicas.table, &metadata, &memory));
+    let reads = Reads::new(&access, &replicas, &ChangeStreams::new(&metadata, &memory));
     let partition = host_one_partition(&replicas).await;
     let request = ReadRequest {
         level: ReadLevel::default(),
@@ -117,7 +117,7 @@ async fn reads_fail_on_a_replica_that_has_not_caught_up() {
 #[tokio::test]
 async fn maintenance_audits_an_export_of_the_catalog() {
     let (_cluster, access, replicas) = lowest().await;
-    let backups = Backups::new(&access, &replicas.clock, &Metadata::new(&access, &replicas));
+    let backups = Backups::new(&Metadata::new(&access, &replicas));
     backups.export_catalog((Principal::Node, ExportRequest { project: None, after: None })).await.unwrap();
     assert_eq!(audited(&access).await, ["export catalog"]);
 }
@@ -125,15 +125,15 @@ async fn maintenance_audits_an_export_of_the_catalog() {
 #[tokio::test]
 async fn placement_leaves_a_drain_to_the_metadata_leader() {
     let (_cluster, access, replicas) = lowest().await;
-    let (clock, metadata) = (&replicas.clock, Metadata::new(&access, &replicas));
+    let metadata = Metadata::new(&access, &replicas);
     let memory = MemoryAdmission::new(&replicas.table);
-    let streams = ChangeStreams::new(&access, &replicas.table, &metadata, &memory);
-    let erasure = Eraser::new(&access, clock, &metadata, &Writes::new(&access, clock, &metadata, &memory), &streams);
-    let federation = FederationEndpoint::new(&access, clock, &metadata, &Reads::new(&access, &replicas, &streams));
-    let health = Health::new(clock, &metadata, &memory, &federation, &Recovery::new(&access, clock, &metadata));
-    let placement = Placement::new(&access, &replicas, &metadata, &memory, &streams, &erasure, &health);
+    let streams = ChangeStreams::new(&metadata, &memory);
+    let erasure = Eraser::new(&metadata, &Writes::new(&metadata, &memory), &streams);
+    let federation = FederationEndpoint::new(&metadata, &Reads::new(&access, &replicas, &streams));
+    let health = Health::new(&metadata, &memory, &federation, &Recovery::new(&metadata));
+    let placement = Placement::new(&metadata, &memory, &streams, &erasure, &health);
     let request = (Principal::Node, LifecycleRequest::Drain(NodeId(4)));
-    let error = placement.lifecycle(request, Attempt { limit: LIMIT, id: None }).await.unwrap_err();
+    let error = placement.lifecycle(request, Attempt { timeout: LIMIT, id: None }).await.unwrap_err();
     assert_eq!((error.code, audited(&access).await.len()), (ErrorCode::NotLeader, 0));
 }
 

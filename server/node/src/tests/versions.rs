@@ -91,7 +91,7 @@ async fn a_cluster_is_upgraded_once_every_node_supports_the_next_version_and_nev
                 .expect("somebody leads")
                 .services
                 .placement
-                .place(request, Attempt { limit: PEER_TIMEOUT, id: None })
+                .place(request, Attempt { timeout: PEER_TIMEOUT, id: None })
                 .await
                 .unwrap_err()
         }
@@ -203,7 +203,7 @@ async fn a_node_without_its_data_reports_its_versions_so_that_it_can_be_replaced
         .await
         .services
         .placement
-        .place(request(), Attempt { limit: PEER_TIMEOUT, id: None })
+        .place(request(), Attempt { timeout: PEER_TIMEOUT, id: None })
         .await
         .unwrap_err();
     assert_eq!(refused.code, ErrorCode::WrongVersion);
@@ -219,7 +219,7 @@ async fn a_node_without_its_data_reports_its_versions_so_that_it_can_be_replaced
         .await
         .services
         .placement
-        .place(request(), Attempt { limit: PEER_TIMEOUT, id: None })
+        .place(request(), Attempt { timeout: PEER_TIMEOUT, id: None })
         .await
         .unwrap();
     until("it is built anew", || {

@@ -46,8 +46,8 @@ impl Writes {
     ) -> Result<FramedBody, ErrorBody> {
         let (caller, request) = WriteRequest::of_body(body)?;
         let who = self.access.gate.who(from, &caller, &self.ctx.state().catalog)?;
-        let limit = Duration::from_micros(header.remaining_us);
-        Ok(self.write(request, &who, &caller.project, header.map_version, limit).await?.to_bytes()[..].into())
+        let timeout = Duration::from_micros(header.remaining_us);
+        Ok(self.write(request, &who, &caller.project, header.map_version, timeout).await?.to_bytes()[..].into())
     }
 
     /// Validates a batch, proposes it, and waits until it is durable on a quorum and applied here. `seen_version` is
@@ -58,46 +58,46 @@ impl Writes {
         who: &Principal,
         project: &str,
         seen_version: MapVersion,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<WriteAnswer, ErrorBody> {
         let received = self.ctx.now();
-        let end = received.plus(limit);
+        let deadline = received.plus(timeout);
 
         // 1. Find the leader and the generation, and wait for flow control and for any split or merge.
-        self.await_election(request.partition, limit).await;
+        self.await_election(request.partition, timeout).await;
         let hosted = self.table.hosted_leader(request.partition)?;
         let mut batch = RowBatch::parse(request.batch.into())?;
         let (project, mark) = WriteMark::split(project);
         let epoch = mirror_epoch(who, project);
         if epoch.is_some() {
-            Box::pin(self.ctx.wait_version(seen_version, limit / 2)).await?;
+            Box::pin(self.ctx.wait_version(seen_version, timeout / 2)).await?;
         }
         check_fill(&self.ctx.state(), &batch)?;
         let mut sent = None;
         if self.ctx.state().catalog.hidden(batch.group()).is_some() {
-            let redirected = Box::pin(self.redirect(&batch, who, seen_version, end)).await?;
+            let redirected = Box::pin(self.redirect(&batch, who, seen_version, deadline)).await?;
             sent = redirected.map(|redirected| Box::new(std::mem::replace(&mut batch, redirected)));
         }
         check_not_dropped(&self.ctx.state(), batch.group())?;
         if self.ctx.state().catalog.may_write(who, batch.group()).is_ok() {
             let traffic = if mark.is_some() { Traffic::Bulk } else { Traffic::Streaming };
-            self.throttle(&hosted, traffic, batch.bytes().len(), end.since(self.ctx.now())).await;
+            self.throttle(&hosted, traffic, batch.bytes().len(), deadline.since(self.ctx.now())).await;
         }
-        let is_retired = self.check_seal(&hosted, request.step, end.since(self.ctx.now())).await?;
+        let is_retired = self.check_seal(&hosted, request.step, deadline.since(self.ctx.now())).await?;
 
         // 2. Find the schema, and validate the batch against it.
         let definitions = hosted.view.definitions();
         let (first, entry) = self.first_schema_entry(&hosted, &definitions, &batch, who).unzip();
         let group = match matching_schema(&definitions, &batch).or(first.as_ref()) {
             Some(group) => group,
-            None => &Box::pin(self.ensure_schema(&hosted, &batch, who, seen_version, end)).await?,
+            None => &Box::pin(self.ensure_schema(&hosted, &batch, who, seen_version, deadline)).await?,
         };
-        self.check_group(group, request.step, who, epoch, seen_version, limit).await?;
+        self.check_group(group, request.step, who, epoch, seen_version, timeout).await?;
         let _charged =
             self.access.gate.charge(&self.ctx.state().catalog, who, project, batch.rows(), batch.bytes().len())?;
-        let limit = end.since(self.ctx.now());
+        let timeout = deadline.since(self.ctx.now());
         // The leader's timestamp decides everything that depends on time, once for all replicas.
-        let stamp = self.clock.first_stamp(&hosted, limit).await;
+        let stamp = self.clock.first_stamp(&hosted, timeout).await;
         self.check_rows(&hosted, &batch, group, stamp, epoch)?;
 
         // 3. Admit the rows. A replaced partition applies none, so it needs no admission.
@@ -106,8 +106,8 @@ impl Writes {
             if epoch.is_none()
                 && let Some(checker) = self.pending_checks(group.id, mark)
             {
-                Box::pin(self.enforce_checks(&checker, &batch, (request.partition, request.step), seen_version, end))
-                    .await?;
+                let origin = (request.partition, request.step);
+                Box::pin(self.enforce_checks(&checker, &batch, origin, seen_version, deadline)).await?;
             }
             if first.is_none() {
                 hosted.view.reader().admits(&batch)?;
@@ -115,7 +115,7 @@ impl Writes {
             self.memory.check_memory(&hosted, &batch)?;
         }
         let _reserved =
-            if is_retired { None } else { self.memory.reserve_for_batch(&hosted, group, &batch, end).await? };
+            if is_retired { None } else { self.memory.reserve_for_batch(&hosted, group, &batch, deadline).await? };
 
         // 4. Build the command. `_filtered` makes an erasure wait until this write is done.
         let mut span = Span::begin(SpanKind::Internal, || "replicate and apply".into());
@@ -123,7 +123,7 @@ impl Writes {
         let rows = batch.rows();
         let _filtered = hosted.filtered_writes.read().await;
         let checked = match self.ctx.state().catalog.federation() {
-            Some(_) => Some((group.id, Box::pin(self.check_writable(&hosted, group.id, epoch, end)).await?)),
+            Some(_) => Some((group.id, Box::pin(self.check_writable(&hosted, group.id, epoch, deadline)).await?)),
             None => None,
         };
         let state = self.ctx.state();
@@ -134,7 +134,7 @@ impl Writes {
         if let Some(kept) = command.batch().filter(|_| state.cluster_version >= GENERATIONS_VERSION) {
             let pending = pending.insert(PendingWrite { rows: kept.bytes().clone(), copied_to: None });
             if (schema_version < group.schema_version || state.catalog.other_generations(group.id).next().is_some())
-                && let Some(copy) = Box::pin(self.prepare_copy(&hosted, kept, end)).await?
+                && let Some(copy) = Box::pin(self.prepare_copy(&hosted, kept, deadline)).await?
             {
                 pending.copied_to = Some(copy.0.group);
                 let sent = sent.as_deref().unwrap_or(kept);
@@ -143,19 +143,19 @@ impl Writes {
         }
 
         // 5. Propose the command. Before acknowledging, handle any fence or change of generations logged meanwhile.
-        let proposed = hosted.replica.propose_write(entry, command, &state, limit).await?;
+        let proposed = hosted.replica.propose_write(entry, command, &state, timeout).await?;
         self.ctx.metrics.batches_proposed.inc();
         self.ctx.metrics.entries_proposed.inc_by(u64::from(proposed.position == 0));
         match proposed.reply.outcome {
             Some(Ok(bytes)) => {
                 if let Some(checked) = checked {
-                    Box::pin(self.confirm_write(&hosted, checked, epoch, end)).await?;
+                    Box::pin(self.confirm_write(&hosted, checked, epoch, deadline)).await?;
                 }
                 let response = WriteAnswer::from_bytes(&bytes)?;
                 if let Some(write) =
                     pending.filter(|_| !response.repeated && logged_schema(&hosted, group.id) > schema_version)
                 {
-                    Box::pin(self.complete_copy(&hosted, write, end)).await?;
+                    Box::pin(self.complete_copy(&hosted, write, deadline)).await?;
                 }
                 self.ctx.metrics.written(rows, self.ctx.now().since(received));
                 let logged = divided.as_ref().map_or(rows, |divided| divided.kept.len());
@@ -175,11 +175,11 @@ impl Writes {
     }
 
     /// Waits briefly for a leader if the local replica is not one.
-    async fn await_election(&self, partition: PartitionId, limit: Duration) {
+    async fn await_election(&self, partition: PartitionId, timeout: Duration) {
         if let Some(hosted) = self.table.hosted(partition).filter(|hosted| !hosted.replica.is_leader()) {
             let for_many_replicas =
                 (self.table.scan_interval() * ELECTION_WAIT_SCANS).min(self.ctx.options.timing.lease());
-            hosted.replica.wait_for_leader(ELECTION_WAIT_MAX.max(for_many_replicas).min(limit / 2)).await;
+            hosted.replica.wait_for_leader(ELECTION_WAIT_MAX.max(for_many_replicas).min(timeout / 2)).await;
         }
     }
 
@@ -191,7 +191,7 @@ impl Writes {
         who: &Principal,
         epoch: Option<u64>,
         seen_version: MapVersion,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<(), ErrorBody> {
         // The partition's log can bring a drop before this node's catalog does.
         if group.has_ended() {
@@ -206,7 +206,7 @@ impl Writes {
         self.ctx.state().catalog.may_write(who, group.id)?;
         if epoch.is_none() && self.ctx.state().catalog.is_offline(group) {
             // The writer may have a newer catalog, in which the feature group is online again.
-            Box::pin(self.ctx.wait_version(seen_version, limit / 2)).await?;
+            Box::pin(self.ctx.wait_version(seen_version, timeout / 2)).await?;
             self.ctx.state().catalog.check_online(group)?;
         }
         Ok(())
@@ -253,7 +253,7 @@ impl Writes {
         &self,
         hosted: &HostedReplica,
         step: Option<SessionSequence>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<bool, ErrorBody> {
         if hosted.view.reader().sealed().is_none() {
             return Ok(false);
@@ -261,7 +261,7 @@ impl Writes {
         let (partition, mut states) = (hosted.replica.partition(), self.ctx.state.subscribe());
         let is_retired =
             |state: &Arc<ClusterMetadata>| state.repartition_from(partition).is_some_and(Repartition::has_switched);
-        if stoa_env::timeout(SEAL_WAIT_MAX.min(limit / 2), states.wait_for(is_retired)).await.is_err() {
+        if stoa_env::timeout(SEAL_WAIT_MAX.min(timeout / 2), states.wait_for(is_retired)).await.is_err() {
             let paused = ErrorBody::new(ErrorCode::NotReady, format!("partition {partition} is being split or merged"));
             return Err(ErrorBody { leader: Some(self.ctx.info.id), ..paused });
         }
@@ -296,7 +296,7 @@ impl Writes {
         batch: &RowBatch,
         who: &Principal,
         seen_version: MapVersion,
-        end: BootTime,
+        deadline: BootTime,
     ) -> Result<FeatureGroup, ErrorBody> {
         let in_catalog = || {
             let state = self.ctx.state();
@@ -306,14 +306,15 @@ impl Writes {
         if in_catalog().is_none() {
             // The writer has seen a catalog with this schema, and this node may be behind.
             let _permit = self.ctx.requests.reserve_catalog_wait()?;
-            self.ctx.wait_version(seen_version, end.since(self.ctx.now()).min(CATALOG_WAIT_MAX)).await?;
+            self.ctx.wait_version(seen_version, deadline.since(self.ctx.now()).min(CATALOG_WAIT_MAX)).await?;
         }
         let why = match in_catalog() {
             // The batch has not been proposed yet, so a failure here has a known outcome.
             Some(group) => {
                 self.check_may_define_schema(who, &group, hosted.replica.partition())?;
                 let proposed =
-                    propose_schema(hosted, &group, self.ctx.state().cluster_version, end.since(self.ctx.now())).await;
+                    propose_schema(hosted, &group, self.ctx.state().cluster_version, deadline.since(self.ctx.now()))
+                        .await;
                 proposed.err().map(|error| error.message)
             }
             None => Some("it is also missing from this node's copy of the catalog".to_owned()),

@@ -25,16 +25,16 @@ impl CompiledChecks {
         if !state.catalog.has_extensions() {
             return None;
         }
-        let (version, known) = &mut *lock(&self.0);
+        let (version, compiled) = &mut *lock(&self.0);
         if version.replace(state.map.version) != Some(state.map.version) {
-            known.clear();
+            compiled.clear();
         }
         let compile = || {
             let group = &state.catalog.stored_group(id)?.group;
             let checks = state.catalog.checks(group);
             (!checks.all.is_empty()).then(|| (Arc::new(Checker::new(&checks, group)), checks.fingerprint()))
         };
-        known.entry(id).or_insert_with(compile).clone()
+        compiled.entry(id).or_insert_with(compile).clone()
     }
 }
 
@@ -53,7 +53,7 @@ impl Writes {
         batch: &RowBatch,
         (partition, step): (PartitionId, Option<SessionSequence>),
         seen_version: MapVersion,
-        end: BootTime,
+        deadline: BootTime,
     ) -> Result<(), ErrorBody> {
         let verdict = checker.check_batch(batch);
         let Some((row, first)) = verdict.rejected.first_key_value() else {
@@ -63,12 +63,13 @@ impl Writes {
         // The batch may have been applied before the check existed. Let it through: the state machine recognizes the
         // duplicate, and responds without applying it.
         if let Some(SessionSequence { session, sequence }) = step
-            && self.session(SessionRequest { partition, session }, end.since(self.ctx.now())).await?.last >= sequence
+            && self.session(SessionRequest { partition, session }, deadline.since(self.ctx.now())).await?.last
+                >= sequence
         {
             return Ok(());
         }
         // The writer may have a newer catalog, in which the check has been removed.
-        self.ctx.wait_version(seen_version, end.since(self.ctx.now()) / 2).await?;
+        self.ctx.wait_version(seen_version, deadline.since(self.ctx.now()) / 2).await?;
         if self.pending_checks(batch.group(), None).is_none_or(|current| current.checks() != checker.checks()) {
             let changed = ErrorBody::new(ErrorCode::NotReady, "the feature group's checks have just changed");
             return Err(ErrorBody { leader: Some(self.ctx.info.id), ..changed });

@@ -17,7 +17,7 @@ impl Writes {
     pub(crate) async fn check_events(
         &self,
         (who, ((partition, id), bytes)): (Principal, <CheckEvents as AddedOperation>::Request),
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Option<i64>, ErrorBody> {
         let metadata = self.ctx.state();
         let group = known_group(&metadata, id)?;
@@ -30,7 +30,7 @@ impl Writes {
             return Err(ErrorBody::new(ErrorCode::BadRequest, "the batch belongs to another feature group"));
         }
         batch.check(group, i64::MAX)?;
-        self.table.commit_index(partition, limit).await?;
+        self.table.commit_index(partition, timeout).await?;
         self.table.hosted_leader(partition)?.with_loaded_rows(move |rows| rows.newest_forgotten(&batch)).await
     }
 }

@@ -41,10 +41,10 @@ impl Writes {
         batch: &RowBatch,
         who: &Principal,
         seen_version: MapVersion,
-        end: BootTime,
+        deadline: BootTime,
     ) -> Result<Option<RowBatch>, ErrorBody> {
         // The writer may have a newer catalog, in which this generation has become current.
-        self.ctx.wait_version(seen_version, end.since(self.ctx.now()) / 2).await?;
+        self.ctx.wait_version(seen_version, deadline.since(self.ctx.now()) / 2).await?;
         let (state, id) = (self.ctx.state(), batch.group());
         let Some(current) = state.catalog.successor(id).filter(|_| state.catalog.is_retired(id)) else {
             return Ok(None);
@@ -63,14 +63,14 @@ impl Writes {
         &self,
         hosted: &HostedReplica,
         batch: &RowBatch,
-        end: BootTime,
+        deadline: BootTime,
     ) -> Result<Option<(Retarget, RowBatch)>, ErrorBody> {
-        let state = self.table.catalog_for(hosted, batch.group(), end).await?;
+        let state = self.table.catalog_for(hosted, batch.group(), deadline).await?;
         if state.catalog.is_retired(batch.group()) {
             let switched = ErrorBody::new(ErrorCode::NotReady, "the feature group has just switched generations");
             return Err(ErrorBody { leader: Some(self.ctx.info.id), ..switched });
         }
-        self.copy_for_successor(hosted, &state, batch, end).await
+        self.copy_for_successor(hosted, &state, batch, deadline).await
     }
 
     /// Writes the copy that a write's log entry lacks, if any. Call it before acknowledging a write during which the
@@ -79,20 +79,15 @@ impl Writes {
         &self,
         hosted: &HostedReplica,
         write: PendingWrite,
-        end: BootTime,
+        deadline: BootTime,
     ) -> Result<(), ErrorBody> {
         let completed: Result<(), ErrorBody> = async {
             let batch = RowBatch::parse(write.rows)?;
-            let state = self.table.catalog_for(hosted, batch.group(), end).await?;
-            match self.copy_for_successor(hosted, &state, &batch, end).await? {
+            let state = self.table.catalog_for(hosted, batch.group(), deadline).await?;
+            match self.copy_for_successor(hosted, &state, &batch, deadline).await? {
                 Some((_, batch)) if Some(batch.group()) != write.copied_to => {
-                    self.table
-                        .commit(
-                            hosted,
-                            Command::Write { stamp_us: self.clock.stamp(hosted).us, step: None, batch },
-                            end,
-                        )
-                        .await
+                    let command = Command::Write { stamp_us: self.clock.stamp(hosted).us, step: None, batch };
+                    self.table.commit(hosted, command, deadline).await
                 }
                 _ => Ok(()),
             }
@@ -106,13 +101,13 @@ impl Writes {
         hosted: &HostedReplica,
         state: &ClusterMetadata,
         batch: &RowBatch,
-        end: BootTime,
+        deadline: BootTime,
     ) -> Result<Option<(Retarget, RowBatch)>, ErrorBody> {
         let (catalog, id) = (&state.catalog, batch.group());
         // Log the schemas of all other generations, including the previous one. Its retirement must precede this write
         // in the log, so that linearizable reads see it.
         for other in Vec::from_iter(catalog.other_generations(id)) {
-            self.table.log_schema(hosted, other, end).await?;
+            self.table.log_schema(hosted, other, deadline).await?;
         }
         let Some(to) = catalog.successor(id).filter(|_| !planted!(SkipStagedCopy)) else { return Ok(None) };
         let from = known_group(state, id)?;

@@ -10,12 +10,10 @@ mod check_failures;
 pub(crate) mod checks;
 pub(crate) mod erasure_filter;
 mod event_ids;
-mod federation;
 mod fences;
 mod flow_control;
 mod generations;
 pub(crate) mod memory;
-mod recent;
 mod restore;
 mod sessions;
 
@@ -44,17 +42,12 @@ pub(crate) struct Writes {
 }
 
 impl Writes {
-    pub(crate) fn new(
-        access: &Arc<Access>,
-        clock: &Arc<ClusterTime>,
-        metadata: &Arc<Metadata>,
-        memory: &Arc<MemoryAdmission>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(metadata: &Arc<Metadata>, memory: &Arc<MemoryAdmission>) -> Arc<Self> {
         Arc::new(Self {
-            ctx: clock.ctx.clone(),
-            access: access.clone(),
-            table: clock.table.clone(),
-            clock: clock.clone(),
+            ctx: metadata.ctx.clone(),
+            access: metadata.access.clone(),
+            table: metadata.table.clone(),
+            clock: metadata.clock.clone(),
             metadata: metadata.clone(),
             memory: memory.clone(),
             flow_control: FlowControl::default(),

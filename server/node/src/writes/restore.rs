@@ -27,10 +27,11 @@ impl Writes {
         &self,
         (project, who, request): (String, Principal, RestoreRows),
         kind: ControlKind,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<RestoreCounts, ErrorBody> {
         let RestoreRows { partition, group, rows } = request;
-        let (hosted, state, end) = (self.table.hosted_leader(partition)?, self.ctx.state(), self.ctx.now().plus(limit));
+        let (hosted, state, deadline) =
+            (self.table.hosted_leader(partition)?, self.ctx.state(), self.ctx.now().plus(timeout));
         let group = known_group(&state, group)?;
         if state.cluster_version < BACKUP_VERSION {
             let message = format!("a restore needs cluster version {BACKUP_VERSION}; upgrade every node first");
@@ -59,12 +60,12 @@ impl Writes {
             && state.catalog.group(group.id).is_some()
             && state.catalog.check_readable(group.id, &[]).is_ok();
         let traffic = if is_stream { Traffic::Streaming } else { Traffic::Bulk };
-        self.throttle(&hosted, traffic, rows.bytes().len(), limit).await;
+        self.throttle(&hosted, traffic, rows.bytes().len(), timeout).await;
         if !hosted.view.definitions().iter().any(|of| of.id == group.id && of.schema_version >= group.schema_version) {
-            propose_schema(&hosted, group, state.cluster_version, end.since(self.ctx.now())).await?;
+            propose_schema(&hosted, group, state.cluster_version, deadline.since(self.ctx.now())).await?;
         }
 
-        let stamp = self.clock.first_stamp(&hosted, end.since(self.ctx.now())).await;
+        let stamp = self.clock.first_stamp(&hosted, deadline.since(self.ctx.now())).await;
         check(&rows, group, hashes, stamp.events_until_us)?;
         self.memory.check_memory_for_rows(&hosted)?;
         // A restore may exceed the quota: the backup of a full project must be usable.
@@ -73,7 +74,7 @@ impl Writes {
             let count = |_| count_rows(&rows) as usize + count_unknown(&hosted, group, deleted.map(|row| row.key));
             (epoch.map_or(0, count), rows.bytes().len())
         };
-        let _reserved = self.memory.reserve_memory(&hosted, group, mirrored, end).await?;
+        let _reserved = self.memory.reserve_memory(&hosted, group, mirrored, deadline).await?;
         let reader = hosted.view.reader();
         if let Some(max) = reader.logical_bytes_max().filter(|max| reader.memory().logical_bytes > *max) {
             let message = format!("partition {partition} is over its limit of {max} bytes; raise it or add partitions");
@@ -104,7 +105,7 @@ impl Writes {
             _ if keeps_rows => Command::Insert { stamp_us, group, rows }.encode(),
             _ => Command::Restore { stamp_us, group, rows }.encode(),
         };
-        let outcome = hosted.replica.propose(entry, end.since(self.ctx.now())).await?.outcome;
+        let outcome = hosted.replica.propose(entry, deadline.since(self.ctx.now())).await?.outcome;
         let outcome =
             outcome.ok_or_else(|| ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command"))?;
         let mut counts = RestoreCounts::from_bytes(&outcome?)?;

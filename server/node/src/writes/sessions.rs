@@ -1,11 +1,15 @@
 //! Reports the progress of writer sessions, from which clients learn the outcome of their batches. A *session* numbers
 //! its batches in each partition, and each number is applied once.
+//!
+//! It also tells a load whether the rows of its earlier run may have been overwritten.
 
 use std::time::Duration;
 
+use stoa_catalog::Principal;
 use stoa_protocol::message::{NewestSessionAnswer, SessionAnswer, SessionRequest};
+use stoa_protocol::recent_writes::RecentWritesRequest;
 use stoa_protocol::repartition::NewestSessionsRequest;
-use stoa_protocol::{ErrorBody, ErrorCode};
+use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::PartitionMachine;
 
 use super::Writes;
@@ -15,10 +19,10 @@ const SESSION_PREFIXES_MAX: usize = 4_096;
 
 impl Writes {
     /// The progress of a writer session. The read is linearizable, because a deposed leader must not respond.
-    pub(crate) async fn session(&self, request: SessionRequest, limit: Duration) -> Result<SessionAnswer, ErrorBody> {
+    pub(crate) async fn session(&self, request: SessionRequest, timeout: Duration) -> Result<SessionAnswer, ErrorBody> {
         let hosted = self.table.hosted_leader(request.partition)?;
-        let index = hosted.replica.read_index(limit).await?;
-        hosted.replica.wait_applied(index, limit).await?;
+        let index = hosted.replica.read_index(timeout).await?;
+        hosted.replica.wait_applied(index, timeout).await?;
         hosted.replica.query_machine(move |machine: &PartitionMachine| machine.session(request.session)).await
     }
 
@@ -26,7 +30,7 @@ impl Writes {
     pub(crate) async fn newest_session(
         &self,
         request: NewestSessionsRequest,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<NewestSessionAnswer, ErrorBody> {
         if request.upper_halves.len() > SESSION_PREFIXES_MAX {
             return Err(ErrorBody::new(
@@ -35,10 +39,10 @@ impl Writes {
             ));
         }
         let hosted = self.table.hosted_leader(request.partition)?;
-        let time_us = self.clock.wait_for_time(limit / 2).await?;
+        let time_us = self.clock.wait_for_time(timeout / 2).await?;
         self.clock.check_time(&hosted)?;
-        let index = hosted.replica.read_index(limit).await?;
-        hosted.replica.wait_applied(index, limit).await?;
+        let index = hosted.replica.read_index(timeout).await?;
+        hosted.replica.wait_applied(index, timeout).await?;
         let session = hosted
             .replica
             .query_machine(move |machine: &PartitionMachine| {
@@ -47,5 +51,18 @@ impl Writes {
             })
             .await?;
         Ok(NewestSessionAnswer { session, time_us })
+    }
+
+    pub(crate) async fn recent_writes(
+        &self,
+        (who, ((partition, group), session)): (Principal, RecentWritesRequest),
+        timeout: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        self.ctx.state().catalog.may_write(&who, group)?;
+        let hosted = self.table.hosted_leader(partition)?;
+        hosted.replica.wait_applied(hosted.replica.read_index(timeout).await?, timeout).await?;
+        hosted.check_not_retired()?;
+        let ask = move |machine: &PartitionMachine| machine.recent_writes(group, session);
+        Ok(hosted.replica.query_machine(ask).await?.to_bytes())
     }
 }

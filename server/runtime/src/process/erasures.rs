@@ -45,7 +45,7 @@ pub(super) async fn watch(node: Weak<Node<RealDisk>>, credentials: watch::Receiv
         while let Some(node) = node.upgrade() {
             let now = node.pending_erasures().await.map(Arc::new);
             drop(node);
-            pending.send_if_modified(|known| std::mem::replace(known, now).is_some() || known.is_some());
+            pending.send_if_modified(|previous| std::mem::replace(previous, now).is_some() || previous.is_some());
             tokio::time::sleep(CHECK_EVERY).await;
         }
     };
@@ -63,11 +63,11 @@ impl Task {
         node: &Weak<Node<RealDisk>>,
         credentials: &watch::Receiver<Credentials>,
     ) {
-        let (mut kept, mut checks, mut pause) = (None, 0, CHECK_EVERY);
+        let (mut cached_client, mut checks, mut pause) = (None, 0, CHECK_EVERY);
         while pending.changed().await.is_ok() {
             // The client is reused only while work continues without failures. Recreating it picks up renewed
             // certificates.
-            let (known, current) = (kept.take(), pending.borrow_and_update().clone());
+            let (previous, current) = (cached_client.take(), pending.borrow_and_update().clone());
             let Some((state, now_us)) = current.as_deref() else { continue };
             checks += 1;
             let records = self.due(state, *now_us, checks);
@@ -75,7 +75,7 @@ impl Task {
                 continue;
             }
             let work = Box::pin(async {
-                let client = match known {
+                let client = match previous {
                     Some(client) => client,
                     None => connect(node, credentials).await?,
                 };
@@ -86,8 +86,8 @@ impl Task {
                 }
                 anyhow::Ok(client)
             });
-            kept = work.await.inspect_err(|error| tracing::debug!(target: "stoa_runtime::machine::erasures", task = ?self, "erasures must wait: {error:#}")).ok();
-            if kept.is_none() && matches!(self, Self::Rows) {
+            cached_client = work.await.inspect_err(|error| tracing::debug!(target: "stoa_runtime::machine::erasures", task = ?self, "erasures must wait: {error:#}")).ok();
+            if cached_client.is_none() && matches!(self, Self::Rows) {
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(RETRY_MAX);
             } else {
@@ -176,15 +176,15 @@ async fn scan(client: &Client, state: &ClusterMetadata, records: &Records) -> an
 /// In a member, copies the hashes of adopted erasures from the home cluster.
 async fn fetch_keys(client: &Client, state: &ClusterMetadata, records: &Records) -> anyhow::Result<()> {
     let (list, catalog) = (&records[0].list, &state.catalog);
-    let mut theirs = None;
+    let mut remote = None;
     if let Some(home) = catalog.federation().and_then(|federation| federation.cluster(&federation.home)) {
-        theirs = client.for_cluster(home).await?.export_erasures(|of| of == list).await?.pop();
+        remote = client.for_cluster(home).await?.export_erasures(|of| of == list).await?.pop();
     }
     let own = Vec::from_iter(catalog.groups_in(&list.scope).filter(|group| catalog.is_primary(&group.project)));
     let has_tables = state.erasure_log.tables.values().any(|table| list.scope.positions(&table.entity).is_some());
     // A member can keep feature groups that its home has lost, and that the caller has therefore not seen.
     let unseen = own.iter().find(|group| records.iter().any(|of| !of.request.included.contains(&group.entity.name)));
-    let refusal = match (unseen, theirs) {
+    let refusal = match (unseen, remote) {
         (Some(group), _) => Some(format!(
             "entity {0} was not in the plan; repeat the erasure with --include {0} or --exclude {0}",
             group.entity.name
@@ -210,8 +210,8 @@ async fn fetch_keys(client: &Client, state: &ClusterMetadata, records: &Records)
 async fn update_members(client: &Client, state: &ClusterMetadata, records: Records, now_us: i64) -> anyhow::Result<()> {
     let mut calls = Vec::new();
     for name in BTreeSet::from_iter(records.iter().flat_map(|record| &record.progress.members)) {
-        let theirs = records.iter().filter(|record| record.progress.members.contains(name)).cloned().collect();
-        calls.push(update_member(client, state, name, theirs, now_us));
+        let remote = records.iter().filter(|record| record.progress.members.contains(name)).cloned().collect();
+        calls.push(update_member(client, state, name, remote, now_us));
     }
     join_all(calls).await.into_iter().collect()
 }

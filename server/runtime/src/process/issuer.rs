@@ -39,12 +39,12 @@ pub(super) fn watch(
     };
     let cached = cache.as_deref().and_then(|cache| read(cache).ok()).unwrap_or_default();
     let issuer = parse(&config, &cached).map_err(|_| "the node has just started".to_owned());
-    let known = issuer.is_ok().then_some(cached);
+    let trusted = issuer.is_ok().then_some(cached);
     node.gate.trust(issuer);
-    refresh(Arc::downgrade(node), config, cache, known)
+    refresh(Arc::downgrade(node), config, cache, trusted)
 }
 
-async fn refresh(node: Weak<Node<RealDisk>>, config: OidcConfig, cache: Option<PathBuf>, mut known: Option<Vec<u8>>) {
+async fn refresh(node: Weak<Node<RealDisk>>, config: OidcConfig, cache: Option<PathBuf>, mut trusted: Option<Vec<u8>>) {
     let Some(fetches) = node.upgrade().map(|node| node.gate.key_fetches.clone()) else { return };
     let mut failed = false;
     loop {
@@ -55,18 +55,18 @@ async fn refresh(node: Weak<Node<RealDisk>>, config: OidcConfig, cache: Option<P
         let Some(strong) = node.upgrade() else { return };
         let failed_before = std::mem::replace(&mut failed, found.is_err());
         match found {
-            Ok((_, bytes)) if known.as_ref() == Some(&bytes) => {}
+            Ok((_, bytes)) if trusted.as_ref() == Some(&bytes) => {}
             Ok((issuer, bytes)) => {
                 tracing::info!(target: "stoa::machine::issuer", keys = issuer.keys(), "loaded the OIDC issuer's current signing keys");
                 strong.gate.trust(Ok(issuer));
-                known = Some(bytes);
+                trusted = Some(bytes);
             }
             Err(error) => {
                 let why = format!("{error:#}");
                 if !failed_before {
                     tracing::warn!(target: "stoa::machine::issuer", why, "failed to fetch oidc.keys; keeping the cached keys");
                 }
-                if known.is_none() {
+                if trusted.is_none() {
                     strong.gate.trust(Err(why));
                 }
             }

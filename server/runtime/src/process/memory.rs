@@ -51,9 +51,9 @@ pub(super) async fn watch(node: Weak<Node<RealDisk>>, max_mib: Option<u64>) {
         }
         super::heap::tune(strong.memory_usage().own, max);
         // Rejected writes do not wake a quiescent group, so there is no idle backoff while memory is tight.
-        let (is_tight, backoff) = (strong.is_any_node_full(), strong.idle_sleep(SAMPLE_INTERVAL));
+        let (is_full, backoff) = (strong.is_any_node_full(), strong.idle_sleep(SAMPLE_INTERVAL));
         drop(strong);
-        if is_tight { tokio::time::sleep(SAMPLE_INTERVAL).await } else { backoff.await }
+        if is_full { tokio::time::sleep(SAMPLE_INTERVAL).await } else { backoff.await }
     }
 }
 

@@ -131,7 +131,7 @@ impl RealNode {
         let tasks = TaskGroup::new();
         if let Some(mut oidc) = config.oidc.clone() {
             oidc.extra_audiences.extend(config.http.as_ref().and_then(|http| http.login.as_ref()?.client_id.clone()));
-            tasks.spawn("follow the issuer", issuer::watch(&node, oidc, &config.data_dir));
+            tasks.spawn("refresh issuer keys", issuer::watch(&node, oidc, &config.data_dir));
         }
         if let Some(spans) = spans {
             node.spans.get_or_init(|| spans);
@@ -141,14 +141,14 @@ impl RealNode {
         http_server.iter().try_for_each(|http_server| http_server.serve(node.clone(), transport.clone()))?;
         tasks.spawn("watch missing rows", coverage::watch(Arc::downgrade(&node), config.data_dir.clone()));
         tasks.spawn("sample load", load::watch(Arc::downgrade(&node), config.data_dir.clone(), config.threads));
-        tasks.spawn("keep the last hour", telemetry::rotate_intervals(Arc::downgrade(&node)));
+        tasks.spawn("rotate metric intervals", telemetry::rotate_intervals(Arc::downgrade(&node)));
         tasks.spawn("finish erasures", erasures::watch(Arc::downgrade(&node), certificates.watch()));
         tasks.spawn("federation", federation::watch(Arc::downgrade(&node), transport.clone(), certificates.watch()));
         tasks.spawn("monitor drift", drift::watch(Arc::downgrade(&node), certificates.watch()));
         tasks.spawn("detect blocked UDP", udp::watch(Arc::downgrade(&node), config.cluster, certificates.watch()));
         tasks.spawn("renew certificates", certificates.renew(transport.clone()));
         tasks.spawn("watch memory", memory::watch(Arc::downgrade(&node), config.memory.max_mib));
-        tasks.spawn("look up names", dns::watch(Arc::downgrade(&node), config.clone()));
+        tasks.spawn("resolve member names", dns::watch(Arc::downgrade(&node), config.clone()));
         if config.advertise.socket().is_none() {
             node.set_resolved_addr(node.info().addr);
             tasks.spawn("resolve the advertised name", dns::watch_own(Arc::downgrade(&node), config.clone()));

@@ -8,7 +8,6 @@ mod report;
 mod workload;
 mod writers;
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +23,7 @@ use stoa_runtime::local_cluster::{Files, LocalCluster, LocalClusterOptions, ZONE
 use self::report::Report;
 use self::workload::{Phases, Workload};
 use self::writers::Writers;
-use crate::common::terminal::print_line;
+use crate::common::terminal::{note, print_line};
 
 /// The zone that is killed.
 const LOST_ZONE: &str = "a";
@@ -63,7 +62,7 @@ impl DemoCommand {
         let mut cluster = LocalCluster::start(self.cluster()?, FORM_LIMIT).await?;
         let result = self.run_on(&mut cluster, data.path()).await;
         if result.is_err() {
-            progress(&cluster.log_tails());
+            note(&cluster.log_tails());
         }
         cluster.stop().await;
         let report = result?;
@@ -90,7 +89,7 @@ impl DemoCommand {
         }
         let admin = clients[0].clone();
         let map = admin.map();
-        progress(&format!(
+        note(&format!(
             "{} nodes in {} zones formed a cluster of {} partitions, each with a voter in every zone",
             map.nodes.len(),
             ZONES.len(),
@@ -100,7 +99,7 @@ impl DemoCommand {
         let start = RealClock.boot();
         report.rows_loaded = shop::load_shop(&admin, data).await?;
         report.load_seconds = RealClock.boot().since(start).as_secs_f64();
-        progress(&format!("{} rows loaded, {:.0} rows/s", report.rows_loaded, report.rows_per_s()));
+        note(&format!("{} rows loaded, {:.0} rows/s", report.rows_loaded, report.rows_per_s()));
         let truth = Arc::new(Truth::read(&admin, data).await?);
         let start = RealClock.boot();
         let half = Duration::from_secs(self.seconds) / 2;
@@ -109,18 +108,18 @@ impl DemoCommand {
         let phases = Phases { start, loss: start.plus(half), back: start.plus(half + downtime) };
         let writers = Writers::start(&clients, truth.clone()).await?;
         let workload = Workload::start(&clients, truth.clone(), phases, self.rate, self.seconds).await?;
-        progress(&format!(
+        note(&format!(
             "{} requests/s: one household and 100 candidate products each, {} features per row",
             self.rate,
             truth.features()
         ));
         sleep_until(phases.loss).await;
-        progress(&format!("killing all nodes in zone {LOST_ZONE} (kill -9)"));
+        note(&format!("killing all nodes in zone {LOST_ZONE} (kill -9)"));
         let killed = RealClock.boot();
         cluster.kill_zone(LOST_ZONE).await?;
         let gone = RealClock.boot();
         sleep_until(phases.back).await;
-        progress(&format!("restarting zone {LOST_ZONE}"));
+        note(&format!("restarting zone {LOST_ZONE}"));
         cluster.start_zone(LOST_ZONE)?;
         workload.finish(&mut report).await?;
         let acknowledged = writers.finish(killed, gone, &mut report).await;
@@ -164,9 +163,4 @@ async fn wait_for_equal_digests(client: &Client<QuicTransport>, report: &mut Rep
 
 async fn sleep_until(when: stoa_env::BootTime) {
     tokio::time::sleep(when.since(RealClock.boot())).await;
-}
-
-/// Prints progress to standard error, and ignores a failed write.
-fn progress(text: &str) {
-    let _nobody_reads = writeln!(std::io::stderr(), "{text}");
 }

@@ -20,6 +20,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 
 use super::{CHAINS, RECORD_BYTES_MAX, RESPONSE_BYTES_MAX, check_line};
 use crate::access::Access;
+use crate::context::remove_if_exists;
 
 /// An [`AuditRequest::from`] in this range asks for a page of the copied logs instead of the node's own log. Its offset
 /// in the range is the page number. Earlier releases return no records for such a request.
@@ -28,7 +29,7 @@ pub const COPIES: Range<u64> = (1 << 52)..(1 << 53);
 /// last hash of each copied chain.
 pub const COPIED: &str = "audit log copied";
 
-const PAGE_LIMIT: Duration = Duration::from_secs(5);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const PAGE_BYTES_MAX: usize = RESPONSE_BYTES_MAX + RECORD_BYTES_MAX;
 
 /// Lets a repeated removal request continue where the previous one timed out.
@@ -85,7 +86,7 @@ impl Access {
     async fn copy_pages(&self, node: NodeId, stored: &mut AuditRequest) -> io::Result<Option<String>> {
         let (mut request, mut end, nodes) = (*stored, None, [node]);
         loop {
-            let mut responses = self.ctx.broadcast::<AuditAnswer>(&nodes, Kind::Audit, &request, PAGE_LIMIT).await;
+            let mut responses = self.ctx.broadcast::<AuditAnswer>(&nodes, Kind::Audit, &request, PAGE_TIMEOUT).await;
             let response =
                 responses.remove(&node).ok_or_else(|| io::Error::other("it still leads the metadata group"))?;
             let AuditAnswer { lines, next, more } = response.map_err(io::Error::other)?;
@@ -105,7 +106,7 @@ impl Access {
     async fn prune_copies(&self, chain: AuditChain) -> io::Result<()> {
         let (disk, options) = (&self.ctx.env.disk, self.ctx.options.audit);
         let keep_us = i64::try_from(options.keep.as_micros()).unwrap_or(i64::MAX);
-        let cutoff = timestamp(self.ctx.env.context.clock.wall().0.saturating_sub(keep_us).max(0));
+        let cutoff = timestamp(self.ctx.wall_us().saturating_sub(keep_us).max(0));
         let (pages, mut bytes) = (pages(disk, chain).await?, 0_u64);
         for page in &pages {
             bytes += disk.open(page).await?.len().await?;
@@ -168,10 +169,7 @@ async fn store(disk: &BoxedDisk, dir: &Path, name: &str, lines: Vec<u8>) -> io::
         file => file?.len().await?,
     };
     if known < lines.len() as u64 {
-        match disk.remove(&partial).await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            removed => removed?,
-        }
+        remove_if_exists(disk, &partial).await?;
         let mut file = disk.create(&partial).await?;
         file.append(lines.into()).await?;
         file.sync().await?;

@@ -35,7 +35,7 @@ use stoa_protocol::{ErrorBody, ErrorCode};
 use self::copies::Progress;
 use super::Access;
 use crate::access::gate::cache::Admitted;
-use crate::context::lock;
+use crate::context::{lock, remove_if_exists};
 
 pub use self::copies::{COPIED, COPIES};
 pub use crate::context::options::AuditOptions;
@@ -69,14 +69,14 @@ struct Segment {
     /// The number of its first record.
     first: u64,
     /// When the file was created, in seconds since 1970.
-    begun: i64,
+    started_s: i64,
     bytes: u64,
 }
 
 impl Segment {
     fn parse(path: PathBuf) -> Option<Self> {
-        let (first, begun) = path.file_stem()?.to_str()?.split_once('-')?;
-        Some(Self { first: first.parse().ok()?, begun: begun.parse().ok()?, bytes: 0, path })
+        let (first, started_s) = path.file_stem()?.to_str()?.split_once('-')?;
+        Some(Self { first: first.parse().ok()?, started_s: started_s.parse().ok()?, bytes: 0, path })
     }
 }
 
@@ -92,6 +92,7 @@ struct ChainWriter {
 }
 
 /// The audit log of a node.
+#[derive(Default)]
 pub(crate) struct Audit {
     chains: [tokio::sync::Mutex<Option<ChainWriter>>; CHAINS.len()],
     /// The progress of copying the logs of removed nodes (see `copies.rs`). The lock also guards the copied files.
@@ -101,19 +102,6 @@ pub(crate) struct Audit {
     lost: AtomicU64,
     /// The state of the rate limit on denial records.
     refusals: AtomicU64,
-}
-
-impl Default for Audit {
-    fn default() -> Self {
-        let zero = AtomicU64::default;
-        Self {
-            chains: Default::default(),
-            copying: Default::default(),
-            pending: Mutex::default(),
-            lost: zero(),
-            refusals: zero(),
-        }
-    }
 }
 
 impl ChainWriter {
@@ -156,23 +144,21 @@ impl ChainWriter {
         let (line, hash) = hash_record(&record.to_string());
         let is_full = self.segments.back().is_some_and(|segment| segment.bytes >= FILE_BYTES_MAX);
         if self.file.is_none() || is_full {
-            let begun = now_us.div_euclid(1_000_000);
+            let started_s = now_us.div_euclid(1_000_000);
             if let Some(full) = self.file.as_mut() {
                 full.sync().await?;
             }
-            let path = self.dir.join(format!("{:016}-{begun}.jsonl", self.next));
+            let path = self.dir.join(format!("{:016}-{started_s}.jsonl", self.next));
             // An existing file of that name has no complete record. Otherwise the next record would have a higher
             // number.
-            match disk.remove(&path).await {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-                _ => self.segments.retain(|segment| segment.path != path),
-            }
+            remove_if_exists(disk, &path).await?;
+            self.segments.retain(|segment| segment.path != path);
             let file = disk.create(&path).await?;
             disk.sync_dir(&self.dir).await?;
             // Set both only after the steps that can fail, so that a file is written only once its name is durable.
             self.file = Some(file);
-            self.segments.push_back(Segment { path, first: self.next, begun, bytes: 0 });
-            self.prune(disk, options, begun).await?;
+            self.segments.push_back(Segment { path, first: self.next, started_s, bytes: 0 });
+            self.prune(disk, options, started_s).await?;
         }
         let file = self.file.as_mut().expect("it was opened above");
         let bytes = line.len() as u64;
@@ -190,7 +176,7 @@ impl ChainWriter {
     async fn prune(&mut self, disk: &BoxedDisk, options: AuditOptions, now: i64) -> std::io::Result<()> {
         loop {
             let bytes: u64 = self.segments.iter().map(|segment| segment.bytes).sum();
-            let ends = self.segments.get(1).map_or(i64::MAX, |next| next.begun);
+            let ends = self.segments.get(1).map_or(i64::MAX, |next| next.started_s);
             let is_old = now.saturating_sub(ends) > i64::try_from(options.keep.as_secs()).unwrap_or(i64::MAX);
             if self.segments.len() < 2 || !(is_old || bytes > options.bytes_max) {
                 return Ok(());
@@ -218,7 +204,7 @@ pub fn check_line(line: &str) -> Option<(Value, String, bool)> {
 impl Access {
     fn record(&self, who: &dyn std::fmt::Display, what: &str, details: Value) -> Value {
         let mut record = json!({
-            "node": self.ctx.info.id.0, "time": timestamp(self.ctx.env.context.clock.wall().0), "who": who.to_string(), "what": what,
+            "node": self.ctx.info.id.0, "time": timestamp(self.ctx.wall_us()), "who": who.to_string(), "what": what,
         });
         if let (Value::Object(record), Value::Object(details)) = (&mut record, details) {
             record.extend(details);
@@ -300,7 +286,7 @@ impl Access {
             *writer = Some(ChainWriter::open(&self.ctx.env.disk, &Path::new("audit").join(name)).await?);
         }
         let writer = writer.as_mut().expect("it was opened above");
-        let now_us = self.ctx.env.context.clock.wall().0;
+        let now_us = self.ctx.wall_us();
         let AuditOptions { keep, bytes_max } = self.ctx.options.audit;
         let options = AuditOptions { keep, bytes_max: bytes_max / CHAINS.len() as u64 };
         for mut record in records {

@@ -17,8 +17,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::quotas::{Account, Charged};
 use super::readers::{Meter, Reader};
 use super::{Authenticated, Gate};
-use crate::access::dropped::{check_not_dropped, check_view_not_dropped};
 use crate::access::generations::check_read;
+use crate::access::visibility::{check_not_dropped, check_view_not_dropped};
 use crate::context::coverage::{CoverageTable, RowCounters};
 use crate::context::metrics::{Answered, Metrics, ViewMetrics};
 

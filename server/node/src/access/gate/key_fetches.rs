@@ -2,7 +2,7 @@
 //! after a fetch that started after the token first arrived has succeeded.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64;
@@ -30,12 +30,12 @@ struct State {
 impl KeyFetches {
     /// Records the start of a fetch. Fetches must not overlap.
     pub fn start(&self) {
-        self.lock().started += 1;
+        lock(&self.state).started += 1;
     }
 
     /// Records that the fetched keys are in use.
     pub fn succeed(&self) {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         state.succeeded = state.started;
     }
 
@@ -46,7 +46,7 @@ impl KeyFetches {
 
     /// Whether a fetch may still find this token's key. If so, requests one.
     pub(super) fn request(&self, token: &str) -> bool {
-        let (hash, mut state) = (xxh3_64(token.as_bytes()), self.lock());
+        let (hash, mut state) = (xxh3_64(token.as_bytes()), lock(&self.state));
         // No task fetches keys.
         if state.started == 0 {
             return false;
@@ -60,9 +60,5 @@ impl KeyFetches {
             self.wanted.notify_one();
         }
         state.succeeded < awaited
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
     }
 }

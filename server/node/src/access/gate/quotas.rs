@@ -1,7 +1,8 @@
 //! Enforces the request quotas of projects on this node. A request is admitted if its project is within the quota. A
 //! large request may exceed the quota, and the following ones then wait until the excess is paid off.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use crate::context::lock;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use stoa_catalog::Principal;
@@ -96,10 +97,6 @@ impl Quotas {
 /// This is not a valid project name, so it cannot collide with one.
 fn streams_of(project: &str) -> String {
     format!("{project} (change streams)")
-}
-
-fn lock(used: &Mutex<Usage>) -> MutexGuard<'_, Usage> {
-    used.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// What one project has used.

@@ -1,9 +1,13 @@
 //! Exports the catalog in pages for a backup, and commits the metadata commands of backups and restores.
+//!
+//! It also records the destinations of the cluster's backups. Nodes only store their names.
 
 use serde_json::json;
+use std::time::Duration;
 use stoa_catalog::Principal;
 use stoa_protocol::about::DefinitionId;
 use stoa_protocol::backup::{BackupCommand, CatalogExport, ExportRequest};
+use stoa_protocol::erasure::ErasureScope;
 use stoa_protocol::extension::options::OfflineOnly;
 use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
@@ -11,7 +15,7 @@ use stoa_raft::metadata::MetadataCommand;
 
 use super::Backups;
 use crate::metadata::Attempt;
-use crate::metadata::catalog::defaults::check_json_defaults;
+use crate::metadata::catalog::definitions::check_json_defaults;
 
 /// A page ends after this many bytes or examined definitions, so that building it does not delay reads.
 const PAGE_BYTES: usize = 256 << 10;
@@ -27,7 +31,7 @@ impl Backups {
         if let Some(project) = only.filter(|project| current.catalog.project(project).is_none()) {
             return Err(ErrorBody::new(ErrorCode::NotFound, format!("there is no project {project}")));
         }
-        self.access.audit_bulk(&who, "export catalog", only.unwrap_or("*")).await?;
+        self.metadata.access.audit_bulk(&who, "export catalog", only.unwrap_or("*")).await?;
         let (version, skip) = request.after.unwrap_or((current.map.version, 0));
         let state = Some(current).filter(|state| state.map.version == version);
         let state = state.or_else(|| self.metadata.sync_server.history().get(version).cloned()).ok_or_else(|| {
@@ -79,7 +83,8 @@ impl Backups {
                 ("backup complete", json!({"started_us": started_us}))
             }
             BackupCommand::RestoreCatalog(restore) => {
-                let withheld = client_version.is_none() && self.withhold_revoked(&who, restore, attempt.limit).await?;
+                let withheld =
+                    client_version.is_none() && self.withhold_revoked(&who, restore, attempt.timeout).await?;
                 if withheld {
                     command.extensions.retain(|subject, _| {
                         restore.entries.iter().any(|of| of.definition.subject().as_ref() == Some(subject))
@@ -95,13 +100,27 @@ impl Backups {
             BackupCommand::RestoreSource(source) => ("restore source", json!({"source": source.name})),
             BackupCommand::FinishRestore(finish) => ("restore complete", json!({"groups": finish.groups.len()})),
         };
-        self.access
-            .audited(
-                &who,
-                what,
-                details,
-                self.metadata.change_catalog(MetadataCommand::Backup(command.base).with(command.extensions), attempt),
-            )
-            .await
+        let command = MetadataCommand::Backup(command.base).with(command.extensions);
+        self.metadata.change_audited(&who, what, details, command, attempt).await
+    }
+
+    pub(crate) async fn backup_destinations(
+        &self,
+        (who, scope): (Principal, Option<ErasureScope>),
+        timeout: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.metadata.read_metadata(timeout, |machine| machine.state().versioned()).await?;
+        scope.map_or_else(|| state.catalog.may_operate(&who), |scope| state.catalog.may_erase(&who, &scope))?;
+        Ok((state.backup_destinations(), state.backups().last_us).to_bytes())
+    }
+
+    pub(crate) async fn add_backup_destination(
+        &self,
+        (who, location): (Principal, String),
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let details = serde_json::json!({"destination": location});
+        let command = MetadataCommand::AddBackupDestination(location);
+        self.metadata.change_audited(&who, "backup destination", details, command, attempt).await
     }
 }

@@ -4,32 +4,28 @@
 //! scans (`reads/streams/scan.rs`), and a restore writes them through `writes/restore.rs`. Start at `catalog.rs`.
 
 mod catalog;
-mod destinations;
 mod older_clients;
 mod revocations;
 
 use std::sync::Arc;
 
 use self::older_clients::OlderLeases;
-use crate::access::Access;
 use crate::context::NodeContext;
 use crate::metadata::Metadata;
 use crate::replicas::ClusterTime;
 
 pub(crate) struct Backups {
     ctx: Arc<NodeContext>,
-    access: Arc<Access>,
     clock: Arc<ClusterTime>,
     metadata: Arc<Metadata>,
     older_leases: OlderLeases,
 }
 
 impl Backups {
-    pub(crate) fn new(access: &Arc<Access>, clock: &Arc<ClusterTime>, metadata: &Arc<Metadata>) -> Arc<Self> {
+    pub(crate) fn new(metadata: &Arc<Metadata>) -> Arc<Self> {
         Arc::new(Self {
-            ctx: clock.ctx.clone(),
-            access: access.clone(),
-            clock: clock.clone(),
+            ctx: metadata.ctx.clone(),
+            clock: metadata.clock.clone(),
             metadata: metadata.clone(),
             older_leases: OlderLeases::default(),
         })

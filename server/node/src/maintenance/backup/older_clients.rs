@@ -40,12 +40,12 @@ impl Backups {
         &self,
         who: &Principal,
         restore: &mut RestoreCatalog,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<bool, ErrorBody> {
         if lock(&self.older_leases.0).get(&who.to_string()).is_some_and(|(end, _)| self.ctx.now() < *end) {
             return Ok(false);
         }
-        let catalog = self.metadata.read_metadata(limit, |machine| machine.state().catalog.clone()).await?;
+        let catalog = self.metadata.read_metadata(timeout, |machine| machine.state().catalog.clone()).await?;
         let allowed = catalog.without_revoked(&restore.entries);
         Ok(std::mem::replace(&mut restore.entries, allowed) != restore.entries)
     }

@@ -19,15 +19,15 @@ impl Backups {
     pub(crate) async fn list_revocations(
         &self,
         (who, (project, after)): (Principal, (Option<String>, Option<Rule>)),
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         // A cluster that has just formed is about to upgrade its version. Wait for that, so that a restore does not
         // mistake it for a cluster of an old release.
         self.metadata
-            .wait_for_upgrade(&MetadataCommand::Revoke((Revocations::default(), Effect::Record)), limit / 2)
+            .wait_for_upgrade(&MetadataCommand::Revoke((Revocations::default(), Effect::Record)), timeout / 2)
             .await;
         let (state, only) =
-            (self.metadata.read_metadata(limit, |of| of.state().versioned()).await?, project.as_deref());
+            (self.metadata.read_metadata(timeout, |of| of.state().versioned()).await?, project.as_deref());
         state.catalog.may_back_up(&who, only)?;
         let mut records =
             state.catalog.revocations(after).filter(|of| only.is_none() || of.rule.subject.project() == only);
@@ -42,13 +42,7 @@ impl Backups {
         let first = Vec::from_iter(page.records.iter().take(AUDITED_MAX).map(ToString::to_string));
         let details =
             serde_json::json!({"count": page.records.len(), "first": first, "applied": effect == Effect::Apply});
-        self.access
-            .audited(
-                &who,
-                "merge revocations",
-                details,
-                self.metadata.change_catalog(MetadataCommand::Revoke((page, effect)), attempt),
-            )
-            .await
+        let command = MetadataCommand::Revoke((page, effect));
+        self.metadata.change_audited(&who, "merge revocations", details, command, attempt).await
     }
 }

@@ -36,14 +36,14 @@ impl DataHealthMonitor {
         findings: &mut Findings,
     ) {
         let (catalog, mut online) = (&state.catalog, Vec::new());
-        let streamed = BTreeSet::from_iter(catalog.sources().map(|source| source.group));
+        let with_sources = BTreeSet::from_iter(catalog.sources().map(|source| source.group));
         for (at, &group) in groups.iter().enumerate() {
             yield_periodically(at).await;
             let is_primary = catalog.is_primary(&group.project);
             if !is_primary && (catalog.is_offline(group) || !catalog.wants_mirror(group)) {
                 continue;
             }
-            let targets = targets(catalog, group, streamed.contains(&group.id));
+            let targets = targets(catalog, group, with_sources.contains(&group.id));
             if catalog.is_offline(group) {
                 evaluate_offline(state, group, targets, findings);
             } else if state.is_restoring(group.id) || catalog.check_readable(group.id, &[]).is_err() {

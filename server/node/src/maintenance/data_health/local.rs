@@ -21,11 +21,11 @@ const WRITES_REMEDY: &str = "Correct the data or the check, and resend the rows 
 impl DataHealthMonitor {
     pub(crate) fn local_findings(&self, subject: Option<&Subject>) -> NodeFindings {
         let mut findings = NodeFindings::default();
-        findings.problems.extend(self.memory.project_memory().iter().filter_map(of_memory));
+        findings.problems.extend(self.writes.memory.project_memory().iter().filter_map(memory_problem));
         let checks = self.writes.failing_checks().into_iter();
-        findings
-            .problems
-            .extend(checks.map(|(group, result)| of_check(group, &result, "recent writes").with_remedy(WRITES_REMEDY)));
+        findings.problems.extend(
+            checks.map(|(group, result)| check_problem(group, &result, "recent writes").with_remedy(WRITES_REMEDY)),
+        );
         self.ctx.coverage.report(subject, &mut findings);
         findings
     }
@@ -43,7 +43,7 @@ pub(crate) fn merge(mut problems: Vec<Problem>, state: &ClusterMetadata, finding
     }
 }
 
-pub(crate) fn of_check(group: FullName, result: &CheckResult, writes: &str) -> Problem {
+pub(crate) fn check_problem(group: FullName, result: &CheckResult, writes: &str) -> Problem {
     let mut problem =
         Problem::new(kind::FAILING, "check", Some(Subject::Group(group)), format!("In {writes}, {result}."));
     problem.is_warning = result.warns;
@@ -54,7 +54,7 @@ pub(crate) fn of_check(group: FullName, result: &CheckResult, writes: &str) -> P
         .with_figure("rows_checked", result.checked as f64)
 }
 
-fn of_memory(memory: &ProjectMemory) -> Option<Problem> {
+fn memory_problem(memory: &ProjectMemory) -> Option<Problem> {
     let (used, limit) = (memory.used as f64, memory.limit? as f64);
     let (reason, state, remedy) = match memory.blocked {
         true => ("full", "Upserts are refused", memory.remedy()),

@@ -35,15 +35,15 @@ use super::federation::FederationEndpoint;
 use crate::context::{NodeContext, lock};
 use crate::metadata::Metadata;
 use crate::replicas::{ClusterTime, ReplicaTable};
-use crate::writes::{MemoryAdmission, Writes};
+use crate::writes::Writes;
 
 /// How long a node has to send its findings.
-const NODE_LIMIT: Duration = Duration::from_secs(2);
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a scrape waits for an evaluation before it uses the previous one.
-const SCRAPE_LIMIT: Duration = Duration::from_secs(1);
-/// The wait if there is no previous evaluation. It is longer, because a new leader usually waits `NODE_LIMIT` for the
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The wait if there is no previous evaluation. It is longer, because a new leader usually waits `NODE_TIMEOUT` for the
 /// node that it replaced.
-const FIRST_SCRAPE_LIMIT: Duration = Duration::from_secs(4);
+const FIRST_SCRAPE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The feature groups or findings that are handled before reads get a turn.
 const STEP_ITEMS: usize = 256;
 /// An evaluation is reused for this long per freshness target, which keeps sampling to a few percent of a core.
@@ -59,7 +59,7 @@ pub(crate) struct DataHealthMonitor {
     table: Arc<ReplicaTable>,
     clock: Arc<ClusterTime>,
     metadata: Arc<Metadata>,
-    memory: Arc<MemoryAdmission>,
+
     writes: Arc<Writes>,
     federation: Arc<FederationEndpoint>,
     drift: Mutex<Comparisons>,
@@ -71,18 +71,16 @@ pub(crate) struct DataHealthMonitor {
 
 impl DataHealthMonitor {
     pub(crate) fn new(
-        clock: &Arc<ClusterTime>,
         metadata: &Arc<Metadata>,
-        memory: &Arc<MemoryAdmission>,
         writes: &Arc<Writes>,
         federation: &Arc<FederationEndpoint>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            ctx: clock.ctx.clone(),
-            table: clock.table.clone(),
-            clock: clock.clone(),
+            ctx: metadata.ctx.clone(),
+            table: metadata.table.clone(),
+            clock: metadata.clock.clone(),
             metadata: metadata.clone(),
-            memory: memory.clone(),
+
             writes: writes.clone(),
             federation: federation.clone(),
             drift: Mutex::default(),
@@ -95,18 +93,16 @@ impl DataHealthMonitor {
     pub(crate) async fn gather_data_health(self: Arc<Self>) -> Vec<MetricFamily> {
         // Before `QUALITY_VERSION`, other nodes cannot be asked, and the commands that the alerts recommend are
         // rejected.
-        if !self.table.metadata_replica().is_some_and(|replica| replica.is_leader())
-            || self.ctx.state().cluster_version < QUALITY_VERSION
-        {
+        if self.table.metadata_leader().is_none() || self.ctx.state().cluster_version < QUALITY_VERSION {
             return Vec::new();
         }
         let (data_health, (done, finished)) = (self.clone(), tokio::sync::oneshot::channel());
         // The evaluation outlives a scrape that cannot wait for it, and serves the next one.
         stoa_env::spawn("evaluate data health", async move {
-            _ = done.send(data_health.evaluate_all(NODE_LIMIT).await);
+            _ = done.send(data_health.evaluate_all(NODE_TIMEOUT).await);
         });
         let previous = self.recent_findings();
-        _ = stoa_env::timeout(if previous.is_some() { SCRAPE_LIMIT } else { FIRST_SCRAPE_LIMIT }, finished).await;
+        _ = stoa_env::timeout(if previous.is_some() { SCRAPE_TIMEOUT } else { FIRST_SCRAPE_TIMEOUT }, finished).await;
         let findings = self.recent_findings().or(previous);
         findings.map(|findings| metrics::export(&findings, &self.ctx.state().catalog)).unwrap_or_default()
     }
@@ -119,18 +115,18 @@ impl DataHealthMonitor {
     pub(crate) async fn report_data_health(
         &self,
         (who, subject): (Principal, Option<Subject>),
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<DataHealth, ErrorBody> {
-        let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
+        let state = self.metadata.read_metadata(timeout, |machine| machine.state().clone()).await?;
         let scope = Scope::open(&state.catalog, &who, subject)?;
         let findings = match scope.is_narrow() {
             true => Arc::new(self.evaluate(&state, &scope).await),
-            false => self.evaluate_all(limit).await?,
+            false => self.evaluate_all(timeout).await?,
         };
         Ok(findings.report(&state.catalog, &who, &scope).await)
     }
 
-    async fn evaluate_all(&self, limit: Duration) -> Result<Arc<Findings>, ErrorBody> {
+    async fn evaluate_all(&self, timeout: Duration) -> Result<Arc<Findings>, ErrorBody> {
         let requested_at = self.ctx.now();
         let _evaluating = self.evaluating.lock().await;
         let last = lock(&self.last).clone();
@@ -142,7 +138,7 @@ impl DataHealthMonitor {
             }
         }
         let began = self.ctx.now();
-        let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
+        let state = self.metadata.read_metadata(timeout, |machine| machine.state().clone()).await?;
         let findings = Arc::new(self.evaluate(&state, &Scope::default()).await);
         *lock(&self.last) = Some((findings.clone(), began));
         Ok(findings)
@@ -163,7 +159,7 @@ impl DataHealthMonitor {
     async fn survey_nodes(&self, state: &ClusterMetadata, scope: &Scope, findings: &mut Findings) -> BTreeSet<NodeId> {
         let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
         let kind = AnyKind::Added(AddedKind::ListFindings);
-        let mut responses = self.ctx.broadcast::<NodeFindings>(&nodes, kind, &scope.subject, NODE_LIMIT).await;
+        let mut responses = self.ctx.broadcast::<NodeFindings>(&nodes, kind, &scope.subject, NODE_TIMEOUT).await;
         responses.insert(self.ctx.info.id, Ok(self.local_findings(scope.subject.as_ref())));
         let (mut responsive, mut problems, mut reads) = (BTreeSet::new(), Vec::new(), Vec::new());
         for (node, response) in responses {

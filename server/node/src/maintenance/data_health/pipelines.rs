@@ -12,7 +12,7 @@ use stoa_protocol::source_status::{SourceState, SourceStatus};
 use stoa_raft::metadata::ClusterMetadata;
 
 use super::findings::Findings;
-use super::local::of_check;
+use super::local::check_problem;
 use super::{DataHealthMonitor, duration, subject_of};
 
 /// A failed load is reported until the next one ends, or for this long: a weekend.
@@ -35,21 +35,21 @@ impl DataHealthMonitor {
                 findings.add_evaluated(kind::FAILING, Some(subject_of(group)), None);
                 evaluate_loads(state, group, findings);
                 let history = catalog.history(group.id).filter(|_| !state.is_restoring(group.id));
-                findings.problems.extend(history.and_then(|of| of_history(&state.records.status(of, now_us))));
+                findings.problems.extend(history.and_then(|of| history_problem(&state.records.status(of, now_us))));
             }
             tokio::task::yield_now().await;
         }
         for source in catalog.sources().filter(|source| catalog.is_primary(&source.definition.project)) {
             let mismatches = state.progress.counts(source.epoch).mismatches().len();
-            findings.problems.extend(of_source(&state.progress.status(source, now_us), mismatches));
+            findings.problems.extend(source_problem(&state.progress.status(source, now_us), mismatches));
         }
         findings.problems.extend(
-            self.federation.status_of(state, &stoa_catalog::Principal::Node).mirrors.iter().filter_map(of_mirror),
+            self.federation.status_of(state, &stoa_catalog::Principal::Node).mirrors.iter().filter_map(mirror_problem),
         );
         if !state.erasures.is_empty() {
             findings.add_evaluated(kind::ERASURE, None, None);
         }
-        findings.problems.extend(of_erasures(state, now_us));
+        findings.problems.extend(erasure_problem(state, now_us));
     }
 }
 
@@ -59,7 +59,7 @@ fn evaluate_loads(state: &ClusterMetadata, group: &FeatureGroup, findings: &mut 
     let mut loads = state.loads.list(group, &state.catalog, now_us).loads;
     loads.retain(|load| load.outcome != LoadOutcome::Running && now_us - load.updated_us < FAILED_LOAD_US_MAX);
     loads.sort_by_key(|load| std::cmp::Reverse(load.updated_us));
-    let mut failure = loads.first().and_then(|load| of_load(load, now_us));
+    let mut failure = loads.first().and_then(|load| load_problem(load, now_us));
     let mut unevaluated = state.catalog.checks(group).all;
     for (at, load) in loads.iter().enumerate().filter(|(_, load)| load.outcome != LoadOutcome::RolledBack) {
         for result in load.checks().iter().filter(|result| result.outcome() != CheckOutcome::Skipped) {
@@ -70,7 +70,7 @@ fn evaluate_loads(state: &ClusterMetadata, group: &FeatureGroup, findings: &mut 
             // If this check refused the latest load, report only the check, because it gives the reason.
             failure.take_if(|_| at == 0 && !result.warns && load.counts.written == 0);
             let writes = format!("the load of {} {} ago", load.input, duration(now_us - load.updated_us));
-            let problem = of_check(load.group.clone(), result, &writes);
+            let problem = check_problem(load.group.clone(), result, &writes);
             findings.problems.retain(|other| (&other.subject, &other.labels) != (&problem.subject, &problem.labels));
             findings.problems.push(problem);
         }
@@ -78,7 +78,7 @@ fn evaluate_loads(state: &ClusterMetadata, group: &FeatureGroup, findings: &mut 
     findings.problems.extend(failure);
 }
 
-fn of_load(load: &Load, now_us: i64) -> Option<Problem> {
+fn load_problem(load: &Load, now_us: i64) -> Option<Problem> {
     let outcome = match load.outcome {
         LoadOutcome::Failed => "failed",
         LoadOutcome::Interrupted => "was interrupted",
@@ -92,7 +92,7 @@ fn of_load(load: &Load, now_us: i64) -> Option<Problem> {
     Some(problem)
 }
 
-fn of_history(history: &HistoryStatus) -> Option<Problem> {
+fn history_problem(history: &HistoryStatus) -> Option<Problem> {
     let (cause, remedy) = match history.state() {
         HistoryState::NoArchiver => ("Its history has no archiver.".into(), "Start `stoa archive`."),
         HistoryState::Stalled => (
@@ -107,7 +107,7 @@ fn of_history(history: &HistoryStatus) -> Option<Problem> {
     Some(problem.with_remedy(remedy).with_figure("open_gaps", history.report.open_gaps as f64))
 }
 
-fn of_source(source: &SourceStatus, mismatches: usize) -> Option<Problem> {
+fn source_problem(source: &SourceStatus, mismatches: usize) -> Option<Problem> {
     let name = source.definition.full_name();
     let status = format!("See `stoa source status {name}`.");
     let (cause, remedy) = match source.state() {
@@ -127,7 +127,7 @@ fn of_source(source: &SourceStatus, mismatches: usize) -> Option<Problem> {
 }
 
 /// The problem for overdue erasures. Every caller sees it, so it names no erasure, entity or table.
-fn of_erasures(state: &ClusterMetadata, now_us: i64) -> Option<Problem> {
+fn erasure_problem(state: &ClusterMetadata, now_us: i64) -> Option<Problem> {
     let deadlines = Vec::from_iter(state.overdue_erasures(now_us).take(ERASURES_MAX).map(|of| of.deadline_us));
     let late_us = now_us.saturating_sub(*deadlines.iter().min()?);
     let cause = match deadlines.len() {
@@ -139,7 +139,7 @@ fn of_erasures(state: &ClusterMetadata, now_us: i64) -> Option<Problem> {
     Some(problem.with_figure("erasures", deadlines.len() as f64).with_figure("overdue_seconds", late_us as f64 / 1e6))
 }
 
-fn of_mirror(mirror: &MirrorStatus) -> Option<Problem> {
+fn mirror_problem(mirror: &MirrorStatus) -> Option<Problem> {
     let cause = match (&mirror.problem, mirror.lag_us) {
         (Some(problem), _) => format!("Its mirror is stalled: {problem}"),
         (None, Some(us)) if us > MIRROR_LAG_US_MAX => {

@@ -13,7 +13,7 @@ use stoa_protocol::map::PartitionSet;
 use super::DataHealthMonitor;
 
 /// How long a node has for one request.
-const SAMPLE_LIMIT: Duration = Duration::from_secs(5);
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The rows that are sampled before other tasks get a turn.
 const STEP_ROWS: u32 = 1_024;
 
@@ -42,7 +42,7 @@ impl DataHealthMonitor {
                     return (node, Some(self.sample_times(&request).await));
                 }
                 let kind = AnyKind::Added(AddedKind::SampleTimes);
-                let mut responses = self.ctx.broadcast(&[node], kind, &request, SAMPLE_LIMIT).await;
+                let mut responses = self.ctx.broadcast(&[node], kind, &request, SAMPLE_TIMEOUT).await;
                 (node, responses.remove(&node).and_then(Result::ok))
             };
             for (node, response) in join_all(requests.into_iter().map(ask)).await {

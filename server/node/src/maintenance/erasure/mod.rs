@@ -25,7 +25,6 @@ use stoa_protocol::{Entity, ErrorBody, ErrorCode, text};
 use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use self::purge::Purging;
-use self::purge::schedule::run;
 use crate::access::Access;
 use crate::context::NodeContext;
 use crate::metadata::{Attempt, Metadata};
@@ -49,18 +48,12 @@ pub(crate) struct Eraser {
 }
 
 impl Eraser {
-    pub(crate) fn new(
-        access: &Arc<Access>,
-        clock: &Arc<ClusterTime>,
-        metadata: &Arc<Metadata>,
-        writes: &Arc<Writes>,
-        streams: &Arc<ChangeStreams>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(metadata: &Arc<Metadata>, writes: &Arc<Writes>, streams: &Arc<ChangeStreams>) -> Arc<Self> {
         Arc::new(Self {
-            ctx: clock.ctx.clone(),
-            access: access.clone(),
-            table: clock.table.clone(),
-            clock: clock.clone(),
+            ctx: metadata.ctx.clone(),
+            access: metadata.access.clone(),
+            table: metadata.table.clone(),
+            clock: metadata.clock.clone(),
             metadata: metadata.clone(),
             writes: writes.clone(),
             streams: streams.clone(),
@@ -70,8 +63,8 @@ impl Eraser {
 
     /// Starts the background loops.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_critical("schedule purges", run(self.clone()));
-        self.ctx.spawn_critical("purge files", crate::maintenance::erasure::purge::files::run(self.clone()));
+        self.ctx.spawn_critical("schedule purges", purge::schedule::run(self.clone()));
+        self.ctx.spawn_critical("purge files", purge::files::run(self.clone()));
     }
 
     /// Adds to an erasure list. The audit record has neither keys nor hashes.
@@ -103,9 +96,8 @@ impl Eraser {
         let details = serde_json::json!({
             "columns": columns, "excluded": list.scope.excluded, "erased": erased.len(), "lifted": lifted.len(),
         });
-        self.access
-            .audited(&who, "erase", details, self.metadata.change_catalog(MetadataCommand::Erase(change), attempt))
-            .await
+        let command = MetadataCommand::Erase(change);
+        self.metadata.change_audited(&who, "erase", details, command, attempt).await
     }
 }
 

@@ -31,7 +31,7 @@ impl Eraser {
     /// On the metadata leader, finishes the erasures that are done. If any are still pending, returns the metadata,
     /// including the erasure records, and the cluster time.
     pub(crate) async fn pending_erasures(&self) -> Option<(ClusterMetadata, i64)> {
-        let replica = self.table.metadata_replica().filter(|replica| replica.is_leader())?;
+        let replica = self.table.metadata_leader()?;
         let state = replica.query_machine(|machine: &MetadataMachine| machine.state().clone()).await.ok()?;
         let state = self.settle_erasures(state, PEER_TIMEOUT).await.ok()?;
         let is_pending = state.erasure_log.pending().next().is_some();
@@ -52,7 +52,7 @@ impl Eraser {
             let message = format!("the record of an erasure can have up to {UPDATE_BYTES_MAX} bytes");
             return Err(ErrorBody::new(ErrorCode::TooLarge, message));
         }
-        let state = self.erasure_state(attempt.limit).await?;
+        let state = self.erasure_state(attempt.timeout).await?;
         check_update(&state, &who, &update)?;
         let (action, details) = match &update {
             _ if state.cluster_version < QUALITY_VERSION => return self.propose_update(&who, update, attempt).await,
@@ -71,9 +71,9 @@ impl Eraser {
     pub(crate) async fn list_erasures(
         &self,
         (who, query): (Principal, ErasureQuery),
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.settle_erasures(self.erasure_state(limit).await?, limit).await?;
+        let state = self.settle_erasures(self.erasure_state(timeout).await?, timeout).await?;
         if state.cluster_version < QUALITY_VERSION {
             let message = format!("this needs cluster version {QUALITY_VERSION}; upgrade all nodes first");
             return Err(ErrorBody::new(ErrorCode::WrongVersion, message));
@@ -91,8 +91,8 @@ impl Eraser {
         Ok(response.to_bytes())
     }
 
-    pub(crate) async fn list_history_work(&self, who: Principal, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.erasure_state(limit).await?;
+    pub(crate) async fn list_history_work(&self, who: Principal, timeout: Duration) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.erasure_state(timeout).await?;
         let view = ErasureView::new(&state, self.clock.cluster_time_us());
         Ok(view.history_work(|table| may_rewrite(&state, &who, table)).to_bytes())
     }
@@ -100,9 +100,9 @@ impl Eraser {
     pub(crate) async fn list_history_destinations(
         &self,
         (who, scope): (Principal, ErasureScope),
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let ClusterMetadata { catalog, erasure_log: log, .. } = self.erasure_state(limit).await?;
+        let ClusterMetadata { catalog, erasure_log: log, .. } = self.erasure_state(timeout).await?;
         catalog.may_erase(&who, &scope)?;
         let tables = log.tables.iter().filter(|(_, table)| scope.positions(&table.entity).is_some());
         let mut found = BTreeSet::from_iter(tables.filter_map(|(location, _)| destination_of(location)));
@@ -115,16 +115,16 @@ impl Eraser {
         Ok(response.to_bytes())
     }
 
-    async fn settle_erasures(&self, state: ClusterMetadata, limit: Duration) -> Result<ClusterMetadata, ErrorBody> {
+    async fn settle_erasures(&self, state: ClusterMetadata, timeout: Duration) -> Result<ClusterMetadata, ErrorBody> {
         if !state.has_unsettled_erasures() {
             return Ok(state);
         }
-        self.propose_update(&Principal::Node, ErasureUpdate::Settle, Attempt { limit, id: None }).await?;
-        self.erasure_state(limit).await
+        self.propose_update(&Principal::Node, ErasureUpdate::Settle, Attempt { timeout, id: None }).await?;
+        self.erasure_state(timeout).await
     }
 
-    async fn erasure_state(&self, limit: Duration) -> Result<ClusterMetadata, ErrorBody> {
-        self.metadata.read_metadata(limit, |machine| machine.state().clone()).await
+    async fn erasure_state(&self, timeout: Duration) -> Result<ClusterMetadata, ErrorBody> {
+        self.metadata.read_metadata(timeout, |machine| machine.state().clone()).await
     }
 
     async fn propose_update(

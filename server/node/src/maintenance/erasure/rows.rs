@@ -23,7 +23,7 @@ use crate::replicas::HostedReplica;
 use crate::writes::erasure_filter::has_erased_values;
 
 /// A request stops scanning after this long, or once it has found this many rows.
-const SCAN_LIMIT: Duration = Duration::from_millis(500);
+const SCAN_TIMEOUT: Duration = Duration::from_millis(500);
 const FOUND_MAX: usize = 2_048;
 
 /// Recognizes the keys of one erasure.
@@ -47,10 +47,11 @@ impl Eraser {
         &self,
         (who, request): (Principal, PurgeRequest),
         kind: Kind,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Purged, ErrorBody> {
         let PurgeRequest { partition, group, salt, erased_us, rows } = request;
-        let (hosted, state, end) = (self.table.hosted_leader(partition)?, self.ctx.state(), self.ctx.now().plus(limit));
+        let (hosted, state, deadline) =
+            (self.table.hosted_leader(partition)?, self.ctx.state(), self.ctx.now().plus(timeout));
         let group = known_group(&state, group)?;
         state.catalog.may_define(&who, &group.project)?;
         if kind != Kind::PurgeMirror {
@@ -62,7 +63,7 @@ impl Eraser {
         })?;
         self.clock.check_time(&hosted)?;
         self.access.audit_bulk(&who, "erase rows", &group.project).await?;
-        self.writes.settle_writes(&hosted, end).await?;
+        self.writes.settle_writes(&hosted, deadline).await?;
 
         let examiner = Arc::new(Examiner { list, hasher, erased_us });
         let (mut later, mut deleted, mut next) = (BTreeMap::new(), 0, None);
@@ -77,7 +78,7 @@ impl Eraser {
                 for row in found.iter().filter(|row| row.event_us > row.until_us) {
                     later.entry(row.hash).and_modify(|us| *us = row.event_us.max(*us)).or_insert(row.event_us);
                 }
-                self.delete_found(&hosted, id, &found, end).await?;
+                self.delete_found(&hosted, id, &found, deadline).await?;
                 if id == group.id {
                     // Tombstones of this erasure are from an attempt whose response was lost.
                     deleted = found.iter().filter(|row| row.is_row || row.event_us == erased_us).count() as u64;
@@ -103,7 +104,7 @@ impl Eraser {
         hosted: &HostedReplica,
         group: FeatureGroupId,
         found: &[Found],
-        end: BootTime,
+        deadline: BootTime,
     ) -> Result<(), ErrorBody> {
         let Some(known) = hosted.view.definition(group) else { return Ok(()) };
         let (mut builder, mut batches) = (RowBatchBuilder::new(&known, &[]), Vec::new());
@@ -115,7 +116,7 @@ impl Eraser {
         }
         for batch in batches.into_iter().chain(builder.finish()) {
             self.table
-                .commit(hosted, Command::Write { stamp_us: self.clock.stamp(hosted).us, step: None, batch }, end)
+                .commit(hosted, Command::Write { stamp_us: self.clock.stamp(hosted).us, step: None, batch }, deadline)
                 .await?;
         }
         Ok(())
@@ -130,7 +131,7 @@ impl Eraser {
         first: u64,
         examiner: Arc<Examiner>,
     ) -> Result<(Vec<Found>, Option<u64>), ErrorBody> {
-        let (mut found, mut from, end) = (Vec::new(), first, self.ctx.now().plus(SCAN_LIMIT));
+        let (mut found, mut from, deadline) = (Vec::new(), first, self.ctx.now().plus(SCAN_TIMEOUT));
         loop {
             let examiner = examiner.clone();
             let read = move |machine: &PartitionMachine| {
@@ -146,7 +147,7 @@ impl Eraser {
             let (page, next) = scanned.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))?;
             found.extend(page);
             match next {
-                Some(next) if found.len() < FOUND_MAX && self.ctx.now() < end => from = next,
+                Some(next) if found.len() < FOUND_MAX && self.ctx.now() < deadline => from = next,
                 _ => return Ok((found, next)),
             }
         }

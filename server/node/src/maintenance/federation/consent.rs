@@ -34,8 +34,8 @@ impl FederationEndpoint {
 
     /// In the home cluster, rejects a takeover that is reported by a member which was connected. The rejection is
     /// stored, so that it outlasts an outage.
-    pub(super) async fn check_reported(&self, takeover: &Takeover, limit: Duration) -> Result<(), ErrorBody> {
-        let state = self.metadata.read_metadata(limit, |machine| machine.state().versioned()).await?;
+    pub(super) async fn check_reported(&self, takeover: &Takeover, timeout: Duration) -> Result<(), ErrorBody> {
+        let state = self.metadata.read_metadata(timeout, |machine| machine.state().versioned()).await?;
         let Takeover { project, cluster, .. } = takeover;
         let known = state.catalog.location(project);
         if state.cluster_version < LOADS_VERSION || takeover.term <= known.term || known.definition.cluster == *cluster
@@ -53,7 +53,7 @@ impl FederationEndpoint {
                 return Ok(());
             }
             let check = MemberCheck::Refused(Takeover::new(project, cluster, known.term));
-            self.metadata.propose_once(MetadataCommand::CheckMember(check), Attempt { limit, id: None }).await?;
+            self.metadata.propose_once(MetadataCommand::CheckMember(check), Attempt { timeout, id: None }).await?;
         }
         Err(ErrorBody::new(ErrorCode::Conflict, refusal(&state, project, cluster)))
     }
@@ -64,7 +64,7 @@ impl FederationEndpoint {
         if catalog.federation().is_none_or(|of| of.is_home() || of.name != takeover.cluster || of.home == owner) {
             return Ok(());
         }
-        let (agent, now_us) = (lock(&self.agent), self.ctx.env.context.clock.wall().0);
+        let (agent, now_us) = (lock(&self.agent), self.ctx.wall_us());
         let is_recent = |us: Option<i64>| us.is_some_and(|us| (now_us - us).abs() < DISCONNECTED_AFTER_US);
         let mut mirrors = catalog.groups_of_project(project).filter_map(|group| agent.mirrors.get(&group.id));
         if is_recent(agent.synced_us) || !mirrors.any(|of| of.problem.is_none() && is_recent(of.complete_us)) {

@@ -25,12 +25,12 @@ impl FederationEndpoint {
         (who, command): (Principal, FailoverCommand),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let catalog = self.metadata.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
+        let catalog = self.metadata.read_metadata(attempt.timeout, |machine| machine.state().catalog.clone()).await?;
         if !matches!(&command, FailoverCommand::TakeOver(takeover) if may_report(&catalog, &who, takeover)) {
             catalog.may_operate(&who)?;
         }
         match (&command, &who) {
-            (FailoverCommand::TakeOver(of), Principal::Cluster(_)) => self.check_reported(of, attempt.limit).await?,
+            (FailoverCommand::TakeOver(of), Principal::Cluster(_)) => self.check_reported(of, attempt.timeout).await?,
             (FailoverCommand::TakeOver(of), _) => self.check_owner_lost(&catalog, of)?,
             _ => {}
         }
@@ -47,22 +47,16 @@ impl FederationEndpoint {
             FailoverCommand::Recreate(id) => json!({"recreated": name(*id)}),
             _ => return Err(ErrorBody::new(ErrorCode::BadRequest, "unknown failover command")),
         };
-        self.access
-            .audited(
-                &who,
-                "federation",
-                details,
-                self.metadata.change_catalog(MetadataCommand::Failover(command.into()), attempt),
-            )
-            .await
+        let command = MetadataCommand::Failover(command.into());
+        self.metadata.change_audited(&who, "federation", details, command, attempt).await
     }
 
     pub(crate) async fn describe_copy(
         &self,
         (who, project): (Principal, String),
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
+        let state = self.metadata.read_metadata(timeout, |machine| machine.state().clone()).await?;
         let catalog = &state.catalog;
         let is_member = matches!(who, Principal::Cluster(_)) && catalog.federation().is_some_and(|of| of.is_home());
         if !is_member {

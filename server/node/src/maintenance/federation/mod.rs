@@ -27,7 +27,6 @@ use stoa_protocol::federation::{ClusterInfo, Contact, FederationCommand, Progres
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::metadata::MetadataCommand;
 
-use crate::access::Access;
 use crate::context::NodeContext;
 use crate::metadata::{Attempt, Metadata};
 use crate::reads::Reads;
@@ -40,28 +39,22 @@ const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
 
 pub(crate) struct FederationEndpoint {
     ctx: Arc<NodeContext>,
-    access: Arc<Access>,
     table: Arc<ReplicaTable>,
     clock: Arc<ClusterTime>,
     metadata: Arc<Metadata>,
     reads: Arc<Reads>,
-    agent: Arc<Mutex<AgentReport>>,
+    /// The federation agent updates this report, and this service reads it.
+    pub(crate) agent: Arc<Mutex<AgentReport>>,
     /// In the home cluster, how often each member has synchronized since it was last disconnected.
     sync_rounds: Mutex<BTreeMap<String, u32>>,
 }
 
 impl FederationEndpoint {
-    pub(crate) fn new(
-        access: &Arc<Access>,
-        clock: &Arc<ClusterTime>,
-        metadata: &Arc<Metadata>,
-        reads: &Arc<Reads>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(metadata: &Arc<Metadata>, reads: &Arc<Reads>) -> Arc<Self> {
         Arc::new(Self {
-            ctx: clock.ctx.clone(),
-            access: access.clone(),
-            table: clock.table.clone(),
-            clock: clock.clone(),
+            ctx: metadata.ctx.clone(),
+            table: metadata.table.clone(),
+            clock: metadata.clock.clone(),
             metadata: metadata.clone(),
             reads: reads.clone(),
             agent: Arc::default(),
@@ -69,18 +62,9 @@ impl FederationEndpoint {
         })
     }
 
-    /// The shared report that the federation agent updates and this service reads.
-    pub(crate) fn agent_report(&self) -> Arc<Mutex<AgentReport>> {
-        self.agent.clone()
-    }
-
     /// Whether this node should run the federation agent.
     pub(crate) fn runs_agent(&self) -> bool {
-        let acked = self
-            .table
-            .metadata_replica()
-            .filter(|replica| replica.is_leader())
-            .and_then(|replica| replica.quorum_acked());
+        let acked = self.table.metadata_leader().and_then(|replica| replica.quorum_acked());
         acked.is_some_and(|at| self.ctx.now().since(at) < LEADER_SILENCE_MAX)
     }
 
@@ -91,7 +75,7 @@ impl FederationEndpoint {
     ) -> Result<Vec<u8>, ErrorBody> {
         use FederationCommand as C;
         // Only the leader is sure to have the current permissions, and only it writes the audit record.
-        let catalog = self.metadata.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
+        let catalog = self.metadata.read_metadata(attempt.timeout, |machine| machine.state().catalog.clone()).await?;
         match &command {
             C::FinishPromotion((project, _)) if catalog.is_moving_to(&who, project) => {}
             C::FinishPromotion(_) | C::Acknowledge(_) | C::Sync(_) | C::Claim(_) | C::Ready(_) | C::Diverge(_) => {
@@ -113,7 +97,7 @@ impl FederationEndpoint {
         let details = audit_details(&command);
         let command = MetadataCommand::Federate(command.into()).with(extensions);
         let Some(details) = details else { return self.metadata.change_catalog(command, attempt).await };
-        self.access.audited(&who, "federation", details, self.metadata.change_catalog(command, attempt)).await
+        self.metadata.change_audited(&who, "federation", details, command, attempt).await
     }
 
     pub(crate) async fn progress(
@@ -125,7 +109,7 @@ impl FederationEndpoint {
         let checkpoint = match request {
             ProgressRequest::Load(group) => {
                 let progress =
-                    self.metadata.read_metadata(attempt.limit, |machine| machine.state().mirroring.clone()).await?;
+                    self.metadata.read_metadata(attempt.timeout, |machine| machine.state().mirroring.clone()).await?;
                 progress.checkpoint(group).cloned()
             }
             other => self.metadata.propose_record(RecordChange::Federation(other), attempt).await.map(|_| None)?,

@@ -21,15 +21,15 @@ const HIDDEN_PROBLEM: &str = "some changes have not been applied; admin can see 
 const CAUGHT_UP_US: i64 = 5_000_000;
 
 impl FederationEndpoint {
-    pub(crate) async fn federation_status(&self, who: &Principal, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
+    pub(crate) async fn federation_status(&self, who: &Principal, timeout: Duration) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.metadata.read_metadata(timeout, |machine| machine.state().clone()).await?;
         Ok(self.status_of(&state, who).to_bytes())
     }
 
     /// The status if this node leads the metadata group. It contacts no other node.
     pub(crate) async fn local_federation(&self) -> Option<FederationStatus> {
         self.ctx.state().catalog.federation()?;
-        let replica = self.table.metadata_replica().filter(|replica| replica.is_leader())?;
+        let replica = self.table.metadata_leader()?;
         let state = replica.query_machine(|machine: &MetadataMachine| machine.state().clone()).await.ok()?;
         Some(self.status_of(&state, &Principal::Node))
     }

@@ -30,7 +30,7 @@ impl FederationEndpoint {
         &self,
         (who, request): (Principal, SyncRequest),
         client_version: Option<u32>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let SyncRequest { known, page, report } = request;
         let member = match &who {
@@ -43,23 +43,23 @@ impl FederationEndpoint {
         let omits_extensions = member.is_some() && client_version < Some(EXTENSIONS_VERSION);
         let is_old = member.is_some() && client_version < Some(GENERATIONS_VERSION);
         // A deposed leader must not confirm that a copy is current.
-        self.ctx.wait_version(self.metadata.newest_version(limit).await?.version, limit).await?;
+        self.ctx.wait_version(self.metadata.newest_version(timeout).await?.version, timeout).await?;
         match (&member, report) {
             (Some(member), Some(mut report)) => {
                 if self.ctx.state().unchecked_since(member).is_some_and(|since| !is_old || report.applied == since) {
                     let command = MetadataCommand::CheckMember(MemberCheck::Passed(member.clone()));
-                    self.metadata.propose_once(command, Attempt { limit, id: None }).await?;
-                    self.ctx.wait_version(self.metadata.newest_version(limit).await?.version, limit).await?;
+                    self.metadata.propose_once(command, Attempt { timeout, id: None }).await?;
+                    self.ctx.wait_version(self.metadata.newest_version(timeout).await?.version, timeout).await?;
                 }
                 report.problems.splice(..0, problems_of(&self.ctx.state(), member, client_version));
-                self.record_member_report(member, report, limit).await?;
+                self.record_member_report(member, report, timeout).await?;
             }
             (Some(_), None) => {}
-            (None, _) => self.access.audit_bulk(&who, "export catalog", "*").await?,
+            (None, _) => self.metadata.access.audit_bulk(&who, "export catalog", "*").await?,
         }
         if page.is_none() {
             let mut states = self.ctx.subscribe();
-            _ = stoa_env::timeout(WAIT_MAX.min(limit / 2), states.wait_for(|state| state.map.version != known)).await;
+            _ = stoa_env::timeout(WAIT_MAX.min(timeout / 2), states.wait_for(|state| state.map.version != known)).await;
         }
         let current = self.ctx.state();
         let find = |version| match version == current.map.version {
@@ -83,7 +83,7 @@ impl FederationEndpoint {
             member.as_ref().filter(|_| is_old).and_then(|of| Some((of, after.unchecked_since(of)?)))
         {
             let mut page = SyncPage { from: MapVersion(0), to, changes: Vec::new(), next: None };
-            fill(&mut page, &Catalog::default(), &after.catalog.probe_share(name, to), 0);
+            fill_page(&mut page, &Catalog::default(), &after.catalog.probe_share(name, to), 0);
             return Ok(page.to_bytes());
         }
         // If an older member's revision precedes the current [timeline](stoa_protocol::timeline), the member may not
@@ -116,7 +116,7 @@ impl FederationEndpoint {
                     true => share(catalog).without_memory_quotas(),
                     false => share(catalog),
                 };
-                fill(&mut page, &share(&before), &share(&after.catalog), skip);
+                fill_page(&mut page, &share(&before), &share(&after.catalog), skip);
             }
             Ok(page.to_bytes())
         })
@@ -127,7 +127,7 @@ impl FederationEndpoint {
         &self,
         name: &str,
         mut report: MemberReport,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<(), ErrorBody> {
         let state = self.ctx.state();
         let Some((federation, known)) = state.catalog.federation().and_then(|of| Some((of, of.cluster(name)?))) else {
@@ -149,7 +149,8 @@ impl FederationEndpoint {
         let has_deleted = federation.deletions.iter().any(|of| of.cluster == name && of.revision <= report.applied);
         if has_deleted || updated != *known {
             let command = FederationCommand::Acknowledge((name.to_owned(), (updated.contact, report.applied)));
-            self.metadata.propose_once(MetadataCommand::Federate(command.into()), Attempt { limit, id: None }).await?;
+            let attempt = Attempt { timeout, id: None };
+            self.metadata.propose_once(MetadataCommand::Federate(command.into()), attempt).await?;
         }
         let clean = |text: &String| text.chars().filter(|c| !c.is_control()).take(PROBLEM_CHARS_MAX).collect();
         report.problems = report.problems.iter().take(PROBLEMS_MAX).map(clean).collect();
@@ -211,7 +212,7 @@ fn if_older(version: Option<u32>) -> Option<u32> {
     Some(version.unwrap_or(0).max(FEDERATION_VERSION)).filter(|version| *version < SUPPORTED_VERSIONS.1)
 }
 
-fn fill(page: &mut SyncPage, before: &Catalog, after: &Catalog, skip: u32) {
+fn fill_page(page: &mut SyncPage, before: &Catalog, after: &Catalog, skip: u32) {
     for (at, change) in (0..).zip(after.diff_since(before)).skip(skip as usize) {
         if page.changes.len() >= PAGE_BYTES {
             page.next = Some(at);

@@ -34,16 +34,16 @@ const LAGGING_SHARE: u64 = 4;
 
 /// Compacts the logs of groups that have grown, or that keep old segments of the write-ahead log alive.
 pub(crate) async fn compact_logs(gc: Arc<GarbageCollector>) {
-    let mut first = StartupCatchUp::of(&gc.table);
+    let mut startup = StartupCatchUp::of(&gc.table);
     loop {
-        gc.compact_logs_once(&mut first).await;
+        gc.compact_logs_once(&mut startup).await;
         gc.ctx.scan_sleep(gc.table.scan_interval()).await;
     }
 }
 
 impl GarbageCollector {
     /// Computes each replica's compaction limits, and applies them.
-    async fn compact_logs_once(&self, first: &mut StartupCatchUp) {
+    async fn compact_logs_once(&self, startup: &mut StartupCatchUp) {
         let hosted = self.table.all_hosted();
         self.streams.retain_logs(&hosted);
         let space = self.wal_space(&hosted);
@@ -53,12 +53,12 @@ impl GarbageCollector {
         if version >= PLACEMENT_VERSION {
             self.ctx.env.enable_flow_control();
         }
-        let logs: Vec<LogSize> = hosted.iter().map(|hosted| logged(hosted, version)).collect();
+        let logs: Vec<LogSize> = hosted.iter().map(|hosted| log_size(hosted, version)).collect();
         // A full log would block writes, and a long one would slow down a restart.
         let (log, replay_bytes) = (self.ctx.env.wal.stats(), logs.iter().map(|log| log.after).sum::<u64>());
         let is_filling = log.full || log.live_bytes > self.ctx.options.wal.max_live_bytes / 2;
         self.ctx.background().set_snapshots_urgent(is_filling || replay_bytes / 2 > self.ctx.options.replay_log_bytes);
-        let over = over_budget(&logs, self.replay_budget(first));
+        let over = over_budget(&logs, self.replay_budget(startup));
         for (hosted, over) in hosted.iter().zip(over) {
             let after_max = if over { 0 } else { bounds.after_max };
             let size = if hosted.replica.is_leader() { hosted.view.reader().memory().logical_bytes } else { 0 };
@@ -84,8 +84,8 @@ impl GarbageCollector {
 
     /// The total size of the entries that a restart may have to replay. It is unlimited while replicas catch up after a
     /// start, because snapshots would compete with them for the CPU and the disk.
-    pub(crate) fn replay_budget(&self, first: &mut StartupCatchUp) -> u64 {
-        if first.is_over(&self.table) { self.ctx.options.replay_log_bytes } else { u64::MAX }
+    pub(crate) fn replay_budget(&self, startup: &mut StartupCatchUp) -> u64 {
+        if startup.is_over(&self.table) { self.ctx.options.replay_log_bytes } else { u64::MAX }
     }
 }
 
@@ -138,13 +138,13 @@ struct LogSize {
     after: u64,
     written: u64,
     /// Whether the group can take a snapshot now, which would shorten its log.
-    helps: bool,
+    can_snapshot: bool,
 }
 
-fn logged(hosted: &Arc<HostedReplica>, cluster_version: u32) -> LogSize {
+fn log_size(hosted: &Arc<HostedReplica>, cluster_version: u32) -> LogSize {
     let replica = &hosted.replica;
     let written = if cluster_version >= WRITES_VERSION { 0 } else { replica.snapshot_written() };
-    LogSize { after: replica.replay_bytes(), written, helps: replica.can_snapshot() }
+    LogSize { after: replica.replay_bytes(), written, can_snapshot: replica.can_snapshot() }
 }
 
 /// Selects the groups that take a snapshot because the total exceeds `budget`: the eligible ones with the longest logs,
@@ -153,7 +153,7 @@ fn over_budget(logs: &[LogSize], budget: u64) -> Vec<bool> {
     let mut excess = logs.iter().map(|log| log.after).sum::<u64>().saturating_sub(budget);
     // If the total exceeds the budget, the longest log is at least twice this long.
     let least = budget / BUDGET_SHARE.max(2 * logs.len() as u64);
-    let is_worth_it = |log: LogSize| log.helps && log.after >= least.max(log.written / WRITTEN_SHARE);
+    let is_worth_it = |log: LogSize| log.can_snapshot && log.after >= least.max(log.written / WRITTEN_SHARE);
     let mut largest_first: Vec<usize> = (0..logs.len()).filter(|at| is_worth_it(logs[*at])).collect();
     largest_first.sort_by_key(|at| std::cmp::Reverse(logs[*at].after));
     let mut over = vec![false; logs.len()];
@@ -193,7 +193,7 @@ mod tests {
     }
 
     fn log(after: u64, written: u64) -> LogSize {
-        LogSize { after, written, helps: true }
+        LogSize { after, written, can_snapshot: true }
     }
 
     fn over_of(logs: &[LogSize], budget: u64) -> Vec<usize> {
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn groups_that_cannot_take_a_snapshot_use_no_slot_but_count_toward_the_budget() {
-        let stuck = LogSize { helps: false, ..log(50, 0) };
+        let stuck = LogSize { can_snapshot: false, ..log(50, 0) };
         let logs = [&[stuck; CONCURRENT_SNAPSHOTS_MAX][..], &[log(20, 0), log(10, 0), log(10, 0)]].concat();
         assert_eq!(over_of(&logs, 430), [8]);
         assert_eq!(over_of(&logs, 410), [8, 9]);

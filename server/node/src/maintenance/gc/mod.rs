@@ -9,9 +9,6 @@ mod memory;
 
 use std::sync::Arc;
 
-use self::expiry::sweep;
-use self::logs::compact_logs;
-use self::memory::compact_memory;
 use crate::context::NodeContext;
 use crate::reads::ChangeStreams;
 use crate::replicas::{ClusterTime, ReplicaTable};
@@ -35,8 +32,8 @@ impl GarbageCollector {
 
     /// Starts the background loops.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_critical("remove expired rows", sweep(self.clone()));
-        self.ctx.spawn_critical("compact logs", compact_logs(self.clone()));
-        self.ctx.spawn_critical("compact memory", compact_memory(self.clone()));
+        self.ctx.spawn_critical("remove expired rows", expiry::sweep(self.clone()));
+        self.ctx.spawn_critical("compact logs", logs::compact_logs(self.clone()));
+        self.ctx.spawn_critical("compact memory", memory::compact_memory(self.clone()));
     }
 }

@@ -58,10 +58,10 @@ pub(crate) async fn run(manager: Arc<GenerationManager>) {
     let mut states = manager.ctx.subscribe();
     let mut timers = Timers::default();
     while states.wait_for(|state| state.catalog.has_hidden()).await.is_ok() {
-        let candidates = if manager.table.leads_metadata() { manager.discardable().await } else { Vec::new() };
+        let candidates = if manager.metadata.table.leads_metadata() { manager.discardable().await } else { Vec::new() };
         if let Some((id, reason)) = timers.next(&candidates, manager.ctx.now()) {
             let group = manager.ctx.state().catalog.generations(id).map(|of| of.name.to_string());
-            let attempt = Attempt { limit: PEER_TIMEOUT, id: None };
+            let attempt = Attempt { timeout: PEER_TIMEOUT, id: None };
             if manager.change_generation((Principal::Node, GenerationCommand::Discard(id)), None, attempt).await.is_ok()
             {
                 tracing::warn!(group, generation = id.0, ?reason, "discarded a hidden generation");

@@ -24,37 +24,27 @@ use stoa_protocol::rebuild::RebuildCommand;
 use stoa_protocol::{ErrorBody, FeatureGroupId, Wire};
 use stoa_raft::metadata::MetadataCommand;
 
-use self::cleanup::run;
 use crate::access::audit::describe_changes;
-use crate::access::{Access, known_group};
+use crate::access::known_group;
 use crate::context::NodeContext;
-use crate::metadata::catalog::defaults::check_json_defaults;
+use crate::metadata::catalog::definitions::check_json_defaults;
 use crate::metadata::{Attempt, Metadata};
-use crate::replicas::{ClusterTime, ReplicaTable};
+use crate::replicas::ClusterTime;
 use crate::writes::MemoryAdmission;
 use crate::writes::checks::check_replacement;
 
 pub(crate) struct GenerationManager {
     ctx: Arc<NodeContext>,
-    access: Arc<Access>,
-    table: Arc<ReplicaTable>,
     clock: Arc<ClusterTime>,
     metadata: Arc<Metadata>,
     memory: Arc<MemoryAdmission>,
 }
 
 impl GenerationManager {
-    pub(crate) fn new(
-        access: &Arc<Access>,
-        clock: &Arc<ClusterTime>,
-        metadata: &Arc<Metadata>,
-        memory: &Arc<MemoryAdmission>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(metadata: &Arc<Metadata>, memory: &Arc<MemoryAdmission>) -> Arc<Self> {
         Arc::new(Self {
-            ctx: clock.ctx.clone(),
-            access: access.clone(),
-            table: clock.table.clone(),
-            clock: clock.clone(),
+            ctx: metadata.ctx.clone(),
+            clock: metadata.clock.clone(),
             metadata: metadata.clone(),
             memory: memory.clone(),
         })
@@ -62,7 +52,7 @@ impl GenerationManager {
 
     /// Starts the background loop.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_critical("discard generations", run(self.clone()));
+        self.ctx.spawn_critical("discard generations", cleanup::run(self.clone()));
     }
 
     /// Lists the generations of the named feature group. Without a name, summarizes all visible feature groups that
@@ -71,9 +61,9 @@ impl GenerationManager {
         &self,
         (who, name): (Principal, Option<FullName>),
         client_version: Option<u32>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.metadata.read_metadata(limit, |machine| machine.state().versioned()).await?;
+        let state = self.metadata.read_metadata(timeout, |machine| machine.state().versioned()).await?;
         let (catalog, mut list) = (&state.catalog, GenerationList::default());
         list.version = state.map.version;
         let encode = |mut list: GenerationList| {
@@ -111,7 +101,7 @@ impl GenerationManager {
         checked_against: Option<u64>,
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        self.ctx.wait_version(self.metadata.newest_version(attempt.limit).await?.version, attempt.limit).await?;
+        self.ctx.wait_version(self.metadata.newest_version(attempt.timeout).await?.version, attempt.timeout).await?;
         let state = self.ctx.state();
         loads::may_change(&state, &who, &command)?;
         check_replacement(&state, &command, checked_against)?;
@@ -148,12 +138,10 @@ impl GenerationManager {
             GenerationCommand::Discard(id) => ("discard generation", json!({"group": name(id), "id": id.0})),
             _ => unreachable!("the protocol crate is from the same release"),
         };
-        self.access
-            .audited(&who, what, details, async {
-                self.metadata
-                    .change_catalog(MetadataCommand::Generation((command, self.clock.cluster_time_us())), attempt)
-                    .await
-            })
-            .await
+        let change = async {
+            let command = MetadataCommand::Generation((command, self.clock.cluster_time_us()));
+            self.metadata.change_catalog(command, attempt).await
+        };
+        self.metadata.access.audited(&who, what, details, change).await
     }
 }

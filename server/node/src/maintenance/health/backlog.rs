@@ -14,11 +14,11 @@ pub(crate) struct Backlog(VecDeque<(u64, BootTime)>);
 
 impl Backlog {
     /// Records this node's position and the peer's, and returns the lag.
-    pub fn observe(&mut self, ours: u64, theirs: u64, now: BootTime) -> Duration {
-        self.0.retain(|(position, _)| *position > ours);
-        if theirs > self.0.back().map_or(ours, |(position, _)| *position) {
+    pub fn observe(&mut self, own_position: u64, peer_position: u64, now: BootTime) -> Duration {
+        self.0.retain(|(position, _)| *position > own_position);
+        if peer_position > self.0.back().map_or(own_position, |(position, _)| *position) {
             let merged = if self.0.len() == OBSERVATIONS_MAX { self.0.pop_back() } else { None };
-            self.0.push_back((theirs, merged.map_or(now, |(_, seen)| seen)));
+            self.0.push_back((peer_position, merged.map_or(now, |(_, seen)| seen)));
         }
         self.0.front().map_or(Duration::ZERO, |(_, seen)| now.since(*seen))
     }
@@ -35,7 +35,12 @@ mod tests {
     fn lags(positions: impl Iterator<Item = (u64, u64)>) -> Vec<u64> {
         let mut backlog = Backlog::default();
         let at = |second| BootTime(0).plus(Duration::from_secs(second));
-        positions.zip(0..).map(|((ours, theirs), second)| backlog.observe(ours, theirs, at(second)).as_secs()).collect()
+        positions
+            .zip(0..)
+            .map(|((own_position, peer_position), second)| {
+                backlog.observe(own_position, peer_position, at(second)).as_secs()
+            })
+            .collect()
     }
 
     #[test]
@@ -51,6 +56,6 @@ mod tests {
     #[test]
     fn lag_outlasts_the_peer_and_ends_with_catching_up() {
         assert_eq!(lags([(5, 6), (5, 0), (5, 0), (6, 0)].into_iter()), [0, 1, 2, 0]);
-        assert_eq!(lags((1..=200).map(|theirs| (0, theirs)).chain([(200, 200)]))[199..], [199, 0]);
+        assert_eq!(lags((1..=200).map(|peer_position| (0, peer_position)).chain([(200, 200)]))[199..], [199, 0]);
     }
 }

@@ -28,13 +28,12 @@ use super::federation::FederationEndpoint;
 use super::recovery::Recovery;
 use crate::context::NodeContext;
 use crate::metadata::Metadata;
-use crate::replicas::{ClusterTime, ReplicaTable};
+use crate::replicas::ReplicaTable;
 use crate::writes::MemoryAdmission;
 
 pub(crate) struct Health {
     ctx: Arc<NodeContext>,
     table: Arc<ReplicaTable>,
-    clock: Arc<ClusterTime>,
     metadata: Arc<Metadata>,
     memory: Arc<MemoryAdmission>,
     federation: Arc<FederationEndpoint>,
@@ -55,16 +54,14 @@ pub(crate) struct Health {
 
 impl Health {
     pub(crate) fn new(
-        clock: &Arc<ClusterTime>,
         metadata: &Arc<Metadata>,
         memory: &Arc<MemoryAdmission>,
         federation: &Arc<FederationEndpoint>,
         recovery: &Arc<Recovery>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            ctx: clock.ctx.clone(),
-            table: clock.table.clone(),
-            clock: clock.clone(),
+            ctx: metadata.ctx.clone(),
+            table: metadata.table.clone(),
             metadata: metadata.clone(),
             memory: memory.clone(),
             federation: federation.clone(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use stoa_env::{BootTime, Channel, JoinSet, planted};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::health::{Cause, ProbeAnswer, ProbeRequest};
-use stoa_protocol::message::{Caller, Kind, encode_request};
+use stoa_protocol::message::Kind;
 use stoa_protocol::{ErrorCode, METADATA_PARTITION, MapVersion, NodeId, PartitionId, ReplicaId};
 use stoa_raft::metadata::ClusterMetadata;
 use stoa_raft::{CallError, Replica};
@@ -23,9 +23,9 @@ use crate::replicas::HostedReplica;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The shorter interval while something is wrong, so that a recovery is noticed quickly.
 const RECHECK_EVERY: Duration = Duration::from_millis(400);
-const PROBE_LIMIT: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Lag or silence for this long is a fault. With the check interval, a fault shows within 10 s.
-const TOLERATED: Duration = Duration::from_secs(4);
+const LAG_TOLERANCE: Duration = Duration::from_secs(4);
 
 /// The result of the last check.
 #[derive(Debug, Default)]
@@ -134,7 +134,7 @@ impl Monitor {
             self.shared = (state.map.version, shared_partitions(&state, health.ctx.info.id));
         }
         let mut peers: BTreeSet<NodeId> = self.shared.1.keys().copied().chain(health.table.metadata_nodes()).collect();
-        if now.since(self.metadata_contact) >= TOLERATED {
+        if now.since(self.metadata_contact) >= LAG_TOLERANCE {
             // The metadata group may have moved while this node was down, and any node can say where to. Initial
             // members that were removed are not asked, because they may have formed a cluster of their own.
             let removed = state.placement().removed;
@@ -148,11 +148,10 @@ impl Monitor {
         let mut probes = JoinSet::new();
         for to in peers.into_iter().filter(|to| *to != health.ctx.info.id) {
             let partitions = self.shared.1.get(&to).filter(|_| !idle).cloned().unwrap_or_default();
-            let (peers, request) =
-                (health.ctx.env.peers.clone(), ProbeRequest { sender: health.ctx.current_info().addr, partitions });
+            let request = ProbeRequest { sender: health.ctx.current_info().addr, partitions };
+            let call = health.ctx.call(to, Channel::Liveness, Kind::Probe, &request, PROBE_TIMEOUT);
             probes.spawn(async move {
-                let body = encode_request(&Caller::default(), &request);
-                let response = match peers.call(to, Channel::Liveness, Kind::Probe, &body, PROBE_LIMIT).await {
+                let response = match call.await {
                     Ok(bytes) => ProbeAnswer::from_bytes(&bytes).ok()?,
                     // A peer with an earlier release does not know this request. Its refusal shows only that it is
                     // reachable.
@@ -171,7 +170,7 @@ impl Monitor {
         let now = health.ctx.now();
         let elapsed = now.since(std::mem::replace(&mut self.checked, now));
         self.last_contact.extend(responses.keys().map(|peer| (*peer, now)));
-        self.last_contact.retain(|_, at| now.since(*at) < TOLERATED);
+        self.last_contact.retain(|_, at| now.since(*at) < LAG_TOLERANCE);
         let silent =
             self.shared.1.keys().filter(|peer| !self.last_contact.contains_key(peer) && !planted!(IgnoreBrokenLinks));
         let needed = self.shared.1.keys().copied().chain(health.table.metadata_nodes());
@@ -192,26 +191,26 @@ impl Monitor {
             self.replicas.clear();
         }
         let comparable = responses.values().filter(|(_, response)| response.map_version.epoch() == epoch);
-        let mut furthest: BTreeMap<PartitionId, u64> = BTreeMap::new();
+        let mut highest_applied: BTreeMap<PartitionId, u64> = BTreeMap::new();
         for (partition, applied) in
             comparable.flat_map(|(request, response)| request.partitions.iter().zip(&response.applied))
         {
-            furthest.entry(*partition).and_modify(|known| *known = (*known).max(*applied)).or_insert(*applied);
+            highest_applied.entry(*partition).and_modify(|known| *known = (*known).max(*applied)).or_insert(*applied);
         }
         let mut before = std::mem::take(&mut self.replicas);
-        let mut track = |replica: &Replica, applied: u64, followed: Option<BootTime>, keys: u64| {
+        let mut track = |replica: &Replica, applied: u64, leader_seen_at: Option<BootTime>, keys: u64| {
             let key = (replica.partition(), replica.id());
             let new = || Tracked { backlog: Backlog::default(), contact: now, has_caught_up: false };
             let tracked = self.replicas.entry(key).or_insert(before.remove(&key).unwrap_or_else(new));
-            let contact = if replica.is_leader() { replica.quorum_acked() } else { followed };
+            let contact = if replica.is_leader() { replica.quorum_acked() } else { leader_seen_at };
             tracked.contact = contact.map_or(tracked.contact, |contact| contact.max(tracked.contact));
             let had_backlog = !tracked.backlog.is_empty();
-            let lag = tracked.backlog.observe(applied, furthest.get(&key.0).copied().unwrap_or(0), now);
+            let lag = tracked.backlog.observe(applied, highest_applied.get(&key.0).copied().unwrap_or(0), now);
             tracked.has_caught_up |= contact.is_some() && (tracked.backlog.is_empty() || had_backlog && lag.is_zero());
             let leaderless = now.since(tracked.contact);
-            let behind = match leaderless >= TOLERATED.max(health.ctx.leaderless_max()) {
+            let behind = match leaderless >= LAG_TOLERANCE.max(health.ctx.leaderless_max()) {
                 true => Some((Cause::NoQuorum, leaderless)),
-                false => (lag >= TOLERATED).then_some((Cause::Lagging, lag)),
+                false => (lag >= LAG_TOLERANCE).then_some((Cause::Lagging, lag)),
             };
             let keys_per_s = (keys as f64 / elapsed.max(RECHECK_EVERY).as_secs_f64()) as u64;
             findings.replicas.insert(key, Finding { behind, has_caught_up: tracked.has_caught_up, keys_per_s });
@@ -226,9 +225,9 @@ impl Monitor {
             );
         }
         for hosted in health.table.all_hosted() {
-            let followed = BootTime(hosted.followed.load(Ordering::Relaxed));
-            let behind =
-                track(&hosted.replica, applied(&hosted), Some(followed), hosted.keys_read.swap(0, Ordering::Relaxed));
+            let leader_seen_at = BootTime(hosted.leader_seen_at.load(Ordering::Relaxed));
+            let keys = hosted.keys_read.swap(0, Ordering::Relaxed);
+            let behind = track(&hosted.replica, applied(&hosted), Some(leader_seen_at), keys);
             hosted.behind.store(behind, Ordering::Relaxed);
         }
         findings
@@ -239,20 +238,20 @@ impl Monitor {
         health: &Health,
         responses: &BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)>,
     ) -> Option<String> {
-        let (now, ours) = (health.ctx.now(), health.ctx.map_version());
+        let (now, own_version) = (health.ctx.now(), health.ctx.map_version());
         if health.table.metadata_nodes().iter().any(|member| responses.contains_key(member)) {
             self.metadata_contact = now;
             health.metadata.record_contact();
         }
         let newest = responses.iter().map(|(peer, (_, response))| (response.map_version, *peer)).max();
-        if let Some((_, peer)) = newest.filter(|(version, _)| *version > ours) {
+        if let Some((_, peer)) = newest.filter(|(version, _)| *version > own_version) {
             health.ctx.fetch_metadata(Some(peer));
         }
-        let lag = self.metadata.observe(ours.0, newest.map_or(0, |(version, _)| version.0), now);
+        let lag = self.metadata.observe(own_version.0, newest.map_or(0, |(version, _)| version.0), now);
         match now.since(self.metadata_contact) {
-            _ if ours == MapVersion(0) => None,
-            _ if lag >= TOLERATED => Some(format!("its metadata and permissions are {} s behind", lag.as_secs())),
-            silent => (silent >= TOLERATED).then(|| {
+            _ if own_version == MapVersion(0) => None,
+            _ if lag >= LAG_TOLERANCE => Some(format!("its metadata and permissions are {} s behind", lag.as_secs())),
+            silent => (silent >= LAG_TOLERANCE).then(|| {
                 format!("no contact with the metadata group for {} s; permissions may be outdated", silent.as_secs())
             }),
         }

@@ -11,6 +11,7 @@ use stoa_protocol::{LogIndex, METADATA_PARTITION, NodeId, PartitionId};
 use stoa_raft::metadata::ClusterMetadata;
 
 use super::Health;
+use super::survey::REPORT_TIMEOUT;
 
 /// How long an older node gets to reach what its peers had committed. It does not detect its own lag.
 const CATCH_UP: Duration = Duration::from_millis(500);
@@ -25,7 +26,7 @@ impl Health {
     pub(super) async fn add_legacy_reports(&self, state: &ClusterMetadata, legacy: &[NodeId], reports: &mut Reports) {
         let running = reports.iter().filter(|(_, report)| report.is_ok()).map(|(node, _)| node).chain(legacy);
         let running: Vec<NodeId> = running.copied().collect();
-        let mut statuses = self.broadcast_for_report::<NodeStatus>(&running, Kind::Status, &Empty).await;
+        let mut statuses = self.ctx.broadcast::<NodeStatus>(&running, Kind::Status, &Empty, REPORT_TIMEOUT).await;
         let mut committed = Committed::new();
         for replica in statuses.values().flatten().chain([&self.status()]).flat_map(|status| &status.replicas) {
             let known = committed.entry(replica.partition).or_default();
@@ -34,7 +35,7 @@ impl Health {
         statuses.retain(|node, _| legacy.contains(node));
         if statuses.values().flatten().flat_map(|status| &status.replicas).any(|replica| lags(replica, &committed)) {
             stoa_env::sleep(CATCH_UP).await;
-            statuses = self.broadcast_for_report(legacy, Kind::Status, &Empty).await;
+            statuses = self.ctx.broadcast(legacy, Kind::Status, &Empty, REPORT_TIMEOUT).await;
         }
         for (node, status) in statuses {
             reports

@@ -41,7 +41,7 @@ impl Health {
             faults.extend(fault.map(|fault| Fault::new(fault.cause, format!("its metadata replica {fault}"))));
         }
         faults.extend(self.metadata_fault());
-        faults.extend(self.clock.clock_fault());
+        faults.extend(self.metadata.clock.clock_fault());
         faults.extend(self.udp_fault());
         faults.sort_by_key(|fault| fault.cause);
         faults
@@ -130,8 +130,7 @@ impl Health {
     }
 
     fn membership_fault(&self, state: &ClusterMetadata) -> Option<Fault> {
-        let registered =
-            state.map.node(self.ctx.info.id).is_some_and(|known| known.incarnation == self.ctx.info.incarnation);
+        let registered = state.is_registered(&self.ctx.info);
         let (cause, detail) = match self.metadata.identity_check.problem() {
             Some(mismatch) => return Some(Fault::new(Cause::NotJoined, mismatch)),
             None if state.map.sets.is_empty() => (Cause::NotJoined, "the cluster has not been formed yet"),
@@ -140,7 +139,7 @@ impl Health {
                 (Cause::Removed, "it was removed from the cluster; to add it again, empty its data directory")
             }
             None if state.has_different_disk(&self.ctx.info) => {
-                let why = lock(&self.table.refused).clone();
+                let why = lock(&self.table.rejection).clone();
                 return Some(Fault::new(Cause::DataMissing, why.as_deref().unwrap_or("this node's data is missing")));
             }
             None => (Cause::NotJoined, "it has not joined the cluster"),

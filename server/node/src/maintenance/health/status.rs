@@ -36,8 +36,8 @@ impl Health {
             status.applied = status.applied.max(reader.applied().min(status.committed));
             status.rows = reader.rows();
             status.bytes = reader.memory().total;
-            let leaderless = hosted.leaderless_for(self.ctx.env.context.clock.boot());
-            let silence = hosted.replica.quorum_acked().map(|at| self.ctx.env.context.clock.boot().since(at));
+            let leaderless = hosted.leaderless_for(self.ctx.now());
+            let silence = hosted.replica.quorum_acked().map(|at| self.ctx.now().since(at));
             if let Some(silence) =
                 silence.filter(|silence| status.trouble.is_empty() && *silence > self.ctx.leaderless_max())
             {
@@ -59,7 +59,7 @@ impl Health {
         for (partition, failure) in lock(&self.table.failures).iter() {
             replicas.push(failed_status(*partition, failure.why.clone()));
         }
-        if let Some(why) = lock(&self.table.refused).clone() {
+        if let Some(why) = lock(&self.table.rejection).clone() {
             replicas.push(failed_status(METADATA_PARTITION, why));
         }
         NodeStatus {

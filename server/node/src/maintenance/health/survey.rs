@@ -1,13 +1,10 @@
 //! A *survey* collects the health reports of all nodes. Any node can run one, so the cluster's health is available
 //! without a metadata leader.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use stoa_cluster::health::{Hydrations, Reports, Survey};
-use stoa_protocol::codec::Wire;
 use stoa_protocol::health::{ClusterHealth, ClusterSummary, NodeReport};
 use stoa_protocol::hydration::{HYDRATION, WANTS_HYDRATION};
 use stoa_protocol::message::Kind;
@@ -21,7 +18,7 @@ use crate::context::lock;
 use crate::reads::stopped_mirrors::STOPPED_MIRRORS;
 
 /// How long a node has to send its report.
-const REPORT_LIMIT: Duration = Duration::from_secs(1);
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the metadata leader's summary stays valid.
 const SUMMARY_VALID: Duration = Duration::from_secs(30);
 
@@ -61,7 +58,9 @@ impl Health {
         let mut request = Tagged::from(summary);
         request.fields.set(STOPPED_MIRRORS, stopped.as_ref());
         request.fields.set(WANTS_HYDRATION, Some(&true));
-        for (node, response) in self.broadcast_for_report::<Tagged<NodeReport>>(&nodes, Kind::Report, &request).await {
+        for (node, response) in
+            self.ctx.broadcast::<Tagged<NodeReport>>(&nodes, Kind::Report, &request, REPORT_TIMEOUT).await
+        {
             match response {
                 Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => legacy.push(node),
                 Err(error) => _ = reports.insert(node, Err(error.to_string())),
@@ -78,18 +77,8 @@ impl Health {
         reports.insert(self.ctx.info.id, Ok(self.report()));
         hydrations.insert(self.ctx.info.id, self.hydration());
         let newest = reports.values().flatten().map(|report| report.map_version).max().unwrap_or_default();
-        self.ctx.wait_version(newest, REPORT_LIMIT).await?;
+        self.ctx.wait_version(newest, REPORT_TIMEOUT).await?;
         Ok((self.ctx.state(), reports, hydrations))
-    }
-
-    /// The future is boxed, because a request handler that calls other nodes would otherwise have a recursive type.
-    pub(super) fn broadcast_for_report<A: Wire + Send + 'static>(
-        &self,
-        nodes: &[NodeId],
-        kind: Kind,
-        request: &impl Wire,
-    ) -> BoxFuture<'_, BTreeMap<NodeId, Result<A, CallError>>> {
-        self.ctx.broadcast(nodes, kind, request, REPORT_LIMIT)
     }
 
     pub(crate) fn set_summary(&self, summary: ClusterSummary) {

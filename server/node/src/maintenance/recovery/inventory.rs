@@ -26,7 +26,7 @@ use crate::context::{BLOCKING_CHANNEL, lock};
 use crate::replicas::HostedReplica;
 
 /// A node that is silent for this long counts as down.
-const INSPECT_LIMIT: Duration = Duration::from_secs(3);
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Recovery {
     /// Returns this node's inventory to a coordinator, after a short attempt to fetch the coordinator's metadata
@@ -38,7 +38,7 @@ impl Recovery {
                 self.ctx.env.peers.learn(from, *addr);
             }
             self.ctx.fetch_metadata(Some(from));
-            let _coordinator_retries = self.ctx.wait_version(version, INSPECT_LIMIT / 3).await;
+            let _coordinator_retries = self.ctx.wait_version(version, INSPECT_TIMEOUT / 3).await;
         }
         self.inventory()
     }
@@ -108,7 +108,7 @@ impl Recovery {
         Survivor {
             rows: reader.rows(),
             written_us: Some(reader.time_us()).filter(|time| *time != i64::MIN),
-            complete_until_us: age.map(|age| self.clock.cluster_time_us() - age.as_micros() as i64),
+            complete_until_us: age.map(|age| self.metadata.clock.cluster_time_us() - age.as_micros() as i64),
             opened: reader.opened().is_some(),
             ..self.log_of(&hosted.replica)
         }
@@ -228,7 +228,7 @@ fn inspect(
     async move {
         let body = encode_request(&Caller::default(), &version);
         let response =
-            peers.call(node, BLOCKING_CHANNEL, Kind::Inspect, &body, INSPECT_LIMIT).await.and_then(|bytes| {
+            peers.call(node, BLOCKING_CHANNEL, Kind::Inspect, &body, INSPECT_TIMEOUT).await.and_then(|bytes| {
                 Tagged::from_bytes(&bytes).map_err(|error| CallError::BadAnswer { node, why: error.to_string() })
             });
         (node, response.map(|tagged| tagged.message))

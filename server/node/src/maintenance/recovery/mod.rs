@@ -16,13 +16,12 @@ use stoa_protocol::NodeId;
 use crate::access::Access;
 use crate::context::NodeContext;
 use crate::metadata::Metadata;
-use crate::replicas::{ClusterTime, ReplicaTable};
+use crate::replicas::ReplicaTable;
 
 pub(crate) struct Recovery {
     ctx: Arc<NodeContext>,
     access: Arc<Access>,
     table: Arc<ReplicaTable>,
-    clock: Arc<ClusterTime>,
     metadata: Arc<Metadata>,
     /// Held while this node coordinates a recovery.
     coordinating: tokio::sync::Mutex<()>,
@@ -31,12 +30,11 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    pub(crate) fn new(access: &Arc<Access>, clock: &Arc<ClusterTime>, metadata: &Arc<Metadata>) -> Arc<Self> {
+    pub(crate) fn new(metadata: &Arc<Metadata>) -> Arc<Self> {
         Arc::new(Self {
-            ctx: clock.ctx.clone(),
-            access: access.clone(),
-            table: clock.table.clone(),
-            clock: clock.clone(),
+            ctx: metadata.ctx.clone(),
+            access: metadata.access.clone(),
+            table: metadata.table.clone(),
             metadata: metadata.clone(),
             coordinating: tokio::sync::Mutex::default(),
             unregistered: Mutex::default(),

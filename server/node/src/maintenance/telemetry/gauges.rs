@@ -3,11 +3,12 @@
 use std::cmp::Reverse;
 
 use prometheus::proto::MetricFamily;
-use prometheus::{Gauge, GaugeVec, Opts, Registry};
+use prometheus::{Counter, Gauge, GaugeVec, IntCounterVec, Opts, Registry};
+use stoa_env::background::Usage;
 use stoa_protocol::health::{Cause, ClusterSummary, Fault};
 
 use super::Telemetry;
-use super::background::report;
+
 use crate::context::metrics::{NAMED_MAX, OTHER, register};
 
 #[derive(Default)]
@@ -29,15 +30,15 @@ impl Telemetry {
     /// separately.
     pub(crate) fn gather(&self) -> Vec<MetricFamily> {
         let gauges = Gauges::default();
-        self.of_replicas(&gauges);
-        self.of_memory(&gauges);
-        self.of_projects(&gauges);
-        self.of_health(&gauges);
-        self.of_hydration(&gauges);
-        self.of_purges(&gauges);
-        self.of_cluster(&gauges);
-        self.of_backups(&gauges);
-        report(&gauges.0, self.ctx.background().usage());
+        self.add_replicas(&gauges);
+        self.add_memory(&gauges);
+        self.add_projects(&gauges);
+        self.add_health(&gauges);
+        self.add_hydration(&gauges);
+        self.add_purges(&gauges);
+        self.add_cluster(&gauges);
+        self.add_backups(&gauges);
+        report_background(&gauges.0, self.ctx.background().usage());
         let (log, bounds) = (self.ctx.env.wal.stats(), self.table.bounds());
         gauges.one("stoa_log_bytes", "Size of the write-ahead log files in bytes.", log.live_bytes);
         gauges.one("stoa_log_queued_bytes", "Bytes queued for writing to the write-ahead log disk.", log.queue_bytes);
@@ -67,7 +68,7 @@ impl Telemetry {
         [self.ctx.metrics.gather(), self.ctx.coverage.gather(), gauges.0.gather()].concat()
     }
 
-    fn of_replicas(&self, gauges: &Gauges) {
+    fn add_replicas(&self, gauges: &Gauges) {
         let (status, hosted) = (self.health.status(), self.table.all_hosted());
         let info = Opts::new("stoa_node_info", "Always 1. The labels give the node's ID, zone and release version.")
             .const_label("node", self.ctx.info.id.to_string())
@@ -96,12 +97,12 @@ impl Telemetry {
             "Number of replica moves in progress in the whole cluster.",
             status.moves.len() as u64,
         );
-        let lacked = hosted.iter().map(|of| of.replica.follower_lag()).max().unwrap_or(0);
+        let follower_lag = hosted.iter().map(|of| of.replica.follower_lag()).max().unwrap_or(0);
         gauges.one(
             "stoa_replication_lag_entries",
             "Largest number of log entries by which a follower lags behind a leader on this node. Reported by the \
              leader; `stoa status` identifies the follower.",
-            lacked,
+            follower_lag,
         );
         let unapplied = all().map(|of| of.committed.0.saturating_sub(of.applied.0)).max().unwrap_or(0);
         gauges.one(
@@ -117,7 +118,7 @@ impl Telemetry {
         );
     }
 
-    fn of_health(&self, gauges: &Gauges) {
+    fn add_health(&self, gauges: &Gauges) {
         let (faults, placement) = (self.health.faults(), self.ctx.state().placement());
         gauges.one("stoa_node_healthy", "1 if this node has no faults, otherwise 0.", faults.is_empty().into());
         // The other causes can only be detected by comparing several nodes.
@@ -142,7 +143,7 @@ impl Telemetry {
         gauges.one("stoa_nodes_draining", "Number of draining or drained nodes.", placement.draining.len() as u64);
     }
 
-    fn of_hydration(&self, gauges: &Gauges) {
+    fn add_hydration(&self, gauges: &Gauges) {
         let hydration = self.health.hydration();
         let help = "Number of replicas on this node that have rows left to load from a snapshot into memory.";
         gauges.one("stoa_hydration_replicas_left", help, hydration.partitions.len() as u64);
@@ -150,7 +151,7 @@ impl Telemetry {
         gauges.one("stoa_hydration_rows_left", help, hydration.rows_left);
     }
 
-    fn of_backups(&self, gauges: &Gauges) {
+    fn add_backups(&self, gauges: &Gauges) {
         let (backups, now_us) = (self.ctx.state().backups(), self.clock.cluster_time_us());
         let help = "Time since the last complete backup of the whole cluster began. +Inf if there has been none.";
         let age = backups.last_us.map_or(f64::INFINITY, |us| now_us.saturating_sub(us).max(0) as f64 / 1e6);
@@ -162,7 +163,7 @@ impl Telemetry {
         gauges.one("stoa_restore_pending_groups", help, pending.len() as u64);
     }
 
-    fn of_purges(&self, gauges: &Gauges) {
+    fn add_purges(&self, gauges: &Gauges) {
         let help = "Time by which a purge of erased values has missed its deadline, or 0.";
         gauges.one("stoa_purge_overdue_seconds", help, self.erasure.purge_overdue_s());
         let help = "1 while the files of any node may hold erased values, otherwise 0.";
@@ -172,7 +173,7 @@ impl Telemetry {
     }
 
     /// Every node exports the metadata leader's summary, so that series do not move at a failover.
-    fn of_cluster(&self, gauges: &Gauges) {
+    fn add_cluster(&self, gauges: &Gauges) {
         let summary = self.health.summary();
         gauges.one(
             "stoa_cluster_healthy",
@@ -197,7 +198,7 @@ impl Telemetry {
         }
     }
 
-    fn of_projects(&self, gauges: &Gauges) {
+    fn add_projects(&self, gauges: &Gauges) {
         let mut projects = self.memory.project_memory();
         projects.sort_by_key(|of| Reverse((of.blocked, of.limit.map(|limit| of.used * 100 / limit.max(1)), of.used)));
         let all = || projects.iter().enumerate().map(|(at, of)| (if at < NAMED_MAX { &of.project } else { OTHER }, of));
@@ -221,7 +222,7 @@ impl Telemetry {
         );
     }
 
-    fn of_memory(&self, gauges: &Gauges) {
+    fn add_memory(&self, gauges: &Gauges) {
         let (usage, mut groups) = (self.memory.memory_usage(), self.memory.memory().groups);
         gauges.one(
             "stoa_memory_used_bytes",
@@ -252,4 +253,25 @@ impl Telemetry {
             named().map(|(name, used)| (name, used.rows)),
         );
     }
+}
+
+fn report_background(registry: &Registry, usage: Usage) {
+    let counter = |name, help, value| register(registry, Counter::new(name, help)).inc_by(value);
+    let help = "CPU time charged to the background budget.";
+    counter("stoa_background_cpu_seconds_total", help, usage.cpu.as_secs_f64());
+    let help = "Bytes of disk traffic charged to the background budget.";
+    counter("stoa_background_disk_bytes_total", help, usage.disk_bytes as f64);
+    let help = "Time that background jobs have waited for their budget, summed over jobs.";
+    counter("stoa_background_throttled_seconds_total", help, usage.throttled.as_secs_f64());
+
+    let limit = |name, help, limit: Option<f64>| register(registry, Gauge::new(name, help)).set(limit.unwrap_or(0.0));
+    let help = "Current CPU limit of background work in cores; 0 if there is none.";
+    limit("stoa_background_cpu_limit_cores", help, usage.cpu_limit);
+    let help = "Current disk limit of background work in bytes per second; 0 if there is none.";
+    limit("stoa_background_disk_limit_bytes", help, usage.disk_limit);
+
+    let help = "Bytes of bulk responses sent over TCP, by the kind of thread: bulk or reads.";
+    let sent = register(registry, IntCounterVec::new(Opts::new("stoa_bulk_sent_bytes_total", help), &["thread"]));
+    sent.with_label_values(&["bulk"]).inc_by(usage.sent_by_bulk_threads);
+    sent.with_label_values(&["reads"]).inc_by(usage.sent_by_read_threads);
 }

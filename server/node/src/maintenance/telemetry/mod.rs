@@ -2,11 +2,8 @@
 //!
 //! This service has no state and no loop, and changes nothing. Start at [`Telemetry::gather`].
 
-mod background;
-mod federation;
 mod gauges;
-mod histories;
-mod sources;
+mod leader;
 
 use std::sync::Arc;
 
@@ -19,34 +16,12 @@ use crate::replicas::{ClusterTime, ReplicaTable};
 use crate::writes::MemoryAdmission;
 
 pub(crate) struct Telemetry {
-    ctx: Arc<NodeContext>,
-    table: Arc<ReplicaTable>,
-    clock: Arc<ClusterTime>,
-    catalog: Arc<CatalogRequests>,
-    memory: Arc<MemoryAdmission>,
-    erasure: Arc<Eraser>,
-    federation: Arc<FederationEndpoint>,
-    health: Arc<Health>,
-}
-
-impl Telemetry {
-    pub(crate) fn new(
-        clock: &Arc<ClusterTime>,
-        catalog: &Arc<CatalogRequests>,
-        memory: &Arc<MemoryAdmission>,
-        erasure: &Arc<Eraser>,
-        federation: &Arc<FederationEndpoint>,
-        health: &Arc<Health>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            ctx: clock.ctx.clone(),
-            table: clock.table.clone(),
-            clock: clock.clone(),
-            catalog: catalog.clone(),
-            memory: memory.clone(),
-            erasure: erasure.clone(),
-            federation: federation.clone(),
-            health: health.clone(),
-        })
-    }
+    pub(super) ctx: Arc<NodeContext>,
+    pub(super) table: Arc<ReplicaTable>,
+    pub(super) clock: Arc<ClusterTime>,
+    pub(super) catalog: Arc<CatalogRequests>,
+    pub(super) memory: Arc<MemoryAdmission>,
+    pub(super) erasure: Arc<Eraser>,
+    pub(super) federation: Arc<FederationEndpoint>,
+    pub(super) health: Arc<Health>,
 }

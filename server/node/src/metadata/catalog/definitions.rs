@@ -14,13 +14,12 @@ use stoa_protocol::limits::NAME_BYTES_MAX;
 use stoa_protocol::memory_quota::MemoryQuota;
 use stoa_protocol::message::ApplyRequest;
 use stoa_protocol::search::{SearchAnswer, SearchRequest};
-use stoa_protocol::{ErrorBody, ErrorCode, Wire};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureType, Wire};
 use stoa_raft::COMMAND_BYTES_MAX;
 use stoa_raft::metadata::command::Definitions;
 use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::CatalogRequests;
-use super::defaults::check_json_defaults;
 use crate::access::audit::describe_changes;
 use crate::context::{lock, run_blocking};
 use crate::metadata::propose::Attempt;
@@ -87,11 +86,11 @@ impl CatalogRequests {
     pub(crate) async fn plan(
         &self,
         (who, request): (Principal, Extended<ChangeRequest>),
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         check_change(&self.ctx.state().catalog, &who, &request)?;
         let command = MetadataCommand::Change(request.base).with(request.extensions);
-        self.metadata.wait_for_upgrade(&command, limit / 4 * 3).await;
+        self.metadata.wait_for_upgrade(&command, timeout / 4 * 3).await;
         let mut next = ClusterMetadata::clone(&self.ctx.state());
         run_blocking(move || next.apply(&command)).await
     }
@@ -104,12 +103,12 @@ impl CatalogRequests {
     ) -> Result<Vec<u8>, ErrorBody> {
         let state = self.ctx.state();
         check_change(&state.catalog, &who, &request)?;
-        self.check_removed_mirrors(&request.base.definitions, attempt.limit).await?;
+        self.check_removed_mirrors(&request.base.definitions, attempt.timeout).await?;
         let changes =
             describe_changes(&state.catalog, &request.base.definitions, &request.extensions, &request.base.gone);
         let command = MetadataCommand::Change(request.base).with(request.extensions);
         let Some(changes) = changes else { return self.metadata.change_catalog(command, attempt).await };
-        self.access.audited(&who, "change", changes, self.metadata.change_catalog(command, attempt)).await
+        self.metadata.change_audited(&who, "change", changes, command, attempt).await
     }
 
     /// Lists, adds or revokes the API keys of a project. The caller must be allowed to change the project.
@@ -136,12 +135,9 @@ impl CatalogRequests {
             })),
             KeysRequest::Remove(of) => Some(serde_json::json!({"ended": of.name, "project": of.project})),
         };
-        let Some(details) = details else {
-            return self.metadata.change_catalog(MetadataCommand::Keys(request), attempt).await;
-        };
-        self.access
-            .audited(who, "key", details, self.metadata.change_catalog(MetadataCommand::Keys(request), attempt))
-            .await
+        let command = MetadataCommand::Keys(request);
+        let Some(details) = details else { return self.metadata.change_catalog(command, attempt).await };
+        self.metadata.change_audited(who, "key", details, command, attempt).await
     }
 
     /// Searches the catalog, unless the deadline expires while other searches hold the index.
@@ -149,14 +145,14 @@ impl CatalogRequests {
         &self,
         request: SearchRequest,
         who: Principal,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<SearchAnswer, ErrorBody> {
         let (search_index, state, clock) =
             (self.search_index.clone(), self.ctx.state(), self.ctx.env.context.clock.clone());
-        let end = self.ctx.now().plus(limit);
+        let deadline = self.ctx.now().plus(timeout);
         run_blocking(move || {
             let mut index = lock(&search_index);
-            if clock.boot() >= end {
+            if clock.boot() >= deadline {
                 return Err(ErrorBody::new(
                     ErrorCode::DeadlineExceeded,
                     "the deadline expired while waiting for other searches",
@@ -169,7 +165,11 @@ impl CatalogRequests {
     }
 
     /// Refuses to remove a mirror while its primary is silent, because the mirror may be the last copy.
-    pub(crate) async fn check_removed_mirrors(&self, wanted: &[Definition], limit: Duration) -> Result<(), ErrorBody> {
+    pub(crate) async fn check_removed_mirrors(
+        &self,
+        wanted: &[Definition],
+        timeout: Duration,
+    ) -> Result<(), ErrorBody> {
         let state = self.ctx.state();
         let catalog = &state.catalog;
         for definition in wanted.iter().filter(|_| catalog.federation().is_some_and(|of| of.is_home())) {
@@ -182,7 +182,7 @@ impl CatalogRequests {
                 continue;
             }
             // Members report only to the metadata leader, so fail unless this node is the leader.
-            self.metadata.newest_version(limit).await?;
+            self.metadata.newest_version(timeout).await?;
             let seen = lock(&self.metadata.member_reports).get(&known.cluster).map(|(at, _)| *at);
             if seen.is_none_or(|at| self.ctx.now().since(at) > SILENCE_MAX) {
                 let message = format!(
@@ -235,4 +235,20 @@ fn check_size(request: &Extended<ChangeRequest>) -> Result<(), ErrorBody> {
         COMMAND_BYTES_MAX - ENTRY_OVERHEAD_BYTES
     );
     Err(ErrorBody::new(ErrorCode::TooLarge, message))
+}
+
+/// Checks that the defaults of `Json` features are valid JSON, as their values must be.
+pub(crate) fn check_json_defaults(definitions: &[Definition]) -> Result<(), ErrorBody> {
+    let groups = definitions.iter().filter_map(|definition| match definition {
+        Definition::Group(group) => Some(group),
+        _ => None,
+    });
+    for feature in groups.flat_map(|group| &group.features).filter(|feature| feature.ty == FeatureType::Json) {
+        let parsed = feature.default.as_ref().map(|bytes| serde_json::from_slice::<serde::de::IgnoredAny>(bytes));
+        if let Some(Err(error)) = parsed {
+            let message = format!("the default of feature {}: not JSON: {error}", feature.name);
+            return Err(ErrorBody::new(ErrorCode::BadRequest, message));
+        }
+    }
+    Ok(())
 }

@@ -21,14 +21,14 @@ use super::sources::truncate;
 use crate::metadata::propose::Attempt;
 
 /// The catalog and the records at one log index.
-pub(crate) struct Recorded {
+pub(crate) struct CatalogRecords {
     pub catalog: Catalog,
     pub records: Records,
     version: MapVersion,
     restoring: Vec<(FeatureGroupId, u64)>,
 }
 
-impl Recorded {
+impl CatalogRecords {
     pub(super) fn of(machine: &MetadataMachine) -> Self {
         let state = machine.state();
         let (catalog, records) = (state.catalog.clone(), state.records.clone());
@@ -65,8 +65,8 @@ impl Recorded {
 impl CatalogRequests {
     /// The status of all histories if this node leads the metadata group. It contacts no other node.
     pub(crate) async fn local_histories(&self) -> Option<Vec<HistoryStatus>> {
-        let replica = self.table.metadata_replica().filter(|replica| replica.is_leader())?;
-        let recorded = replica.query_machine(Recorded::of).await.ok()?;
+        let replica = self.table.metadata_leader()?;
+        let recorded = replica.query_machine(CatalogRecords::of).await.ok()?;
         Some(recorded.histories(&Principal::Node, self.clock.cluster_time_us()))
     }
 
@@ -74,10 +74,10 @@ impl CatalogRequests {
         &self,
         who: &Principal,
         client_version: Option<u32>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let (recorded, loads) =
-            self.metadata.read_metadata(limit, |of| (Recorded::of(of), of.state().loads.clone())).await?;
+            self.metadata.read_metadata(timeout, |of| (CatalogRecords::of(of), of.state().loads.clone())).await?;
         let (catalog, now_us) = (&recorded.catalog, self.clock.cluster_time_us());
         let histories = recorded.histories(who, now_us);
         if client_version < Some(QUALITY_VERSION) {
@@ -94,7 +94,7 @@ impl CatalogRequests {
         (who, (group, mut report)): (Principal, (FeatureGroupId, HistoryReport)),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let recorded = self.metadata.read_metadata(attempt.limit, Recorded::of).await?;
+        let recorded = self.metadata.read_metadata(attempt.timeout, CatalogRecords::of).await?;
         let catalog = &recorded.catalog;
         // In a mirror, an operator may report too: one who moves the project here tells this cluster where the table
         // is.
@@ -118,7 +118,7 @@ impl CatalogRequests {
         (who, group): (Principal, FeatureGroupId),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let recorded = self.metadata.read_metadata(attempt.limit, Recorded::of).await?;
+        let recorded = self.metadata.read_metadata(attempt.timeout, CatalogRecords::of).await?;
         let FeatureGroup { project, name, version, .. } = recorded.group(group)?;
         if recorded.is_bystander(&who, project) {
             return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not flush this history")));
@@ -131,9 +131,9 @@ impl CatalogRequests {
     pub(crate) async fn moved_after(
         &self,
         (who, group): (Principal, FeatureGroupId),
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let state = self.metadata.read_metadata(limit, |machine| machine.state().clone()).await?;
+        let state = self.metadata.read_metadata(timeout, |machine| machine.state().clone()).await?;
         state.catalog.may_archive(&who, group)?;
         Ok(state.mirroring.checkpoint(group).map(|checkpoint| checkpoint.position.clone()).to_bytes())
     }

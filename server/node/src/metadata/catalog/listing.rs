@@ -9,7 +9,7 @@ use stoa_protocol::listing::{CatalogItem, ItemKind, LIST_BYTES_MAX, ListAnswer, 
 use stoa_protocol::source::SourceDefinition;
 use stoa_raft::metadata::ClusterMetadata;
 
-enum Known<'a> {
+enum Entry<'a> {
     Project(&'a ProjectDefinition),
     Entity(&'a Entity),
     Group(&'a FeatureGroup),
@@ -21,13 +21,13 @@ enum Known<'a> {
 pub fn list(state: &ClusterMetadata, request: &ListRequest, who: &Principal) -> ListAnswer {
     let catalog = &state.catalog;
     let is_after = |kind, name: &String| request.after.as_ref().is_none_or(|(k, n)| (kind, name) > (*k, n));
-    let projects = catalog.projects().map(|project| (ItemKind::Project, project.name.clone(), Known::Project(project)));
-    let entities = catalog.entities().map(|entity| (ItemKind::Entity, entity.name.clone(), Known::Entity(entity)));
+    let projects = catalog.projects().map(|project| (ItemKind::Project, project.name.clone(), Entry::Project(project)));
+    let entities = catalog.entities().map(|entity| (ItemKind::Entity, entity.name.clone(), Entry::Entity(entity)));
     let groups =
-        catalog.groups().map(|KnownGroup { group, .. }| (ItemKind::Group, group.full_name(), Known::Group(group)));
-    let views = catalog.views().map(|known| (ItemKind::View, known.view.full_name(), Known::View(known)));
+        catalog.groups().map(|KnownGroup { group, .. }| (ItemKind::Group, group.full_name(), Entry::Group(group)));
+    let views = catalog.views().map(|known| (ItemKind::View, known.view.full_name(), Entry::View(known)));
     let sources = catalog.sources().map(|known| &known.definition);
-    let sources = sources.map(|source| (ItemKind::Source, source.full_name(), Known::Source(source)));
+    let sources = sources.map(|source| (ItemKind::Source, source.full_name(), Entry::Source(source)));
     let all = projects.chain(entities).chain(groups).chain(views).chain(sources);
     let mut rest: Vec<_> = all.filter(|(kind, name, _)| is_after(*kind, name)).collect();
     rest.sort_unstable_by(|a, b| (a.0, &a.1).cmp(&(b.0, &b.1)));
@@ -41,7 +41,7 @@ pub fn list(state: &ClusterMetadata, request: &ListRequest, who: &Principal) -> 
 }
 
 /// Summarizes an item, or returns `None` if the caller may not see it.
-fn item(catalog: &Catalog, who: &Principal, name: String, known: &Known<'_>) -> Option<CatalogItem> {
+fn item(catalog: &Catalog, who: &Principal, name: String, known: &Entry<'_>) -> Option<CatalogItem> {
     let plain = |kind, name: String, description: &str| CatalogItem {
         kind,
         name,
@@ -51,14 +51,14 @@ fn item(catalog: &Catalog, who: &Principal, name: String, known: &Known<'_>) -> 
         description: description.to_owned(),
     };
     Some(match known {
-        Known::Project(project) => {
+        Entry::Project(project) => {
             let is_seen = catalog.may_see(who, &Subject::Project(project.name.clone()));
             return is_seen.then(|| plain(ItemKind::Project, name, &project.description));
         }
-        Known::Entity(entity) => {
+        Entry::Entity(entity) => {
             CatalogItem { keys: entity.keys.clone(), ..plain(ItemKind::Entity, name, &entity.description) }
         }
-        Known::Group(group) => CatalogItem {
+        Entry::Group(group) => CatalogItem {
             keys: group.entity.keys.clone(),
             of: vec![group.entity.name.clone()],
             features: match catalog.visibility(who, group) {
@@ -68,16 +68,16 @@ fn item(catalog: &Catalog, who: &Principal, name: String, known: &Known<'_>) -> 
             },
             ..plain(ItemKind::Group, name, &group.description)
         },
-        Known::View(known @ KnownView { view, on_demand, .. }) if catalog.may_see_view(who, view) => CatalogItem {
+        Entry::View(known @ KnownView { view, on_demand, .. }) if catalog.may_see_view(who, view) => CatalogItem {
             keys: view.keys.clone(),
             of: catalog.groups_of(view).map(FeatureGroup::full_name).collect(),
             features: (known.returned_features() + on_demand.as_ref().map_or(0, |of| of.features.len())) as u32,
             ..plain(ItemKind::View, name, &view.description)
         },
-        Known::Source(source) if catalog.may_see(who, &Subject::Source(name.clone())) => CatalogItem {
+        Entry::Source(source) if catalog.may_see(who, &Subject::Source(name.clone())) => CatalogItem {
             of: vec![source.topic.clone(), source.group.to_string()],
             ..plain(ItemKind::Source, name, &source.description)
         },
-        Known::View(_) | Known::Source(_) => return None,
+        Entry::View(_) | Entry::Source(_) => return None,
     })
 }

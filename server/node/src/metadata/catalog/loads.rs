@@ -22,10 +22,10 @@ impl CatalogRequests {
     pub(crate) async fn list_loads(
         &self,
         (who, FullName { project, name, version }): (Principal, FullName),
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let (catalog, loads) =
-            self.metadata.read_metadata(limit, |of| (of.state().catalog.clone(), of.state().loads.clone())).await?;
+            self.metadata.read_metadata(timeout, |of| (of.state().catalog.clone(), of.state().loads.clone())).await?;
         let group = catalog.open_group(&who, &GroupRequest { project, name, version })?;
         // A grant does not reveal who writes a feature group, or from where.
         if !catalog.may_see(&who, &Subject::Project(group.project.clone())) {
@@ -82,7 +82,7 @@ impl CatalogRequests {
         (who, mut position): (Principal, TablePosition),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let catalog = self.metadata.read_metadata(attempt.limit, |machine| machine.state().catalog.clone()).await?;
+        let catalog = self.metadata.read_metadata(attempt.timeout, |machine| machine.state().catalog.clone()).await?;
         if catalog.stored_group(position.generation).is_none() {
             return Err(dropped(position.generation));
         }

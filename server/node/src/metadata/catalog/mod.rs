@@ -3,8 +3,7 @@
 //! This service owns only the search index, and proposes all changes through [`Metadata`]. Its loop deletes the online
 //! rows of feature groups that have become offline-only. It reads no rows. Start at `definitions.rs`.
 
-pub(crate) mod defaults;
-mod definitions;
+pub(crate) mod definitions;
 mod histories;
 pub mod listing;
 mod loads;
@@ -16,7 +15,6 @@ mod training;
 use std::sync::Arc;
 
 use self::definitions::SharedSearchIndex;
-use self::offline::run;
 use super::Metadata;
 use crate::access::Access;
 use crate::context::NodeContext;
@@ -32,12 +30,12 @@ pub(crate) struct CatalogRequests {
 }
 
 impl CatalogRequests {
-    pub(crate) fn new(access: &Arc<Access>, clock: &Arc<ClusterTime>, metadata: &Arc<Metadata>) -> Arc<Self> {
+    pub(crate) fn new(metadata: &Arc<Metadata>) -> Arc<Self> {
         Arc::new(Self {
-            ctx: clock.ctx.clone(),
-            access: access.clone(),
-            table: clock.table.clone(),
-            clock: clock.clone(),
+            ctx: metadata.ctx.clone(),
+            access: metadata.access.clone(),
+            table: metadata.table.clone(),
+            clock: metadata.clock.clone(),
             metadata: metadata.clone(),
             search_index: SharedSearchIndex::default(),
         })
@@ -45,6 +43,6 @@ impl CatalogRequests {
 
     /// Starts the background loop.
     pub(crate) fn start(self: &Arc<Self>) {
-        self.ctx.spawn_critical("empty offline groups", run(self.clone()));
+        self.ctx.spawn_critical("empty offline groups", offline::run(self.clone()));
     }
 }

@@ -88,18 +88,13 @@ impl CatalogRequests {
         if who != Principal::Node {
             state.catalog.check_primary(&group.project)?;
         }
-        self.access
-            .audited(
-                &who,
-                "refill complete",
-                json!({"group": group.full_name()}),
-                self.metadata.change_catalog(MetadataCommand::FinishRefill(id), attempt),
-            )
-            .await
+        let details = json!({"group": group.full_name()});
+        let command = MetadataCommand::FinishRefill(id);
+        self.metadata.change_audited(&who, "refill complete", details, command, attempt).await
     }
 
     async fn empty_once_archived(&self, history: &HistoryStatus, tickets: &mut Tickets) -> Result<(), ErrorBody> {
-        let (id, attempt) = (history.group_id, Attempt { limit: PEER_TIMEOUT, id: None });
+        let (id, attempt) = (history.group_id, Attempt { timeout: PEER_TIMEOUT, id: None });
         // The history has a gap. A baseline (a scan of the stored rows) restores values but not events, so the events
         // of the gap are reflected only in the online aggregates.
         if history.report.open_gaps > 0 && known_group(&self.ctx.state(), id)?.has_aggregates() {
@@ -108,10 +103,8 @@ impl CatalogRequests {
         // A recovery discards flush requests, so request another flush if the metadata no longer has this ticket.
         match tickets.get(&id).copied().filter(|ticket| *ticket <= history.flush_requested) {
             None => {
-                _ = tickets.insert(
-                    id,
-                    u64::from_bytes(&self.metadata.propose_record(RecordChange::Flush(id), attempt).await?)?,
-                )
+                let ticket = self.metadata.propose_record(RecordChange::Flush(id), attempt).await?;
+                tickets.insert(id, u64::from_bytes(&ticket)?);
             }
             Some(ticket) if history.report.flush_done >= ticket && !self.metadata.is_held(&history.group) => {
                 self.metadata

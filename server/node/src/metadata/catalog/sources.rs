@@ -37,14 +37,9 @@ impl Sources {
 }
 
 impl CatalogRequests {
-    /// The status of all sources if this node leads the metadata group. It contacts no other node.
-    pub(crate) async fn local_sources(&self) -> Option<SourcesAnswer> {
-        Some(self.local_source_counts().await?.answer)
-    }
-
-    /// Like [`Self::local_sources`], with the counters of each source.
+    /// The status and counters of all sources if this node leads the metadata group. It contacts no other node.
     pub(crate) async fn local_source_counts(&self) -> Option<SourceDetails> {
-        let replica = self.table.metadata_replica().filter(|replica| replica.is_leader())?;
+        let replica = self.table.metadata_leader()?;
         let Sources { version, catalog, progress } = replica.query_machine(Sources::of).await.ok()?;
         let now_us = self.clock.cluster_time_us();
         let local = catalog.sources().filter(|source| catalog.is_primary(&source.definition.project));
@@ -58,9 +53,9 @@ impl CatalogRequests {
         &self,
         (who, request): (Principal, SourcesRequest),
         fields: &TaggedFields,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let Sources { version, catalog, progress } = self.metadata.read_metadata(limit, Sources::of).await?;
+        let Sources { version, catalog, progress } = self.metadata.read_metadata(timeout, Sources::of).await?;
         let is_wanted = |source: &&KnownSource| {
             catalog.may_see_source(&who, source)
                 && catalog.is_primary(&source.definition.project)
@@ -96,9 +91,9 @@ impl CatalogRequests {
         &self,
         (who, mut report): (Principal, WorkerReport),
         fields: &TaggedFields,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let Sources { version, catalog, progress } = self.metadata.read_metadata(limit, Sources::of).await?;
+        let Sources { version, catalog, progress } = self.metadata.read_metadata(timeout, Sources::of).await?;
         let now_us = self.clock.cluster_time_us();
         truncate(&mut report.worker, WORKER_NAME_BYTES_MAX);
         let (options_version, mut counts) = (fields.value(OPTIONS_VERSION)?, fields.value(COUNTS)?.unwrap_or_default());
@@ -121,7 +116,7 @@ impl CatalogRequests {
             source.problem.iter_mut().for_each(|problem| truncate(problem, PROBLEM_BYTES_MAX));
         }
         // Commit the stops first, so that the response has a metadata version that includes them.
-        let attempt = Attempt { limit, id: None };
+        let attempt = Attempt { timeout, id: None };
         for source in report.sources.iter().filter(|source| source.kind == ReportKind::Stop) {
             let reason = source.problem.clone().unwrap_or_else(|| format!("stopped by worker {}", report.worker));
             self.metadata.propose_once(MetadataCommand::StopSource((source.epoch, reason)), attempt).await?;
@@ -138,7 +133,7 @@ impl CatalogRequests {
         (who, control): (Principal, SourceControl),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let Sources { catalog, .. } = self.metadata.read_metadata(attempt.limit, Sources::of).await?;
+        let Sources { catalog, .. } = self.metadata.read_metadata(attempt.timeout, Sources::of).await?;
         catalog.may_write(&who, local_source(&catalog, &who, &control.name)?.group)?;
         if let SourceAction::Rewind(to) = control.action {
             catalog.check_rewind(catalog.open_source(&who, &control.name)?, to)?;
@@ -148,14 +143,8 @@ impl CatalogRequests {
             SourceAction::Resume => serde_json::json!({"resumed": control.name}),
             SourceAction::Rewind(to) => serde_json::json!({"rewound": control.name, "to": to.to_string()}),
         };
-        self.access
-            .audited(
-                &who,
-                "source",
-                details,
-                self.metadata.propose_once(MetadataCommand::ControlSource(control), attempt),
-            )
-            .await
+        let change = self.metadata.propose_once(MetadataCommand::ControlSource(control), attempt);
+        self.access.audited(&who, "source", details, change).await
     }
 }
 

@@ -14,7 +14,7 @@ use stoa_protocol::training::{
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
 use super::CatalogRequests;
-use super::histories::Recorded;
+use super::histories::CatalogRecords;
 use crate::metadata::propose::Attempt;
 
 /// A page ends after this many bytes. One record adds at most 260 KiB.
@@ -24,9 +24,9 @@ impl CatalogRequests {
     pub(crate) async fn training_sets(
         &self,
         (who, request): (Principal, TrainingSetsRequest),
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let Recorded { catalog, records, .. } = self.metadata.read_metadata(limit, Recorded::of).await?;
+        let CatalogRecords { catalog, records, .. } = self.metadata.read_metadata(timeout, CatalogRecords::of).await?;
         let is_visible = |set: &&TrainingSet| catalog.may_see(&who, &Subject::View(set.view.clone()));
         let (sets, more) = match request {
             TrainingSetsRequest::Named(name) => {
@@ -63,9 +63,9 @@ impl CatalogRequests {
     pub(crate) async fn training_exports(
         &self,
         (who, after): (Principal, Option<ExportKey>),
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let Recorded { catalog, records, .. } = self.metadata.read_metadata(limit, Recorded::of).await?;
+        let CatalogRecords { catalog, records, .. } = self.metadata.read_metadata(timeout, CatalogRecords::of).await?;
         // The access rules of a dropped project are gone, so only operators see its exports.
         let is_visible = |export: &&TrainingExport| match catalog.project(&export.view.project) {
             Some(project) if catalog.is_moving_to(&who, &project.name) => true,
@@ -81,7 +81,7 @@ impl CatalogRequests {
         (who, mut change): (Principal, TrainingChange),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let recorded = self.metadata.read_metadata(attempt.limit, Recorded::of).await?;
+        let recorded = self.metadata.read_metadata(attempt.timeout, CatalogRecords::of).await?;
         let (what, details) = prepare_change(&recorded, &who, &mut change, self.clock.cluster_time_us())?;
         self.access
             .audited(&who, what, details, self.metadata.propose_record(RecordChange::Training(change), attempt))
@@ -91,7 +91,7 @@ impl CatalogRequests {
 
 /// Checks a change and fills in the fields that the cluster sets. Returns its audit event.
 fn prepare_change(
-    Recorded { catalog, records, .. }: &Recorded,
+    CatalogRecords { catalog, records, .. }: &CatalogRecords,
     who: &Principal,
     change: &mut TrainingChange,
     now_us: i64,

@@ -16,7 +16,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt};
 use stoa_env::{Channel, planted};
 use stoa_protocol::codec::Wire;
-use stoa_protocol::message::{Caller, Kind, encode_request};
+use stoa_protocol::message::Kind;
 use stoa_protocol::repartition::{Part, Repartition, Stage, TransferRequest};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, LogIndex, NodeId, PartitionId, PartitionSetId};
 use stoa_raft::{COMMAND_BYTES_MAX, CallError, PartitionMachine};
@@ -237,8 +237,8 @@ impl Copier<'_> {
         if to == self.placement.ctx.info.id {
             return self.placement.handle_repartition_command(request.clone(), PEER_TIMEOUT).await;
         }
-        let body = encode_request(&Caller::default(), request);
-        match self.placement.ctx.env.peers.call(to, Channel::Snapshot, Kind::Transfer, &body, PEER_TIMEOUT).await {
+
+        match self.placement.ctx.call(to, Channel::Snapshot, Kind::Transfer, request, PEER_TIMEOUT).await {
             Ok(response) => Ok(LogIndex::from_bytes(&response)?),
             Err(CallError::Refused(error)) => Err(error),
             Err(error) => Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string())),

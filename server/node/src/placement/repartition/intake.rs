@@ -16,7 +16,7 @@ impl Placement {
     pub(crate) async fn handle_repartition_command(
         &self,
         request: TransferRequest,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<LogIndex, ErrorBody> {
         let (partition, entry) = (request.partition, Bytes::from(request.command));
         let hosted = self.table.hosted_leader(partition)?;
@@ -44,13 +44,13 @@ impl Placement {
                 ));
             }
         }
-        propose(&hosted, entry, limit).await
+        propose(&hosted, entry, timeout).await
     }
 }
 
 /// Proposes a command of a split or merge. Returns its result, or its log index if it has none, like a schema.
-pub(crate) async fn propose(hosted: &HostedReplica, entry: Bytes, limit: Duration) -> Result<LogIndex, ErrorBody> {
-    let reply = hosted.replica.propose(entry, limit).await?;
+pub(crate) async fn propose(hosted: &HostedReplica, entry: Bytes, timeout: Duration) -> Result<LogIndex, ErrorBody> {
+    let reply = hosted.replica.propose(entry, timeout).await?;
     let response =
         reply.outcome.ok_or_else(|| ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command"))??;
     Ok(if response.is_empty() { reply.index } else { LogIndex::from_bytes(&response)? })

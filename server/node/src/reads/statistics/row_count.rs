@@ -16,7 +16,7 @@ impl Reads {
     pub(crate) async fn count_rows(
         &self,
         (who, request): (Principal, CountRequest),
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<CountPage, ErrorBody> {
         let state = self.ctx.state();
         let group = known_group(&state, request.group)?;
@@ -24,7 +24,7 @@ impl Reads {
         state.catalog.check_primary(&group.project)?;
         let hosted = self.table.hosted_leader(request.partition)?;
         if request.first_hash == 0 {
-            hosted.replica.wait_applied(hosted.replica.read_index(limit).await?, limit).await?;
+            hosted.replica.wait_applied(hosted.replica.read_index(timeout).await?, timeout).await?;
         }
         hosted.check_not_retired()?;
         let reader = hosted.view.reader();

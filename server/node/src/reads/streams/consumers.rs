@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use stoa_catalog::Principal;
 use stoa_cluster::history_starts::LogMarks;
@@ -24,7 +24,7 @@ use stoa_raft::metadata::consumers::Register;
 use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::ChangeStreams;
-use crate::access::{followed, known_group};
+use crate::access::{group_to_consume, known_group};
 use crate::context::lock;
 use crate::metadata::Attempt;
 use crate::replicas::HostedReplica;
@@ -41,7 +41,7 @@ pub(crate) struct Consumers {
     /// The acknowledged position of each consumer, by ID.
     acknowledged: Mutex<BTreeMap<u64, Arc<ChangePosition>>>,
     /// When each archiver's backlog was first reported as full since its last acknowledgement.
-    stalled_since: Mutex<BTreeMap<u64, BootTime>>,
+    pub(super) stalled_since: Mutex<BTreeMap<u64, BootTime>>,
     /// Whether there were any consumers at the last check.
     were_any: AtomicBool,
     /// The ID of the newest consumer at startup, and the size of the write-ahead log then. Consumers up to that ID may
@@ -73,14 +73,6 @@ impl Consumers {
         };
         self.requests.try_reserve(1).ok_or_else(full)
     }
-
-    pub(super) fn stalled_since(&self) -> MutexGuard<'_, BTreeMap<u64, BootTime>> {
-        lock(&self.stalled_since)
-    }
-
-    fn acknowledged(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ChangePosition>>> {
-        lock(&self.acknowledged)
-    }
 }
 
 impl ChangeStreams {
@@ -105,11 +97,9 @@ impl ChangeStreams {
         }
         let group = known_group(&state, request.group)?.full_name();
         let details = serde_json::json!({"group": group, "name": request.name, "hold_bytes": request.hold_bytes});
-        let number = self.access.audit(&who, "follower", details).await?;
+
         let command = MetadataCommand::Register(Register { request, by: who.to_string(), owns_project });
-        let done = self.metadata.change_catalog(command, attempt).await;
-        self.access.audit_outcome(&who, number, &done).await;
-        done
+        self.metadata.change_audited(&who, "follower", details, command, attempt).await
     }
 
     /// The consumers of a feature group.
@@ -140,8 +130,8 @@ impl ChangeStreams {
             // seen.
             return Ok(Vec::new());
         }
-        self.consumers.acknowledged().insert(consumer.id, Arc::new(position));
-        self.consumers.stalled_since().remove(&consumer.id);
+        lock(&self.consumers.acknowledged).insert(consumer.id, Arc::new(position));
+        lock(&self.consumers.stalled_since).remove(&consumer.id);
         Ok(Vec::new())
     }
 
@@ -152,7 +142,7 @@ impl ChangeStreams {
         if !self.consumers.were_any.swap(are_any, Ordering::Relaxed) && !are_any {
             return;
         }
-        self.consumers.acknowledged().retain(|id, _| state.followers.binary_search_by_key(id, |of| of.id).is_ok());
+        lock(&self.consumers.acknowledged).retain(|id, _| state.followers.binary_search_by_key(id, |of| of.id).is_ok());
         let (marks, bytes_max) = (state.log_marks(), self.retained_bytes_max());
         let (mut retention, mut preferred) = (Retention::new(), Retention::new());
         for consumer in &state.followers {
@@ -200,7 +190,7 @@ impl ChangeStreams {
 
     fn retention_for(&self, state: &ClusterMetadata, marks: &LogMarks, consumer: &Consumer) -> Retention {
         let (newest, log_bytes) = self.consumers.at_start;
-        let has_acknowledged = self.consumers.acknowledged().contains_key(&consumer.id);
+        let has_acknowledged = lock(&self.consumers.acknowledged).contains_key(&consumer.id);
         let forgotten = if !has_acknowledged && Some(consumer.id) <= newest { log_bytes } else { 0 };
         let mut retention = self.unacknowledged(state, marks, consumer);
         trim(&mut retention, consumer.hold_bytes + forgotten, &Retention::new());
@@ -209,7 +199,7 @@ impl ChangeStreams {
 
     /// The entries that a consumer may still request, regardless of any limit.
     pub(super) fn unacknowledged(&self, state: &ClusterMetadata, marks: &LogMarks, consumer: &Consumer) -> Retention {
-        let acknowledged = self.consumers.acknowledged().get(&consumer.id).cloned();
+        let acknowledged = lock(&self.consumers.acknowledged).get(&consumer.id).cloned();
         let from_start = || {
             let mut start = start_of(state, consumer.group)?;
             let created = marks.start_of(consumer.group).filter(|created| {
@@ -254,7 +244,7 @@ fn may_manage(state: &ClusterMetadata, who: &Principal, group: FeatureGroupId) -
     match state.catalog.may_define(who, &known_group(state, group)?.project) {
         Ok(()) => Ok(true),
         Err(_) if state.catalog.may_mirror(who, known_group(state, group)?) => Ok(false),
-        Err(_) => followed(state, who, group).map(|_| false),
+        Err(_) => group_to_consume(state, who, group).map(|_| false),
     }
 }
 

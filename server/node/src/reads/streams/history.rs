@@ -10,7 +10,7 @@ use stoa_protocol::{ErrorBody, FeatureGroupId, Wire};
 
 use super::ChangeStreams;
 use super::consumers::{is_archiver, retained_bytes};
-use crate::access::followed;
+use crate::access::group_to_consume;
 use crate::context::lock;
 
 /// The lowest retention limit that is reported. Replicas keep about this much behind their snapshots in any case, and a
@@ -22,7 +22,7 @@ impl ChangeStreams {
     pub(crate) fn history_start(&self, (who, group): (Principal, FeatureGroupId)) -> Result<Vec<u8>, ErrorBody> {
         let state = self.ctx.state();
         let current = state.catalog.current_generation(group);
-        followed(&state, &who, current)?;
+        group_to_consume(&state, &who, current)?;
         let history = state.catalog.history(current);
         let from_creation = history.is_some_and(|history| history.from_creation);
         Ok((from_creation, state.log_marks().start_of(group).filter(|_| history.is_some())).to_bytes())
@@ -48,7 +48,7 @@ impl ChangeStreams {
         };
         let archivers = state.followers.iter().filter(|consumer| is_archiver(&state, consumer));
         let mut backlogs: BTreeMap<u64, Backlog> = archivers.filter_map(backlog).collect();
-        let mut stalled = self.consumers.stalled_since();
+        let mut stalled = lock(&self.consumers.stalled_since);
         stalled.retain(|id, _| backlogs.get(id).is_some_and(|backlog| backlog.room() == 0));
         for (id, backlog) in backlogs.iter_mut().filter(|(_, backlog)| backlog.room() == 0) {
             backlog.stalled_ms = now.since(*stalled.entry(*id).or_insert(now)).as_millis() as u64;

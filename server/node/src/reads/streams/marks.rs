@@ -20,13 +20,13 @@ impl ChangeStreams {
     pub(crate) async fn stream_marks(
         &self,
         (who, ((partition, id), after)): (Principal, MarksRequest),
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<MarksPage, ErrorBody> {
         let (metadata, mut page) = (self.ctx.state(), MarksPage::default());
         let group = known_group(&metadata, id)?;
         metadata.catalog.may_write(&who, id)?;
         let Some(layout) = Layout::new(&group.features)? else { return Ok(page) };
-        self.table.commit_index(partition, limit).await?;
+        self.table.commit_index(partition, timeout).await?;
         let hosted = self.table.hosted_leader(partition)?;
         if !hosted.is_open(&hosted.view.reader()) {
             return Err(ErrorBody::new(

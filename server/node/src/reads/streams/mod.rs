@@ -26,7 +26,7 @@ use stoa_raft::metadata::ClusterMetadata;
 use stoa_raft::{ChangeScan, Replica};
 
 use self::consumers::Consumers;
-use crate::access::{Access, discarded, streamed};
+use crate::access::{Access, discarded, group_to_stream};
 use crate::context::NodeContext;
 use crate::metadata::Metadata;
 use crate::replicas::{HostedReplica, ReplicaTable};
@@ -50,17 +50,12 @@ pub(crate) struct ChangeStreams {
 }
 
 impl ChangeStreams {
-    pub(crate) fn new(
-        access: &Arc<Access>,
-        table: &Arc<ReplicaTable>,
-        metadata: &Arc<Metadata>,
-        memory: &Arc<MemoryAdmission>,
-    ) -> Arc<Self> {
-        let ctx = &table.ctx;
+    pub(crate) fn new(metadata: &Arc<Metadata>, memory: &Arc<MemoryAdmission>) -> Arc<Self> {
+        let ctx = &metadata.ctx;
         Arc::new(Self {
-            ctx: table.ctx.clone(),
-            access: access.clone(),
-            table: table.clone(),
+            ctx: metadata.ctx.clone(),
+            access: metadata.access.clone(),
+            table: metadata.table.clone(),
             metadata: metadata.clone(),
             memory: memory.clone(),
             consumers: Consumers::new(&ctx.env.context.bounds, &ctx.state(), ctx.env.wal.stats().live_bytes),
@@ -73,19 +68,19 @@ impl ChangeStreams {
         &self,
         from: &PeerIdentity,
         body: &[u8],
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<FramedBody, ErrorBody> {
         let (caller, mut request) = decode_request::<ChangesRequest>(body)?;
         let _permit = self.consumers.reserve_request()?;
         let wait = Duration::from_millis(request.wait_ms.min(CHANGES_WAIT_MS_MAX).into());
-        let end = self.ctx.now().plus(wait.min(limit / 2));
+        let deadline = self.ctx.now().plus(wait.min(timeout / 2));
         let start = request.after.clone();
         loop {
             // Checked in every iteration, because a permission can be revoked while the request waits.
             let state = self.ctx.state();
             let who = self.access.gate.who(from, &caller, &state.catalog)?;
             let (old, current) = discarded(&state, (&caller, &who)).filter(|(old, _)| old.id == request.group).unzip();
-            let group = &*streamed(&state, (&caller, &who), current.unwrap_or(request.group))?;
+            let group = &*group_to_stream(&state, (&caller, &who), current.unwrap_or(request.group))?;
             let logged = old.as_ref().unwrap_or(group);
             if matches!(who, Principal::Cluster(_)) {
                 self.access.audit_bulk(&who, "mirror", &group.project).await?;
@@ -102,11 +97,11 @@ impl ChangeStreams {
             }
             let has_result =
                 !skip_empty(&mut request, &response) || request.after.iter().any(|of| is_at_end(&state, *of));
-            if has_result || scan.is_exhausted() || self.ctx.now() >= end {
+            if has_result || scan.is_exhausted() || self.ctx.now() >= deadline {
                 let rows = response.partitions.iter().map(rows_of).sum();
                 return self.admit_response((from, &caller, &who), &state, group, (&response, rows), body.len());
             }
-            self.wait_for_entries(&request, end.since(self.ctx.now())).await;
+            self.wait_for_entries(&request, deadline.since(self.ctx.now())).await;
         }
     }
 
@@ -163,11 +158,11 @@ impl ChangeStreams {
         hosted.reached(&reader, applied).is_some_and(is_recent)
     }
 
-    async fn wait_for_entries(&self, request: &ChangesRequest, limit: Duration) {
+    async fn wait_for_entries(&self, request: &ChangesRequest, timeout: Duration) {
         let hosted: Vec<_> =
             request.after.iter().filter_map(|(id, after)| self.table.hosted(*id).zip(*after)).collect();
         let replicas: Vec<_> = hosted.iter().map(|(hosted, after)| (&*hosted.replica, *after)).collect();
-        Replica::wait_for_changes(&replicas, limit).await;
+        Replica::wait_for_changes(&replicas, timeout).await;
         stoa_env::sleep(BATCH_DELAY).await;
     }
 
@@ -243,14 +238,14 @@ fn is_at_end(state: &ClusterMetadata, (partition, after): (PartitionId, Option<L
 /// Advances a request past the entries that were scanned. Returns false if there is a result to send.
 fn skip_empty(request: &mut ChangesRequest, response: &ChangesAnswer) -> bool {
     request.after.iter_mut().zip(&response.partitions).all(|((_, after), found)| match found {
-        PartitionChanges::Found(stretch) => stretch.batches.is_empty() && after.replace(stretch.through).is_some(),
+        PartitionChanges::Found(range) => range.batches.is_empty() && after.replace(range.through).is_some(),
         _ => false,
     })
 }
 
 fn rows_of(changes: &PartitionChanges) -> usize {
     match changes {
-        PartitionChanges::Found(stretch) => stretch.batches.iter().map(|batch| batch.rows.rows()).sum(),
+        PartitionChanges::Found(range) => range.batches.iter().map(|batch| batch.rows.rows()).sum(),
         _ => 0,
     }
 }

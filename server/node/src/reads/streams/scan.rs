@@ -18,7 +18,7 @@ use stoa_raft::metadata::ClusterMetadata;
 use stoa_store::{Scanned, scan_order};
 
 use super::ChangeStreams;
-use crate::access::{backed_up, check_complete, check_scan, known_group, redact, streamed};
+use crate::access::{check_complete, check_scan, group_to_back_up, group_to_stream, known_group, redact};
 
 impl ChangeStreams {
     pub(crate) async fn handle_scan(&self, from: &PeerIdentity, body: &[u8]) -> Result<FramedBody, ErrorBody> {
@@ -35,10 +35,10 @@ impl ChangeStreams {
         } else if request.for_backup {
             state.catalog.may_back_up(&who, Some(&group.project))?;
             self.access.audit_bulk(&who, "backup", &group.project).await?;
-            group = backed_up(&state.catalog, known_group(&state, request.group)?)?;
+            group = group_to_back_up(&state.catalog, known_group(&state, request.group)?)?;
             check_scan(&state, &caller, &group)?;
         } else {
-            group = streamed(&state, (&caller, &who), request.group)?;
+            group = group_to_stream(&state, (&caller, &who), request.group)?;
         }
         if matches!(who, Principal::Cluster(_)) {
             self.access.audit_bulk(&who, "mirror", &group.project).await?;
@@ -50,13 +50,8 @@ impl ChangeStreams {
         if is_times_only {
             page.rows = page.rows.without_values()?;
         } else if !is_exempt {
-            return self.admit_response(
-                (from, &caller, &who),
-                &state,
-                group,
-                (&page, page.rows.count().max(1)),
-                body.len(),
-            );
+            let rows = page.rows.count().max(1);
+            return self.admit_response((from, &caller, &who), &state, group, (&page, rows), body.len());
         }
         let mut response = FramedBody::with_capacity(page.rows.bytes().len() + (32 << 10));
         page.put(response.out());

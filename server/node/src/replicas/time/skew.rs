@@ -28,7 +28,7 @@ impl ClusterTime {
     /// How far this node's wall clock is ahead of cluster time.
     pub(crate) fn clock_skew_us(&self) -> i64 {
         let Some(clock) = self.cluster_clock() else { return 0 };
-        self.ctx.env.context.clock.wall().0.saturating_sub(clock.time_us(self.ctx.now()))
+        self.ctx.wall_us().saturating_sub(clock.time_us(self.ctx.now()))
     }
 
     pub(crate) fn clock_fault(&self) -> Option<Fault> {
@@ -67,8 +67,9 @@ impl ClusterTime {
         };
         let time_us = clock.time_us(self.ctx.now());
         if let Some(expected_us) = expected_us.filter(|us| us.abs_diff(time_us) > OPERATOR_SKEW_US_MAX) {
-            let [theirs, yours] = [time_us, expected_us].map(timestamp);
-            let message = format!("the nodes' clocks show {theirs}, but yours shows {yours}; correct the wrong ones");
+            let [nodes_time, caller_time] = [time_us, expected_us].map(timestamp);
+            let message =
+                format!("the nodes' clocks show {nodes_time}, but yours shows {caller_time}; correct the wrong ones");
             return Err(ErrorBody::new(ErrorCode::Conflict, message));
         }
         let details = serde_json::json!({"from": timestamp(self.cluster_time_us()), "to": timestamp(time_us)});

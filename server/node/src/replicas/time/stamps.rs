@@ -28,7 +28,7 @@ impl ClusterTime {
         let now = self.ctx.now();
         let (us, latest_us) = match self.cluster_clock() {
             Some(clock) => (clock.time_us(now), clock.latest_us(now)),
-            None => match (self.ctx.env.context.clock.wall().0, hosted.view.time_us(now)) {
+            None => match (self.ctx.wall_us(), hosted.view.time_us(now)) {
                 (own_us, i64::MIN) => (own_us, own_us),
                 (own_us, known_us) => (own_us.min(known_us), own_us),
             },
@@ -37,9 +37,9 @@ impl ClusterTime {
     }
 
     /// Like [`Self::stamp`], but waits briefly for cluster time if the log has no time to continue from.
-    pub(crate) async fn first_stamp(&self, hosted: &HostedReplica, limit: Duration) -> Stamp {
+    pub(crate) async fn first_stamp(&self, hosted: &HostedReplica, timeout: Duration) -> Stamp {
         if hosted.view.time_us(self.ctx.now()) == i64::MIN {
-            _ = self.wait_for_time(FIRST_STAMP_WAIT_MAX.min(limit / 4)).await;
+            _ = self.wait_for_time(FIRST_STAMP_WAIT_MAX.min(timeout / 4)).await;
         }
         self.stamp(hosted)
     }
@@ -57,19 +57,19 @@ impl ClusterTime {
 
     /// Logs the current time in a partition that this node leads, if its rows expire and its time lags. It first waits
     /// for cluster time, because the log of an idle partition is no guide. On failure, reads use the last known time.
-    pub(crate) async fn stamp_if_due(&self, hosted: &HostedReplica, limit: Duration) {
-        let end = self.ctx.now().plus(limit);
+    pub(crate) async fn stamp_if_due(&self, hosted: &HostedReplica, timeout: Duration) {
+        let deadline = self.ctx.now().plus(timeout);
         if !hosted.view.expires() || !hosted.replica.is_leader() {
             return;
         }
-        _ = self.wait_for_time(limit).await;
+        _ = self.wait_for_time(timeout).await;
         let stamp = self.stamp(hosted);
         let behind_us = stamp.us.saturating_sub(hosted.view.reader().time_us());
         if behind_us <= STAMP_BEHIND_US_MAX {
             return;
         }
         let command = Command::Stamp { stamp_us: stamp.us }.encode();
-        if let Err(error) = hosted.replica.propose(command, end.since(self.ctx.now())).await {
+        if let Err(error) = hosted.replica.propose(command, deadline.since(self.ctx.now())).await {
             tracing::debug!(partition = hosted.replica.partition().0, %error, "cannot advance partition time");
         }
     }

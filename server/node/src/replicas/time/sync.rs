@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::FutureExt;
+use futures_util::future::join_all;
 use stoa_env::{BootTime, Channel};
 use stoa_protocol::codec::Wire;
-use stoa_protocol::message::{Caller, ClockAnswer, Empty, Kind, encode_request};
+use stoa_protocol::message::{ClockAnswer, Empty, Kind};
 use stoa_protocol::tagged::{Tag, Tagged};
 use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
@@ -27,7 +28,7 @@ const IDLE_SYNC_EVERY_MAX: Duration = Duration::from_millis(1_667);
 /// The most peers that are sampled per round, which bounds the number of messages in a large cluster.
 const PEERS_MAX: usize = 8;
 /// The timeout of one sample. It also bounds the sample's error, which depends on the round-trip time.
-const SAMPLE_LIMIT: Duration = Duration::from_millis(500);
+const SAMPLE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a request checks whether the first sample has arrived.
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
@@ -70,11 +71,11 @@ impl ClusterTime {
     /// Cluster time in microseconds since 1970.
     ///
     /// # Errors
-    /// If no peer has responded since the node started, and none does within `limit`.
-    pub(crate) async fn wait_for_time(&self, limit: Duration) -> Result<i64, ErrorBody> {
-        let end = self.ctx.now().plus(limit);
+    /// If no peer has responded since the node started, and none does within `timeout`.
+    pub(crate) async fn wait_for_time(&self, timeout: Duration) -> Result<i64, ErrorBody> {
+        let deadline = self.ctx.now().plus(timeout);
         while self.cluster_clock().is_none() {
-            if self.ctx.now() >= end {
+            if self.ctx.now() >= deadline {
                 let message = format!("node {} has not compared its clock with another node's yet", self.ctx.info.id);
                 return Err(ErrorBody::new(ErrorCode::NotReady, message));
             }
@@ -85,7 +86,7 @@ impl ClusterTime {
 
     /// Cluster time, or the wall clock until a peer has responded.
     pub(crate) fn cluster_time_us(&self) -> i64 {
-        self.cluster_clock().map_or_else(|| self.ctx.env.context.clock.wall().0, |clock| clock.time_us(self.ctx.now()))
+        self.cluster_clock().map_or_else(|| self.ctx.wall_us(), |clock| clock.time_us(self.ctx.now()))
     }
 
     pub(crate) fn settled_time_us(&self) -> Option<i64> {
@@ -97,7 +98,7 @@ impl ClusterTime {
     }
 
     pub(crate) fn handle_clock(&self) -> Tagged<ClockAnswer> {
-        let mut response = Tagged::from(ClockAnswer { wall_us: self.ctx.env.context.clock.wall().0 });
+        let mut response = Tagged::from(ClockAnswer { wall_us: self.ctx.wall_us() });
         // Older releases reject trailing bytes.
         if self.ctx.state().cluster_version >= GENERATIONS_VERSION {
             response.fields.set(CLUSTER_TIME, self.settled_time_us().as_ref());
@@ -105,14 +106,10 @@ impl ClusterTime {
         response
     }
 
-    /// The future is boxed, because a request handler that calls other nodes would otherwise have a recursive type.
-    fn sample_peers(&self) -> BoxFuture<'_, Vec<Option<PeerSample>>> {
-        Box::pin(join_all(self.clock_peers().into_iter().map(|peer| self.sample_clock(peer))))
-    }
-
     pub(super) async fn sample_clocks(&self) -> Samples {
-        let peers = self.sample_peers().await;
-        let (before, wall_us) = (self.ctx.now(), self.ctx.env.context.clock.wall().0);
+        // Boxed, because a request handler that calls other nodes would otherwise have a recursive type.
+        let peers = join_all(self.clock_peers().into_iter().map(|peer| self.sample_clock(peer))).boxed().await;
+        let (before, wall_us) = (self.ctx.now(), self.ctx.wall_us());
         Samples {
             own_wall: Offset::between(wall_us, [before, self.ctx.now()]),
             peer_walls: peers.iter().flatten().map(|(wall, _)| *wall).collect(),
@@ -121,13 +118,13 @@ impl ClusterTime {
     }
 
     async fn sample_clock(&self, peer: NodeId) -> Option<PeerSample> {
-        let (body, sent) = (encode_request(&Caller::default(), &Empty), self.ctx.now());
-        let response = self.ctx.env.peers.call(peer, Channel::Liveness, Kind::Clock, &body, SAMPLE_LIMIT).await.ok()?;
+        let sent = self.ctx.now();
+        let response = self.ctx.call(peer, Channel::Liveness, Kind::Clock, &Empty, SAMPLE_TIMEOUT).await.ok()?;
         let (response, received) = (Tagged::<ClockAnswer>::from_bytes(&response).ok()?, self.ctx.now());
         let offset = |time_us| Offset::between(time_us, [sent, received]);
         let sample = (offset(response.message.wall_us), response.fields.value(CLUSTER_TIME).ok()?.map(offset));
         // The timeout does not run while the machine is suspended, so check the boot clock too, which does.
-        (received.since(sent) <= SAMPLE_LIMIT).then_some(sample)
+        (received.since(sent) <= SAMPLE_TIMEOUT).then_some(sample)
     }
 
     fn update_time(&self, samples: &Samples) {

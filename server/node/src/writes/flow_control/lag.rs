@@ -23,8 +23,8 @@ const THROTTLE_MAX: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Progress {
     pub partition: PartitionId,
-    pub ours: LogIndex,
-    pub theirs: LogIndex,
+    pub leader: LogIndex,
+    pub follower: LogIndex,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +32,7 @@ struct Mark {
     index: LogIndex,
     since: BootTime,
     /// The peer's index at the last poll.
-    theirs: LogIndex,
+    follower: LogIndex,
     was_overdue: bool,
 }
 
@@ -58,19 +58,19 @@ impl Lag {
         if std::mem::take(&mut self.was_silent) {
             self.moved = Some(now);
         }
-        for Progress { partition, ours, theirs } in progress {
+        for Progress { partition, leader, follower } in progress {
             let old = before.get(&partition);
-            if old.is_some_and(|mark| mark.was_overdue && theirs > mark.theirs) {
+            if old.is_some_and(|mark| mark.was_overdue && follower > mark.follower) {
                 self.moved = Some(now);
             }
-            let open = old.filter(|mark| theirs < mark.index);
-            let (index, since) = open.map_or((ours, now), |mark| (mark.index, mark.since));
+            let open = old.filter(|mark| follower < mark.index);
+            let (index, since) = open.map_or((leader, now), |mark| (mark.index, mark.since));
             let was_overdue = (LAG_MIN..THROTTLE_MAX).contains(&now.since(since));
             is_overdue |= was_overdue;
-            if was_overdue && theirs == LogIndex(0) {
+            if was_overdue && follower == LogIndex(0) {
                 stall_max = STARTUP_STALL_MAX;
             }
-            self.marks.insert(partition, Mark { index, since, theirs, was_overdue });
+            self.marks.insert(partition, Mark { index, since, follower, was_overdue });
         }
         is_overdue && self.moved.is_some_and(|moved| now.since(moved) < stall_max || planted!(HoldInVain))
     }
@@ -81,12 +81,12 @@ mod tests {
     use super::*;
 
     /// The tenths of a second in which writes are throttled, while the leader applies ten entries in each and the peer
-    /// is at `theirs`.
-    fn held(tenths: u64, theirs: impl Fn(u64) -> u64) -> Vec<u64> {
+    /// is at `follower`.
+    fn held(tenths: u64, follower: impl Fn(u64) -> u64) -> Vec<u64> {
         let mut lag = Lag::default();
         let mut observe = |at: &u64| {
-            let (partition, ours, theirs) = (PartitionId(2), LogIndex(1_000 + at * 10), LogIndex(theirs(*at)));
-            lag.observe([Progress { partition, ours, theirs }].into_iter(), BootTime(at * 100_000_000))
+            let (partition, leader, follower) = (PartitionId(2), LogIndex(1_000 + at * 10), LogIndex(follower(*at)));
+            lag.observe([Progress { partition, leader, follower }].into_iter(), BootTime(at * 100_000_000))
         };
         (0..tenths).filter(&mut observe).collect()
     }
@@ -107,8 +107,11 @@ mod tests {
     fn a_halted_replica_causes_no_throttling_while_the_others_on_its_node_advance() {
         let mut lag = Lag::default();
         for at in 1..50 {
-            let progress_of =
-                |id, theirs| Progress { partition: PartitionId(id), ours: LogIndex(at), theirs: LogIndex(theirs) };
+            let progress_of = |id, follower| Progress {
+                partition: PartitionId(id),
+                leader: LogIndex(at),
+                follower: LogIndex(follower),
+            };
             assert!(!lag.observe([progress_of(2, 0), progress_of(3, at)].into_iter(), BootTime(at * 300_000_000)));
         }
     }
@@ -116,7 +119,7 @@ mod tests {
     #[test]
     fn a_restarted_node_causes_throttling_before_its_replicas_have_started() {
         let mut lag = Lag::default();
-        let progress_of = Progress { partition: PartitionId(2), ours: LogIndex(9), theirs: LogIndex(0) };
+        let progress_of = Progress { partition: PartitionId(2), leader: LogIndex(9), follower: LogIndex(0) };
         lag.observe([progress_of].into_iter(), BootTime(0));
         lag.record_failed_poll();
         assert_eq!(

@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use stoa_env::{BootTime, planted};
 use stoa_protocol::codec::Wire;
-use stoa_protocol::message::{Caller, Empty, Kind, NodeStatus, encode_request};
+use stoa_protocol::message::{Empty, Kind, NodeStatus};
 use stoa_protocol::{LogIndex, NodeId, PartitionId};
 use tokio::sync::{Notify, Semaphore};
 
@@ -115,11 +115,11 @@ pub(crate) async fn watch_followers(writes: Arc<Writes>) {
 }
 
 impl Writes {
-    /// Delays a batch for part of `limit` while a voter of its partition lags.
-    pub(crate) async fn throttle(&self, hosted: &HostedReplica, traffic: Traffic, bytes: usize, limit: Duration) {
+    /// Delays a batch for part of `timeout` while a voter of its partition lags.
+    pub(crate) async fn throttle(&self, hosted: &HostedReplica, traffic: Traffic, bytes: usize, timeout: Duration) {
         let wait = lock(&self.flow_control.rates)
             .count(traffic, bytes, self.ctx.options.hold_max, self.ctx.now())
-            .min(limit.saturating_sub(TIME_RESERVE_MIN.max(limit / 3)));
+            .min(timeout.saturating_sub(TIME_RESERVE_MIN.max(timeout / 3)));
         if wait.is_zero() || planted!(OutrunFollowers) {
             return;
         }
@@ -142,10 +142,9 @@ impl Writes {
                 led.entry(node).or_default().push((hosted.replica.partition(), hosted.view.reader().applied()));
             }
         }
-        let (polled_at, body) = (self.ctx.now(), encode_request(&Caller::default(), &Empty));
-        let responses = join_all(
-            led.keys().map(|to| self.ctx.env.peers.call(*to, BLOCKING_CHANNEL, Kind::Status, &body, POLL_TIMEOUT)),
-        );
+        let polled_at = self.ctx.now();
+        let responses =
+            join_all(led.keys().map(|to| self.ctx.call(*to, BLOCKING_CHANNEL, Kind::Status, &Empty, POLL_TIMEOUT)));
         let (responses, mut lagging) = (responses.await, BTreeSet::new());
         lags.retain(|node, _| led.contains_key(node));
         for ((node, led), response) in led.into_iter().zip(responses) {
@@ -156,9 +155,10 @@ impl Writes {
             };
             let applied: BTreeMap<_, _> = status.replicas.iter().map(|of| (of.partition, of.applied)).collect();
             // A replica that has not started yet has applied nothing.
-            let theirs = |partition| applied.get(&partition).copied().unwrap_or(LogIndex(0));
-            let progress =
-                led.into_iter().map(|(partition, ours)| Progress { partition, ours, theirs: theirs(partition) });
+            let progress = led.into_iter().map(|(partition, leader)| {
+                let follower = applied.get(&partition).copied().unwrap_or(LogIndex(0));
+                Progress { partition, leader, follower }
+            });
             if lag.observe(progress, polled_at) {
                 lagging.insert(node);
             }

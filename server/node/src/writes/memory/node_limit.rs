@@ -8,13 +8,13 @@
 //! nothing is rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use stoa_env::{BootTime, Channel, JoinSet};
 use stoa_protocol::codec::Wire;
-use stoa_protocol::message::{Caller, Empty, Kind, MemoryUsageAnswer, encode_request};
+use stoa_protocol::message::{Empty, Kind, MemoryUsageAnswer};
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, RowBatch, RowOp};
 
 use super::MemoryAdmission;
@@ -43,7 +43,7 @@ pub struct ProcessMemory {
 
 #[derive(Debug, Default)]
 pub(crate) struct NodeLimit {
-    known: Mutex<Readings>,
+    readings: Mutex<Readings>,
     /// Whether any known node is full. Every write loads this, and it is almost always false.
     is_any_node_full: AtomicBool,
     /// Whether rows have arrived since the peers were last polled.
@@ -84,19 +84,15 @@ fn is_full(usage: &MemoryUsageAnswer) -> bool {
 }
 
 impl NodeLimit {
-    fn lock(&self) -> MutexGuard<'_, Readings> {
-        lock(&self.known)
-    }
-
-    fn update_full_flag(&self, known: &Readings) {
-        self.is_any_node_full.store(is_full(&known.own) || !known.full.is_empty(), Ordering::Relaxed);
+    fn update_full_flag(&self, readings: &Readings) {
+        self.is_any_node_full.store(is_full(&readings.own) || !readings.full.is_empty(), Ordering::Relaxed);
     }
 }
 
 impl MemoryAdmission {
     /// This node's memory usage and limit at the last measurement.
     pub(crate) fn memory_usage(&self) -> MemoryUsageAnswer {
-        self.node_limit.lock().own
+        lock(&self.node_limit.readings).own
     }
 
     /// Whether this node, or a peer that it has polled, has reached its memory limit.
@@ -111,11 +107,11 @@ impl MemoryAdmission {
         let log = self.ctx.env.wal.bytes_in_memory();
         let ProcessMemory { max, own, mapped } = process;
         {
-            let mut known = self.node_limit.lock();
-            let used = known.in_use.update(own, rows + log);
-            let (was, now) = (known.own, MemoryUsageAnswer { max, used, own, mapped, rows, log });
-            known.own = now;
-            self.node_limit.update_full_flag(&known);
+            let mut readings = lock(&self.node_limit.readings);
+            let used = readings.in_use.update(own, rows + log);
+            let (was, now) = (readings.own, MemoryUsageAnswer { max, used, own, mapped, rows, log });
+            readings.own = now;
+            self.node_limit.update_full_flag(&readings);
             if is_full(&now) != is_full(&was) {
                 let (used_mib, max_mib) = (used >> 20, max >> 20);
                 match is_full(&now) {
@@ -142,11 +138,8 @@ impl MemoryAdmission {
         nodes.remove(&self.ctx.info.id);
         let mut calls = JoinSet::new();
         for to in nodes {
-            let peers = self.ctx.env.peers.clone();
-            calls.spawn(async move {
-                let body = encode_request(&Caller::default(), &Empty);
-                (to, peers.call(to, Channel::Liveness, Kind::Room, &body, POLL_TIMEOUT).await)
-            });
+            let call = self.ctx.call(to, Channel::Liveness, Kind::Room, &Empty, POLL_TIMEOUT);
+            calls.spawn(async move { (to, call.await) });
         }
         let (now, mut answered) = (self.ctx.now(), BTreeMap::new());
         join_each(calls, |(node, response)| {
@@ -156,11 +149,11 @@ impl MemoryAdmission {
             }
         })
         .await;
-        let mut known = self.node_limit.lock();
+        let mut readings = lock(&self.node_limit.readings);
         // A node without free memory may be too slow to respond, so its last report stays valid for a while.
-        known.full.retain(|node, (_, at)| !answered.contains_key(node) && now.since(*at) < READING_VALID);
-        known.full.extend(answered.into_iter().filter(|(_, (usage, _))| is_full(usage)));
-        self.node_limit.update_full_flag(&known);
+        readings.full.retain(|node, (_, at)| !answered.contains_key(node) && now.since(*at) < READING_VALID);
+        readings.full.extend(answered.into_iter().filter(|(_, (usage, _))| is_full(usage)));
+        self.node_limit.update_full_flag(&readings);
     }
 
     /// Rejects a batch with upserts if a node of the partition is full.
@@ -175,10 +168,10 @@ impl MemoryAdmission {
         if !self.node_limit.is_any_node_full.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let known = self.node_limit.lock();
-        let full = match is_full(&known.own) {
-            true => Some((self.ctx.info.id, known.own)),
-            false => nodes_of(hosted).into_iter().find_map(|node| Some((node, known.full.get(&node)?.0))),
+        let readings = lock(&self.node_limit.readings);
+        let full = match is_full(&readings.own) {
+            true => Some((self.ctx.info.id, readings.own)),
+            false => nodes_of(hosted).into_iter().find_map(|node| Some((node, readings.full.get(&node)?.0))),
         };
         let Some((node, usage)) = full else { return Ok(()) };
         let message = format!(

@@ -14,7 +14,7 @@ use std::time::Duration;
 use stoa_env::{BootTime, Channel, JoinSet};
 use stoa_protocol::aggregate::Layout;
 use stoa_protocol::memory_quota::{ProjectMemory, USAGE, WANTS_USAGE};
-use stoa_protocol::message::{Caller, Empty, Kind, MemoryUsageAnswer, encode_request};
+use stoa_protocol::message::{Empty, Kind, MemoryUsageAnswer};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, MapVersion, NodeId, RowBatch, RowOp, Width, Wire};
@@ -114,7 +114,7 @@ impl MemoryAdmission {
         hosted: &HostedReplica,
         group: &FeatureGroup,
         batch: &RowBatch,
-        end: BootTime,
+        deadline: BootTime,
     ) -> Result<Option<Reservation>, ErrorBody> {
         let only_deletes = (0..batch.rows()).all(|row| batch.op(row) == RowOp::Delete);
         let new_rows = || match only_deletes {
@@ -126,7 +126,7 @@ impl MemoryAdmission {
         if only_deletes && self.ctx.state().catalog.is_primary(&group.project) {
             return self.check_tombstones(group, new_rows).map(|()| None);
         }
-        self.reserve_memory(hosted, group, || (new_rows(), batch.bytes().len()), end).await
+        self.reserve_memory(hosted, group, || (new_rows(), batch.bytes().len()), deadline).await
     }
 
     /// Rejects deletes whose new tombstones would exceed the quota's allowance. It uses only this node's usage, so that
@@ -151,7 +151,7 @@ impl MemoryAdmission {
         hosted: &HostedReplica,
         group: &FeatureGroup,
         size: impl FnOnce() -> (usize, usize),
-        end: BootTime,
+        deadline: BootTime,
     ) -> Result<Option<Reservation>, ErrorBody> {
         let (state, project) = (self.ctx.state(), group.project.as_str());
         let quota = state.catalog.memory_quota(project);
@@ -160,7 +160,7 @@ impl MemoryAdmission {
         }
         let (rows @ 1.., bytes) = size() else { return Ok(None) };
         let (growth, nodes) = ((rows * row_bytes(group) + bytes) as u64, nodes_of(hosted));
-        let until = self.ctx.now().plus(end.since(self.ctx.now()) / 2);
+        let until = self.ctx.now().plus(deadline.since(self.ctx.now()) / 2);
         loop {
             let now = self.ctx.now();
             let skipped = {
@@ -227,10 +227,8 @@ impl MemoryAdmission {
         let (mut request, mut calls, mut responses) = (Tagged::from(Empty), JoinSet::new(), Vec::new());
         request.fields.set(WANTS_USAGE, Some(&false));
         for node in nodes.into_iter().filter(|node| *node != self.ctx.info.id) {
-            let (peers, body) = (self.ctx.env.peers.clone(), encode_request(&Caller::default(), &request));
-            calls.spawn(
-                async move { (node, peers.call(node, Channel::Liveness, Kind::Room, &body, POLL_TIMEOUT).await) },
-            );
+            let call = self.ctx.call(node, Channel::Liveness, Kind::Room, &request, POLL_TIMEOUT);
+            calls.spawn(async move { (node, call.await) });
         }
         let decode = |bytes: &[u8]| Tagged::<MemoryUsageAnswer>::from_bytes(bytes).ok()?.fields.value(USAGE).ok()?;
         join_each(calls, |(node, response)| {

@@ -145,11 +145,11 @@ impl OnDemandFeature {
     responses((status = 200, description = "The feature group", body = Description)))]
 pub(super) async fn get_group(caller: ApiCaller, UrlPath(path): UrlPath<NamePath>) -> ApiResult<Description> {
     let (group, state) = (caller.group(&path).await?, caller.node().state());
-    let (describer, sight) =
+    let (describer, visibility) =
         (FeatureDescriber::new(&state.catalog, &caller.who, &group), state.catalog.visibility(&caller.who, &group));
-    let shown = group
-        .live_features()
-        .filter(|(at, _)| sight == Visibility::All || matches!(&sight, Visibility::Some(some) if some.contains(at)));
+    let shown = group.live_features().filter(|(at, _)| {
+        visibility == Visibility::All || matches!(&visibility, Visibility::Some(some) if some.contains(at))
+    });
     Ok(Json(Description {
         name: group.full_name(),
         features: shown.map(|(at, feature)| describer.feature(&feature.name, at)).collect(),

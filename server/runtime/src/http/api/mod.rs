@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `read.rs`, `write.rs` | Reads, writes and deletes |
 //! | `lookup.rs` | Finds and opens feature groups and views by name |
-//! | `parse.rs`, `inputs.rs` | Parse keys, values and request inputs from JSON |
+//! | `parse.rs` | Parse keys, values and request inputs from JSON |
 //! | `json.rs`, `arrow.rs` | Encode read responses |
 //! | `erasures.rs` | Erasure requests and their state |
 //! | `search.rs`, `overview.rs` | Catalog listing, search and lineage; the summary by project |
@@ -31,7 +31,6 @@ mod describe;
 mod endpoints;
 mod erasures;
 mod federation;
-mod inputs;
 mod json;
 pub(super) mod lookup;
 mod memory;

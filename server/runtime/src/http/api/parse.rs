@@ -6,9 +6,11 @@ use std::collections::BTreeMap;
 use serde::de::{Deserialize, DeserializeOwned, Deserializer, Error};
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
+use stoa_client::inputs::find_input;
 use stoa_client::{Rows, RowsError};
 use stoa_protocol::calendar::DAY_US;
 use stoa_protocol::limits::KEY_COLUMN_BYTES_MAX;
+use stoa_protocol::on_demand::RequestInput;
 use stoa_protocol::{ErrorCode, FeatureType, KeyColumn, KeyType, KeyValue, Unit, Value};
 
 use crate::http::problem::Problem;
@@ -195,6 +197,30 @@ pub(super) fn integer<'de, D: Deserializer<'de>, V: DeserializeOwned>(input: D) 
 /// Converts an integral float. Data frames turn integer columns with missing values into floats.
 fn exact_integer(number: f64) -> Option<i64> {
     (number.fract() == 0.0 && number.abs() < EXACT_FLOAT_MAX).then_some(number as i64)
+}
+
+/// By name: a list with one value per row, or a single value for all rows.
+pub type Inputs = BTreeMap<String, Box<RawValue>>;
+
+/// Parses the inputs and adds them to `rows`. The read reports those that are missing.
+pub(super) fn set_inputs(rows: &mut Rows, wanted: &[RequestInput], given: &Inputs) -> Result<(), Problem> {
+    for (name, json) in given {
+        let ty = find_input(wanted, name)?.ty;
+        let is_list_of_values = |items: &Vec<&RawValue>| match (ty, items.first()) {
+            (FeatureType::Array(_), None) => false,
+            (FeatureType::Array(_) | FeatureType::FixedArray { .. }, Some(first)) => {
+                first.get().starts_with('[') || first.get() == "null"
+            }
+            _ => true,
+        };
+        let items = serde_json::from_str(json.get()).ok().filter(is_list_of_values).unwrap_or_else(|| vec![&**json]);
+        if items.len() > rows.len().max(1) {
+            return Err(Problem::invalid(format!("input {name} has {} values for {} rows", items.len(), rows.len())));
+        }
+        let values = items.iter().enumerate().map(|(row, item)| value(row, name, (ty, None), item));
+        rows.set_input(name, values.collect::<Result<Vec<_>, _>>()?);
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -15,10 +15,9 @@ use stoa_protocol::{ErrorCode, FeatureType};
 use utoipa::ToSchema;
 
 use super::arrow::{self, ARROW};
-use super::inputs::{Inputs, set_inputs};
 use super::json::{Layout, ReadAnswer};
 use super::lookup::{NamePath, OpenView};
-use super::parse::{self, Keys};
+use super::parse::{self, Inputs, Keys, set_inputs};
 use crate::http::auth::{ApiCaller, retry_on_catalog_change};
 use crate::http::extract::{RequestBody, UrlPath, UrlQuery, accepts, decode_token};
 use crate::http::problem::Problem;

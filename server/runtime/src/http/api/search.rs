@@ -155,7 +155,7 @@ struct Found {
 #[utoipa::path(get, path = "/v1/search", tag = "catalog", params(SearchQuery), responses((status = 200, description = "Search results", body = Finds)))]
 pub(super) async fn search(caller: ApiCaller, UrlQuery(query): UrlQuery<SearchQuery>) -> ApiResult<Finds> {
     let SearchQuery { q, kind, project, owner, tag, entity, r#type, limit } = query;
-    let kind = KINDS.iter().find(|(ours, _)| Some(*ours) == kind).map(|(_, theirs)| *theirs);
+    let kind = KINDS.iter().find(|(api_kind, _)| Some(*api_kind) == kind).map(|(_, found_kind)| *found_kind);
     let request = SearchRequest {
         text: q.unwrap_or_default(),
         kind,
@@ -169,7 +169,7 @@ pub(super) async fn search(caller: ApiCaller, UrlQuery(query): UrlQuery<SearchQu
     let answer = caller.client.search(&request).await?;
     let catalog = &caller.node().state().catalog;
     let found = |search::Found { kind, name, ty, description, owner, tags, entity, readers, deprecated }| {
-        let kind = KINDS.iter().find(|(_, theirs)| *theirs == kind).expect("the table has every kind").0;
+        let kind = KINDS.iter().find(|(_, found_kind)| *found_kind == kind).expect("the table has every kind").0;
         let cluster = name.split('/').next().filter(|_| kind != Kind::Entity).and_then(|of| cluster_of(catalog, of));
         Found { cluster, kind, name, r#type: ty, description, owner, tags, entity, readers, deprecated }
     };

@@ -126,8 +126,8 @@ impl RondbRequest {
 }
 
 fn as_bearer(key: &str) -> Result<HeaderValue, RondbError> {
-    let ours = || (key.starts_with(KEY_MARK) && !key.contains('.')).then(|| key.to_owned());
-    match crate::api_key::of_hopsworks(key).or_else(ours) {
+    let native = || (key.starts_with(KEY_MARK) && !key.contains('.')).then(|| key.to_owned());
+    match crate::api_key::of_hopsworks(key).or_else(native) {
         Some(key) => Ok(format!("Bearer {key}").try_into().expect("it came in a header")),
         None => Err(RondbError::Form(
             "X-API-KEY is not a valid API key; use one from `stoa key create` or `stoa key adopt`".into(),

@@ -1,5 +1,6 @@
 //! Removes erased values from this node's logs and snapshots during a purge, by compacting each replica through its
-//! [mark](super::marks). No progress is saved: after a restart, the same checks find out what is left.
+//! *mark*: an entry, logged by its leader, that lists the feature groups to rewrite. No progress is saved: after a
+//! restart, the same checks find out what is left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,12 +10,13 @@ use futures_util::future::join_all;
 use stoa_env::BootTime;
 use stoa_protocol::history::HISTORY_CONSUMER;
 use stoa_protocol::purge::PurgeRound;
-use stoa_protocol::{LogIndex, METADATA_PARTITION, MapVersion, NodeId, PartitionId, ReplicaId};
+use stoa_protocol::{FeatureGroup, LogIndex, METADATA_PARTITION, MapVersion, NodeId, PartitionId, ReplicaId};
 use stoa_raft::metadata::{ClusterMetadata, MetadataMachine};
 use stoa_raft::{Replica, ReplicaMarker};
+use stoa_store::Command;
 
 use super::{CHECK_TIMEOUT, between, pause_after};
-use crate::context::lock;
+use crate::context::{PEER_TIMEOUT, lock};
 use crate::maintenance::erasure::Eraser;
 use crate::replicas::{HostedReplica, StartupCatchUp};
 
@@ -272,6 +274,44 @@ impl Eraser {
             _ => "rewriting the write-ahead log",
         };
         Err(reason.to_owned())
+    }
+
+    /// Logs the mark of a purge in a partition that this node leads. The error describes what must happen first.
+    pub(super) async fn mark_purge(
+        &self,
+        state: &ClusterMetadata,
+        hosted: &HostedReplica,
+        round: MapVersion,
+    ) -> Result<(), String> {
+        let (end, purges) = (self.ctx.now().plus(PEER_TIMEOUT), state.purges());
+        let lists = state.erasures.lists().filter(|list| !purges.has_purged(list.id().salt, list.revision()));
+        let scopes = Vec::from_iter(lists.map(|list| &list.id().scope));
+        let is_covered = |group: &&FeatureGroup| scopes.iter().any(|scope| scope.positions(&group.entity).is_some());
+        let check_dropped = || {
+            // An erasure does not delete from a dropped feature group or a discarded generation.
+            let (definitions, reader) = (hosted.view.definitions(), hosted.view.reader());
+            let mut dropped = definitions.iter().filter(is_covered).filter(|group| state.was_dropped(group.id));
+            match dropped.any(|group| reader.statistics(group.id, 0).rows > 0) {
+                true => Err("removing the rows of a dropped feature group".to_owned()),
+                false => Ok(()),
+            }
+        };
+        // Check before proposing anything too, so that retries during a long wait do not fill the log.
+        check_dropped()?;
+        self.writes.await_filtered_writes(hosted, end).await.map_err(|error| error.message)?;
+        // This entry has no timestamp, so that a purge under wrong clocks does not move the partition's time.
+        self.table.commit(hosted, Command::Noop, end).await.map_err(|error| error.message)?;
+        check_dropped()?;
+
+        // The log can hold a rejected write to a feature group that the partition does not know.
+        let partition = hosted.replica.partition();
+        let set =
+            state.map.sets.iter().find(|set| set.partitions.iter().any(|of| of.id == partition)).map(|set| set.id);
+        let placed = state.catalog.groups().map(|known| &known.group).filter(|group| Some(group.set) == set);
+        let definitions = hosted.view.definitions();
+        let groups = BTreeSet::from_iter(definitions.iter().chain(placed).filter(is_covered).map(|group| group.id));
+        let command = Command::Purge { round, groups: Vec::from_iter(groups) };
+        self.table.commit(hosted, command, end).await.map_err(|error| error.message)
     }
 }
 

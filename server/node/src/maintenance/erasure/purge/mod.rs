@@ -2,11 +2,10 @@
 //! It deletes no rows itself. `docs/internals/purge.md` explains why the steps suffice.
 //!
 //! - `schedule.rs`: the metadata leader starts and finishes purges.
-//! - `marks.rs`: each partition's leader logs a *mark*, an entry that divides the old data from the new.
-//! - `files.rs`: each node removes what it stores from before the marks.
+//! - `files.rs`: each partition's leader logs a *mark*, an entry that divides the old data from the new.
+//!   Each node then removes what it stores from before the marks.
 
 pub(crate) mod files;
-mod marks;
 pub(crate) mod schedule;
 
 use std::sync::{Mutex, OnceLock};
@@ -69,8 +68,8 @@ impl Eraser {
         status
     }
 
-    pub(crate) async fn describe_purges(&self, who: &Principal, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
-        self.ctx.wait_version(self.metadata.newest_version(limit).await?.version, limit).await?;
+    pub(crate) async fn describe_purges(&self, who: &Principal, timeout: Duration) -> Result<Vec<u8>, ErrorBody> {
+        self.ctx.wait_version(self.metadata.newest_version(timeout).await?.version, timeout).await?;
         let state = self.ctx.state();
         if !state.erasures.lists().any(|list| state.catalog.may_see_erasures(who, &list.id().scope)) {
             state.catalog.may_operate(who)?;
