@@ -105,15 +105,7 @@ impl<T: Transport> Client<T> {
         if (cursor.position.cluster, cursor.position.group) != (self.map().cluster, definition.id) {
             return Err(DecodeError::invalid("the cursor's feature group", "a different one", group).into());
         }
-        Ok(Scan {
-            client: self.clone(),
-            definition,
-            defined_at: self.catalog_version(),
-            cursor,
-            for_backup: false,
-            fields: TaggedFields::default(),
-            failed: Vec::new(),
-        })
+        Ok(Scan::at(self, definition, cursor))
     }
 
     /// Scans a range of keys with the permissions of a backup. `position` can be that of any group in the same
@@ -213,7 +205,10 @@ fn outdated_map() -> Box<CallError> {
 
 impl<T: Transport> Scan<T> {
     fn new(client: &Client<T>, definition: FeatureGroup, position: ChangePosition, hashes: HashRange) -> Self {
-        let cursor = ScanCursor { position, remaining: Some(hashes), bookmarks: Vec::new() };
+        Self::at(client, definition, ScanCursor { position, remaining: Some(hashes), bookmarks: Vec::new() })
+    }
+
+    fn at(client: &Client<T>, definition: FeatureGroup, cursor: ScanCursor) -> Self {
         Self {
             client: client.clone(),
             definition,

@@ -44,6 +44,12 @@ pub struct Applied {
     pub warnings: Vec<String>,
 }
 
+impl Applied {
+    fn nothing(unchanged: usize, version: MapVersion) -> Self {
+        Self { defined: 0, unchanged, deleted: 0, losses: BTreeMap::new(), version, warnings: Vec::new() }
+    }
+}
+
 /// Finds what [`apply`] would change. Fails if the catalog would reject the change.
 pub async fn plan(
     client: &Client<impl Transport>,
@@ -70,26 +76,12 @@ pub async fn apply(
     if delete == Delete::Nothing && wanted.extensions.is_empty() && !supports_changes(client).await {
         let answer = client.apply(wanted.base, APPLY_DEADLINE).await?;
         let (defined, unchanged) = (answer.created as usize, answer.unchanged as usize);
-        return Ok(Applied {
-            defined,
-            unchanged,
-            deleted: 0,
-            losses: BTreeMap::new(),
-            version: answer.version,
-            warnings: Vec::new(),
-        });
+        return Ok(Applied { defined, ..Applied::nothing(unchanged, answer.version) });
     }
     let changes = Changes::find_extended(client, wanted, delete).await?;
     let [created, changed, deleted, unchanged] = changes.counts();
     if changes.is_empty() {
-        return Ok(Applied {
-            defined: 0,
-            unchanged,
-            deleted: 0,
-            losses: BTreeMap::new(),
-            version: client.catalog_version(),
-            warnings: Vec::new(),
-        });
+        return Ok(Applied::nothing(unchanged, client.catalog_version()));
     }
     let request = changes.request_extended();
     let version = client.change_extended(&request, APPLY_DEADLINE).await?.version;

@@ -105,15 +105,18 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         self.diagnostics.add(position, field, problem, expected);
     }
 
+    /// Reports that the field `name` holds `node`, and not what is `expected`.
+    pub fn unexpected<T>(&mut self, name: &str, node: &Node, expected: impl std::fmt::Display) -> Option<T> {
+        self.error(name, format!("found {}", node.describe()), format!("expected {expected}"));
+        None
+    }
+
     /// Reads a required string.
     pub fn text(&mut self, name: &str, expected: &str) -> Option<&'a str> {
         let node = self.required(name, expected)?;
         match &node.content {
             Content::Text(text) => Some(text),
-            _ => {
-                self.error(name, format!("found {}", node.describe()), format!("expected {expected}"));
-                None
-            }
+            _ => self.unexpected(name, node, expected),
         }
     }
 
@@ -149,10 +152,7 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         let node = self.required("version", expected)?;
         match node.content {
             Content::Integer(v) if v >= 1 && v <= i128::from(u32::MAX) => Some(v as u32),
-            _ => {
-                self.error("version", format!("found {}", node.describe()), format!("expected {expected}"));
-                None
-            }
+            _ => self.unexpected("version", node, expected),
         }
     }
 
@@ -162,10 +162,7 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         let node = self.required(name, &expected)?;
         match &node.content {
             Content::List(items) if !items.is_empty() && items.len() <= limit => Some(items),
-            _ => {
-                self.error(name, format!("found {}", node.describe()), format!("expected {expected}"));
-                None
-            }
+            _ => self.unexpected(name, node, expected),
         }
     }
 
@@ -237,10 +234,7 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         match self.value(name) {
             None => Some(false),
             Some(Node { content: Content::Bool(flag), .. }) => Some(*flag),
-            Some(node) => {
-                self.error(name, format!("found {}", node.describe()), "expected true or false");
-                None
-            }
+            Some(node) => self.unexpected(name, node, "true or false"),
         }
     }
 

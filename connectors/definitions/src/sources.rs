@@ -135,9 +135,7 @@ fn optional(fields: &mut Fields<'_, '_, '_>, name: &str, expected: &str) -> Opti
 fn paths(fields: &mut Fields<'_, '_, '_>) -> Option<Vec<(String, String)>> {
     let Some(node) = fields.value("fields") else { return Some(Vec::new()) };
     let Content::Mapping(columns) = &node.content else {
-        let expected = "expected a mapping from columns to paths, such as {price: offer.amount}";
-        fields.error("fields", format!("found {}", node.describe()), expected);
-        return None;
+        return fields.unexpected("fields", node, "a mapping from columns to paths, such as {price: offer.amount}");
     };
     let mut fields = Fields::known(fields.diagnostics, node, "fields".into())?;
     let paths = columns.iter().map(|(column, _, _)| {
@@ -158,9 +156,7 @@ fn paths(fields: &mut Fields<'_, '_, '_>) -> Option<Vec<(String, String)>> {
 pub(super) fn computed(fields: &mut Fields<'_, '_, '_>, name: &str) -> Option<Computed> {
     let node = fields.value(name)?;
     let Content::Mapping(columns) = &node.content else {
-        let expected = "expected a mapping from columns to expressions, such as {total: price * qty}";
-        fields.error(name, format!("found {}", node.describe()), expected);
-        return None;
+        return fields.unexpected(name, node, "a mapping from columns to expressions, such as {total: price * qty}");
     };
     let mut fields = Fields::known(fields.diagnostics, node, name.into())?;
     let columns = columns.iter().filter_map(|(column, _, value)| {
@@ -200,11 +196,7 @@ fn deletes(fields: &mut Fields<'_, '_, '_>) -> Option<Deletes> {
             };
             Some(Deletes::When(DeleteMarker { field: field?.to_owned(), equals }))
         }
-        _ => {
-            let expected = "expected tombstones, ignore or {field: PATH, equals: VALUE}";
-            fields.error("deletes", format!("found {}", node.describe()), expected);
-            None
-        }
+        _ => fields.unexpected("deletes", node, "tombstones, ignore or {field: PATH, equals: VALUE}"),
     }
 }
 
@@ -215,12 +207,7 @@ fn hopsworks_group_id(fields: &mut Fields<'_, '_, '_>) -> Option<Option<u64>> {
     {
         return Some(Some(id));
     }
-    fields.error(
-        "hopsworks_group_id",
-        format!("found {}", node.describe()),
-        "expected the ID of a Hopsworks feature group",
-    );
-    None
+    fields.unexpected("hopsworks_group_id", node, "the ID of a Hopsworks feature group")
 }
 
 /// A YAML value as JSON, with keys in their original order.

@@ -97,12 +97,10 @@ fn keys_given(fields: &mut Fields<'_, '_, '_>) -> Option<Vec<KeyGiven>> {
         or to features, such as {brand_id: {feature: brand_id}}";
     let Some(node) = fields.value("keys") else { return Some(Vec::new()) };
     let Content::Mapping(pairs) = &node.content else {
-        fields.error("keys", format!("found {}", node.describe()), format!("expected {expected}"));
-        return None;
+        return fields.unexpected("keys", node, expected);
     };
     if pairs.is_empty() || pairs.len() > KEY_COLUMNS_MAX {
-        fields.error("keys", format!("found {}", node.describe()), format!("expected 1 to {KEY_COLUMNS_MAX} entries"));
-        return None;
+        return fields.unexpected("keys", node, format!("1 to {KEY_COLUMNS_MAX} entries"));
     }
     let mut keys = Vec::with_capacity(pairs.len());
     for (key, position, value) in pairs {

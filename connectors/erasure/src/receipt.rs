@@ -14,7 +14,7 @@ use crate::{ErasureError, HistoryResult, Remaining, Status};
 const LISTED_MAX: usize = 20;
 
 /// What an erasure removed, and what it could not reach.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct Receipt {
     /// The ID of the cluster that received the request.
@@ -130,16 +130,9 @@ impl Receipt {
             erased_at: timestamp(forgotten.erased_us),
             key_hashes: forgotten.keys.iter().map(|(hash, _)| hash.to_string()).collect(),
             groups,
-            history: Vec::new(),
-            recorded_in: Vec::new(),
-            warnings: Vec::new(),
-            remaining: Vec::new(),
-            searched: Vec::new(),
-            saved_sets: Vec::new(),
-            keyed_sets: Vec::new(),
             id: forgotten.id,
-            status: None,
             problems: problems.into_iter().chain(mismatched).collect(),
+            ..Self::default()
         }
     }
 

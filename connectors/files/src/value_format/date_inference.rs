@@ -5,8 +5,8 @@
 //! possible if the first number has no more distinct values than the last, or if the last is always the first or last
 //! day of a month.
 
-use super::Example;
 use super::date_time::{DateOrder, Triple};
+use super::{Example, keep_first};
 use crate::csv::shown;
 
 /// Collects evidence from the dates whose text does not determine their order.
@@ -63,14 +63,9 @@ impl DateInference {
 
     /// Adds the evidence from a later part of the column.
     pub fn merge(&mut self, later: &Self) {
-        let first = |mine: &mut Option<Example>, other: &Option<Example>| {
-            if mine.is_none() {
-                mine.clone_from(other);
-            }
-        };
-        self.counterexamples.iter_mut().zip(&later.counterexamples).for_each(|(mine, other)| first(mine, other));
-        first(&mut self.ambiguous, &later.ambiguous);
-        first(&mut self.first, &later.first);
+        self.counterexamples.iter_mut().zip(&later.counterexamples).for_each(|(mine, other)| keep_first(mine, other));
+        keep_first(&mut self.ambiguous, &later.ambiguous);
+        keep_first(&mut self.first, &later.first);
         self.undotted |= later.undotted;
         self.begins |= later.begins;
         self.ends |= later.ends;

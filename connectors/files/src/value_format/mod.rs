@@ -156,6 +156,13 @@ struct Example {
     line: u64,
 }
 
+/// Merges the evidence of two parts of a file. The example from the earlier part wins.
+fn keep_first(earlier: &mut Option<Example>, later: &Option<Example>) {
+    if earlier.is_none() {
+        earlier.clone_from(later);
+    }
+}
+
 impl Example {
     fn new(text: &str, line: u64) -> Self {
         Self { text: text.to_owned(), line }

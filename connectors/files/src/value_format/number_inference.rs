@@ -7,7 +7,7 @@
 //! remains ambiguous.
 
 use super::numbers::{DecimalSign, NumberParts};
-use super::{Example, Hints};
+use super::{Example, Hints, keep_first};
 use crate::csv::{Delimiter, shown};
 
 /// Collects evidence for the decimal separator of a column.
@@ -128,15 +128,10 @@ impl NumberInference {
 
     /// Adds the evidence from a later part of the column.
     pub fn merge(&mut self, later: &Self) {
-        let first = |mine: &mut Option<Example>, other: &Option<Example>| {
-            if mine.is_none() {
-                mine.clone_from(other);
-            }
-        };
-        first(&mut self.point, &later.point);
-        first(&mut self.comma, &later.comma);
-        first(&mut self.ambiguous_point, &later.ambiguous_point);
-        first(&mut self.ambiguous_comma, &later.ambiguous_comma);
+        keep_first(&mut self.point, &later.point);
+        keep_first(&mut self.comma, &later.comma);
+        keep_first(&mut self.ambiguous_point, &later.ambiguous_point);
+        keep_first(&mut self.ambiguous_comma, &later.ambiguous_comma);
         self.short |= later.short;
         self.long |= later.long;
         self.currency = self.currency.or(later.currency);

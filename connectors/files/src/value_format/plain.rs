@@ -15,6 +15,7 @@
 //!
 //! **An empty text is null**, for every type.
 
+use crate::csv::shown;
 use serde_json::Value as Json;
 use stoa_protocol::key::{KeyType, KeyValue};
 use stoa_protocol::types::{FeatureType, ItemType};
@@ -30,7 +31,7 @@ pub fn parse_value(ty: FeatureType, text: &str) -> Result<Value, String> {
     if text.is_empty() {
         return Ok(Value::Null);
     }
-    let wrong = || format!("{} is not a value of type {ty}", shorten(text));
+    let wrong = || format!("{} is not a value of type {ty}", shown(text));
     Ok(match ty {
         FeatureType::Bool => Value::Bool(parse_bool(text).ok_or_else(wrong)?),
         FeatureType::Int8 | FeatureType::Int16 | FeatureType::Int32 | FeatureType::Int64 => {
@@ -67,7 +68,7 @@ pub fn parse_key(ty: KeyType, text: &str) -> Result<KeyValue, String> {
     if text.is_empty() {
         return Err("the key is null".into());
     }
-    let wrong = || format!("{} is not a key of type {ty}", shorten(text));
+    let wrong = || format!("{} is not a key of type {ty}", shown(text));
     Ok(match ty {
         KeyType::Bool => KeyValue::Bool(parse_bool(text).ok_or_else(wrong)?),
         KeyType::Int8 | KeyType::Int16 | KeyType::Int32 | KeyType::Int64 => {
@@ -158,15 +159,6 @@ fn item_of(item: ItemType, json: &Json) -> Option<Value> {
         (ItemType::String, Json::String(text)) => Value::String(text.clone()),
         _ => return None,
     })
-}
-
-/// Quotes a string for an error message, and truncates it if it is long.
-fn shorten(text: &str) -> String {
-    const CHARS_MAX: usize = 60;
-    match text.char_indices().nth(CHARS_MAX) {
-        Some((at, _)) => format!("{:?}…", &text[..at]),
-        None => format!("{text:?}"),
-    }
 }
 
 #[cfg(test)]

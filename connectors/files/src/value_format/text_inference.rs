@@ -5,7 +5,7 @@
 
 use super::numbers::is_spreadsheet_rounded;
 use super::words::{NULL_MARK, is_null};
-use super::{Example, FileEvidence, Target};
+use super::{Example, FileEvidence, Target, keep_first};
 use crate::csv::{Field, shown};
 
 /// Collects examples of suspicious strings in a column.
@@ -61,14 +61,9 @@ impl TextInference {
 
     /// Adds the evidence from a later part of the column.
     pub fn merge(&mut self, later: &Self) {
-        let first = |mine: &mut Option<Example>, other: &Option<Example>| {
-            if mine.is_none() {
-                mine.clone_from(other);
-            }
-        };
-        first(&mut self.rounded, &later.rounded);
-        first(&mut self.null, &later.null);
-        first(&mut self.float, &later.float);
+        keep_first(&mut self.rounded, &later.rounded);
+        keep_first(&mut self.null, &later.null);
+        keep_first(&mut self.float, &later.float);
         self.has_others |= later.has_others;
     }
 

@@ -19,7 +19,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, ViewId};
 
 use crate::error::name_list;
 use crate::state::entries::{Federation, KnownGenerations, KnownGroup, KnownHistory, KnownSource, KnownView};
-use crate::state::names::{subject_of, subject_of_view};
+use crate::state::names::{name_of, name_of_view, subject_of, subject_of_view};
 
 /// All definitions of a cluster, with their indexes. Cloning takes constant time.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -194,10 +194,7 @@ impl Catalog {
     pub(crate) fn put_group(&mut self, known: impl Into<Arc<KnownGroup>>) {
         let known: Arc<KnownGroup> = known.into();
         let group = &known.group;
-        self.group_ids.insert(
-            FullName { project: group.project.clone(), name: group.name.clone(), version: group.version },
-            group.id,
-        );
+        self.group_ids.insert(name_of(group), group.id);
         self.groups.insert(group.id, known.clone());
     }
 
@@ -206,10 +203,7 @@ impl Catalog {
         let view = &known.view;
         // If this replaces a view, remove the old one's index entries first.
         self.detach_view(view.id);
-        self.view_ids.insert(
-            FullName { project: view.project.clone(), name: view.name.clone(), version: view.version },
-            view.id,
-        );
+        self.view_ids.insert(name_of_view(view), view.id);
         view.features.iter().for_each(|feature| _ = self.readers.insert((feature.group, view.id)));
         self.views.insert(view.id, known.clone());
     }
@@ -280,11 +274,7 @@ impl Catalog {
     pub(crate) fn detach_group(&mut self, id: FeatureGroupId) -> Option<Arc<KnownGroup>> {
         let known = self.groups.remove(&id)?;
         let KnownGroup { group, .. } = known.as_ref();
-        self.group_ids.remove(&FullName {
-            project: group.project.clone(),
-            name: group.name.clone(),
-            version: group.version,
-        });
+        self.group_ids.remove(&name_of(group));
         Some(known)
     }
 
@@ -300,11 +290,7 @@ impl Catalog {
     pub(crate) fn detach_view(&mut self, id: ViewId) -> Option<Arc<KnownView>> {
         let known = self.views.remove(&id)?;
         let KnownView { view, .. } = known.as_ref();
-        self.view_ids.remove(&FullName {
-            project: view.project.clone(),
-            name: view.name.clone(),
-            version: view.version,
-        });
+        self.view_ids.remove(&name_of_view(view));
         view.features.iter().for_each(|feature| _ = self.readers.remove(&(feature.group, id)));
         Some(known)
     }

@@ -1,15 +1,12 @@
 //! The encoding of the cluster metadata in snapshots and diffs.
 
-use std::collections::BTreeMap;
-
 use stoa_catalog::{Catalog, ErasureLog, Erasures, LoadRecords, Records, SourceProgress};
+use stoa_protocol::ClusterId;
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
-use stoa_protocol::tagged::TaggedFields;
 use stoa_protocol::versions::{CATALOG_VERSION, MOVES_VERSION};
 
 use super::ClusterMetadata;
 use crate::backups::BACKUPS;
-use crate::federation::FederationProgress;
 use crate::lifecycle::PLACEMENT;
 use crate::outcomes::OUTCOMES;
 
@@ -150,58 +147,44 @@ impl Wire for ClusterMetadata {
             return Err(DecodeError::invalid("the cluster metadata format", format, format_args!("up to {FORMAT}")));
         }
         let (map, cluster_version, versions) = (Wire::get(input)?, Wire::get(input)?, get_list(input, "versions")?);
-        let erasures = if has_erasures { Erasures::read(input)? } else { Erasures::default() };
-        let erasure_log = if has_erasure_log { ErasureLog::read(input)? } else { ErasureLog::default() };
-        let mut catalog = Catalog::read(input, format > FORMAT_WITHOUT_ABOUTS)?;
-        if has_revocations {
-            catalog.read_revocations(input)?;
+        // A part that the format lacks stays empty.
+        let mut state = Self { map, cluster_version, versions, ..Self::new(ClusterId(0)) };
+        if has_erasures {
+            state.erasures = Erasures::read(input)?;
         }
-        let mut progress = SourceProgress::default();
+        if has_erasure_log {
+            state.erasure_log = ErasureLog::read(input)?;
+        }
+        state.catalog = Catalog::read(input, format > FORMAT_WITHOUT_ABOUTS)?;
+        if has_revocations {
+            state.catalog.read_revocations(input)?;
+        }
         if format > FORMAT_WITHOUT_SOURCES {
-            catalog.read_sources(input)?;
-            progress = SourceProgress::read(input)?;
+            state.catalog.read_sources(input)?;
+            state.progress = SourceProgress::read(input)?;
         }
         if has_counts {
-            progress.read_counts(input)?;
+            state.progress.read_counts(input)?;
         }
-        let mut records = Records::default();
         if format > FORMAT_WITHOUT_HISTORIES {
-            catalog.read_histories(input)?;
-            records = Records::read(input)?;
+            state.catalog.read_histories(input)?;
+            state.records = Records::read(input)?;
         }
-        let mut mirroring = FederationProgress::default();
         if has_federation {
-            catalog.read_federation(input)?;
-            mirroring = Wire::get(input)?;
+            state.catalog.read_federation(input)?;
+            state.mirroring = Wire::get(input)?;
         }
         if has_extensions {
-            catalog.read_extensions(input)?;
+            state.catalog.read_extensions(input)?;
         }
         if has_generations {
-            catalog.read_generations(input)?;
+            state.catalog.read_generations(input)?;
         }
-        let loads = if has_loads { LoadRecords::read(input)? } else { LoadRecords::default() };
-        let mut state = Self {
-            map,
-            cluster_version,
-            versions,
-            catalog,
-            progress,
-            records,
-            loads,
-            mirroring,
-            erasures,
-            erasure_log,
-            seeds: get_list(input, "seeds")?,
-            next_id: Wire::get(input)?,
-            moves: vec![],
-            retired: vec![],
-            root_gone: vec![],
-            pools: BTreeMap::new(),
-            followers: vec![],
-            repartitions: vec![],
-            fields: TaggedFields::default(),
-        };
+        if has_loads {
+            state.loads = LoadRecords::read(input)?;
+        }
+        state.seeds = get_list(input, "seeds")?;
+        state.next_id = Wire::get(input)?;
         if format != FORMAT_WITHOUT_MOVES {
             state.moves = get_list(input, "moves")?;
             state.retired = get_list(input, "retired")?;
