@@ -62,7 +62,7 @@ pub use admin::{
     gather::Gathered,
     generations::FencedGeneration,
     loads::RunningLoad,
-    project_memory::ClusterMemory,
+    nodes::ClusterMemory,
     sample::Sample,
     statistics::Statistics,
 };

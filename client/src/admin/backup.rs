@@ -1,4 +1,5 @@
-//! The calls of backup and restore, other than [scans](crate::scan).
+//! The calls of backup and restore, other than [scans](crate::scan). Joins also use those for the
+//! [revocation list](stoa_protocol::revocation).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +7,9 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use stoa_env::Transport;
-use stoa_protocol::added_operations::{AddBackupDestination, ListBackupDestinations};
+use stoa_protocol::added_operations::{
+    AddBackupDestination, BackupExtended, ListBackupDestinations, ListRevocations, MergeRevocations,
+};
 use stoa_protocol::backup::{BackupCommand, BackupDestinations, CatalogExport, ExportRequest, RestoreRows};
 use stoa_protocol::codec::put_bytes;
 use stoa_protocol::erasure::ErasureScope;
@@ -16,6 +19,7 @@ use stoa_protocol::limits::BATCH_BYTES_MAX;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::message::{Empty, Kind};
 use stoa_protocol::operations::CLIENT_VERSION;
+use stoa_protocol::revocation::{Effect, Revocation, Revocations};
 use stoa_protocol::scan::key_hasher;
 use stoa_protocol::stored_rows::{RowHeader, StoredRow, StoredRows};
 use stoa_protocol::tagged::Tagged;
@@ -59,6 +63,45 @@ impl<T: Transport> Client<T> {
                 done => return done,
             }
         }
+    }
+
+    /// [`Self::backup_command`] with extensions.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller is an operator.
+    pub async fn backup_command_extended(&self, command: &Extended<BackupCommand>) -> Result<(), AdminError> {
+        if command.extensions.is_empty() {
+            return self.backup_command(&command.base).await;
+        }
+        self.ask_added::<BackupExtended>("metadata update", command, RETRY_LIMIT).await.map(drop)
+    }
+
+    /// The records of one project, or all. `None` before cluster version 15, which starts the list.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller is an operator or owns the project.
+    pub async fn revocations(&self, project: Option<&str>) -> Result<Option<Revocations>, AdminError> {
+        let mut all = Revocations::default();
+        loop {
+            let request = (project.map(str::to_owned), all.records.last().map(|last| last.rule.clone()));
+            match or_empty(self.ask_added::<ListRevocations>("revocation list request", &request, RETRY_LIMIT).await)? {
+                Some(page) if !page.records.is_empty() => all.records.extend(page.records),
+                end => return Ok(end.map(|_| all)),
+            }
+        }
+    }
+
+    /// Merges records into the list, in as many requests as it takes.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller is an operator. Repeating the call is safe.
+    pub async fn merge_revocations(&self, records: &[Revocation], effect: Effect) -> Result<(), AdminError> {
+        let mut rest = records.iter();
+        while rest.len() > 0 {
+            let request = (Revocations::page(&mut rest), effect);
+            self.ask_added::<MergeRevocations>("revocation list update", &request, RETRY_LIMIT).await?;
+        }
+        Ok(())
     }
 
     async fn try_export(&self, project: Option<&str>) -> Result<Extended<CatalogExport>, AdminError> {

@@ -6,6 +6,7 @@ use stoa_env::{BootTime, Transport};
 use stoa_protocol::Wire;
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::access::{KeysAnswer, KeysRequest};
+use stoa_protocol::added_operations::{ChangeExtended, PlanExtended};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::{ChangeAnswer, ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
 use stoa_protocol::extension::Extended;
@@ -75,8 +76,40 @@ impl<T: Transport> Client<T> {
         Ok(answer)
     }
 
+    /// [`Self::change`] with [extensions](stoa_protocol::extension).
+    ///
+    /// It is a separate operation, because an older node would ignore a tagged field and so lose the extensions.
+    ///
+    /// # Errors
+    /// [`AdminError`]: also rejected if an extension is invalid or needs a newer cluster version.
+    pub async fn change_extended(
+        &self,
+        request: &Extended<ChangeRequest>,
+        deadline: Duration,
+    ) -> Result<ChangeAnswer, AdminError> {
+        if request.extensions.is_empty() {
+            return self.change(&request.base, deadline).await;
+        }
+        let started = self.inner.shared.now();
+        let answer = self.ask_added::<ChangeExtended>("catalog update", request, deadline).await?;
+        self.finish_change(&request.base, answer, started.plus(deadline)).await;
+        Ok(answer)
+    }
+
+    /// [`Self::plan`] with extensions.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected as the change would be.
+    pub async fn plan_extended(&self, request: &Extended<ChangeRequest>) -> Result<ChangeAnswer, AdminError> {
+        if request.extensions.is_empty() {
+            return self.plan(&request.base).await;
+        }
+        self.sync_version().await;
+        self.ask_added::<PlanExtended>("plan request", request, OPEN_DEADLINE).await
+    }
+
     /// Makes a committed change visible to this client's next calls.
-    pub(crate) async fn finish_change(&self, request: &ChangeRequest, answer: ChangeAnswer, deadline: BootTime) {
+    async fn finish_change(&self, request: &ChangeRequest, answer: ChangeAnswer, deadline: BootTime) {
         self.inner.shared.observe_version(answer.version);
         if request.gone.iter().any(|id| matches!(id, DefinitionId::Of(Subject::Group(_) | Subject::View(_)))) {
             self.wait_for_nodes(deadline).await;

@@ -6,9 +6,10 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_env::Transport;
 use stoa_protocol::MapVersion;
 use stoa_protocol::about::DefinitionId;
-use stoa_protocol::added_operations::{DescribeCopy, Failover};
+use stoa_protocol::added_operations::{DescribeCopy, Failover, FederateExtended};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change_position::{ChangePosition, RangePosition};
+use stoa_protocol::extension::Extended;
 use stoa_protocol::failover::{FailoverCommand, ProjectCopy};
 use stoa_protocol::federation::{
     FederationCommand, FederationOutcome, FenceRequest, MirrorCheckpoint, ProgressRequest, SyncPage, SyncRequest,
@@ -22,7 +23,7 @@ use crate::cluster::older_nodes::{federation_upgrade_needed, or_empty};
 use crate::error::{AdminError, WriteError};
 
 /// How long a change may take. It covers an election.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
+const DEADLINE: Duration = Duration::from_secs(10);
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 const FENCES_IN_FLIGHT_MAX: usize = 16;
 
@@ -122,6 +123,22 @@ impl<T: Transport> Client<T> {
         };
         let ranges = stream::iter(position.ranges).map(fence).buffered(FENCES_IN_FLIGHT_MAX).try_collect().await?;
         Ok(ChangePosition { ranges, ..position })
+    }
+
+    /// [`Self::federate`] with extensions.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller is an operator.
+    pub async fn federate_extended(
+        &self,
+        command: &Extended<FederationCommand>,
+    ) -> Result<FederationOutcome, AdminError> {
+        if command.extensions.is_empty() {
+            return self.federate(&command.base).await;
+        }
+        let outcome = self.ask_added::<FederateExtended>("federation command", command, DEADLINE).await?;
+        self.sync_version().await;
+        Ok(outcome)
     }
 }
 

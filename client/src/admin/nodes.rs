@@ -1,20 +1,34 @@
 //! Replaces replicas, and asks single nodes about their state.
 
+use std::cmp::Reverse;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use stoa_env::{Peer, Transport};
 use stoa_protocol::access::{AuditAnswer, AuditRequest, OpenAnswer};
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
+use stoa_protocol::memory_quota::{ProjectMemory, USAGE, WANTS_USAGE};
 use stoa_protocol::message::{
     AbortMove, DigestAnswer, DigestRequest, Empty, Kind, MemoryUsageAnswer, NodeMemory, NodeStatus, PlacementAnswer,
     PlacementRequest, ReplaceNode, ReplaceReplica,
 };
+use stoa_protocol::tagged::Tagged;
 use stoa_protocol::traffic::TrafficAnswer;
 use stoa_protocol::{NodeId, PartitionId, Wire};
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
 use crate::error::{AdminError, CallError, admin_error, check_deadline};
+
+/// The memory of the caller's projects in a cluster.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct ClusterMemory {
+    /// Each project on the node where it is closest to its limit, or else largest. Sorted by name.
+    pub projects: Vec<ProjectMemory>,
+    /// Nodes with replicas that did not respond, or whose release does not measure projects.
+    pub unreachable: Vec<NodeId>,
+}
 
 impl<T: Transport> Client<T> {
     /// Replaces a replica with a new one on a node in the same zone, or rebuilds it on its current node. It returns
@@ -47,6 +61,39 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected if the move does not exist or can no longer be aborted.
     pub async fn abort_move(&self, asked: AbortMove, deadline: Duration) -> Result<PlacementAnswer, AdminError> {
         self.change_placement("request to abort the move", PlacementRequest::Abort(asked), deadline).await
+    }
+
+    /// Asks every node with replicas for the projects that have rows or a memory quota.
+    pub async fn project_memory(&self, deadline: Duration) -> ClusterMemory {
+        let (map, mut all) = (self.map(), ClusterMemory::default());
+        let nodes = map.nodes.iter().map(|node| node.id);
+        let nodes = Vec::from_iter(nodes.filter(|node| map.sets.iter().any(|set| set.share_of(*node) > 0.0)));
+        let asked = Vec::from_iter(nodes.iter().map(|node| self.project_memory_on(*node, deadline)));
+        for (node, response) in nodes.into_iter().zip(join_all(asked).await) {
+            match response {
+                Ok((_, Some(projects))) => all.projects.extend(projects),
+                _ => all.unreachable.push(node),
+            }
+        }
+        all.projects.sort_by_cached_key(|of| (of.project.clone(), of.free().unwrap_or(u64::MAX), Reverse(of.used)));
+        all.projects.dedup_by(|next, first| next.project == first.project);
+        all
+    }
+
+    /// [`Self::memory_usage`], with the caller's projects on that node unless its release does not measure them.
+    ///
+    /// # Errors
+    /// If the node does not respond.
+    pub async fn project_memory_on(
+        &self,
+        node: NodeId,
+        deadline: Duration,
+    ) -> Result<(MemoryUsageAnswer, Option<Vec<ProjectMemory>>), AdminError> {
+        let mut request = Tagged::from(Empty);
+        request.fields.set(WANTS_USAGE, Some(&true));
+        let response: Tagged<MemoryUsageAnswer> =
+            self.ask("memory usage request", self.peer(node)?, Kind::Room, &request, deadline).await?;
+        Ok((response.message, response.fields.value(USAGE)?.map(|usage| usage.projects)))
     }
 
     async fn change_placement(

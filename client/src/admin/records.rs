@@ -1,11 +1,16 @@
 //! The status of histories, and the records of training sets and exports. The leader of the metadata group serves these
 //! calls. Nodes from before cluster version 12 reject them with `WrongVersion`.
+//!
+//! Backlogs are the exception, because any node reports them. A backlog is how far an archiver (the process that writes
+//! a change stream to a history table) lags behind.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use stoa_env::Transport;
 use stoa_protocol::about::{DefinitionId, FullName};
+use stoa_protocol::backlog::{Backlog, BacklogAnswer};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::history::{HistoriesAnswer, HistoryDefinition, HistoryReport, HistoryStatus};
 use stoa_protocol::message::{Empty, Kind};
@@ -14,17 +19,20 @@ use stoa_protocol::training::{
     TrainingChange, TrainingExport, TrainingExports, TrainingRecords, TrainingSet, TrainingSetsAnswer,
     TrainingSetsRequest,
 };
-use stoa_protocol::{DecodeError, FeatureGroupId, Wire};
+use stoa_protocol::{DecodeError, ErrorClass, FeatureGroupId, PartitionSetId, Wire};
 
 use crate::admin::gather::Gathered;
-use crate::cluster::client::Client;
+use crate::cluster::client::{Client, OPEN_DEADLINE};
 use crate::cluster::older_nodes::{or_empty, upgrade_needed};
-use crate::error::AdminError;
+use crate::error::{AdminError, admin_error};
 
 /// Lineage is served without the metadata leader, so it waits only briefly for the records.
 pub(crate) const LINEAGE_DEADLINE: Duration = Duration::from_secs(3);
 /// The size of one request of a restore, unless a single record is larger.
 const RESTORE_BYTES: usize = 256 << 10;
+
+/// How long each node may take to report its backlog. A node that takes longer is left out of the result.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<T: Transport> Client<T> {
     /// The feature groups with history that the caller can see, except those that are being restored.
@@ -184,6 +192,38 @@ impl<T: Transport> Client<T> {
             self.change_training(TrainingChange::Restore(batch), deadline).await?;
         }
         Ok(())
+    }
+
+    /// Whether any feature group in a partition set has history. It asks one node.
+    ///
+    /// # Errors
+    /// [`AdminError`] if no node responds.
+    pub async fn has_history_in(&self, set: PartitionSetId) -> Result<bool, AdminError> {
+        match self.fetch_as_seen::<_, BacklogAnswer>(Kind::HistoryBacklog, &Empty).await {
+            Ok(answer) => Ok(answer.backlogs.iter().any(|backlog| backlog.set == set)),
+            // The node is too old to know the request, so the cluster is too old for history.
+            Err(error) if error.class() == ErrorClass::Reject => Ok(false),
+            Err(error) => Err(admin_error("history backlog request", error, OPEN_DEADLINE, 1)),
+        }
+    }
+
+    /// Whether a feature group has history. False if no node responds within a second.
+    pub async fn has_history(&self, group: stoa_protocol::FeatureGroupId) -> bool {
+        let answer =
+            stoa_env::timeout(BACKLOG_TIMEOUT, self.fetch_as_seen::<_, BacklogAnswer>(Kind::HistoryBacklog, &Empty));
+        matches!(answer.await, Ok(Ok(answer)) if answer.backlogs.iter().any(|backlog| backlog.group == group))
+    }
+
+    /// The backlog of each feature group with history, on each node that responds within a second.
+    pub async fn history_backlogs(&self) -> Vec<Backlog> {
+        let shared = &*self.inner.shared;
+        let (routes, body, ejected) = (shared.routes(), shared.body(&Empty), shared.nodes().peers.ejected());
+        let nodes = routes.nodes().into_iter().filter(|node| !ejected.contains(node));
+        let call =
+            |node| Some(shared.call_node(node, routes.peer(node)?, Kind::HistoryBacklog, &body, BACKLOG_TIMEOUT));
+        let calls: Vec<_> = nodes.filter_map(call).collect();
+        let answers = join_all(calls).await.into_iter().flatten();
+        answers.flat_map(|body| BacklogAnswer::from_bytes(&body).unwrap_or_default().backlogs).collect()
     }
 
     /// The links from the feature groups and views at or below the subject to their tables and training sets.

@@ -4,7 +4,7 @@
 //!
 //! | Files | Step |
 //! |---|---|
-//! | `open.rs`, `plan.rs`, `hidden.rs`, `redefinition.rs` | Open a view, and follow its name |
+//! | `open.rs`, `plan.rs`, `redefinition.rs` | Open a view, and follow its name |
 //! | `rows.rs`, `inputs.rs` | Collect the caller's keys and request inputs |
 //! | `admission.rs`, `quota_slots.rs` | Reject or delay a read under overload or over a quota |
 //! | `split.rs`, `distinct.rs`, `multi_partition.rs` | Divide the keys into sub-requests |
@@ -17,7 +17,6 @@ pub mod answer;
 pub(crate) mod columnar;
 pub(crate) mod distinct;
 pub(crate) mod group_rows;
-pub(crate) mod hidden;
 pub(crate) mod in_flight;
 pub mod inputs;
 pub mod multi_get;

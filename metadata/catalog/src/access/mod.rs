@@ -4,6 +4,5 @@
 
 mod api_keys;
 pub(crate) mod permissions;
-mod pruned_grants;
 mod restored_access;
 mod revocations;

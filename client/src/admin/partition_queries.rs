@@ -1,5 +1,5 @@
-//! Finds out which events a feature group has already added to its aggregates, so that Kafka sources and loads can
-//! avoid counting them twice.
+//! Questions to the partitions of a feature group: how many rows a change would remove, what was written last, and
+//! which events are already in the aggregates, so that Kafka sources and loads can avoid counting them twice.
 //!
 //! A *stream* is an ordered sequence of events, such as a Kafka partition. Each key stores a *mark* per stream: the
 //! highest offset and the newest event time that it has aggregated.
@@ -9,17 +9,24 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_env::Transport;
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
+use stoa_protocol::recent_writes::RecentWrites;
+use stoa_protocol::row_count::{CountPage, CountRequest};
 use stoa_protocol::streams::{MarksPage, MarksRequest, StreamMarks};
 use stoa_protocol::{PartitionId, RowBatch};
 
+use crate::cluster::client::Client;
 use crate::cluster::leader_call::{Resend, as_query_error};
 use crate::cluster::routes::partition_set;
 use crate::error::WriteError;
 use crate::write::writer::Group;
 
-/// The deadline for one page of marks. It is long enough for a leader election.
+/// The deadline for one page of marks or counts. It is long enough for a leader election.
 const PAGE_DEADLINE: Duration = Duration::from_secs(5);
 const CONCURRENT_PARTITIONS_MAX: usize = 16;
+
+/// The deadline for one partition. It is long enough for a leader election.
+const RECENT_WRITES_DEADLINE: Duration = Duration::from_secs(10);
+const RECENT_WRITES_CONCURRENCY: usize = 64;
 
 impl<T: Transport> Group<T> {
     /// The highest offset and newest event time of each stream. The nodes read all rows for this.
@@ -54,6 +61,33 @@ impl<T: Transport> Group<T> {
         self.client().ask_leader(partition, kind, &request, deadline, Resend::Always).await.map_err(as_query_error)
     }
 
+    /// Counts the stored rows or, given a TTL in microseconds, those that are served now and are older than that.
+    ///
+    /// # Errors
+    /// If the caller may neither write nor change the feature group, a partition is unavailable, or a node is too old
+    /// to count.
+    pub async fn count_rows(&self, ttl_us: Option<i64>) -> Result<u64, WriteError> {
+        let (client, group, map) = (self.client(), self.definition(), self.client().map());
+        let set = partition_set(&map, group.set)?;
+        let requests = Vec::from_iter(set.partitions.iter().map(|of| CountRequest::new(of.id, group.id, ttl_us)));
+        let counts = stream::iter(requests).map(|request| count_partition(client, request));
+        let counts: Vec<u64> = counts.buffer_unordered(CONCURRENT_PARTITIONS_MAX).try_collect().await?;
+        Ok(counts.into_iter().sum())
+    }
+
+    /// One response per partition, or `None` if a partition is unavailable or its leader is of an earlier release.
+    pub async fn recent_writes(&self, session: u128) -> Option<Vec<RecentWrites>> {
+        let (client, group, kind) = (self.client(), self.definition(), AnyKind::Added(AddedKind::ListRecentWrites));
+        let partitions = Vec::from_iter(client.map().set(group.set)?.partitions.iter().map(|partition| partition.id));
+        let responses = stream::iter(partitions).map(|partition| async move {
+            let request = ((partition, group.id), session);
+            client
+                .ask_leader::<_, RecentWrites>(partition, kind, &request, RECENT_WRITES_DEADLINE, Resend::Always)
+                .await
+        });
+        responses.buffer_unordered(RECENT_WRITES_CONCURRENCY).try_collect().await.ok()
+    }
+
     async fn marks_of(&self, partition: PartitionId) -> Result<StreamMarks, WriteError> {
         let (kind, mut marks) = (AnyKind::Added(AddedKind::ListStreamMarks), StreamMarks::new());
         let mut request: MarksRequest = ((partition, self.definition().id), None);
@@ -65,6 +99,19 @@ impl<T: Transport> Group<T> {
             if request.1.is_none() {
                 return Ok(marks);
             }
+        }
+    }
+}
+
+async fn count_partition<T: Transport>(client: &Client<T>, mut request: CountRequest) -> Result<u64, WriteError> {
+    let (kind, mut total) = (AnyKind::Added(AddedKind::CountRows), 0);
+    loop {
+        let (rows, next): CountPage =
+            client.ask_leader(request.partition, kind, &request, PAGE_DEADLINE, Resend::Always).await?;
+        total += rows;
+        match next {
+            Some(next) => request.first_hash = next,
+            None => return Ok(total),
         }
     }
 }
