@@ -7,13 +7,12 @@ use futures_util::future::BoxFuture;
 use stoa_env::{BootTime, Channel, Peer, Transport, TransportError, planted};
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::checks::{CHECKED_AGAINST, WriteMark};
-use stoa_protocol::ids::METADATA_PARTITION;
 use stoa_protocol::limits::DEADLINE_US_MAX;
 use stoa_protocol::message::{Empty, Kind, encode_request};
 use stoa_protocol::operations::{CLIENT_VERSION, Encoded, REQUEST_ID, Repeat};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::versions::SUPPORTED_VERSIONS;
-use stoa_protocol::{DecodeError, ErrorClass, ErrorCode, MapVersion, NodeId, PartitionId, Wire};
+use stoa_protocol::{DecodeError, ErrorClass, ErrorCode, METADATA_PARTITION, MapVersion, NodeId, PartitionId, Wire};
 
 use crate::cluster::client::{Client, NODE_LIMIT};
 use crate::cluster::leaders::{LeaderSearch, Step};

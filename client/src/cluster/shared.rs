@@ -11,10 +11,9 @@ use stoa_env::{BootTime, Bounds, Clock, Entropy, Gauge, Peer, Transport, Transpo
 use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::checks::WriteMark;
 use stoa_protocol::frame::FramedBody;
-use stoa_protocol::ids::METADATA_PARTITION;
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX};
 use stoa_protocol::message::{Caller, Kind};
-use stoa_protocol::{ClusterId, ClusterMap, MapVersion, NodeId, PartitionId, Wire};
+use stoa_protocol::{ClusterId, ClusterMap, METADATA_PARTITION, MapVersion, NodeId, PartitionId, Wire};
 use tokio::sync::{Notify, watch};
 
 use crate::cluster::budget::{HEDGE_BURST, HedgeBudget};

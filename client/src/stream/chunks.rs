@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use stoa_protocol::storage::Storage;
-use stoa_protocol::{DecodeError, FeatureGroup, FeatureType, RowBatch, RowOp, Width};
+use stoa_protocol::{DecodeError, FeatureGroup, FeatureType, RowBatch, RowOp, Storage, Width};
 
 use crate::stream::arrow::{ArrowBatch, ArrowColumn, push_key};
 

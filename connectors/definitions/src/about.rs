@@ -9,8 +9,7 @@ use stoa_protocol::codec::check_name;
 use stoa_protocol::federation::{CLUSTERS_MAX, LocationDefinition, check_cluster_name};
 use stoa_protocol::memory_quota::MemoryQuota;
 use stoa_protocol::quota::Quota;
-use stoa_protocol::types::FeatureType;
-use stoa_protocol::value::Value;
+use stoa_protocol::{FeatureType, Value};
 
 use super::fields::{Diagnostics, Fields};
 use super::kinds::parse_duration_us;

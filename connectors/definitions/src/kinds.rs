@@ -11,15 +11,11 @@ use stoa_protocol::catalog::{
 use stoa_protocol::codec::check_column_name;
 use stoa_protocol::extension::field_names;
 use stoa_protocol::history::{HistoryDefinition, HistorySetting};
-use stoa_protocol::key::KeyType;
 use stoa_protocol::limits::{
     COLUMN_NAME_BYTES_MAX, FEATURE_ALIASES_MAX, GROUP_FEATURES_MAX, KEY_COLUMNS_MAX, LATE_HORIZON_US_DEFAULT,
 };
 use stoa_protocol::listing::ItemKind;
-use stoa_protocol::storage::Storage;
-use stoa_protocol::types::FeatureType;
-use stoa_protocol::unit::Unit;
-use stoa_protocol::value::Value;
+use stoa_protocol::{FeatureType, KeyType, Storage, Unit, Value};
 
 use super::about::{OF_ALL, OF_FEATURES, OF_GROUPS, OF_PROJECTS};
 use super::aggregates::add_aggregates;

@@ -5,10 +5,9 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use stoa_client::WriteError;
 use stoa_env::Transport;
-use stoa_protocol::catalog::OnExpired;
 use stoa_protocol::scan::{HashRange, ScanCursor, ScanPage};
 use stoa_protocol::stored_rows::{Cell, RowHeader, StoredRow};
-use stoa_protocol::{ErrorCode, FeatureGroup};
+use stoa_protocol::{ErrorCode, FeatureGroup, OnExpired};
 
 use crate::Client;
 

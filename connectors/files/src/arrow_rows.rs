@@ -8,9 +8,7 @@ use arrow_array::types::TimestampMicrosecondType;
 use arrow_array::{Array, ArrayRef};
 use arrow_schema::FieldRef;
 use stoa_protocol::key::{KeyType, KeyValue, encode_number};
-use stoa_protocol::types::FeatureType;
-use stoa_protocol::value::Value;
-use stoa_protocol::{RowColumns, Slices, ValueColumn};
+use stoa_protocol::{FeatureType, RowColumns, Slices, Value, ValueColumn};
 
 use super::column_formats::{ColumnFormats, Role};
 use super::columns::Columns;

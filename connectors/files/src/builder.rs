@@ -1,8 +1,7 @@
 //! Builders that collect individual rows into columns.
 
-use stoa_protocol::types::{FeatureType, Width};
 use stoa_protocol::value::{Value, ValueError};
-use stoa_protocol::{RowColumns, Slices, ValueColumn};
+use stoa_protocol::{FeatureType, RowColumns, Slices, ValueColumn, Width};
 
 /// Collects the values of one feature.
 #[derive(Debug)]

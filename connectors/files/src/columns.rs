@@ -6,11 +6,7 @@ mod units;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use stoa_protocol::Unit;
-use stoa_protocol::catalog::FeatureGroup;
-use stoa_protocol::key::KeyType;
-use stoa_protocol::storage::Storage;
-use stoa_protocol::types::FeatureType;
+use stoa_protocol::{FeatureGroup, FeatureType, KeyType, Storage, Unit};
 
 pub(crate) use self::names::names_of;
 use self::names::{Names, join, most_similar, suggestion};

@@ -20,9 +20,7 @@ use std::sync::Arc;
 
 use arrow_array::{ArrayRef, new_empty_array, new_null_array};
 use arrow_schema::{DataType, Field, TimeUnit};
-use stoa_protocol::Unit;
-use stoa_protocol::key::KeyType;
-use stoa_protocol::types::FeatureType;
+use stoa_protocol::{FeatureType, KeyType, Unit};
 
 pub(crate) use self::json::JSON_DEPTH_MAX;
 pub(crate) use self::row_errors::RowErrors;

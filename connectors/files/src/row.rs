@@ -1,15 +1,13 @@
 //! The rows that a load reads, and the checks that apply to every input format.
 
 use stoa_protocol::aggregate::{EventId, LAST_STRING_BYTES_MAX};
-use stoa_protocol::catalog::FeatureGroup;
 use stoa_protocol::key::{KeyType, KeyValue, encode_key};
 use stoa_protocol::limits::{
     BATCH_BYTES_MAX, EVENT_FUTURE_US_MAX, GROUP_FEATURES_MAX, KEY_BYTES_MAX, ROW_FIXED_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use stoa_protocol::text::timestamp;
-use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::{Value, ValueError};
-use stoa_protocol::{RowColumns, ValueColumn};
+use stoa_protocol::{FeatureGroup, FeatureType, RowColumns, ValueColumn};
 
 use super::builder::RowsBuilder;
 use super::columns::FeatureColumn;

@@ -14,8 +14,7 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use arrow_schema::{DataType, Field, Schema};
 use serde::Deserialize;
-use stoa_protocol::FeatureGroup;
-use stoa_protocol::batch::RowOp;
+use stoa_protocol::{FeatureGroup, RowOp};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::data_file::DataFile;

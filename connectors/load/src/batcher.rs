@@ -7,12 +7,12 @@ use std::ops::RangeInclusive;
 
 use stoa_env::{Bounds, Gauge, planted};
 use stoa_files::{ColumnChunk, LoadError, variable_bytes};
-use stoa_protocol::batch::{BatchSize, RowBatch, RowBatchBuilder, RowOp};
-use stoa_protocol::ids::PartitionId;
 use stoa_protocol::key::{KeyType, key_prefix, partition_hash};
 use stoa_protocol::limits::{BATCH_BYTES_MAX, BATCH_ROWS_MAX};
 use stoa_protocol::map::PartitionSet;
-use stoa_protocol::{FeatureGroup, FeatureType, ItemType, Pool, RowColumns};
+use stoa_protocol::{
+    BatchSize, FeatureGroup, FeatureType, ItemType, PartitionId, Pool, RowBatch, RowBatchBuilder, RowColumns, RowOp,
+};
 
 /// The maximum total size of open batches. Above it, the fullest batch is closed early. Otherwise, thousands of
 /// partitions with wide rows would use gigabytes.

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use stoa_client::Group;
 use stoa_env::Transport;
-use stoa_protocol::RowBatch;
-use stoa_protocol::batch::RowOp;
 use stoa_protocol::key_status::KeyStatus;
+use stoa_protocol::{RowBatch, RowOp};
 
 use super::RowOutcomes;
 

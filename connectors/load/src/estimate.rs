@@ -9,10 +9,9 @@ use futures_util::future::join_all;
 use stoa_client::Group;
 use stoa_env::Transport;
 use stoa_protocol::aggregate::Layout;
-use stoa_protocol::columns::{RowColumns, ValueColumn};
 use stoa_protocol::generation::EVICT_AT_PERCENT;
 use stoa_protocol::memory_quota::mib;
-use stoa_protocol::{FeatureGroup, FixedSet, Width};
+use stoa_protocol::{FeatureGroup, FixedSet, RowColumns, ValueColumn, Width};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::run::partitions_of;

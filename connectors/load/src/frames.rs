@@ -14,14 +14,12 @@ use stoa_env::Transport;
 use stoa_protocol::{FeatureGroup, PartitionId};
 
 use super::classifier::RowClassifier;
-use super::pacer::HISTORY_TIMEOUT;
-use super::preview::{PreviewInput, preview_checked};
 use super::run::{NO_SESSION, partitions_of};
 use super::sender::is_denial;
 use super::session_writer::{BATCH_DEADLINE, write_repartitioned};
 use super::{
-    Batcher, Frame, JobOptions, JobReport, LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad, Preview,
-    Progress, ReadyBatch, SourceFile, run_job,
+    Batcher, Frame, HISTORY_TIMEOUT, JobOptions, JobReport, LoadError, LoadFailure, LoadReport, LoadRequest, OnBad,
+    OpenLoad, Preview, PreviewInput, Progress, ReadyBatch, SourceFile, preview_checked, run_job,
 };
 
 /// The most rows that are written without a session. It is the default size of a batch.

@@ -10,10 +10,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_client::{Client, WriteError};
 use stoa_env::Transport;
 use stoa_files::{ColumnMap, TextOptions};
-use stoa_protocol::codec::Wire;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::repartition::Repartition;
-use stoa_protocol::{FeatureGroup, FeatureGroupId};
+use stoa_protocol::{FeatureGroup, FeatureGroupId, Wire};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The maximum number of concurrent queries. Each costs a round trip between a partition's leader and its followers.

@@ -7,11 +7,10 @@ use stoa_env::{Clock, RealClock, Transport};
 use stoa_protocol::checks::CheckResults;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::details;
 use super::repeat::Repeat;
 use super::{
     BadRow, InputStats, Job, JobOptions, JobReport, LoadFailure, LoadReport, OnBad, OpenLoad, Progress, Replaced,
-    Silent, load_checker,
+    Silent, details, load_checker,
 };
 
 /// The result of [`run_job`].

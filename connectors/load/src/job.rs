@@ -11,13 +11,12 @@ use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
 use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, FeatureGroup, Wire};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::details;
 use super::eviction::log_ends;
 use super::identity::format_options;
 use super::repeat::{Repeat, finished_run};
 use super::replacement::Replacement;
 use super::start::await_leader_clocks;
-use super::{InputStats, LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, Replaced};
+use super::{InputStats, LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, Replaced, details};
 
 /// How long a load waits for an optional field of its record. It must not depend on the metadata group.
 pub(super) const RECORD_LIMIT: Duration = Duration::from_secs(3);

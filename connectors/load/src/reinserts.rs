@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use stoa_client::{Group, ScanError, WriteError};
 use stoa_env::Transport;
-use stoa_protocol::batch::RowOp;
 use stoa_protocol::key::decode_key;
 use stoa_protocol::key_status::KeyStatus;
 use stoa_protocol::limits::READ_ROWS_MAX;
 use stoa_protocol::scan::SCAN_KEYS_MAX;
 use stoa_protocol::stored_rows::Cell;
 use stoa_protocol::text::timestamp;
-use stoa_protocol::{ErrorBody, ErrorCode, RowBatch};
+use stoa_protocol::{ErrorBody, ErrorCode, RowBatch, RowOp};
 
 use super::job::{failed, refused};
 use super::reading::{read_on_a_thread, run_blocking};

@@ -9,11 +9,10 @@ use stoa_protocol::checks::WriteMark;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::{FeatureGroup, PartitionId, RowOp};
 
-use super::pacer::{HISTORY_TIMEOUT, Pacer};
 use super::run::partitions_of;
 use super::{
-    BatchSender, Batcher, Frame, LoadError, LoadFailure, LoadOptions, LoadReport, LoadSession, ReadyBatch, Silent,
-    SourceFile,
+    BatchSender, Batcher, Frame, HISTORY_TIMEOUT, LoadError, LoadFailure, LoadOptions, LoadReport, LoadSession, Pacer,
+    ReadyBatch, Silent, SourceFile,
 };
 
 /// As for `stoa load`.

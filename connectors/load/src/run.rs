@@ -14,14 +14,12 @@ use stoa_protocol::map::PartitionSet;
 use stoa_protocol::{FeatureGroup, PartitionId};
 
 use super::eviction::EvictionCheck;
-use super::pacer::Pacer;
 use super::reading::{Input, Item, Output, ReadEnd, read_on_a_thread};
 use super::repeat::can_repeat_by_id;
 use super::report::{BAD_ROWS_SHOWN, LoadReport};
-use super::sender::{BatchFailure, BatchSender};
 use super::{
-    BadRow, Batcher, ColumnChunk, ColumnMap, JobOptions, LoadError, LoadIdentity, LoadOptions, OpenLoad, SourceFile,
-    TextOptions, UnknownColumns, run_job,
+    BadRow, BatchFailure, BatchSender, Batcher, ColumnChunk, ColumnMap, JobOptions, LoadError, LoadIdentity,
+    LoadOptions, OpenLoad, Pacer, SourceFile, TextOptions, UnknownColumns, run_job,
 };
 
 /// The batch number in the failure of a write that cannot be repeated safely.

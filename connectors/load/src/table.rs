@@ -12,8 +12,9 @@ use stoa_protocol::FeatureGroup;
 use stoa_protocol::loads::TablePosition;
 
 use super::job::{failed, refused};
-use super::preview::{PreviewInput, preview_checked};
-use super::{LoadError, LoadFailure, LoadOptions, LoadRequest, Preview, Progress, SourceFile};
+use super::{
+    LoadError, LoadFailure, LoadOptions, LoadRequest, Preview, PreviewInput, Progress, SourceFile, preview_checked,
+};
 
 /// A version of a Delta table, or its changes since an earlier one.
 #[derive(Debug, Clone)]

@@ -47,9 +47,9 @@ pub use records::erasures::{ErasureList, Erasures};
 pub use records::loads::LoadRecords;
 pub use records::training::Records;
 pub use sources::progress::SourceProgress;
-pub use state::catalog::Catalog;
-pub use state::diff::{Change, Item, ItemId};
-pub use state::entries::{HiddenGeneration, KnownGenerations, KnownGroup, KnownHistory, KnownSource, KnownView};
+pub use state::{
+    Catalog, Change, HiddenGeneration, Item, ItemId, KnownGenerations, KnownGroup, KnownHistory, KnownSource, KnownView,
+};
 pub use stoa_protocol::requirements::version_of;
 pub use yaml::{
     append_extensions, json_as_yaml, write_aggregate, write_aggregate_as, write_definition, write_document,

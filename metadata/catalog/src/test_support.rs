@@ -12,7 +12,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureType, KeyType, PartitionSetId, 
 
 use crate::context::ApplyContext;
 use crate::error::reject;
-use crate::state::catalog::Catalog;
+use crate::state::Catalog;
 
 /// A catalog with the cluster state that changes need.
 #[derive(Debug, Clone, PartialEq, Eq)]

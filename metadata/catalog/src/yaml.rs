@@ -15,8 +15,7 @@ use stoa_protocol::limits::LATE_HORIZON_US_DEFAULT;
 use stoa_protocol::memory_quota::MemoryQuota;
 use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::source::{Deletes, KeyFormat, SourceDefinition, StartPosition};
-use stoa_protocol::text;
-use stoa_protocol::value::Value;
+use stoa_protocol::{Value, text};
 
 /// The document of each definition. Annotations, history settings and locations are written into those of their
 /// subjects.

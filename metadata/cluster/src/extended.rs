@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use stoa_protocol::catalog::Definition;
-use stoa_protocol::codec::{DecodeError, Reader, Wire};
 use stoa_protocol::extension::{Extended, ExtensionMap};
-use stoa_protocol::{ErrorBody, ErrorCode};
+use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, Reader, Wire};
 
 use crate::{MetadataCommand, reject};
 

@@ -2,13 +2,12 @@
 //! move.
 
 use stoa_planted::planted;
-use stoa_protocol::codec::Wire;
 use stoa_protocol::limits::NODES_MAX;
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::{AbortMove, ReplaceReplica, VersionAnswer};
 use stoa_protocol::placement::{LifecycleRequest, MoveReason};
 use stoa_protocol::tagged::Tag;
-use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, ReplicaId};
+use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, ReplicaId, Wire};
 
 use crate::{ClusterMetadata, reject};
 

@@ -22,16 +22,14 @@
 use std::collections::BTreeSet;
 
 use stoa_planted::planted;
-use stoa_protocol::codec::Wire;
 use stoa_protocol::map::{PartitionInfo, ReplicaInfo};
 use stoa_protocol::message::{
     AbortMove, MoveInfo, MoveReport, MoveStage, MoveStep, PlacementAnswer, ReplaceNode, ReplaceReplica,
 };
 use stoa_protocol::versions::PLACEMENT_VERSION;
-use stoa_protocol::{ErrorBody, ErrorCode, METADATA_PARTITION, MapVersion, NodeId, PartitionId, ReplicaId};
+use stoa_protocol::{ErrorBody, ErrorCode, METADATA_PARTITION, MapVersion, NodeId, PartitionId, ReplicaId, Wire};
 
-use super::reject;
-use super::state::ClusterMetadata;
+use super::{ClusterMetadata, reject};
 
 /// The incarnation of a node whose data was discarded. The next data directory that joins with its ID is accepted.
 pub const NO_INCARNATION: u64 = 0;

@@ -1,9 +1,8 @@
 //! Responses to recent administrative commands, by request ID. A client that retries after a failover receives the
 //! original response, and the command is not applied twice.
 
-use stoa_protocol::ErrorBody;
-use stoa_protocol::codec::{DecodeError, Reader, Wire};
 use stoa_protocol::tagged::Tag;
+use stoa_protocol::{DecodeError, ErrorBody, Reader, Wire};
 
 use crate::{ClusterMetadata, MetadataCommand};
 

@@ -12,8 +12,7 @@ use stoa_protocol::map::{NodeInfo, SHARED_POOL};
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 
 use super::command::{CreateSet, INITIAL_REPLICAS, Join};
-use super::reject;
-use super::state::ClusterMetadata;
+use super::{ClusterMetadata, reject};
 
 impl ClusterMetadata {
     /// The pool of a node.

@@ -4,11 +4,10 @@
 //! Targets before the switch, and sources after it, belong to an auxiliary partition set ([`PartitionSet::is_aside`]).
 //! So nodes host them, their replicas move and clients reach them like any other partition.
 
-use stoa_protocol::codec::Wire;
 use stoa_protocol::limits::SET_PARTITIONS_MAX;
 use stoa_protocol::map::{PartitionInfo, PartitionSet, ReplicaInfo};
 use stoa_protocol::repartition::{Part, Repartition, RepartitionReport, RepartitionRequest, RepartitionsAnswer, Stage};
-use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, MapVersion, NodeId, PartitionId, PartitionSetId, ReplicaId};
+use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, MapVersion, NodeId, PartitionId, PartitionSetId, ReplicaId, Wire};
 
 use super::command::INITIAL_REPLICA_ID;
 use super::moves::NO_INCARNATION;

@@ -4,11 +4,10 @@
 //! machine keeps a sub-request for each replica set, so that each can be hedged and retried on its own. Only the wire
 //! format is merged.
 
-use stoa_protocol::ErrorBody;
 use stoa_protocol::codec::{Wire, put_list};
 use stoa_protocol::read::{MULTI_PARTITION, Projection, ReadLevel, SubRequest};
 use stoa_protocol::row_block::SubResponseRows;
-use stoa_protocol::{ErrorCode, LogIndex};
+use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
 
 use super::{Few, SUB_REQUEST_KEY_BYTES_MAX, SUB_RESPONSE_BYTES_MAX, Split, SubRequestWeight};
 use crate::read::plan::ViewPlan;

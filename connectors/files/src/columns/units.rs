@@ -3,12 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use stoa_protocol::Unit;
-use stoa_protocol::catalog::FeatureGroup;
+use stoa_protocol::{FeatureGroup, Unit};
 
-use super::Columns;
 use super::names::{join, suggestion};
-use super::plain;
+use super::{Columns, plain};
 use crate::column_formats::{ReadColumn, Role, read_columns};
 use crate::error::LoadError;
 

@@ -9,9 +9,9 @@ use arrow_array::types::{
     Int32Type, Int64Type,
 };
 use arrow_array::{
-    Array, ArrayRef, BooleanArray, Decimal128Array, Decimal256Array, Int64Array, PrimitiveArray, UInt64Array,
+    Array, ArrayRef, BooleanArray, Decimal128Array, Decimal256Array, Float32Array, Float64Array, Int64Array,
+    PrimitiveArray, UInt64Array,
 };
-use arrow_array::{Float32Array, Float64Array};
 use arrow_schema::DataType;
 use stoa_protocol::types::FeatureType;
 

@@ -9,9 +9,7 @@ use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, LargeStringArray, Primiti
 use arrow_buffer::i256;
 use arrow_schema::DataType;
 use stoa_protocol::calendar::DAY_US;
-use stoa_protocol::text;
-use stoa_protocol::types::FeatureType;
-use stoa_protocol::value::Value;
+use stoa_protocol::{FeatureType, Value, text};
 
 use super::numbers::Numbers;
 use super::values::column;

@@ -12,9 +12,7 @@ use arrow_array::{Array, ArrayRef, BooleanArray, LargeBinaryArray, LargeListArra
 use arrow_buffer::{Buffer, OffsetBuffer};
 use arrow_schema::Field;
 use bytes::Bytes;
-use stoa_protocol::types::{FeatureType, ItemType};
-use stoa_protocol::value::Value;
-use stoa_protocol::{Slices, ValueColumn};
+use stoa_protocol::{FeatureType, ItemType, Slices, Value, ValueColumn};
 
 use super::{RowErrors, target};
 

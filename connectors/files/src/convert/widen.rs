@@ -7,8 +7,10 @@ use arrow_array::types::{
     ArrowPrimitiveType, Decimal32Type, Decimal64Type, Decimal128Type, Float16Type, Float32Type, Int8Type, Int16Type,
     Int32Type, Int64Type, UInt8Type, UInt16Type, UInt32Type,
 };
-use arrow_array::{Array, ArrayRef, Decimal128Array, Float32Array, Int64Array, LargeBinaryArray, LargeListArray};
-use arrow_array::{FixedSizeListArray, PrimitiveArray};
+use arrow_array::{
+    Array, ArrayRef, Decimal128Array, FixedSizeListArray, Float32Array, Int64Array, LargeBinaryArray, LargeListArray,
+    PrimitiveArray,
+};
 use arrow_buffer::OffsetBuffer;
 use arrow_schema::{DataType, Field};
 

@@ -6,8 +6,7 @@
 
 use stoa_protocol::calendar::{DAY_US, day_of};
 use stoa_protocol::limits::VALUE_BYTES_MAX;
-use stoa_protocol::types::FeatureType;
-use stoa_protocol::value::Value;
+use stoa_protocol::{FeatureType, Value};
 
 use super::field::Field;
 use crate::builder::ColumnBuilder;

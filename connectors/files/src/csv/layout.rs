@@ -4,8 +4,7 @@
 //! only the key can distinguish them. A record without a key then still counts as a data row if it has values that a
 //! total, unit or note would not have.
 
-use stoa_protocol::key::KeyType;
-use stoa_protocol::types::FeatureType;
+use stoa_protocol::{FeatureType, KeyType};
 
 use super::field::Field;
 use super::records::Record;

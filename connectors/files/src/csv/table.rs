@@ -7,8 +7,7 @@
 
 use std::path::Path;
 
-use stoa_protocol::key::{KeyType, KeyValue};
-use stoa_protocol::{FeatureType, Value, ValueColumn};
+use stoa_protocol::{FeatureType, KeyType, KeyValue, Value, ValueColumn};
 
 use super::blocks::Block;
 use super::fast_path::{self, FastParser};

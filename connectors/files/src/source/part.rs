@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use stoa_protocol::batch::RowOp;
-use stoa_protocol::{FeatureGroup, ValueColumn};
+use stoa_protocol::{FeatureGroup, RowOp, ValueColumn};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::aligned::page_aligned;

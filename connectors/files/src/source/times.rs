@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use arrow_array::{ArrayRef, Int64Array};
-use stoa_protocol::Unit;
-use stoa_protocol::key::KeyType;
+use stoa_protocol::{KeyType, Unit};
 
 use super::tests::{NOW, group, parquet, write};
 use super::*;

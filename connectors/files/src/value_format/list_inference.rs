@@ -2,8 +2,7 @@
 
 use serde_json::Value as Json;
 use stoa_protocol::limits::FIXED_ARRAY_ITEMS_MAX;
-use stoa_protocol::types::{FeatureType, ItemType};
-use stoa_protocol::value::Value;
+use stoa_protocol::{FeatureType, ItemType, Value};
 
 use super::lists;
 use super::type_inference::{EXACT_DIGITS, Guess};

@@ -13,8 +13,7 @@ use std::borrow::Cow;
 use std::str::Chars;
 
 use stoa_protocol::calendar::DAY_US;
-use stoa_protocol::types::{FeatureType, ItemType};
-use stoa_protocol::value::Value;
+use stoa_protocol::{FeatureType, ItemType, Value};
 
 use super::date_time::{DateOrder, DateTime};
 use super::words::is_missing;

@@ -27,9 +27,7 @@ mod words;
 
 use std::fmt;
 
-use stoa_protocol::Unit;
-use stoa_protocol::key::KeyType;
-use stoa_protocol::types::FeatureType;
+use stoa_protocol::{FeatureType, KeyType, Unit};
 
 use self::date_inference::DateInference;
 use self::date_time::{DateTime, Day};

@@ -1,10 +1,7 @@
 //! Parses values once the format of their column is known.
 
-use stoa_protocol::Unit;
 use stoa_protocol::calendar::DAY_US;
-use stoa_protocol::key::{KeyType, KeyValue};
-use stoa_protocol::types::FeatureType;
-use stoa_protocol::value::Value;
+use stoa_protocol::{FeatureType, KeyType, KeyValue, Unit, Value};
 
 use super::date_time::{DateOrder, DateTime};
 use super::digits::us_of;

@@ -17,9 +17,7 @@
 
 use crate::csv::shown;
 use serde_json::Value as Json;
-use stoa_protocol::key::{KeyType, KeyValue};
-use stoa_protocol::types::{FeatureType, ItemType};
-use stoa_protocol::value::Value;
+use stoa_protocol::{FeatureType, ItemType, KeyType, KeyValue, Value};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 

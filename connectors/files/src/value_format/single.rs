@@ -1,8 +1,6 @@
 //! Values without a column, such as the fields of a Kafka record. Each is read as a column of one row.
 
-use stoa_protocol::Unit;
-use stoa_protocol::types::FeatureType;
-use stoa_protocol::value::Value;
+use stoa_protocol::{FeatureType, Unit, Value};
 
 use super::date_time::DateTime;
 use super::{

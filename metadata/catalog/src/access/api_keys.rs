@@ -6,7 +6,7 @@ use stoa_protocol::access::{ApiKey, KEYS_MAX, KeysAnswer, KeysRequest};
 use stoa_protocol::{ErrorBody, ErrorCode};
 
 use crate::error::{bad_request, reject};
-use crate::state::catalog::Catalog;
+use crate::state::Catalog;
 
 impl Catalog {
     /// Lists, adds or revokes API keys. Returns the affected keys, without their hashes.

@@ -28,8 +28,7 @@ use stoa_protocol::read::Projection;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
 use crate::error::{name_list, reject};
-use crate::state::catalog::{Catalog, not_found};
-use crate::state::names::{subject_of, subject_of_view};
+use crate::state::{Catalog, not_found, subject_of, subject_of_view};
 
 /// The name of the principal that may see and change all definitions.
 pub const ADMINISTRATOR: &str = "admin";

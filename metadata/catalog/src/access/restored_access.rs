@@ -6,7 +6,7 @@ use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::catalog::GrantDefinition;
 use stoa_protocol::revocation::{Rule, RuleKind};
 
-use crate::state::catalog::Catalog;
+use crate::state::Catalog;
 
 impl Catalog {
     /// Removes revoked access from backup entries, along with the views that need it, and adds the restrictions that

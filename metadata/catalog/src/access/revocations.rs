@@ -10,8 +10,7 @@ use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::codec::{DecodeError, Reader, get_list};
 use stoa_protocol::revocation::{Effect, REVOCATIONS_MAX, Revocation, Rule, RuleKind};
 
-use crate::state::catalog::{Catalog, chunks};
-use crate::state::diff::{Change, Item, ItemId};
+use crate::state::{Catalog, Change, Item, ItemId, chunks};
 
 impl Catalog {
     /// The records after a rule, or all.

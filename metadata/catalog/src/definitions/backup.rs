@@ -12,9 +12,7 @@ use crate::access::permissions::{ADMINISTRATOR, Principal};
 use crate::context::ApplyContext;
 use crate::definitions::views::resolve;
 use crate::error::{bad_request, reject};
-use crate::state::catalog::Catalog;
-use crate::state::entries::{KnownGroup, KnownView};
-use crate::state::names::subject_of;
+use crate::state::{Catalog, KnownGroup, KnownView, subject_of};
 
 impl Catalog {
     /// Checks the permission to back up one project, or everything.

@@ -6,8 +6,7 @@ use stoa_protocol::extension::{ExtensionMap, Extensions};
 use stoa_protocol::{ErrorBody, FeatureGroup};
 
 use crate::access::permissions::{Principal, Visibility};
-use crate::state::catalog::Catalog;
-use crate::state::names::subject_of;
+use crate::state::{Catalog, subject_of};
 
 impl Catalog {
     /// The checks of a feature group, which apply to all of its generations.

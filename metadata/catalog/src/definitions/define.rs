@@ -23,8 +23,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 use crate::context::ApplyContext;
 use crate::definitions::pools::assigned_pools;
 use crate::error::{bad_request, name_list, no_feature, reject};
-use crate::state::catalog::Catalog;
-use crate::state::entries::KnownGroup;
+use crate::state::{Catalog, KnownGroup};
 
 /// The limit on each of feature groups, views, entities, projects and grants. At 50 features per feature group, that is
 /// 5 million features, which take about 2 GiB of memory on every node.

@@ -3,13 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use stoa_protocol::catalog::FeatureView;
 use stoa_protocol::drops::{DropRequest, GrantDrop};
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, ViewId};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, FeatureView, ViewId};
 
 use crate::error::{name_list, reject};
-use crate::state::catalog::Catalog;
-use crate::state::names::subject_of_view;
+use crate::state::{Catalog, subject_of_view};
 
 impl Catalog {
     /// Drops an object, and returns the number of definitions removed. Dropping it again succeeds and returns 0.

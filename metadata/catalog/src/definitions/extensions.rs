@@ -11,7 +11,7 @@ use stoa_protocol::extension::{ExtensionMap, Extensions};
 use stoa_protocol::memory_quota::MemoryQuota;
 
 use crate::error::bad_request;
-use crate::state::catalog::{Catalog, chunks};
+use crate::state::{Catalog, chunks};
 
 impl Catalog {
     /// The extensions of a definition, if it has any.

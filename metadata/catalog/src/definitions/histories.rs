@@ -8,8 +8,7 @@ use stoa_protocol::{ErrorBody, FeatureGroupId};
 
 use crate::access::permissions::Principal;
 use crate::error::bad_request;
-use crate::state::catalog::Catalog;
-use crate::state::entries::KnownHistory;
+use crate::state::{Catalog, KnownHistory};
 
 impl Catalog {
     /// All histories, in the order in which their feature groups were created.

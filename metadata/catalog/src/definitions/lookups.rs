@@ -9,8 +9,7 @@ use stoa_protocol::lookup::{Hidden, Lookup};
 use stoa_protocol::{ErrorBody, FeatureView};
 
 use crate::error::{bad_request, name_list};
-use crate::state::catalog::Catalog;
-use crate::state::entries::KnownView;
+use crate::state::{Catalog, KnownView};
 
 impl KnownView {
     /// The number of stored features that are not hidden.

@@ -7,8 +7,7 @@ use stoa_protocol::federation::FeatureSet;
 use stoa_protocol::{ErrorBody, FeatureGroup};
 
 use crate::error::bad_request;
-use crate::state::catalog::Catalog;
-use crate::state::names::subject_of;
+use crate::state::{Catalog, subject_of};
 
 impl Catalog {
     /// Whether the feature group of this generation is offline-only.

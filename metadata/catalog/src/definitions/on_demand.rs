@@ -11,8 +11,7 @@ use stoa_protocol::versions::RANKING_VERSION;
 use stoa_protocol::{DecodeError, ErrorBody, FeatureView, Reader, Wire};
 
 use crate::error::bad_request;
-use crate::state::catalog::Catalog;
-use crate::state::entries::KnownView;
+use crate::state::{Catalog, KnownView};
 
 /// Starts the encoding of a view with on-demand features. Other views start with the length of their project's name.
 const ON_DEMAND_MARKER: u32 = u32::MAX;

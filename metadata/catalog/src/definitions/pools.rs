@@ -10,7 +10,7 @@ use stoa_protocol::{ErrorBody, ErrorCode};
 
 use crate::context::ApplyContext;
 use crate::error::{name_list, reject};
-use crate::state::catalog::Catalog;
+use crate::state::Catalog;
 
 /// The pools that `definitions` assign, by project.
 pub fn assigned_pools(definitions: &[Definition]) -> BTreeMap<&str, &str> {

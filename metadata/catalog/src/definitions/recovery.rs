@@ -3,8 +3,7 @@
 use stoa_protocol::catalog::{Feature, FeatureGroup, GroupDefinition};
 
 use crate::sources::check_fields;
-use crate::state::catalog::Catalog;
-use crate::state::entries::KnownGroup;
+use crate::state::{Catalog, KnownGroup};
 
 impl Catalog {
     /// Adopts a later schema of a known feature group. Otherwise the next change would reuse its schema version and

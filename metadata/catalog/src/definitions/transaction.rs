@@ -12,7 +12,7 @@ use stoa_protocol::{ErrorBody, ErrorCode};
 
 use crate::context::ApplyContext;
 use crate::error::{bad_request, name_list, no_feature, reject};
-use crate::state::catalog::Catalog;
+use crate::state::Catalog;
 
 /// The numbers of definitions that a transaction has affected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -21,8 +21,7 @@ use stoa_protocol::versions::ROLES_VERSION;
 use crate::context::ApplyContext;
 use crate::definitions::define::{check_width, conflict};
 use crate::error::{bad_request, no_feature, reject};
-use crate::state::catalog::Catalog;
-use crate::state::entries::KnownView;
+use crate::state::{Catalog, KnownView};
 
 impl Catalog {
     /// Validates and stores a view. Returns whether it is new.

@@ -11,7 +11,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 use super::{Federation, Mirror, standalone};
 use crate::context::ApplyContext;
 use crate::error::{bad_request, reject};
-use crate::state::catalog::Catalog;
+use crate::state::Catalog;
 
 /// The writer epoch of a fenced copy. It is never issued.
 const FENCED: u64 = u64::MAX;

@@ -11,7 +11,7 @@ use super::failover::next_term;
 use super::{Federation, not_home_error, standalone};
 use crate::context::ApplyContext;
 use crate::error::{bad_request, name_list, reject};
-use crate::state::catalog::Catalog;
+use crate::state::Catalog;
 
 impl Catalog {
     /// Returns whether anything changed. Feature groups with an ID of at least `first_new_id` were created by this

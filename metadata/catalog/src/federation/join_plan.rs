@@ -8,8 +8,7 @@ use stoa_protocol::federation::{Definitions, LocationDefinition, Step};
 
 use super::Federation;
 use crate::access::permissions::project_of;
-use crate::state::catalog::Catalog;
-use crate::state::names::name_of;
+use crate::state::{Catalog, name_of};
 
 /// One of the two clusters of a join.
 #[derive(Debug, Clone, Copy)]

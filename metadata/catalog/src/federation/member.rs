@@ -11,7 +11,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersi
 use super::{Federation, standalone};
 use crate::context::ApplyContext;
 use crate::error::{bad_request, reject};
-use crate::state::catalog::Catalog;
+use crate::state::Catalog;
 
 /// The most failed steps that a response lists.
 const FAILURES_MAX: usize = 20;

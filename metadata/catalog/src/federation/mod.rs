@@ -41,8 +41,8 @@ pub use self::replacement::{Replacements, can_become, extends};
 use crate::access::permissions::{ADMINISTRATOR, Principal};
 use crate::context::ApplyContext;
 use crate::error::{bad_request, reject};
-use crate::state::catalog::Catalog;
-pub use crate::state::entries::{Federation, Mirror};
+use crate::state::Catalog;
+pub use crate::state::{Federation, Mirror};
 
 /// The retry delay while a project is being moved or a mirror is being filled.
 const RETRY_MS: u32 = 50;
@@ -285,7 +285,7 @@ impl Catalog {
 
     /// The encoding of the federation and the locations, which [`Self::chunks`] omits.
     pub fn federation_chunks(self) -> impl Iterator<Item = Vec<u8>> + Send {
-        let locations = crate::state::catalog::chunks(self.locations.into_iter().map(|(_, item)| item));
+        let locations = crate::state::chunks(self.locations.into_iter().map(|(_, item)| item));
         std::iter::once(self.federation.unwrap_or_default().to_bytes()).chain(locations)
     }
 

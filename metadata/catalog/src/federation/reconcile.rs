@@ -12,9 +12,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, MapVersion};
 use super::{Mirror, not_home_error};
 use crate::context::ApplyContext;
 use crate::error::reject;
-use crate::state::catalog::Catalog;
-use crate::state::entries::KnownGroup;
-use crate::state::names::name_of;
+use crate::state::{Catalog, KnownGroup, name_of};
 
 impl Catalog {
     /// Checks a user's change from `before`, and records the deletions that members must follow.

@@ -16,9 +16,7 @@ use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, Feature, FeatureGroup, FeatureGroupId, MapVersion};
 
 use crate::error::reject;
-use crate::state::catalog::Catalog;
-use crate::state::entries::KnownGroup;
-use crate::state::names::{name_of, subject_of};
+use crate::state::{Catalog, KnownGroup, name_of, subject_of};
 
 /// The definitions that mirrors have to switch to, by their current generation.
 pub type Replacements = BTreeMap<FeatureGroupId, GroupDefinition>;

@@ -11,8 +11,7 @@ use stoa_protocol::requirements::version_of;
 use stoa_protocol::{FeatureGroup, FeatureView, MapVersion};
 
 use super::Federation;
-use crate::state::catalog::Catalog;
-use crate::state::names::name_of;
+use crate::state::{Catalog, name_of};
 
 impl Catalog {
     /// A member's share: all entities, the projects that it hosts, and the feature groups that are granted to them. For

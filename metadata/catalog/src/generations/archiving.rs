@@ -4,8 +4,7 @@
 use stoa_protocol::generation::{Fill, Switch};
 use stoa_protocol::{FeatureGroup, FeatureGroupId};
 
-use crate::state::catalog::Catalog;
-use crate::state::entries::KnownGenerations;
+use crate::state::{Catalog, KnownGenerations};
 
 /// The discarded generations per feature group whose changes can still be read. Each costs a copy of its definition.
 const DISCARDED_MAX: usize = 4;

@@ -12,8 +12,7 @@ use stoa_protocol::codec::{DecodeError, Reader, get_list};
 use stoa_protocol::generation::{Cause, Generations};
 use stoa_protocol::{FeatureGroup, FeatureGroupId};
 
-use crate::state::catalog::{Catalog, chunks};
-use crate::state::entries::{HiddenGeneration, KnownGenerations, KnownGroup};
+use crate::state::{Catalog, HiddenGeneration, KnownGenerations, KnownGroup, chunks};
 
 impl Catalog {
     /// The generations of the feature groups that have had more than one.

@@ -11,9 +11,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, Wire};
 
 use crate::definitions::define::rebuild_obstacle;
 use crate::error::{bad_request, reject};
-use crate::state::catalog::Catalog;
-use crate::state::entries::{KnownGroup, KnownSource};
-use crate::state::names::subject_of;
+use crate::state::{Catalog, KnownGroup, KnownSource, subject_of};
 
 impl Catalog {
     /// Advice for an error message on how to change a feature group's aggregates. Its rows and its definition must

@@ -11,9 +11,7 @@ use crate::context::ApplyContext;
 use crate::definitions::checks::set_checks;
 use crate::error::{bad_request, reject};
 use crate::federation::can_become;
-use crate::state::catalog::Catalog;
-use crate::state::entries::{HiddenGeneration, KnownGroup};
-use crate::state::names::subject_of;
+use crate::state::{Catalog, HiddenGeneration, KnownGroup, subject_of};
 
 impl Catalog {
     /// Adds a staged generation, unless there is one for the same input and definition.

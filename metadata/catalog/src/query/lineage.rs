@@ -11,9 +11,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureView};
 
 use crate::access::permissions::Principal;
 use crate::error::{no_feature, reject};
-use crate::state::catalog::Catalog;
-use crate::state::entries::KnownSource;
-use crate::state::names::{subject_of, subject_of_view};
+use crate::state::{Catalog, KnownSource, subject_of, subject_of_view};
 
 impl Catalog {
     /// The upstream and downstream links of a source, feature group or view, or of a single feature.

@@ -14,10 +14,7 @@ use stoa_protocol::{ErrorBody, FeatureGroup, FeatureType, FeatureView};
 
 use crate::access::permissions::{Principal, Visibility};
 use crate::error::bad_request;
-use crate::state::catalog::Catalog;
-use crate::state::diff::{Change, Item, ItemId};
-use crate::state::entries::KnownGroup;
-use crate::state::names::{subject_of, subject_of_view};
+use crate::state::{Catalog, Change, Item, ItemId, KnownGroup, subject_of, subject_of_view};
 
 /// The weight of a word by its field. The context is the owner, project, entity and similar.
 const NAME_WEIGHT: u8 = 8;

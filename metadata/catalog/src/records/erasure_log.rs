@@ -10,7 +10,7 @@ use stoa_protocol::erasure_status::{ERASURE_RECORDS_MAX, ErasureId, ErasureReque
 use stoa_protocol::{Entity, ErrorBody, ErrorCode};
 
 use crate::error::reject;
-use crate::state::catalog::chunks;
+use crate::state::chunks;
 
 /// History tables that a cluster tracks, including those of dropped feature groups.
 const TABLES_MAX: usize = 200_000;

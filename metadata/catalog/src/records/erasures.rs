@@ -13,7 +13,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup};
 
 use crate::access::permissions::{ADMINISTRATOR, Principal};
 use crate::error::reject;
-use crate::state::catalog::Catalog;
+use crate::state::Catalog;
 
 /// Records that are examined for one page, or encoded at a time: about a millisecond of work.
 const PAGE_RECORDS: usize = 16_384;

@@ -13,8 +13,7 @@ use stoa_protocol::loads::{
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
 use crate::error::reject;
-use crate::state::catalog::{Catalog, chunks};
-use crate::state::names::name_of;
+use crate::state::{Catalog, chunks, name_of};
 
 /// The load records of a cluster, by the name of the feature group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -17,8 +17,7 @@ use stoa_protocol::training::{
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
 use crate::error::reject;
-use crate::state::catalog::{Catalog, chunks};
-use crate::state::entries::KnownHistory;
+use crate::state::{Catalog, KnownHistory, chunks};
 
 /// The records of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

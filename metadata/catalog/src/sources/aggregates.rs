@@ -6,8 +6,7 @@ use stoa_protocol::versions::STREAMS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup};
 
 use crate::error::{bad_request, reject};
-use crate::state::catalog::Catalog;
-use crate::state::entries::KnownSource;
+use crate::state::{Catalog, KnownSource};
 
 impl Catalog {
     pub(crate) fn check_aggregated_source(

@@ -16,8 +16,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 use crate::access::permissions::Principal;
 use crate::context::ApplyContext;
 use crate::error::{bad_request, name_list, no_feature, reject};
-use crate::state::catalog::Catalog;
-use crate::state::entries::KnownSource;
+use crate::state::{Catalog, KnownSource};
 
 impl Catalog {
     /// All sources, ordered by `project/name`.

@@ -16,8 +16,7 @@ use stoa_protocol::source_status::{
 use stoa_protocol::{ErrorBody, ErrorCode};
 
 use crate::error::reject;
-use crate::state::catalog::Catalog;
-use crate::state::entries::KnownSource;
+use crate::state::{Catalog, KnownSource};
 
 /// The progress of all sources.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -8,7 +8,7 @@ use stoa_protocol::source_shape::{Shape, SourceFilter};
 use stoa_protocol::versions::STREAMS_VERSION;
 
 use crate::error::bad_request;
-use crate::state::catalog::Catalog;
+use crate::state::Catalog;
 
 impl Catalog {
     /// The options of a source, if it has any.

@@ -3,9 +3,8 @@
 
 use stoa_protocol::about::Subject;
 use stoa_protocol::catalog::Definition;
-use stoa_protocol::extension::Extension;
-use stoa_protocol::extension::Extensions;
 use stoa_protocol::extension::options::{AllowOverlap, Documentation, StreamName};
+use stoa_protocol::extension::{Extension, Extensions};
 use stoa_protocol::source::SourceDefinition;
 use stoa_protocol::source_shape::Explode;
 use stoa_protocol::source_status::SourceAction;
@@ -13,8 +12,7 @@ use stoa_protocol::{ErrorBody, ErrorCode};
 
 use crate::context::ApplyContext;
 use crate::error::{bad_request, reject};
-use crate::state::catalog::Catalog;
-use crate::state::entries::KnownSource;
+use crate::state::{Catalog, KnownSource};
 
 impl Catalog {
     /// Keeps or assigns the streams of the sources that a user has just defined, with their extensions.

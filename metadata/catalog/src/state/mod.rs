@@ -2,7 +2,15 @@
 //!
 //! This folder validates nothing and knows no permissions. Start reading at `catalog.rs`.
 
-pub(crate) mod catalog;
-pub(crate) mod diff;
-pub(crate) mod entries;
-pub(crate) mod names;
+mod catalog;
+mod diff;
+mod entries;
+mod names;
+
+pub use catalog::Catalog;
+pub(crate) use catalog::{chunks, not_found};
+pub use diff::{Change, Item, ItemId};
+pub use entries::{
+    Federation, HiddenGeneration, KnownGenerations, KnownGroup, KnownHistory, KnownSource, KnownView, Mirror,
+};
+pub(crate) use names::{name_of, subject_of, subject_of_view};

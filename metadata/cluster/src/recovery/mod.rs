@@ -11,13 +11,14 @@ pub(crate) mod tests;
 
 use std::collections::BTreeSet;
 
-use stoa_protocol::catalog::FeatureGroup;
 use stoa_protocol::limits::NODES_MAX;
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::MoveStage;
 use stoa_protocol::repartition::Stage;
 use stoa_protocol::tagged::Tag;
-use stoa_protocol::{ErrorBody, ErrorCode, METADATA_PARTITION, MapVersion, NodeId, PartitionId, ReplicaId};
+use stoa_protocol::{
+    ErrorBody, ErrorCode, FeatureGroup, METADATA_PARTITION, MapVersion, NodeId, PartitionId, ReplicaId,
+};
 
 use crate::command::Join;
 use crate::lifecycle::set_member;

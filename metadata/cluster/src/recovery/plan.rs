@@ -3,12 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stoa_catalog::{Principal, Visibility};
-use stoa_protocol::catalog::FeatureGroup;
-use stoa_protocol::codec::Wire;
 use stoa_protocol::map::{ReplicaInfo, find_partition};
 use stoa_protocol::message::MoveStage;
 use stoa_protocol::recovery::{Inventory, LostQuorum, NAMED_GROUPS_MAX, RecoveryPlan, Remedy, Survivor};
-use stoa_protocol::{FeatureGroupId, METADATA_PARTITION, NodeId, PartitionId};
+use stoa_protocol::{FeatureGroup, FeatureGroupId, METADATA_PARTITION, NodeId, PartitionId, Wire};
 
 use super::{NewVoters, Recover};
 use crate::ClusterMetadata;

@@ -9,8 +9,7 @@ use stoa_protocol::{Feature, FeatureType, MapVersion, OnExpired, PartitionSetId,
 use super::*;
 use crate::access::permissions::Principal;
 use crate::context::ApplyContext;
-use crate::state::entries::Federation;
-use crate::state::names::subject_of;
+use crate::state::{Federation, subject_of};
 use crate::test_support::{group, state};
 
 /// `age`, then counts of all events, of ages and of adults.
