@@ -4,6 +4,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use stoa_env::Transport;
+use stoa_protocol::about::Subject;
+use stoa_protocol::added_operations::GetDataHealth;
+use stoa_protocol::data_health::DataHealth;
+use stoa_protocol::federation::Location;
 use stoa_protocol::health::ClusterHealth;
 use stoa_protocol::hydration::{HYDRATION, Hydration, WANTS_HYDRATION};
 use stoa_protocol::message::{Empty, Kind, MemoryUsageAnswer, VersionAnswer};
@@ -11,6 +15,7 @@ use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{NodeId, Wire};
 
+use crate::admin::gather::Gathered;
 use crate::cluster::client::{Client, NODE_LIMIT, nodes_by_preference};
 use crate::cluster::leader_call::ASSESSMENT_LIMIT;
 use crate::error::{AdminError, admin_error, check_deadline};
@@ -18,6 +23,9 @@ use crate::error::{AdminError, admin_error, check_deadline};
 const PING_LIMIT: Duration = Duration::from_secs(1);
 /// How long a node gets to confirm a metadata version.
 const CONFIRM_LIMIT: Duration = Duration::from_secs(3);
+
+/// How long a member has for its data health report. It covers one of its nodes being down.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(6);
 
 impl<T: Transport> Client<T> {
     /// The health of every node, assessed now. It works without a metadata leader.
@@ -101,6 +109,48 @@ impl<T: Transport> Client<T> {
         let confirm = |node| async move { self.fetch_map(node, limit).await.err().map(|why| (node, why.to_string())) };
         let nodes: Vec<NodeId> = self.map().nodes.iter().map(|node| node.id).collect();
         Ok(join_all(nodes.into_iter().map(confirm)).await.into_iter().flatten().collect())
+    }
+
+    /// This cluster's report on a project, feature group or view, or on everything that the caller may see.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected if the caller may not see the subject, or before cluster version 18.
+    pub async fn data_health(&self, subject: Option<&Subject>, deadline: Duration) -> Result<DataHealth, AdminError> {
+        self.ask_added::<GetDataHealth>("data health request", &subject.cloned(), deadline).await
+    }
+
+    /// Like [`Self::data_health`], from this cluster and, in a home cluster, from the members concerned. Each report
+    /// comes with the name of its cluster, which is empty for a standalone one.
+    ///
+    /// # Errors
+    /// [`AdminError`] if this cluster fails.
+    pub async fn all_data_health(
+        &self,
+        subject: Option<&Subject>,
+        deadline: Duration,
+    ) -> Result<Gathered<Vec<(String, DataHealth)>>, AdminError> {
+        let (own, federation) = (self.data_health(subject, deadline).await?, self.federation().await?);
+        let mut all = Gathered { found: vec![(federation.name.clone(), own)], missing: Vec::new() };
+        let project = subject.and_then(Subject::project);
+        if !federation.is_home() || !self.inner.shared.transport.reaches_other_clusters() {
+            let primary = project.and_then(|project| federation.elsewhere(project));
+            all.missing.extend(primary.map(|name| (name.to_owned(), "ask that cluster or the home cluster".into())));
+            return Ok(all);
+        }
+        let is_wanted = |cluster: &str| {
+            let is_there = |Location { definition, .. }: &Location| {
+                project.is_none_or(|name| name == definition.project) && definition.clusters().any(|of| of == cluster)
+            };
+            cluster != federation.name && federation.projects.iter().any(is_there)
+        };
+        let ask = |client: Self| async move { client.data_health(subject, deadline).await };
+        for (cluster, answer) in self.ask_clusters(&federation, is_wanted, REPORT_TIMEOUT.min(deadline), ask).await {
+            match answer {
+                Ok(report) => all.found.push((cluster, report)),
+                Err(error) => all.missing.push((cluster, error.message)),
+            }
+        }
+        Ok(all)
     }
 
     async fn ask_version(

@@ -5,7 +5,6 @@
 //! `definitions.rs` or `nodes.rs`.
 
 pub(crate) mod backup;
-pub(crate) mod data_health;
 pub(crate) mod definitions;
 pub mod drops;
 pub(crate) mod erasures;
@@ -20,7 +19,6 @@ pub(crate) mod offline;
 pub(crate) mod partition_queries;
 pub(crate) mod records;
 pub(crate) mod recovery;
-pub(crate) mod repartitions;
 pub(crate) mod sample;
 pub(crate) mod sources;
 pub(crate) mod statistics;

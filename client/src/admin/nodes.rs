@@ -1,4 +1,4 @@
-//! Replaces replicas, and asks single nodes about their state.
+//! Replaces replicas, splits and merges partitions, and asks nodes about their state and memory usage.
 
 use std::cmp::Reverse;
 use std::net::SocketAddr;
@@ -13,12 +13,13 @@ use stoa_protocol::message::{
     AbortMove, DigestAnswer, DigestRequest, Empty, Kind, MemoryUsageAnswer, NodeMemory, NodeStatus, PlacementAnswer,
     PlacementRequest, ReplaceNode, ReplaceReplica,
 };
+use stoa_protocol::repartition::{Repartition, RepartitionRequest, RepartitionsAnswer};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::traffic::TrafficAnswer;
-use stoa_protocol::{NodeId, PartitionId, Wire};
+use stoa_protocol::{NodeId, PartitionId, PartitionSetId, Wire};
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::{AdminError, CallError, admin_error, check_deadline};
+use crate::error::{AdminError, CallError, admin_error, check_deadline, local_error};
 
 /// The memory of the caller's projects in a cluster.
 #[derive(Debug, Clone, Default)]
@@ -96,6 +97,55 @@ impl<T: Transport> Client<T> {
         Ok((response.message, response.fields.value(USAGE)?.map(|usage| usage.projects)))
     }
 
+    /// Splits a partition in two. It returns once the metadata group has committed the split, which then runs in the
+    /// background. Repeating the call changes nothing.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected if there is no such partition, or another of its set is being split or merged.
+    pub async fn split(&self, partition: PartitionId, deadline: Duration) -> Result<Repartition, AdminError> {
+        self.begin_repartition("split", RepartitionRequest::Split(partition), deadline).await
+    }
+
+    /// Merges a partition with the next one of its set. Otherwise it is like [`split`](Self::split).
+    ///
+    /// # Errors
+    /// As for [`split`](Self::split).
+    pub async fn merge(&self, partition: PartitionId, deadline: Duration) -> Result<Repartition, AdminError> {
+        self.begin_repartition("merge", RepartitionRequest::Merge(partition), deadline).await
+    }
+
+    /// Aborts a split or merge by its ID.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected if the new partitions have already taken over.
+    pub async fn abort_repartition(&self, id: PartitionSetId, deadline: Duration) -> Result<(), AdminError> {
+        self.repartition("request to abort the split or merge", RepartitionRequest::Abort(id), deadline).await.map(drop)
+    }
+
+    async fn begin_repartition(
+        &self,
+        what: &'static str,
+        asked: RepartitionRequest,
+        deadline: Duration,
+    ) -> Result<Repartition, AdminError> {
+        let unfit = || local_error(format!("the {what} is missing from the response"));
+        self.repartition(what, asked, deadline)
+            .await?
+            .pop()
+            .ok_or_else(|| admin_error(what, unfit(), Duration::ZERO, 1))
+    }
+
+    async fn repartition(
+        &self,
+        what: &'static str,
+        asked: RepartitionRequest,
+        deadline: Duration,
+    ) -> Result<Vec<Repartition>, AdminError> {
+        let answer: RepartitionsAnswer = self.ask_metadata(what, Kind::Repartition, &asked, deadline).await?;
+        self.inner.shared.observe_version(answer.version);
+        Ok(answer.repartitions)
+    }
+
     async fn change_placement(
         &self,
         what: &'static str,
@@ -112,8 +162,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`].
     pub async fn status(&self, node: NodeId, deadline: Duration) -> Result<NodeStatus, AdminError> {
-        let to = self.peer(node)?;
-        self.ask("status request", to, Kind::Status, &Empty, deadline).await
+        self.ask("status request", self.peer(node)?, Kind::Status, &Empty, deadline).await
     }
 
     /// The status of the node at an address, whether or not it is in the map.
@@ -129,8 +178,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected by nodes of earlier releases, which do not support the request.
     pub async fn memory(&self, node: NodeId, deadline: Duration) -> Result<NodeMemory, AdminError> {
-        let to = self.peer(node)?;
-        self.ask("memory usage request", to, Kind::Memory, &Empty, deadline).await
+        self.ask("memory usage request", self.peer(node)?, Kind::Memory, &Empty, deadline).await
     }
 
     /// How close a node is to its memory limit, and how much memory its process uses.
@@ -138,8 +186,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected by nodes of earlier releases, which do not support the request.
     pub async fn memory_usage(&self, node: NodeId, deadline: Duration) -> Result<MemoryUsageAnswer, AdminError> {
-        let to = self.peer(node)?;
-        self.ask("free memory request", to, Kind::Room, &Empty, deadline).await
+        self.ask("free memory request", self.peer(node)?, Kind::Room, &Empty, deadline).await
     }
 
     /// Statistics on the requests that a node has served in the last hour.
@@ -155,8 +202,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected by nodes of earlier releases, which do not support the request.
     pub async fn open_projects(&self, node: NodeId, deadline: Duration) -> Result<OpenAnswer, AdminError> {
-        let to = self.peer(node)?;
-        self.ask("request for open projects", to, Kind::Open, &Empty, deadline).await
+        self.ask("request for open projects", self.peer(node)?, Kind::Open, &Empty, deadline).await
     }
 
     /// A node's audit log from a given record on: who changed what, and who was denied access.
@@ -169,8 +215,7 @@ impl<T: Transport> Client<T> {
         request: &AuditRequest,
         deadline: Duration,
     ) -> Result<AuditAnswer, AdminError> {
-        let to = self.peer(node)?;
-        self.ask("audit request", to, Kind::Audit, request, deadline).await
+        self.ask("audit request", self.peer(node)?, Kind::Audit, request, deadline).await
     }
 
     /// The logical digests of a node's replica of a partition.
@@ -183,8 +228,7 @@ impl<T: Transport> Client<T> {
         partition: PartitionId,
         deadline: Duration,
     ) -> Result<DigestAnswer, AdminError> {
-        let to = self.peer(node)?;
-        self.ask("digest request", to, Kind::Digest, &DigestRequest { partition }, deadline).await
+        self.ask("digest request", self.peer(node)?, Kind::Digest, &DigestRequest { partition }, deadline).await
     }
 
     pub(crate) async fn ask<R: Wire, A: Wire>(

@@ -125,9 +125,13 @@ impl<T: Transport> Client<T> {
     /// API keys or tokens from its own callers.
     #[must_use]
     pub fn on_behalf(&self, caller: Caller) -> Self {
-        let Inner { shared, tasks, origin } = &*self.inner;
-        let shared = Arc::new(shared.on_behalf(watch::Sender::new(caller)));
-        Self { inner: Arc::new(Inner { shared, tasks: tasks.clone(), origin: origin.clone() }) }
+        self.with_shared(self.inner.shared.on_behalf(watch::Sender::new(caller)))
+    }
+
+    /// A handle with other per-handle state, and the same background tasks and origin.
+    pub(crate) fn with_shared(&self, shared: Shared<T>) -> Self {
+        let Inner { tasks, origin, .. } = &*self.inner;
+        Self { inner: Arc::new(Inner { shared: Arc::new(shared), tasks: tasks.clone(), origin: origin.clone() }) }
     }
 
     /// A client that shares only its transport with this one, and no locks: for the threads of a node's HTTP server.

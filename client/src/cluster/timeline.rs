@@ -22,7 +22,7 @@ use stoa_protocol::timeline::{
 use stoa_protocol::{ClusterMap, DecodeError, ErrorBody, ErrorCode, MapVersion, Position, Wire};
 
 use crate::cluster::bootstrap::check_map;
-use crate::cluster::client::{Client, Inner, NODE_LIMIT, SEED_LIMIT, nodes_by_preference};
+use crate::cluster::client::{Client, NODE_LIMIT, SEED_LIMIT, nodes_by_preference};
 use crate::cluster::exchange::{RequestParams, exchange_untraced};
 use crate::cluster::shared::Shared;
 use crate::error::{CallError, ReadError};
@@ -102,9 +102,7 @@ impl<T: Transport> Client<T> {
     }
 
     fn with_scope(&self, scope: HandleScope) -> Self {
-        let Inner { shared, tasks, origin } = &*self.inner;
-        let shared = Arc::new(shared.with_scope(scope));
-        Self { inner: Arc::new(Inner { shared, tasks: tasks.clone(), origin: origin.clone() }) }
+        self.with_shared(self.inner.shared.with_scope(scope))
     }
 }
 

@@ -70,7 +70,7 @@ pub(crate) struct Permits(Mutex<BTreeMap<PartitionId, Weak<Semaphore>>>);
 
 impl Permits {
     pub(crate) fn of(&self, partition: PartitionId) -> Arc<Semaphore> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = locked(&self.0);
         all.get(&partition).and_then(Weak::upgrade).unwrap_or_else(|| {
             let permits = Arc::new(Semaphore::new(PARTITION_REQUESTS_MAX));
             all.retain(|_, used| used.strong_count() > 0);

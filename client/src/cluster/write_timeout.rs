@@ -3,12 +3,13 @@
 //! A busy leader still commits the first copy, so a timeout that is too short doubles every write and slows the leader
 //! further. The timeout therefore follows the latency of recent writes and the number of writes in flight.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use stoa_env::BootTime;
 
 use crate::cluster::client::NODE_LIMIT;
+use crate::cluster::write_queues::locked;
 
 /// The remembered latency of a slow write halves in this time.
 const HALF_LIFE: Duration = Duration::from_secs(4);
@@ -25,19 +26,15 @@ pub(crate) struct WriteTimeout(Mutex<(Duration, BootTime)>);
 impl WriteTimeout {
     /// The timeout for a write that is sent now, while `others` are in flight.
     pub fn limit(&self, others: u32, now: BootTime) -> Duration {
-        (NODE_LIMIT + PER_WRITE * others.min(OTHERS_MAX)).max(decayed(*self.lock(), now) * 2)
+        (NODE_LIMIT + PER_WRITE * others.min(OTHERS_MAX)).max(decayed(*locked(&self.0), now) * 2)
     }
 
     /// Records the latency of a successful attempt. Failures are not recorded, because they can take any time.
     pub fn on_answer(&self, took: Duration, now: BootTime) {
-        let mut slowest = self.lock();
+        let mut slowest = locked(&self.0);
         if took > decayed(*slowest, now) {
             *slowest = (took, now);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, (Duration, BootTime)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

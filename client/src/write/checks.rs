@@ -9,7 +9,6 @@ use stoa_protocol::checks::{CheckResults, Checker, Checks, Rejection, WriteMark}
 use stoa_protocol::message::{Empty, Kind, NodeStatus};
 use stoa_protocol::versions::QUALITY_VERSION;
 
-use crate::cluster::client::{Client, Inner};
 use crate::error::RowsError;
 use crate::write::writer::Group;
 
@@ -19,7 +18,7 @@ impl<T: Transport> Group<T> {
         &self.checker
     }
 
-    /// Adds the checks to a handle from [`Client::group_of`].
+    /// Adds the checks to a handle from [`Client::group_of`](crate::Client::group_of).
     #[must_use]
     pub fn with_checks(mut self, checks: &Checks) -> Self {
         self.checker = Arc::new(Checker::new(checks, self.definition()));
@@ -29,12 +28,11 @@ impl<T: Transport> Group<T> {
     /// A handle whose writes carry a mark, as do those of the handles that its client opens.
     #[must_use]
     pub fn marked(mut self, mark: WriteMark) -> Self {
-        let Inner { shared, tasks, origin } = &*self.client.inner;
+        let shared = &self.client.inner.shared;
         let mut shared = shared.with_scope(shared.scope);
         // Its batches must not share a request with unmarked ones.
         (shared.mark, shared.queues) = (Some(mark), Arc::default());
-        self.client =
-            Client { inner: Arc::new(Inner { shared: shared.into(), tasks: tasks.clone(), origin: origin.clone() }) };
+        self.client = self.client.with_shared(shared);
         self
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use stoa_client::{AdminError, Group, RunningLoad, WriteError};
 use stoa_env::Transport;
 use stoa_files::TableRead;
@@ -12,10 +13,10 @@ use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, FeatureGroup, Wire};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::eviction::log_ends;
-use super::identity::format_options;
+use super::identity::{CONCURRENT_QUERIES_MAX, format_options};
 use super::repeat::{Repeat, finished_run};
 use super::replacement::Replacement;
-use super::start::await_leader_clocks;
+use super::run::partitions_of;
 use super::{InputStats, LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, Replaced, details};
 
 /// How long a load waits for an optional field of its record. It must not depend on the metadata group.
@@ -325,4 +326,25 @@ pub(super) fn failed(group: &FeatureGroup) -> impl Fn(AdminError) -> LoadFailure
         };
         LoadFailure::Group(WriteError::Group { group: format!("a generation of {}", group.full_name()), error })
     }
+}
+
+/// Waits until every partition leader's clock has passed the start of a record. `None` if that cannot be confirmed.
+///
+/// The start must be earlier than all writes of the load, so that a rollback to that time undoes them. The metadata
+/// leader dates the start, partition leaders date the writes, and their clocks can differ slightly.
+async fn await_leader_clocks<T: Transport>(group: &Group<T>, record: u64) -> Option<()> {
+    let client = group.client();
+    let loads = client.loads(&group.definition().full_name()).await.ok()?.loads;
+    let started_us = loads.iter().find(|load| load.id == record)?.started_us;
+    let partitions = Vec::from_iter(partitions_of(group).ok()?.partitions.iter().map(|partition| partition.id));
+    let waits = stream::iter(partitions).map(|partition| async move {
+        loop {
+            let now_us = client.newest_session(partition, 0, RECORD_LIMIT).await.ok()??.time_us;
+            if now_us > started_us {
+                return Some(());
+            }
+            stoa_env::sleep(Duration::from_micros(started_us.abs_diff(now_us) + 1)).await;
+        }
+    });
+    waits.buffer_unordered(CONCURRENT_QUERIES_MAX).collect::<Vec<_>>().await.into_iter().collect()
 }

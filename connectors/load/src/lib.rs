@@ -43,7 +43,6 @@ mod run;
 mod sender;
 mod session_writer;
 mod sources;
-mod start;
 mod table;
 
 pub use batcher::{Batcher, ReadyBatch};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use stoa_protocol::{FeatureGroup, RowOp, ValueColumn};
 use xxhash_rust::xxh3::Xxh3Default;
@@ -21,6 +21,7 @@ use crate::origin::{File, Origin, Stamp};
 use crate::parquet_file::{self, ParquetHeader, ScanDepth};
 use crate::parts::PartFile;
 use crate::read_ahead::ReadAhead;
+use crate::remote::locked;
 use crate::row::{ColumnChunk, RowCheck};
 use crate::table::DataFile;
 use crate::value_format::{Hints, LabelRole, ValueFormat};
@@ -345,7 +346,7 @@ impl Part {
             Contents::Csv(csv) => {
                 let (blocks, table) = (Mutex::new(csv.0.blocks_of(self.reopen()?)?), csv.1.clone());
                 ReadAhead::new(self.stamp.bytes, 1, move |task| {
-                    let block = task.in_order(0, || blocks.lock().unwrap_or_else(PoisonError::into_inner).next())??;
+                    let block = task.in_order(0, || locked(&blocks).next())??;
                     Some(block.map(|block| table.rows(&block, &columns, &check)))
                 })
             }
@@ -425,7 +426,7 @@ fn empty_inference(
 fn infer_table(csv: &CsvFile, empty: &TableInference, bytes: u64) -> Result<TableInference, LoadError> {
     let (blocks, new) = (Mutex::new(csv.blocks()?), empty.clone());
     let inferences = ReadAhead::new(bytes, 1, move |task| {
-        let block = task.in_order(0, || blocks.lock().unwrap_or_else(PoisonError::into_inner).next())??;
+        let block = task.in_order(0, || locked(&blocks).next())??;
         Some(block.map(|block| {
             let mut inference = new.clone();
             inference.observe(&block);
@@ -480,8 +481,4 @@ fn digest_of(file: File, path: &Path) -> Result<u128, LoadError> {
     blocks.collect::<Result<(), _>>()?;
     let digest = locked(&hash).digest128();
     Ok(digest)
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

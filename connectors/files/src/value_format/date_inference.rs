@@ -36,9 +36,7 @@ impl DateInference {
             return;
         }
         let example = |slot: &mut Option<Example>| {
-            if slot.is_none() {
-                *slot = Some(Example::new(text, line));
-            }
+            slot.get_or_insert_with(|| Example::new(text, line));
         };
         example(&mut self.first);
         for (order, counterexamples) in ORDERS.into_iter().zip(&mut self.counterexamples) {

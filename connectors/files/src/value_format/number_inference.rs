@@ -77,9 +77,7 @@ impl NumberInference {
             (_, false) => &mut self.comma,
             (_, true) => &mut self.ambiguous_comma,
         };
-        if slot.is_none() {
-            *slot = Some(Example::new(text, line));
-        }
+        slot.get_or_insert_with(|| Example::new(text, line));
     }
 
     /// Observes a number with several separators, an exponent or a currency, or text that is not a number.
@@ -110,9 +108,7 @@ impl NumberInference {
         // Dates and version numbers also have separators, but are not evidence.
         if parts.plain(sign).is_some() {
             let slot = if sign == DecimalSign::Point { &mut self.point } else { &mut self.comma };
-            if slot.is_none() {
-                *slot = Some(Example::new(text, line));
-            }
+            slot.get_or_insert_with(|| Example::new(text, line));
         }
     }
 

@@ -1,17 +1,19 @@
-//! The [extensions](stoa_protocol::extension) of definitions. They are stored by name, and removed with their
-//! definition.
+//! The [extensions](stoa_protocol::extension) of definitions, such as the [checks](stoa_protocol::checks) of a feature
+//! group. They are stored by name, and removed with their definition.
 
 use std::sync::Arc;
 
-use stoa_protocol::ErrorBody;
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::checks::Checks;
 use stoa_protocol::codec::{DecodeError, Reader, get_list};
 use stoa_protocol::extension::{ExtensionMap, Extensions};
 use stoa_protocol::memory_quota::MemoryQuota;
+use stoa_protocol::{ErrorBody, FeatureGroup};
 
+use crate::access::permissions::{Principal, Visibility};
 use crate::error::bad_request;
-use crate::state::{Catalog, chunks};
+use crate::state::{Catalog, chunks, subject_of};
 
 impl Catalog {
     /// The extensions of a definition, if it has any.
@@ -97,6 +99,37 @@ impl Catalog {
         Ok(())
     }
 
+    /// The checks of a feature group, which apply to all of its generations.
+    pub fn checks(&self, group: &FeatureGroup) -> Checks {
+        self.extensions(&subject_of(group)).and_then(|of| of.value().ok()?).unwrap_or_default()
+    }
+
+    /// The checks, if the caller may see the whole feature group. They can name features that a grant does not include.
+    pub fn visible_checks(&self, principal: &Principal, group: &FeatureGroup) -> Checks {
+        if self.visibility(principal, group) == Visibility::All { self.checks(group) } else { Checks::default() }
+    }
+
+    /// As [`Self::set_extensions`], for a restored or rolled back definition. Checks of features that it lacks are
+    /// removed.
+    ///
+    /// # Errors
+    /// If another extension does not fit.
+    pub fn set_restored_extensions(
+        &mut self,
+        definition: &Definition,
+        wanted: &ExtensionMap,
+    ) -> Result<bool, ErrorBody> {
+        if let (Definition::Group(group), Some(subject)) = (definition, definition.subject())
+            && let Some(mut options) = wanted.get(&subject).or(self.extensions(&subject)).cloned()
+            && let Some(mut checks) = options.value::<Checks>()?
+        {
+            checks.all.retain(|check| check.fits(&group.features).is_ok());
+            set_checks(&mut options, &checks);
+            return self.set_extensions(definition, &[(subject, options)].into());
+        }
+        self.set_extensions(definition, wanted)
+    }
+
     pub(crate) fn put_extensions(&mut self, entry: Arc<(Subject, Extensions)>) {
         match entry.1.is_empty() {
             true => self.extensions.remove(&entry.0),
@@ -107,4 +140,8 @@ impl Catalog {
     pub(crate) fn has_same_extensions(&self, other: &Self, id: &DefinitionId) -> bool {
         !matches!(id, DefinitionId::Of(subject) if self.extensions(subject) != other.extensions(subject))
     }
+}
+
+pub(crate) fn set_checks(options: &mut Extensions, checks: &Checks) {
+    if checks.all.is_empty() { options.remove::<Checks>() } else { options.set(checks) }
 }

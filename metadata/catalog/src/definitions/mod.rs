@@ -4,10 +4,9 @@
 //! definitions, and at `transaction.rs` for atomic changes. `views.rs`, `lookups.rs` and `on_demand.rs` validate views.
 
 mod backup;
-pub(crate) mod checks;
 pub(crate) mod define;
 mod drops;
-mod extensions;
+pub(crate) mod extensions;
 mod histories;
 mod lookups;
 mod offline;

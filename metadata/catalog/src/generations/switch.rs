@@ -8,7 +8,7 @@ use stoa_protocol::versions::MEMBER_ROLLBACK_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
 use crate::context::ApplyContext;
-use crate::definitions::checks::set_checks;
+use crate::definitions::extensions::set_checks;
 use crate::error::{bad_request, reject};
 use crate::federation::can_become;
 use crate::state::{Catalog, HiddenGeneration, KnownGroup, subject_of};

@@ -1,9 +1,8 @@
 //! Kafka sources: their definitions, epochs and control state. Their checkpoints are in [`crate::SourceProgress`].
 
 mod aggregates;
+mod options;
 pub(crate) mod progress;
-mod shapes;
-mod streams;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

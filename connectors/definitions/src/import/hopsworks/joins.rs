@@ -15,6 +15,7 @@ use crate::import::{is_set, list, sanitize, text};
 pub(super) type Column = (usize, String);
 
 /// A group in the query of a view.
+#[derive(Default)]
 pub(super) struct Join<'a> {
     pub group: &'a Json,
     pub prefix: &'a str,
@@ -46,13 +47,9 @@ pub(super) fn joins<'a>(view: &'a Json, groups: &BTreeMap<u64, &'a Json>) -> Res
         joins.push(Join {
             group: group["id"].as_u64().and_then(|id| groups.get(&id).copied()).unwrap_or(group),
             prefix: text(&join["prefix"]),
-            keys: BTreeMap::new(),
-            links: BTreeMap::new(),
-            original_names: Vec::new(),
             exported: join,
             nested: (parent > 0).then_some(parent),
-            ignored_keys: Vec::new(),
-            round: 0,
+            ..Join::default()
         });
     }
     keys.iter().try_for_each(|key| add_serving_key(&mut joins, key))?;
