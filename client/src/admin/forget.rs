@@ -176,8 +176,8 @@ impl<T: Transport> Client<T> {
         // Iterate by index, because a closure that takes a reference would keep this future from being `Send`.
         let purges = stream::iter(0..plan.groups.len()).map(|at| purge.group(&plan.groups[at]));
         let groups: Vec<_> = purges.buffered(CONCURRENCY).collect().await;
-        let (mut later, ours) = (BTreeMap::new(), BTreeSet::from_iter(&hashes));
-        for &(hash, us) in groups.iter().flat_map(|group| &group.later).filter(|(hash, _)| ours.contains(hash)) {
+        let (mut later, requested) = (BTreeMap::new(), BTreeSet::from_iter(&hashes));
+        for &(hash, us) in groups.iter().flat_map(|group| &group.later).filter(|(hash, _)| requested.contains(hash)) {
             later.entry(hash).and_modify(|known| *known = us.max(*known)).or_insert(us);
         }
         if !later.is_empty() {
@@ -265,7 +265,7 @@ impl<T: Transport> Purge<'_, T> {
     }
 
     async fn try_group(&self, name: &str, kind: Kind, erased: &mut ErasedGroup) -> Result<(), WriteError> {
-        let (shared, opened, mut end) = (&self.client.inner.shared, self.client.group(name).await?, None);
+        let (shared, opened, mut retry_until) = (&self.client.inner.shared, self.client.group(name).await?, None);
         let group = opened.definition();
         erased.late_horizon_us = group.late_horizon_us;
         loop {
@@ -288,7 +288,7 @@ impl<T: Transport> Purge<'_, T> {
             }
             let Some(error) = failure else { return Ok(()) };
             let is_final = error.class() == ErrorClass::Reject && !is_sealed(&error);
-            if is_final || shared.now() >= *end.get_or_insert(shared.now().plus(RETRY_LIMIT)) {
+            if is_final || shared.now() >= *retry_until.get_or_insert(shared.now().plus(RETRY_LIMIT)) {
                 return Err(error);
             }
             shared.want_map(MapVersion(map.version.0 + 1));

@@ -45,8 +45,9 @@ impl<T: Transport> Client<T> {
             if is_wanted(&cluster.name) {
                 calls.push(Box::pin(async {
                     let answer = stoa_env::timeout(limit, self.ask_cluster(federation, cluster, &ask)).await;
-                    let late = |_| Err(ErrorBody::new(ErrorCode::NotReady, format!("no response within {limit:.1?}")));
-                    (cluster.name.clone(), answer.unwrap_or_else(late))
+                    let timed_out =
+                        |_| Err(ErrorBody::new(ErrorCode::NotReady, format!("no response within {limit:.1?}")));
+                    (cluster.name.clone(), answer.unwrap_or_else(timed_out))
                 }));
             }
         }
@@ -139,8 +140,9 @@ impl<T: Transport> Client<T> {
             return Ok(all);
         }
         let is_wanted = |cluster: &str| {
-            let mut there = federation.projects.iter().map(|of| &of.definition).filter(|of| of.cluster == cluster);
-            cluster != federation.name && there.any(|of| projects.is_empty() || projects.contains(&of.project.as_str()))
+            let mut hosted = federation.projects.iter().map(|of| &of.definition).filter(|of| of.cluster == cluster);
+            cluster != federation.name
+                && hosted.any(|of| projects.is_empty() || projects.contains(&of.project.as_str()))
         };
         // Part of the deadline is left for the caller to respond.
         let answers = self.ask_clusters(&federation, is_wanted, MEMBER_LIMIT.min(deadline * 3 / 4), ask).await;

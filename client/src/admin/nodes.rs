@@ -128,11 +128,11 @@ impl<T: Transport> Client<T> {
         asked: RepartitionRequest,
         deadline: Duration,
     ) -> Result<Repartition, AdminError> {
-        let unfit = || local_error(format!("the {what} is missing from the response"));
+        let missing = || local_error(format!("the {what} is missing from the response"));
         self.repartition(what, asked, deadline)
             .await?
             .pop()
-            .ok_or_else(|| admin_error(what, unfit(), Duration::ZERO, 1))
+            .ok_or_else(|| admin_error(what, missing(), Duration::ZERO, 1))
     }
 
     async fn repartition(

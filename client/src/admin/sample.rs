@@ -74,17 +74,18 @@ impl<T: Transport> Client<T> {
         let mut sample = Sample { partitions_missing: shares.keys().copied().collect(), ..Sample::default() };
         let (mut tried, mut failed) = (BTreeSet::new(), BTreeMap::new());
         loop {
-            let mut asked: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
+            let mut by_node: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
             for partition in partitions.iter().filter(|partition| sample.partitions_missing.contains(&partition.id)) {
                 let nodes = partition.replicas.iter().map(|replica| replica.node);
-                let left = nodes.filter(|node| !failed.contains_key(node) && !tried.contains(&(partition.id, *node)));
+                let candidates =
+                    nodes.filter(|node| !failed.contains_key(node) && !tried.contains(&(partition.id, *node)));
                 // A node weights its partitions by their rows, so the fewer nodes, the more even the sample.
-                if let Some(node) = left.min_by_key(|node| !asked.contains_key(node)) {
+                if let Some(node) = candidates.min_by_key(|node| !by_node.contains_key(node)) {
                     tried.insert((partition.id, node));
-                    asked.entry(node).or_default().push(partition.id);
+                    by_node.entry(node).or_default().push(partition.id);
                 }
             }
-            if asked.is_empty() {
+            if by_node.is_empty() {
                 break;
             }
             let ask = |(node, partitions): (NodeId, Vec<PartitionId>)| {
@@ -94,7 +95,7 @@ impl<T: Transport> Client<T> {
                 let request = Tagged { message, fields: fields.clone() };
                 async move { (node, self.sample_at(node, &request).await) }
             };
-            for (node, answer) in join_all(asked.into_iter().map(ask)).await {
+            for (node, answer) in join_all(by_node.into_iter().map(ask)).await {
                 match answer {
                     Ok(Tagged { message: part, fields }) => {
                         sample.details.extend(fields.value(DETAILS)?);

@@ -48,7 +48,7 @@ impl<T: Transport> Client<T> {
         reports.all = counts.to_vec();
         request.fields.set(OPTIONS_VERSION, Some(&SUPPORTED_VERSIONS.1));
         request.fields.set(COUNTS, Some(&reports));
-        self.ask_tagged("progress report", Kind::ReportSources.into(), request, deadline).await
+        self.ask_metadata_tagged("progress report", Kind::ReportSources.into(), request, deadline).await
     }
 
     /// Stores a worker's checkpoints. Reports about other epochs, or sources that the caller may not run, are ignored.
@@ -80,7 +80,8 @@ impl<T: Transport> Client<T> {
         let fetch = |after| async move {
             let mut request = Tagged::from(Encoded(SourcesRequest { name: name.map(str::to_owned), after }.to_bytes()));
             request.fields.set(OPTIONS_VERSION, options_version.as_ref());
-            self.ask_tagged::<SourceDetails>("source status request", Kind::Sources.into(), request, deadline).await
+            self.ask_metadata_tagged::<SourceDetails>("source status request", Kind::Sources.into(), request, deadline)
+                .await
         };
         let mut all = fetch(None).await?;
         while all.answer.next.is_some() {

@@ -62,7 +62,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected unless the caller has a role in the group's project and may read all of its features.
     pub async fn examples(&self, group: &FeatureGroup) -> Result<Vec<Vec<KeyValue>>, AdminError> {
-        let answer = self.fetch_as_seen(Kind::Examples, &ExamplesRequest { group: group.id }).await;
+        let answer = self.fetch_unsynced(Kind::Examples, &ExamplesRequest { group: group.id }).await;
         let keys: KeyBlock =
             answer.map_err(|error| admin_error("request for example keys", error, OPEN_DEADLINE, 1))?;
         Ok(keys.iter().filter_map(|key| decode_key(&group.entity.key_types(), key).ok()).collect())
@@ -72,7 +72,7 @@ impl<T: Transport> Client<T> {
         let nodes: BTreeSet<NodeId> = self.map().nodes.iter().map(|node| node.id).collect();
         let partitions_missing = partitions.iter().map(|partition| partition.id).collect();
         let mut statistics = Statistics { partitions_missing, nodes_missing: nodes.clone(), ..Statistics::default() };
-        let mut asked: BTreeMap<NodeId, Vec<PartitionId>> = nodes.iter().map(|node| (*node, Vec::new())).collect();
+        let mut by_node: BTreeMap<NodeId, Vec<PartitionId>> = nodes.iter().map(|node| (*node, Vec::new())).collect();
         let mut failed = BTreeMap::new();
         // The first round asks all nodes. Later rounds ask the next replica of each partition that is still missing.
         for round in 0..partitions.iter().map(|partition| partition.replicas.len()).max().unwrap_or(1) {
@@ -81,13 +81,13 @@ impl<T: Transport> Client<T> {
                 if let Some(replica) =
                     partition.replicas.get(round).filter(|replica| !failed.contains_key(&replica.node))
                 {
-                    asked.entry(replica.node).or_default().push(partition.id);
+                    by_node.entry(replica.node).or_default().push(partition.id);
                 }
             }
             let ask = |(node, partitions)| async move {
                 (node, self.statistics_at(node, &StatisticsRequest { of: of.clone(), partitions }).await)
             };
-            for (node, answer) in join_all(std::mem::take(&mut asked).into_iter().map(ask)).await {
+            for (node, answer) in join_all(std::mem::take(&mut by_node).into_iter().map(ask)).await {
                 match answer {
                     Ok(answer) => statistics.take(node, answer),
                     Err(error) => _ = failed.insert(node, error),

@@ -35,23 +35,23 @@ pub(crate) async fn bootstrap<T: Transport>(
     let mut backoff = Backoff::default();
     let (mut last, mut tried) = (None, Vec::new());
     loop {
-        let mut unknown = None;
+        let mut lookup_error = None;
         for seed in seeds {
             let found = match stoa_env::timeout(deadline.since(clock.boot()), seed.resolve()).await {
                 Ok(Ok(found)) => found,
                 Ok(Err(error)) => {
-                    unknown = Some(format!("looking up {seed}: {error}"));
+                    lookup_error = Some(format!("looking up {seed}: {error}"));
                     continue;
                 }
                 Err(_elapsed) => {
-                    unknown = Some(format!("looking up {seed}: no response within {CONNECT_DEADLINE:?}"));
+                    lookup_error = Some(format!("looking up {seed}: no response within {CONNECT_DEADLINE:?}"));
                     continue;
                 }
             };
             for addr in found {
                 let limit = SEED_LIMIT.min(deadline.since(clock.boot()));
                 if limit.is_zero() {
-                    unknown = Some(format!("timed out before contacting {seed}"));
+                    lookup_error = Some(format!("timed out before contacting {seed}"));
                     continue;
                 }
                 if !tried.contains(&addr) {
@@ -74,7 +74,7 @@ pub(crate) async fn bootstrap<T: Transport>(
         let pause = backoff.pause(Duration::ZERO, entropy.next_u64());
         let waited = clock.boot().since(started);
         if waited + pause >= CONNECT_DEADLINE || !backoff.attempt() {
-            match (last, unknown) {
+            match (last, lookup_error) {
                 (Some(last), _) => return Err(ConnectError::NotReached { seeds: tried, waited, last }),
                 (None, Some(reason)) => return Err(ConnectError::Local { reason }),
                 (None, None) => return Err(ConnectError::NoSeeds),
@@ -117,13 +117,13 @@ pub(crate) async fn send_map_request<T: Transport>(
 
 /// Decodes a map, and checks that it has nodes and belongs to the cluster in the frame header.
 pub(crate) fn check_map(from: SocketAddr, cluster: ClusterId, body: &[u8]) -> Result<ClusterMap, CallError> {
-    let unfit = |what: String| CallError::Unfit { from, what };
-    let map = ClusterMap::from_bytes(body).map_err(|error| unfit(error.to_string()))?;
+    let unexpected = |what: String| CallError::Unfit { from, what };
+    let map = ClusterMap::from_bytes(body).map_err(|error| unexpected(error.to_string()))?;
     if map.cluster != cluster || map.cluster == ClusterId(0) {
-        return Err(unfit(format!("partition map of cluster {} in a frame from cluster {cluster}", map.cluster)));
+        return Err(unexpected(format!("partition map of cluster {} in a frame from cluster {cluster}", map.cluster)));
     }
     if map.nodes.is_empty() || !map.nodes.is_sorted_by(|a, b| a.id < b.id) {
-        return Err(unfit("partition map has missing or out-of-order nodes".to_owned()));
+        return Err(unexpected("partition map has missing or out-of-order nodes".to_owned()));
     }
     Ok(map)
 }

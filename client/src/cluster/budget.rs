@@ -21,12 +21,12 @@ pub struct HedgeBudget {
     tokens: u64,
     /// The cost of the hedges that were sent ahead of their share of the traffic. It is counted separately from
     /// `tokens`, so that it can verify that they enforce the limit.
-    ahead: u64,
+    unearned: u64,
 }
 
 impl Default for HedgeBudget {
     fn default() -> Self {
-        Self { tokens: HEDGE_BURST * TOKEN, ahead: 0 }
+        Self { tokens: HEDGE_BURST * TOKEN, unearned: 0 }
     }
 }
 
@@ -34,7 +34,7 @@ impl HedgeBudget {
     /// Counts a request that is not a hedge.
     pub fn earn(&mut self) {
         self.tokens = (self.tokens + HEDGE_PER_MILLE).min(HEDGE_BURST * TOKEN);
-        self.ahead = self.ahead.saturating_sub(HEDGE_PER_MILLE);
+        self.unearned = self.unearned.saturating_sub(HEDGE_PER_MILLE);
     }
 
     /// Pays for one extra request. Returns false if the budget is exhausted.
@@ -44,13 +44,13 @@ impl HedgeBudget {
             return false;
         }
         self.tokens = self.tokens.saturating_sub(TOKEN);
-        self.ahead += TOKEN;
+        self.unearned += TOKEN;
         true
     }
 
     /// The number of hedges that were sent ahead of their share of the traffic, rounded up.
     pub fn spent(&self) -> u64 {
-        self.ahead.div_ceil(TOKEN)
+        self.unearned.div_ceil(TOKEN)
     }
 
     /// Asserts that the budget holds no more than the burst.

@@ -34,11 +34,11 @@ pub const OPEN_DEADLINE: Duration = Duration::from_secs(5);
 
 /// How long to wait for the metadata group to report the latest catalog version. It covers an election. Without a
 /// quorum, the client has to rely on what the nodes know.
-const NEWEST_LIMIT: Duration = Duration::from_secs(2);
+const VERSION_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// After such a request has failed, it is skipped for this long. A service that starts without a metadata quorum then
 /// waits once, and not once for each view.
-const NEWEST_PAUSE: Duration = Duration::from_secs(10);
+const VERSION_SYNC_PAUSE: Duration = Duration::from_secs(10);
 
 /// The timeout for a request that another node could serve as well.
 pub(crate) const NODE_LIMIT: Duration = Duration::from_millis(300);
@@ -185,12 +185,12 @@ impl<T: Transport> Client<T> {
         if !shared.may_sync_version(started) {
             return;
         }
-        let end = started.plus(NEWEST_LIMIT);
+        let end = started.plus(VERSION_SYNC_TIMEOUT);
         match ask_metadata_leader(shared, Kind::Version, &Empty, end).await {
             Ok(VersionAnswer { version }) => shared.observe_version(version),
             Err(failure) => {
                 tracing::debug!(error = %failure.last, "could not get the latest catalog version");
-                shared.pause_version_sync(shared.now().plus(NEWEST_PAUSE));
+                shared.pause_version_sync(shared.now().plus(VERSION_SYNC_PAUSE));
             }
         }
     }
@@ -199,11 +199,15 @@ impl<T: Transport> Client<T> {
     /// before this call.
     pub(crate) async fn fetch<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
         self.sync_version().await;
-        self.fetch_as_seen(kind, request).await
+        self.fetch_unsynced(kind, request).await
     }
 
     /// Like [`Self::fetch`], but only guarantees the newest metadata version that this client has seen.
-    pub(crate) async fn fetch_as_seen<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
+    pub(crate) async fn fetch_unsynced<R: Wire, A: Wire + Send>(
+        &self,
+        kind: Kind,
+        request: &R,
+    ) -> Result<A, CallError> {
         let mut answer = None;
         self.fetch_encoded(kind, Encoded(request.to_bytes()), &mut decode_into(&mut answer)).await?;
         Ok(answer.expect("a successful call has decoded its response"))
@@ -255,8 +259,8 @@ impl<T: Transport> Client<T> {
             let retry_after = last.as_ref().and_then(CallError::refusal).map_or(0, |error| error.retry_after_ms);
             let retry_after = Duration::from_millis(u64::from(retry_after));
             let pause = backoff.pause(retry_after, shared.entropy.next_u64());
-            let over = shared.now().plus(pause) >= deadline || !backoff.attempt();
-            if let Some(last) = last.filter(|_| over) {
+            let is_exhausted = shared.now().plus(pause) >= deadline || !backoff.attempt();
+            if let Some(last) = last.filter(|_| is_exhausted) {
                 return Err(last);
             }
             // All nodes may be slow or far away, so the timeout grows.

@@ -36,23 +36,23 @@ impl<T: Transport> Client<T> {
     /// Fetches the records that have changed since the last call.
     pub(crate) async fn download(&self, list: &ListSummary, as_of: MapVersion) -> Result<Arc<Records>, AdminError> {
         let mut downloaded = self.inner.shared.erasures.0.lock().await;
-        let known = downloaded.entry(list.id.salt).or_default();
-        if known.as_of.epoch() != as_of.epoch() || self.inner.shared.is_rolled_back(known.as_of) {
-            *known = Arc::default();
+        let cached = downloaded.entry(list.id.salt).or_default();
+        if cached.as_of.epoch() != as_of.epoch() || self.inner.shared.is_rolled_back(cached.as_of) {
+            *cached = Arc::default();
         }
-        if known.revision >= list.revision {
-            return Ok(known.clone());
+        if cached.revision >= list.revision {
+            return Ok(cached.clone());
         }
-        let (records, mut next) = (Arc::make_mut(known), Some(KeyHash::default()));
+        let (records, mut next) = (Arc::make_mut(cached), Some(KeyHash::default()));
         while let Some(from) = next {
             let request = ListPageRequest { salt: list.id.salt, since: records.revision, from };
-            let page = self.fetch_as_seen::<_, ListPage>(Kind::ErasurePage, &request).await;
+            let page = self.fetch_unsynced::<_, ListPage>(Kind::ErasurePage, &request).await;
             let page = page.map_err(|error| admin_error(WHAT, error, OPEN_DEADLINE, 1))?;
             records.erased.extend(page.erased);
             next = page.next;
         }
         (records.revision, records.as_of) = (list.revision, as_of);
-        Ok(known.clone())
+        Ok(cached.clone())
     }
 }
 

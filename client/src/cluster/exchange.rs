@@ -79,10 +79,10 @@ async fn send_traced<T: Transport>(
     let traced = [&head.to_bytes()[..], &body].concat();
     let mut outcome = exchange_untraced(transport, to, params, (Kind::Traced.into(), &traced), limit, timeline).await;
     // The request was not executed. The cause may be the trace header, which adds bytes and which older nodes reject.
-    let is_unfit = |error: &CallError| {
+    let rejects_tracing = |error: &CallError| {
         matches!(error, CallError::TooLarge { .. }) || error.to_body().code == ErrorCode::BadRequest
     };
-    if outcome.as_ref().is_err_and(is_unfit) {
+    if outcome.as_ref().is_err_and(rejects_tracing) {
         outcome = exchange_untraced(transport, to, params, (params.kind, &body), limit, timeline).await;
     }
     span.error = outcome.as_ref().err().map(|error| format!("{:?}", error.to_body().code));
@@ -129,16 +129,19 @@ fn decode_response(
 }
 
 fn check_header(to: Peer, params: RequestParams, header: &FrameHeader) -> Result<(), CallError> {
-    let unfit = |what| Err(CallError::Unfit { from: to.addr, what });
+    let unexpected = |what| Err(CallError::Unfit { from: to.addr, what });
     if params.cluster != ClusterId(0) && header.cluster != params.cluster {
         return Err(CallError::WrongCluster { from: to.addr, wanted: params.cluster, found: header.cluster });
     }
     if header.request_id != params.request_id {
-        return unfit(format!("request ID is {}; expected {}", header.request_id, params.request_id));
+        return unexpected(format!("request ID is {}; expected {}", header.request_id, params.request_id));
     }
     let wanted = params.kind.number() | ANSWER;
     if header.kind != wanted && header.kind != KIND_ERROR {
-        return unfit(format!("message kind is {:#06x}; expected {wanted:#06x} or {KIND_ERROR:#06x}", header.kind));
+        return unexpected(format!(
+            "message kind is {:#06x}; expected {wanted:#06x} or {KIND_ERROR:#06x}",
+            header.kind
+        ));
     }
     Ok(())
 }

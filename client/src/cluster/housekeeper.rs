@@ -21,7 +21,7 @@ const MAP_PAUSE: Duration = Duration::from_millis(20);
 
 /// The pause between attempts to open spare connections. In a rolling restart, it is shorter than the time from one
 /// node's start until the next node may stop.
-const SPARE_PAUSE: Duration = Duration::from_millis(400);
+const SPARE_CONNECTION_INTERVAL: Duration = Duration::from_millis(400);
 
 /// How often an idle client checks for a newer map.
 const IDLE_POLL: Duration = Duration::from_secs(10);
@@ -66,7 +66,7 @@ async fn ping<T: Transport>(shared: &Shared<T>, node: NodeId) {
 /// may take longer and continues in the background.
 async fn spare_connection_loop<T: Transport>(shared: &Shared<T>) {
     loop {
-        stoa_env::sleep(SPARE_PAUSE).await;
+        stoa_env::sleep(SPARE_CONNECTION_INTERVAL).await;
         join_all(unconnected(shared).into_iter().map(|node| ping(shared, node))).await;
     }
 }
@@ -80,9 +80,9 @@ fn unconnected<T: Transport>(shared: &Shared<T>) -> Vec<NodeId> {
         nodes.retain(|node| !peers.is_ejected(*node));
         nodes
     };
-    let lacks =
+    let is_unconnected =
         |node: &NodeId| routes.peer(*node).is_some_and(|to| !shared.transport.is_connected(to, Channel::Client));
-    failover_nodes.into_iter().filter(lacks).collect()
+    failover_nodes.into_iter().filter(is_unconnected).collect()
 }
 
 /// Every response carries the map version. Without one, an idle client could outlive all the nodes that it knows.

@@ -78,7 +78,7 @@ impl<T: Transport> Client<T> {
         resend: Resend,
     ) -> Result<A, WriteError> {
         let (shared, kind, mut answer) = (&self.inner.shared, kind.into(), None);
-        let body = match shared.mark.filter(|_| kind == Kind::Write) {
+        let body = match shared.write_mark.filter(|_| kind == Kind::Write) {
             None => shared.body(request),
             Some(mark) => {
                 let mut caller = shared.caller.borrow().clone();
@@ -176,7 +176,8 @@ fn call_metadata_leader<'a, T: Transport>(
                     | AnyKind::Added(AddedKind::RecordLoad)
             );
             tagged.fields.set(CLIENT_VERSION, states_version.then_some(&SUPPORTED_VERSIONS.1));
-            if let (AnyKind::Added(AddedKind::ChangeGeneration), Some(WriteMark::Checked(checks))) = (kind, shared.mark)
+            if let (AnyKind::Added(AddedKind::ChangeGeneration), Some(WriteMark::Checked(checks))) =
+                (kind, shared.write_mark)
             {
                 tagged.fields.set(CHECKED_AGAINST, Some(&checks));
             }

@@ -32,22 +32,22 @@ impl LeaderSearch {
     pub fn next(&mut self, replicas: &[NodeId], is_ejected: impl Fn(NodeId) -> bool) -> Step {
         // A hint is followed even if the node is not in the map, which may be outdated. The caller then finds no
         // address for it.
-        let named = self.hint.take().filter(|node| !is_ejected(*node));
-        let hint = named.filter(|node| !self.tried.contains(node));
-        let rest = || replicas.iter().copied().filter(|node| !self.tried.contains(node));
-        let choice = hint.or_else(|| rest().min_by_key(|node| is_ejected(*node)));
+        let live_hint = self.hint.take().filter(|node| !is_ejected(*node));
+        let hint = live_hint.filter(|node| !self.tried.contains(node));
+        let untried = || replicas.iter().copied().filter(|node| !self.tried.contains(node));
+        let choice = hint.or_else(|| untried().min_by_key(|node| is_ejected(*node)));
         // Skip an ejected node if all other replicas know no leader, or one names a leader that was elected after it
         // was asked. Waiting for the ejected node would miss the end of the election.
-        let is_elsewhere = named.is_some() || self.leaderless >= replicas.len().max(3) - 1;
-        let is_dead = |node: &NodeId| is_elsewhere && is_ejected(*node);
-        match choice.filter(|node| !is_dead(node)) {
+        let is_elsewhere = live_hint.is_some() || self.leaderless >= replicas.len().max(3) - 1;
+        let is_skipped = |node: &NodeId| is_elsewhere && is_ejected(*node);
+        match choice.filter(|node| !is_skipped(node)) {
             Some(node) => {
                 self.tried.push(node);
                 Step::Ask(node)
             }
             None => {
                 self.tried.clear();
-                (self.hint, self.leaderless) = (named, 0);
+                (self.hint, self.leaderless) = (live_hint, 0);
                 Step::Pause
             }
         }

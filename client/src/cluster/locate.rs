@@ -22,30 +22,30 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 /// The pause while two clusters disagree about a project, as they do for a moment after a change.
 const DISAGREEMENT_PAUSE: Duration = Duration::from_millis(50);
 /// Cached responses. Beyond this, all are discarded.
-const ANSWERS_MAX: usize = 4_096;
+const LOCATIONS_MAX: usize = 4_096;
 
 /// What a client knows about other clusters.
 pub(crate) struct Clusters<T> {
     /// The caller that connected the client. Background requests to other clusters are made as that caller.
     owner: watch::Sender<Caller>,
-    state: Mutex<State<T>>,
+    state: Mutex<Directory<T>>,
 }
 
-struct State<T> {
+struct Directory<T> {
     connected: BTreeMap<ClusterId, Arc<Inner<T>>>,
     /// Where each project was last found, so that it can be found again while this cluster is down.
-    found: BTreeMap<String, ClusterId>,
+    last_cluster: BTreeMap<String, ClusterId>,
     /// This cluster's responses, each with the metadata version that it reflects.
-    answers: BTreeMap<String, (MapVersion, Option<ClusterInfo>)>,
+    locations: BTreeMap<String, (MapVersion, Option<ClusterInfo>)>,
 }
 
 impl<T> Clusters<T> {
     pub(crate) fn new(owner: watch::Sender<Caller>) -> Self {
-        let state = State { connected: BTreeMap::new(), found: BTreeMap::new(), answers: BTreeMap::new() };
+        let state = Directory { connected: BTreeMap::new(), last_cluster: BTreeMap::new(), locations: BTreeMap::new() };
         Self { owner, state: Mutex::new(state) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State<T>> {
+    fn lock(&self) -> MutexGuard<'_, Directory<T>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -104,12 +104,12 @@ impl<T: Transport> Client<T> {
         };
         let project = project_of(name);
         let is_elsewhere =
-            self.inner.shared.clusters.lock().answers.get(project).is_some_and(|(_, found)| {
+            self.inner.shared.clusters.lock().locations.get(project).is_some_and(|(_, found)| {
                 found.as_ref().is_some_and(|cluster| cluster.id != self.inner.shared.cluster)
             });
         if is_elsewhere && let Ok(status) = self.federation().await {
-            let mut locations = status.projects.iter().map(|location| &location.definition);
-            if locations.any(|of| of.project == project && of.mirrors.contains(&status.name)) {
+            let mut projects = status.projects.iter().map(|location| &location.definition);
+            if projects.any(|of| of.project == project && of.mirrors.contains(&status.name)) {
                 return Ok(self.clone());
             }
         }
@@ -123,14 +123,14 @@ impl<T: Transport> Client<T> {
         if !shared.transport.reaches_other_clusters() {
             return Ok(self.clone());
         }
-        let last_found = shared.clusters.lock().found.get(project).copied();
+        let last_found = shared.clusters.lock().last_cluster.get(project).copied();
         let mut asked = last_found.and_then(|id| origin.connected(id)).unwrap_or_else(|| origin.clone());
         let (end, mut hops) = (shared.now().plus(OPEN_DEADLINE), 0);
         loop {
             let (id, mut error) = (asked.inner.shared.cluster, None);
             asked = match asked.locate(project, as_of).await {
                 Ok(Some(cluster)) if cluster.id == id => {
-                    shared.clusters.lock().found.insert(project.to_owned(), id);
+                    shared.clusters.lock().last_cluster.insert(project.to_owned(), id);
                     return origin.connect_cluster(&cluster).await;
                 }
                 Ok(Some(cluster)) => origin.connect_cluster(&cluster).await?,
@@ -161,38 +161,38 @@ impl<T: Transport> Client<T> {
         }
         let (clusters, version) = (&self.inner.shared.clusters, self.inner.shared.newest_seen());
         if let Some((_, found)) =
-            clusters.lock().answers.get(project).filter(|(known, _)| self.inner.shared.reflects(*known, version))
+            clusters.lock().locations.get(project).filter(|(known, _)| self.inner.shared.is_current_at(*known, version))
         {
             return Ok(found.clone());
         }
-        let found: Option<ClusterInfo> = match self.fetch_as_seen(Kind::Locate, &project.to_owned()).await {
+        let found: Option<ClusterInfo> = match self.fetch_unsynced(Kind::Locate, &project.to_owned()).await {
             // A node that does not know the request keeps its cluster out of any federation.
             Err(error) if error.refusal().is_some_and(|body| body.code == ErrorCode::BadRequest) => None,
             answer => answer?,
         };
-        let answers = &mut clusters.lock().answers;
-        if answers.len() >= ANSWERS_MAX {
-            answers.clear();
+        let locations = &mut clusters.lock().locations;
+        if locations.len() >= LOCATIONS_MAX {
+            locations.clear();
         }
         if !found.as_ref().is_some_and(is_withheld) {
-            answers.insert(project.to_owned(), (version, found.clone()));
+            locations.insert(project.to_owned(), (version, found.clone()));
         }
         Ok(found)
     }
 
     /// The client that the user connected, with this one's caller.
     fn origin(&self) -> Self {
-        self.inner.origin.as_ref().map_or_else(|| self.clone(), |origin| self.through(origin, None))
+        self.inner.origin.as_ref().map_or_else(|| self.clone(), |origin| self.handle_for(origin, None))
     }
 
-    fn through(&self, other: &Inner<T>, origin: Option<Arc<Inner<T>>>) -> Self {
+    fn handle_for(&self, other: &Inner<T>, origin: Option<Arc<Inner<T>>>) -> Self {
         let shared = Arc::new(other.shared.on_behalf(self.inner.shared.caller.clone()));
         Self { inner: Arc::new(Inner { shared, tasks: other.tasks.clone(), origin }) }
     }
 
     fn connected(&self, id: ClusterId) -> Option<Self> {
         let other = self.inner.shared.clusters.lock().connected.get(&id).cloned()?;
-        Some(self.through(&other, Some(self.inner.clone())))
+        Some(self.handle_for(&other, Some(self.inner.clone())))
     }
 
     async fn connect_cluster(&self, cluster: &ClusterInfo) -> Result<Self, CallError> {
@@ -223,7 +223,7 @@ impl<T: Transport> Client<T> {
         let (clock, entropy, owner) = (shared.clock.clone(), shared.entropy.clone(), shared.clusters.owner.clone());
         let new = Self::start(Shared::new(transport, clock, entropy, owner, zone, map, Bounds::default()), seeds);
         let other = shared.clusters.lock().connected.entry(cluster.id).or_insert(new.inner).clone();
-        Ok(self.through(&other, Some(self.inner.clone())))
+        Ok(self.handle_for(&other, Some(self.inner.clone())))
     }
 
     /// The first seed that responds, and its map.

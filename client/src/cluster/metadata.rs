@@ -101,10 +101,10 @@ impl<T: Transport> Client<T> {
         request: &R,
         deadline: Duration,
     ) -> Result<A, AdminError> {
-        self.ask_tagged(what, kind.into(), Encoded(request.to_bytes()).into(), deadline).await
+        self.ask_metadata_tagged(what, kind.into(), Encoded(request.to_bytes()).into(), deadline).await
     }
 
-    pub(crate) async fn ask_tagged<A: Wire + Send>(
+    pub(crate) async fn ask_metadata_tagged<A: Wire + Send>(
         &self,
         what: &'static str,
         kind: AnyKind,

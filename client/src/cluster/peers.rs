@@ -79,7 +79,7 @@ struct Ejection {
     /// responds.
     rank: u64,
     /// The requests sent in its current turn, which lasts for [`UNANSWERED_MIN`] requests.
-    asked: u32,
+    requests_in_turn: u32,
 }
 
 /// Why a request to a peer got no valid response.
@@ -103,12 +103,12 @@ impl Peers {
     }
 
     /// Records any read request, including one that does not count as unanswered yet.
-    pub(crate) fn on_asked(&mut self, node: NodeId) {
+    pub(crate) fn on_request_sent(&mut self, node: NodeId) {
         let Some(ejection) = self.peers.get_mut(&node).and_then(|peer| peer.ejected.as_mut()) else { return };
-        ejection.asked += 1;
-        if ejection.asked == UNANSWERED_MIN {
+        ejection.requests_in_turn += 1;
+        if ejection.requests_in_turn == UNANSWERED_MIN {
             self.last_rank += 1;
-            (ejection.rank, ejection.asked) = (self.last_rank, 0);
+            (ejection.rank, ejection.requests_in_turn) = (self.last_rank, 0);
         }
     }
 
@@ -174,7 +174,8 @@ impl Peers {
     /// Ejects a peer until pings restore it.
     pub fn eject(&mut self, node: NodeId, now: BootTime) {
         self.last_rank += 1;
-        let new = Ejection { good_pings: 0, next_ping: now.plus(PING_EVERY), rank: self.last_rank, asked: 0 };
+        let new =
+            Ejection { good_pings: 0, next_ping: now.plus(PING_EVERY), rank: self.last_rank, requests_in_turn: 0 };
         let peer = self.peer(node, now);
         if peer.ejected.is_none() {
             tracing::debug!(%node, unanswered = peer.unanswered, "ejected unresponsive peer");
@@ -269,7 +270,7 @@ impl Peers {
         let Some(ejection) = &mut peer.ejected else { return true };
         ejection.good_pings = if good { ejection.good_pings + 1 } else { 0 };
         if good {
-            (ejection.rank, ejection.asked) = (0, 0);
+            (ejection.rank, ejection.requests_in_turn) = (0, 0);
         }
         if ejection.good_pings < PINGS_TO_RETURN {
             return false;
@@ -316,7 +317,7 @@ impl PeerState {
         self.last_heard = now;
         self.silent_since = None;
         self.unanswered = 0;
-        self.ejected.iter_mut().for_each(|ejection| (ejection.rank, ejection.asked) = (0, 0));
+        self.ejected.iter_mut().for_each(|ejection| (ejection.rank, ejection.requests_in_turn) = (0, 0));
     }
 }
 

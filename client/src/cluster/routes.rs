@@ -118,11 +118,11 @@ impl Routes {
         nodes
     }
 
-    /// The nodes that share a partition with one of `these`, including those nodes themselves.
-    pub(crate) fn failover_nodes(&self, these: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
+    /// The nodes that share a partition with one of `is_used`, including those nodes themselves.
+    pub(crate) fn failover_nodes(&self, is_used: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
         let replica_sets = self.replica_sets.iter().flat_map(|set| &set.firsts).map(|first| self.of(*first));
         replica_sets
-            .filter(|routes| routes.iter().any(|route| these(route.node)))
+            .filter(|routes| routes.iter().any(|route| is_used(route.node)))
             .flatten()
             .map(|route| route.node)
             .collect()

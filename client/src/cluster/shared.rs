@@ -23,7 +23,7 @@ use crate::cluster::locate::Clusters;
 use crate::cluster::peers::{PeerFailure, Peers};
 use crate::cluster::retry::CALL_ATTEMPTS_MAX;
 use crate::cluster::routes::Routes;
-use crate::cluster::timeline::{HandleScope, KnownTimelines, is_version_jump};
+use crate::cluster::timeline::{HandleValidity, KnownTimelines, is_version_jump};
 use crate::cluster::write_queues::{CoalescingQueues, Permits};
 use crate::cluster::write_timeout::WriteTimeout;
 use crate::cluster::zone::CallerZone;
@@ -62,8 +62,8 @@ pub struct ReadContext<'a> {
 pub(crate) struct Shared<T> {
     pub(crate) caller: watch::Sender<Caller>,
     pub(crate) queues: Arc<CoalescingQueues>,
-    pub(crate) scope: HandleScope,
-    pub(crate) mark: Option<WriteMark>,
+    pub(crate) validity: HandleValidity,
+    pub(crate) write_mark: Option<WriteMark>,
     common: Arc<Common<T>>,
 }
 
@@ -136,7 +136,7 @@ impl Gauges {
         }
     }
 
-    fn note_peers(&self, peers: &Peers) {
+    fn observe_peers(&self, peers: &Peers) {
         self.nodes.observe_len(peers.known());
         self.unready.observe_len(peers.unready());
     }
@@ -185,19 +185,23 @@ impl<T: Transport> Shared<T> {
             entropy,
             salt,
         };
-        Self { caller, queues: Arc::default(), scope: HandleScope::default(), mark: None, common: Arc::new(common) }
+        Self::handle(caller, Arc::new(common))
+    }
+
+    fn handle(caller: watch::Sender<Caller>, common: Arc<Common<T>>) -> Self {
+        Self { caller, queues: Arc::default(), validity: HandleValidity::default(), write_mark: None, common }
     }
 
     pub(crate) fn on_behalf(&self, caller: watch::Sender<Caller>) -> Self {
-        Self { caller, queues: Arc::default(), scope: HandleScope::default(), mark: None, common: self.common.clone() }
+        Self::handle(caller, self.common.clone())
     }
 
-    pub(crate) fn with_scope(&self, scope: HandleScope) -> Self {
+    pub(crate) fn with_validity(&self, validity: HandleValidity) -> Self {
         Self {
             caller: self.caller.clone(),
             queues: self.queues.clone(),
-            scope,
-            mark: self.mark,
+            validity,
+            write_mark: self.write_mark,
             common: self.common.clone(),
         }
     }
@@ -264,7 +268,7 @@ impl<T: Transport> Shared<T> {
         let random = stoa_protocol::key::partition_hash(&(self.salt ^ *steps).to_le_bytes());
         let stepped = step(&mut ReadContext { routes, peers, budget, random });
         self.gauges.hedges.observe(nodes.budget.spent());
-        self.gauges.note_peers(&nodes.peers);
+        self.gauges.observe_peers(&nodes.peers);
         stepped
     }
 
@@ -282,11 +286,11 @@ impl<T: Transport> Shared<T> {
         body: &[u8],
         limit: Duration,
     ) -> Result<(MapVersion, Bytes), CallError> {
-        self.call_for(to, kind.into(), body.into(), limit, None).await
+        self.call_framed(to, kind.into(), body.into(), limit, None).await
     }
 
     /// Like [`Shared::call`], but the node may work on the request for only `remaining`, if that is less than `limit`.
-    pub(crate) async fn call_for(
+    pub(crate) async fn call_framed(
         &self,
         to: Peer,
         kind: AnyKind,
@@ -303,7 +307,7 @@ impl<T: Transport> Shared<T> {
         // A read is sent even if a rollback has invalidated its handle, and is checked afterwards. The response shows
         // when the caller can look up the name again.
         if kind != Kind::Read {
-            self.check_scope(to, kind)?;
+            self.check_validity(to, kind)?;
         }
         let mut timeline = self.timelines.current();
         let result = exchange(&self.transport, to, params, body, limit, &mut timeline).await;
@@ -324,7 +328,7 @@ impl<T: Transport> Shared<T> {
             self.observe_version(seen);
         }
         if kind == Kind::Read {
-            self.check_scope(to, kind)?;
+            self.check_validity(to, kind)?;
         }
         result.map(|(header, body)| (header.map_version, body))
     }

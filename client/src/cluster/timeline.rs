@@ -68,7 +68,7 @@ impl KnownTimelines {
 
 /// What the requests of a handle depend on.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct HandleScope {
+pub(crate) struct HandleValidity {
     /// The metadata version that the handle's definition came from.
     version: MapVersion,
     /// If set, the only timeline in which the handle sends requests.
@@ -81,7 +81,10 @@ impl<T: Transport> Client<T> {
     /// checkpoint in memory: when it [is outdated](Self::is_outdated), call this again and reload the checkpoint.
     #[must_use]
     pub fn in_current_timeline(&self) -> Self {
-        self.with_scope(HandleScope { version: MapVersion(0), timeline: Some(self.inner.shared.timelines.current()) })
+        self.with_validity(HandleValidity {
+            version: MapVersion(0),
+            timeline: Some(self.inner.shared.timelines.current()),
+        })
     }
 
     /// Whether the timeline of [`Client::in_current_timeline`] has ended or, for
@@ -97,12 +100,12 @@ impl<T: Transport> Client<T> {
     }
 
     /// The client for a handle whose definition has just been fetched.
-    pub(crate) fn for_handle(&self) -> Self {
-        self.with_scope(HandleScope { version: self.inner.shared.newest_seen(), ..self.inner.shared.scope })
+    pub(crate) fn pinned_to_catalog(&self) -> Self {
+        self.with_validity(HandleValidity { version: self.inner.shared.newest_seen(), ..self.inner.shared.validity })
     }
 
-    fn with_scope(&self, scope: HandleScope) -> Self {
-        self.with_shared(self.inner.shared.with_scope(scope))
+    fn with_validity(&self, validity: HandleValidity) -> Self {
+        self.with_shared(self.inner.shared.with_validity(validity))
     }
 }
 
@@ -115,23 +118,23 @@ impl<T: Transport> Shared<T> {
     }
 
     /// Whether something that was cached at version `cached` reflects version `wanted`.
-    pub(crate) fn reflects(&self, cached: MapVersion, wanted: MapVersion) -> bool {
+    pub(crate) fn is_current_at(&self, cached: MapVersion, wanted: MapVersion) -> bool {
         cached >= wanted && !self.is_rolled_back(cached)
     }
 
     #[inline]
     pub(crate) fn is_outdated(&self) -> bool {
-        self.has_left_timeline() || self.is_rolled_back(self.scope.version)
+        self.has_left_timeline() || self.is_rolled_back(self.validity.version)
     }
 
     #[inline]
     fn has_left_timeline(&self) -> bool {
-        self.scope.timeline.is_some_and(|timeline| timeline != self.timelines.current())
+        self.validity.timeline.is_some_and(|timeline| timeline != self.timelines.current())
     }
 
     /// Fails if a request of this kind depends on a definition that was rolled back, or on a timeline that has ended.
     #[inline]
-    pub(crate) fn check_scope(&self, to: Peer, kind: AnyKind) -> Result<(), CallError> {
+    pub(crate) fn check_validity(&self, to: Peer, kind: AnyKind) -> Result<(), CallError> {
         let uses_definition = matches!(kind, AnyKind::Base(Kind::Read | Kind::Write | Kind::Fates));
         match self.is_outdated() && (uses_definition || self.has_left_timeline()) {
             true => Err(outdated(to)),
@@ -203,19 +206,19 @@ impl<T: Transport> Shared<T> {
     }
 
     /// Fails if a read must include writes that the cluster has lost.
-    pub(crate) async fn check_kept(&self, position: &Position, limit: Duration) -> Result<(), ReadError> {
+    pub(crate) async fn confirm_position(&self, position: &Position, limit: Duration) -> Result<(), ReadError> {
         let parts = position.parts();
-        let of_all = |known: &Timelines| {
+        let worst_status = |known: &Timelines| {
             parts.iter().map(|part| status_of_part(known, part)).max().unwrap_or(PositionStatus::Kept)
         };
-        match stoa_env::timeout(limit, self.position_status(of_all)).await {
-            Ok(PositionStatus::Lost) => self.check_known(position),
+        match stoa_env::timeout(limit, self.position_status(worst_status)).await {
+            Ok(PositionStatus::Lost) => self.check_position_not_lost(position),
             _ => Ok(()),
         }
     }
 
-    /// Like [`Self::check_kept`], by the known timelines and without a request.
-    pub(crate) fn check_known(&self, position: &Position) -> Result<(), ReadError> {
+    /// Like [`Self::confirm_position`], by the known timelines and without a request.
+    pub(crate) fn check_position_not_lost(&self, position: &Position) -> Result<(), ReadError> {
         let known = self.timelines.all();
         position.parts().iter().find(|part| status_of_part(&known, part) == PositionStatus::Lost).map_or(
             Ok(()),
@@ -235,32 +238,32 @@ impl<T: Transport> Shared<T> {
         let params = RequestParams { kind, request_id, cluster: self.cluster, map_version, remaining: None };
         let body = self.body(&request);
         let (_, body) = exchange_untraced(&self.transport, from, params, (kind, &body), limit, &mut confirmed).await?;
-        let unfit = |error: DecodeError| CallError::Unfit { from: from.addr, what: error.to_string() };
-        let Tagged { message, fields } = Tagged::<ClusterMap>::from_bytes(&body).map_err(unfit)?;
+        let unexpected = |error: DecodeError| CallError::Unfit { from: from.addr, what: error.to_string() };
+        let Tagged { message, fields } = Tagged::<ClusterMap>::from_bytes(&body).map_err(unexpected)?;
         let map = check_map(from.addr, self.cluster, &message.to_bytes())?;
-        self.adopt(fields.value(TIMELINES).map_err(unfit)?.unwrap_or_default(), map, confirmed);
+        self.adopt(fields.value(TIMELINES).map_err(unexpected)?.unwrap_or_default(), map, confirmed);
         Ok(confirmed)
     }
 
-    fn adopt(&self, theirs: Timelines, map: ClusterMap, confirmed: TimelineId) {
+    fn adopt(&self, received: Timelines, map: ClusterMap, confirmed: TimelineId) {
         let mut known = self.timelines.all.lock().unwrap_or_else(PoisonError::into_inner);
-        match relate((&known, self.newest_seen()), (&theirs, map.version), confirmed) {
+        match relate((&known, self.newest_seen()), (&received, map.version), confirmed) {
             Relation::Behind => return,
-            Relation::Continues => self.enter(&mut known, theirs),
+            Relation::Continues => self.switch_to(&mut known, received),
             Relation::Diverged => {
                 tracing::warn!("the cluster was rebuilt or rolled back; resolving names again");
                 // Before the version changes: a request that has the new version must see that its handle is outdated.
                 self.timelines.has_diverged.store(true, Ordering::Release);
-                self.enter(&mut known, theirs);
+                self.switch_to(&mut known, received);
                 return self.replace_map(map);
             }
         }
         self.take_map(map);
     }
 
-    fn enter(&self, known: &mut Arc<Timelines>, theirs: Timelines) {
-        self.timelines.stamp.fetch_xor(known.current().bits() ^ theirs.current().bits(), Ordering::AcqRel);
-        *known = Arc::new(theirs);
+    fn switch_to(&self, known: &mut Arc<Timelines>, received: Timelines) {
+        self.timelines.stamp.fetch_xor(known.current().bits() ^ received.current().bits(), Ordering::AcqRel);
+        *known = Arc::new(received);
     }
 }
 
@@ -289,20 +292,20 @@ enum Relation {
 }
 
 fn relate(
-    (ours, seen): (&Timelines, MapVersion),
-    (theirs, version): (&Timelines, MapVersion),
+    (cached, seen): (&Timelines, MapVersion),
+    (received, version): (&Timelines, MapVersion),
     confirmed: TimelineId,
 ) -> Relation {
     if version >= seen {
-        return if theirs.skipped(seen) { Relation::Diverged } else { Relation::Continues };
+        return if received.skipped(seen) { Relation::Diverged } else { Relation::Continues };
     }
-    let is_first = ours.current() == TimelineId::NONE;
-    if !is_version_jump(version, seen) && (is_first || theirs.contains(ours.current())) {
+    let is_first = cached.current() == TimelineId::NONE;
+    if !is_version_jump(version, seen) && (is_first || received.contains(cached.current())) {
         return Relation::Continues;
     }
     // Nodes that `stoa recover` has abandoned can restart together, and must not win clients back.
-    let is_fenced = version.epoch() < seen.epoch() && (is_first || ours.overlaps(theirs));
-    match confirmed == TimelineId::NONE || ours.contains(theirs.current()) || is_fenced {
+    let is_fenced = version.epoch() < seen.epoch() && (is_first || cached.overlaps(received));
+    match confirmed == TimelineId::NONE || cached.contains(received.current()) || is_fenced {
         true => Relation::Behind,
         false => Relation::Diverged,
     }
@@ -340,8 +343,8 @@ mod tests {
             ("a rebuild after a recovery", EPOCH_LENGTH, &[7], Diverged),
         ];
         for (case, ahead, ids, expected) in cases {
-            let ((ours, seen), (theirs, version)) = (history(&[2, 5]), history(ids));
-            let relation = relate((&ours, MapVersion(seen.0 + ahead)), (&theirs, version), theirs.current());
+            let ((cached, seen), (received, version)) = (history(&[2, 5]), history(ids));
+            let relation = relate((&cached, MapVersion(seen.0 + ahead)), (&received, version), received.current());
             assert_eq!(relation, expected, "{case}");
         }
     }

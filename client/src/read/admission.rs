@@ -59,7 +59,7 @@ struct State {
 
 #[derive(Debug, Default)]
 struct Window {
-    began: BootTime,
+    started_at: BootTime,
     answered: u64,
     fastest: Option<Duration>,
     /// Reads that a node rejected as `Overloaded`.
@@ -72,7 +72,7 @@ impl Admission {
     /// Admits a read, or returns the number of waiting reads.
     pub fn enter(&self, now: BootTime) -> Result<Ticket<'_>, u64> {
         let state = &mut *self.lock();
-        if now >= state.window.began.plus(WINDOW) {
+        if now >= state.window.started_at.plus(WINDOW) {
             state.update_limit(now);
         }
         if let Some((_, rejected)) = state.limit.as_mut().filter(|(limit, _)| state.waiting >= *limit) {
@@ -90,23 +90,23 @@ impl Admission {
 
 impl State {
     fn update_limit(&mut self, now: BootTime) {
-        let window = std::mem::replace(&mut self.window, Window { began: now, ..Window::default() });
+        let window = std::mem::replace(&mut self.window, Window { started_at: now, ..Window::default() });
         if let Some(fastest) = window.fastest {
             self.base_latency = if self.waiting <= LIMIT_MIN { fastest } else { self.base_latency.min(fastest) };
         }
         // "Many" means more than the hedge budget can retry on other nodes.
-        let are_many = |count: u64| count * 1_000 > window.answered * crate::cluster::budget::HEDGE_PER_MILLE;
+        let is_significant = |count: u64| count * 1_000 > window.answered * crate::cluster::budget::HEDGE_PER_MILLE;
         let is_slow = window.fastest.is_none_or(|fastest| fastest > self.base_latency + QUEUE_DELAY_TARGET);
         self.backlog = (self.waiting > BACKLOG_MIN && is_slow).then(|| self.backlog.unwrap_or((now, self.waiting)));
         let grows = |(since, then): (BootTime, u64)| {
-            now.since(since) >= BURST && (self.waiting > then + then / 4 || are_many(window.missed))
+            now.since(since) >= BURST && (self.waiting > then + then / 4 || is_significant(window.missed))
         };
-        let is_overloaded = are_many(window.rejected) || self.backlog.is_some_and(grows);
-        let rejected = self.limit.map(|(_, rejected)| rejected).max(is_overloaded.then_some(window.began));
-        let capacity =
-            window.answered as f64 * (self.base_latency + QUEUE_DELAY_TARGET).div_duration_f64(now.since(window.began));
+        let is_overloaded = is_significant(window.rejected) || self.backlog.is_some_and(grows);
+        let rejected = self.limit.map(|(_, rejected)| rejected).max(is_overloaded.then_some(window.started_at));
+        let capacity = window.answered as f64
+            * (self.base_latency + QUEUE_DELAY_TARGET).div_duration_f64(now.since(window.started_at));
         // A limit that rejected nothing is no evidence of the nodes' capacity, so it doubles.
-        let was_not_reached = |(_, rejected): &(u64, BootTime)| *rejected < window.began && !is_overloaded;
+        let was_not_reached = |(_, rejected): &(u64, BootTime)| *rejected < window.started_at && !is_overloaded;
         let capacity = self.limit.filter(was_not_reached).map_or(capacity as u64, |(limit, _)| limit.saturating_mul(2));
         self.limit = rejected.filter(|at| now.since(*at) < RECOVERY_TIME).map(|at| (LIMIT_MIN.max(capacity), at));
     }

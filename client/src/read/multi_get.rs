@@ -36,7 +36,7 @@ use stoa_protocol::limits::DEADLINE_US_MAX;
 use stoa_protocol::row_block::SubResponseRows;
 use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, MapVersion, NodeId, PartitionId};
 
-use self::fresher::Search;
+use self::fresher::FresherSearch;
 use self::rounds::round_pause;
 pub use self::rounds::{ROUND_PAUSE, ROUND_PAUSE_MAX};
 use crate::cluster::peers::{PeerFailure, Peers};
@@ -154,19 +154,19 @@ struct SubRequest {
     weight: SubRequestWeight,
     /// The node to ask first unless it is ejected: the partition's leader, if only that can respond without asking
     /// others.
-    first: Option<NodeId>,
+    preferred: Option<NodeId>,
     state: State,
     /// The numbers of the unfinished requests that carry it.
-    asked: SmallVec<[u32; 3]>,
+    pending_requests: SmallVec<[u32; 3]>,
     /// Nodes that failed in this round.
     failed: Vec<NodeId>,
     attempts: u8,
     rounds: u8,
     /// When to ask again, after a pause.
-    resume: Option<BootTime>,
+    retry_at: Option<BootTime>,
     last_error: Option<Box<ErrorBody>>,
     /// Set while a stale response is held back.
-    search: Option<Box<Search>>,
+    search: Option<Box<FresherSearch>>,
 }
 
 impl SubRequest {
@@ -174,13 +174,13 @@ impl SubRequest {
         Self {
             partition,
             weight,
-            first: None,
+            preferred: None,
             state: State::Open,
-            asked: SmallVec::new(),
+            pending_requests: SmallVec::new(),
             failed: Vec::new(),
             attempts: 0,
             rounds: 0,
-            resume: None,
+            retry_at: None,
             last_error: None,
             search: None,
         }
@@ -204,7 +204,7 @@ struct Request {
     open: usize,
     ended: bool,
     /// Whether it is no longer awaited, as after its node was ejected. A late response is still accepted.
-    lost: bool,
+    is_abandoned: bool,
     hedge_at: Option<BootTime>,
     /// Whether it counts among its node's unanswered requests. A request that may wait counts only from `hedge_at` on.
     /// So does a hedge, because the first request often completes before any node could have served the hedge.
@@ -249,7 +249,7 @@ impl MultiGet {
     /// Sends each sub-request to the given node first, even if another is nearer. It is for reads that need a
     /// partition's leader. Call it before [`MultiGet::start`].
     pub fn prefer(&mut self, first: impl Fn(PartitionId) -> Option<NodeId>) {
-        self.sub_requests.iter_mut().for_each(|sub_request| sub_request.first = first(sub_request.partition));
+        self.sub_requests.iter_mut().for_each(|sub_request| sub_request.preferred = first(sub_request.partition));
     }
 
     /// Sends all sub-requests. Call it once, before reporting any event.
@@ -267,7 +267,7 @@ impl MultiGet {
             let nearest = |sub_request: &SubRequest| {
                 let route =
                     context.routes.of(sub_request.partition).iter().find(|route| !ejected.contains(&route.node));
-                route.filter(|_| all_are_ready && sub_request.first.is_none()).map(|route| route.node)
+                route.filter(|_| all_are_ready && sub_request.preferred.is_none()).map(|route| route.node)
             };
             let Some(node) = nearest(&self.sub_requests[at]) else {
                 self.ask(at, Reason::First, now, context);
@@ -294,7 +294,7 @@ impl MultiGet {
         self.slot = Some(slot);
         for at in first..self.sub_requests.len() {
             match context.routes.of(self.sub_requests[at].partition).iter().any(|route| route.node == node) {
-                true => self.sub_requests[at].resume = Some(due),
+                true => self.sub_requests[at].retry_at = Some(due),
                 false => self.ask(at, Reason::First, now, context),
             }
         }
@@ -362,17 +362,17 @@ impl MultiGet {
                 continue;
             }
             let numbers = self.sub_requests.len()..self.sub_requests.len() + parts.len();
-            let (resume, failed) = (self.sub_requests[at].resume, self.sub_requests[at].failed.clone());
+            let (retry_at, failed) = (self.sub_requests[at].retry_at, self.sub_requests[at].failed.clone());
             self.replace(at, State::Replaced(numbers.clone()));
             self.open += parts.len();
             self.sub_requests.extend(parts.into_iter().map(|part| SubRequest {
-                first: Some(node),
-                resume,
+                preferred: Some(node),
+                retry_at,
                 failed: failed.clone(),
                 ..SubRequest::new(part)
             }));
             self.share_search(at, numbers.clone());
-            numbers.filter(|_| resume.is_none()).for_each(|part| self.ask(part, Reason::Retry, now, context));
+            numbers.filter(|_| retry_at.is_none()).for_each(|part| self.ask(part, Reason::Retry, now, context));
         }
         self.flush(now, context);
     }
@@ -411,7 +411,7 @@ impl MultiGet {
         }
         for at in 0..self.requests.len() {
             let request = &self.requests[at];
-            if request.ended || request.lost {
+            if request.ended || request.is_abandoned {
                 continue;
             }
             if self.should_fail_over(request, now, context) {
@@ -426,7 +426,7 @@ impl MultiGet {
         }
         for at in 0..self.sub_requests.len() {
             if self.sub_requests[at].wake_at().is_some_and(|wake| wake <= now) {
-                self.sub_requests[at].resume = None;
+                self.sub_requests[at].retry_at = None;
                 self.ask(at, Reason::Retry, now, context);
             }
         }
@@ -437,7 +437,7 @@ impl MultiGet {
     pub fn on_map(&mut self, now: BootTime, context: &mut ReadContext<'_>) {
         self.map_wanted = None;
         for at in 0..self.sub_requests.len() {
-            if self.sub_requests[at].resume.take().is_some() {
+            if self.sub_requests[at].retry_at.take().is_some() {
                 self.sub_requests[at].failed.clear();
                 self.ask(at, Reason::Retry, now, context);
             }
@@ -452,7 +452,7 @@ impl MultiGet {
 
     /// The latest time to call [`MultiGet::on_timer`]. It is never after the deadline.
     pub fn poll_timeout(&self, now: BootTime, peers: &mut Peers) -> BootTime {
-        let waiting = self.requests.iter().filter(|request| !request.ended && !request.lost);
+        let waiting = self.requests.iter().filter(|request| !request.ended && !request.is_abandoned);
         let requests = waiting.map(|request| {
             let silent_at = peers.silent_at(request.node, request.sent, now).max(request.grace_until);
             request.hedge_at.map_or(silent_at, |hedge_at| hedge_at.min(silent_at))
@@ -528,10 +528,11 @@ impl MultiGet {
         for (at, sub_request) in self.sub_requests.iter().enumerate() {
             assert!(sub_request.attempts <= SUB_REQUEST_ATTEMPTS_MAX, "section {at} was asked too often");
             assert!(
-                sub_request.asked.iter().all(|&r| !self.requests[r as usize].ended),
+                sub_request.pending_requests.iter().all(|&r| !self.requests[r as usize].ended),
                 "section {at} waits for nothing"
             );
-            let waits = !sub_request.asked.is_empty() || sub_request.resume.is_some() || self.rejection.is_some();
+            let waits =
+                !sub_request.pending_requests.is_empty() || sub_request.retry_at.is_some() || self.rejection.is_some();
             assert!(
                 waits || !matches!(sub_request.state, State::Open) || self.requests.is_empty(),
                 "section {at} is stuck"
@@ -550,9 +551,9 @@ impl MultiGet {
         }
         let sub_requests = std::mem::take(&mut ended.sub_requests);
         for &at in &sub_requests {
-            match &mut self.sub_requests[at as usize].asked {
+            match &mut self.sub_requests[at as usize].pending_requests {
                 alone if alone.len() == 1 => alone.clear(),
-                asked => asked.retain(|r| *r as usize != request),
+                pending_requests => pending_requests.retain(|r| *r as usize != request),
             }
         }
         Some(sub_requests)
@@ -578,15 +579,15 @@ impl MultiGet {
         }
         let sub_request = &mut self.sub_requests[at];
         sub_request.state = State::Answered(answer);
-        sub_request.resume = None;
-        for &other in &sub_request.asked {
+        sub_request.retry_at = None;
+        for &other in &sub_request.pending_requests {
             let other = &mut self.requests[other as usize];
             other.open -= 1;
             if other.open == 0 {
                 if !self.may_wait && other.counts_as_unanswered {
                     context.peers.on_overtaken(other.node, now.since(other.sent), now);
                 }
-                other.lost = true; // it has no open sub-request left
+                other.is_abandoned = true; // it has no open sub-request left
             }
         }
     }
@@ -594,10 +595,10 @@ impl MultiGet {
     /// Ends the attempts for a sub-request, and puts it in this state.
     fn replace(&mut self, at: usize, state: State) {
         let sub_request = &mut self.sub_requests[at];
-        sub_request.resume = None;
+        sub_request.retry_at = None;
         if let State::Open = std::mem::replace(&mut sub_request.state, state) {
             self.open -= 1;
-            sub_request.asked.iter().for_each(|request| self.requests[*request as usize].open -= 1);
+            sub_request.pending_requests.iter().for_each(|request| self.requests[*request as usize].open -= 1);
         }
     }
 
@@ -640,7 +641,7 @@ impl MultiGet {
             ErrorCode::QuotaExceeded if !has_fallback => {
                 self.slot = self.slot.max(Some((now.plus(retry_after), node)));
                 let pause = jittered(ROUND_PAUSE * 4, context.random).max(retry_after);
-                self.sub_requests[at].resume = Some(now.plus(pause));
+                self.sub_requests[at].retry_at = Some(now.plus(pause));
                 return;
             }
             // Retries add to the overload, so retrying one response's sub-requests elsewhere costs one hedge token.
@@ -648,18 +649,18 @@ impl MultiGet {
                 if has_fallback {
                     return self.fall_back(at, now, context);
                 }
-                if sub_request.asked.is_empty() && now.plus(retry_after) >= self.deadline {
+                if sub_request.pending_requests.is_empty() && now.plus(retry_after) >= self.deadline {
                     // Waiting cannot help, so the caller is told now.
-                    (sub_request.state, sub_request.resume, self.open) = (State::GivenUp, None, self.open - 1);
+                    (sub_request.state, sub_request.retry_at, self.open) = (State::GivenUp, None, self.open - 1);
                     return;
                 }
                 let pause = jittered(ROUND_PAUSE * 4, context.random).max(retry_after);
-                self.sub_requests[at].resume = Some(now.plus(pause));
+                self.sub_requests[at].retry_at = Some(now.plus(pause));
                 return;
             }
             _ => {}
         }
-        if self.sub_requests[at].asked.iter().all(|&r| self.requests[r as usize].lost) {
+        if self.sub_requests[at].pending_requests.iter().all(|&r| self.requests[r as usize].is_abandoned) {
             self.ask(at, Reason::Retry, now, context);
         }
     }
@@ -674,7 +675,7 @@ impl MultiGet {
             return self.ask_fresher(at, reason, now, context);
         }
         if sub_request.attempts == SUB_REQUEST_ATTEMPTS_MAX {
-            if sub_request.asked.is_empty() {
+            if sub_request.pending_requests.is_empty() {
                 self.sub_requests[at].state = State::GivenUp;
                 self.open -= 1;
             }
@@ -682,7 +683,7 @@ impl MultiGet {
         }
         match self.choose(at, now, context) {
             Some((route, untried)) if untried => self.assign(at, route.node, reason),
-            _ if sub_request.asked.iter().any(|&r| !self.requests[r as usize].lost) => {} // another request is pending
+            _ if sub_request.pending_requests.iter().any(|&r| !self.requests[r as usize].is_abandoned) => {} // another request is pending
             choice => {
                 if choice.is_none() {
                     self.want_map(context.routes.map().version);
@@ -691,7 +692,7 @@ impl MultiGet {
                 sub_request.failed.clear();
                 let pause = round_pause(sub_request.rounds, self.deadline.since(now), context.random);
                 sub_request.rounds = sub_request.rounds.saturating_add(1);
-                sub_request.resume = Some(now.plus(pause));
+                sub_request.retry_at = Some(now.plus(pause));
             }
         }
     }
@@ -699,12 +700,12 @@ impl MultiGet {
     /// The best replica without a pending request for it, and whether that has not failed in this round.
     fn choose(&self, at: usize, now: BootTime, context: &ReadContext<'_>) -> Option<(Route, bool)> {
         let sub_request = &self.sub_requests[at];
-        let busy = |node| sub_request.asked.iter().any(|&r| self.requests[r as usize].node == node);
+        let busy = |node| sub_request.pending_requests.iter().any(|&r| self.requests[r as usize].node == node);
         let rank = |route: &Route| {
             let failed = sub_request.failed.contains(&route.node);
             let ejected = context.peers.rank_if_ejected(route.node);
             let unready = context.peers.is_unready(route.node, sub_request.partition, now);
-            (failed, ejected, unready, sub_request.first.is_some_and(|first| first != route.node))
+            (failed, ejected, unready, sub_request.preferred.is_some_and(|first| first != route.node))
         };
         // `min_by_key` keeps the first of equals: the nearest.
         let routes = context.routes.of(sub_request.partition);
@@ -740,7 +741,7 @@ impl MultiGet {
 
     /// Handles the ejection of a request's peer: its open sub-requests go elsewhere, outside the hedge budget.
     fn fail_over(&mut self, request: usize, now: BootTime, context: &mut ReadContext<'_>) {
-        self.requests[request].lost = true;
+        self.requests[request].is_abandoned = true;
         let node = self.requests[request].node;
         for at in self.carried_only_by(request) {
             self.sub_requests[at].failed.push(node);
@@ -773,8 +774,8 @@ impl MultiGet {
     fn carried_only_by(&self, request: usize) -> Vec<usize> {
         let alone = |at: &usize| {
             let sub_request = &self.sub_requests[*at];
-            let is_awaited = |&&r: &&u32| r as usize != request && !self.requests[r as usize].lost;
-            matches!(sub_request.state, State::Open) && sub_request.asked.iter().find(is_awaited).is_none()
+            let is_awaited = |&&r: &&u32| r as usize != request && !self.requests[r as usize].is_abandoned;
+            matches!(sub_request.state, State::Open) && sub_request.pending_requests.iter().find(is_awaited).is_none()
         };
         self.requests[request].sub_requests.iter().map(|&at| at as usize).filter(alone).collect()
     }
@@ -787,7 +788,7 @@ impl MultiGet {
     }
 
     fn abandon(&mut self, now: BootTime, peers: &mut Peers) {
-        for request in self.requests.iter_mut().filter(|request| !request.ended && !request.lost) {
+        for request in self.requests.iter_mut().filter(|request| !request.ended && !request.is_abandoned) {
             request.ended = true;
             if !self.may_wait && request.counts_as_unanswered {
                 peers.on_overtaken(request.node, now.since(request.sent), now);

@@ -1,36 +1,36 @@
 //! Decides whether a read uses [multi-partition](stoa_protocol::read::MULTI_PARTITION) sub-requests. All reads do until a node
 //! declines one, for example because a replica is catching up or the node runs an earlier release. From then on, one
-//! read per [`PAUSE`] probes, at the cost of a round trip if it is declined too.
+//! read per [`RETRY_INTERVAL`] probes, at the cost of a round trip if it is declined too.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use stoa_env::BootTime;
 
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The boot time at which the next read may probe, or [`ALL`] while every read may use them.
+/// The boot time at which the next read may probe, or [`ALWAYS_ALLOWED`] while every read may use them.
 #[derive(Debug, Default)]
 pub(crate) struct MultiPartitionGate(AtomicU64);
 
-const ALL: u64 = 0;
+const ALWAYS_ALLOWED: u64 = 0;
 
 impl MultiPartitionGate {
     /// Whether a read that starts now may use multi-partition sub-requests.
     pub fn is_allowed(&self, now: BootTime) -> bool {
         let next = self.0.load(Ordering::Relaxed);
-        next == ALL || (now.0 >= next && self.exchange(next, now.plus(PAUSE).0))
+        next == ALWAYS_ALLOWED || (now.0 >= next && self.exchange(next, now.plus(RETRY_INTERVAL).0))
     }
 
     pub fn on_declined(&self, now: BootTime) {
-        self.0.store(now.plus(PAUSE).0, Ordering::Relaxed);
+        self.0.store(now.plus(RETRY_INTERVAL).0, Ordering::Relaxed);
     }
 
     /// Records that a read's multi-partition sub-requests were served. If that read was the probe, and nothing was
     /// declined since, all reads may use them again.
     pub fn on_answered(&self, began: BootTime) {
-        if self.0.load(Ordering::Relaxed) != ALL {
-            self.exchange(began.plus(PAUSE).0, ALL);
+        if self.0.load(Ordering::Relaxed) != ALWAYS_ALLOWED {
+            self.exchange(began.plus(RETRY_INTERVAL).0, ALWAYS_ALLOWED);
         }
     }
 

@@ -28,7 +28,7 @@ impl<T: Transport> Client<T> {
         parse_full_name("the name of a view", name)?;
         let client = Box::pin(self.find_view(name)).await.map_err(|error| view_not_opened(name, error))?;
         let definition = client.view_definition(name).await?;
-        client.open_view(&definition).await.map(View::following)
+        client.open_view(&definition).await.map(View::following_name)
     }
 
     /// The definition of a view in this cluster, for [`Client::view_of`].
@@ -48,7 +48,7 @@ impl<T: Transport> Client<T> {
     pub fn view_of(&self, definition: &ViewDefinition) -> Result<View<T>, ReadError> {
         let plan =
             ViewPlan::new(definition).map_err(|what| ReadError::View { view: definition.view.full_name(), what })?;
-        Ok(View::new(self.for_handle().inner, definition.view.id, plan))
+        Ok(View::new(self.pinned_to_catalog().inner, definition.view.id, plan))
     }
 
     /// Opens a view from the result of [`Client::view_definition`], with its on-demand features and without its hidden

@@ -63,14 +63,14 @@ impl<T: Transport> Redefinition<T> {
         let this =
             Arc::new(Self { latest: OnceLock::new(), looking_up: Arc::default(), opened, tasks: TaskGroup::new() });
         if view.inner.shared.transport.reaches_other_clusters() {
-            this.tasks.spawn("follow a view's project", Self::follow_project(Arc::downgrade(&this), view));
+            this.tasks.spawn("view relocation watcher", Self::follow_project(Arc::downgrade(&this), view));
         }
         this
     }
 
     /// The client that reads use, once there has been a lookup.
     pub(crate) fn client(&self) -> Option<Arc<Inner<T>>> {
-        self.latest().map(|known| known.view.inner.clone())
+        self.latest().map(|previous| previous.view.inner.clone())
     }
 
     async fn follow_project(this: Weak<Self>, opened: View<T>) {
@@ -78,7 +78,7 @@ impl<T: Transport> Redefinition<T> {
         loop {
             stoa_env::sleep(pause).await;
             let Some(this) = this.upgrade() else { return };
-            let current = this.latest().map_or_else(|| opened.clone(), |known| known.view.clone());
+            let current = this.latest().map_or_else(|| opened.clone(), |previous| previous.view.clone());
             let (shared, client) = (current.inner.shared.clone(), Client { inner: current.inner.clone() });
             let version = shared.routes().map().version;
             pause = CHECK_PAUSE_MAX.min(pause * 2);
@@ -113,13 +113,13 @@ impl<T: Transport> Redefinition<T> {
         options: &ReadOptions,
         started: BootTime,
     ) -> Result<ViewAnswer, ReadError> {
-        let known = self.latest();
-        let view = known.as_ref().map_or(opened, |known| &known.view);
+        let previous = self.latest();
+        let view = previous.as_ref().map_or(opened, |previous| &previous.view);
         let result = view.get_once(rows, options, started).await;
         let may_be_redefined = match &result {
             Ok(_) => {
                 view.binding == Binding::Detached
-                    && known.as_ref().is_some_and(|known| known.version != view.inner.shared.newest_seen())
+                    && previous.as_ref().is_some_and(|previous| previous.version != view.inner.shared.newest_seen())
             }
             Err(error) => {
                 matches!(error.code(), Some(ErrorCode::NotFound | ErrorCode::WrongCluster))
@@ -174,14 +174,13 @@ impl<T: Transport> Redefinition<T> {
     async fn refresh(self: &Arc<Self>, used: &View<T>) -> Option<Result<Arc<Lookup<T>>, ReadError>> {
         let version = used.inner.shared.newest_seen();
         let guard = self.looking_up.clone().lock_owned().await;
-        let known = self.latest();
-        if let Some(known) = known
-            .as_ref()
-            .filter(|known| used.inner.shared.reflects(known.version, version) || !known.is_in_cluster_of(used))
-        {
-            return Some(Ok(known.clone()));
+        let previous = self.latest();
+        if let Some(previous) = previous.as_ref().filter(|previous| {
+            used.inner.shared.is_current_at(previous.version, version) || !previous.is_in_cluster_of(used)
+        }) {
+            return Some(Ok(previous.clone()));
         }
-        let (this, current) = (self.clone(), known.as_ref().map_or(used, |known| &known.view).clone());
+        let (this, current) = (self.clone(), previous.as_ref().map_or(used, |previous| &previous.view).clone());
         let (sender, receiver) = oneshot::channel();
         // Spawn a task, so that a lookup that outlasts the deadline of one read still serves the next.
         used.inner.tasks.spawn("look up a dropped view", async move {
@@ -208,7 +207,7 @@ async fn look_up<T: Transport>(current: View<T>, opened: &ViewPlan) -> Result<Lo
     };
     let found_version = client.inner.shared.newest_seen();
     // Any node can answer, so this works without the metadata group.
-    let found: Result<Tagged<ViewDefinition>, CallError> = client.fetch_as_seen(Kind::View, &request).await;
+    let found: Result<Tagged<ViewDefinition>, CallError> = client.fetch_unsynced(Kind::View, &request).await;
     let definition = match found {
         Ok(definition) => definition,
         Err(error) if error.refusal().is_some_and(|refusal| refusal.code == ErrorCode::NotFound) => {

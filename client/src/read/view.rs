@@ -183,7 +183,7 @@ impl<T: Transport> View<T> {
     }
 
     /// A handle that follows the view's name.
-    pub(crate) fn following(self) -> Self {
+    pub(crate) fn following_name(self) -> Self {
         Self {
             binding: Binding::Catalog,
             redefinition: Some(Redefinition::start(self.clone(), self.visible.as_ref().unwrap_or(&self.plan).clone())),
@@ -295,7 +295,7 @@ impl<T: Transport> View<T> {
         if let Some(position) = &options.at_least {
             check_position(position, routes.map())?;
             if position.parts().iter().any(|part| part.timeline() != shared.timelines.current()) {
-                Box::pin(shared.check_kept(position, options.deadline / 2)).await?;
+                Box::pin(shared.confirm_position(position, options.deadline / 2)).await?;
             }
             if routes.is_behind(position) {
                 routes = Box::pin(shared.wait_for_map(options.deadline, |routes| !routes.is_behind(position))).await;
@@ -338,7 +338,7 @@ impl<T: Transport> View<T> {
             finished.map_err(|error| ReadError::Rejected { view: self.plan.name.clone(), error })?;
         stats.elapsed = now.since(started);
         if let Some(position) = options.at_least.as_ref().filter(|_| stamp != shared.timelines.stamp()) {
-            shared.check_known(position)?;
+            shared.check_position_not_lost(position)?;
         }
         if let Some(deferred) = &read.deferred {
             deferred.finish(&mut split, &mut responses);
@@ -514,12 +514,12 @@ impl<T: Transport> View<T> {
         // A node that waits for a position or a leader delays all sub-requests of the request. Half of the time is kept
         // for asking another node.
         let remaining = may_wait.then_some(limit / 2);
-        let result = shared.call_for(to, Kind::Read.into(), body, limit, remaining).await;
+        let result = shared.call_framed(to, Kind::Read.into(), body, limit, remaining).await;
         let results = result.and_then(|(_, body)| {
-            let unfit = |what| CallError::Unfit { from: to.addr, what };
-            let answer = parse_answer(body).map_err(|error| unfit(error.to_string()))?;
+            let unexpected = |what| CallError::Unfit { from: to.addr, what };
+            let answer = parse_answer(body).map_err(|error| unexpected(error.to_string()))?;
             if answer.len() != sub_requests {
-                return Err(unfit(format!("got {} sub-request results; expected {sub_requests}", answer.len())));
+                return Err(unexpected(format!("got {} sub-request results; expected {sub_requests}", answer.len())));
             }
             Ok(if let Some(merged) = merged { merged.divide(&answer) } else { answer })
         });

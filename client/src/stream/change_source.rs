@@ -29,16 +29,16 @@ pub(crate) struct ChangeSource {
     /// All entries up to this index have arrived. `None` until the current end of the log is known.
     pub(crate) after: Option<LogIndex>,
     /// Whether a request is in flight.
-    pub(crate) is_asked: bool,
+    pub(crate) is_requested: bool,
     /// Whether every replica has failed since the last successful response.
     pub(crate) is_stalled: bool,
     pub(crate) paused_until: BootTime,
     pub(crate) found_at: Option<BootTime>,
     /// The replicas that have failed. If the cause was log compaction, the value is the index after which the log
     /// begins.
-    missed: BTreeMap<NodeId, Option<LogIndex>>,
-    missed_at: BootTime,
-    lacking_since: Option<BootTime>,
+    failed_replicas: BTreeMap<NodeId, Option<LogIndex>>,
+    failed_at: BootTime,
+    gap_suspected_since: Option<BootTime>,
 }
 
 impl ChangeSource {
@@ -51,35 +51,36 @@ impl ChangeSource {
         if now < self.paused_until {
             return Step::Pause(self.paused_until);
         }
-        if let Some(node) = replicas.iter().find(|node| !self.missed.contains_key(node)) {
+        if let Some(node) = replicas.iter().find(|node| !self.failed_replicas.contains_key(node)) {
             return Step::Ask(*node);
         }
-        let begins = replicas.iter().filter_map(|node| self.missed[node]).filter(|begin| Some(*begin) > self.after);
+        let begins =
+            replicas.iter().filter_map(|node| self.failed_replicas[node]).filter(|begin| Some(*begin) > self.after);
         let all_lack = begins.clone().count() == replicas.len();
         if let Some((after, last)) = self.after.zip(begins.min())
-            && (all_lack || now.since(*self.lacking_since.get_or_insert(now)) >= GAP_WAIT)
+            && (all_lack || now.since(*self.gap_suspected_since.get_or_insert(now)) >= GAP_WAIT)
         {
             // Do not wait for the silent replicas again, because the others would compact more of their logs meanwhile.
-            self.missed.retain(|_, begin| begin.is_none());
+            self.failed_replicas.retain(|_, begin| begin.is_none());
             self.after = Some(last);
             return Step::Gap(LogIndex(after.0 + 1), last);
         }
-        self.missed.clear();
+        self.failed_replicas.clear();
         (self.is_stalled, self.paused_until) = (true, now.plus(PAUSE));
         Step::Pause(self.paused_until)
     }
 
     pub(crate) fn on_found(&mut self, through: LogIndex, now: BootTime) {
-        (self.after, self.is_stalled, self.lacking_since) = (Some(through), false, None);
+        (self.after, self.is_stalled, self.gap_suspected_since) = (Some(through), false, None);
         self.found_at = Some(now);
-        if now.since(self.missed_at) >= FALLBACK_PERIOD {
-            self.missed.clear();
+        if now.since(self.failed_at) >= FALLBACK_PERIOD {
+            self.failed_replicas.clear();
         }
     }
 
     pub(crate) fn on_missed(&mut self, node: NodeId, begin: Option<LogIndex>, now: BootTime) {
-        self.missed.insert(node, begin);
-        self.missed_at = now;
+        self.failed_replicas.insert(node, begin);
+        self.failed_at = now;
     }
 }
 

@@ -26,7 +26,7 @@ use crate::stream::scan::{Scan, ScanError};
 /// The request timeout: the node's long poll, plus twice that for the network.
 const CALL_LIMIT: Duration = Duration::from_millis(3 * CHANGES_WAIT_MS_MAX as u64);
 /// How long opening a stream may take to find the current end of the logs. It allows for two silent replicas.
-const NOW_LIMIT: Duration = OPEN_DEADLINE.saturating_add(CALL_LIMIT.saturating_mul(2));
+const LOG_END_TIMEOUT: Duration = OPEN_DEADLINE.saturating_add(CALL_LIMIT.saturating_mul(2));
 
 /// The pause between checks of the map for a partition that it lacks.
 const MAP_PAUSE: Duration = Duration::from_millis(200);
@@ -115,9 +115,9 @@ pub struct Changes<T: Transport> {
     /// Received changes, each with the range that it advances and that range's new index.
     arrived: VecDeque<(usize, LogIndex, Option<Change>)>,
     calls: JoinSet<Response>,
-    asked: BTreeSet<NodeId>,
+    busy_nodes: BTreeSet<NodeId>,
     /// Known splits and merges that the position has not passed yet, oldest first.
-    ahead: Vec<Repartition>,
+    pending_repartitions: Vec<Repartition>,
     /// The scan of [`After::Snapshot`] until it ends, and what is left of its last page.
     snapshot: Option<Box<(Scan<T>, Vec<Change>)>>,
     /// Up to this position, nodes are asked to respond promptly even without batches.
@@ -173,7 +173,7 @@ impl<T: Transport> Client<T> {
             After::Start | After::Snapshot | After::Now => start,
         };
         let sources = position.ranges.iter().map(|range| ChangeSource::new(is_known.then_some(range.index))).collect();
-        let (arrived, calls, asked) = (VecDeque::new(), JoinSet::new(), BTreeSet::new());
+        let (arrived, calls, busy_nodes) = (VecDeque::new(), JoinSet::new(), BTreeSet::new());
         let mut changes = Changes {
             client: self.clone(),
             definition,
@@ -184,8 +184,8 @@ impl<T: Transport> Client<T> {
             sources,
             arrived,
             calls,
-            asked,
-            ahead: Vec::new(),
+            busy_nodes,
+            pending_repartitions: Vec::new(),
             snapshot,
             catch_up_to: None,
         };
@@ -288,13 +288,13 @@ impl<T: Transport> Changes<T> {
         self.cancel_requests();
     }
 
-    fn partitions(&self, is_meant: impl Fn(&ChangeSource) -> bool) -> Vec<PartitionId> {
+    fn partitions(&self, is_selected: impl Fn(&ChangeSource) -> bool) -> Vec<PartitionId> {
         let all = self.sources.iter().zip(&self.position.ranges);
-        all.filter(|(source, _)| is_meant(source)).map(|(_, range)| range.partition).collect()
+        all.filter(|(source, _)| is_selected(source)).map(|(_, range)| range.partition).collect()
     }
 
     async fn find_log_ends(&mut self) -> Result<(), ChangesError> {
-        let end = self.now().plus(NOW_LIMIT);
+        let end = self.now().plus(LOG_END_TIMEOUT);
         loop {
             let unknown = self.partitions(|source| source.after.is_none());
             if unknown.is_empty() {
@@ -348,15 +348,16 @@ impl<T: Transport> Changes<T> {
         let newest = routes.replica_sets(self.definition.set).map(|set| set.newest);
         let left: Vec<_> =
             self.partitions(|_| true).into_iter().filter(|id| routes.is_retired(*id) && Some(*id) < newest).collect();
-        if left.iter().any(|partition| self.seal_of(*partition).is_none()) {
-            self.ahead = self.client.repartitions().await?.into_iter().filter(Repartition::has_switched).collect();
+        if left.iter().any(|partition| self.seal_index_of(*partition).is_none()) {
+            self.pending_repartitions =
+                self.client.repartitions().await?.into_iter().filter(Repartition::has_switched).collect();
         }
         for (at, range) in self.position.ranges.iter().enumerate().filter(|(_, range)| left.contains(&range.partition))
         {
             let unknown = || {
                 DecodeError::invalid("the position", "too old", "one covered by the retained split and merge history")
             };
-            let (partition, last) = (range.partition, self.seal_of(range.partition).ok_or_else(unknown)?);
+            let (partition, last) = (range.partition, self.seal_index_of(range.partition).ok_or_else(unknown)?);
             if routes.of(partition).is_empty() && range.index < last {
                 self.arrived.push_back((
                     at,
@@ -375,22 +376,24 @@ impl<T: Transport> Changes<T> {
                 .iter()
                 .any(|of| of.partition == source.partition && (of.index >= source.index || is_early))
         };
-        let Some(at) = self.ahead.iter().position(|of| of.source_parts().all(is_read)) else { return Ok(false) };
-        self.position.pass(&self.ahead.remove(at));
+        let Some(at) = self.pending_repartitions.iter().position(|of| of.source_parts().all(is_read)) else {
+            return Ok(false);
+        };
+        self.position.pass(&self.pending_repartitions.remove(at));
         self.cancel_requests();
         self.sources = self.position.ranges.iter().map(|range| ChangeSource::new(Some(range.index))).collect();
         Ok(true)
     }
 
     /// The index after which the log of a retired partition has no changes.
-    fn seal_of(&self, partition: PartitionId) -> Option<LogIndex> {
-        self.ahead.iter().find_map(|of| of.source(partition)).map(|(source, _)| source.index)
+    fn seal_index_of(&self, partition: PartitionId) -> Option<LogIndex> {
+        self.pending_repartitions.iter().find_map(|of| of.source(partition)).map(|(source, _)| source.index)
     }
 
     /// Cancels the requests in flight.
     fn cancel_requests(&mut self) {
-        (self.calls, self.asked) = (JoinSet::new(), BTreeSet::new());
-        self.sources.iter_mut().for_each(|source| source.is_asked = false);
+        (self.calls, self.busy_nodes) = (JoinSet::new(), BTreeSet::new());
+        self.sources.iter_mut().for_each(|source| source.is_requested = false);
     }
 
     /// Sends the requests that are due, then waits for one response or the end of a pause.
@@ -413,8 +416,8 @@ impl<T: Transport> Changes<T> {
         let (routes, now, ejected) = (shared.routes(), shared.now(), shared.nodes().peers.ejected());
         let is_open = self.sources.iter().all(|source| source.after.is_some());
         let (mut wanted, mut pause) = (BTreeMap::<NodeId, Vec<usize>>::new(), CALL_LIMIT);
-        let is_due = |source: &ChangeSource| !source.is_asked && (is_open || source.after.is_none());
-        let seals: Vec<_> = self.position.ranges.iter().map(|range| self.seal_of(range.partition)).collect();
+        let is_due = |source: &ChangeSource| !source.is_requested && (is_open || source.after.is_none());
+        let seals: Vec<_> = self.position.ranges.iter().map(|range| self.seal_index_of(range.partition)).collect();
         for (at, source) in self.sources.iter_mut().enumerate().filter(|(_, source)| is_due(source)) {
             if seals[at].is_some_and(|seal| source.after >= Some(seal)) {
                 continue;
@@ -437,7 +440,7 @@ impl<T: Transport> Changes<T> {
             }
         }
         for (node, ranges) in wanted {
-            if let Some(to) = routes.peer(node).filter(|_| self.asked.insert(node)) {
+            if let Some(to) = routes.peer(node).filter(|_| self.busy_nodes.insert(node)) {
                 self.send(node, to, ranges);
             }
         }
@@ -449,7 +452,7 @@ impl<T: Transport> Changes<T> {
         // Start at a random partition, because the first one may fill the whole response.
         let first = shared.entropy.next_u64() % ranges.len() as u64;
         ranges.rotate_left(first as usize);
-        ranges.iter().for_each(|at| self.sources[*at].is_asked = true);
+        ranges.iter().for_each(|at| self.sources[*at].is_requested = true);
         let is_behind = |target| ranges.iter().any(|at| !self.position.range_has_reached(*at, target));
         let wait_ms =
             if self.catch_up_to.as_ref().is_some_and(is_behind) { CATCH_UP_WAIT_MS } else { CHANGES_WAIT_MS_MAX };
@@ -462,15 +465,15 @@ impl<T: Transport> Changes<T> {
         };
         self.calls.spawn(async move {
             let body = shared.call_node(node, to, Kind::Changes, &shared.body(&request), CALL_LIMIT).await;
-            let unfit = |error: DecodeError| CallError::Unfit { from: to.addr, what: error.to_string() };
-            Response { node, ranges, answer: body.and_then(|body| decode(&request, &body).map_err(unfit)) }
+            let unexpected = |error: DecodeError| CallError::Unfit { from: to.addr, what: error.to_string() };
+            Response { node, ranges, answer: body.and_then(|body| decode(&request, &body).map_err(unexpected)) }
         });
     }
 
     fn on_response(&mut self, Response { node, ranges, answer }: Response) -> Result<(), ChangesError> {
         let now = self.now();
-        self.asked.remove(&node);
-        ranges.iter().for_each(|at| self.sources[*at].is_asked = false);
+        self.busy_nodes.remove(&node);
+        ranges.iter().for_each(|at| self.sources[*at].is_requested = false);
         match answer {
             // In another timeline, the response's indexes may refer to other entries.
             _ if !self.is_in_current_timeline() => {}

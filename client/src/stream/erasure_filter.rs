@@ -26,9 +26,9 @@ impl ErasureFilter {
     /// # Errors
     /// [`AdminError`]. The filter is then unchanged.
     pub async fn refresh<T: Transport>(&mut self, client: &Client<T>) -> Result<(), AdminError> {
-        if !client.inner.shared.reflects(self.version, client.catalog_version()) {
+        if !client.inner.shared.is_current_at(self.version, client.catalog_version()) {
             let seen = client.catalog_version();
-            let lists = lists_or_empty(client.fetch_as_seen(Kind::ErasureLists, &Empty).await, seen)?;
+            let lists = lists_or_empty(client.fetch_unsynced(Kind::ErasureLists, &Empty).await, seen)?;
             *self = client.filter_of(&self.group, lists).await?;
         }
         Ok(())

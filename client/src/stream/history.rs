@@ -76,7 +76,7 @@ pub struct HistoryReader<T: Transport> {
     chunks: ChunkBuilder,
     gaps: Vec<Gap>,
     /// The position and the next order after the last successful read.
-    returned: (ChangePosition, i64),
+    checkpoint: (ChangePosition, i64),
     barrier: Option<ChangePosition>,
     /// The highest timestamp of each partition so far. The store's time does not go back when a leader's clock does.
     times_us: BTreeMap<PartitionId, i64>,
@@ -133,7 +133,7 @@ impl<T: Transport> Client<T> {
             client: self.clone(),
             definition: changes.definition().clone(),
             // The position stays before the gaps until a read has returned them.
-            returned: (lost.unwrap_or_else(|| changes.position().clone()), first_order),
+            checkpoint: (lost.unwrap_or_else(|| changes.position().clone()), first_order),
             changes,
             baseline: None,
             checked_at,
@@ -174,7 +174,7 @@ impl<T: Transport> Client<T> {
 
     /// Whether a feature group has had history since its creation, and where history began if that is still known.
     async fn history_start(&self, group: &FeatureGroup) -> Result<(bool, Option<ChangePosition>), ChangesError> {
-        let answer = self.fetch_as_seen(Kind::HistoryStart, &group.id).await;
+        let answer = self.fetch_unsynced(Kind::HistoryStart, &group.id).await;
         Ok(answer.map_err(|error| upgrade_needed(admin_error("history start lookup", error, OPEN_DEADLINE, 1)))?)
     }
 }
@@ -207,18 +207,18 @@ impl<T: Transport> HistoryReader<T> {
         if self.checked_at < self.client.catalog_version() {
             self.refresh_definition().await.or_else(|error| if is_empty { Err(error) } else { Ok(()) })?;
         }
-        self.returned = (self.changes.position().clone(), self.chunks.next_order());
+        self.checkpoint = (self.changes.position().clone(), self.chunks.next_order());
         Ok((self.chunks.take(&self.definition), std::mem::take(&mut self.gaps)))
     }
 
     /// The stream's position after the rows returned so far. It does not move during a baseline.
     pub fn position(&self) -> &ChangePosition {
-        &self.returned.0
+        &self.checkpoint.0
     }
 
     /// The `_order` of the next row to be returned.
     pub fn next_order(&self) -> i64 {
-        self.returned.1
+        self.checkpoint.1
     }
 
     /// The feature group, at least as new as every row returned. Reads also pick up changes that come without rows.

@@ -29,9 +29,9 @@ impl<T: Transport> Group<T> {
     #[must_use]
     pub fn marked(mut self, mark: WriteMark) -> Self {
         let shared = &self.client.inner.shared;
-        let mut shared = shared.with_scope(shared.scope);
+        let mut shared = shared.with_validity(shared.validity);
         // Its batches must not share a request with unmarked ones.
-        (shared.mark, shared.queues) = (Some(mark), Arc::default());
+        (shared.write_mark, shared.queues) = (Some(mark), Arc::default());
         self.client = self.client.with_shared(shared);
         self
     }
@@ -41,13 +41,13 @@ impl<T: Transport> Group<T> {
         let shared = &self.client.inner.shared;
         let names_project = !shared.caller.borrow().project.is_empty();
         // Older nodes would read the mark as part of the project's name, and charge another project's quota.
-        let needs_mark = shared.mark.is_none() && (!names_project || self.cluster_knows_marks().await);
+        let needs_mark = shared.write_mark.is_none() && (!names_project || self.cluster_knows_marks().await);
         if needs_mark { self.marked(WriteMark::Bulk) } else { self }
     }
 
     async fn cluster_knows_marks(&self) -> bool {
         self.client
-            .fetch_as_seen(Kind::Status, &Empty)
+            .fetch_unsynced(Kind::Status, &Empty)
             .await
             .is_ok_and(|status: NodeStatus| status.cluster_version >= QUALITY_VERSION)
     }

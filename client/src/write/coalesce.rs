@@ -31,7 +31,7 @@ type Outcome = Result<WriteAnswer, WriteError>;
 
 impl<T: Transport> Client<T> {
     /// Like [`Client::write`] without a session, but a small batch may share its request with others.
-    pub(crate) async fn write_shared(
+    pub(crate) async fn write_coalesced(
         &self,
         partition: PartitionId,
         batch: &RowBatch,

@@ -268,7 +268,7 @@ impl<T: Transport> GroupWriter<T> {
     async fn write_plain(&self, partition: PartitionId, batch: &RowBatch) -> Result<WriteAnswer, WriteError> {
         let on_lost_answer = if self.may_resend(batch) { OnLostAnswer::Resend } else { OnLostAnswer::Report };
         let options = WriteOptions { deadline: self.options.deadline, step: None, on_lost_answer };
-        self.group.client.write_shared(partition, batch, options).await
+        self.group.client.write_coalesced(partition, batch, options).await
     }
 
     /// Whether the batch may be applied twice.

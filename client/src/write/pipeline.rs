@@ -21,8 +21,8 @@ const DEPTH_MAX: usize = 4;
 
 /// A pipeline [is full](Pipeline::is_full) with this many incomplete batches or bytes. That is enough to keep every
 /// partition busy.
-const BATCHES_FULL: usize = 4 * BATCHES_IN_FLIGHT_MAX;
-const BYTES_FULL: usize = 2 * BYTES_IN_FLIGHT_MAX;
+const QUEUED_BATCHES_MAX: usize = 4 * BATCHES_IN_FLIGHT_MAX;
+const QUEUED_BYTES_MAX: usize = 2 * BYTES_IN_FLIGHT_MAX;
 
 /// How the batches of a partition are kept in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,8 +69,8 @@ where
 
     /// Whether more batches would only wait, and take memory.
     pub fn is_full(&self) -> bool {
-        let held = self.queues.held();
-        held.batches >= BATCHES_FULL || held.bytes >= BYTES_FULL
+        let queued = self.queues.queued();
+        queued.batches >= QUEUED_BATCHES_MAX || queued.bytes >= QUEUED_BYTES_MAX
     }
 
     /// Stops sending. Batches that are still waiting complete with [`WriteError::Skipped`].

@@ -23,7 +23,7 @@ pub const BATCHES_IN_FLIGHT_MAX: usize = 64;
 pub const BYTES_IN_FLIGHT_MAX: usize = 32 << 20;
 /// No batch is sent ahead while this many are in flight. That allows four for each of 12 partitions, and leaves room
 /// for the first batches of other queues.
-const AHEAD_BELOW: usize = 48;
+const SEND_AHEAD_IN_FLIGHT_MAX: usize = 48;
 
 /// How many batches are sent one at a time after the first failure of a batch sent ahead. A rejection costs as much as
 /// a write, so it must be rare.
@@ -38,13 +38,13 @@ pub(crate) struct SendQueues<J> {
     depth_max: usize,
     queues: BTreeMap<PartitionId, SendQueue<J>>,
     /// The partitions whose first batch is waiting to be sent, in order of arrival.
-    due: VecDeque<PartitionId>,
+    ready_partitions: VecDeque<PartitionId>,
     /// The partitions whose first batch is in flight.
-    busy: BTreeSet<PartitionId>,
+    busy_partitions: BTreeSet<PartitionId>,
     ended: VecDeque<(J, Outcome)>,
     in_flight: Load,
     /// All batches that have not completed.
-    held: Load,
+    queued: Load,
     is_stopped: bool,
 }
 
@@ -96,16 +96,16 @@ impl Load {
 impl<J> SendQueues<J> {
     /// Queues that each have at most `depth_max` batches in flight.
     pub fn new(depth_max: usize) -> Self {
-        let (queues, due, busy, ended, in_flight, held) = Default::default();
-        Self { depth_max, queues, due, busy, ended, in_flight, held, is_stopped: false }
+        let (queues, ready_partitions, busy_partitions, ended, in_flight, queued) = Default::default();
+        Self { depth_max, queues, ready_partitions, busy_partitions, ended, in_flight, queued, is_stopped: false }
     }
 
     pub fn in_flight(&self) -> Load {
         self.in_flight
     }
 
-    pub fn held(&self) -> Load {
-        self.held
+    pub fn queued(&self) -> Load {
+        self.queued
     }
 
     pub fn push(&mut self, partition: PartitionId, bytes: usize, job: J) {
@@ -120,7 +120,7 @@ impl<J> SendQueues<J> {
         };
         let queue = self.queues.entry(partition).or_insert_with(new);
         queue.slots.push_back(Slot { bytes, state: State::Waiting(job, None) });
-        self.held.add(bytes);
+        self.queued.add(bytes);
         if queue.slots.len() == 1 {
             self.advance(partition);
         }
@@ -130,7 +130,7 @@ impl<J> SendQueues<J> {
     pub fn stop(&mut self) {
         self.is_stopped = true;
         self.queues.values_mut().for_each(|queue| queue.has_failed = true);
-        std::mem::take(&mut self.due).into_iter().for_each(|partition| self.advance(partition));
+        std::mem::take(&mut self.ready_partitions).into_iter().for_each(|partition| self.advance(partition));
     }
 
     /// The next batch to send. Report its outcome with [`on_end`](Self::on_end).
@@ -138,13 +138,14 @@ impl<J> SendQueues<J> {
         if self.in_flight.batches >= BATCHES_IN_FLIGHT_MAX || self.in_flight.bytes >= BYTES_IN_FLIGHT_MAX {
             return None;
         }
-        let (partition, at) = self.due.pop_front().map(|partition| (partition, 0)).or_else(|| self.next_ahead())?;
+        let (partition, at) =
+            self.ready_partitions.pop_front().map(|partition| (partition, 0)).or_else(|| self.next_ahead())?;
         let queue = self.queues.get_mut(&partition).expect("it has a batch");
         let slot = &mut queue.slots[at];
         let State::Waiting(job, earlier_error) = slot.take() else { unreachable!("it was chosen because it waits") };
         slot.state = State::Sent { ahead: at > 0, earlier_error };
         self.in_flight.add(slot.bytes);
-        self.busy.insert(partition);
+        self.busy_partitions.insert(partition);
         Some(((partition, queue.completed + at as u64), job))
     }
 
@@ -184,13 +185,14 @@ impl<J> SendQueues<J> {
             let queue = Some(&self.queues[partition]).filter(|queue| !queue.has_failed)?;
             Some((*partition, queue.slots.iter().take(queue.depth).position(is_waiting)?))
         };
-        (self.in_flight.batches < AHEAD_BELOW).then(|| self.busy.iter().filter_map(next).min_by_key(|(_, at)| *at))?
+        (self.in_flight.batches < SEND_AHEAD_IN_FLIGHT_MAX)
+            .then(|| self.busy_partitions.iter().filter_map(next).min_by_key(|(_, at)| *at))?
     }
 
     /// Updates a queue after its first batch has changed or completed.
     fn advance(&mut self, partition: PartitionId) {
         let queue = self.queues.get_mut(&partition).expect("it has a batch");
-        self.busy.remove(&partition);
+        self.busy_partitions.remove(&partition);
         while let Some(first) = queue.slots.front_mut() {
             let (job, outcome) = match first.take() {
                 State::Ended(job, outcome) => (job, outcome),
@@ -199,14 +201,14 @@ impl<J> SendQueues<J> {
                 }
                 pending => {
                     match pending {
-                        State::Sent { .. } => self.busy.extend([partition]),
-                        _ => self.due.push_back(partition),
+                        State::Sent { .. } => self.busy_partitions.extend([partition]),
+                        _ => self.ready_partitions.push_back(partition),
                     }
                     first.state = pending;
                     return;
                 }
             };
-            self.held.remove(first.bytes);
+            self.queued.remove(first.bytes);
             queue.slots.pop_front();
             (queue.completed, queue.has_failed) = (queue.completed + 1, queue.has_failed || outcome.is_err());
             self.ended.push_back((job, outcome));
@@ -300,7 +302,7 @@ mod tests {
     fn a_queue_whose_batches_always_overtake_sends_ahead_less_and_less_often() {
         let (mut queues, mut refusals) = (SendQueues::new(4), 0);
         (0..1_000).for_each(|_| queues.push(ONE, 100, ()));
-        while queues.held().batches > 0 {
+        while queues.queued().batches > 0 {
             let mut all = sent(&mut queues);
             let (first, ()) = all.remove(0);
             refusals += all.len();
@@ -321,7 +323,7 @@ mod tests {
             sent(&mut queues).into_iter().for_each(|(ticket, job)| queues.on_end(ticket, job, refused()));
             let ended: Vec<_> = std::iter::from_fn(|| queues.poll_ended()).collect();
             assert_eq!(ended[..3], [(1, before), (2, unknown()), (3, Err(WriteError::Skipped { partition: ONE }))]);
-            assert_eq!((ended.len(), queues.held()), (9, Load::default()));
+            assert_eq!((ended.len(), queues.queued()), (9, Load::default()));
         }
     }
 
@@ -334,7 +336,7 @@ mod tests {
             queues.stop();
             queues.push(PartitionId(200), bytes, ());
             assert_eq!(std::iter::from_fn(|| queues.poll_ended()).filter(|(_, end)| end.is_err()).count(), 201 - most);
-            assert_eq!(queues.held(), queues.in_flight());
+            assert_eq!(queues.queued(), queues.in_flight());
         }
     }
 
@@ -365,14 +367,14 @@ mod tests {
                     let is_next = number == taken[of] && (of, number) != (0, bad);
                     taken[of] += u64::from(is_next);
                     queues.on_end(ticket, job, if is_next { applied() } else { refused() });
-                } else if partitions.len() == 0 && queues.held().batches > 0 {
+                } else if partitions.len() == 0 && queues.queued().batches > 0 {
                     prop_assert!(false, "batches wait, and none is under way");
                 }
                 while let Some(((of, number), outcome)) = queues.poll_ended() {
                     prop_assert_eq!((number, outcome.is_ok()), (reported[of], of != 0 || number < bad));
                     reported[of] += 1;
                 }
-                if partitions.len() == 0 && queues.held().batches == 0 {
+                if partitions.len() == 0 && queues.queued().batches == 0 {
                     break;
                 }
             }

@@ -67,14 +67,14 @@ impl<T: Transport> Clone for Group<T> {
 impl<T: Transport> Group<T> {
     pub(crate) fn new(client: Client<T>, definition: FeatureGroup) -> Self {
         Self {
-            client: client.for_handle(),
+            client: client.pinned_to_catalog(),
             definition: Arc::new(definition),
             checker: Arc::default(),
             follows_name: false,
         }
     }
 
-    pub(crate) fn following(self) -> Self {
+    pub(crate) fn following_name(self) -> Self {
         Self { follows_name: true, ..self }
     }
 
@@ -125,7 +125,7 @@ impl<T: Transport> Client<T> {
             })?;
         self.wait_for_sets(std::slice::from_ref(&definition)).await;
         let checks = fields.value(GROUP_CHECKS)?.unwrap_or_default();
-        Ok(Group::new(self.clone(), definition).with_checks(&checks).following())
+        Ok(Group::new(self.clone(), definition).with_checks(&checks).following_name())
     }
 
     /// Opens a feature group from its definition, without a request to the cluster. Its writers do not follow its name.

@@ -15,7 +15,7 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 /// Erasures that the caller waits for.
 pub struct Purge<T: Transport> {
     client: Client<T>,
-    end: BootTime,
+    deadline: BootTime,
     pages: VecDeque<Vec<ErasureId>>,
     statuses: Vec<Status>,
     /// The history that the caller has been asked to erase: the cluster, the location, and whether rows were still
@@ -43,15 +43,15 @@ impl<T: Transport> Purge<T> {
         for salt in salts {
             client.update_erasures(ErasureUpdate::Expedite(salt)).await?;
         }
-        let end = RealClock.boot().plus(timeout);
-        Ok(Self { client, end, pages, statuses: Vec::new(), attempted: BTreeSet::new() })
+        let deadline = RealClock.boot().plus(timeout);
+        Ok(Self { client, deadline, pages, statuses: Vec::new(), attempted: BTreeSet::new() })
     }
 
     /// The erasures, once they have finished or the time is up. After `None`, run a [sweep](crate::Sweep) of the history
     /// tables if possible, and call this again.
     pub async fn wait(&mut self) -> Result<Option<Vec<Status>>, ErasureError> {
         while let Some(ids) = self.pages.front().cloned() {
-            let is_late = RealClock.boot() >= self.end;
+            let is_late = RealClock.boot() >= self.deadline;
             match Status::list(&self.client, &by_ids(ids.clone())).await {
                 Ok(page) => {
                     // A recovery or a volume rollback can lose records.

@@ -16,9 +16,9 @@ mod failover;
 mod join;
 mod merge;
 mod mirror;
-mod misfits;
 mod promotion;
 mod records;
+mod schema_conflicts;
 mod sync;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use crate::erasures::{Missed, RecentErasures};
 use crate::failover::withhold_forgotten_moves;
-use crate::misfits::{Misfit, misfits};
+use crate::schema_conflicts::{SchemaConflict, schema_conflicts};
 use crate::{Agent, Client, PAUSE};
 
 /// The steps of one command take some milliseconds to apply.
@@ -213,7 +213,7 @@ impl<T: Transport> Agent<T> {
             let before = std::mem::replace(&mut local, self.current_catalog().await?);
             if before == local {
                 if !failures.is_empty() {
-                    failures.splice(..0, misfits(&local, &share.catalog).iter().map(Misfit::problem));
+                    failures.splice(..0, schema_conflicts(&local, &share.catalog).iter().map(SchemaConflict::problem));
                 }
                 return Ok((local, failures));
             }

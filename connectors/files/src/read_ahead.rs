@@ -45,7 +45,7 @@ struct State<T> {
     /// Finished items that the consumer has not taken yet.
     ready: BTreeMap<u64, Result<T, LoadError>>,
     /// The total number of items, or `u64::MAX` until it is known.
-    end: u64,
+    total: u64,
     /// For each stage, the number of the task that may enter next.
     next_in_stage: Vec<u64>,
     /// Set when the consumer is dropped or a producer panics.
@@ -74,7 +74,7 @@ impl<T: Send + 'static> ReadAhead<T> {
             begun: 0,
             taken: 0,
             ready: BTreeMap::new(),
-            end: u64::MAX,
+            total: u64::MAX,
             next_in_stage: vec![0; stages],
             is_stopped: false,
         };
@@ -143,7 +143,7 @@ impl<T> Shared<T> {
             let mut state = self.lock();
             match ready {
                 Some(item) => drop(state.ready.insert(number, item)),
-                None => state.end = state.end.min(number),
+                None => state.total = state.total.min(number),
             }
             drop(state);
             self.changed.notify_all();
@@ -156,7 +156,7 @@ impl<T> Shared<T> {
         while state.begun - state.taken >= (self.threads + QUEUED_MAX) as u64 && !state.is_stopped {
             state = self.wait(state);
         }
-        if state.is_stopped || state.begun >= state.end {
+        if state.is_stopped || state.begun >= state.total {
             return None;
         }
         state.begun += 1;
@@ -183,7 +183,7 @@ impl<T> Iterator for ReadAhead<T> {
                 self.shared.changed.notify_all();
                 return Some(item);
             }
-            if number >= state.end {
+            if number >= state.total {
                 return None;
             }
             if state.is_stopped {

@@ -46,7 +46,7 @@ pub struct BatchSender<T: Transport> {
     by_id: BTreeSet<PartitionId>,
     task: tokio::task::JoinHandle<Option<()>>,
     /// The partition of the most recently submitted batch.
-    last: Option<PartitionId>,
+    last_partition: Option<PartitionId>,
     /// The total size of all submitted batches.
     bytes: u64,
     transport: PhantomData<fn() -> T>,
@@ -95,7 +95,7 @@ impl<T: Transport> BatchSender<T> {
             batches: Some(batches),
             by_id: BTreeSet::new(),
             task,
-            last: None,
+            last_partition: None,
             bytes: 0,
             transport: PhantomData,
         }
@@ -108,7 +108,7 @@ impl<T: Transport> BatchSender<T> {
 
     /// Submits a batch, and waits if the pipeline is full. Returns false if the load has failed.
     pub async fn send(&mut self, batch: ReadyBatch) -> bool {
-        self.last = Some(batch.partition);
+        self.last_partition = Some(batch.partition);
         self.bytes += batch.batch.bytes().len() as u64;
         let batches = self.batches.as_ref().expect("it is there until the end");
         batches
@@ -135,7 +135,7 @@ impl<T: Transport> BatchSender<T> {
 
     pub(super) async fn join(&mut self, report: &mut LoadReport) -> Option<BatchFailure> {
         self.batches = None;
-        if let (Ok(None) | Err(_), Some(partition)) = ((&mut self.task).await, self.last) {
+        if let (Ok(None) | Err(_), Some(partition)) = ((&mut self.task).await, self.last_partition) {
             self.shared.fail(partition, WRITER_PANICKED.to_owned());
         }
         let mut totals = self.shared.totals();

@@ -15,7 +15,7 @@ use stoa_protocol::{ClusterId, MapVersion};
 use super::state::ClusterMetadata;
 
 /// The approximate number of bytes to encode or apply before the caller can yield.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// The number of versions that [`History`] keeps as bases for diffs. They share their unchanged parts in memory.
 pub const HISTORY_MAX: usize = 64;
@@ -29,7 +29,7 @@ pub fn pieces<'a>(before: &'a ClusterMetadata, after: &'a ClusterMetadata) -> im
     let mut changes = after.catalog.diff_since(&before.catalog).fuse();
     std::iter::from_fn(move || {
         let start = out.len();
-        while out.len() - start <= PIECE_BYTES
+        while out.len() - start <= CHUNK_BYTES
             && let Some(change) = changes.next()
         {
             change.put(&mut out);
@@ -58,7 +58,7 @@ impl<'a> Patch<'a> {
     /// Applies the next piece, and returns the new state after the last one.
     pub fn step(&mut self) -> Result<Option<ClusterMetadata>, DecodeError> {
         let start = self.input.position();
-        while self.input.left() > 0 && self.input.position() - start <= PIECE_BYTES {
+        while self.input.left() > 0 && self.input.position() - start <= CHUNK_BYTES {
             self.state.catalog.apply_difference(Change::get(&mut self.input)?);
         }
         Ok((self.input.left() == 0).then(|| self.state.clone()))

@@ -22,7 +22,7 @@ const SEARCH_MAX: Duration = Duration::from_millis(250);
 /// A search ends at least this long before the deadline, because timers fire late.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(2);
 
-pub(super) struct Search {
+pub(super) struct FresherSearch {
     until: BootTime,
     fallback: Fallback,
 }
@@ -38,8 +38,10 @@ impl SubRequest {
     /// When its pause or its search ends.
     pub(super) fn wake_at(&self) -> Option<BootTime> {
         match (&self.search, &self.state) {
-            (Some(search), State::Open) => Some(self.resume.map_or(search.until, |resume| resume.min(search.until))),
-            _ => self.resume,
+            (Some(search), State::Open) => {
+                Some(self.retry_at.map_or(search.until, |retry_at| retry_at.min(search.until)))
+            }
+            _ => self.retry_at,
         }
     }
 }
@@ -90,9 +92,9 @@ impl MultiGet {
         if !lags {
             return self.answered(at, best.1, now, context);
         }
-        sub_request.search = Some(Box::new(Search { until, fallback: Fallback::Rows(best.0, best.1) }));
+        sub_request.search = Some(Box::new(FresherSearch { until, fallback: Fallback::Rows(best.0, best.1) }));
         sub_request.failed.push(node);
-        sub_request.resume = None;
+        sub_request.retry_at = None;
         match &sub_request.state {
             State::Open => self.ask_fresher(at, Reason::Retry, now, context),
             State::Replaced(parts) => {
@@ -110,7 +112,7 @@ impl MultiGet {
     pub(super) fn share_search(&mut self, parent: usize, parts: Range<usize>) {
         let Some(until) = self.sub_requests[parent].search.as_ref().map(|search| search.until) else { return };
         for part in self.sub_requests[parts].iter_mut().filter(|part| part.search.is_none()) {
-            part.search = Some(Box::new(Search { until, fallback: Fallback::Parent(parent) }));
+            part.search = Some(Box::new(FresherSearch { until, fallback: Fallback::Parent(parent) }));
             // The lagging replica may answer again for a single part, so that the others stay fresh.
             part.failed.clear();
         }
@@ -124,8 +126,8 @@ impl MultiGet {
         {
             return self.fall_back(at, now, context);
         }
-        let pending = || sub_request.asked.iter().map(|&request| &self.requests[request as usize]);
-        if pending().any(|request| !request.lost) {
+        let pending = || sub_request.pending_requests.iter().map(|&request| &self.requests[request as usize]);
+        if pending().any(|request| !request.is_abandoned) {
             return;
         }
         let candidates = context.routes.of(sub_request.partition).iter().map(|route| route.node).filter(|node| {
@@ -134,9 +136,9 @@ impl MultiGet {
                 && context.peers.is_responding(*node)
                 && !context.peers.is_unready(*node, sub_request.partition, now)
         });
-        match candidates.min_by_key(|node| (context.peers.is_ejected(*node), sub_request.first != Some(*node))) {
+        match candidates.min_by_key(|node| (context.peers.is_ejected(*node), sub_request.preferred != Some(*node))) {
             Some(node) => self.assign(at, node, reason),
-            None if sub_request.asked.is_empty() => self.fall_back(at, now, context),
+            None if sub_request.pending_requests.is_empty() => self.fall_back(at, now, context),
             // The replica's node was ejected after it was asked, perhaps only for a slow handshake. Later reads skip
             // it.
             None => {}

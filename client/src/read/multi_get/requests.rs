@@ -20,7 +20,7 @@ impl MultiGet {
             }
             let mut rest = &sub_requests[..];
             while !rest.is_empty() {
-                let (head, tail) = rest.split_at(self.fitting(rest));
+                let (head, tail) = rest.split_at(self.count_fitting(rest));
                 self.send(node, reason, Indexes::from_slice(head), now, context);
                 rest = tail;
             }
@@ -28,7 +28,7 @@ impl MultiGet {
     }
 
     /// How many of the sub-requests one request can carry; at least one.
-    fn fitting(&self, sub_requests: &[u32]) -> usize {
+    fn count_fitting(&self, sub_requests: &[u32]) -> usize {
         let (mut request, mut answer) = (0, 0);
         let fits = |at: &&u32| {
             let weight = self.sub_requests[**at as usize].weight;
@@ -49,7 +49,7 @@ impl MultiGet {
     ) {
         let request = self.requests.len();
         for &at in &sub_requests {
-            self.sub_requests[at as usize].asked.push(request as u32);
+            self.sub_requests[at as usize].pending_requests.push(request as u32);
         }
         self.stats.requests += 1;
         match reason {
@@ -62,7 +62,7 @@ impl MultiGet {
             true => (now.plus(WAITING_HEDGE_DELAY), now.plus(self.deadline.since(now) / 2)),
             false => (now.plus(context.peers.hedge_delay(node, now)), now),
         };
-        context.peers.on_asked(node);
+        context.peers.on_request_sent(node);
         let counts_as_unanswered = !self.may_wait && reason != Reason::Hedge;
         if counts_as_unanswered {
             context.peers.on_sent(node, now);
@@ -73,7 +73,7 @@ impl MultiGet {
             open: sub_requests.len(),
             sub_requests,
             ended: false,
-            lost: false,
+            is_abandoned: false,
             hedge_at: Some(hedge_at),
             counts_as_unanswered,
             grace_until,

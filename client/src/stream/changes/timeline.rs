@@ -5,7 +5,7 @@ use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::timeline::PositionStatus;
 use stoa_protocol::{FeatureGroup, LogIndex, PartitionId};
 
-use super::{Change, Changes, ChangesError, MAP_PAUSE, NOW_LIMIT};
+use super::{Change, Changes, ChangesError, LOG_END_TIMEOUT, MAP_PAUSE};
 use crate::cluster::client::Client;
 use crate::stream::change_source::ChangeSource;
 
@@ -27,7 +27,7 @@ impl<T: Transport> Client<T> {
         if given.cluster != start.cluster || was_recovered {
             return Ok(false);
         }
-        let end = shared.now().plus(NOW_LIMIT);
+        let end = shared.now().plus(LOG_END_TIMEOUT);
         loop {
             match shared.position_status(|known| known.judge_position(given)).await {
                 PositionStatus::Pending if shared.now() < end => stoa_env::sleep(MAP_PAUSE).await,
@@ -103,7 +103,7 @@ impl<T: Transport> Changes<T> {
     pub(super) fn continue_at(&mut self, position: ChangePosition) {
         self.cancel_requests();
         self.arrived.clear();
-        self.ahead.clear();
+        self.pending_repartitions.clear();
         self.sources = position.ranges.iter().map(|range| ChangeSource::new(Some(range.index))).collect();
         self.position = position;
     }

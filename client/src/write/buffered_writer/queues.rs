@@ -32,7 +32,7 @@ pub(crate) struct Queues {
     /// Each partition with its first hash, ascending.
     partitions: Vec<(u64, PartitionId)>,
     /// Counts the changes of `partitions`.
-    routing: u64,
+    epoch: u64,
     /// No queue in this map is empty.
     queues: BTreeMap<QueueId, Queue>,
     /// The number of queued parts of each unfinished submission.
@@ -57,7 +57,7 @@ pub(crate) struct Request {
     /// The number of consecutive failed attempts before this one.
     pub failures: u32,
     queue: QueueId,
-    routing: u64,
+    epoch: u64,
 }
 
 impl Request {
@@ -70,7 +70,7 @@ impl Queues {
     pub fn new(group: &FeatureGroup) -> Self {
         let (hash_of, is_ordered) = (Box::new(key_hasher(&group.entity)), group.has_aggregates());
         let (partitions, queues, unfinished) = Default::default();
-        Self { hash_of, is_ordered, partitions, routing: 0, queues, unfinished, submissions: 0, bytes: 0, skipped: 0 }
+        Self { hash_of, is_ordered, partitions, epoch: 0, queues, unfinished, submissions: 0, bytes: 0, skipped: 0 }
     }
 
     /// Gives each partition a single queue, whatever the features of its rows.
@@ -108,7 +108,7 @@ impl Queues {
         if partitions.clone().eq(self.partitions.iter().copied()) {
             return;
         }
-        (self.partitions, self.routing, self.bytes) = (partitions.collect(), self.routing + 1, 0);
+        (self.partitions, self.epoch, self.bytes) = (partitions.collect(), self.epoch + 1, 0);
         self.unfinished.clear();
         let mut parts = Vec::from_iter(std::mem::take(&mut self.queues).into_values().flat_map(|queue| queue.parts));
         // The sort is stable, so the events of each key keep their order.
@@ -130,16 +130,16 @@ impl Queues {
             |partition| *load.entry(partition).and_modify(|n| *n += 1).or_insert(1) <= PARTITION_REQUESTS_MAX;
         busy.iter().for_each(|(id, _)| _ = admit(id.0));
         idle.sort_by_key(|(_, queue)| (queue.failures, queue.parts[0].0));
-        let (chosen, routing) = (idle.into_iter().filter(|(id, _)| admit(id.0)), self.routing);
+        let (chosen, epoch) = (idle.into_iter().filter(|(id, _)| admit(id.0)), self.epoch);
         chosen
             .take(REQUESTS_MAX - busy.len())
-            .map(|(id, queue)| Request { batch: queue.send(), failures: queue.failures, queue: id.clone(), routing })
+            .map(|(id, queue)| Request { batch: queue.send(), failures: queue.failures, queue: id.clone(), epoch })
             .collect()
     }
 
     /// Records the outcome of a request: the number of rows that the store skipped, or an error.
     pub fn finish(&mut self, request: &Request, result: Result<usize, WriteError>) {
-        let Some(queue) = self.queues.get_mut(&request.queue).filter(|_| request.routing == self.routing) else {
+        let Some(queue) = self.queues.get_mut(&request.queue).filter(|_| request.epoch == self.epoch) else {
             return;
         };
         let sent = std::mem::take(&mut queue.sent);

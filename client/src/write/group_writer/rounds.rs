@@ -48,7 +48,7 @@ impl<T: Transport> GroupWriter<T> {
                 .for_each(|job| pipeline.push(job.partition, job.batch.bytes().len(), job));
             let mut rerouted = BTreeSet::new();
             while let Some((Job { partition, rows, batch, resolved, maybe_applied }, result)) = pipeline.next().await {
-                let resolved = resolved.map(|result| result.map_err(still_unknown));
+                let resolved = resolved.map(|result| result.map_err(keep_outcome_unknown));
                 results.extend(resolved.map(|result| BatchResult { partition, rows: Vec::new(), result }));
                 let is_rerouted = match &result {
                     Err(WriteError::Skipped { .. }) => rerouted.contains(&partition),
@@ -62,7 +62,7 @@ impl<T: Transport> GroupWriter<T> {
                         jobs.extend(parts.into_iter().map(|part| Job { maybe_applied, ..part }));
                     }
                     _ => {
-                        let result = if maybe_applied { result.map_err(unknown) } else { result };
+                        let result = if maybe_applied { result.map_err(as_outcome_unknown) } else { result };
                         results.push(BatchResult { partition, rows, result });
                     }
                 }
@@ -91,9 +91,11 @@ impl<T: Transport> GroupWriter<T> {
                 let result = self.send_in_session(partition, session, state, &unresolved, SentBefore::Yes).await;
                 match result.as_ref().is_err_and(is_sealed).then(|| self.divide(&unresolved, &[])) {
                     Some(Ok(parts)) => jobs.extend(parts),
-                    _ => {
-                        results.push(BatchResult { partition, rows: Vec::new(), result: result.map_err(still_unknown) })
-                    }
+                    _ => results.push(BatchResult {
+                        partition,
+                        rows: Vec::new(),
+                        result: result.map_err(keep_outcome_unknown),
+                    }),
                 }
             }
             *locked = None;
@@ -118,16 +120,16 @@ impl<T: Transport> GroupWriter<T> {
     }
 }
 
-/// Like [`still_unknown`], but without a session not even a rejection resolves an earlier attempt.
-pub(crate) fn unknown(error: WriteError) -> WriteError {
+/// Like [`keep_outcome_unknown`], but without a session not even a rejection resolves an earlier attempt.
+pub(crate) fn as_outcome_unknown(error: WriteError) -> WriteError {
     match error {
         WriteError::Rejected(last) => WriteError::OutcomeUnknown { waited: Duration::ZERO, last },
-        other => still_unknown(other),
+        other => keep_outcome_unknown(other),
     }
 }
 
 /// Keeps the outcome unknown: that this attempt was not accepted says nothing about an earlier one.
-fn still_unknown(error: WriteError) -> WriteError {
+fn keep_outcome_unknown(error: WriteError) -> WriteError {
     match error {
         WriteError::Rejected(_) | WriteError::OutcomeUnknown { .. } => error,
         WriteError::NotTaken { waited, last, .. } => WriteError::OutcomeUnknown { waited, last },

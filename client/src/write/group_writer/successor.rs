@@ -44,7 +44,7 @@ impl<T: Transport> GroupWriter<T> {
         results.extend(written.into_iter().map(|BatchResult { partition, rows, result }| BatchResult {
             partition,
             rows: rows.iter().map(|at| places[*at as usize]).collect(),
-            result: if maybe_applied { result.map_err(rounds::unknown) } else { result },
+            result: if maybe_applied { result.map_err(rounds::as_outcome_unknown) } else { result },
         }));
         results
     }

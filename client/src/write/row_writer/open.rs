@@ -49,8 +49,8 @@ impl OpenBatches {
 
     /// An invalid row changes nothing.
     pub fn add(&mut self, group: &FeatureGroup, row: &Row<'_>) -> Result<(), RowsError> {
-        let tie = (partition_hash(row.key), if self.has_event_id { 0 } else { row.event_time });
-        let after = self.last.get(&tie).copied();
+        let order_key = (partition_hash(row.key), if self.has_event_id { 0 } else { row.event_time });
+        let after = self.last.get(&order_key).copied();
         let features = if row.values.is_some() { row.features } else { &[] };
         let bytes = row.key.len() + row.values.into_iter().flatten().map(value_bytes).sum::<usize>();
         // Deletes have batches of their own, which a full memory quota still admits, unless they must follow another
@@ -75,7 +75,7 @@ impl OpenBatches {
             self.batches.push(batch);
             self.batches.len() - 1
         };
-        if at > 0 && self.last.insert(tie, at).is_none() {
+        if at > 0 && self.last.insert(order_key, at).is_none() {
             self.bytes += ENTRY_BYTES;
         }
         Ok(())

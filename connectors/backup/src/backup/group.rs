@@ -31,7 +31,7 @@ pub(super) struct Copier<'a, T: Transport> {
     jobs: Semaphore,
     known_rows: Semaphore,
     /// The rate limit in bytes per second, and when the bytes so far are paid for.
-    limit: Option<(u64, Mutex<BootTime>)>,
+    rate_limit: Option<(u64, Mutex<BootTime>)>,
 }
 
 /// The result of one job.
@@ -53,14 +53,14 @@ struct Pending {
 
 impl<'a, T: Transport> Copier<'a, T> {
     pub fn new(client: &'a Client<T>, repository: &'a Repository, number: u64, bytes_per_s: Option<u64>) -> Self {
-        let limit = bytes_per_s.map(|rate| (rate, Mutex::new(RealClock.boot())));
+        let rate_limit = bytes_per_s.map(|rate| (rate, Mutex::new(RealClock.boot())));
         Self {
             client,
             repository,
             number,
             jobs: Semaphore::new(concurrency()),
             known_rows: Semaphore::new(KNOWN_ROWS_MAX),
-            limit,
+            rate_limit,
         }
     }
 
@@ -198,7 +198,7 @@ impl<'a, T: Transport> Copier<'a, T> {
     }
 
     async fn throttle(&self, bytes: usize) {
-        let Some((rate, paid)) = &self.limit else { return };
+        let Some((rate, paid)) = &self.rate_limit else { return };
         let wait = {
             let (mut paid, now) = (paid.lock().expect("nothing panics under this lock"), RealClock.boot());
             *paid = now.max(*paid).plus(Duration::from_secs_f64(bytes as f64 / *rate as f64));

@@ -132,8 +132,8 @@ async fn check_destination(
         let why = if last.cluster != cluster {
             format!("holds backups of another cluster ({}); use another destination", last.cluster)
         } else if last.project != options.project {
-            let (theirs, ours) = (scope(&last.project), scope(&options.project));
-            format!("holds backups of {theirs}; use another destination for {ours}")
+            let (existing, requested) = (scope(&last.project), scope(&options.project));
+            format!("holds backups of {existing}; use another destination for {requested}")
         } else {
             return Ok(last.totals().rows);
         };

@@ -48,7 +48,7 @@ pub(super) struct AccessPlan<'a> {
     /// The list of the chosen backup.
     saved: Records,
     /// The lists of the cluster and the backups together.
-    known: Records,
+    merged: Records,
     /// What the cluster lacks of that.
     new: Vec<Revocation>,
     /// Whether an API key that the cluster lacks, and has no record of, is certain not to have been revoked there.
@@ -77,19 +77,19 @@ impl<'a> AccessPlan<'a> {
         let (chosen, has_list) = (list_of(saved), own.is_some());
         let is_complete = own.as_ref().is_some_and(|own| own.records.len() < REVOCATIONS_MAX);
         let trusts_absence = is_complete && chosen.is_some() && !is_member;
-        let (chosen, mut known) = (by_rule(chosen), by_rule(own));
+        let (chosen, mut merged) = (by_rule(chosen), by_rule(own));
         let mut new = chosen.clone();
         new.extend(by_rule(newest.and_then(list_of)).into_iter().filter(|(rule, of)| of.count > count(&chosen, rule)));
         // The backup may be of another cluster, whose counts say nothing about what was revoked here.
         new.retain(|rule, of| {
-            known.get(rule).is_none_or(|own| of.count > own.count && (of.is_in_force() || !own.is_in_force()))
+            merged.get(rule).is_none_or(|own| of.count > own.count && (of.is_in_force() || !own.is_in_force()))
         });
-        known.extend(new.clone());
+        merged.extend(new.clone());
         let mut plan = Self {
             options,
             live: live.iter().filter_map(|entry| Some((entry.definition.subject()?, entry))).collect(),
             saved: chosen,
-            known,
+            merged,
             new: new.into_values().filter(|_| has_list).collect(),
             trusts_absence,
             entries: BTreeMap::new(),
@@ -155,7 +155,7 @@ impl<'a> AccessPlan<'a> {
 
     fn restrict(&self, subject: &Subject, mut entry: CatalogEntry) -> CatalogEntry {
         let live = self.live.get(subject);
-        let records = self.known.range(Rule::first(subject.clone())..).take_while(|(of, _)| of.subject == *subject);
+        let records = self.merged.range(Rule::first(subject.clone())..).take_while(|(of, _)| of.subject == *subject);
         for (rule, record) in records.filter(|(rule, record)| record.count != count(&self.saved, rule)) {
             if record.is_in_force() {
                 // The record of a dropped project has later access rules than the backup.
@@ -182,7 +182,7 @@ impl<'a> AccessPlan<'a> {
     fn changes(&self, from: &BTreeSet<Rule>, to: &CatalogEntry) -> std::vec::IntoIter<Revocation> {
         let wanted = Rule::all_of(to);
         let changes = from.symmetric_difference(&wanted).filter(|rule| rule.applies_to(to)).map(|rule| {
-            let count = count(&self.known, rule);
+            let count = count(&self.merged, rule);
             if wanted.contains(rule) { Revocation::added(rule, count, to) } else { Revocation::removed(rule, count) }
         });
         Vec::from_iter(changes).into_iter()

@@ -19,7 +19,7 @@ pub(super) type Newest = Option<(Manifest, SavedCatalog)>;
 pub(super) struct ErasurePlan {
     lists: Vec<ErasureChange>,
     /// Those that this cluster has had before. They apply to all of its feature groups, not only to the restored ones.
-    own: RecordedErasures,
+    previous: RecordedErasures,
     lost: LostErasures,
     /// The existing feature groups that the restore fills.
     existing: Vec<String>,
@@ -60,12 +60,12 @@ impl ErasurePlan {
         let recorded = repository.recorded_erasures(None).await?;
         let (mut lists, mut damage, mut warnings) = (recorded.lists, recorded.damage, Vec::new());
         let mut histories = std::collections::BTreeMap::new();
-        let (target, mut own) = (client.map().cluster, RecordedErasures::default());
-        own.add_records(repository, target).await?;
+        let (target, mut previous) = (client.map().cluster, RecordedErasures::default());
+        previous.add_records(repository, target).await?;
         for catalog in newest.iter().map(|(_, catalog)| catalog).chain([saved]) {
             let found = catalog.fields.value(ERASURES).ok().flatten().unwrap_or_default().lists;
             if manifest.cluster == target {
-                own.lists = merge([&own.lists[..], &found].concat());
+                previous.lists = merge([&previous.lists[..], &found].concat());
             }
             lists.extend(found);
             let known = catalog.fields.value(HISTORY_DESTINATIONS).ok().flatten().unwrap_or_default();
@@ -76,7 +76,7 @@ impl ErasurePlan {
         for (location, cluster) in histories {
             let read = async {
                 let history = Repository::new(Storage::open(&location)?, None, repository.progress.clone());
-                own.add_records(&history, target).await?;
+                previous.add_records(&history, target).await?;
                 history.recorded_erasures(cluster).await
             };
             match read.await {
@@ -105,7 +105,7 @@ impl ErasurePlan {
         warnings.iter().for_each(|warning| repository.progress.warn(warning));
         Ok(Self {
             lists: merge(lists),
-            own,
+            previous,
             lost: LostErasures::default(),
             existing: Vec::new(),
             is_original,
@@ -126,7 +126,7 @@ impl ErasurePlan {
             return Ok(());
         }
         let is_wanted = |list: &_| covers(list, live, live) && self.lists.iter().any(|of| of.list == *list);
-        self.lost = self.own.lost(client, is_wanted).await?;
+        self.lost = self.previous.lost(client, is_wanted).await?;
         if !self.lost.is_empty() {
             let warning = format!("{}; the restore applies them again", self.lost);
             repository.progress.warn(&warning);

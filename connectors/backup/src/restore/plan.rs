@@ -227,21 +227,21 @@ fn resolve(
 ) -> Result<Action, String> {
     match (&saved.definition, &old.definition, options.on_existing) {
         // Other projects may use an entity, so it is never replaced.
-        (Definition::Entity(ours), Definition::Entity(theirs), _) => {
-            let is_same = (&ours.keys, ours.partition_by) == (&theirs.keys, theirs.partition_by);
+        (Definition::Entity(in_backup), Definition::Entity(in_cluster), _) => {
+            let is_same = (&in_backup.keys, in_backup.partition_by) == (&in_cluster.keys, in_cluster.partition_by);
             if is_same { Ok(Action::Keep) } else { Err("has different keys in the cluster".into()) }
         }
         _ if !options.selection.includes(&saved.definition.id()) => Ok(Action::Keep),
-        (Definition::Group(ours), Definition::Group(theirs), OnExisting::Merge)
+        (Definition::Group(in_backup), Definition::Group(in_cluster), OnExisting::Merge)
             if target.merges_aggregates
                 && saved.definition.has_aggregates()
-                && ours.entity == theirs.entity
-                && extends(&theirs.features, &ours.features)
+                && in_backup.entity == in_cluster.entity
+                && extends(&in_cluster.features, &in_backup.features)
                 && target.catalog.restoring.iter().all(|(group, _)| Some(*group) != old.group) =>
         {
             Ok(Action::Merge)
         }
-        (ours, theirs, OnExisting::Merge) if ours.has_aggregates() || theirs.has_aggregates() => {
+        (in_backup, in_cluster, OnExisting::Merge) if in_backup.has_aggregates() || in_cluster.has_aggregates() => {
             let why = "has aggregates, which cannot be merged; --group and --overwrite would replace them, and \
                 lose the events that the backup lacks";
             if matches!(options.selection, Selection::Group(_)) {
@@ -250,11 +250,11 @@ fn resolve(
                 Ok(Action::Skip(format!("it {why}")))
             }
         }
-        (Definition::Group(ours), Definition::Group(theirs), OnExisting::Merge) => {
-            let shared = &theirs.features[..theirs.features.len().min(ours.features.len())];
-            match evolve(&ours.features, shared, 2) {
+        (Definition::Group(in_backup), Definition::Group(in_cluster), OnExisting::Merge) => {
+            let shared = &in_cluster.features[..in_cluster.features.len().min(in_backup.features.len())];
+            match evolve(&in_backup.features, shared, 2) {
                 Err(why) => Err(format!("has a schema that does not extend the backup's: {why}")),
-                Ok(_) if ours.entity != theirs.entity => Err("has another entity in the cluster".into()),
+                Ok(_) if in_backup.entity != in_cluster.entity => Err("has another entity in the cluster".into()),
                 Ok(_) => Ok(Action::Merge),
             }
         }

@@ -11,8 +11,8 @@ use stoa_protocol::versions::LOADS_VERSION;
 use stoa_protocol::{FeatureGroup, FeatureGroupId};
 
 use super::{Join, JoiningCluster, has_version};
-use crate::misfits::misfits;
 use crate::promotion::DEADLINE;
+use crate::schema_conflicts::schema_conflicts;
 use crate::{Client, compare};
 
 /// The destructive effects of a join.
@@ -131,20 +131,20 @@ impl Join {
             return Ok(());
         }
         let was_member = share.catalog.federation().is_some_and(|federation| !federation.is_home());
-        for misfit in misfits(&share.catalog, home) {
-            let (group, name, cluster) = (misfit.group, misfit.group.full_name(), &info.name);
+        for conflict in schema_conflicts(&share.catalog, home) {
+            let (group, name, cluster) = (conflict.group, conflict.group.full_name(), &info.name);
             if self.primary(&group.project) != cluster || self.is_dropped(group) {
                 continue;
             }
-            if misfit.is_ahead && was_member {
-                losses.warnings.insert(misfit.problem());
+            if conflict.is_ahead && was_member {
+                losses.warnings.insert(conflict.problem());
                 continue;
             }
             let rows = compare(&name, client, None).await?.rows;
             losses.recreated.insert(group.id, (name.clone(), rows));
             let reason = "they do not fit the definition at home, so the feature group is recreated".to_owned();
             losses.deletions.push(Loss { cluster: cluster.clone(), name: name.clone(), rows, checkpoints: 0, reason });
-            let other = if misfit.is_ahead { ", or apply their schema at home" } else { "" };
+            let other = if conflict.is_ahead { ", or apply their schema at home" } else { "" };
             losses.objections.extend((rows > 0).then(|| {
                 format!(
                     "cluster {cluster} has {rows} rows of {name} that do not fit its definition at home. In cluster \

@@ -41,7 +41,7 @@ pub(super) struct Header {
 /// A line that may be the header.
 struct Candidate {
     /// The number of expected names that the line contains.
-    found: usize,
+    score: usize,
     /// Whether the line has all required names and at least one other, so that data rows can follow it.
     is_complete: bool,
     dialect: Dialect,
@@ -79,21 +79,21 @@ impl Header {
         let other = candidates
             .iter()
             .filter(|one| !is_allowed(one))
-            .map(|one| (one.found, one.dialect.delimiter))
+            .map(|one| (one.score, one.dialect.delimiter))
             .max_by_key(|one| one.0);
         let best = candidates
             .into_iter()
             .filter(is_allowed)
-            .reduce(|best, next| if next.found > best.found { next } else { best });
+            .reduce(|best, next| if next.score > best.score { next } else { best });
         let best = best.ok_or("the file contains only blank lines")?;
-        if let (Some(given), Some((found, delimiter))) = (options.delimiter, other)
-            && found > best.found.max(1)
+        if let (Some(given), Some((score, delimiter))) = (options.delimiter, other)
+            && score > best.score.max(1)
         {
             return Err(format!("the file is delimited by {delimiter}, not by {given}; load it without --delimiter"));
         }
         block.dialect = best.dialect;
         let header =
-            if best.found > 0 || only.is_some() { best } else { Candidate::by_field_count(&block).unwrap_or(best) };
+            if best.score > 0 || only.is_some() { best } else { Candidate::by_field_count(&block).unwrap_or(best) };
         block.dialect = header.dialect;
         Ok(header.finish(&block))
     }
@@ -114,11 +114,11 @@ impl Candidate {
             let names: Vec<String> = record.fields.iter().map(|field| field.text().trim().to_owned()).collect();
             let known: BTreeSet<String> =
                 names.iter().map(|name| normalized(name)).filter(|name| wanted.contains(name)).collect();
-            if best.as_ref().is_none_or(|best| known.len() > best.found) {
+            if best.as_ref().is_none_or(|best| known.len() > best.score) {
                 let dialect = Dialect { padding: padding_of(record.fields), ..block.dialect };
                 let (offset, next_line) = (records.offset(), records.line());
                 best = Some(Self {
-                    found: known.len(),
+                    score: known.len(),
                     is_complete: known.len() > required.len()
                         && required.iter().all(|names| !names.is_disjoint(&known)),
                     dialect,
@@ -167,7 +167,7 @@ impl Candidate {
                 let names = record.fields.iter().map(|field| field.text().trim().to_owned()).collect();
                 let dialect = Dialect { padding: padding_of(record.fields), ..dialect };
                 return Some(Self {
-                    found: 0,
+                    score: 0,
                     is_complete: false,
                     dialect,
                     names,

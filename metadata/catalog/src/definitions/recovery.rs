@@ -26,8 +26,8 @@ impl Catalog {
             self.remove_view(view);
         }
         // The same holds for a source that maps the feature. Whether it was changed or dropped is unknown.
-        let unfit = self.sources_of(group.id).filter(|source| check_fields(&source.definition, group).is_err());
-        for epoch in unfit.map(|source| source.epoch).collect::<Vec<_>>() {
+        let incompatible = self.sources_of(group.id).filter(|source| check_fields(&source.definition, group).is_err());
+        for epoch in incompatible.map(|source| source.epoch).collect::<Vec<_>>() {
             self.stop_source(
                 epoch,
                 "a recovery lost a change to this source; apply its definition again and resume it",

@@ -84,8 +84,8 @@ impl Catalog {
     pub fn losing_personal_marks(&self, share: &Self) -> Vec<(FeatureGroupId, FeatureGroupId)> {
         let is_at_home = |project: &str| share.federation().is_some_and(|of| of.home == share.primary(project));
         self.copies_of(share)
-            .filter(|(ours, _)| is_at_home(&ours.group.project) && !share.has_marks_of(self, &ours.group))
-            .map(|(ours, theirs)| (ours.group.id, theirs.group.id))
+            .filter(|(local, _)| is_at_home(&local.group.project) && !share.has_marks_of(self, &local.group))
+            .map(|(local, at_home)| (local.group.id, at_home.group.id))
             .collect()
     }
 
@@ -99,8 +99,8 @@ impl Catalog {
         cluster_version: u32,
     ) -> (Vec<Step>, Replacements) {
         let (mut target, mut removals, mut replacements) = (share.clone(), Vec::new(), Replacements::new());
-        for (KnownGroup { definition, group }, theirs) in self.copies_of(share) {
-            let is_replaced = !can_become(definition, &theirs.definition);
+        for (KnownGroup { definition, group }, at_home) in self.copies_of(share) {
+            let is_replaced = !can_become(definition, &at_home.definition);
             if is_replaced || outdated.contains(&group.id) || self.other_generations(group.id).next().is_some() {
                 self.marks(group).for_each(|feature| target.mark(group, feature));
             }
@@ -108,17 +108,17 @@ impl Catalog {
                 continue;
             }
             let is_running = self.wants_mirror(group) && self.mirrored().any(|(of, _)| of.id == group.id);
-            if !is_running || cluster_version < GENERATIONS_VERSION || definition.entity != theirs.definition.entity {
+            if !is_running || cluster_version < GENERATIONS_VERSION || definition.entity != at_home.definition.entity {
                 removals.push(Step::Remove(DefinitionId::Of(subject_of(group))));
             } else if self.has_marks_of(share, group) {
-                replacements.insert(group.id, theirs.definition.clone());
+                replacements.insert(group.id, at_home.definition.clone());
             }
-            target.put_group(KnownGroup { definition: definition.clone(), group: theirs.group.clone() });
+            target.put_group(KnownGroup { definition: definition.clone(), group: at_home.group.clone() });
         }
         // A home that has lost schema changes does not know which of this cluster's own values are personal.
         for KnownGroup { definition, group } in self.groups().filter(|of| self.is_primary(&of.group.project)) {
-            let theirs = share.group_named(&group.project, &group.name, group.version);
-            if theirs.is_some_and(|theirs| !can_become(definition, &theirs.definition)) {
+            let at_home = share.group_named(&group.project, &group.name, group.version);
+            if at_home.is_some_and(|at_home| !can_become(definition, &at_home.definition)) {
                 self.marks(group).for_each(|feature| target.mark(group, feature));
             }
         }
@@ -129,7 +129,7 @@ impl Catalog {
     fn copies_of<'a>(&'a self, share: &'a Self) -> impl Iterator<Item = (&'a KnownGroup, &'a KnownGroup)> {
         let copies =
             self.groups().filter(|of| !self.is_primary(&of.group.project) && !share.is_primary(&of.group.project));
-        copies.filter_map(|ours| Some((ours, share.same_named_group(&ours.group)?)))
+        copies.filter_map(|local| Some((local, share.same_named_group(&local.group)?)))
     }
 
     fn same_named_group(&self, group: &FeatureGroup) -> Option<&KnownGroup> {

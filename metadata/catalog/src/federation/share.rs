@@ -114,21 +114,21 @@ impl Catalog {
     /// The next steps from this member's catalog toward its share. Apply them and call again, until nothing changes.
     /// There are no steps if the share belongs to another cluster, or if this cluster was removed from the federation.
     pub fn steps_to(&self, share: &Self) -> Vec<Step> {
-        let (Some(ours), Some(theirs)) = (self.federation(), share.federation()) else { return Vec::new() };
+        let (Some(local), Some(at_home)) = (self.federation(), share.federation()) else { return Vec::new() };
         let own_id = |federation: &Federation| federation.cluster(&federation.name).map(|cluster| cluster.id);
-        if own_id(ours) != own_id(theirs) {
+        if own_id(local) != own_id(at_home) {
             return Vec::new();
         }
         // Deletions get a round of their own, because their names may have been defined again.
-        let deletions = theirs.deletions.iter().filter(|deletion| deletion.revision > ours.revision);
+        let deletions = at_home.deletions.iter().filter(|deletion| deletion.revision > local.revision);
         let mut steps: Vec<Step> = deletions.cloned().map(Step::Delete).collect();
         if !steps.is_empty() {
             steps.push(Step::Advance);
             return steps;
         }
-        let removed = ours.clusters.iter().filter(|cluster| theirs.cluster(&cluster.name).is_none());
+        let removed = local.clusters.iter().filter(|cluster| at_home.cluster(&cluster.name).is_none());
         steps.extend(removed.map(|cluster| Step::RemoveCluster(cluster.name.clone())));
-        steps.extend(theirs.clusters.iter().filter(|of| !ours.clusters.contains(of)).cloned().map(Step::PutCluster));
+        steps.extend(at_home.clusters.iter().filter(|of| !local.clusters.contains(of)).cloned().map(Step::PutCluster));
         let revoked = self.keys.iter().filter(|(prefix, key)| share.keys.get(*prefix) != Some(key));
         steps.extend(revoked.map(|(prefix, _)| Step::RemoveKey(prefix.clone())));
         let added = share.keys.iter().filter(|(prefix, key)| self.keys.get(*prefix) != Some(key));

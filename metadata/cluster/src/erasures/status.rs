@@ -75,13 +75,13 @@ impl<'a> ErasureView<'a> {
     /// The work on the tables that `is_allowed` accepts, and on their destinations.
     pub fn history_work(&self, is_allowed: impl Fn(&KnownTable) -> bool) -> HistoryWork {
         let (log, mut all) = (&self.state.erasure_log, HistoryWork::default());
-        let is_theirs = |destination: &&String| {
+        let is_visible = |destination: &&String| {
             let mut under = log.tables.iter().filter(|of| destination_of(of.0) == Some(destination)).peekable();
             under.peek().is_none() || under.any(|(_, table)| is_allowed(table))
         };
         // Reported even without erasures: a destination that is deleted before it was searched would block the erasures
         // of every entity.
-        all.unsearched = self.unsearched().filter(is_theirs).cloned().collect();
+        all.unsearched = self.unsearched().filter(is_visible).cloned().collect();
         let records = Vec::from_iter(log.pending().filter(|of| !of.progress.history_erased && of.progress.ticket > 0));
         let Some(first_us) = records.iter().map(|record| record.request.erased_us).min() else { return all };
         let entities = BTreeSet::from_iter(self.state.catalog.groups().map(|known| &known.group.entity.name));

@@ -4,23 +4,23 @@ use stoa_catalog::Catalog;
 use stoa_catalog::federation::can_become;
 use stoa_protocol::FeatureGroup;
 
-pub(crate) struct Misfit<'a> {
+pub(crate) struct SchemaConflict<'a> {
     pub group: &'a FeatureGroup,
     /// Whether home can take the member's definition instead.
     pub is_ahead: bool,
 }
 
-pub(crate) fn misfits<'a>(member: &'a Catalog, home: &Catalog) -> Vec<Misfit<'a>> {
+pub(crate) fn schema_conflicts<'a>(member: &'a Catalog, home: &Catalog) -> Vec<SchemaConflict<'a>> {
     let own = member.groups().filter(|known| member.is_primary(&known.group.project));
-    Vec::from_iter(own.filter_map(|ours| {
-        let group = &ours.group;
-        let theirs = &home.group_named(&group.project, &group.name, group.version)?.definition;
-        (!can_become(&ours.definition, theirs))
-            .then(|| Misfit { group, is_ahead: can_become(theirs, &ours.definition) })
+    Vec::from_iter(own.filter_map(|local| {
+        let group = &local.group;
+        let at_home = &home.group_named(&group.project, &group.name, group.version)?.definition;
+        (!can_become(&local.definition, at_home))
+            .then(|| SchemaConflict { group, is_ahead: can_become(at_home, &local.definition) })
     }))
 }
 
-impl Misfit<'_> {
+impl SchemaConflict<'_> {
     /// What to do about it in a cluster that has joined.
     pub fn problem(&self) -> String {
         let name = self.group.full_name();
