@@ -112,7 +112,7 @@ impl<T: Transport> Client<T> {
         shared.observe_version(newest.version);
         let fetch = |after| async move {
             let request = ExportRequest { project: project.map(str::to_owned), after };
-            let page = self.fetch_unsynced(Kind::ExportCatalog, &request).await;
+            let page = self.fetch_no_sync(Kind::ExportCatalog, &request).await;
             let page = page.map_err(|error| admin_error("catalog export", error, OPEN_DEADLINE, 1))?;
             Extended::<CatalogExport>::from_response(page).map_err(AdminError::from)
         };

@@ -133,7 +133,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`].
     pub async fn search(&self, request: &SearchRequest) -> Result<SearchAnswer, AdminError> {
-        let answer: Result<SearchAnswer, CallError> = self.fetch_unsynced(Kind::Search, request).await;
+        let answer: Result<SearchAnswer, CallError> = self.fetch_no_sync(Kind::Search, request).await;
         answer.map_err(|error| admin_error("catalog search", error, OPEN_DEADLINE, 1))
     }
 

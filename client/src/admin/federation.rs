@@ -17,10 +17,9 @@ use stoa_protocol::federation::{
 use stoa_protocol::federation_status::{DISCONNECTED_AFTER_US, MemberStatus};
 use stoa_protocol::message::Kind;
 
-use crate::cluster::client::Client;
 use crate::cluster::leader_call::Resend;
 use crate::cluster::older_nodes::{federation_upgrade_needed, or_empty};
-use crate::error::{AdminError, WriteError};
+use crate::{AdminError, Client, WriteError};
 
 /// How long a change may take. It covers an election.
 const DEADLINE: Duration = Duration::from_secs(10);

@@ -14,9 +14,8 @@ use stoa_protocol::source_status::SourcesAnswer;
 use stoa_protocol::training::TrainingSet;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::cluster::client::Client;
 use crate::cluster::locate::{AsOf, project_of};
-use crate::error::{AdminError, CallError};
+use crate::{AdminError, CallError, Client};
 
 /// How long a list waits for a member, including the connection.
 const MEMBER_LIMIT: Duration = Duration::from_secs(4);
@@ -45,9 +44,8 @@ impl<T: Transport> Client<T> {
             if is_wanted(&cluster.name) {
                 calls.push(Box::pin(async {
                     let answer = stoa_env::timeout(limit, self.ask_cluster(federation, cluster, &ask)).await;
-                    let timed_out =
-                        |_| Err(ErrorBody::new(ErrorCode::NotReady, format!("no response within {limit:.1?}")));
-                    (cluster.name.clone(), answer.unwrap_or_else(timed_out))
+                    let late = |_| Err(ErrorBody::new(ErrorCode::NotReady, format!("no response within {limit:.1?}")));
+                    (cluster.name.clone(), answer.unwrap_or_else(late))
                 }));
             }
         }
@@ -140,9 +138,8 @@ impl<T: Transport> Client<T> {
             return Ok(all);
         }
         let is_wanted = |cluster: &str| {
-            let mut hosted = federation.projects.iter().map(|of| &of.definition).filter(|of| of.cluster == cluster);
-            cluster != federation.name
-                && hosted.any(|of| projects.is_empty() || projects.contains(&of.project.as_str()))
+            let mut owned = federation.projects.iter().map(|of| &of.definition).filter(|of| of.cluster == cluster);
+            cluster != federation.name && owned.any(|of| projects.is_empty() || projects.contains(&of.project.as_str()))
         };
         // Part of the deadline is left for the caller to respond.
         let answers = self.ask_clusters(&federation, is_wanted, MEMBER_LIMIT.min(deadline * 3 / 4), ask).await;

@@ -14,11 +14,9 @@ use stoa_protocol::row_count::{CountPage, CountRequest};
 use stoa_protocol::streams::{MarksPage, MarksRequest, StreamMarks};
 use stoa_protocol::{PartitionId, RowBatch};
 
-use crate::cluster::client::Client;
 use crate::cluster::leader_call::{Resend, as_query_error};
 use crate::cluster::routes::partition_set;
-use crate::error::WriteError;
-use crate::write::writer::Group;
+use crate::{Client, Group, WriteError};
 
 /// The deadline for one page of marks or counts. It is long enough for a leader election.
 const PAGE_DEADLINE: Duration = Duration::from_secs(5);

@@ -199,7 +199,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`] if no node responds.
     pub async fn has_history_in(&self, set: PartitionSetId) -> Result<bool, AdminError> {
-        match self.fetch_unsynced::<_, BacklogAnswer>(Kind::HistoryBacklog, &Empty).await {
+        match self.fetch_no_sync::<_, BacklogAnswer>(Kind::HistoryBacklog, &Empty).await {
             Ok(answer) => Ok(answer.backlogs.iter().any(|backlog| backlog.set == set)),
             // The node is too old to know the request, so the cluster is too old for history.
             Err(error) if error.class() == ErrorClass::Reject => Ok(false),
@@ -210,7 +210,7 @@ impl<T: Transport> Client<T> {
     /// Whether a feature group has history. False if no node responds within a second.
     pub async fn has_history(&self, group: stoa_protocol::FeatureGroupId) -> bool {
         let answer =
-            stoa_env::timeout(BACKLOG_TIMEOUT, self.fetch_unsynced::<_, BacklogAnswer>(Kind::HistoryBacklog, &Empty));
+            stoa_env::timeout(BACKLOG_TIMEOUT, self.fetch_no_sync::<_, BacklogAnswer>(Kind::HistoryBacklog, &Empty));
         matches!(answer.await, Ok(Ok(answer)) if answer.backlogs.iter().any(|backlog| backlog.group == group))
     }
 

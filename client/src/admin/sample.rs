@@ -11,9 +11,8 @@ use stoa_protocol::sample::{DETAILS, SampleAnswer, SampleDetails, SampleRequest,
 use stoa_protocol::tagged::{Tagged, TaggedFields};
 use stoa_protocol::{ErrorCode, FeatureGroup, NodeId, PartitionId};
 
-use crate::cluster::client::Client;
 use crate::cluster::older_nodes::upgrade_needed;
-use crate::error::AdminError;
+use crate::{AdminError, Client};
 
 /// How long a node may take before another replica is asked.
 const NODE_LIMIT: Duration = Duration::from_secs(5);

@@ -11,8 +11,7 @@ use stoa_protocol::source_status::{ReportAnswer, SourceControl, SourcesAnswer, S
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::versions::SUPPORTED_VERSIONS;
 
-use crate::cluster::client::Client;
-use crate::error::AdminError;
+use crate::{AdminError, Client};
 
 impl<T: Transport> Client<T> {
     /// The status of the source `project/name`, or of all sources that the caller may see.

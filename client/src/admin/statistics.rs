@@ -62,7 +62,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected unless the caller has a role in the group's project and may read all of its features.
     pub async fn examples(&self, group: &FeatureGroup) -> Result<Vec<Vec<KeyValue>>, AdminError> {
-        let answer = self.fetch_unsynced(Kind::Examples, &ExamplesRequest { group: group.id }).await;
+        let answer = self.fetch_no_sync(Kind::Examples, &ExamplesRequest { group: group.id }).await;
         let keys: KeyBlock =
             answer.map_err(|error| admin_error("request for example keys", error, OPEN_DEADLINE, 1))?;
         Ok(keys.iter().filter_map(|key| decode_key(&group.entity.key_types(), key).ok()).collect())

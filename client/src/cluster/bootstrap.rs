@@ -117,13 +117,13 @@ pub(crate) async fn send_map_request<T: Transport>(
 
 /// Decodes a map, and checks that it has nodes and belongs to the cluster in the frame header.
 pub(crate) fn check_map(from: SocketAddr, cluster: ClusterId, body: &[u8]) -> Result<ClusterMap, CallError> {
-    let unexpected = |what: String| CallError::Unfit { from, what };
-    let map = ClusterMap::from_bytes(body).map_err(|error| unexpected(error.to_string()))?;
+    let invalid = |what: String| CallError::Unfit { from, what };
+    let map = ClusterMap::from_bytes(body).map_err(|error| invalid(error.to_string()))?;
     if map.cluster != cluster || map.cluster == ClusterId(0) {
-        return Err(unexpected(format!("partition map of cluster {} in a frame from cluster {cluster}", map.cluster)));
+        return Err(invalid(format!("partition map of cluster {} in a frame from cluster {cluster}", map.cluster)));
     }
     if map.nodes.is_empty() || !map.nodes.is_sorted_by(|a, b| a.id < b.id) {
-        return Err(unexpected("partition map has missing or out-of-order nodes".to_owned()));
+        return Err(invalid("partition map has missing or out-of-order nodes".to_owned()));
     }
     Ok(map)
 }

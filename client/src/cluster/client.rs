@@ -199,15 +199,11 @@ impl<T: Transport> Client<T> {
     /// before this call.
     pub(crate) async fn fetch<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
         self.sync_version().await;
-        self.fetch_unsynced(kind, request).await
+        self.fetch_no_sync(kind, request).await
     }
 
     /// Like [`Self::fetch`], but only guarantees the newest metadata version that this client has seen.
-    pub(crate) async fn fetch_unsynced<R: Wire, A: Wire + Send>(
-        &self,
-        kind: Kind,
-        request: &R,
-    ) -> Result<A, CallError> {
+    pub(crate) async fn fetch_no_sync<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
         let mut answer = None;
         self.fetch_encoded(kind, Encoded(request.to_bytes()), &mut decode_into(&mut answer)).await?;
         Ok(answer.expect("a successful call has decoded its response"))

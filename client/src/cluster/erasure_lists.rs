@@ -46,7 +46,7 @@ impl<T: Transport> Client<T> {
         let (records, mut next) = (Arc::make_mut(cached), Some(KeyHash::default()));
         while let Some(from) = next {
             let request = ListPageRequest { salt: list.id.salt, since: records.revision, from };
-            let page = self.fetch_unsynced::<_, ListPage>(Kind::ErasurePage, &request).await;
+            let page = self.fetch_no_sync::<_, ListPage>(Kind::ErasurePage, &request).await;
             let page = page.map_err(|error| admin_error(WHAT, error, OPEN_DEADLINE, 1))?;
             records.erased.extend(page.erased);
             next = page.next;

@@ -129,19 +129,16 @@ fn decode_response(
 }
 
 fn check_header(to: Peer, params: RequestParams, header: &FrameHeader) -> Result<(), CallError> {
-    let unexpected = |what| Err(CallError::Unfit { from: to.addr, what });
+    let invalid = |what| Err(CallError::Unfit { from: to.addr, what });
     if params.cluster != ClusterId(0) && header.cluster != params.cluster {
         return Err(CallError::WrongCluster { from: to.addr, wanted: params.cluster, found: header.cluster });
     }
     if header.request_id != params.request_id {
-        return unexpected(format!("request ID is {}; expected {}", header.request_id, params.request_id));
+        return invalid(format!("request ID is {}; expected {}", header.request_id, params.request_id));
     }
     let wanted = params.kind.number() | ANSWER;
     if header.kind != wanted && header.kind != KIND_ERROR {
-        return unexpected(format!(
-            "message kind is {:#06x}; expected {wanted:#06x} or {KIND_ERROR:#06x}",
-            header.kind
-        ));
+        return invalid(format!("message kind is {:#06x}; expected {wanted:#06x} or {KIND_ERROR:#06x}", header.kind));
     }
     Ok(())
 }

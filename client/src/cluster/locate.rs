@@ -165,7 +165,7 @@ impl<T: Transport> Client<T> {
         {
             return Ok(found.clone());
         }
-        let found: Option<ClusterInfo> = match self.fetch_unsynced(Kind::Locate, &project.to_owned()).await {
+        let found: Option<ClusterInfo> = match self.fetch_no_sync(Kind::Locate, &project.to_owned()).await {
             // A node that does not know the request keeps its cluster out of any federation.
             Err(error) if error.refusal().is_some_and(|body| body.code == ErrorCode::BadRequest) => None,
             answer => answer?,

@@ -23,7 +23,7 @@ use crate::cluster::locate::Clusters;
 use crate::cluster::peers::{PeerFailure, Peers};
 use crate::cluster::retry::CALL_ATTEMPTS_MAX;
 use crate::cluster::routes::Routes;
-use crate::cluster::timeline::{HandleValidity, KnownTimelines, is_version_jump};
+use crate::cluster::timeline::{KnownTimelines, Validity, is_version_jump};
 use crate::cluster::write_queues::{CoalescingQueues, Permits};
 use crate::cluster::write_timeout::WriteTimeout;
 use crate::cluster::zone::CallerZone;
@@ -62,7 +62,7 @@ pub struct ReadContext<'a> {
 pub(crate) struct Shared<T> {
     pub(crate) caller: watch::Sender<Caller>,
     pub(crate) queues: Arc<CoalescingQueues>,
-    pub(crate) validity: HandleValidity,
+    pub(crate) validity: Validity,
     pub(crate) write_mark: Option<WriteMark>,
     common: Arc<Common<T>>,
 }
@@ -189,14 +189,14 @@ impl<T: Transport> Shared<T> {
     }
 
     fn handle(caller: watch::Sender<Caller>, common: Arc<Common<T>>) -> Self {
-        Self { caller, queues: Arc::default(), validity: HandleValidity::default(), write_mark: None, common }
+        Self { caller, queues: Arc::default(), validity: Validity::default(), write_mark: None, common }
     }
 
     pub(crate) fn on_behalf(&self, caller: watch::Sender<Caller>) -> Self {
         Self::handle(caller, self.common.clone())
     }
 
-    pub(crate) fn with_validity(&self, validity: HandleValidity) -> Self {
+    pub(crate) fn with_validity(&self, validity: Validity) -> Self {
         Self {
             caller: self.caller.clone(),
             queues: self.queues.clone(),

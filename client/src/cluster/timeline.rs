@@ -68,7 +68,7 @@ impl KnownTimelines {
 
 /// What the requests of a handle depend on.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct HandleValidity {
+pub(crate) struct Validity {
     /// The metadata version that the handle's definition came from.
     version: MapVersion,
     /// If set, the only timeline in which the handle sends requests.
@@ -81,10 +81,7 @@ impl<T: Transport> Client<T> {
     /// checkpoint in memory: when it [is outdated](Self::is_outdated), call this again and reload the checkpoint.
     #[must_use]
     pub fn in_current_timeline(&self) -> Self {
-        self.with_validity(HandleValidity {
-            version: MapVersion(0),
-            timeline: Some(self.inner.shared.timelines.current()),
-        })
+        self.with_validity(Validity { version: MapVersion(0), timeline: Some(self.inner.shared.timelines.current()) })
     }
 
     /// Whether the timeline of [`Client::in_current_timeline`] has ended or, for
@@ -101,10 +98,10 @@ impl<T: Transport> Client<T> {
 
     /// The client for a handle whose definition has just been fetched.
     pub(crate) fn pinned_to_catalog(&self) -> Self {
-        self.with_validity(HandleValidity { version: self.inner.shared.newest_seen(), ..self.inner.shared.validity })
+        self.with_validity(Validity { version: self.inner.shared.newest_seen(), ..self.inner.shared.validity })
     }
 
-    fn with_validity(&self, validity: HandleValidity) -> Self {
+    fn with_validity(&self, validity: Validity) -> Self {
         self.with_shared(self.inner.shared.with_validity(validity))
     }
 }
@@ -238,10 +235,10 @@ impl<T: Transport> Shared<T> {
         let params = RequestParams { kind, request_id, cluster: self.cluster, map_version, remaining: None };
         let body = self.body(&request);
         let (_, body) = exchange_untraced(&self.transport, from, params, (kind, &body), limit, &mut confirmed).await?;
-        let unexpected = |error: DecodeError| CallError::Unfit { from: from.addr, what: error.to_string() };
-        let Tagged { message, fields } = Tagged::<ClusterMap>::from_bytes(&body).map_err(unexpected)?;
+        let invalid = |error: DecodeError| CallError::Unfit { from: from.addr, what: error.to_string() };
+        let Tagged { message, fields } = Tagged::<ClusterMap>::from_bytes(&body).map_err(invalid)?;
         let map = check_map(from.addr, self.cluster, &message.to_bytes())?;
-        self.adopt(fields.value(TIMELINES).map_err(unexpected)?.unwrap_or_default(), map, confirmed);
+        self.adopt(fields.value(TIMELINES).map_err(invalid)?.unwrap_or_default(), map, confirmed);
         Ok(confirmed)
     }
 

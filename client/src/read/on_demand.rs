@@ -13,13 +13,12 @@ use stoa_protocol::on_demand::{OnDemand, RequestInput};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::cluster::client::Client;
-use crate::error::ReadError;
 use crate::read::answer::{ValueStatus, ViewAnswer};
 use crate::read::group_rows::GroupRows;
 use crate::read::plan::{ColumnPlan, ViewPlan};
 use crate::read::rows::Rows;
 use crate::read::view::View;
+use crate::{Client, ReadError};
 
 /// The name of every virtual group in [`ViewAnswer::groups`].
 pub const ON_DEMAND_GROUP: &str = "on_demand";

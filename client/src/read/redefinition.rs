@@ -207,7 +207,7 @@ async fn look_up<T: Transport>(current: View<T>, opened: &ViewPlan) -> Result<Lo
     };
     let found_version = client.inner.shared.newest_seen();
     // Any node can answer, so this works without the metadata group.
-    let found: Result<Tagged<ViewDefinition>, CallError> = client.fetch_unsynced(Kind::View, &request).await;
+    let found: Result<Tagged<ViewDefinition>, CallError> = client.fetch_no_sync(Kind::View, &request).await;
     let definition = match found {
         Ok(definition) => definition,
         Err(error) if error.refusal().is_some_and(|refusal| refusal.code == ErrorCode::NotFound) => {

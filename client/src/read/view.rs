@@ -516,10 +516,10 @@ impl<T: Transport> View<T> {
         let remaining = may_wait.then_some(limit / 2);
         let result = shared.call_framed(to, Kind::Read.into(), body, limit, remaining).await;
         let results = result.and_then(|(_, body)| {
-            let unexpected = |what| CallError::Unfit { from: to.addr, what };
-            let answer = parse_answer(body).map_err(|error| unexpected(error.to_string()))?;
+            let invalid = |what| CallError::Unfit { from: to.addr, what };
+            let answer = parse_answer(body).map_err(|error| invalid(error.to_string()))?;
             if answer.len() != sub_requests {
-                return Err(unexpected(format!("got {} sub-request results; expected {sub_requests}", answer.len())));
+                return Err(invalid(format!("got {} sub-request results; expected {sub_requests}", answer.len())));
             }
             Ok(if let Some(merged) = merged { merged.divide(&answer) } else { answer })
         });

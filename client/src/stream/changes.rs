@@ -117,7 +117,7 @@ pub struct Changes<T: Transport> {
     calls: JoinSet<Response>,
     busy_nodes: BTreeSet<NodeId>,
     /// Known splits and merges that the position has not passed yet, oldest first.
-    pending_repartitions: Vec<Repartition>,
+    unpassed: Vec<Repartition>,
     /// The scan of [`After::Snapshot`] until it ends, and what is left of its last page.
     snapshot: Option<Box<(Scan<T>, Vec<Change>)>>,
     /// Up to this position, nodes are asked to respond promptly even without batches.
@@ -185,7 +185,7 @@ impl<T: Transport> Client<T> {
             arrived,
             calls,
             busy_nodes,
-            pending_repartitions: Vec::new(),
+            unpassed: Vec::new(),
             snapshot,
             catch_up_to: None,
         };
@@ -349,8 +349,7 @@ impl<T: Transport> Changes<T> {
         let left: Vec<_> =
             self.partitions(|_| true).into_iter().filter(|id| routes.is_retired(*id) && Some(*id) < newest).collect();
         if left.iter().any(|partition| self.seal_index_of(*partition).is_none()) {
-            self.pending_repartitions =
-                self.client.repartitions().await?.into_iter().filter(Repartition::has_switched).collect();
+            self.unpassed = self.client.repartitions().await?.into_iter().filter(Repartition::has_switched).collect();
         }
         for (at, range) in self.position.ranges.iter().enumerate().filter(|(_, range)| left.contains(&range.partition))
         {
@@ -376,10 +375,10 @@ impl<T: Transport> Changes<T> {
                 .iter()
                 .any(|of| of.partition == source.partition && (of.index >= source.index || is_early))
         };
-        let Some(at) = self.pending_repartitions.iter().position(|of| of.source_parts().all(is_read)) else {
+        let Some(at) = self.unpassed.iter().position(|of| of.source_parts().all(is_read)) else {
             return Ok(false);
         };
-        self.position.pass(&self.pending_repartitions.remove(at));
+        self.position.pass(&self.unpassed.remove(at));
         self.cancel_requests();
         self.sources = self.position.ranges.iter().map(|range| ChangeSource::new(Some(range.index))).collect();
         Ok(true)
@@ -387,7 +386,7 @@ impl<T: Transport> Changes<T> {
 
     /// The index after which the log of a retired partition has no changes.
     fn seal_index_of(&self, partition: PartitionId) -> Option<LogIndex> {
-        self.pending_repartitions.iter().find_map(|of| of.source(partition)).map(|(source, _)| source.index)
+        self.unpassed.iter().find_map(|of| of.source(partition)).map(|(source, _)| source.index)
     }
 
     /// Cancels the requests in flight.
@@ -465,8 +464,8 @@ impl<T: Transport> Changes<T> {
         };
         self.calls.spawn(async move {
             let body = shared.call_node(node, to, Kind::Changes, &shared.body(&request), CALL_LIMIT).await;
-            let unexpected = |error: DecodeError| CallError::Unfit { from: to.addr, what: error.to_string() };
-            Response { node, ranges, answer: body.and_then(|body| decode(&request, &body).map_err(unexpected)) }
+            let invalid = |error: DecodeError| CallError::Unfit { from: to.addr, what: error.to_string() };
+            Response { node, ranges, answer: body.and_then(|body| decode(&request, &body).map_err(invalid)) }
         });
     }
 

@@ -46,7 +46,7 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected without permission to consume or change the feature group.
     pub async fn consumers(&self, group: &str) -> Result<Vec<Consumer>, AdminError> {
         let group = self.definition_of(group).await?.id;
-        let answer = self.fetch_unsynced::<_, ConsumersAnswer>(Kind::Followers, &group).await;
+        let answer = self.fetch_no_sync::<_, ConsumersAnswer>(Kind::Followers, &group).await;
         Ok(answer.map_err(|error| admin_error("consumer listing", error, OPEN_DEADLINE, 1))?.followers)
     }
 

@@ -7,9 +7,8 @@ use stoa_protocol::erasure::{ERASURE_SEQUENCE, KeyHasher, ListsAnswer};
 use stoa_protocol::message::{Empty, Kind};
 use stoa_protocol::{FeatureGroup, MapVersion, RowBatch, RowOp};
 
-use crate::cluster::client::Client;
 use crate::cluster::erasure_lists::{Records, lists_or_empty};
-use crate::error::AdminError;
+use crate::{AdminError, Client};
 
 /// Removes erased events from the batches of one feature group.
 #[derive(Debug, Clone)]
@@ -28,7 +27,7 @@ impl ErasureFilter {
     pub async fn refresh<T: Transport>(&mut self, client: &Client<T>) -> Result<(), AdminError> {
         if !client.inner.shared.is_current_at(self.version, client.catalog_version()) {
             let seen = client.catalog_version();
-            let lists = lists_or_empty(client.fetch_unsynced(Kind::ErasureLists, &Empty).await, seen)?;
+            let lists = lists_or_empty(client.fetch_no_sync(Kind::ErasureLists, &Empty).await, seen)?;
             *self = client.filter_of(&self.group, lists).await?;
         }
         Ok(())

@@ -174,7 +174,7 @@ impl<T: Transport> Client<T> {
 
     /// Whether a feature group has had history since its creation, and where history began if that is still known.
     async fn history_start(&self, group: &FeatureGroup) -> Result<(bool, Option<ChangePosition>), ChangesError> {
-        let answer = self.fetch_unsynced(Kind::HistoryStart, &group.id).await;
+        let answer = self.fetch_no_sync(Kind::HistoryStart, &group.id).await;
         Ok(answer.map_err(|error| upgrade_needed(admin_error("history start lookup", error, OPEN_DEADLINE, 1)))?)
     }
 }

@@ -47,7 +47,7 @@ impl<T: Transport> Group<T> {
 
     async fn cluster_knows_marks(&self) -> bool {
         self.client
-            .fetch_unsynced(Kind::Status, &Empty)
+            .fetch_no_sync(Kind::Status, &Empty)
             .await
             .is_ok_and(|status: NodeStatus| status.cluster_version >= QUALITY_VERSION)
     }

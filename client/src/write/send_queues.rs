@@ -23,7 +23,7 @@ pub const BATCHES_IN_FLIGHT_MAX: usize = 64;
 pub const BYTES_IN_FLIGHT_MAX: usize = 32 << 20;
 /// No batch is sent ahead while this many are in flight. That allows four for each of 12 partitions, and leaves room
 /// for the first batches of other queues.
-const SEND_AHEAD_IN_FLIGHT_MAX: usize = 48;
+const SEND_AHEAD_BELOW: usize = 48;
 
 /// How many batches are sent one at a time after the first failure of a batch sent ahead. A rejection costs as much as
 /// a write, so it must be rare.
@@ -38,9 +38,9 @@ pub(crate) struct SendQueues<J> {
     depth_max: usize,
     queues: BTreeMap<PartitionId, SendQueue<J>>,
     /// The partitions whose first batch is waiting to be sent, in order of arrival.
-    ready_partitions: VecDeque<PartitionId>,
+    ready: VecDeque<PartitionId>,
     /// The partitions whose first batch is in flight.
-    busy_partitions: BTreeSet<PartitionId>,
+    sending: BTreeSet<PartitionId>,
     ended: VecDeque<(J, Outcome)>,
     in_flight: Load,
     /// All batches that have not completed.
@@ -96,8 +96,8 @@ impl Load {
 impl<J> SendQueues<J> {
     /// Queues that each have at most `depth_max` batches in flight.
     pub fn new(depth_max: usize) -> Self {
-        let (queues, ready_partitions, busy_partitions, ended, in_flight, queued) = Default::default();
-        Self { depth_max, queues, ready_partitions, busy_partitions, ended, in_flight, queued, is_stopped: false }
+        let (queues, ready, sending, ended, in_flight, queued) = Default::default();
+        Self { depth_max, queues, ready, sending, ended, in_flight, queued, is_stopped: false }
     }
 
     pub fn in_flight(&self) -> Load {
@@ -130,7 +130,7 @@ impl<J> SendQueues<J> {
     pub fn stop(&mut self) {
         self.is_stopped = true;
         self.queues.values_mut().for_each(|queue| queue.has_failed = true);
-        std::mem::take(&mut self.ready_partitions).into_iter().for_each(|partition| self.advance(partition));
+        std::mem::take(&mut self.ready).into_iter().for_each(|partition| self.advance(partition));
     }
 
     /// The next batch to send. Report its outcome with [`on_end`](Self::on_end).
@@ -138,14 +138,13 @@ impl<J> SendQueues<J> {
         if self.in_flight.batches >= BATCHES_IN_FLIGHT_MAX || self.in_flight.bytes >= BYTES_IN_FLIGHT_MAX {
             return None;
         }
-        let (partition, at) =
-            self.ready_partitions.pop_front().map(|partition| (partition, 0)).or_else(|| self.next_ahead())?;
+        let (partition, at) = self.ready.pop_front().map(|partition| (partition, 0)).or_else(|| self.next_ahead())?;
         let queue = self.queues.get_mut(&partition).expect("it has a batch");
         let slot = &mut queue.slots[at];
         let State::Waiting(job, earlier_error) = slot.take() else { unreachable!("it was chosen because it waits") };
         slot.state = State::Sent { ahead: at > 0, earlier_error };
         self.in_flight.add(slot.bytes);
-        self.busy_partitions.insert(partition);
+        self.sending.insert(partition);
         Some(((partition, queue.completed + at as u64), job))
     }
 
@@ -185,14 +184,14 @@ impl<J> SendQueues<J> {
             let queue = Some(&self.queues[partition]).filter(|queue| !queue.has_failed)?;
             Some((*partition, queue.slots.iter().take(queue.depth).position(is_waiting)?))
         };
-        (self.in_flight.batches < SEND_AHEAD_IN_FLIGHT_MAX)
-            .then(|| self.busy_partitions.iter().filter_map(next).min_by_key(|(_, at)| *at))?
+        (self.in_flight.batches < SEND_AHEAD_BELOW)
+            .then(|| self.sending.iter().filter_map(next).min_by_key(|(_, at)| *at))?
     }
 
     /// Updates a queue after its first batch has changed or completed.
     fn advance(&mut self, partition: PartitionId) {
         let queue = self.queues.get_mut(&partition).expect("it has a batch");
-        self.busy_partitions.remove(&partition);
+        self.sending.remove(&partition);
         while let Some(first) = queue.slots.front_mut() {
             let (job, outcome) = match first.take() {
                 State::Ended(job, outcome) => (job, outcome),
@@ -201,8 +200,8 @@ impl<J> SendQueues<J> {
                 }
                 pending => {
                     match pending {
-                        State::Sent { .. } => self.busy_partitions.extend([partition]),
-                        _ => self.ready_partitions.push_back(partition),
+                        State::Sent { .. } => self.sending.extend([partition]),
+                        _ => self.ready.push_back(partition),
                     }
                     first.state = pending;
                     return;

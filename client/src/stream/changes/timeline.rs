@@ -103,7 +103,7 @@ impl<T: Transport> Changes<T> {
     pub(super) fn continue_at(&mut self, position: ChangePosition) {
         self.cancel_requests();
         self.arrived.clear();
-        self.pending_repartitions.clear();
+        self.unpassed.clear();
         self.sources = position.ranges.iter().map(|range| ChangeSource::new(Some(range.index))).collect();
         self.position = position;
     }

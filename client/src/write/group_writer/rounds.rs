@@ -48,7 +48,7 @@ impl<T: Transport> GroupWriter<T> {
                 .for_each(|job| pipeline.push(job.partition, job.batch.bytes().len(), job));
             let mut rerouted = BTreeSet::new();
             while let Some((Job { partition, rows, batch, resolved, maybe_applied }, result)) = pipeline.next().await {
-                let resolved = resolved.map(|result| result.map_err(keep_outcome_unknown));
+                let resolved = resolved.map(|result| result.map_err(still_unknown));
                 results.extend(resolved.map(|result| BatchResult { partition, rows: Vec::new(), result }));
                 let is_rerouted = match &result {
                     Err(WriteError::Skipped { .. }) => rerouted.contains(&partition),
@@ -91,11 +91,9 @@ impl<T: Transport> GroupWriter<T> {
                 let result = self.send_in_session(partition, session, state, &unresolved, SentBefore::Yes).await;
                 match result.as_ref().is_err_and(is_sealed).then(|| self.divide(&unresolved, &[])) {
                     Some(Ok(parts)) => jobs.extend(parts),
-                    _ => results.push(BatchResult {
-                        partition,
-                        rows: Vec::new(),
-                        result: result.map_err(keep_outcome_unknown),
-                    }),
+                    _ => {
+                        results.push(BatchResult { partition, rows: Vec::new(), result: result.map_err(still_unknown) })
+                    }
                 }
             }
             *locked = None;
@@ -120,16 +118,16 @@ impl<T: Transport> GroupWriter<T> {
     }
 }
 
-/// Like [`keep_outcome_unknown`], but without a session not even a rejection resolves an earlier attempt.
+/// Like [`still_unknown`], but without a session not even a rejection resolves an earlier attempt.
 pub(crate) fn as_outcome_unknown(error: WriteError) -> WriteError {
     match error {
         WriteError::Rejected(last) => WriteError::OutcomeUnknown { waited: Duration::ZERO, last },
-        other => keep_outcome_unknown(other),
+        other => still_unknown(other),
     }
 }
 
 /// Keeps the outcome unknown: that this attempt was not accepted says nothing about an earlier one.
-fn keep_outcome_unknown(error: WriteError) -> WriteError {
+fn still_unknown(error: WriteError) -> WriteError {
     match error {
         WriteError::Rejected(_) | WriteError::OutcomeUnknown { .. } => error,
         WriteError::NotTaken { waited, last, .. } => WriteError::OutcomeUnknown { waited, last },

@@ -7,7 +7,7 @@ use stoa_env::BootTime;
 use stoa_protocol::checks::CheckResults;
 use stoa_protocol::{FeatureGroup, PartitionId, RowBatch};
 
-use super::delivery::is_caused_by_rows;
+use super::delivery::is_row_error;
 use super::open::{OpenBatches, Row};
 use super::{BufferError, BufferOptions, FailedRows};
 use crate::error::{RowsError, WriteError};
@@ -156,7 +156,7 @@ impl Buffer {
         let partition = request.partition();
         self.in_flight.remove(&partition);
         self.queues.finish(request, Ok(0));
-        let fails_all = failed.iter().any(|failed| !is_caused_by_rows(&failed.error));
+        let fails_all = failed.iter().any(|failed| !is_row_error(&failed.error));
         self.failed.extend(failed);
         if fails_all {
             self.enqueue(partition);

@@ -120,7 +120,7 @@ impl<'a, T: Transport> Delivery<'a, T> {
                 }
                 let again = |rows, restarts| Attempt { rows, restarts, maybe_applied: maybe_applied || is_unknown };
                 let may_repeat = !is_unknown || rows.is_idempotent(self.target.opened.definition());
-                if may_repeat && is_caused_by_rows(&error) && rows.rows() > 1 {
+                if may_repeat && is_row_error(&error) && rows.rows() > 1 {
                     // Halving finds the rows that the leader rejects, and writes the others in order.
                     let all = Vec::from_iter(0..rows.rows() as u32);
                     let halves = all.rchunks(all.len().div_ceil(2)).filter_map(|half| rows.select(half));
@@ -132,8 +132,7 @@ impl<'a, T: Transport> Delivery<'a, T> {
                     stack.push(again(rows, restarts + 1));
                 } else {
                     // The rows on the stack are not sent, so their outcome is known.
-                    stopped_by =
-                        stopped_by.or_else(|| (!is_caused_by_rows(&error)).then(|| as_query_error(error.clone())));
+                    stopped_by = stopped_by.or_else(|| (!is_row_error(&error)).then(|| as_query_error(error.clone())));
                     fail(rows, error);
                 }
             }
@@ -179,7 +178,7 @@ impl<'a, T: Transport> Delivery<'a, T> {
 }
 
 /// Whether the error is caused by particular rows, so that other rows for the same partition could succeed.
-pub(super) fn is_caused_by_rows(error: &WriteError) -> bool {
+pub(super) fn is_row_error(error: &WriteError) -> bool {
     match error.code() {
         Some(ErrorCode::Conflict) => error.to_string().contains(UNCHECKED_EVENT),
         code => matches!(code, Some(ErrorCode::BadKey | ErrorCode::BadValue | ErrorCode::EventInFuture)),
