@@ -129,10 +129,8 @@ impl<T: Transport> Client<T> {
         deadline: Duration,
     ) -> Result<Repartition, AdminError> {
         let missing = || local_error(format!("the {what} is missing from the response"));
-        self.repartition(what, asked, deadline)
-            .await?
-            .pop()
-            .ok_or_else(|| admin_error(what, missing(), Duration::ZERO, 1))
+        let begun = self.repartition(what, asked, deadline).await?.pop();
+        begun.ok_or_else(|| admin_error(what, missing(), Duration::ZERO, 1))
     }
 
     async fn repartition(

@@ -21,7 +21,6 @@
 //!
 //! The first valid response to a sub-request wins and later ones are dropped, so its rows always come from one replica.
 
-mod chained;
 mod fresher;
 mod requests;
 mod rounds;
@@ -443,6 +442,33 @@ impl MultiGet {
             }
         }
         self.flush(now, context);
+    }
+
+    /// Declares a chained read, in which the keys of a later round come from the responses of an earlier one. A
+    /// sub-request then keeps its response, because keys may already have been derived from it.
+    pub(crate) fn expect_rounds(&mut self) {
+        self.is_chained = true;
+    }
+
+    /// Adds sub-requests, which [`MultiGet::start_from`] then sends.
+    pub(crate) fn extend(&mut self, sub_requests: impl ExactSizeIterator<Item = (PartitionId, SubRequestWeight)>) {
+        self.open += sub_requests.len();
+        self.sub_requests.extend(sub_requests.map(SubRequest::new));
+    }
+
+    /// The response to a sub-request, if it has arrived.
+    #[inline]
+    pub(crate) fn answer(&self, sub_request: usize) -> Option<&SubResponseRows> {
+        if let State::Answered(rows) = &self.sub_requests.get(sub_request)?.state { Some(rows) } else { None }
+    }
+
+    /// The sub-requests that still wait for a response.
+    pub(crate) fn open_sub_requests(&self) -> impl Iterator<Item = usize> {
+        (0..self.sub_requests.len()).filter(|at| matches!(self.sub_requests[*at].state, State::Open))
+    }
+
+    pub(crate) fn is_rejected(&self) -> bool {
+        self.rejection.is_some()
     }
 
     /// The next action to perform.

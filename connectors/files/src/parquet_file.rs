@@ -6,7 +6,6 @@
 mod guard;
 mod header;
 mod inference;
-mod selection;
 mod shared;
 
 use std::path::{Path, PathBuf};

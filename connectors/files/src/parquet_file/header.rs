@@ -10,10 +10,14 @@ use std::path::Path;
 use std::slice::Iter;
 use std::sync::Arc;
 
-use arrow_buffer::BooleanBuffer;
+use arrow_array::BooleanArray;
+use arrow_array::cast::AsArray;
+use arrow_buffer::{BooleanBuffer, BooleanBufferBuilder};
 use arrow_schema::extension::EXTENSION_TYPE_NAME_KEY;
 use arrow_schema::{DataType, Field, FieldRef, Schema, TimeUnit};
-use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
+use parquet::arrow::arrow_reader::{
+    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder, RowSelection,
+};
 use parquet::arrow::parquet_to_arrow_schema;
 use parquet::basic::{LogicalType, Type as PhysicalType};
 use parquet::errors::ParquetError;
@@ -48,6 +52,8 @@ pub(super) struct Projected {
     /// For each column, whether it holds UUIDs.
     pub uuids: Vec<bool>,
 }
+
+type Builder = ParquetRecordBatchReaderBuilder<SharedFile>;
 
 impl ParquetHeader {
     pub fn read(path: &Path, file: &File) -> Result<Self, LoadError> {
@@ -107,6 +113,34 @@ impl ParquetHeader {
         let options = ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(fields)));
         let reader = ArrowReaderMetadata::try_new(Arc::new(metadata), options).map_err(|error| error.to_string())?;
         Ok(Projected { reader, uuids })
+    }
+
+    /// Restricts reads and format inference to the rows whose bits are set.
+    pub fn select(&mut self, rows: &BooleanBuffer) {
+        self.selection = (rows.count_set_bits() < rows.len()).then(|| rows.clone());
+    }
+
+    /// The rows in which a string column has one of these values.
+    pub fn rows_with(&self, path: &Path, file: &File, name: &str, values: &[&str]) -> Result<BooleanBuffer, LoadError> {
+        guarded(path, || {
+            let missing = || format!("it has no string column {name}");
+            let column = self.columns.names.iter().position(|found| found == name).ok_or_else(missing)?;
+            let builder = Builder::new_with_metadata(SharedFile::new(file.clone()), self.only(&[column])?.reader);
+            let mut rows = BooleanBufferBuilder::new(0);
+            for batch in builder.build().map_err(|error| error.to_string())? {
+                let batch = batch.map_err(|error| error.to_string())?;
+                let found = batch.column(0).as_string_opt::<i64>().ok_or_else(missing)?;
+                found.iter().for_each(|value| rows.append(value.is_some_and(|value| values.contains(&value))));
+            }
+            Ok(rows.finish())
+        })
+    }
+
+    pub(super) fn selected(&self, builder: Builder) -> Builder {
+        match self.selection.clone() {
+            Some(rows) => builder.with_row_selection(RowSelection::from_filters(&[BooleanArray::new(rows, None)])),
+            None => builder,
+        }
     }
 
     fn reduced(&self, columns: &[usize]) -> Result<ParquetMetaData, ParquetError> {
