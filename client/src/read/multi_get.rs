@@ -709,7 +709,8 @@ impl MultiGet {
         }
         match self.choose(at, now, context) {
             Some((route, untried)) if untried => self.assign(at, route.node, reason),
-            _ if sub_request.pending_requests.iter().any(|&r| !self.requests[r as usize].is_abandoned) => {} // another request is pending
+            // Another request is pending.
+            _ if sub_request.pending_requests.iter().any(|&r| !self.requests[r as usize].is_abandoned) => {}
             choice => {
                 if choice.is_none() {
                     self.want_map(context.routes.map().version);

@@ -1,6 +1,6 @@
 //! The rules for the options of a source: those that [shape records](stoa_protocol::source_shape), and its
-//! [`stream`](StreamName). Sources that share a topic and aggregates advance independently, so each needs its own offset
-//! marks.
+//! [`stream`](StreamName). Sources that share a topic and aggregates advance independently, so each needs its own
+//! offset marks.
 
 use stoa_protocol::about::Subject;
 use stoa_protocol::catalog::Definition;
