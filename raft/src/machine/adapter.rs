@@ -20,7 +20,9 @@ use crate::machine::apply_results::ApplyResults;
 use crate::machine::apply_time::ApplyTime;
 use crate::machine::scheduler::ApplyScheduler;
 use crate::machine::{ApplyError, Machine, SnapshotPart};
-use crate::snapshot::store::{SnapshotHandle, SnapshotStore, SnapshotWriter, log_order};
+use crate::snapshot::handle::SnapshotHandle;
+use crate::snapshot::store::{SnapshotStore, log_order};
+use crate::snapshot::writer::SnapshotWriter;
 
 /// A [`Machine`] with its applied index. The machine is a trait object, so that openraft is compiled only once.
 pub struct StateMachine {

@@ -16,7 +16,7 @@ use stoa_protocol::{PartitionId, ReplicaId};
 
 use crate::log::types::{Command, StoaTypes, Vote};
 use crate::network::messages::{AppendResponse, WireVoteRequest};
-use crate::snapshot::store::ChunkInfo;
+use crate::snapshot::manifest::ChunkInfo;
 
 /// Increment this for every change to the messages, to the openraft types in them, or to the envelope. Variants that
 /// are added at the end are gated by the cluster version instead.

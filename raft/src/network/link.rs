@@ -49,7 +49,7 @@ use crate::network::pacing::{Pacing, Schedule};
 use crate::network::peers::Peers;
 use crate::network::rollback_checks::RollbackChecks;
 use crate::network::throttle::RESERVE_WAIT;
-use crate::snapshot::store::SnapshotHandle;
+use crate::snapshot::handle::SnapshotHandle;
 
 /// How long the sender waits for a snapshot to be installed before it asks again, in case the response was lost. The
 /// receiver continues the installation, and answers the new request when it has finished.

@@ -24,7 +24,9 @@ use crate::machine::adapter::StateMachine;
 use crate::network::envelope::RaftResponse;
 use crate::runtime::NodeContext;
 use crate::snapshot::checksum::checksum;
-use crate::snapshot::store::{ChunkInfo, SnapshotStore, SnapshotWriter, log_order};
+use crate::snapshot::manifest::ChunkInfo;
+use crate::snapshot::store::{SnapshotStore, log_order};
+use crate::snapshot::writer::SnapshotWriter;
 
 /// A transfer that has been idle for this long is discarded with its files.
 const IDLE_MAX: Duration = Duration::from_secs(60);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use stoa_env::{Background, BootTime, Clock};
 use tokio::sync::Mutex;
 
-use crate::snapshot::store::CHUNK_BYTES_MAX;
+use crate::snapshot::manifest::CHUNK_BYTES_MAX;
 
 /// Unused time that carries over, to make up for timers that fire late.
 const BURST: Duration = Duration::from_millis(2);

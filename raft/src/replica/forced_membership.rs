@@ -20,7 +20,8 @@ use crate::machine::metadata::{ClusterMetadata, MetadataMachine};
 use crate::machine::{Machine, SnapshotPart};
 use crate::replica::Replica;
 use crate::replica::first_entry::membership_of;
-use crate::snapshot::store::{SnapshotHandle, SnapshotStore};
+use crate::snapshot::handle::SnapshotHandle;
+use crate::snapshot::store::SnapshotStore;
 use crate::wal::RecoveredGroup;
 
 /// How often to check whether a stopped replica is still writing a snapshot.

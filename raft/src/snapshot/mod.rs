@@ -4,7 +4,10 @@
 //! Start at [`store`], which describes the directory layout and why it survives crashes.
 
 pub(crate) mod checksum;
+pub(crate) mod handle;
+pub(crate) mod manifest;
 pub(crate) mod store;
+pub(crate) mod writer;
 
 use std::path::PathBuf;
 

@@ -4,8 +4,6 @@
 //! snapshots/<partition>/<index>-<term>-<n>/     n increases, so that no name is used twice
 //!     00000000.chunk …                          the state machine's chunks; a long one spans several files
 //!     manifest
-//! manifest: "STOASNP1", u64 partition, bytes meta, u32 files, each u32 length, u32 CRC-32; u32 CRC-32 of all before
-//!           the highest bit of a length is set if the chunk continues in the next file
 //! ```
 //!
 //! The newest snapshot is the one whose manifest covers the most of the log, regardless of when it was written. A crash
@@ -21,93 +19,29 @@
 //!    a valid name.
 
 use std::io;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
-use futures_util::future::join_all;
-use futures_util::{StreamExt, TryStreamExt};
-use stoa_env::{Bounds, BoxedDisk, Disk, DiskFile, DiskMap, Gauge};
+use stoa_env::{Bounds, BoxedDisk, Disk, Gauge};
 use stoa_protocol::PartitionId;
-use stoa_protocol::codec::{Reader, Wire, put_bytes};
-use stoa_protocol::limits::FRAME_BYTES_MAX;
-use stoa_store::ChunkSource;
 use tokio::sync::Mutex;
 
-use crate::log::types::{LogId, SnapshotMeta, decode_snapshot_meta, encode_snapshot_meta};
-use crate::snapshot::checksum::checksum;
-use crate::snapshot::{SnapshotChunk, SnapshotEnds};
+use crate::log::types::{LogId, SnapshotMeta};
+use crate::snapshot::handle::SnapshotHandle;
+use crate::snapshot::manifest::{self, ChunkInfo};
+use crate::snapshot::writer::SnapshotWriter;
 
-const MAGIC: &[u8; 8] = b"STOASNP1";
-/// Set in a length in the manifest if the chunk continues in the next file.
-const CONTINUED: u32 = 1 << 31;
-
-/// The maximum size of a chunk file, which must fit in one frame. A longer chunk, as from one very large row, is split.
-pub const CHUNK_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
-/// The maximum number of chunk files in a snapshot. At the store's smallest target size of 0.5 MiB, that is 128 GiB,
-/// twice the largest partition. Their lengths and checksums must fit in one frame.
-pub const CHUNKS_MAX: usize = 1 << 18;
 /// The maximum number of superseded snapshots of a group that are still being read. Each can be as large as the
 /// partition. Transfers to six other replicas can each read a different one, and a build and an installation may finish
 /// together. At the limit, no new snapshot starts until one is released.
 const SUPERSEDED_MAX: usize = 8;
-/// A reused file is verified again by one in this many of the snapshots that reuse it.
-const REUSE_VERIFY_PERIOD: u64 = 8;
-/// Verification becomes rarer if a snapshot would otherwise read more than this on average. Its cost should follow the
-/// amount of change, not the size of the partition.
-const REUSE_VERIFY_BYTES: u64 = 512 << 10;
-/// The number of hard links that are requested concurrently. One at a time, each would wait for a disk thread and then
-/// for a runtime thread.
-const LINK_CONCURRENCY: usize = 16;
-/// The maximum number of snapshot files that a process maps at once. It is a quarter of Linux's default limit of
-/// 65,530, because row memory is mapped too. Further files are read into memory instead.
-pub const MAPPED_MAX: usize = 16_384;
-/// The number of files that are mapped concurrently. On a busy machine, the round trip to a disk thread takes longer
-/// than the mapping.
-const MAP_CONCURRENCY: usize = 32;
-/// An upper bound on the bytes per chunk in the first message of a transfer.
-const CHUNK_INFO_WIRE_BYTES: usize = 12;
-const META_BYTES_MAX: usize = 1 << 20;
-const MANIFEST_BYTES_MAX: usize = 64 + META_BYTES_MAX + CHUNKS_MAX * 8;
-
-const _: () = assert!(CHUNK_BYTES_MAX < CONTINUED as usize, "the highest bit of a length is free");
-const _: () =
-    assert!(CHUNKS_MAX * CHUNK_INFO_WIRE_BYTES + META_BYTES_MAX < FRAME_BYTES_MAX, "a list of chunks fits a frame");
-
-/// The length and checksum of one chunk file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct ChunkInfo {
-    /// The length in bytes.
-    pub bytes: u32,
-    /// The CRC-32 of the file.
-    pub crc: u32,
-    /// Whether the state machine's chunk continues in the next file.
-    pub continued: bool,
-}
-
-/// A complete snapshot on disk. Its files are not deleted while a handle exists.
-#[derive(Clone)]
-pub struct SnapshotHandle {
-    disk: BoxedDisk,
-    /// Identifies the store that holds it, by pointer equality.
-    owner: Arc<AtomicU64>,
-    dir: PathBuf,
-    in_use: Arc<()>,
-    /// Set once a chunk is found damaged, so that no later snapshot reuses any of its files.
-    damaged: Arc<AtomicBool>,
-    /// The last log entry that it covers, and the membership at that entry.
-    pub meta: SnapshotMeta,
-    /// Its chunk files.
-    pub chunks: Arc<Vec<ChunkInfo>>,
-}
 
 /// The snapshots of one group. Clones share them.
 #[derive(Clone)]
 pub struct SnapshotStore {
     disk: BoxedDisk,
-    partition: PartitionId,
+    pub(super) partition: PartitionId,
     dir: PathBuf,
     next: Arc<AtomicU64>,
     inventory: Arc<Mutex<Inventory>>,
@@ -122,48 +56,6 @@ struct Inventory {
     closed: bool,
     /// Tracks the number of superseded snapshots.
     gauge: Gauge,
-}
-
-/// A snapshot being written.
-pub struct SnapshotWriter {
-    store: SnapshotStore,
-    dir: PathBuf,
-    number: u64,
-    meta: SnapshotMeta,
-    chunks: Vec<ChunkInfo>,
-    /// Shared with the snapshot whose files this one reuses.
-    damaged: Arc<AtomicBool>,
-}
-
-/// The number of snapshot files that this process has mapped.
-static MAPPED: AtomicUsize = AtomicUsize::new(0);
-
-/// Counts one file toward [`MAPPED_MAX`] until it is dropped.
-struct MapPermit;
-
-impl MapPermit {
-    fn take() -> Option<Self> {
-        let permit = |count: usize| (count < MAPPED_MAX).then_some(count + 1);
-        MAPPED.fetch_update(Ordering::Relaxed, Ordering::Relaxed, permit).ok().map(|_| Self)
-    }
-}
-
-impl Drop for MapPermit {
-    fn drop(&mut self) {
-        MAPPED.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// A mapped file and its permit.
-struct Mapped<M> {
-    map: Arc<M>,
-    _permit: MapPermit,
-}
-
-impl<M: AsRef<[u8]>> AsRef<[u8]> for Mapped<M> {
-    fn as_ref(&self) -> &[u8] {
-        (*self.map).as_ref()
-    }
 }
 
 /// A sort key for committed log IDs of one group: the index, then the term.
@@ -200,8 +92,8 @@ impl SnapshotStore {
             match parse_name(&text) {
                 Name::Snapshot { index, number } => {
                     store.next.fetch_max(number + 1, Ordering::Relaxed);
-                    match store.read_manifest(&path).await {
-                        Ok(handle) => complete.push(handle),
+                    match manifest::read(&store.disk, &path, partition).await {
+                        Ok((meta, chunks)) => complete.push(store.handle(path, meta, chunks)),
                         Err(error) => damaged.push((index, path, error)),
                     }
                 }
@@ -258,43 +150,7 @@ impl SnapshotStore {
         &self.disk
     }
 
-    async fn read_manifest(&self, dir: &Path) -> io::Result<SnapshotHandle> {
-        let path = dir.join("manifest");
-        let bytes = self.disk.read(&path, MANIFEST_BYTES_MAX).await?;
-        let bad = |why: &dyn std::fmt::Display| {
-            io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!("the snapshot manifest {} is damaged: {why}", path.display()),
-            )
-        };
-        let split = bytes.len().checked_sub(4).ok_or_else(|| bad(&"it is too short"))?;
-        let (body, crc) = bytes.split_at(split);
-        if crc32fast::hash(body).to_le_bytes() != crc {
-            return Err(bad(&"checksum mismatch"));
-        }
-        let parse = || {
-            let mut input = Reader::new(body);
-            let magic_fits = input.take(8, "magic")? == MAGIC;
-            let partition = PartitionId::get(&mut input)?;
-            let meta = decode_snapshot_meta(&Vec::<u8>::get(&mut input)?)?;
-            let count = input.count(8, "chunks")?;
-            let mut chunks = Vec::with_capacity(count);
-            for _ in 0..count {
-                let (length, crc) = (u32::get(&mut input)?, u32::get(&mut input)?);
-                let (bytes, continued) = (length & !CONTINUED, length & CONTINUED != 0);
-                chunks.push(ChunkInfo { bytes, crc, continued });
-            }
-            input.finish()?;
-            Ok::<_, stoa_protocol::DecodeError>((magic_fits && partition == self.partition, meta, chunks))
-        };
-        let (ours, meta, chunks) = parse().map_err(|e| bad(&e))?;
-        if !ours {
-            return Err(bad(&format!("it does not belong to partition {}", self.partition)));
-        }
-        Ok(self.handle(dir.to_owned(), meta, chunks))
-    }
-
-    fn handle(&self, dir: PathBuf, meta: SnapshotMeta, chunks: Vec<ChunkInfo>) -> SnapshotHandle {
+    pub(super) fn handle(&self, dir: PathBuf, meta: SnapshotMeta, chunks: Vec<ChunkInfo>) -> SnapshotHandle {
         let (disk, owner) = (self.disk.clone(), self.next.clone());
         SnapshotHandle {
             disk,
@@ -345,6 +201,36 @@ impl SnapshotStore {
             writer.write_file(handle.read_chunk(number).await?, chunk.continued).await?;
         }
         writer.finish().await
+    }
+
+    /// Makes a written snapshot the newest (steps 3 and 4), and returns it or one that covers at least as much.
+    pub(super) async fn commit(&self, mut handle: SnapshotHandle, number: u64) -> io::Result<SnapshotHandle> {
+        let mut inventory = self.inventory.lock().await;
+        inventory.check_open()?;
+        let covered = log_order(handle.meta.last_log_id.as_ref());
+        if let Some(newest) = inventory.newest.as_ref().filter(|n| log_order(n.meta.last_log_id.as_ref()) >= covered) {
+            let newest = newest.clone();
+            self.disk.remove(&handle.dir).await?;
+            return Ok(newest);
+        }
+        let (index, term) = covered.unwrap_or((0, 0));
+        let dir = self.dir.join(format!("{index}-{term}-{number}"));
+        self.disk.rename(&handle.dir, &dir).await?;
+        let synced = self.disk.sync_dir(&self.dir).await;
+        handle.dir = dir;
+        if let Err(error) = synced {
+            // The snapshot may not be durable, so it must not be used. Otherwise it would stay until the next start.
+            inventory.superseded.push(handle);
+            self.sweep(&mut inventory).await;
+            inventory.gauge.observe_len(inventory.superseded.len());
+            return Err(error);
+        }
+        if let Some(replaced) = inventory.newest.replace(handle.clone()) {
+            inventory.superseded.push(replaced);
+        }
+        self.sweep(&mut inventory).await;
+        inventory.gauge.observe_len(inventory.superseded.len());
+        Ok(handle)
     }
 
     /// Removes a superseded snapshot (step 5). After a failure, `dir` is its current path, and the call can be
@@ -422,245 +308,15 @@ fn parse_name(text: &str) -> Name {
     }
 }
 
-impl SnapshotHandle {
-    /// The total size of its chunks.
-    pub fn bytes(&self) -> u64 {
-        self.chunks.iter().map(|chunk| u64::from(chunk.bytes)).sum()
-    }
-}
-
-impl SnapshotHandle {
-    /// Reads one chunk file and verifies it.
-    pub async fn read_chunk(&self, number: usize) -> io::Result<Bytes> {
-        let info = self.chunks[number];
-        let path = chunk_path(&self.dir, number);
-        let bytes = self
-            .disk
-            .read(&path, CHUNK_BYTES_MAX)
-            .await
-            .inspect_err(|_| self.damaged.store(true, Ordering::Relaxed))?;
-        if bytes.len() != info.bytes as usize || checksum(&bytes).await != info.crc {
-            self.damaged.store(true, Ordering::Relaxed);
-            let message = format!("the snapshot chunk {} is damaged", path.display());
-            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
-        }
-        Ok(bytes)
-    }
-
-    /// Reads and verifies all of the state machine's chunks.
-    pub async fn read_all(&self) -> io::Result<Vec<SnapshotChunk>> {
-        let mut chunks = Vec::new();
-        for files in self.files()? {
-            let file = chunk_path(&self.dir, files.start);
-            chunks.push(SnapshotChunk { source: self.read_files(files).await?.into(), file });
-        }
-        Ok(chunks)
-    }
-
-    /// Maps all of the state machine's chunks without reading or verifying them. Chunks that span several files, and
-    /// those beyond [`MAPPED_MAX`], are read and verified instead. All stay readable after the snapshot is removed.
-    pub async fn map_all(&self) -> io::Result<Vec<SnapshotChunk>> {
-        let one = |files: Range<usize>| async move {
-            let permit = if files.len() == 1 { MapPermit::take() } else { None };
-            let file = chunk_path(&self.dir, files.start);
-            let source = match permit {
-                Some(permit) => self.map_file(files.start, permit).await?,
-                None => self.read_files(files).await?.into(),
-            };
-            Ok(SnapshotChunk { source, file })
-        };
-        futures_util::stream::iter(self.files()?).map(one).buffered(MAP_CONCURRENCY).try_collect().await
-    }
-
-    /// Reads and verifies the state machine's first and last chunk. Returns `None` if there are no chunks.
-    pub async fn ends(&self) -> io::Result<Option<SnapshotEnds>> {
-        let files = self.files()?;
-        let (Some(first), Some(last)) = (files.first(), files.last()) else { return Ok(None) };
-        let ends =
-            SnapshotEnds { first: self.read_files(first.clone()).await?, last: self.read_files(last.clone()).await? };
-        Ok(Some(ends))
-    }
-
-    /// Whether one of its chunks was found damaged.
-    pub fn is_damaged(&self) -> bool {
-        self.damaged.load(Ordering::Relaxed)
-    }
-
-    /// The range of file numbers for each of the state machine's chunks.
-    pub fn files(&self) -> io::Result<Vec<Range<usize>>> {
-        let (mut files, mut begins) = (Vec::new(), 0);
-        for (number, info) in self.chunks.iter().enumerate() {
-            if !info.continued {
-                files.push(begins..number + 1);
-                begins = number + 1;
-            }
-        }
-        match begins == self.chunks.len() {
-            true => Ok(files),
-            false => Err(io::Error::new(io::ErrorKind::InvalidData, "the last chunk of the snapshot is not a trailer")),
-        }
-    }
-
-    async fn map_file(&self, number: usize, permit: MapPermit) -> io::Result<ChunkSource> {
-        let path = chunk_path(&self.dir, number);
-        let map = Arc::new(self.disk.map(&path).await?);
-        let bytes = Bytes::from_owner(Mapped { map: map.clone(), _permit: permit });
-        if bytes.len() != self.chunks[number].bytes as usize {
-            let message = format!("the snapshot chunk {} is damaged: length mismatch", path.display());
-            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
-        }
-        Ok(ChunkSource::mapped(bytes, move || map.fetch()))
-    }
-
-    async fn read_files(&self, files: Range<usize>) -> io::Result<Bytes> {
-        if files.len() == 1 {
-            return self.read_chunk(files.start).await;
-        }
-        let mut all = Vec::new();
-        for number in files {
-            all.extend_from_slice(&self.read_chunk(number).await?);
-        }
-        Ok(all.into())
-    }
-}
-
-impl SnapshotWriter {
-    /// Durably adds a chunk of the state machine, in as many files as it needs.
-    pub async fn write(&mut self, chunk: Bytes) -> io::Result<()> {
-        let mut rest = chunk;
-        loop {
-            let file = rest.split_to(rest.len().min(CHUNK_BYTES_MAX));
-            let continued = !rest.is_empty();
-            self.write_file(file, continued).await?;
-            if !continued {
-                return Ok(());
-            }
-        }
-    }
-
-    /// Adds files of another snapshot in this store as hard links, or as copies if linking fails. A sample of the files
-    /// is verified first, so that bit rot is found and repaired from memory before a restart needs the file.
-    pub async fn reuse(&mut self, of: &SnapshotHandle, files: Range<usize>) -> io::Result<()> {
-        if self.chunks.len() + files.len() > CHUNKS_MAX {
-            return Err(io::Error::other(format!("the snapshot exceeds the limit of {CHUNKS_MAX} chunk files")));
-        }
-        self.damaged = of.damaged.clone();
-        // Sample by checksum, so that a file keeps its schedule when its position changes or the snapshot grows.
-        let every = REUSE_VERIFY_PERIOD.max(of.bytes() / REUSE_VERIFY_BYTES).next_power_of_two();
-        let is_sampled =
-            |number: &usize| u64::from(of.chunks[*number].crc).wrapping_add(self.number).is_multiple_of(every);
-        for number in files.clone().filter(is_sampled) {
-            of.read_chunk(number).await?;
-        }
-        for first in files.clone().step_by(LINK_CONCURRENCY) {
-            let some = first..files.end.min(first + LINK_CONCURRENCY);
-            let links = some.clone().zip(self.chunks.len()..).map(|(from, to)| {
-                let (disk, from, to) = (&self.store.disk, chunk_path(&of.dir, from), chunk_path(&self.dir, to));
-                async move { disk.link(&from, &to).await }
-            });
-            for (number, linked) in some.zip(join_all(links).await) {
-                match linked {
-                    Ok(()) => self.chunks.push(of.chunks[number]),
-                    Err(_cannot_link) => {
-                        self.write_file(of.read_chunk(number).await?, of.chunks[number].continued).await?;
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Durably adds one chunk file.
-    pub async fn write_file(&mut self, bytes: Bytes, continued: bool) -> io::Result<()> {
-        if bytes.len() > CHUNK_BYTES_MAX || self.chunks.len() >= CHUNKS_MAX {
-            return Err(io::Error::other(format!("a chunk of {} bytes is over the limit", bytes.len())));
-        }
-        let info = ChunkInfo { bytes: bytes.len() as u32, crc: checksum(&bytes).await, continued };
-        let mut file = self.store.disk.create(&chunk_path(&self.dir, self.chunks.len())).await?;
-        file.append(bytes).await?;
-        file.sync().await?;
-        self.chunks.push(info);
-        Ok(())
-    }
-
-    /// The chunk files written so far.
-    pub fn chunks(&self) -> &[ChunkInfo] {
-        &self.chunks
-    }
-
-    /// The metadata of the snapshot being written.
-    pub fn meta(&self) -> &SnapshotMeta {
-        &self.meta
-    }
-
-    /// Writes the manifest and gives the snapshot its final name. If an existing snapshot covers at least as much, it
-    /// removes this one and returns that one instead.
-    pub async fn finish(self) -> io::Result<SnapshotHandle> {
-        if let Err(error) = self.write_manifest().await {
-            self.abandon().await?;
-            return Err(error);
-        }
-        let store = self.store;
-        let mut inventory = store.inventory.lock().await;
-        inventory.check_open()?;
-        let covered = log_order(self.meta.last_log_id.as_ref());
-        if let Some(newest) = inventory.newest.as_ref().filter(|n| log_order(n.meta.last_log_id.as_ref()) >= covered) {
-            let newest = newest.clone();
-            store.disk.remove(&self.dir).await?;
-            return Ok(newest);
-        }
-        let (index, term) = covered.unwrap_or((0, 0));
-        let dir = store.dir.join(format!("{index}-{term}-{}", self.number));
-        store.disk.rename(&self.dir, &dir).await?;
-        let synced = store.disk.sync_dir(&store.dir).await;
-        let handle = SnapshotHandle { damaged: self.damaged, ..store.handle(dir, self.meta, self.chunks) };
-        if let Err(error) = synced {
-            // The snapshot may not be durable, so it must not be used. Otherwise it would stay until the next start.
-            inventory.superseded.push(handle);
-            store.sweep(&mut inventory).await;
-            inventory.gauge.observe_len(inventory.superseded.len());
-            return Err(error);
-        }
-        if let Some(replaced) = inventory.newest.replace(handle.clone()) {
-            inventory.superseded.push(replaced);
-        }
-        store.sweep(&mut inventory).await;
-        inventory.gauge.observe_len(inventory.superseded.len());
-        Ok(handle)
-    }
-
-    async fn write_manifest(&self) -> io::Result<()> {
-        let mut out = MAGIC.to_vec();
-        self.store.partition.put(&mut out);
-        put_bytes(&encode_snapshot_meta(&self.meta), &mut out);
-        (self.chunks.len() as u32).put(&mut out);
-        for chunk in &self.chunks {
-            let mark = if chunk.continued { CONTINUED } else { 0 };
-            (chunk.bytes | mark).put(&mut out);
-            chunk.crc.put(&mut out);
-        }
-        crc32fast::hash(&out).put(&mut out);
-        let disk = &self.store.disk;
-        let mut file = disk.create(&self.dir.join("manifest")).await?;
-        file.append(out.into()).await?;
-        file.sync().await?;
-        disk.sync_dir(&self.dir).await
-    }
-
-    /// Removes what was written.
-    pub async fn abandon(self) -> io::Result<()> {
-        self.store.disk.remove(&self.dir).await
-    }
-}
-
-fn chunk_path(dir: &Path, number: usize) -> PathBuf {
-    dir.join(format!("{number:08}.chunk"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::log::types::log_id;
+    use crate::snapshot::SnapshotChunk;
+    use crate::snapshot::handle::chunk_path;
+    use crate::snapshot::manifest::CHUNK_BYTES_MAX;
+    use crate::snapshot::writer::REUSE_VERIFY_PERIOD;
+    use bytes::Bytes;
     use stoa_env::RealDisk;
 
     fn meta(term: u64, index: u64) -> SnapshotMeta {
@@ -713,7 +369,7 @@ mod tests {
         write(&store, 2, 20).await.finish().await.unwrap();
         let lagging = write(&store, 1, 10).await;
         // An older snapshot with a higher number, as a release that ordered them by number could have left it.
-        lagging.write_manifest().await.unwrap();
+        manifest::write(&store.disk, &lagging.dir, store.partition, &lagging.meta, &lagging.chunks).await.unwrap();
         store.disk.rename(&lagging.dir, &store.dir.join("10-1-2")).await.unwrap();
         let (_, newest) = open(&dir).await;
         assert_eq!(newest.unwrap().meta, meta(2, 20));

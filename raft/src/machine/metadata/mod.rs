@@ -14,7 +14,7 @@ use tokio::sync::watch;
 pub use stoa_cluster::{ClusterMetadata, MetadataCommand, command, consumers, moves, repartitions, state};
 
 use crate::machine::{ApplyError, Machine, SnapshotPart};
-use crate::snapshot::store::CHUNK_BYTES_MAX;
+use crate::snapshot::manifest::CHUNK_BYTES_MAX;
 use crate::snapshot::{SnapshotChunk, SnapshotEnds};
 
 /// The minimum size of every snapshot chunk but the last. Encoding one takes a few milliseconds.
