@@ -74,6 +74,14 @@ impl<'a> EncodedRow<'a> {
         self.head(&mut input).map_or(&[], |head| head.times.1)
     }
 
+    /// Checks a row of format 1, which has no per-value event times and no index of rows, and returns its end offset.
+    pub fn end_in_format_1(&self, plan: &LayoutPlan) -> Result<usize, DecodeError> {
+        match self.payload.get(self.at + 16) {
+            Some(flags @ WITH_TIMES..) => Err(DecodeError::invalid("a row's flags field", flags, "0 or 1")),
+            _ => Ok(self.payload.len() - self.walk(plan, |_| {}, |_, _, _| {})?),
+        }
+    }
+
     fn head(&self, input: &mut Reader<'a>) -> Result<Head<'a>, DecodeError> {
         let (event_time, sequence) = (i64::get(input)?, u64::get(input)?);
         let mut head = Head { event_time, sequence, tombstone: None, times: (0, &[]) };
@@ -95,19 +103,20 @@ impl<'a> EncodedRow<'a> {
     }
 
     /// Visits each present value, and each explicit null that overrides a default, with its feature number, payload
-    /// offset and bytes. `plan` must be for the schema that the row was written with.
+    /// offset and bytes. `plan` must be for the schema that the row was written with. Returns the number of payload
+    /// bytes after the row.
     fn walk(
         &self,
         plan: &LayoutPlan,
         begin: impl FnOnce(&Head<'a>),
         mut visit: impl FnMut(usize, usize, Option<&'a [u8]>),
-    ) -> Result<(), DecodeError> {
+    ) -> Result<usize, DecodeError> {
         let rest = self.payload.get(self.at..).unwrap_or_default();
         let mut input = Reader::new(rest);
         let head = self.head(&mut input)?;
         begin(&head);
         if head.tombstone.is_some() {
-            return Ok(());
+            return Ok(input.left());
         }
         let validity = input.take(self.features.div_ceil(8), "validity")?;
         let nulls = input.take(plan.defaults.len().div_ceil(8), "the null bitmap")?;
@@ -133,7 +142,7 @@ impl<'a> EncodedRow<'a> {
             let at = self.at + rest.len() - input.left();
             visit(feature, at, Some(input.take(bytes, "a value")?));
         }
-        Ok(())
+        Ok(input.left())
     }
 
     /// Decodes the row into `out`, except for its key. A variable-width value becomes a reference with the correct

@@ -1,21 +1,19 @@
 //! Restores a partition from a snapshot.
 
 use stoa_protocol::key::check_key;
-use stoa_protocol::limits::VALUE_BYTES_MAX;
 use stoa_protocol::{DecodeError, FeatureGroup, FeatureGroupId, Reader, Wire};
 
 use crate::format::chunk::{ChunkKind, Frame, open};
 use crate::format::chunk_source::ChunkSource;
 use crate::format::error::RestoreError;
 use crate::format::header::Header;
+use crate::format::row::EncodedRow;
 use crate::format::trailer::Trailer;
 use crate::index::index_hash;
 use crate::options::StoreOptions;
 use crate::partition::Partition;
 use crate::read::reader::PartitionReader;
-use crate::table::context::WriteContext;
 use crate::table::mapped::MappedRows;
-use crate::table::writer::{Restored, RestoredRow, TableWriter};
 
 impl Partition {
     /// Restores a partition from the chunks of a [`SnapshotSource`](crate::SnapshotSource), in order. The index seed
@@ -160,10 +158,10 @@ impl Restore {
         let writer = tables.get_mut(&id).ok_or_else(|| {
             DecodeError::invalid("the feature group of a row chunk", id, "a previously defined feature group")
         })?;
-        let mut values = Vec::new();
+        let implicit_times = writer.implicit_times.clone();
         for _ in 0..count {
-            let length = usize::from(u16::get(&mut input)?);
-            let key = input.take(length, "a key")?;
+            let row = EncodedRow::new(payload, input.position(), writer.table.plan.features.len())?;
+            let key = row.key;
             if let Err(error) = check_key(&writer.table.key_types, key) {
                 return Err(DecodeError::invalid("a key", error, "canonical encoding").into());
             }
@@ -179,7 +177,8 @@ impl Restore {
             self.last = Some((id, hash));
             self.last_key.clear();
             self.last_key.extend_from_slice(key);
-            restore_row(&mut input, writer, ctx, (key, hash), &mut values)?;
+            input.take(row.end_in_format_1(&writer.table.plan)? - input.position(), "a row")?;
+            writer.import_row(ctx, row, hash, &implicit_times)?;
         }
         Ok(input.finish()?)
     }
@@ -211,54 +210,4 @@ impl Restore {
         self.ended = true;
         Ok(input.finish()?)
     }
-}
-
-/// Decodes the part of a row after its key, and inserts the row. It parses all values before it stores any, so that a
-/// truncated row changes nothing.
-fn restore_row<'a>(
-    input: &mut Reader<'a>,
-    writer: &mut TableWriter,
-    ctx: &mut WriteContext,
-    (key, hash): (&[u8], u64),
-    values: &mut Vec<Restored<'a>>,
-) -> Result<(), DecodeError> {
-    let event_time = i64::get(input)?;
-    let sequence = u64::get(input)?;
-    let table = writer.table.clone();
-    let plan = &table.plan;
-    values.clear();
-    let tombstone = match u8::get(input)? {
-        1 => Some(i64::get(input)?),
-        0 => {
-            let validity = input.take(plan.features.len().div_ceil(8), "validity")?;
-            let nulls = input.take(plan.defaults.len().div_ceil(8), "the null bitmap")?;
-            let mut bit = 0;
-            for (feature, loc) in plan.features.iter().enumerate() {
-                let present = validity[feature / 8] >> (feature % 8) & 1 == 1;
-                let null = loc.null.is_some() && {
-                    bit += 1;
-                    nulls[(bit - 1) / 8] >> ((bit - 1) % 8) & 1 == 1
-                };
-                values.push(match (present, loc.variable) {
-                    (true, _) if null => {
-                        return Err(DecodeError::invalid("a field marked as null", "non-null", "null"));
-                    }
-                    (false, _) if null => Restored::Null,
-                    (false, _) => Restored::Nothing,
-                    (true, false) => Restored::Value(input.take(loc.width, "a value")?),
-                    (true, true) => {
-                        let length = input.count(1, "a value")?;
-                        if length > VALUE_BYTES_MAX {
-                            return Err(DecodeError::invalid("a value's length", length, VALUE_BYTES_MAX));
-                        }
-                        Restored::Value(input.take(length, "a value")?)
-                    }
-                });
-            }
-            None
-        }
-        other => return Err(DecodeError::invalid("a row's flags field", other, "0 or 1")),
-    };
-    writer.restore_row(ctx, key, hash, &RestoredRow { event_time, sequence, tombstone, values });
-    Ok(())
 }

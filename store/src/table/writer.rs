@@ -293,35 +293,6 @@ impl TableWriter {
         found
     }
 
-    /// Inserts a row from a format 1 snapshot. Its key must not be in the index.
-    pub fn restore_row(&mut self, ctx: &mut WriteContext, key: &[u8], hash: u64, row: &RestoredRow<'_, '_>) {
-        self.memory_changed = true;
-        let table = self.table.clone();
-        let plan = &table.plan;
-        self.new.clear(plan);
-        self.set_key(ctx, key, false);
-        self.new.set_event(row.event_time, row.sequence);
-        if let Some(stamp_us) = row.tombstone {
-            self.new.set_tombstone(plan, stamp_us);
-        } else {
-            self.latest.event_us = self.latest.event_us.max(Some(row.event_time));
-        }
-        for (feature, value) in row.values.iter().enumerate() {
-            let loc = &plan.features[feature];
-            match *value {
-                Restored::Value(bytes) if loc.variable => {
-                    let reference = self.put_value(ctx, loc.dictionary, bytes).0.to_le_bytes();
-                    self.new.set_value(plan, feature, Some(&reference));
-                }
-                Restored::Value(bytes) => self.new.set_value(plan, feature, Some(bytes)),
-                Restored::Null => self.new.set_value(plan, feature, None),
-                Restored::Nothing => {}
-            }
-        }
-        self.account(ctx, key, Side::New);
-        self.publish(ctx, hash, None, Interval::NONE);
-    }
-
     /// Stores a variable-width value in the arena, sharing an existing slot if the dictionary has one.
     fn put_value(&mut self, ctx: &mut WriteContext, dictionary: usize, bytes: &[u8]) -> ArenaRef {
         let seed = ctx.seed;
@@ -716,25 +687,6 @@ impl Rehash for Keys<'_> {
 pub(crate) enum ArenaValues {
     Move,
     Keep,
-}
-
-/// A row from a format 1 snapshot, without its key.
-pub(crate) struct RestoredRow<'a, 'v> {
-    pub event_time: i64,
-    pub sequence: u64,
-    /// For a tombstone, the partition time of the delete.
-    pub tombstone: Option<i64>,
-    /// Indexed by feature. Empty for a tombstone.
-    pub values: &'a [Restored<'v>],
-}
-
-/// One feature of a [`RestoredRow`].
-#[derive(Clone, Copy)]
-pub(crate) enum Restored<'a> {
-    Nothing,
-    /// An explicit null that overrides a default.
-    Null,
-    Value(&'a [u8]),
 }
 
 #[derive(Clone, Copy)]

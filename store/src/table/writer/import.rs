@@ -61,13 +61,12 @@ impl TableWriter {
             let hash = index_hash(ctx.seed, row.key);
             self.import_row(ctx, *row, hash, &theirs)?;
             self.dirty_ranges.mark(hash, index);
-            let event_us = (!row.is_tombstone()).then(|| self.new.event_time());
-            self.latest.event_us = self.latest.event_us.max(event_us);
         }
         Ok(())
     }
 
-    fn import_row(
+    /// Stores one row, in place of any with the same key.
+    pub fn import_row(
         &mut self,
         ctx: &mut WriteContext,
         row: EncodedRow<'_>,
@@ -98,6 +97,9 @@ impl TableWriter {
         }
         self.set_key(ctx, row.key, found.is_some());
         self.replace(ctx, row.key, hash, found, retired);
+        let event_us = (!row.is_tombstone()).then(|| self.new.event_time());
+        self.latest.event_us = self.latest.event_us.max(event_us);
+        self.memory_changed = true;
         Ok(())
     }
 }
