@@ -963,7 +963,7 @@ fn a_limit_refuses_growth_before_the_proposal_and_lets_updates_and_deletes_throu
         |range: std::ops::Range<i64>| batch(&group(1), &[0], &range.map(|k| upsert(k, 1, 0, 1)).collect::<Vec<_>>());
     assert!(reader.admits(&many(0..10)).is_ok());
     partition.apply(LogIndex(2), &Command::Write { stamp_us: 1, step: None, batch: many(0..10) });
-    let refused = partition.admits(&many(10..100)).unwrap_err();
+    let refused = reader.admits(&many(10..100)).unwrap_err();
     assert_eq!(refused.code, ErrorCode::TooLarge);
     assert!(reader.admits(&many(0..10)).is_ok(), "the same rows do not grow");
     assert!(reader.admits(&batch(&group(1), &[], &[])).is_ok(), "a delete makes room");

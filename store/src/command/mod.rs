@@ -363,12 +363,12 @@ impl Command {
     }
 
     fn decode_kind(kind: u8, flags: u8, mut input: Reader<'_>, bytes: &Bytes) -> Result<Self, DecodeError> {
-        match kind {
-            KIND_NOOP => input.finish().map(|()| Self::Noop),
+        let command = match kind {
+            KIND_NOOP => Self::Noop,
             KIND_DEFINE => {
                 let group = FeatureGroup::get(&mut input)?;
                 group.check()?;
-                input.finish().map(|()| Self::Define(group))
+                Self::Define(group)
             }
             KIND_WRITE | KIND_REMAINDER | KIND_COPIED => {
                 let stamp_us = i64::get(&mut input)?;
@@ -394,51 +394,38 @@ impl Command {
                     return Ok(Self::WriteCopied { stamp_us, step, content, batch, copy });
                 }
                 let batch = (input.left() > 0).then(|| RowBatch::parse(bytes.slice(input.position()..))).transpose()?;
-                Ok(Self::WriteRemainder { stamp_us, step, content, batch })
+                return Ok(Self::WriteRemainder { stamp_us, step, content, batch });
             }
-            KIND_PACKED => Pack::decode(input, bytes).map(Self::Packed),
-            KIND_STAMP => {
-                let stamp_us = i64::get(&mut input)?;
-                input.finish().map(|()| Self::Stamp { stamp_us })
-            }
+            KIND_PACKED => return Pack::decode(input, bytes).map(Self::Packed),
+            KIND_STAMP => Self::Stamp { stamp_us: i64::get(&mut input)? },
             KIND_PURGE => {
-                let (round, groups) = (MapVersion::get(&mut input)?, get_list(&mut input, "feature groups")?);
-                input.finish().map(|()| Self::Purge { round, groups })
+                Self::Purge { round: Wire::get(&mut input)?, groups: get_list(&mut input, "feature groups")? }
             }
-            KIND_REWIND => {
-                let stamp_us = i64::get(&mut input)?;
-                input.finish().map(|()| Self::Rewind { stamp_us })
-            }
-            KIND_REWIND_CLOCK => {
-                let stamp_us = i64::get(&mut input)?;
-                input.finish().map(|()| Self::RewindClock { stamp_us })
-            }
+            KIND_REWIND => Self::Rewind { stamp_us: i64::get(&mut input)? },
+            KIND_REWIND_CLOCK => Self::RewindClock { stamp_us: i64::get(&mut input)? },
             KIND_SWEEP | KIND_GUARDED_SWEEP => {
                 let sweep = Sweep::get(&mut input)?;
                 if !(1..=SWEEP_ROWS_MAX).contains(&sweep.rows_max) {
                     let allowed = format!("1 to {SWEEP_ROWS_MAX}");
                     return Err(DecodeError::invalid("the row count of a sweep", sweep.rows_max, allowed));
                 }
-                let command = match kind {
+                match kind {
                     KIND_SWEEP => Self::Sweep(sweep),
                     _ => Self::GuardedSweep { sweep, schema_version: u32::get(&mut input)? },
-                };
-                input.finish().map(|()| command)
+                }
             }
-            KIND_TRANSFER => {
-                let (stamp_us, transfer) = Wire::get(&mut input)?;
-                input.finish().map(|()| Self::Repartition { stamp_us, transfer })
-            }
+            KIND_TRANSFER => Self::Repartition { stamp_us: Wire::get(&mut input)?, transfer: Wire::get(&mut input)? },
             KIND_RESTORE | KIND_REPLACE | KIND_INSERT => {
                 let ((stamp_us, group), rows) = Wire::get(&mut input)?;
-                input.finish().map(|()| match kind {
+                match kind {
                     KIND_RESTORE => Self::Restore { stamp_us, group, rows },
                     KIND_INSERT => Self::Insert { stamp_us, group, rows },
                     _ => Self::Replace { stamp_us, group, rows },
-                })
+                }
             }
-            other => Err(DecodeError::invalid("a command's kind", other, "one that this release knows")),
-        }
+            other => return Err(DecodeError::invalid("a command's kind", other, "one that this release knows")),
+        };
+        input.finish().map(|()| command)
     }
 }
 

@@ -79,13 +79,14 @@ pub(crate) struct Frame<'a> {
 
 /// The format to write a chunk in. It is the oldest one that can represent the content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u16)]
 pub(crate) enum ChunkFormat {
     /// Format 2: the chunk has no per-value event times.
-    NoTimes,
+    NoTimes = VERSION_WITHOUT_TIMES,
     /// Format 3: the chunk has per-value event times.
-    Times,
+    Times = VERSION_WITH_TIMES,
     /// Format 4: the chunk belongs to [`ChunkLayout::Runs`], and may have per-value event times.
-    Runs,
+    Runs = VERSION,
 }
 
 /// Whether this format version supports per-value event times.
@@ -102,11 +103,7 @@ pub(crate) fn seal(kind: ChunkKind, format: ChunkFormat, payload: &[u8]) -> Byte
 pub(super) fn seal_in_place(kind: ChunkKind, format: ChunkFormat, mut chunk: Vec<u8>) -> Bytes {
     let (room, payload) = chunk.split_at_mut(HEAD_BYTES);
     assert!(payload.len() <= CHUNK_BYTES_MAX, "a chunk of {} bytes", payload.len());
-    let version = match format {
-        ChunkFormat::NoTimes => VERSION_WITHOUT_TIMES,
-        ChunkFormat::Times => VERSION_WITH_TIMES,
-        ChunkFormat::Runs => VERSION,
-    };
+    let version = format as u16;
     let mut head = Vec::with_capacity(HEAD_BYTES);
     MAGIC.put(&mut head);
     version.put(&mut head);

@@ -149,7 +149,7 @@ impl<'g> IndexView<'g> {
 }
 
 #[inline]
-fn prefix(hash: u64, depth: u32) -> usize {
+pub(crate) fn prefix(hash: u64, depth: u32) -> usize {
     // Two shifts, because a single shift by 64 would overflow at depth 0.
     (hash >> 1 >> (63 - depth)) as usize
 }

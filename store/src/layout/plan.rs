@@ -135,7 +135,7 @@ pub(crate) struct WideningHistory {
 }
 
 /// The location of the key in column group 0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct KeyLocation {
     pub offset: usize,
     /// The size of the key, or of its arena reference.
@@ -145,7 +145,7 @@ pub(crate) struct KeyLocation {
 }
 
 /// The memory layout of a table's rows.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct LayoutPlan {
     /// The bytes per row of each column group, a multiple of 8.
     pub strides: Vec<usize>,
@@ -190,24 +190,7 @@ impl LayoutPlan {
             inline: widths.is_some(),
         };
         let stamp_at = key.offset + key.width;
-        let mut plan = Self {
-            strides: vec![stamp_at],
-            starts: Vec::new(),
-            key,
-            stamp_at,
-            features: Vec::new(),
-            digest_steps: Vec::new(),
-            full: None,
-            variable: Vec::new(),
-            times: None,
-            dictionaries: 0,
-            earlier: Vec::new(),
-            defaults: Vec::new(),
-            dropped: Vec::new(),
-            writable: 0,
-            column_group_bytes_max,
-            fingerprint: 0,
-        };
+        let mut plan = Self { strides: vec![stamp_at], key, stamp_at, column_group_bytes_max, ..Self::default() };
         plan.pack(group, order, 0, VALIDITY_AT);
         plan.strides[0] = plan.strides[0].max(stamp_at + STAMP_BYTES).next_multiple_of(8);
         plan.finish(group);
@@ -285,7 +268,7 @@ impl LayoutPlan {
         Some(&self.earlier[at])
     }
 
-    pub fn default(&self, feature: usize) -> Option<&[u8]> {
+    pub fn default_value(&self, feature: usize) -> Option<&[u8]> {
         let at = self.defaults.binary_search_by_key(&feature, |(at, _)| usize::from(*at)).ok()?;
         Some(&self.defaults[at].1)
     }
@@ -577,7 +560,7 @@ mod tests {
         let before: Vec<_> = plan.earlier(0).unwrap().locations.iter().map(|loc| loc.ty).collect();
         assert_eq!((before, plan.earlier(0).unwrap().types.len()), (vec![Int8, Int32], 2));
         assert_eq!((plan.features[0].null, plan.dropped.as_slice()), (first.features[0].null, &[3][..]));
-        assert_eq!((plan.default(4), plan.default(1)), (Some(&[2][..]), None));
+        assert_eq!((plan.default_value(4), plan.default_value(1)), (Some(&[2][..]), None));
         let at_once = in_schema_order(&last, 16);
         check(&at_once, 5);
         assert!(at_once.earlier(0).unwrap().locations.is_empty() && at_once.fingerprint != plan.fingerprint);

@@ -212,11 +212,6 @@ impl Partition {
         self.time_us
     }
 
-    /// Whether the limit on logical bytes leaves room for a batch. See [`PartitionReader::admits`].
-    pub fn admits(&self, batch: &RowBatch) -> Result<(), ErrorBody> {
-        crate::read::reader::admits(&self.shared, batch)
-    }
-
     /// Loads up to `rows_max` rows into memory from the snapshot that the partition was restored from. Returns whether
     /// any remain. Reads and commands work before and between calls.
     ///

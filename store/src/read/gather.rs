@@ -398,15 +398,13 @@ fn copy_mapped(plan: &LayoutPlan, version: &RowBuffer, projector: &Projector, ou
         let from = plan.starts[piece.column_group] + piece.from;
         out[piece.to..piece.to + piece.bytes].copy_from_slice(&version.bytes[from..from + piece.bytes]);
     }
-    widen_narrow(projector, out, |column_group, from, bytes| {
+    let read = |column_group: usize, from: usize, bytes: &mut [u8]| {
         let from = plan.starts[column_group] + from;
         bytes.copy_from_slice(&version.bytes[from..from + bytes.len()]);
-    });
+    };
+    widen_narrow(projector, out, read);
     mask_validity(projector, out);
-    patch(projector, out, |column_group, from, bytes| {
-        let from = plan.starts[column_group] + from;
-        bytes.copy_from_slice(&version.bytes[from..from + bytes.len()]);
-    });
+    patch(projector, out, read);
 }
 
 /// Copies the requested bytes of a row, whose slot in column group 0 is `head`. Variable-width values are copied as

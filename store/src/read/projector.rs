@@ -196,7 +196,7 @@ impl Projector {
                     to: stride,
                     validity: (VALIDITY_AT + byte, loc.validity_mask),
                     earlier: plan.earlier(feature.into()).map_or_else(Vec::new, |earlier| earlier.locations.clone()),
-                    default: loc.null.zip(plan.default(feature.into()).map(<[u8]>::to_vec)),
+                    default: loc.null.zip(plan.default_value(feature.into()).map(<[u8]>::to_vec)),
                 });
             }
             let wide_bytes = bytes_in_row(loc.ty);

@@ -216,7 +216,51 @@ impl PartitionReader {
     /// all variable-length values count as growth. A batch of only deletes is always admitted, because deletes free
     /// space.
     pub fn admits(&self, batch: &RowBatch) -> Result<(), ErrorBody> {
-        admits(&self.shared, batch)
+        let shared = &*self.shared;
+        let Some(limit) = shared.logical_bytes_max else {
+            return Ok(());
+        };
+        if (0..batch.rows()).all(|row| batch.op(row) == RowOp::Delete) {
+            return Ok(());
+        }
+        let guard = shared.epochs.pin(0);
+        let Some(table) = shared.tables.load(&guard).get(&batch.group()) else {
+            let message = format!("the partition has not received the schema of feature group {} yet", batch.group());
+            return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
+        };
+        let row_bytes = row_logical_bytes(&table.definition);
+        let used = shared.logical_bytes.load(Ordering::Relaxed);
+        let mut growth = state_growth_max(table.aggregates.as_deref(), batch);
+        // Far from the limit, an upper bound is enough and no key has to be looked up.
+        if used.saturating_add(growth + growth_max(&table.definition, batch)) <= limit {
+            return Ok(());
+        }
+        let index = table.index.view(&guard);
+        for row in 0..batch.rows() {
+            let key = batch.key(row);
+            let hash = index_hash(shared.seed, key);
+            let is = |row| table.is_key(row, key, &shared.arena);
+            let is_hydrating =
+                || table.mapped.as_ref().is_some_and(|mapped| matches!(mapped.lookup(hash, key), Ok(Lookup::Row(_))));
+            if index.segment(hash).find(hash, is).is_none() && !is_hydrating() {
+                growth += row_bytes + key.len() as u64;
+            }
+            for (at, column) in batch.columns().iter().enumerate() {
+                let dropped =
+                    table.plan.features.get(usize::from(column.feature)).is_some_and(|address| address.dropped);
+                if column.ty.width() == Width::Variable && !dropped {
+                    growth += batch.value(at, row).map_or(0, |value| value.len() as u64);
+                }
+            }
+        }
+        if used.saturating_add(growth) <= limit {
+            return Ok(());
+        }
+        let message = format!(
+            "the partition holds {used} of {limit} logical bytes and the batch may add {growth}: delete rows, raise the \
+         limit or add partitions; reads are not affected"
+        );
+        Err(ErrorBody::new(ErrorCode::TooLarge, message))
     }
 
     /// Whether a batch fits within the logical size limit if all its rows are new. The partition need not know the
@@ -522,52 +566,6 @@ impl<'g> PlanBatch<'g> {
         });
         &mut batches[at]
     }
-}
-
-pub(crate) fn admits(shared: &SharedState, batch: &RowBatch) -> Result<(), ErrorBody> {
-    let Some(limit) = shared.logical_bytes_max else {
-        return Ok(());
-    };
-    if (0..batch.rows()).all(|row| batch.op(row) == RowOp::Delete) {
-        return Ok(());
-    }
-    let guard = shared.epochs.pin(0);
-    let Some(table) = shared.tables.load(&guard).get(&batch.group()) else {
-        let message = format!("the partition has not received the schema of feature group {} yet", batch.group());
-        return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
-    };
-    let row_bytes = row_logical_bytes(&table.definition);
-    let used = shared.logical_bytes.load(Ordering::Relaxed);
-    let mut growth = state_growth_max(table.aggregates.as_deref(), batch);
-    // Far from the limit, an upper bound is enough and no key has to be looked up.
-    if used.saturating_add(growth + growth_max(&table.definition, batch)) <= limit {
-        return Ok(());
-    }
-    let index = table.index.view(&guard);
-    for row in 0..batch.rows() {
-        let key = batch.key(row);
-        let hash = index_hash(shared.seed, key);
-        let is = |row| table.is_key(row, key, &shared.arena);
-        let is_hydrating =
-            || table.mapped.as_ref().is_some_and(|mapped| matches!(mapped.lookup(hash, key), Ok(Lookup::Row(_))));
-        if index.segment(hash).find(hash, is).is_none() && !is_hydrating() {
-            growth += row_bytes + key.len() as u64;
-        }
-        for (at, column) in batch.columns().iter().enumerate() {
-            let dropped = table.plan.features.get(usize::from(column.feature)).is_some_and(|address| address.dropped);
-            if column.ty.width() == Width::Variable && !dropped {
-                growth += batch.value(at, row).map_or(0, |value| value.len() as u64);
-            }
-        }
-    }
-    if used.saturating_add(growth) <= limit {
-        return Ok(());
-    }
-    let message = format!(
-        "the partition holds {used} of {limit} logical bytes and the batch may add {growth}: delete rows, raise the \
-         limit or add partitions; reads are not affected"
-    );
-    Err(ErrorBody::new(ErrorCode::TooLarge, message))
 }
 
 /// The most logical bytes that a batch can add to the states of aggregates.

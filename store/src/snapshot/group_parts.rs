@@ -12,8 +12,8 @@ use crate::format::chunk::ChunkLayout;
 use crate::format::chunk_writer::ChunkWriter;
 use crate::format::error::RestoreError;
 use crate::format::trailer::{ChunkEntry, GroupSummary, Run, SnapshotBase};
+use crate::index::prefix;
 use crate::table::context::WriteContext;
-use crate::table::dirty_ranges::range;
 use crate::table::dirty_rows::ChangeSet;
 use crate::table::writer::{TableWriter, row_logical_bytes};
 
@@ -55,7 +55,7 @@ impl GroupParts {
         let applied = before.and(base).map(|base| base.applied);
         for at in 0..1 << depth {
             let is_kept = Some(writer.dirty_ranges.last(depth, at)) <= applied;
-            while let Some((position, chunk)) = chunks.next_if(|(_, chunk)| range(chunk.first_hash, depth) == at) {
+            while let Some((position, chunk)) = chunks.next_if(|(_, chunk)| prefix(chunk.first_hash, depth) == at) {
                 parts.steps.extend(is_kept.then_some(Step::Keep(position, *chunk)));
             }
             if !is_kept {

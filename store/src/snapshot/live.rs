@@ -3,12 +3,11 @@
 
 use std::sync::Arc;
 
-use crate::index::index_hash;
+use crate::index::{index_hash, prefix};
 use crate::memory::arena::Arena;
 use crate::memory::segment_addr::SegmentAddr;
 use crate::table::Table;
 use crate::table::context::WriteContext;
-use crate::table::dirty_ranges::range;
 use crate::table::dirty_rows::ChangeSet;
 use crate::table::writer::TableWriter;
 
@@ -85,7 +84,7 @@ impl LiveRows {
         }
         self.hash(&mut rows);
         let depth = self.buckets.len().ilog2();
-        rows.iter().for_each(|row| self.buckets[range(!row.0, depth)].push(*row));
+        rows.iter().for_each(|row| self.buckets[prefix(!row.0, depth)].push(*row));
         Some(1 + rows.len() / 2)
     }
 

@@ -2,17 +2,13 @@
 
 use stoa_protocol::LogIndex;
 
+use crate::index::prefix;
+
 /// The log index of the last change to each range. A range consists of all index hashes with the same prefix.
 #[derive(Debug)]
 pub(crate) struct DirtyRanges {
     depth: u32,
     last: Vec<LogIndex>,
-}
-
-impl Default for DirtyRanges {
-    fn default() -> Self {
-        Self::new(LogIndex(0))
-    }
 }
 
 impl DirtyRanges {
@@ -23,7 +19,7 @@ impl DirtyRanges {
 
     /// Records that the command at `index` changes a row with this hash.
     pub fn mark(&mut self, hash: u64, index: LogIndex) {
-        let range = range(hash, self.depth);
+        let range = prefix(hash, self.depth);
         self.last[range] = index;
     }
 
@@ -50,12 +46,6 @@ impl DirtyRanges {
     pub fn bytes(&self) -> usize {
         self.last.capacity() * size_of::<LogIndex>()
     }
-}
-
-/// The range that contains `hash`: its first `depth` bits.
-pub(crate) fn range(hash: u64, depth: u32) -> usize {
-    // Two shifts, because a single shift by 64 would overflow at depth 0.
-    (hash >> 1 >> (63 - depth)) as usize
 }
 
 #[cfg(test)]

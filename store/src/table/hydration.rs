@@ -137,7 +137,7 @@ impl TableWriter {
             self.hydration = Some(hydration);
             return Err(RestoreError::Digest { what });
         }
-        self.table = Arc::new(self.table.without_mapped_rows());
+        self.table = Arc::new(Table { mapped: None, ..Table::clone(&self.table) });
         Ok(seen)
     }
 
@@ -233,19 +233,5 @@ impl TableWriter {
         }
         self.insert_hydrated(ctx, row, hash, &mut hydration.version);
         Ok(())
-    }
-}
-
-impl Table {
-    fn without_mapped_rows(&self) -> Self {
-        Self {
-            definition: self.definition.clone(),
-            key_types: self.key_types.clone(),
-            plan: self.plan.clone(),
-            aggregates: self.aggregates.clone(),
-            column_groups: self.column_groups.clone(),
-            index: self.index.clone(),
-            mapped: None,
-        }
     }
 }

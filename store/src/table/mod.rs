@@ -34,6 +34,7 @@ const SWEEP_AHEAD: usize = 16;
 
 /// One schema version of a table, as readers see it. A schema change creates a new `Table` that shares the existing
 /// column groups.
+#[derive(Clone)]
 pub(crate) struct Table {
     pub definition: FeatureGroup,
     pub key_types: Vec<KeyType>,

@@ -93,7 +93,7 @@ impl TableWriter {
             dictionaries: Vec::new(),
             dictionary_bytes: 0,
             hydration: None,
-            dirty_ranges: DirtyRanges::default(),
+            dirty_ranges: DirtyRanges::new(LogIndex(0)),
             dirty_rows: DirtyRows::default(),
             old: RowBuffer::default(),
             new: RowBuffer::default(),
@@ -169,17 +169,9 @@ impl TableWriter {
         if summary.timed > 0 {
             self.add_times();
         }
-        let (table, mapped) = (&self.table, Arc::new(mapped));
-        self.hydration = (mapped.len() > 0).then(|| Box::new(Hydration::new(mapped.clone(), summary, ctx.seed)));
-        self.table = Arc::new(Table {
-            definition: table.definition.clone(),
-            key_types: table.key_types.clone(),
-            plan: table.plan.clone(),
-            aggregates: table.aggregates.clone(),
-            column_groups: table.column_groups.clone(),
-            index: table.index.clone(),
-            mapped: (mapped.len() > 0).then_some(mapped),
-        });
+        let mapped = (mapped.len() > 0).then(|| Arc::new(mapped));
+        self.hydration = mapped.clone().map(|mapped| Box::new(Hydration::new(mapped, summary, ctx.seed)));
+        self.table = Arc::new(Table { mapped, ..Table::clone(&self.table) });
         self.memory_changed = true;
         self.digest = summary.digest.clone();
         (self.rows, self.tombstones, self.variable_bytes) = (summary.rows, summary.tombstones, summary.variable_bytes);
@@ -608,12 +600,7 @@ impl TableWriter {
     pub fn check(&self, ctx: &WriteContext, garbage: &GarbageQueue, live: &mut Vec<ArenaRef>) {
         let arena = ctx.arena.shared();
         let plan = &self.table.plan;
-        let hash_of = |row| {
-            let mut key = Vec::new();
-            self.table.key_of(row, arena, &mut key);
-            index_hash(ctx.seed, &key)
-        };
-        self.index.check(hash_of, garbage);
+        self.index.check(|row| self.table.with_key(row, arena, |key| index_hash(ctx.seed, key)), garbage);
         let mut row_numbers: Vec<u32> = self.index.rows().collect();
         self.dirty_rows.check(&row_numbers);
         let (mut rows, mut tombstones, mut timed, mut variable, others) = (0, 0, 0, 0, live.len());
